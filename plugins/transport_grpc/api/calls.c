@@ -30,7 +30,7 @@ static const struct rpc_method routed_produce_stream = {JOB(rpc_routed_produce_s
                                                         .received = rpc_job_received};
 static const struct rpc_method routed_fetch_stream = {JOB(rpc_routed_fetch_stream_handle)};
 
-/* The last row serves all unknown methods. */
+/* The last entry serves all unknown methods. */
 const struct rpc_method rpc_methods[RPC_METHODS] = {
     UNARY(RPC_API "Produce", "Produce", rpc_produce_handle, .broker = true, .changes = true,
           ROUTED(RPC_TO_LEADERS, produce)),
@@ -158,11 +158,13 @@ const struct rpc_method *rpc_method_of(const char *path)
 
 int rpc_shutting_down(const struct rpc_api *api, struct sti_err *err)
 {
-    bool goes_on = api->host->node_state(api->host->ctx) == STI_NODE_READY;
-    return sti_err_set(err, STI_E_UNAVAILABLE,
-                       goes_on ? "a reload of node %d ends this listener: connect again"
-                               : "node %d is shutting down",
-                       (int)api->host->node->node_id);
+    int node_id = (int)api->host->node->node_id;
+
+    if (api->host->node_state(api->host->ctx) == STI_NODE_READY) {
+        return sti_err_set(err, STI_E_UNAVAILABLE,
+                           "a reload of node %d ends this listener: connect again", node_id);
+    }
+    return sti_err_set(err, STI_E_UNAVAILABLE, "node %d is shutting down", node_id);
 }
 
 /* Check drain, limits and credentials of a new call. @return STI_OK, or the error for the client */
@@ -170,8 +172,9 @@ static int admit(struct rpc_call *rpc, const struct h2_request *request, struct 
 {
     struct rpc_api *api = rpc->api;
     const struct rpc_method *method = rpc->method;
-    if (rpc->other_cluster &&
-        method->handle != rpc_describe_topic_handle) { /* see describe_topic */
+
+    /* The handler of DescribeTopic deals with a client of another cluster by itself. */
+    if (rpc->other_cluster && method->handle != rpc_describe_topic_handle) {
         return rpc_other_cluster(rpc, err);
     }
     if (method->broker && atomic_load(&api->draining)) {
@@ -181,15 +184,21 @@ static int admit(struct rpc_call *rpc, const struct h2_request *request, struct 
         return sti_err_set(err, STI_E_UNSUPPORTED, "there is no method %.128s", request->path);
     }
 
-    if (rpc_is_public(rpc) && rpc->wire->limit != NULL) {
+    if (!rpc_is_public(rpc)) {
+        int rc = rpc_context_authenticate(rpc, err);
+        if (rc != STI_OK && rpc->other_cluster) {
+            return rpc_other_cluster(rpc, err); /* the credentials are not meant for this cluster */
+        }
+        if (rc != STI_OK) {
+            return rc;
+        }
+    } else if (rpc->wire->limit != NULL) {
+        /* Anybody can make this call, so a long message is refused before it takes memory. */
         rpc->wire->limit(rpc, RPC_PUBLIC_BYTES_MAX);
     }
 
-    int rc = rpc_is_public(rpc) ? STI_OK : rpc_context_authenticate(rpc, err);
-    if (rc != STI_OK && rpc->other_cluster) {
-        return rpc_other_cluster(rpc, err); /* the credentials are not meant for this cluster */
-    }
-    return rc == STI_OK ? rpc_client_enter(rpc, request->address, err) : rc;
+    /* This comes last, because the limits are those of the authenticated user. */
+    return rpc_client_enter(rpc, request->address, err);
 }
 
 static void rpc_init(struct rpc_api *api, struct rpc_call *rpc, const struct rpc_method *method)
@@ -198,13 +207,14 @@ static void rpc_init(struct rpc_api *api, struct rpc_call *rpc, const struct rpc
 
     rpc->api = api;
     rpc->server = rpc->method = method;
-    atomic_init(&rpc->refs, 1);
+    atomic_init(&rpc->refs, 1); /* the transport's, until rpc_closed */
+
     pthread_mutexattr_init(&attr);
     pthread_mutexattr_settype(&attr, PTHREAD_MUTEX_RECURSIVE);
     pthread_mutex_init(&rpc->mu, &attr);
     pthread_mutexattr_destroy(&attr);
-    (void)atomic_fetch_add(&api->active, 1);
 
+    (void)atomic_fetch_add(&api->active, 1);
     if (method->kind == RPC_LONG_STREAM) {
         (void)atomic_fetch_add(&api->streams, 1);
     }
@@ -228,8 +238,15 @@ static void refuse(struct rpc_call *rpc, int code, const struct sti_err *err)
 
 static bool is_routed(const struct rpc_call *rpc)
 {
-    return rpc->method->routed != NULL && !rpc->routes_itself && !rpc->other_cluster &&
-           rpc->api->links != NULL && (rpc->method->target != RPC_TO_NAMED || rpc->node != NULL);
+    if (rpc->method->routed == NULL || rpc->routes_itself || rpc->other_cluster) {
+        return false;
+    }
+    if (rpc->api->links == NULL) {
+        return false;
+    }
+
+    /* Any node can serve such a method, unless the client names one. */
+    return rpc->method->target != RPC_TO_NAMED || rpc->node != NULL;
 }
 
 void rpc_begin(struct rpc_api *api, struct rpc_call *rpc, const struct h2_request *request)
@@ -240,7 +257,12 @@ void rpc_begin(struct rpc_api *api, struct rpc_call *rpc, const struct h2_reques
     rpc->wire = api->wire;
     rpc_init(api, rpc, rpc_method_of(request->path));
 
-    int rc = rpc_context_fill(rpc, request) ? admit(rpc, request, &err) : STI_E_NO_MEMORY;
+    if (!rpc_context_fill(rpc, request)) {
+        refuse(rpc, STI_E_NO_MEMORY, &err);
+        return;
+    }
+
+    int rc = admit(rpc, request, &err);
     if (rc != STI_OK) {
         refuse(rpc, rc, &err);
         return;
@@ -252,12 +274,16 @@ void rpc_begin(struct rpc_api *api, struct rpc_call *rpc, const struct h2_reques
     if (is_routed(rpc)) {
         rpc->server = rpc->method->routed;
     }
-    if (api->links != NULL && rpc->server->closed == rpc_job_notify) {
+
+    /* A job depends on this node to reach the others, so its client should leave an unready
+     * node. */
+    bool is_job = rpc->server->closed == rpc_job_notify;
+    if (api->links != NULL && is_job) {
         rpc_links_dismiss_if_unready(rpc);
     }
 
     if (rpc->method->payload) {
-        rpc->wire->read(rpc);
+        rpc->wire->read(rpc); /* rpc_received calls the handler */
     } else {
         rpc_ref(rpc);
         rpc->server->handle(rpc);
@@ -274,11 +300,15 @@ void rpc_begin_nested(struct rpc_api *api, struct rpc_call *rpc, const struct rp
     rpc_init(api, rpc, method);
     net_claim_pin(&rpc->claim, method->changes); /* its request has already arrived */
 
-    int rc = rpc_context_copy(rpc, client) ? STI_OK : STI_E_NO_MEMORY;
-    if (rc == STI_OK) {
-        rc = atomic_load(&api->draining) && !despite_drain ? rpc_shutting_down(api, &err)
-                                                           : rpc_client_enter(rpc, address, &err);
+    int rc;
+    if (!rpc_context_copy(rpc, client)) {
+        rc = STI_E_NO_MEMORY;
+    } else if (atomic_load(&api->draining) && !despite_drain) {
+        rc = rpc_shutting_down(api, &err);
+    } else {
+        rc = rpc_client_enter(rpc, address, &err);
     }
+
     if (rc != STI_OK) {
         refuse(rpc, rc, &err);
     }
@@ -288,12 +318,16 @@ void rpc_begin_nested(struct rpc_api *api, struct rpc_call *rpc, const struct rp
 static bool payload_take(struct rpc_payload *payload, const struct sti_slice *slices, size_t count)
 {
     *payload = (struct rpc_payload){.count = count};
+    if (count == 0) {
+        return true; /* the client has finished sending */
+    }
     if (count == 1) {
         payload->whole = slices[0];
         return true;
     }
 
-    payload->scattered = count == 0 ? NULL : malloc(count * sizeof *slices);
+    /* The client decides in how many pieces a message arrives, so this may fail. */
+    payload->scattered = malloc(count * sizeof *slices);
     if (payload->scattered != NULL) {
         memcpy(payload->scattered, slices, count * sizeof *slices);
         return true;
@@ -305,16 +339,19 @@ static bool payload_take(struct rpc_payload *payload, const struct sti_slice *sl
     }
 
     payload->count = 0;
-    return count == 0;
+    return false;
 }
 
 /* A client could open a call, and send its message after its user was deleted. */
 static int late_check(struct rpc_call *rpc, struct sti_err *err)
 {
     enum { LATE_US = 1000 };
-    return rpc->api->auth && sti_now_us(rpc->api->host) - rpc->request.received_us > LATE_US
-               ? rpc_context_recheck(rpc, err)
-               : STI_OK;
+
+    /* Most messages follow their headers at once, and are spared the second check. */
+    if (!rpc->api->auth || sti_now_us(rpc->api->host) - rpc->request.received_us <= LATE_US) {
+        return STI_OK;
+    }
+    return rpc_context_recheck(rpc, err);
 }
 
 /* Charge the message that has arrived, unless the transport has done so.
@@ -329,9 +366,13 @@ static int payload_charge(struct rpc_call *rpc, struct sti_err *err)
         return STI_OK;
     }
 
+    /* The message is already in memory, so it is charged even if it is then refused. */
     rpc->payload.account = rpc->arena.account;
     pool_force(rpc->payload.account, len);
-    return rpc->method->payload ? net_arena_check(&rpc->arena, 0, err) : STI_OK;
+    if (!rpc->method->payload) {
+        return STI_OK;
+    }
+    return net_arena_check(&rpc->arena, 0, err);
 }
 
 bool rpc_may_gather(const struct rpc_call *rpc)
@@ -357,20 +398,27 @@ void rpc_received(struct rpc_call *rpc, const struct sti_slice *slices, size_t c
     int rc = payload_charge(rpc, &err);
     if (server->received != NULL) {
         server->received(rpc);
-    } else if (rc != STI_OK || late_check(rpc, &err) != STI_OK) {
+        return;
+    }
+
+    if (rc != STI_OK || late_check(rpc, &err) != STI_OK) {
         rpc_payload_release(&rpc->payload);
         rpc_finish(rpc, err.code, &err);
-    } else {
-        rpc->handled = true;
-        net_claim_pin(&rpc->claim, rpc->method->changes);
-        rpc_ref(rpc);
-        rpc_ref(rpc); /* keeps the arena until the handler has returned */
-
-        if (server->handle != rpc_produce_handle || rpc_conn_order_enter(rpc)) {
-            server->handle(rpc);
-        }
-        rpc_unref(rpc);
+        return;
     }
+
+    /* From now on a newer call must not displace a change: its outcome would be unknown. */
+    rpc->handled = true;
+    net_claim_pin(&rpc->claim, rpc->method->changes);
+
+    rpc_ref(rpc); /* for the handler */
+    rpc_ref(rpc); /* keeps the arena until the handler has returned */
+
+    /* A produce call may have to queue behind an earlier one of its connection. */
+    if (server->handle != rpc_produce_handle || rpc_conn_order_enter(rpc)) {
+        server->handle(rpc);
+    }
+    rpc_unref(rpc);
 }
 
 void rpc_sent(struct rpc_call *rpc)
@@ -428,6 +476,7 @@ void rpc_closed(struct rpc_call *rpc)
     rpc_client_close(rpc);
     pthread_mutex_unlock(&rpc->mu);
 
+    /* A handler that has never run has no state to clean up. */
     if (rpc->server->closed != NULL && (rpc->handled || !method->payload)) {
         rpc->server->closed(rpc);
     }

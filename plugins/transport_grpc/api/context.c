@@ -14,17 +14,25 @@
 
 enum { AUTHORITY_SIZE = RPC_HOST_SIZE + 8 }; /* a host name and a port; a longer one is ignored */
 
-/* True if these are `len` lower-case hex digits, and, unless `zero_allowed`, not all are 0. */
-static bool is_hex(const uint8_t *data, size_t len, bool zero_allowed)
+/* True if these are `len` lower-case hex digits. */
+static bool is_hex(const uint8_t *data, size_t len)
 {
-    bool zero = true;
     for (size_t i = 0; i < len; i++) {
         if (data[i] == '\0' || strchr("0123456789abcdef", data[i]) == NULL) {
             return false;
         }
-        zero = zero && data[i] == '0';
     }
-    return zero_allowed || !zero;
+    return true;
+}
+
+/* As is_hex, but not all digits may be 0. */
+static bool is_hex_id(const uint8_t *data, size_t len)
+{
+    size_t zeros = 0;
+    while (zeros < len && data[zeros] == '0') {
+        zeros++;
+    }
+    return zeros < len && is_hex(data, len);
 }
 
 /* Copy the trace id of a W3C traceparent header: version "00", trace-id 32, parent-id 16, flags 2
@@ -33,15 +41,24 @@ static bool is_hex(const uint8_t *data, size_t len, bool zero_allowed)
 static void copy_traceparent(char *out, size_t out_max, const uint8_t *data, size_t len)
 {
     enum { TRACE = 3, TRACE_LEN = 32, PARENT = 36, PARENT_LEN = 16, FLAGS = 53, LEN = 55 };
-    if (len < LEN || !is_hex(data, 2, true) || memcmp(data, "ff", 2) == 0 ||
-        data[TRACE - 1] != '-' || !is_hex(data + TRACE, TRACE_LEN, false) ||
-        data[PARENT - 1] != '-' || !is_hex(data + PARENT, PARENT_LEN, false) ||
-        data[FLAGS - 1] != '-' || !is_hex(data + FLAGS, 2, true)) {
+
+    if (len < LEN) {
         return;
     }
+
+    bool has_version = is_hex(data, 2) && memcmp(data, "ff", 2) != 0;
+    bool has_trace = data[TRACE - 1] == '-' && is_hex_id(data + TRACE, TRACE_LEN);
+    bool has_parent = data[PARENT - 1] == '-' && is_hex_id(data + PARENT, PARENT_LEN);
+    bool has_flags = data[FLAGS - 1] == '-' && is_hex(data + FLAGS, 2);
+    if (!has_version || !has_trace || !has_parent || !has_flags) {
+        return;
+    }
+
+    /* Only a later version may have more fields. */
     if (len > LEN && (memcmp(data, "00", 2) == 0 || data[LEN] != '-')) {
         return;
     }
+
     net_listener_copy_text(out, out_max, data + TRACE, TRACE_LEN);
 }
 
@@ -50,10 +67,10 @@ static void copy_traceparent(char *out, size_t out_max, const uint8_t *data, siz
 static void make_trace_id(struct rpc_api *api, char out[RPC_TRACE_ID_MAX + 1])
 {
     uint64_t number = atomic_fetch_add_explicit(&api->trace_number, 1, memory_order_relaxed);
-
     number = siphash_slot(0, &number, sizeof number);
-    memcpy(out, api->trace_zero, sizeof api->trace_zero);
 
+    /* The digits are written from the end. The template has the leading zeros. */
+    memcpy(out, api->trace_zero, sizeof api->trace_zero);
     for (char *digit = out + sizeof api->trace_zero - 2; number != 0; number >>= 4) {
         *digit-- = "0123456789abcdef"[number & 15u];
     }
@@ -65,20 +82,26 @@ const char *const rpc_header_names[] = {"authorization", "x-client-id", "x-trace
 /* The last header of that name, or NULL. */
 static const struct h2_header *header_of(const struct h2_request *from, const char *name)
 {
-    size_t i = from->header_count;
-    while (i > 0 && (from->headers[i - 1].name[0] != name[0] ||
-                     strcmp(from->headers[i - 1].name, name) != 0)) {
-        i--;
+    for (size_t i = from->header_count; i > 0; i--) {
+        const struct h2_header *header = &from->headers[i - 1];
+
+        /* Each call looks up several headers, and the first letter saves many calls of strcmp. */
+        if (header->name[0] == name[0] && strcmp(header->name, name) == 0) {
+            return header;
+        }
     }
-    return i == 0 ? NULL : &from->headers[i - 1];
+    return NULL;
 }
 
 /* Copy a text to the call's arena. @return "" if memory has run out; *complete is then false */
 static const char *keep(struct rpc_call *rpc, const char *text, bool *complete)
 {
     const char *copy = net_arena_strndup(&rpc->arena, text, strlen(text));
-    *complete = *complete && copy != NULL;
-    return copy == NULL ? "" : copy;
+    if (copy == NULL) {
+        *complete = false;
+        return "";
+    }
+    return copy;
 }
 
 static void credentials_fill(struct rpc_call *rpc, const struct h2_request *from, bool *complete)
@@ -97,13 +120,18 @@ static void credentials_fill(struct rpc_call *rpc, const struct h2_request *from
                                     .target = rpc->method->label,
                                     .encrypted = from->encrypted};
 
-    if (header != NULL && header->value_len >= scheme_len &&
-        strncasecmp(header->value, scheme, scheme_len) == 0) {
+    /* A header wins over the certificate. One with another scheme stays "unknown", so that the
+     * client is not served under an identity that it did not ask for. */
+    bool is_bearer = header != NULL && header->value_len >= scheme_len &&
+                     strncasecmp(header->value, scheme, scheme_len) == 0;
+    if (is_bearer) {
         out->mechanism = "bearer";
         out->secret_len = (uint32_t)(header->value_len - scheme_len);
         out->secret = net_arena_strndup(&rpc->arena, (const char *)header->value + scheme_len,
                                         out->secret_len);
-        *complete = *complete && out->secret != NULL;
+        if (out->secret == NULL) {
+            *complete = false;
+        }
     } else if (header == NULL && from->certificate_name != NULL) {
         out->mechanism = "x509";
         out->identity = keep(rpc, from->certificate_name, complete);
@@ -117,15 +145,17 @@ static void credentials_fill(struct rpc_call *rpc, const struct h2_request *from
 static bool names_other_cluster(const struct rpc_api *api, const struct h2_request *from)
 {
     const struct h2_header *header = header_of(from, "x-cluster-id");
-    char own[STI_CLUSTER_ID_LEN + 1];
-
     if (header == NULL || header->value_len == 0) {
         return false;
     }
 
+    char own[STI_CLUSTER_ID_LEN + 1];
     api->host->cluster_id(api->host->ctx, own);
-    return own[0] != '\0' &&
-           (header->value_len != strlen(own) || memcmp(header->value, own, header->value_len) != 0);
+    if (own[0] == '\0') {
+        return false; /* this node does not know its cluster yet */
+    }
+
+    return header->value_len != strlen(own) || memcmp(header->value, own, header->value_len) != 0;
 }
 
 int rpc_other_cluster(const struct rpc_call *rpc, struct sti_err *err)
@@ -139,27 +169,29 @@ int rpc_other_cluster(const struct rpc_call *rpc, struct sti_err *err)
 bool rpc_context_fill(struct rpc_call *rpc, const struct h2_request *from)
 {
     struct rpc_api *api = rpc->api;
-    char client[RPC_CLIENT_ID_MAX + 1] = "", trace[RPC_TRACE_ID_MAX + 1] = "";
 
+    char client[RPC_CLIENT_ID_MAX + 1] = "";
     const struct h2_header *header = header_of(from, "x-client-id");
     if (header != NULL) {
         net_listener_copy_text(client, sizeof client, header->value, header->value_len);
     }
 
-    if ((header = header_of(from, "x-trace-id")) != NULL && header->value_len > 0) {
+    char trace[RPC_TRACE_ID_MAX + 1] = "";
+    header = header_of(from, "x-trace-id");
+    if (header != NULL && header->value_len > 0) {
         net_listener_copy_text(trace, sizeof trace, header->value, header->value_len);
     } else if ((header = header_of(from, "traceparent")) != NULL) {
         copy_traceparent(trace, sizeof trace, header->value, header->value_len);
     }
-
     if (trace[0] == '\0') {
         make_trace_id(api, trace);
     }
 
     bool complete = true;
     rpc->other_cluster = names_other_cluster(api, from);
-    header = header_of(from, "x-routing");
 
+    /* The calls of a client that routes are never forwarded, so `x-node` means nothing there. */
+    header = header_of(from, "x-routing");
     rpc->routes_itself = header != NULL && header->value_len == strlen("client") &&
                          memcmp(header->value, "client", header->value_len) == 0;
     if (!rpc->routes_itself && (header = header_of(from, "x-node")) != NULL) {
@@ -168,8 +200,8 @@ bool rpc_context_fill(struct rpc_call *rpc, const struct h2_request *from)
         rpc->node = keep(rpc, node, &complete);
     }
 
-    rpc->authority =
-        keep(rpc, strlen(from->authority) < AUTHORITY_SIZE ? from->authority : "", &complete);
+    const char *authority = strlen(from->authority) < AUTHORITY_SIZE ? from->authority : "";
+    rpc->authority = keep(rpc, authority, &complete);
     rpc->request = (struct sti_request){.struct_size = sizeof rpc->request,
                                         .principal = "",
                                         .client_id = keep(rpc, client, &complete),
@@ -180,6 +212,7 @@ bool rpc_context_fill(struct rpc_call *rpc, const struct h2_request *from)
                                         .received_us = sti_now_us(api->host),
                                         .deadline_us = from->deadline_us,
                                         .retry_after_ms = &rpc->retry_after_ms};
+
     credentials_fill(rpc, from, &complete);
     return complete;
 }
@@ -209,25 +242,35 @@ int rpc_context_authenticate(struct rpc_call *rpc, struct sti_err *err)
 
     int rc = rpc_broker(api)->authenticate(api->broker.self, &rpc->credentials, principal,
                                            sizeof principal, err);
-    if (rc == STI_OK) {
-        bool complete = true;
-        rpc->request.principal = keep(rpc, principal, &complete);
-        rc = complete ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc;
+
+    bool complete = true;
+    rpc->request.principal = keep(rpc, principal, &complete);
+    if (!complete) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
+    }
+    return STI_OK;
 }
 
 int rpc_context_recheck(struct rpc_call *rpc, struct sti_err *err)
 {
     struct rpc_api *api = rpc->api;
-    char principal[STI_PRINCIPAL_MAX + 1];
 
-    if (!api->auth || rpc_is_public(rpc) || rpc->nested ||
-        (!atomic_load(&rpc->revoked) &&
-         rpc_broker(api)->authenticate(api->broker.self, &rpc->credentials, principal,
-                                       sizeof principal, NULL) == STI_OK &&
-         strcmp(principal, rpc->request.principal) == 0)) {
+    /* A nested call has no credentials. The job that has made it checks those of its client. */
+    if (!api->auth || rpc_is_public(rpc) || rpc->nested) {
         return STI_OK;
+    }
+
+    /* One failure is final, because the call may already have begun to end. */
+    if (!atomic_load(&rpc->revoked)) {
+        char principal[STI_PRINCIPAL_MAX + 1];
+        int rc = rpc_broker(api)->authenticate(api->broker.self, &rpc->credentials, principal,
+                                               sizeof principal, NULL);
+        if (rc == STI_OK && strcmp(principal, rpc->request.principal) == 0) {
+            return STI_OK;
+        }
     }
 
     atomic_store(&rpc->revoked, true);
@@ -238,8 +281,10 @@ int rpc_context_recheck(struct rpc_call *rpc, struct sti_err *err)
 
 int rpc_context_continues(struct rpc_call *rpc, struct sti_err *err)
 {
-    return atomic_load(&rpc->api->draining) ? rpc_shutting_down(rpc->api, err)
-                                            : rpc_context_recheck(rpc, err);
+    if (atomic_load(&rpc->api->draining)) {
+        return rpc_shutting_down(rpc->api, err);
+    }
+    return rpc_context_recheck(rpc, err);
 }
 
 struct rpc_shard *rpc_shard_at(struct rpc_api *api, uint64_t connection)

@@ -7,13 +7,13 @@
 static struct sti_metric *metric_of(struct rpc_api *api, int kind, const char *name,
                                     const struct rpc_method *method, const char *help)
 {
-    char labels[RPC_LABELS_MAX + 64];
-    if (method != NULL) {
-        (void)snprintf(labels, sizeof labels, "%s,method=\"%s\"", api->labels, method->label);
+    if (method == NULL) {
+        return api->host->metric(api->host->ctx, kind, name, api->labels, help);
     }
 
-    return api->host->metric(api->host->ctx, kind, name, method == NULL ? api->labels : labels,
-                             help);
+    char labels[RPC_LABELS_MAX + 64];
+    (void)snprintf(labels, sizeof labels, "%s,method=\"%s\"", api->labels, method->label);
+    return api->host->metric(api->host->ctx, kind, name, labels, help);
 }
 
 static void method_init(struct rpc_api *api, const struct rpc_method *method,
@@ -46,11 +46,11 @@ static void method_init(struct rpc_api *api, const struct rpc_method *method,
     metrics->latency_us =
         host->histogram(host->ctx, "streamit_grpc_request_duration_seconds", labels,
                         "Time from the arrival of a request to its response.");
-    metrics->send_us =
-        method->kind != RPC_UNARY
-            ? NULL
-            : host->histogram(host->ctx, "streamit_grpc_send_seconds", labels,
-                              "Time to send a response, or until the client disconnects.");
+    if (method->kind == RPC_UNARY) {
+        metrics->send_us =
+            host->histogram(host->ctx, "streamit_grpc_send_seconds", labels,
+                            "Time to send a response, or until the client disconnects.");
+    }
 }
 
 void rpc_metrics_init(struct rpc_api *api)
@@ -77,7 +77,9 @@ void rpc_metrics_init(struct rpc_api *api)
 
 void rpc_metrics_refused(struct rpc_api *api, int code)
 {
-    sti_metric_add(api->malformed, code == STI_E_THROTTLED ? 0 : 1);
+    if (code != STI_E_THROTTLED) {
+        sti_metric_add(api->malformed, 1);
+    }
 }
 
 const char *rpc_labels(const struct rpc_api *api)
@@ -105,6 +107,7 @@ static struct sti_metric *requests_of(struct rpc_call *rpc, unsigned number)
 
     struct sti_metric *metric = atomic_load_explicit(requests, memory_order_acquire);
     if (metric == NULL) {
+        /* Two threads may get here at once. The kernel gives both the same counter. */
         char labels[RPC_LABELS_MAX + 128];
         (void)snprintf(labels, sizeof labels, "%s,method=\"%s\",code=\"%s\"", api->labels,
                        counted_as(rpc)->label, sti_status_name((int)number));
@@ -128,6 +131,7 @@ void rpc_metrics_count(struct rpc_call *rpc, int code, uint64_t sent_bytes)
     sti_metric_add(requests_of(rpc, number), 1);
     sti_metric_add(metrics->sent_bytes, sent_bytes);
 
+    /* The duration of a stream is the client's choice, and says nothing about latency. */
     if (rpc->method->kind == RPC_UNARY) {
         rpc->responded_us = sti_now_us(rpc->api->host);
         sti_histogram_record(metrics->latency_us, rpc->responded_us - rpc->request.received_us);

@@ -16,7 +16,7 @@ extern const struct sti_iface *const rpc_provides[];
 /* The requirements: the broker, and in a cluster the peer plugin. */
 extern const struct sti_requirement *const rpc_needs[];
 
-/* The option rows of both transports. `conf` is struct rpc_conf. */
+/* The options of both transports. `conf` is struct rpc_conf. */
 #define RPC_OPTION_ROWS(conf)                                                                      \
     OPTION_STRING(conf, "host", host, "0.0.0.0", 0, 250,                                           \
                   "Address to listen on. 0.0.0.0: all addresses, including IPv6."),                \

@@ -9,8 +9,8 @@
 
 enum {
     SMALL_REQUEST_BYTES_MAX = 1 << 20, /* of every message that is unpacked rather than streamed */
-    /* A share does not limit a client's only call, and a short request can ask for the same
-     * metadata many times. So a response gets a part of memory_bytes_max, but at least
+    /* The limit per client does not apply to a client's only call, and a short request can ask for
+     * the same metadata many times. So a response gets a part of memory_bytes_max, but at least
      * RESPONSE_BYTES_MIN. */
     RESPONSE_PART = 16,
     RESPONSE_BYTES_MIN = 4 << 20,
@@ -27,12 +27,13 @@ void rpc_ref(struct rpc_call *rpc)
     (void)atomic_fetch_add_explicit(&rpc->refs, 1, memory_order_relaxed);
 }
 
-/* Free the request and the rows of an answered unary call, if nobody else has a reference but the
- * transport. The client may take long to read the response. */
+/* Free the request and the handler's state of a finished unary call, if only the caller and the
+ * transport have references. The client may take long to read the response. */
 static void trim(struct rpc_call *rpc)
 {
     pthread_mutex_lock(&rpc->mu);
-    if (rpc->finished && !rpc->closed && rpc->handled && atomic_load(&rpc->refs) == 2) {
+    bool is_sending = rpc->finished && !rpc->closed && rpc->handled;
+    if (is_sending && atomic_load(&rpc->refs) == 2) {
         rpc->with_broker = false;
         rpc->state = NULL;
         rpc->leader_hint = NULL;
@@ -44,10 +45,12 @@ static void trim(struct rpc_call *rpc)
 
 void rpc_unref(struct rpc_call *rpc)
 {
+    /* Trim before the reference is dropped: afterwards the transport could free the call. */
     if (rpc->method->kind == RPC_UNARY &&
         atomic_load_explicit(&rpc->refs, memory_order_relaxed) == 2) {
         trim(rpc);
     }
+
     if (atomic_fetch_sub_explicit(&rpc->refs, 1, memory_order_acq_rel) != 1) {
         return;
     }
@@ -66,51 +69,57 @@ void rpc_unref(struct rpc_call *rpc)
     rpc_response_release(rpc);
     net_arena_fini(&rpc->arena);
     pool_close(rpc->arena.account);
+
     pthread_mutex_destroy(&rpc->mu);
     rpc->wire->free(rpc);
+
+    /* This comes last, because a listener without active calls may be destroyed at once. */
     rpc_active_drop(api, method);
 }
 
-static void turn_run(struct rpc_call *rpc, struct fair_queue *turns)
+static void run_posted(struct rpc_call *rpc, struct fair_queue *queue)
 {
-    uint64_t owner = rpc->fair_task.client_key;
-    uint64_t began_us = rpc_work_begin(rpc);
+    /* Read the key first: the task may post again, which writes to fair_task. */
+    uint64_t client_key = rpc->fair_task.client_key;
 
+    uint64_t began_us = rpc_work_begin(rpc);
     rpc->posted->run(rpc->posted);
     rpc_work_end(rpc, began_us);
-    fair_queue_leave(turns, owner);
+
+    fair_queue_leave(queue, client_key);
     rpc_unref(rpc);
 }
 
-static void on_turn(struct sti_task *turn_task)
+static void on_posted(struct sti_task *task)
 {
-    struct rpc_call *rpc = STI_CONTAINER_OF(turn_task, struct rpc_call, fair_task.task);
-    turn_run(rpc, &rpc->api->fair_queue);
+    struct rpc_call *rpc = STI_CONTAINER_OF(task, struct rpc_call, fair_task.task);
+    run_posted(rpc, &rpc->api->fair_queue);
 }
 
-static void on_large_turn(struct sti_task *turn_task)
+static void on_posted_large(struct sti_task *task)
 {
-    struct rpc_call *rpc = STI_CONTAINER_OF(turn_task, struct rpc_call, fair_task.task);
-    turn_run(rpc, rpc->api->large);
+    struct rpc_call *rpc = STI_CONTAINER_OF(task, struct rpc_call, fair_task.task);
+    run_posted(rpc, rpc->api->large);
 }
 
-static void post(struct rpc_call *rpc, struct sti_task *task, bool large)
+static void post(struct rpc_call *rpc, struct sti_task *task, struct fair_queue *queue,
+                 void (*run)(struct sti_task *task))
 {
-    rpc_ref(rpc);
+    rpc_ref(rpc); /* until the end of run_posted */
     rpc->posted = task;
-    rpc->fair_task.task.run = large ? on_large_turn : on_turn;
+    rpc->fair_task.task.run = run;
     rpc->fair_task.client_key = client_key_of(&rpc->request);
-    fair_queue_enter(large ? rpc->api->large : &rpc->api->fair_queue, &rpc->fair_task);
+    fair_queue_enter(queue, &rpc->fair_task);
 }
 
 void rpc_post(struct rpc_call *rpc, struct sti_task *task)
 {
-    post(rpc, task, false);
+    post(rpc, task, &rpc->api->fair_queue, on_posted);
 }
 
 void rpc_post_large(struct rpc_call *rpc, struct sti_task *task)
 {
-    post(rpc, task, true);
+    post(rpc, task, rpc->api->large, on_posted_large);
 }
 
 uint64_t rpc_work_begin(const struct rpc_call *rpc)
@@ -151,7 +160,9 @@ static void response_charge(struct rpc_call *rpc, const struct sti_slice *slices
 {
     uint64_t bytes = count * sizeof *slices;
     for (size_t i = 0; i < count; i++) {
-        bytes += slices[i].owner == NULL ? slices[i].len : 0;
+        if (slices[i].owner == NULL) {
+            bytes += slices[i].len;
+        }
     }
 
     if (bytes > TINY_RESPONSE_BYTES) {
@@ -192,10 +203,10 @@ static void ending_init(struct ending *e, struct rpc_call *rpc, int code, const 
         rpc_error_text(e->text, sizeof e->text, code, err);
         rpc_error_retry(error, rpc->retry_after_ms);
 
-        if (error != NULL && rpc->leader_hint != NULL) {
-            error->leader_hint = (char *)rpc->leader_hint;
-        }
         if (error != NULL) {
+            if (rpc->leader_hint != NULL) {
+                error->leader_hint = (char *)rpc->leader_hint;
+            }
             error->other_cluster = rpc->other_cluster && code == STI_E_UNAVAILABLE;
         }
 
@@ -230,12 +241,13 @@ static void finish(struct rpc_call *rpc, struct sti_slice *slices, size_t count,
 
     pthread_mutex_lock(&rpc->mu);
     rpc->finished = true;
-    net_claim_pin(&rpc->claim, false);
+    net_claim_pin(&rpc->claim, false); /* a client that does not read may now lose the call */
     rpc_metrics_count(rpc, code, sti_slices_len(slices, count));
+
     ending_init(&ending, rpc, code, err);
     response_charge(rpc, slices, count);
-
     if (rpc->wire->finish(rpc, slices, count, &ending.status) != STI_OK) {
+        /* The transport has taken nothing over, and the call must still end. */
         for (size_t i = 0; i < count; i++) {
             sti_slice_release(&slices[i]);
         }
@@ -270,33 +282,43 @@ int rpc_check_response(struct rpc_call *rpc, size_t len, struct sti_err *err)
                            rpc->method->label, len);
     }
 
-    return len <= TINY_RESPONSE_BYTES ? STI_OK
-                                      : net_arena_check(&rpc->arena, RESPONSE_COPIES * len, err);
+    if (len <= TINY_RESPONSE_BYTES) {
+        return STI_OK;
+    }
+    return net_arena_check(&rpc->arena, RESPONSE_COPIES * len, err);
 }
 
 int rpc_charge(struct rpc_call *rpc, const ProtobufCMessage *message, struct sti_err *err)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
     int rc = rpc_check_response(rpc, len, err);
-    return rc != STI_OK || len <= SMALL_RESPONSE_BYTES
-               ? rc
-               : rpc_client_charge(rpc, RESPONSE_COPIES * len, 0, false, err);
+    if (rc != STI_OK || len <= SMALL_RESPONSE_BYTES) {
+        return rc;
+    }
+
+    /* The arena and response_charge account for the memory. Only the unread bytes are left. */
+    return rpc_client_charge(rpc, RESPONSE_COPIES * len, 0, /*made=*/false, err);
 }
 
 void rpc_respond(struct rpc_call *rpc, const ProtobufCMessage *message)
 {
-    struct sti_slice packed;
-    struct sti_err err;
-
-    int rc = rpc->method->changes ? STI_OK /* the outcome of a change is always reported */
-                                  : rpc_charge(rpc, message, &err);
-    if (rc != STI_OK) {
-        rpc_finish(rpc, rc, &err);
-    } else if (rpc_pack(&rpc->arena, message, &packed)) {
-        finish(rpc, &packed, 1, STI_OK, NULL);
-    } else {
-        rpc_no_memory(rpc);
+    /* The outcome of a change is always reported: a refusal would say that nothing was done. */
+    if (!rpc->method->changes) {
+        struct sti_err err;
+        int rc = rpc_charge(rpc, message, &err);
+        if (rc != STI_OK) {
+            rpc_finish(rpc, rc, &err);
+            return;
+        }
     }
+
+    struct sti_slice packed;
+    if (!rpc_pack(&rpc->arena, message, &packed)) {
+        rpc_no_memory(rpc);
+        return;
+    }
+
+    finish(rpc, &packed, 1, STI_OK, NULL);
 }
 
 void rpc_stream_end(struct rpc_call *rpc, int code, const struct sti_err *err)
@@ -313,6 +335,7 @@ void rpc_stream_end(struct rpc_call *rpc, int code, const struct sti_err *err)
     }
     pthread_mutex_unlock(&rpc->mu);
 
+    /* Outside of the lock, which the last reference destroys. */
     if (open) {
         rpc_unref(rpc);
     }
@@ -329,6 +352,7 @@ int rpc_send(struct rpc_call *rpc, struct sti_slice *slices, size_t count)
 {
     uint64_t len = sti_slices_len(slices, count);
 
+    /* Charge first: rpc_sent gives the charge back, and may run at once on another thread. */
     response_charge(rpc, slices, count);
     int rc = rpc->wire->send(rpc, slices, count);
     if (rc != STI_OK) {
@@ -356,35 +380,43 @@ bool rpc_pack(struct net_arena *arena, const ProtobufCMessage *message, struct s
 
 void *rpc_list_add(struct rpc_list *list, size_t size)
 {
-    void **rows = list->rows;
-    if (list->count == list->capacity &&
-        (rows = (void **)net_arena_alloc(list->arena, list->capacity * 2 + 4, sizeof *rows)) !=
-            NULL) {
-        for (size_t i = 0; i < list->count; i++) {
-            rows[i] = list->rows[i];
+    if (list->count == list->capacity) {
+        /* An arena cannot resize. The old array stays in it until the arena is freed. */
+        size_t capacity = list->capacity * 2 + 4;
+        void **grown = (void **)net_arena_alloc(list->arena, capacity, sizeof *grown);
+        if (grown == NULL) {
+            list->no_memory = true;
+            return NULL;
         }
-        list->rows = rows;
-        list->capacity = list->capacity * 2 + 4;
+
+        for (size_t i = 0; i < list->count; i++) {
+            grown[i] = list->rows[i];
+        }
+        list->rows = grown;
+        list->capacity = capacity;
     }
 
-    void *row = rows == NULL ? NULL : net_arena_alloc(list->arena, 1, size);
-    if (row != NULL) {
-        rows[list->count++] = row;
+    void *entry = net_arena_alloc(list->arena, 1, size);
+    if (entry == NULL) {
+        list->no_memory = true;
+        return NULL;
     }
 
-    list->no_memory |= row == NULL;
-    return row;
+    list->rows[list->count++] = entry;
+    return entry;
 }
 
 char *rpc_list_text(struct rpc_list *list, const char *text)
 {
     size_t len = strlen(text);
     char *copy = net_arena_strndup(list->arena, text, len);
-    if (copy != NULL) {
-        rpc_text_repair((uint8_t *)copy, len);
+    if (copy == NULL) {
+        list->no_memory = true;
+        return NULL;
     }
 
-    list->no_memory |= copy == NULL;
+    /* Protobuf libraries refuse a whole message if one of its strings is not UTF-8. */
+    rpc_text_repair((uint8_t *)copy, len);
     return copy;
 }
 
@@ -409,11 +441,13 @@ static void *unpack(struct net_arena *arena, const struct rpc_payload *payload,
         return NULL;
     }
 
+    /* A field takes as little as two bytes on the wire, and far more once it is decoded. */
     size_t fields_max = public ? RPC_PUBLIC_FIELDS_MAX : REQUEST_FIELDS_MAX;
     if (net_arena_check(arena, len + MIN(len / 2, fields_max) * FIELD_BYTES, err) != STI_OK) {
         return NULL;
     }
 
+    /* protobuf-c needs the message in one piece. */
     const uint8_t *data = spans[0].data;
     if (count != 1) {
         uint8_t *copy = net_arena_alloc_raw(arena, (size_t)len);
@@ -425,6 +459,7 @@ static void *unpack(struct net_arena *arena, const struct rpc_payload *payload,
         data = copy;
     }
 
+    /* protobuf-c has no limit on the fields that it allocates. */
     if (rpc_wire_check(type, data, (size_t)len, fields_max, err) != STI_OK) {
         return NULL;
     }

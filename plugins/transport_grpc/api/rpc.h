@@ -82,7 +82,7 @@ struct rpc_method {
 
 enum { RPC_METHODS = 52, RPC_NESTED_METHOD = RPC_METHODS - 2 /* counts all nested calls */ };
 extern const struct rpc_method rpc_methods[RPC_METHODS];
-/* @return the last row if there is no such method */
+/* @return the last entry of rpc_methods if there is no such method */
 const struct rpc_method *rpc_method_of(const char *path);
 
 /* The metrics of one method. A counter of `requests` is registered when its code first occurs. */
@@ -119,13 +119,13 @@ struct rpc_api {
 
     char trace_zero[33]; /* the generated trace id with the number 0; its first half is random */
     _Atomic uint64_t trace_number;
-    atomic_bool draining;         /* answer broker calls with UNAVAILABLE */
+    atomic_bool draining;         /* refuse broker calls with UNAVAILABLE */
     atomic_bool ended;            /* end every stream */
     atomic_uint active;           /* calls in progress */
     atomic_uint streams;          /* health watches and reflection streams among them */
     struct fair_queue fair_queue; /* see rpc_post */
-    struct fair_queue
-        *large; /* the broker's queue, or else `fair_queue`. Constant from rpc_start on */
+    /* The broker's queue for large batches, or else `fair_queue`. Constant from rpc_start on. */
+    struct fair_queue *large;
     pthread_mutex_t wait_mu;
     pthread_cond_t wait_cond; /* signalled when `active` falls */
     atomic_bool waiting;      /* a thread waits on wait_cond */
@@ -149,8 +149,8 @@ struct rpc_api {
 /* ---- rpc.c: the call object ---- */
 void rpc_ref(struct rpc_call *rpc);
 void rpc_unref(struct rpc_call *rpc);
-/* Run long work of a call on the executor, when its client has a turn. The call is kept until the
- * task has returned. It may post again once the task has started. */
+/* Run long work of a call on the executor, through the fair queue. The call is kept until the task
+ * has returned. It may post again once the task has started. */
 void rpc_post(struct rpc_call *rpc, struct sti_task *task);
 /* As rpc_post, for a task that decompresses a large batch. A node runs one at a time. */
 void rpc_post_large(struct rpc_call *rpc, struct sti_task *task);
@@ -209,16 +209,16 @@ void rpc_payload_release(struct rpc_payload *payload);
 /* Give back the charge for the messages that the transport has sent. */
 void rpc_response_release(struct rpc_call *rpc);
 
-/* The rows of a repeated field whose length is not known in advance. Set `arena` first. */
+/* The entries of a repeated field whose length is not known in advance. Set `arena` first. */
 struct rpc_list {
     struct net_arena *arena;
     void **rows;
     size_t count, capacity;
     bool no_memory; /* one of the next two functions has returned NULL */
 };
-/* Add a zeroed row. @return NULL if memory has run out */
+/* Add a zeroed entry. @return NULL if memory has run out */
 void *rpc_list_add(struct rpc_list *list, size_t size);
-/* Copy a text for a row, as valid UTF-8. @return NULL if memory has run out */
+/* Copy a text for an entry, as valid UTF-8. @return NULL if memory has run out */
 char *rpc_list_text(struct rpc_list *list, const char *text);
 
 /* ---- handlers/topics.c */
@@ -265,7 +265,7 @@ int rpc_client_enter(struct rpc_call *rpc, uint64_t address, struct sti_err *err
 void rpc_client_close(struct rpc_call *rpc);
 /* Count the call as a waiting fetch until it is closed. @return STI_OK, STI_E_THROTTLED */
 int rpc_client_wait(struct rpc_call *rpc, struct sti_err *err);
-/* Charge a response of `bytes` to the client's share until it has been sent. A call has one such
+/* Count a response of `bytes` as unread by the client until it has been sent. A call has one such
  * response at a time. A client's first response is always accepted. Another call for the same
  * response, with the same `made`, raises the charge to `bytes`; after a refusal the old one stays.
  * @param max_bytes  as for net_unread_charge
@@ -368,8 +368,7 @@ void rpc_produce_stream_handle(struct rpc_call *rpc);
 void rpc_produce_stream_received(struct rpc_call *rpc);
 void rpc_produce_stream_sent(struct rpc_call *rpc);
 void rpc_produce_stream_closed(struct rpc_call *rpc);
-/* Stop reading, answer the requests in progress, and end with the error of rpc_context_continues.
- */
+/* Stop reading, finish the requests in progress, and end as rpc_context_continues says. */
 void rpc_produce_stream_drain(struct rpc_call *rpc);
 
 /* Calls that are served by a job (forward/async_call.h), and their events. */

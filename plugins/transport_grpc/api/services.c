@@ -33,6 +33,7 @@ int rpc_new(const struct sti_host *host, const struct rpc_conf *conf, const stru
 
     net_memory_init(&api->memory, host, conf->memory_bytes_max);
     rpc_clients_init(api);
+
     pthread_mutex_init(&api->wait_mu, NULL);
     fair_queue_init_cpu(&api->fair_queue, host);
     api->large = &api->fair_queue;
@@ -56,9 +57,11 @@ void rpc_free(struct rpc_api *api)
     pthread_cond_destroy(&api->wait_cond);
     fair_queue_fini(&api->fair_queue);
     pthread_mutex_destroy(&api->wait_mu);
+
     rpc_watches_free(api);
     rpc_members_free(api);
     rpc_links_free(api);
+
     net_claims_fini(&api->claims);
     net_memory_fini(&api->memory);
     sti_work_free(api->sweeping);
@@ -77,6 +80,7 @@ static void end_if_revoked(struct rpc_call *rpc)
 
 static void sweep_arm(struct rpc_api *api)
 {
+    /* rpc_end sets `ended` and cancels the timer under this lock, so no timer outlives it. */
     pthread_mutex_lock(&api->wait_mu);
     if (api->auth && !atomic_load(&api->ended)) {
         sti_work_begin(api->sweeping);
@@ -91,6 +95,7 @@ static void sweep_run(struct sti_task *task)
     struct rpc_api *api = STI_CONTAINER_OF(task, struct rpc_api, sweep.task);
     rpc_delayed_each(api, end_if_revoked);
     rpc_sweep_credentials(api);
+
     sweep_arm(api);
     sti_work_end(api->sweeping);
 }
@@ -122,29 +127,36 @@ int rpc_start(struct rpc_api *api, struct sti_err *err)
     const struct sti_host *host = api->host;
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
                         &api->broker, err);
-    struct sti_binding provider;
 
-    if (host->bind(host->ctx, LARGE_BATCHES_ID, NULL, LARGE_BATCHES_MAJOR, 0, &provider, NULL) ==
-        STI_OK) {
+    /* With the broker's queue, all listeners together decompress one large batch at a time. */
+    struct sti_binding provider;
+    int found =
+        host->bind(host->ctx, LARGE_BATCHES_ID, NULL, LARGE_BATCHES_MAJOR, 0, &provider, NULL);
+    if (found == STI_OK) {
         api->large = ((const struct large_batches *)provider.vtable)->queue(provider.self);
     }
 
     host->each(host->ctx, STI_AUTH_ID, on_auth, api);
     api->sweep.task.run = sweep_run;
+    if (rc != STI_OK) {
+        return rc;
+    }
 
-    if (rc == STI_OK && api->auth) {
+    /* The broker refuses a configuration in which no administrator could log in. */
+    if (api->auth) {
         rc = rpc_broker(api)->offer(api->broker.self, offers(&api), err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
 
-    if (rc == STI_OK) {
-        unsigned long long random;
-        host->random(host->ctx, &random, sizeof random);
-        (void)snprintf(api->trace_zero, sizeof api->trace_zero, "%016llx%016x", random, 0u);
-        rpc_metrics_init(api);
-        rpc_advertised_init(api);
-    }
+    unsigned long long random;
+    host->random(host->ctx, &random, sizeof random);
+    (void)snprintf(api->trace_zero, sizeof api->trace_zero, "%016llx%016x", random, 0u);
 
-    return rc;
+    rpc_metrics_init(api);
+    rpc_advertised_init(api);
+    return STI_OK;
 }
 
 void rpc_listening(struct rpc_api *api, int port)
@@ -157,6 +169,7 @@ void rpc_listening(struct rpc_api *api, int port)
     address_format(address, sizeof address, conf->host, port);
     int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
     atomic_store(&api->advertised_port, advertised);
+
     sweep_arm(api);
     rpc_clients_publish(api);
 
@@ -182,6 +195,7 @@ static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
         return sti_err_set(err, STI_E_PRECONDITION, "%s has not started", api->host->instance);
     }
 
+    /* An empty host stands for the one that the client has dialed, if the broker is new enough. */
     bool dialed = api->advertise_dialed && api->broker.vtable->minor >= STI_BROKER_MINOR_DIALED;
     out->host = dialed ? "" : api->advertised_host;
     out->port = port;
@@ -217,6 +231,7 @@ void rpc_active_drop(struct rpc_api *api, const struct rpc_method *method)
         (void)atomic_fetch_sub(&api->streams, 1);
     }
 
+    /* Each call ends here, so the common lock is taken only during a shutdown. */
     if (!atomic_load(&api->waiting)) {
         (void)atomic_fetch_sub(&api->active, 1);
         return;
@@ -275,12 +290,14 @@ int rpc_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     atomic_store(&api->draining, true);
     rpc_watches_notify(api);
     rpc_delayed_each(api, drain);
-    deadline_ms /= RPC_STOP_PART;
 
-    if (!wait_for(api, false, now_us + (uint64_t)deadline_ms * 500u)) {
+    /* Calls get half of the time to end by themselves. Then the remaining streams are cut. */
+    deadline_ms /= RPC_STOP_PART;
+    uint64_t timeout_us = (uint64_t)deadline_ms * 1000u;
+    if (!wait_for(api, /*streams_too=*/false, now_us + timeout_us / 2)) {
         rpc_delayed_each(api, cut);
     }
-    if (!wait_for(api, false, now_us + (uint64_t)deadline_ms * 1000u)) {
+    if (!wait_for(api, /*streams_too=*/false, now_us + timeout_us)) {
         return sti_err_set(err, STI_E_TIMED_OUT, "%u calls were not answered within %u ms",
                            atomic_load(&api->active) - atomic_load(&api->streams), deadline_ms);
     }
@@ -295,6 +312,7 @@ void rpc_end(struct rpc_api *api)
     pthread_mutex_lock(&api->wait_mu);
     atomic_store(&api->ended, true);
 
+    /* A timer that has already fired ends its work by itself, and rpc_wait waits for that. */
     if (api->host->timer_cancel(api->host->ctx, &api->sweep)) {
         sti_work_end(api->sweeping);
     }
@@ -308,7 +326,8 @@ void rpc_end(struct rpc_api *api)
 
 int rpc_wait(struct rpc_api *api, uint32_t deadline_ms, struct sti_err *err)
 {
-    if (!wait_for(api, true, sti_now_us(api->host) + (uint64_t)deadline_ms * 1000u)) {
+    uint64_t until_us = sti_now_us(api->host) + (uint64_t)deadline_ms * 1000u;
+    if (!wait_for(api, /*streams_too=*/true, until_us)) {
         return sti_err_set(err, STI_E_TIMED_OUT, "%u calls did not end within %u ms",
                            atomic_load(&api->active), deadline_ms);
     }

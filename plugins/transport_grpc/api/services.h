@@ -80,7 +80,7 @@ struct rpc_wire {
 
 /* ---- options --------------------------------------------------------------------------------- */
 
-/* The options of both gRPC transports; plugin.h has their rows. This is the first member of a
+/* The options of both gRPC transports; plugin.h describes them. This is the first member of a
  * transport's own options. */
 struct rpc_conf {
     const char *host;
@@ -144,7 +144,7 @@ struct rpc_call {
     const char *leader_hint; /* for the call's error: "host:port" in the arena, or NULL */
     uint64_t responded_us;   /* when the transport got the response; 0: not yet */
     struct net_arena arena;  /* has the reference to the client's account, once it is admitted */
-    struct net_arena_mark admitted;  /* what a unary call keeps of its arena once it is answered */
+    struct net_arena_mark admitted;  /* what a unary call keeps of its arena after its response */
     _Atomic uint64_t response_bytes; /* charged for the transport's copy of a message */
     struct rpc_payload payload;
     void *state;             /* the handler's state, in the arena */
@@ -185,7 +185,7 @@ bool rpc_may_gather(const struct rpc_call *rpc);
 /* The transport will end the call, because it has no memory for its messages. */
 void rpc_throttled(struct rpc_call *rpc, const struct sti_err *err);
 /* The client takes long to send or read messages. End the call if its credentials were revoked: it
- * could otherwise keep the shares of its user for ever. */
+ * could otherwise count towards the limits of its user for ever. */
 void rpc_lingers(struct rpc_call *rpc);
 /* The event that wire->later requested. */
 void rpc_later(struct rpc_call *rpc);

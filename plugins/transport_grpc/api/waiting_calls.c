@@ -2,7 +2,7 @@
  * them. The lists are sharded by connection, so that no lock is shared by all fetches.
  *
  * A transport that does not report slow calls has a second list, of all authenticated calls.
- * Without it, a call could keep the shares of its user for ever after its token was revoked.
+ * Without it, a call with a revoked token could count towards the limits of its user for ever.
  */
 #include <stdlib.h>
 
@@ -29,14 +29,20 @@ void rpc_delayed_remove(struct rpc_call *rpc)
 static void list_each(struct rpc_shard *shard, struct list *list, size_t node_pos,
                       void (*visit)(struct rpc_call *rpc))
 {
-    size_t count = 0, n = 0;
+    size_t count = 0;
 
     pthread_mutex_lock(&shard->mu);
     for (struct list_node *node = list_first(list); node != NULL; node = list_next(list, node)) {
         count++;
     }
+    if (count == 0) {
+        pthread_mutex_unlock(&shard->mu);
+        return;
+    }
 
-    struct rpc_call **rpcs = count == 0 ? NULL : (struct rpc_call **)xcalloc(count, sizeof(void *));
+    /* A visit may end its call, which takes this lock. So the visits use a copy of the list. */
+    struct rpc_call **rpcs = (struct rpc_call **)xcalloc(count, sizeof(void *));
+    size_t n = 0;
     for (struct list_node *node = list_first(list); n < count; node = list_next(list, node)) {
         rpcs[n] = (struct rpc_call *)(void *)((char *)node - node_pos);
         rpc_ref(rpcs[n++]);
@@ -77,7 +83,13 @@ void rpc_unwatch_credentials(struct rpc_call *rpc)
 static void cut_if_revoked(struct rpc_call *rpc)
 {
     struct sti_err err = {0};
-    if (rpc_context_recheck(rpc, &err) != STI_OK && ++rpc->revoked_sweeps == RPC_REVOKED_SWEEPS) {
+    if (rpc_context_recheck(rpc, &err) == STI_OK) {
+        return;
+    }
+
+    /* A call that was admitted with valid credentials gets some time to finish. */
+    rpc->revoked_sweeps++;
+    if (rpc->revoked_sweeps == RPC_REVOKED_SWEEPS) {
         err.traits |= STI_TRAIT_INDEFINITE; /* the call may have had an effect */
         rpc_cut(rpc, err.code, &err);
     }

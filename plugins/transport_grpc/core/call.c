@@ -51,9 +51,12 @@ void grpccore_call_settle(struct grpccore_call *call)
     pthread_mutex_lock(&call->mu);
     call->pending--;
     bool closed = call->gone && call->pending == 0 && !call->closed;
-    call->closed = call->closed || closed;
+    if (closed) {
+        call->closed = true;
+    }
     pthread_mutex_unlock(&call->mu);
 
+    /* Outside of the lock, because this may free the call. */
     if (closed) {
         rpc_closed(&call->rpc);
     }
@@ -83,7 +86,9 @@ static void on_done(struct grpccore_tag *tag, bool ok)
     (void)ok;
 
     pthread_mutex_lock(&call->mu);
-    call->gone = call->gone || tag == call->close_tag;
+    if (tag == call->close_tag) {
+        call->gone = true;
+    }
     pthread_mutex_unlock(&call->mu);
     grpccore_call_settle(call);
 }
@@ -133,11 +138,14 @@ static void deliver(struct grpccore_call *call, grpc_byte_buffer *buffer)
     struct message *message = malloc(sizeof *message + (count + 1) * sizeof message->slices[0]);
     bool compressed = buffer->data.raw.compression != GRPC_COMPRESS_NONE;
     if (message == NULL || compressed || !grpc_byte_buffer_reader_init(&reader, buffer)) {
-        (void)grpc_call_cancel_with_status(
-            call->call, compressed ? GRPC_STATUS_UNIMPLEMENTED : GRPC_STATUS_RESOURCE_EXHAUSTED,
-            compressed ? "UNSUPPORTED: the message is compressed; compress the record batch instead"
-                       : "NO_MEMORY: no memory for a request",
-            NULL);
+        grpc_status_code code = GRPC_STATUS_RESOURCE_EXHAUSTED;
+        const char *reason = "NO_MEMORY: no memory for a request";
+        if (compressed) {
+            code = GRPC_STATUS_UNIMPLEMENTED;
+            reason = "UNSUPPORTED: the message is compressed; compress the record batch instead";
+        }
+
+        (void)grpc_call_cancel_with_status(call->call, code, reason, NULL);
         free(message);
         grpc_byte_buffer_destroy(buffer);
         return;
@@ -146,13 +154,15 @@ static void deliver(struct grpccore_call *call, grpc_byte_buffer *buffer)
     sti_shared_init(&message->shared, message_last);
     message->buffer = buffer;
 
+    /* Nothing is copied: the slices point into the buffer, and the last of them frees it. */
     while (n < count && grpc_byte_buffer_reader_peek(&reader, &slice) != 0) {
         message->slices[n++] = sti_shared_slice(&message->shared, GRPC_SLICE_START_PTR(*slice),
                                                 GRPC_SLICE_LENGTH(*slice));
     }
-
     grpc_byte_buffer_reader_destroy(&reader);
-    if (n == 0) { /* an empty message */
+
+    /* An empty message needs a slice too: no slices would mean the end of the stream. */
+    if (n == 0) {
         message->slices[n++] = sti_shared_slice(&message->shared, "", 0);
     }
 
@@ -166,6 +176,7 @@ static void on_read(struct grpccore_tag *tag, bool ok)
     grpc_byte_buffer *buffer = call->received;
     (void)ok;
 
+    /* Clear it first, because the services may ask for the next message at once. */
     call->received = NULL;
     deliver(call, buffer);
     grpccore_call_settle(call);
@@ -197,6 +208,7 @@ void grpccore_call_arrived(struct grpccore_call *call)
         deliver(call, buffer);
     }
 
+    /* A call that has already finished has asked for its end in the same batch. */
     pthread_mutex_lock(&call->mu);
     if (call->close_tag == NULL) {
         grpc_op op = close_op(call, &call->tag_close);
@@ -216,19 +228,27 @@ static void slice_unref(void *owner)
 /* Build a gRPC buffer from slices. @return NULL if memory has run out; nothing was taken over */
 static grpc_byte_buffer *buffer_of(struct sti_slice *slices, size_t count)
 {
-    grpc_slice some[SLICES_INLINE], *all = some;
-    if (count > SLICES_INLINE && (all = malloc(count * sizeof *all)) == NULL) {
-        return NULL;
+    grpc_slice some[SLICES_INLINE];
+    grpc_slice *all = some;
+    if (count > SLICES_INLINE) {
+        all = malloc(count * sizeof *all);
+        if (all == NULL) {
+            return NULL;
+        }
     }
 
     for (size_t i = 0; i < count; i++) {
         struct sti_slice *slice = &slices[i];
-        all[i] = slice->owner == NULL
-                     ? grpc_slice_from_copied_buffer((const char *)slice->data, (size_t)slice->len)
-                     : grpc_slice_new_with_user_data((void *)(uintptr_t)slice->data,
-                                                     (size_t)slice->len, slice_unref, slice->owner);
+        if (slice->owner == NULL) {
+            /* Borrowed bytes are valid only until the caller returns. */
+            all[i] = grpc_slice_from_copied_buffer((const char *)slice->data, (size_t)slice->len);
+        } else {
+            all[i] = grpc_slice_new_with_user_data((void *)(uintptr_t)slice->data,
+                                                   (size_t)slice->len, slice_unref, slice->owner);
+        }
     }
 
+    /* The buffer takes references of its own. */
     grpc_byte_buffer *buffer = grpc_raw_byte_buffer_create(all, count);
     for (size_t i = 0; i < count; i++) {
         grpc_slice_unref(all[i]);
@@ -240,7 +260,8 @@ static grpc_byte_buffer *buffer_of(struct sti_slice *slices, size_t count)
     return buffer;
 }
 
-/* @locks call->mu held */
+/* Add the operation that sends the headers, unless they were sent.
+ * @return the number of operations added @locks call->mu held */
 static size_t metadata_op(struct grpccore_call *call, grpc_op *op)
 {
     if (call->metadata_sent) {
@@ -273,6 +294,7 @@ static void on_sent(struct grpccore_tag *tag, bool ok)
     grpc_byte_buffer_destroy(call->sending);
     call->sending = NULL;
 
+    /* After a failure the call is over, and the services learn that from rpc_closed. */
     if (ok) {
         rpc_sent(&call->rpc);
     }
@@ -301,6 +323,7 @@ static int wire_send(struct rpc_call *rpc, struct sti_slice *slices, size_t coun
     }
     pthread_mutex_unlock(&call->mu);
 
+    /* The slices were taken over, so they must be released even though nothing was sent. */
     if (!open) {
         grpc_byte_buffer_destroy(buffer);
     }
@@ -325,6 +348,7 @@ static void finish(struct grpccore_call *call, grpc_byte_buffer *last,
         trailers[count].value = grpc_slice_from_copied_buffer(trailer->value, trailer->value_len);
     }
 
+    /* All goes into one batch, so that a quick unary call needs only one more event. */
     size_t n = metadata_op(call, ops);
     if (last != NULL) {
         ops[n].op = GRPC_OP_SEND_MESSAGE;
@@ -342,8 +366,8 @@ static void finish(struct grpccore_call *call, grpc_byte_buffer *last,
     }
 
     start(call, ops, n, &call->tag_finish, on_done);
-    grpc_slice_unref(details);
 
+    grpc_slice_unref(details);
     for (size_t i = 0; i < count; i++) {
         grpc_slice_unref(trailers[i].key);
         grpc_slice_unref(trailers[i].value);
@@ -354,15 +378,18 @@ static int wire_finish(struct rpc_call *rpc, struct sti_slice *slices, size_t co
                        const struct h2_status *status)
 {
     struct grpccore_call *call = (struct grpccore_call *)(void *)rpc;
-    grpc_byte_buffer *last = count == 0 ? NULL : buffer_of(slices, count);
-    if (count > 0 && last == NULL) {
-        return STI_E_NO_MEMORY;
+
+    grpc_byte_buffer *last = NULL;
+    if (count > 0) {
+        last = buffer_of(slices, count);
+        if (last == NULL) {
+            return STI_E_NO_MEMORY;
+        }
     }
 
     pthread_mutex_lock(&call->mu);
     bool open = !call->closed && !call->finished;
     call->finished = true;
-
     if (open) {
         finish(call, last, status);
     }

@@ -15,13 +15,17 @@ static struct tls *log_tls;             /* @locks mu */
 
 static void core_log(gpr_log_func_args *args)
 {
-    int level = args->severity == GPR_LOG_SEVERITY_ERROR  ? STI_LOG_WARN
-                : args->severity == GPR_LOG_SEVERITY_INFO ? STI_LOG_INFO
-                                                          : STI_LOG_DEBUG;
+    /* gRPC also logs the faults of clients as errors, which for the node are only warnings. */
+    int level = STI_LOG_DEBUG;
+    if (args->severity == GPR_LOG_SEVERITY_ERROR) {
+        level = STI_LOG_WARN;
+    } else if (args->severity == GPR_LOG_SEVERITY_INFO) {
+        level = STI_LOG_INFO;
+    }
+
     const char *slash = strrchr(args->file, '/');
 
     pthread_mutex_lock(&mu);
-
     /* This line is all that gRPC reports of a failed handshake: no address, no listener. */
     if (log_tls != NULL && strstr(args->message, "Handshake failed") == args->message) {
         tls_refused(log_tls, NULL, NULL, args->message);

@@ -35,14 +35,13 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     t->conf = conf;
 
     int rc = tls_new(host, tls, TLS_PORT_GRPC, &t->tls, err);
-    if (rc == STI_OK) {
-        rc = rpc_new(host, conf, &grpccore_wire, &t->api, err);
+    if (rc != STI_OK) {
+        goto fail;
     }
 
+    rc = rpc_new(host, conf, &grpccore_wire, &t->api, err);
     if (rc != STI_OK) {
-        tls_free(t->tls);
-        free(t);
-        return rc;
+        goto fail;
     }
 
     pthread_mutex_init(&t->poll_mu, NULL);
@@ -52,13 +51,22 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 
     *self = t;
     return STI_OK;
+
+fail:
+    tls_free(t->tls);
+    free(t);
+    return rc;
 }
 
 static int reload(void *self, const void *conf, struct sti_err *err)
 {
     struct grpccore_transport *t = self;
     const struct tls_conf *tls = &((const struct rpc_conf *)conf)->tls;
-    return tls_has_crl(tls) ? refuse_crl(err) : tls_reload(t->tls, tls, err);
+
+    if (tls_has_crl(tls)) {
+        return refuse_crl(err);
+    }
+    return tls_reload(t->tls, tls, err);
 }
 
 static void destroy(void *self)

@@ -36,6 +36,7 @@ void grpccore_peer_of(grpc_call *call, char out[GRPCCORE_PEER_MAX + 1])
 
 uint64_t grpccore_connection_id(const struct grpccore_transport *t, const char *peer)
 {
+    /* gRPC has no id for a connection, but the client's address and port identify it. */
     return hash64_text(HASH64_INIT, peer) ^ hash64_text(HASH64_INIT, t->host->instance);
 }
 
@@ -48,19 +49,22 @@ static uint64_t address_id(const char *peer)
 
 static uint64_t deadline_us(const struct grpccore_call *call)
 {
-    gpr_timespec at = gpr_convert_clock_type(
-        call->slot == GRPCCORE_SLOT_ANY ? call->details.deadline : call->deadline,
-        GPR_CLOCK_MONOTONIC);
+    enum { YEAR_S = 365 * 86400 };
+
+    gpr_timespec given = call->slot == GRPCCORE_SLOT_ANY ? call->details.deadline : call->deadline;
+
+    /* gRPC's clock is not the node's, so only the time that is left can be carried over. */
+    gpr_timespec at = gpr_convert_clock_type(given, GPR_CLOCK_MONOTONIC);
     gpr_timespec left = gpr_time_sub(at, gpr_now(GPR_CLOCK_MONOTONIC));
     uint64_t now_us = sti_now_us(call->t->host);
 
-    if (gpr_time_cmp(at, gpr_inf_future(GPR_CLOCK_MONOTONIC)) == 0 || left.tv_sec > 365 * 86400) {
+    if (gpr_time_cmp(at, gpr_inf_future(GPR_CLOCK_MONOTONIC)) == 0 || left.tv_sec > YEAR_S) {
         return UINT64_MAX;
     }
-
-    return left.tv_sec < 0
-               ? now_us
-               : now_us + (uint64_t)left.tv_sec * 1000000u + (uint64_t)left.tv_nsec / 1000u;
+    if (left.tv_sec < 0) {
+        return now_us;
+    }
+    return now_us + (uint64_t)left.tv_sec * 1000000u + (uint64_t)left.tv_nsec / 1000u;
 }
 
 /* The headers that the services read. */
@@ -90,7 +94,8 @@ static void copy_text(char out[TEXT_MAX], grpc_slice from)
 bool grpccore_call_begin(struct grpccore_call *call, const char *peer, uint64_t connection)
 {
     struct h2_header headers[HEADERS_MAX];
-    char path[TEXT_MAX], authority[TEXT_MAX];
+    char path[TEXT_MAX];
+    char authority[TEXT_MAX];
     struct tls_names names;
 
     if (!grpccore_certificate_names(call, peer, &names)) {
@@ -111,6 +116,7 @@ bool grpccore_call_begin(struct grpccore_call *call, const char *peer, uint64_t 
         .encrypted = call->t->tls != NULL,
         .certificate_name = names.name[0] != '\0' ? names.name : NULL,
         .certificate_subject = names.subject};
+
     call->pending = 1; /* until grpccore_call_arrived is done with it */
     rpc_begin(call->t->api, &call->rpc, &request);
     return true;

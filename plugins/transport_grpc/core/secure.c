@@ -16,10 +16,13 @@ static grpc_ssl_certificate_config_reload_status fetch(void *arg,
                                                        grpc_ssl_server_certificate_config **config)
 {
     struct grpccore_transport *t = arg;
+
     *config = NULL;
     tls_texts(t->tls, &t->tls_version, config_make, config);
-    return *config != NULL ? GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_NEW
-                           : GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_UNCHANGED;
+    if (*config == NULL) {
+        return GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_UNCHANGED;
+    }
+    return GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_NEW;
 }
 
 grpc_server_credentials *grpccore_credentials(struct grpccore_transport *t)
@@ -65,9 +68,12 @@ bool grpccore_certificate_names(const struct grpccore_call *call, const char *pe
         out->name[name->value_length] = '\0';
     }
 
+    /* A client may come without a certificate. If it has one, that must give it a name. */
     const grpc_auth_property *pem = property(context, GRPC_X509_PEM_CERT_PROPERTY_NAME);
-    bool ok = pem == NULL || (out->name[0] != '\0' &&
-                              tls_subject_of_pem(pem->value, pem->value_length, out->subject));
+    bool ok = pem == NULL;
+    if (pem != NULL && out->name[0] != '\0') {
+        ok = tls_subject_of_pem(pem->value, pem->value_length, out->subject);
+    }
     grpc_auth_context_release(context);
 
     if (!ok) {

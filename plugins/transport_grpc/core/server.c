@@ -34,13 +34,13 @@ const char *const grpccore_paths[GRPCCORE_SLOT_ANY] = {"/streamit.v1.StreamIt/Pr
                                                        "/streamit.v1.StreamIt/Fetch"};
 
 struct args {
-    grpc_arg rows[ARGS_MAX];
+    grpc_arg entries[ARGS_MAX];
     size_t count;
 };
 
 static void arg_add(struct args *args, const char *key, int64_t value)
 {
-    grpc_arg *arg = &args->rows[args->count++];
+    grpc_arg *arg = &args->entries[args->count++];
     arg->type = GRPC_ARG_INTEGER;
     arg->key = (char *)key;
     arg->value.integer = value > INT32_MAX ? INT32_MAX : (int)value;
@@ -52,14 +52,19 @@ static grpc_server *server_new(const struct grpccore_transport *t)
     struct args args = {.count = 0};
     grpc_resource_quota *quota = NULL;
 
+    /* With gRPC's default, a second node could open the same port and take half of the clients. */
     arg_add(&args, "grpc.so_reuseport", 0);
+
     arg_add(&args, GRPC_ARG_MAX_RECEIVE_MESSAGE_LENGTH,
             conf->max_message_bytes + RPC_MESSAGE_SLACK_BYTES + REFUSED_BYTES);
     arg_add(&args, GRPC_ARG_HTTP2_MAX_FRAME_SIZE, FRAME_BYTES);
     arg_add(&args, GRPC_ARG_MAX_CONCURRENT_STREAMS, conf->max_concurrent_streams);
+
+    /* Producers compress their batches, and `deliver` refuses compressed messages. */
     arg_add(&args, GRPC_ARG_ENABLE_PER_MESSAGE_COMPRESSION, 0);
     arg_add(&args, GRPC_ARG_ENABLE_PER_MESSAGE_DECOMPRESSION, 0);
     arg_add(&args, GRPC_ARG_ENABLE_CHANNELZ, 0);
+
     arg_add(&args, GRPC_ARG_KEEPALIVE_TIME_MS, conf->keepalive_ms);
     arg_add(&args, GRPC_ARG_KEEPALIVE_TIMEOUT_MS, conf->keepalive_timeout_ms);
     arg_add(&args, GRPC_ARG_KEEPALIVE_PERMIT_WITHOUT_CALLS, 1);
@@ -75,14 +80,15 @@ static grpc_server *server_new(const struct grpccore_transport *t)
         quota = grpc_resource_quota_create(t->host->instance);
         grpc_resource_quota_resize(quota,
                                    pool_total(t->host, POOL_REQUESTS, conf->memory_bytes_max));
-        grpc_arg *arg = &args.rows[args.count++];
+
+        grpc_arg *arg = &args.entries[args.count++];
         arg->type = GRPC_ARG_POINTER;
         arg->key = (char *)GRPC_ARG_RESOURCE_QUOTA;
         arg->value.pointer.p = quota;
         arg->value.pointer.vtable = grpc_resource_quota_arg_vtable();
     }
 
-    grpc_channel_args channel_args = {args.count, args.rows};
+    grpc_channel_args channel_args = {args.count, args.entries};
     grpc_server *server = grpc_server_create(&channel_args, NULL);
 
     if (quota != NULL) {
@@ -94,14 +100,20 @@ static grpc_server *server_new(const struct grpccore_transport *t)
 /* gRPC does not report why it cannot listen, so bind the port here to get the reason. */
 static int port_refused(const struct rpc_conf *conf, const char *address, struct sti_err *err)
 {
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE}, *found = NULL;
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE};
+    struct addrinfo *found = NULL;
     char port[16];
-    int reason = EADDRNOTAVAIL, fd = -1;
+    int reason = EADDRNOTAVAIL;
+    int fd = -1;
 
     (void)snprintf(port, sizeof port, "%d", (int)conf->port);
     if (getaddrinfo(conf->host, port, &hints, &found) == 0) {
         fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-        reason = fd < 0 || bind(fd, found->ai_addr, found->ai_addrlen) != 0 ? errno : EADDRINUSE;
+        if (fd < 0 || bind(fd, found->ai_addr, found->ai_addrlen) != 0) {
+            reason = errno;
+        } else {
+            reason = EADDRINUSE; /* most likely, the port has just become free */
+        }
         freeaddrinfo(found);
     }
 
@@ -122,7 +134,11 @@ static int port_open(struct grpccore_transport *t, struct sti_err *err)
     grpc_server_credentials *credentials = grpccore_credentials(t);
     t->port = grpc_server_add_http2_port(t->server, address, credentials);
     grpc_server_credentials_release(credentials);
-    return t->port > 0 ? STI_OK : port_refused(conf, address, err);
+
+    if (t->port <= 0) {
+        return port_refused(conf, address, err);
+    }
+    return STI_OK;
 }
 
 static int pollers_start(struct grpccore_transport *t, struct sti_err *err)
@@ -142,6 +158,7 @@ static int pollers_start(struct grpccore_transport *t, struct sti_err *err)
 /* Free the queue and the pollers of a server that has shut down or was never started. */
 static void core_close(struct grpccore_transport *t)
 {
+    /* The pollers return when they have emptied the queue. Only then may it be destroyed. */
     grpc_completion_queue_shutdown(t->cq);
     while (t->poller_count > 0) {
         t->poller_count--;
@@ -167,6 +184,7 @@ int grpccore_server_start(void *self, struct sti_err *err)
     t->poller_events =
         t->host->metric(t->host->ctx, STI_METRIC_COUNTER, "streamit_grpc_poller_events_total",
                         rpc_labels(t->api), "Events that the poller threads took from gRPC.");
+
     grpccore_log_attach(t);
     grpc_init();
     t->server = server_new(t);
@@ -182,7 +200,6 @@ int grpccore_server_start(void *self, struct sti_err *err)
     if (rc == STI_OK) {
         rc = port_open(t, err);
     }
-
     if (rc != STI_OK) {
         core_close(t);
         return rc;
@@ -192,8 +209,8 @@ int grpccore_server_start(void *self, struct sti_err *err)
         "transport_grpc_core limits neither connections nor unfinished messages: do not expose it";
     sti_log(t->host, STI_LOG_WARN, "unlimited_listener", warning);
     t->host->health(t->host->ctx, "unlimited_listener", STI_HEALTH_ADVICE, warning);
-    grpc_server_start(t->server);
 
+    grpc_server_start(t->server);
     rc = grpccore_slots_post(t, err);
     if (rc != STI_OK) {
         (void)grpccore_server_stop(t, 1000, NULL);
@@ -242,13 +259,14 @@ int grpccore_server_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     }
 
     int rc = rpc_wait(t->api, deadline_ms / 2, err);
-    if (rc == STI_OK && !shut_down_within(t, deadline_ms / 2)) {
-        rc = sti_err_set(err, STI_E_TIMED_OUT, "connections did not close within %u ms",
-                         deadline_ms);
+    if (rc != STI_OK) {
+        return rc;
     }
-    if (rc == STI_OK) {
-        core_close(t);
+    if (!shut_down_within(t, deadline_ms / 2)) {
+        return sti_err_set(err, STI_E_TIMED_OUT, "connections did not close within %u ms",
+                           deadline_ms);
     }
 
-    return rc;
+    core_close(t);
+    return STI_OK;
 }

@@ -59,7 +59,11 @@ int grpccore_slots_post(struct grpccore_transport *t, struct sti_err *err)
 
 static void repost(struct grpccore_transport *t, enum grpccore_slot slot)
 {
-    int rc = atomic_load(&t->stopping) ? STI_OK : post(t, slot);
+    if (atomic_load(&t->stopping)) {
+        return;
+    }
+
+    int rc = post(t, slot);
     if (rc != STI_OK) {
         sti_log(t->host, STI_LOG_ERROR, "slot_lost", "cannot wait for calls again",
                 STI_F_STR("reason", sti_status_name(rc)));
@@ -92,7 +96,9 @@ bool grpccore_later(struct rpc_call *rpc)
 
     pthread_mutex_lock(&call->mu);
     bool open = !call->closed;
-    call->pending += open ? 1 : 0;
+    if (open) {
+        call->pending++; /* keeps the call from closing until `flush` */
+    }
     pthread_mutex_unlock(&call->mu);
 
     if (open) {
@@ -104,6 +110,7 @@ bool grpccore_later(struct rpc_call *rpc)
 
 static void flush(struct later_list *list)
 {
+    /* Detach the calls first, because rpc_later may defer a call again. */
     struct grpccore_call *call = list->head;
 
     list->head = NULL;
@@ -127,6 +134,8 @@ static void arrive(struct grpccore_transport *t, struct grpccore_call *call)
     grpccore_peer_of(call->call, peer);
     uint64_t connection = grpccore_connection_id(t, peer);
 
+    /* Take the connection's lock before poll_mu is released. Otherwise the next poller could
+     * overtake this one with a later call. */
     if (slot == GRPCCORE_SLOT_PRODUCE) {
         order = &t->orders[(connection ^ (connection >> 32)) % GRPCCORE_ORDERS];
         pthread_mutex_lock(order);
@@ -148,8 +157,13 @@ static void arrive(struct grpccore_transport *t, struct grpccore_call *call)
 /* Take one event and handle it. @return false: the queue is shut down and empty */
 static bool poll_once(struct grpccore_transport *t, struct later_list *list)
 {
-    gpr_timespec until = list->head == NULL ? gpr_inf_future(GPR_CLOCK_MONOTONIC)
-                                            : gpr_inf_past(GPR_CLOCK_MONOTONIC);
+    /* A thread with deferred responses must not sleep, so it takes only an event that is ready. */
+    gpr_timespec until;
+    if (list->head == NULL) {
+        until = gpr_inf_future(GPR_CLOCK_MONOTONIC);
+    } else {
+        until = gpr_inf_past(GPR_CLOCK_MONOTONIC);
+    }
 
     if (list->head == NULL) {
         pthread_mutex_lock(&t->poll_mu);
@@ -181,6 +195,7 @@ static bool poll_once(struct grpccore_transport *t, struct later_list *list)
         }
     }
 
+    /* Under load the queue is never empty, and the responses must still be sent. */
     if (list->head != NULL && ++list->events >= LATER_EVENTS_MAX) {
         flush(list);
     }

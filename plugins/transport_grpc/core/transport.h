@@ -1,6 +1,6 @@
 /* transport.h -- what the files of this folder share: the listener on gRPC's C core, and its calls.
  *
- * The services (../api) decide what a call does; this folder receives and answers it. A slot
+ * The services (../api) decide what a call does; this folder only carries its messages. A slot
  * (struct grpccore_call) is posted to gRPC and completes on a poller thread when a call arrives.
  * slot.c then posts the next slot, and passes the call to the services. Each of their operations
  * starts a gRPC batch (call.c), whose tag comes back on a poller thread. rpc_closed follows the

@@ -31,9 +31,8 @@ struct listener {
     uint64_t reported[CLOSE_REASONS]; /* the values already added to `closed` */
 };
 
-enum {
-    H2_CALL_BYTES = 2048
-}; /* a call in lib/http2 and nghttp2, its status, and a tiny response */
+/* A call in lib/http2 and nghttp2, its status, and a tiny response. */
+enum { H2_CALL_BYTES = 2048 };
 
 struct call {
     struct rpc_call rpc; /* must be first */
@@ -133,10 +132,12 @@ static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *req
 
     struct call *call = xcalloc(1, sizeof *call);
     h2_call_set_user(h2, call);
-    h2_call_ref(h2);
+    h2_call_ref(h2); /* until wire_free: the broker may have the call after it is closed */
     call->h2 = h2;
     rpc_begin(listener->api, &call->rpc, request);
 
+    /* A call that was refused, or needs no credentials, has no principal and says nothing about who
+     * uses the connection. */
     const char *principal = call->rpc.request.principal;
     if (principal != NULL && principal[0] != '\0') {
         h2_call_set_requester(h2, &call->rpc.request);
@@ -216,6 +217,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     sti_metric_set(listener->connections, stats.net.connections);
     sti_metric_set(listener->held_bytes, rpc_memory_bytes(listener->api));
 
+    /* Add the difference: after a reload, the counters continue from an earlier instance. */
     for (int i = 0; i < CLOSE_REASONS; i++) {
         sti_metric_add(listener->closed[i], now[i] - listener->reported[i]);
         listener->reported[i] = now[i];
@@ -316,18 +318,25 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     listener->host = host;
     listener->conf = conf;
     conf_fill(&listener->h2_conf, host, listener->conf);
+
     int rc =
         tls_new(host, &listener->conf->api.tls, TLS_PORT_GRPC, &listener->h2_conf.net.tls, err);
-
-    rc = rc == STI_OK ? rpc_new(host, &listener->conf->api, &wire, &listener->api, err) : rc;
     if (rc != STI_OK) {
-        tls_free(listener->h2_conf.net.tls);
-        free(listener);
-        return rc;
+        goto fail;
+    }
+
+    rc = rpc_new(host, &listener->conf->api, &wire, &listener->api, err);
+    if (rc != STI_OK) {
+        goto fail;
     }
 
     *self = listener;
     return STI_OK;
+
+fail:
+    tls_free(listener->h2_conf.net.tls);
+    free(listener);
+    return rc;
 }
 
 static int reload(void *self, const void *conf, struct sti_err *err)
@@ -357,45 +366,54 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     if (rc != STI_OK) { /* the connections are being aborted, and that may take all the time */
         rc = h2_stop(listener->h2, deadline_ms, err);
     }
-    if (rc == STI_OK) {
-        rc = rpc_wait(listener->api, deadline_ms, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    if (rc == STI_OK && listener->listening) {
+    /* The connections are gone, but the broker may still have some of their calls. */
+    rc = rpc_wait(listener->api, deadline_ms, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (listener->listening) {
         listener->listening = false;
         listener->host->collector_remove(listener->host->ctx, &listener->collector);
         collect(&listener->collector, NULL, NULL); /* the metrics outlive the instance */
     }
 
-    return rc;
+    return STI_OK;
 }
 
 static int start(void *self, struct sti_err *err)
 {
     struct listener *listener = self;
-    int port = (int)listener->conf->api.port;
 
     int rc = rpc_start(listener->api, err);
-    if (rc == STI_OK) {
-        net_listener_limit(listener->host, listener->conf->api.connections_max,
-                           &listener->h2_conf.net);
-        listener->h2_conf.net.authenticates = rpc_authenticates(listener->api);
-        listener->h2_conf.net.broker = rpc_broker_binding(listener->api);
-        rc = h2_new(listener->host, &listener->h2_conf, &events, listener, &listener->h2, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    if (rc == STI_OK) {
-        rc = h2_listen(listener->h2, listener->conf->api.host, &port, err);
+    /* conf_fill cannot set all of this: the broker and the auth plugin are known only now. */
+    net_listener_limit(listener->host, listener->conf->api.connections_max, &listener->h2_conf.net);
+    listener->h2_conf.net.authenticates = rpc_authenticates(listener->api);
+    listener->h2_conf.net.broker = rpc_broker_binding(listener->api);
+    rc = h2_new(listener->host, &listener->h2_conf, &events, listener, &listener->h2, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    if (rc == STI_OK) {
-        metrics_init(listener);
-        tls_start(listener->h2_conf.net.tls);
-        listener->listening = true;
-        rpc_listening(listener->api, port);
+    int port = (int)listener->conf->api.port; /* 0 is replaced by the port that the system picks */
+    rc = h2_listen(listener->h2, listener->conf->api.host, &port, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc;
+    metrics_init(listener);
+    tls_start(listener->h2_conf.net.tls);
+    listener->listening = true;
+    rpc_listening(listener->api, port);
+    return STI_OK;
 }
 
 static const struct sti_option *const options[] = {

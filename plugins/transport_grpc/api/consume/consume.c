@@ -1,11 +1,11 @@
 /* consume.c -- Consume: sends the records of a member's partitions, and takes the confirmations.
  *
- * A *delivery* is the result of one fetch for one partition. It is held until the client confirms
+ * A *delivery* is the result of one fetch for one partition. It is kept until the client confirms
  * it. One without a message only moves the offset, for example past an aborted transaction.
  *
  * Flow control. A fetch asks for what the client has lately processed in half a second, and no
- * fetch begins while twice that is held. So a slow client can hand a partition over quickly, and
- * repeats little after a crash.
+ * fetch begins while twice that is unconfirmed. So a slow client can hand a partition over quickly,
+ * and repeats little after a crash.
  */
 #include "consume.h"
 
@@ -44,7 +44,7 @@ static void delivery_free(struct rpc_consume *consume, struct delivery *delivery
 {
     list_remove(&delivery->node);
     delivery->owned->deliveries--;
-    consume->held_bytes -= delivery->bytes;
+    consume->unconfirmed_bytes -= delivery->bytes;
     pool_give(consume->job.rpc->arena.account, sizeof *delivery);
     rpc_message_unref(delivery->fields);
     free(delivery);
@@ -56,7 +56,7 @@ static void delivery_free(struct rpc_consume *consume, struct delivery *delivery
 static void deliver(struct rpc_consume *consume, struct rpc_owned *owned,
                     const struct rpc_reading *reading, const struct sti_err *gap)
 {
-    const Streamit__V1__FetchPartition *row = &owned->position.request;
+    const Streamit__V1__FetchPartition *partition = &owned->position.request;
     Streamit__V1__ConsumeResponse response = STREAMIT__V1__CONSUME_RESPONSE__INIT;
     struct pool_account *account = consume->job.rpc->arena.account;
     struct rpc_builder builder = {.slices = NULL};
@@ -65,10 +65,15 @@ static void deliver(struct rpc_consume *consume, struct rpc_owned *owned,
 
     if (has_message) {
         response.topic = owned->topic;
-        response.partition = row->partition;
+        response.partition = partition->partition;
         response.high_watermark = reading->fields->high_watermark;
-        response.gap = gap == NULL ? NULL : rpc_error_new(&builder.arena, gap->code, gap);
-        builder.failed = gap != NULL && response.gap == NULL;
+        if (gap != NULL) {
+            response.gap = rpc_error_new(&builder.arena, gap->code, gap);
+            builder.failed = response.gap == NULL;
+        }
+
+        /* ConsumeResponse has its records in the same field as FetchResult, so they are passed on
+         * as they are. */
         rpc_put_fields(&builder, &response.base);
         rpc_put_raw(&builder, reading->records);
         fields = rpc_builder_finish(&builder, account);
@@ -83,12 +88,12 @@ static void deliver(struct rpc_consume *consume, struct rpc_owned *owned,
 
     struct delivery *delivery = xmalloc(sizeof *delivery);
     *delivery = (struct delivery){.owned = owned,
-                                  .end = {row->offset, row->last_epoch},
+                                  .end = {partition->offset, partition->last_epoch},
                                   .fields = fields,
                                   .bytes = DELIVERY_BYTES + reading->records.left};
     pool_force(account, sizeof *delivery);
     owned->deliveries++;
-    consume->held_bytes += delivery->bytes;
+    consume->unconfirmed_bytes += delivery->bytes;
     list_push_back(&consume->unsent, &delivery->node);
 }
 
@@ -98,23 +103,25 @@ static void on_result(struct rpc_reader *reader, struct rpc_position *position,
     struct rpc_consume *consume = STI_CONTAINER_OF(reader, struct rpc_consume, reader);
     struct rpc_owned *owned = (struct rpc_owned *)(void *)position;
     const Streamit__V1__FetchResult *result = reading->fields;
-    const struct sti_err *err = &reading->row->err;
+    const struct sti_err *err = &reading->partition->err;
     struct sti_err gap;
 
     if (err->code == STI_OK && result->known_diverging_epoch_case != 0) {
+        /* The leader's log was truncated below the position, which has already moved back. */
         (void)sti_err_set(&gap, STI_E_DATA_LOSS,
                           "%.150s-%d: the records from offset %lld on were lost, and are replaced",
                           owned->topic, (int)result->partition, (long long)result->next_offset);
         deliver(consume, owned, reading, &gap);
     } else if (err->code == STI_OK && reading->advanced) {
         if (reading->records.left > 0) {
-            consume->record_bytes = reading->records.left /
-                                    (uint64_t)MAX(result->next_offset - reading->row->offset, 1);
+            uint64_t records = (uint64_t)MAX(result->next_offset - reading->partition->offset, 1);
+            consume->record_bytes = reading->records.left / records;
         }
         deliver(consume, owned, reading, NULL);
     } else if (err->code == STI_E_OFFSET_OUT_OF_RANGE && result != NULL) {
-        int64_t nearest = position->request.offset < result->log_start ? result->log_start
-                                                                       : result->high_watermark;
+        /* Go on at the nearest end of the log, and tell the client of the gap. */
+        bool was_deleted = position->request.offset < result->log_start;
+        int64_t nearest = was_deleted ? result->log_start : result->high_watermark;
         if (nearest >= 0) {
             rpc_owned_seek(owned, (struct rpc_mark){nearest, -1});
             deliver(consume, owned, reading, err);
@@ -133,11 +140,14 @@ static void on_result(struct rpc_reader *reader, struct rpc_position *position,
 static void adapt(struct rpc_consume *consume, uint64_t bytes, uint64_t took_us)
 {
     uint32_t *limit = &consume->reader.request.max_bytes;
-    uint64_t wanted =
-        MIN(bytes * FETCH_WORTH_US / (took_us + 1), (uint64_t)*limit * FETCH_GROWTH_MAX);
 
-    wanted =
-        MIN(wanted, MAX(consume->record_bytes, (uint64_t)RECORD_BYTES_MIN) * FETCH_RECORDS_MAX);
+    /* One quick confirmation says little, so the size grows in steps. It shrinks at once. */
+    uint64_t wanted = bytes * FETCH_WORTH_US / (took_us + 1);
+    wanted = MIN(wanted, (uint64_t)*limit * FETCH_GROWTH_MAX);
+
+    uint64_t record_bytes = MAX(consume->record_bytes, (uint64_t)RECORD_BYTES_MIN);
+    wanted = MIN(wanted, record_bytes * FETCH_RECORDS_MAX);
+
     *limit = (uint32_t)MIN(MAX(wanted, (uint64_t)FETCH_BYTES_MIN), bytes_max(consume));
 }
 
@@ -149,6 +159,7 @@ static uint64_t confirm(struct rpc_consume *consume, uint64_t processed)
         if (delivery->id > processed) {
             break;
         }
+
         bytes += delivery->bytes;
         delivery->owned->confirmed = delivery->end;
         consume->dirty = true;
@@ -160,8 +171,10 @@ static uint64_t confirm(struct rpc_consume *consume, uint64_t processed)
 static int on_confirmation(struct rpc_consume *consume, struct sti_err *err)
 {
     struct rpc_call *rpc = consume->job.rpc;
-    struct net_arena arena = {.account = rpc->arena.account, .unchecked = true};
 
+    /* A confirmation frees memory, so a client at its limit must be able to send one. Its size is
+     * bounded instead. */
+    struct net_arena arena = {.account = rpc->arena.account, .unchecked = true};
     if (rpc_payload_len(&rpc->payload) > RPC_PUBLIC_BYTES_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ConsumeRequest: after the first message, send only `processed`");
@@ -169,16 +182,18 @@ static int on_confirmation(struct rpc_consume *consume, struct sti_err *err)
 
     const Streamit__V1__ConsumeRequest *request =
         rpc_unpack_message(rpc, &arena, &streamit__v1__consume_request__descriptor, err);
-    int rc = request == NULL ? err->code : STI_OK;
+    int rc = STI_OK;
 
-    if (request != NULL && request->processed > consume->last_id) {
+    if (request == NULL) {
+        rc = err->code;
+    } else if (request->processed > consume->last_id) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                          "ConsumeRequest.processed: %llu, but the last response was %llu",
                          (unsigned long long)request->processed,
                          (unsigned long long)consume->last_id);
-    } else if (request != NULL) {
-        uint64_t bytes = confirm(consume, request->processed),
-                 now_us = rpc_job_now_us(&consume->job);
+    } else {
+        uint64_t bytes = confirm(consume, request->processed);
+        uint64_t now_us = rpc_job_now_us(&consume->job);
         if (bytes > 0) {
             adapt(consume, bytes, now_us - consume->waiting_since_us);
             consume->waiting_since_us = now_us;
@@ -207,30 +222,43 @@ static int on_subscription(struct rpc_consume *consume, struct sti_err *err)
     }
 
     consume->request = request;
+
+    /* Fetches begin small, because the speed of the client is not known yet. */
     Streamit__V1__FetchRequest *fetch = &consume->reader.request;
     streamit__v1__fetch_request__init(fetch);
     fetch->max_wait_ms = RPC_STREAM_WAIT_MS;
     fetch->max_bytes = MIN(bytes_max(consume), (uint32_t)FETCH_BYTES_MIN);
     fetch->read_committed = request->read_committed;
     fetch->decode = true;
+
+    /* The stream counts as a waiting fetch for as long as it lasts. */
     return rpc_client_wait(rpc, err);
 }
 
 static void receive(struct rpc_consume *consume)
 {
-    struct sti_err err;
     if (!rpc_job_receive(&consume->job)) {
         return;
     }
 
     if (consume->job.rpc->payload.count == 0) {
-        rpc_consume_end(consume, NULL);
-    } else if ((consume->request == NULL ? on_subscription : on_confirmation)(consume, &err) !=
-               STI_OK) {
-        rpc_consume_end(consume, &err);
-    } else {
-        rpc_job_read(&consume->job);
+        rpc_consume_end(consume, NULL); /* the client has finished sending */
+        return;
     }
+
+    struct sti_err err;
+    int rc;
+    if (consume->request == NULL) {
+        rc = on_subscription(consume, &err);
+    } else {
+        rc = on_confirmation(consume, &err);
+    }
+    if (rc != STI_OK) {
+        rpc_consume_end(consume, &err);
+        return;
+    }
+
+    rpc_job_read(&consume->job);
 }
 
 /* Send the next delivery, unless one is being sent. */
@@ -247,21 +275,27 @@ static void send_next(struct rpc_consume *consume)
 
         list_remove(&delivery->node);
         list_push_back(&consume->sent, &delivery->node);
-        delivery->id = consume->last_id += delivery->fields != NULL;
 
+        /* The client never sees a delivery without a message. It is confirmed together with the
+         * response before it, or at once if that one already is. */
         if (delivery->fields == NULL) {
+            delivery->id = consume->last_id;
             (void)confirm(consume, first ? consume->last_id : 0);
             continue;
         }
 
+        delivery->id = ++consume->last_id;
         struct rpc_builder builder = {.slices = NULL};
         rpc_put_varint(&builder, ID, delivery->id);
         rpc_put_raw(&builder, rpc_message_cursor(delivery->fields));
         int rc = rpc_job_send(&consume->job, &builder, &err);
         rpc_message_unref(delivery->fields);
         delivery->fields = NULL;
-        consume->waiting_since_us =
-            first ? rpc_job_now_us(&consume->job) : consume->waiting_since_us;
+
+        /* The time in which the client had nothing to process does not count against it. */
+        if (first) {
+            consume->waiting_since_us = rpc_job_now_us(&consume->job);
+        }
 
         if (rc != STI_OK) {
             rpc_consume_end(consume, &err);
@@ -270,6 +304,8 @@ static void send_next(struct rpc_consume *consume)
     }
 }
 
+/* End the stream of a client that is stuck. This node polls for it, so its session would never
+ * expire. */
 static void check_progress(struct rpc_consume *consume)
 {
     uint32_t interval_ms = consume->request->max_poll_interval_ms;
@@ -320,8 +356,9 @@ static void serve(struct rpc_consume *consume)
         check_progress(consume);
     }
 
-    if (!consume->ending &&
-        consume->held_bytes < 2 * (uint64_t)consume->reader.request.max_bytes + DELIVERY_BYTES) {
+    /* Fetch ahead while the client works, but not without a bound. */
+    uint64_t window_bytes = 2 * (uint64_t)consume->reader.request.max_bytes + DELIVERY_BYTES;
+    if (!consume->ending && consume->unconfirmed_bytes < window_bytes) {
         rpc_reader_fetch(&consume->reader);
     }
 }
@@ -329,13 +366,15 @@ static void serve(struct rpc_consume *consume)
 static void wind_up(struct rpc_consume *consume)
 {
     bool stopped = rpc_reader_stop(&consume->reader);
-
     drop_unsent(consume);
-    if ((consume->request != NULL && !rpc_member_leave(consume)) || !stopped ||
-        rpc_job_is_writing(&consume->job)) {
+
+    /* The member leaves while the fetches end. Each of them wakes the job for another step. */
+    bool has_left = consume->request == NULL || rpc_member_leave(consume);
+    if (!has_left || !stopped || rpc_job_is_writing(&consume->job)) {
         return;
     }
 
+    /* These were never confirmed, so the next member reads them again. */
     LIST_FOR_EACH_SAFE (delivery, &consume->sent, struct delivery, node) {
         delivery_free(consume, delivery);
     }
@@ -349,6 +388,8 @@ static void step(struct rpc_job *job)
     struct rpc_consume *consume = (struct rpc_consume *)(void *)job;
     struct sti_err err;
 
+    /* Each stage can begin to end the stream. Receiving comes first, so that a confirmation that
+     * has arrived is still committed. */
     if (!consume->ending) {
         receive(consume);
     }
@@ -369,6 +410,6 @@ void rpc_consume_handle(struct rpc_call *rpc)
     if (consume != NULL) {
         consume->reader = (struct rpc_reader){.job = &consume->job, .on_result = on_result};
         rpc->wire->open(rpc);
-        rpc_job_begin(&consume->job, true);
+        rpc_job_begin(&consume->job, /*here=*/true);
     }
 }

@@ -39,9 +39,9 @@ struct rpc_consume {
     struct sti_err end; /* the status of an ending stream */
 
     /* consume.c: the flow of records */
-    struct list unsent, sent; /* the deliveries, in their order */
-    uint64_t held_bytes;      /* of both lists */
-    uint64_t record_bytes;    /* the average in the last result */
+    struct list unsent, sent;   /* the deliveries, in their order */
+    uint64_t unconfirmed_bytes; /* of both lists */
+    uint64_t record_bytes;      /* the average in the last result */
     uint64_t last_id;
     uint64_t waiting_since_us; /* the last confirmation, or the first send after it */
 
@@ -56,7 +56,7 @@ struct rpc_consume {
     uint64_t polled_us, next_poll_us, next_commit_us;
     uint64_t failing_since_us; /* of the polls; 0: the last one has succeeded */
     Streamit__V1__CommitOffsetsRequest commit_request;
-    struct rpc_owned **commit_owned; /* for each row of commit_request */
+    struct rpc_owned **commit_owned; /* for each partition of commit_request */
     uint64_t leave_by_us;            /* an ending stream tries to commit and to leave until then */
     bool leave_decided;
 };

@@ -15,17 +15,19 @@ enum {
     STALLED_MS = 5000,  /* a partition that fails for longer is reported to the coordinator */
     PAUSE_US = 200000,  /* between two commits, and between polls that do not wait */
     LEAVE_US = 2000000, /* the time for the last commit and for leaving */
-    COMMIT_ROWS_MAX = 2048
+    COMMIT_PARTITIONS_MAX = 2048
 };
 
 void rpc_consume_end(struct rpc_consume *consume, const struct sti_err *err)
 {
-    if (!consume->ending) {
-        consume->ending = true;
-        consume->next_commit_us = 0;
-        consume->leave_by_us = rpc_job_now_us(&consume->job) + LEAVE_US;
-        consume->end = err != NULL ? *err : (struct sti_err){.code = STI_OK};
+    if (consume->ending) {
+        return;
     }
+
+    consume->ending = true;
+    consume->next_commit_us = 0; /* the last commit does not wait for the usual pause */
+    consume->leave_by_us = rpc_job_now_us(&consume->job) + LEAVE_US;
+    consume->end = err != NULL ? *err : (struct sti_err){.code = STI_OK};
 }
 
 static void end_without_memory(struct rpc_consume *consume)
@@ -49,11 +51,15 @@ static bool retry_or_end(struct rpc_consume *consume, const struct sti_err *err)
 {
     if (err->code == STI_E_UNKNOWN_MEMBER) {
         end_unavailable(consume, err);
-    } else if ((err->traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) == 0) {
-        rpc_consume_end(consume, err);
-    } else {
+        return false;
+    }
+
+    /* Polls and commits can be repeated, so an unknown outcome is no reason to stop. */
+    if ((err->traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) != 0) {
         return true;
     }
+
+    rpc_consume_end(consume, err);
     return false;
 }
 
@@ -66,13 +72,16 @@ static size_t owned_size(const char *topic)
 
 void rpc_owned_seek(struct rpc_owned *owned, struct rpc_mark mark)
 {
-    Streamit__V1__FetchPartition *row = &owned->position.request;
+    Streamit__V1__FetchPartition *partition = &owned->position.request;
 
-    row->offset = mark.offset;
-    row->last_epoch = mark.epoch;
-    row->known_last_epoch_case = mark.epoch < 0
-                                     ? STREAMIT__V1__FETCH_PARTITION__KNOWN_LAST_EPOCH__NOT_SET
-                                     : STREAMIT__V1__FETCH_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
+    partition->offset = mark.offset;
+    partition->last_epoch = mark.epoch;
+    if (mark.epoch < 0) {
+        partition->known_last_epoch_case = STREAMIT__V1__FETCH_PARTITION__KNOWN_LAST_EPOCH__NOT_SET;
+    } else {
+        partition->known_last_epoch_case =
+            STREAMIT__V1__FETCH_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
+    }
 }
 
 /* Start to read a new partition. If the client has no memory for it, the stream ends. */
@@ -89,15 +98,17 @@ static void owned_add(struct rpc_consume *consume, const Streamit__V1__GroupPart
         return;
     }
 
+    /* The name and the id are copied, because `from` is freed with its poll. */
     struct rpc_owned *owned = xcalloc(1, size);
-    Streamit__V1__FetchPartition *row = &owned->position.request;
-    streamit__v1__fetch_partition__init(row);
-    row->topic = memcpy(owned->topic, from->topic, size - sizeof *owned);
-    row->partition = from->partition;
+    Streamit__V1__FetchPartition *partition = &owned->position.request;
+    streamit__v1__fetch_partition__init(partition);
+    partition->topic = memcpy(owned->topic, from->topic, size - sizeof *owned);
+    partition->partition = from->partition;
 
     if (from->topic_id.len == sizeof owned->topic_id) {
-        row->topic_id.data = memcpy(owned->topic_id, from->topic_id.data, sizeof owned->topic_id);
-        row->topic_id.len = sizeof owned->topic_id;
+        partition->topic_id.data =
+            memcpy(owned->topic_id, from->topic_id.data, sizeof owned->topic_id);
+        partition->topic_id.len = sizeof owned->topic_id;
     }
 
     owned->confirmed =
@@ -105,6 +116,7 @@ static void owned_add(struct rpc_consume *consume, const Streamit__V1__GroupPart
     owned->committed = from->offset;
     owned->assigned = true;
     rpc_owned_seek(owned, owned->confirmed);
+
     list_push_back(&consume->owned, &owned->node);
     consume->owned_count++;
     rpc_reader_add(&consume->reader, &owned->position);
@@ -126,20 +138,21 @@ void rpc_member_free(struct rpc_consume *consume)
 }
 
 /* Describe the first `max` partitions for which `wanted` is true, in the arena of a route.
- * @param of  out: the partition of each row @return NULL if memory has run out */
-static Streamit__V1__GroupPartition **rows_of(struct rpc_consume *consume, struct rpc_route *route,
-                                              bool (*wanted)(const struct rpc_owned *owned),
-                                              size_t max, size_t *count, struct rpc_owned ***of)
+ * @param of  out: the state of each of them @return NULL if memory has run out */
+static Streamit__V1__GroupPartition **describe_owned(struct rpc_consume *consume,
+                                                     struct rpc_route *route,
+                                                     bool (*wanted)(const struct rpc_owned *owned),
+                                                     size_t max, size_t *count,
+                                                     struct rpc_owned ***of)
 {
     struct net_arena *arena = &route->arena;
     size_t room = MIN(max, consume->owned_count) + 1;
-    Streamit__V1__GroupPartition **rows =
+    Streamit__V1__GroupPartition **partitions =
         (Streamit__V1__GroupPartition **)net_arena_alloc(arena, room, sizeof(void *));
 
     *of = (struct rpc_owned **)net_arena_alloc(arena, room, sizeof(void *));
     *count = 0;
-
-    if (rows == NULL || *of == NULL) {
+    if (partitions == NULL || *of == NULL) {
         return NULL;
     }
 
@@ -148,20 +161,20 @@ static Streamit__V1__GroupPartition **rows_of(struct rpc_consume *consume, struc
             continue;
         }
 
-        Streamit__V1__GroupPartition *row = net_arena_alloc(arena, 1, sizeof *row);
-        if (row == NULL) {
+        Streamit__V1__GroupPartition *partition = net_arena_alloc(arena, 1, sizeof *partition);
+        if (partition == NULL) {
             return NULL;
         }
 
-        streamit__v1__group_partition__init(row);
-        row->topic = owned->topic;
-        row->partition = owned->position.request.partition;
-        row->topic_id = owned->position.request.topic_id;
+        streamit__v1__group_partition__init(partition);
+        partition->topic = owned->topic;
+        partition->partition = owned->position.request.partition;
+        partition->topic_id = owned->position.request.topic_id;
         (*of)[*count] = owned;
-        rows[(*count)++] = row;
+        partitions[(*count)++] = partition;
     }
 
-    return rows;
+    return partitions;
 }
 
 /* ---- calls ---- */
@@ -169,11 +182,13 @@ static Streamit__V1__GroupPartition **rows_of(struct rpc_consume *consume, struc
 static struct rpc_route *route_new(struct rpc_consume *consume, const char *path)
 {
     struct rpc_route *route = rpc_route_new(&consume->job, rpc_method_of(path));
-    if (route != NULL) {
-        route->patience_ms = ATTEMPT_MS;
-        route->arena.unchecked = true; /* the records that wait for the client must not stop it */
-        route->deadline_us = consume->ending ? consume->leave_by_us : UINT64_MAX;
+    if (route == NULL) {
+        return NULL;
     }
+
+    route->patience_ms = ATTEMPT_MS;
+    route->arena.unchecked = true; /* the records that wait for the client must not stop it */
+    route->deadline_us = consume->ending ? consume->leave_by_us : UINT64_MAX;
     return route;
 }
 
@@ -189,8 +204,9 @@ static struct rpc_route *route_begin(struct rpc_consume *consume, struct rpc_rou
         return NULL;
     }
 
+    /* A route that is done at once has no subcall that would wake the job. */
     if (rpc_route_step(route)) {
-        rpc_job_wake(&consume->job, false);
+        rpc_job_wake(&consume->job, /*here=*/false);
     }
     return route;
 }
@@ -202,9 +218,12 @@ static void *response_of(struct rpc_route *route, const ProtobufCMessageDescript
     const struct rpc_route_partition *partition = route->partitions;
 
     *err = partition->err;
-    void *response =
-        partition->has_response ? rpc_cursor_unpack(&route->arena, type, partition->result) : NULL;
-    if (response == NULL && partition->has_response) {
+    if (!partition->has_response) {
+        return NULL;
+    }
+
+    void *response = rpc_cursor_unpack(&route->arena, type, partition->result);
+    if (response == NULL) {
         (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
     return response;
@@ -215,14 +234,24 @@ static void *response_of(struct rpc_route *route, const ProtobufCMessageDescript
 static int compare(const char *topic, int32_t partition, const ProtobufCBinaryData *id,
                    const Streamit__V1__GroupPartition *with)
 {
-    int order = (partition > with->partition) - (partition < with->partition);
-    order = order != 0 ? order : strcmp(topic, with->topic);
-    return order != 0 || id->len == 0 || id->len != with->topic_id.len
-               ? order
-               : memcmp(id->data, with->topic_id.data, id->len);
+    if (partition != with->partition) {
+        return partition > with->partition ? 1 : -1;
+    }
+
+    int order = strcmp(topic, with->topic);
+    if (order != 0) {
+        return order;
+    }
+
+    /* A topic that was created again under its name is another topic. That shows only if both sides
+     * have an id. */
+    if (id->len == 0 || id->len != with->topic_id.len) {
+        return 0;
+    }
+    return memcmp(id->data, with->topic_id.data, id->len);
 }
 
-static int compare_rows(const void *a, const void *b)
+static int compare_assigned(const void *a, const void *b)
 {
     const Streamit__V1__GroupPartition *x = *(Streamit__V1__GroupPartition *const *)a;
     return compare(x->topic, x->partition, &x->topic_id, *(Streamit__V1__GroupPartition *const *)b);
@@ -234,32 +263,36 @@ static int compare_owned(const void *key, const void *b)
     return compare(x->topic, x->partition, &x->topic_id, *(Streamit__V1__GroupPartition *const *)b);
 }
 
-static void assignment_apply(struct rpc_consume *consume, Streamit__V1__GroupPartition **rows,
+static void assignment_apply(struct rpc_consume *consume, Streamit__V1__GroupPartition **partitions,
                              size_t count)
 {
-    enum { KNOWN = -1 }; /* marks the offset of a row that the member already owns */
+    enum { KNOWN = -1 }; /* marks the offset of a partition that the member already owns */
+
+    /* An empty assignment has a NULL array, which qsort and bsearch must not get. */
     if (count > 0) {
-        qsort((void *)rows, count, sizeof(void *), compare_rows);
+        qsort((void *)partitions, count, sizeof(void *), compare_assigned);
     }
 
     LIST_FOR_EACH (owned, &consume->owned, struct rpc_owned, node) {
-        Streamit__V1__GroupPartition **found =
-            count == 0 ? NULL
-                       : (Streamit__V1__GroupPartition **)bsearch(owned, (void *)rows, count,
-                                                                  sizeof(void *), compare_owned);
+        Streamit__V1__GroupPartition **found = NULL;
+        if (count > 0) {
+            found = (Streamit__V1__GroupPartition **)bsearch(owned, (void *)partitions, count,
+                                                             sizeof(void *), compare_owned);
+        }
 
         owned->assigned = found != NULL;
         if (found != NULL) {
             (*found)->offset = KNOWN;
         } else {
+            /* It stays owned until what was sent is committed; see release_revoked. */
             rpc_reader_remove(&owned->position);
             consume->revoking = true;
         }
     }
 
     for (size_t i = 0; i < count && !consume->ending; i++) {
-        if (rows[i]->offset != KNOWN) {
-            owned_add(consume, rows[i]);
+        if (partitions[i]->offset != KNOWN) {
+            owned_add(consume, partitions[i]);
         }
     }
 }
@@ -269,7 +302,6 @@ static void poll_begin(struct rpc_consume *consume)
     const Streamit__V1__ConsumeRequest *from = consume->request;
     Streamit__V1__PollAssignmentRequest request = STREAMIT__V1__POLL_ASSIGNMENT_REQUEST__INIT;
     struct rpc_route *route = route_new(consume, RPC_API "PollAssignment");
-    struct rpc_owned **of;
 
     request.group = from->group;
     request.member_id = consume->member_id;
@@ -278,13 +310,18 @@ static void poll_begin(struct rpc_consume *consume)
     request.n_topics = from->n_topics;
     request.topics = from->topics;
     request.session_timeout_ms = from->session_timeout_ms;
-    request.rebalance_timeout_ms =
-        INT32_MAX; /* max_poll_interval_ms limits each response instead */
     request.start_timestamp_ms = from->start_timestamp_ms;
-    request.owned =
-        route == NULL ? NULL : rows_of(consume, route, NULL, SIZE_MAX - 1, &request.n_owned, &of);
-    consume->polled_us = rpc_job_now_us(&consume->job);
 
+    /* max_poll_interval_ms limits each response instead. */
+    request.rebalance_timeout_ms = INT32_MAX;
+
+    /* This includes the revoked partitions: leaving one out is what releases it. */
+    struct rpc_owned **of = NULL;
+    if (route != NULL) {
+        request.owned = describe_owned(consume, route, NULL, SIZE_MAX - 1, &request.n_owned, &of);
+    }
+
+    consume->polled_us = rpc_job_now_us(&consume->job);
     for (size_t i = 0; request.owned != NULL && i < request.n_owned; i++) {
         if (rpc_position_failing_ms(&of[i]->position, consume->polled_us) > STALLED_MS) {
             request.owned[i]->error = rpc_error_new(&route->arena, of[i]->position.failure, NULL);
@@ -297,15 +334,22 @@ static void poll_begin(struct rpc_consume *consume)
 static void poll_failed(struct rpc_consume *consume, const struct sti_err *err, uint64_t now_us)
 {
     uint32_t asked_ms = consume->request->session_timeout_ms;
-    uint64_t session_us =
-        (asked_ms == 0 ? SESSION_MS_DEFAULT : MAX(asked_ms, (uint32_t)ATTEMPT_MS)) * UINT64_C(1000);
+    uint32_t session_ms = SESSION_MS_DEFAULT;
+    if (asked_ms != 0) {
+        session_ms = MAX(asked_ms, (uint32_t)ATTEMPT_MS);
+    }
 
     if (consume->failing_since_us == 0) {
         consume->failing_since_us = now_us;
     }
 
     consume->next_poll_us = now_us + PAUSE_US;
-    if (retry_or_end(consume, err) && now_us > consume->failing_since_us + session_us) {
+    if (!retry_or_end(consume, err)) {
+        return;
+    }
+
+    /* After a whole session without a poll, other members may have the partitions. */
+    if (now_us > consume->failing_since_us + session_ms * UINT64_C(1000)) {
         end_unavailable(consume, err);
     }
 }
@@ -326,13 +370,14 @@ static void poll_end(struct rpc_consume *consume)
         consume->failing_since_us = 0;
         consume->member_epoch = response->member_epoch;
         (void)snprintf(consume->member_id, sizeof consume->member_id, "%s", response->member_id);
-    }
 
-    if (response != NULL && !response->unchanged && !consume->ending) {
-        assignment_apply(consume, response->assigned, response->n_assigned);
-    } else if (response != NULL && !cancelled) {
-        consume->next_poll_us = consume->polled_us + PAUSE_US;
-    } else if (response == NULL && err.code != STI_E_CANCELLED) {
+        if (!response->unchanged && !consume->ending) {
+            assignment_apply(consume, response->assigned, response->n_assigned);
+        } else if (!cancelled) {
+            /* Polls that return at once without a change must not become a busy loop. */
+            consume->next_poll_us = consume->polled_us + PAUSE_US;
+        }
+    } else if (err.code != STI_E_CANCELLED) {
         poll_failed(consume, &err, now_us);
     }
 
@@ -361,10 +406,13 @@ static void release_revoked(struct rpc_consume *consume)
             continue;
         }
 
-        if (owned->position.round != NULL || owned->deliveries > 0 || owned->committing ||
-            owned->committed != owned->confirmed.offset) {
+        /* The next member begins at the committed offset, so an earlier release would make it
+         * repeat records. */
+        bool in_use = owned->position.round != NULL || owned->deliveries > 0 || owned->committing;
+        if (in_use || owned->committed != owned->confirmed.offset) {
             consume->revoking = true;
         } else if (owned->assigned) {
+            /* The unsent deliveries were dropped, so their records must be fetched again. */
             rpc_owned_seek(owned, owned->confirmed);
             rpc_reader_add(&consume->reader, &owned->position);
         } else {
@@ -390,10 +438,13 @@ static void commit_begin(struct rpc_consume *consume)
     request->group = consume->request->group;
     request->member_id = consume->member_id;
     request->member_epoch = consume->member_epoch;
-    request->partitions = route == NULL ? NULL
-                                        : rows_of(consume, route, is_uncommitted, COMMIT_ROWS_MAX,
-                                                  &request->n_partitions, &consume->commit_owned);
-    consume->dirty = request->n_partitions == COMMIT_ROWS_MAX;
+    if (route != NULL) {
+        request->partitions = describe_owned(consume, route, is_uncommitted, COMMIT_PARTITIONS_MAX,
+                                             &request->n_partitions, &consume->commit_owned);
+    }
+
+    /* A full request may have left partitions out. */
+    consume->dirty = request->n_partitions == COMMIT_PARTITIONS_MAX;
     consume->next_commit_us = rpc_job_now_us(&consume->job) + PAUSE_US;
 
     if (request->partitions != NULL && request->n_partitions == 0) {
@@ -402,13 +453,14 @@ static void commit_begin(struct rpc_consume *consume)
     }
 
     for (size_t i = 0; request->partitions != NULL && i < request->n_partitions; i++) {
-        Streamit__V1__GroupPartition *row = request->partitions[i];
+        Streamit__V1__GroupPartition *partition = request->partitions[i];
         struct rpc_owned *owned = consume->commit_owned[i];
         owned->committing = true;
-        row->known_offset_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET;
-        row->offset = owned->confirmed.offset;
-        row->known_last_epoch_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
-        row->last_epoch = owned->confirmed.epoch;
+        partition->known_offset_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET;
+        partition->offset = owned->confirmed.offset;
+        partition->known_last_epoch_case =
+            STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
+        partition->last_epoch = owned->confirmed.epoch;
 
         /* Those that did not fit come first next time. */
         list_remove(&owned->node);
@@ -438,15 +490,18 @@ static void commit_end(struct rpc_consume *consume)
 
     for (size_t i = 0; i < request->n_partitions; i++) {
         struct rpc_owned *owned = consume->commit_owned[i];
-        bool answered = response != NULL && i < response->n_partitions;
-        const Streamit__V1__Error *error = answered ? response->partitions[i]->error : NULL;
+        owned->committing = false;
+        if (response == NULL || i >= response->n_partitions) {
+            continue;
+        }
+
+        const Streamit__V1__Error *error = response->partitions[i]->error;
         int code = error == NULL ? STI_OK : -(int)error->code;
 
-        owned->committing = false;
-
         /* After these errors the partition is gone or is another member's. */
-        if (answered && (code == STI_OK || code == STI_E_FENCED || code == STI_E_UNKNOWN_TOPIC ||
-                         code == STI_E_UNKNOWN_PARTITION)) {
+        bool is_lost =
+            code == STI_E_FENCED || code == STI_E_UNKNOWN_TOPIC || code == STI_E_UNKNOWN_PARTITION;
+        if (code == STI_OK || is_lost) {
             owned->committed = request->partitions[i]->offset;
         } else if (error != NULL) {
             (void)sti_err_set(&err, code, "%s", error->message);
@@ -459,6 +514,7 @@ static void commit_end(struct rpc_consume *consume)
     if (err.code != STI_OK) {
         commit_failed(consume, &err);
     } else if (consume->ending || consume->revoking) {
+        /* Other members are waiting for these partitions, so the next commit has no pause. */
         consume->next_commit_us = 0;
     }
 }
@@ -483,6 +539,7 @@ static void commit_step(struct rpc_consume *consume)
 
 void rpc_member_step(struct rpc_consume *consume)
 {
+    /* In this order: a commit allows a release, and the next poll reports it. */
     commit_step(consume);
     if (consume->revoking) {
         release_revoked(consume);
@@ -491,7 +548,7 @@ void rpc_member_step(struct rpc_consume *consume)
     if (consume->poll != NULL && rpc_route_step(consume->poll)) {
         poll_end(consume);
         if (consume->revoking) { /* the next step may be able to release them */
-            rpc_job_wake(&consume->job, false);
+            rpc_job_wake(&consume->job, /*here=*/false);
         }
     }
 
@@ -518,7 +575,10 @@ bool rpc_member_leave(struct rpc_consume *consume)
 {
     bool late = rpc_job_now_us(&consume->job) >= consume->leave_by_us;
 
-    consume->dirty = consume->dirty && !late;
+    /* Commit first: the coordinator refuses the commits of a member that has left. */
+    if (late) {
+        consume->dirty = false;
+    }
     commit_step(consume);
     bool committed = consume->commit == NULL && !consume->dirty;
 
@@ -536,6 +596,7 @@ bool rpc_member_leave(struct rpc_consume *consume)
         return false;
     }
 
+    /* A stream may end with OK only if all that the client has confirmed is committed. */
     LIST_FOR_EACH (owned, &consume->owned, struct rpc_owned, node) {
         if (consume->end.code == STI_OK && is_uncommitted(owned)) {
             (void)sti_err_set(&consume->end, STI_E_UNAVAILABLE,
@@ -544,12 +605,14 @@ bool rpc_member_leave(struct rpc_consume *consume)
     }
 
     /* A static member keeps its partitions for its session. */
-    if (!consume->leave_decided && !late && consume->member_id[0] != '\0' &&
-        consume->request->instance_id[0] == '\0') {
+    bool is_static = consume->request->instance_id[0] != '\0';
+    bool must_leave = consume->member_id[0] != '\0' && !is_static;
+    if (must_leave && !consume->leave_decided && !late) {
         leave_begin(consume);
     }
-
     consume->leave_decided = true;
+
+    /* The result does not matter: without LeaveGroup, the session expires. */
     if (consume->leave != NULL && rpc_route_step(consume->leave)) {
         rpc_route_free(consume->leave);
         consume->leave = NULL;

@@ -12,12 +12,15 @@ static void run(struct sti_task *task)
     job->step(job);
 
     pthread_mutex_lock(&rpc->mu);
-    bool again = job->running = job->again && !job->ended;
+    bool again = job->again && !job->ended;
+    job->running = again;
     job->again = false;
     pthread_mutex_unlock(&rpc->mu);
 
+    /* An event came during the step. The next step is queued, so that a busy job cannot keep this
+     * thread from other clients. */
     if (again) {
-        rpc_job_begin(job, false);
+        rpc_job_begin(job, /*here=*/false);
     }
     rpc_unref(rpc);
 }
@@ -36,8 +39,10 @@ void rpc_job_wake(struct rpc_job *job, bool here)
 {
     pthread_mutex_lock(&job->rpc->mu);
     bool begins = !job->running && !job->ended;
-    job->again = job->running;
-    job->running = job->running || begins;
+    job->again = job->running; /* the step in progress may have missed this event */
+    if (begins) {
+        job->running = true;
+    }
     pthread_mutex_unlock(&job->rpc->mu);
 
     if (begins) {
@@ -54,7 +59,7 @@ static void on_timer(struct sti_task *task)
     job->armed = false;
     pthread_mutex_unlock(&rpc->mu);
 
-    rpc_job_wake(job, false);
+    rpc_job_wake(job, /*here=*/false);
     rpc_unref(rpc);
 }
 
@@ -65,9 +70,10 @@ void rpc_job_wake_at(struct rpc_job *job, uint64_t due_us)
     pthread_mutex_lock(&job->rpc->mu);
     if (!job->armed) {
         job->armed = true;
-        rpc_ref(job->rpc);
+        rpc_ref(job->rpc); /* until the timer fires or is cancelled */
         host->timer_arm(host->ctx, &job->timer, due_us);
     } else if (due_us < job->timer.due_us && host->timer_cancel(host->ctx, &job->timer)) {
+        /* A timer that cannot be cancelled has fired, so its step comes early enough. */
         host->timer_arm(host->ctx, &job->timer, due_us);
     }
     pthread_mutex_unlock(&job->rpc->mu);
@@ -82,6 +88,7 @@ void *rpc_job_new(struct rpc_call *rpc, size_t size, void (*step)(struct rpc_job
         return NULL;
     }
 
+    /* It begins as running, so that no event starts a step before rpc_job_begin. */
     *job = (struct rpc_job){
         .task.run = run, .rpc = rpc, .step = step, .timer.task.run = on_timer, .running = true};
 
@@ -95,9 +102,10 @@ void *rpc_job_new(struct rpc_call *rpc, size_t size, void (*step)(struct rpc_job
 
 int rpc_job_check(struct rpc_job *job, struct sti_err *err)
 {
-    return __atomic_load_n(&job->rpc->request.cancelled, __ATOMIC_RELAXED) != 0
-               ? sti_err_set(err, STI_E_CANCELLED, "the client has ended the call")
-               : rpc_context_continues(job->rpc, err);
+    if (__atomic_load_n(&job->rpc->request.cancelled, __ATOMIC_RELAXED) != 0) {
+        return sti_err_set(err, STI_E_CANCELLED, "the client has ended the call");
+    }
+    return rpc_context_continues(job->rpc, err);
 }
 
 /* ---- events ---- */
@@ -109,7 +117,7 @@ void rpc_job_notify(struct rpc_call *rpc)
     pthread_mutex_unlock(&rpc->mu);
 
     if (job != NULL) {
-        rpc_job_wake(job, false);
+        rpc_job_wake(job, /*here=*/false);
     }
 }
 
@@ -135,8 +143,9 @@ void rpc_job_sent(struct rpc_call *rpc)
     job->writing = job->awaits_sent = false;
     pthread_mutex_unlock(&rpc->mu);
 
+    /* A quick job is spared the step, unless it has found the stream busy. */
     if (awaited || !job->quick) {
-        rpc_job_wake(job, false);
+        rpc_job_wake(job, /*here=*/false);
     }
 }
 
@@ -157,6 +166,7 @@ bool rpc_job_receive(struct rpc_job *job)
     pthread_mutex_lock(&job->rpc->mu);
     bool received = job->received;
     if (received && job->here && rpc_payload_len(&job->rpc->payload) > RPC_INLINE_BYTES) {
+        /* The message is too large for the thread of an event. Leave it to the executor. */
         job->again = true;
         received = false;
     } else if (received) {
@@ -183,12 +193,19 @@ int rpc_job_send(struct rpc_job *job, struct rpc_builder *builder, struct sti_er
     struct rpc_message *message = rpc_builder_finish(builder, rpc->arena.account);
 
     pthread_mutex_lock(&rpc->mu);
-    bool sent = job->writing =
-        message != NULL && rpc_send(rpc, rpc_message_lend(message), message->count) == STI_OK;
+    bool sent = false;
+    if (message != NULL) {
+        sent = rpc_send(rpc, rpc_message_lend(message), message->count) == STI_OK;
+    }
+    job->writing = sent;
     pthread_mutex_unlock(&rpc->mu);
 
     rpc_message_unref(message);
-    return sent ? STI_OK : sti_err_set(err, STI_E_INTERNAL, "no memory for a response");
+    if (!sent) {
+        /* NO_MEMORY would tell the client that its request has had no effect. */
+        return sti_err_set(err, STI_E_INTERNAL, "no memory for a response");
+    }
+    return STI_OK;
 }
 
 /* ---- the end ---- */
@@ -202,6 +219,7 @@ static void stop(struct rpc_job *job)
     bool cancelled = job->armed && host->timer_cancel(host->ctx, &job->timer);
     pthread_mutex_unlock(&job->rpc->mu);
 
+    /* on_timer will not run, so its reference is dropped here. */
     if (cancelled) {
         rpc_unref(job->rpc);
     }

@@ -2,8 +2,8 @@
  *
  * A job has one function, `step`, which looks at its whole state and does what is possible. Each
  * event only asks for another step: a message, a result, a timer, a drain, or the end of the call.
- * Steps never overlap, so their state needs no lock. They run in the client's turns on the
- * executor, unless the work is known to be small.
+ * Steps never overlap, so their state needs no lock. They run on the executor, through the fair
+ * queue, unless the work is known to be small.
  */
 #ifndef STREAMIT_GRPC_FORWARD_ASYNC_CALL_H
 #define STREAMIT_GRPC_FORWARD_ASYNC_CALL_H
@@ -17,8 +17,7 @@ struct rpc_job {
     struct rpc_call *rpc;
     void (*step)(struct rpc_job *job);
     bool quick; /* the step for a small message may run on the thread that has received it */
-    bool
-        here; /* this step runs on the thread of an event, so it must leave long work to the next */
+    bool here;  /* this step is on the thread of an event, and must leave long work to the next */
     /* @locks rpc->mu */
     struct sti_timer timer;
     bool armed, running, again, ended;

@@ -14,7 +14,7 @@ static void on_closed(struct rpc_nested *nested)
     pthread_mutex_unlock(&sub->job->rpc->mu);
 
     sub->outcome = nested->outcome;
-    nested->outcome.response = NULL;
+    nested->outcome.response = NULL; /* the subcall has taken over the reference */
     rpc_subcall_complete(sub);
 }
 
@@ -42,13 +42,15 @@ void rpc_subcall_start(struct rpc_subcall *sub, struct rpc_message *request)
                                        .deadline_us = sub->deadline_us};
     nested->closed = on_closed;
     nested->user = sub;
-    sti_shared_ref(&request->shared);
-    rpc_nested_begin(rpc->api, nested, sub->method, &client, rpc->client_key, true);
-    rpc_nested_deliver(nested, request, true);
+
+    sti_shared_ref(&request->shared); /* it is borrowed, and the delivery takes a reference over */
+    rpc_nested_begin(rpc->api, nested, sub->method, &client, rpc->client_key, /*own=*/true);
+    rpc_nested_deliver(nested, request, /*here=*/true);
 }
 
 void rpc_subcall_cancel(struct rpc_subcall *sub)
 {
+    /* The client must learn the outcome of a change. */
     if (sub->method->changes) {
         return;
     }
@@ -58,6 +60,7 @@ void rpc_subcall_cancel(struct rpc_subcall *sub)
         return;
     }
 
+    /* The nested call may be closing on another thread. The reference keeps it valid. */
     pthread_mutex_lock(&sub->job->rpc->mu);
     struct rpc_nested *nested = sub->nested;
     if (nested != NULL) {

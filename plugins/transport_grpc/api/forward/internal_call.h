@@ -62,8 +62,8 @@ struct rpc_nested {
     struct rpc_outcome outcome;
     struct sti_task deliver, close;
     struct rpc_message *request;
-    atomic_uint holds; /* the delivery of the request, and the end; the last one closes the call */
-    bool has_ended;    /* @locks rpc.mu */
+    atomic_uint pending; /* the delivery of the request, and the end; the last closes the call */
+    bool has_ended;      /* @locks rpc.mu */
 };
 
 /* Admit a nested call, which the creator has allocated with xcalloc. It frees itself.

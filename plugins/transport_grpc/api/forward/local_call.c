@@ -21,10 +21,21 @@ void rpc_error_read(struct cursor bytes, struct sti_err *err, uint32_t *retry_af
         (void)sti_err_set(err, STI_E_INTERNAL, "the error of a forwarded call cannot be read");
     } else {
         (void)sti_err_set(err, -(int)error->code, "%s", error->message);
-        err->traits = (error->retriable ? STI_TRAIT_RETRIABLE : 0u) |
-                      (error->over_quota ? STI_TRAIT_OVER_QUOTA : 0u) |
-                      (error->refresh ? STI_TRAIT_REFRESH : 0u) |
-                      (error->outcome_unknown ? STI_TRAIT_INDEFINITE : 0u);
+
+        /* The serving node knows more than the code says, so its traits replace the defaults. */
+        err->traits = 0;
+        if (error->retriable) {
+            err->traits |= STI_TRAIT_RETRIABLE;
+        }
+        if (error->over_quota) {
+            err->traits |= STI_TRAIT_OVER_QUOTA;
+        }
+        if (error->refresh) {
+            err->traits |= STI_TRAIT_REFRESH;
+        }
+        if (error->outcome_unknown) {
+            err->traits |= STI_TRAIT_INDEFINITE;
+        }
         *retry_after_ms = error->retry_after_ms;
     }
 
@@ -34,12 +45,18 @@ void rpc_error_read(struct cursor bytes, struct sti_err *err, uint32_t *retry_af
 void rpc_outcome_adopt(struct rpc_outcome *outcome, struct pool_account *account,
                        const struct rpc_method *method, struct cursor bytes)
 {
-    enum pool_verdict verdict = method->changes || bytes.left <= RPC_PUBLIC_BYTES_MAX
-                                    ? POOL_OK
-                                    : pool_check(account, bytes.left, 0);
-    if (verdict != POOL_OK) {
-        (void)pool_refusal(account, verdict, STI_E_THROTTLED, &outcome->err);
-    } else if ((outcome->response = rpc_message_adopt(account, bytes)) == NULL) {
+    bool may_refuse = !method->changes && bytes.left > RPC_PUBLIC_BYTES_MAX;
+    if (may_refuse) {
+        enum pool_verdict verdict = pool_check(account, bytes.left, 0);
+        if (verdict != POOL_OK) {
+            (void)pool_refusal(account, verdict, STI_E_THROTTLED, &outcome->err);
+            return;
+        }
+    }
+
+    outcome->response = rpc_message_adopt(account, bytes);
+    if (outcome->response == NULL) {
+        /* NO_MEMORY would tell the client that a change has had no effect. */
         (void)sti_err_set(&outcome->err, method->changes ? STI_E_INTERNAL : STI_E_NO_MEMORY,
                           "no memory for a response");
     }
@@ -52,6 +69,7 @@ void rpc_subcall_complete(struct rpc_subcall *sub)
     const struct rpc_message *response = sub->outcome.response;
     bool here = sub->quick && response != NULL && response->len <= RPC_INLINE_BYTES;
 
+    /* From here on, a step on another thread may free `sub`. */
     atomic_store(&sub->done, true);
     rpc_job_wake(job, here);
     rpc_unref(rpc);
@@ -59,9 +77,9 @@ void rpc_subcall_complete(struct rpc_subcall *sub)
 
 /* ---- the end of a call ---- */
 
-static void hold_drop(struct rpc_nested *nested)
+static void pending_drop(struct rpc_nested *nested)
 {
-    if (atomic_fetch_sub(&nested->holds, 1) == 1) {
+    if (atomic_fetch_sub(&nested->pending, 1) == 1) {
         rpc_closed(&nested->rpc);
     }
 }
@@ -72,7 +90,7 @@ static void on_close(struct sti_task *task)
     struct rpc_call *rpc = &nested->rpc;
 
     rpc_ref(rpc);
-    hold_drop(nested); /* first, so that the client's next call has its shares back */
+    pending_drop(nested); /* first, or this call would count against the client's next one */
     nested->closed(nested);
     rpc_message_unref(nested->outcome.response);
     rpc_unref(rpc);
@@ -120,6 +138,7 @@ static void wire_cut(struct rpc_call *rpc, const struct h2_status *status)
         return;
     }
 
+    /* The gRPC status is too coarse. The trailer has our own code and its traits. */
     for (size_t i = 0; i < status->trailer_count; i++) {
         if (strcmp(status->trailers[i].name, RPC_ERROR_TRAILER) == 0) {
             error = cursor_of_bytes(status->trailers[i].value, status->trailers[i].value_len);
@@ -144,6 +163,7 @@ static int wire_finish(struct rpc_call *rpc, struct sti_slice *slices, size_t co
         end(nested);
     }
 
+    /* The outcome has references or copies of its own. */
     for (size_t i = 0; i < count; i++) {
         sti_slice_release(&slices[i]);
     }
@@ -175,7 +195,7 @@ void rpc_nested_begin(struct rpc_api *api, struct rpc_nested *nested,
                       const struct rpc_method *method, const struct sti_request *client,
                       uint64_t address, bool own)
 {
-    atomic_init(&nested->holds, 2);
+    atomic_init(&nested->pending, 2); /* on_deliver and on_close, in either order */
     nested->rpc.wire = &wire;
     rpc_begin_nested(api, &nested->rpc, method, client, address, own && method->changes);
 }
@@ -188,6 +208,7 @@ static void on_deliver(struct sti_task *task)
         end_with(nested, STI_E_NO_MEMORY, "no memory for a request");
     }
 
+    /* The call may have been refused, or cancelled while it waited for the executor. */
     pthread_mutex_lock(&nested->rpc.mu);
     bool wanted = !nested->has_ended;
     pthread_mutex_unlock(&nested->rpc.mu);
@@ -197,7 +218,7 @@ static void on_deliver(struct sti_task *task)
     }
 
     rpc_message_unref(request);
-    hold_drop(nested);
+    pending_drop(nested);
 }
 
 void rpc_nested_deliver(struct rpc_nested *nested, struct rpc_message *request, bool here)

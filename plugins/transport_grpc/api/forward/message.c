@@ -43,25 +43,36 @@ struct sti_slice *rpc_message_lend(struct rpc_message *message)
 /* Make room for `count` more slices. @return false if memory has run out */
 static bool make_room(struct rpc_builder *builder, size_t count)
 {
-    if (!builder->failed && builder->count + count > builder->capacity) {
-        size_t capacity = 2 * (builder->count + count) + 8;
-        struct sti_slice *grown = realloc(builder->slices, capacity * sizeof *grown);
-        builder->failed = grown == NULL;
-        builder->slices = grown != NULL ? grown : builder->slices;
-        builder->capacity = grown != NULL ? capacity : builder->capacity;
+    if (builder->failed) {
+        return false;
     }
-    return !builder->failed;
+    if (builder->count + count <= builder->capacity) {
+        return true;
+    }
+
+    size_t capacity = 2 * (builder->count + count) + 8;
+    struct sti_slice *grown = realloc(builder->slices, capacity * sizeof *grown);
+    if (grown == NULL) {
+        builder->failed = true;
+        return false;
+    }
+
+    builder->slices = grown;
+    builder->capacity = capacity;
+    return true;
 }
 
 void rpc_put_raw(struct rpc_builder *builder, struct cursor bytes)
 {
     uint64_t len = bytes.left;
     size_t count = cursor_count_slices(&bytes, len);
-    if (count > 0 && make_room(builder, count)) {
-        builder->count +=
-            cursor_get_slices(&bytes, len, true, builder->slices + builder->count, count);
-        builder->len += len;
+    if (count == 0 || !make_room(builder, count)) {
+        return;
     }
+
+    struct sti_slice *end = builder->slices + builder->count;
+    builder->count += cursor_get_slices(&bytes, len, /*ref=*/true, end, count);
+    builder->len += len;
 }
 
 static void put_head(struct rpc_builder *builder, uint32_t number, uint32_t type, uint64_t value)
@@ -73,7 +84,8 @@ static void put_head(struct rpc_builder *builder, uint32_t number, uint32_t type
     }
 
     size_t len = store_uvarint(bytes, (uint64_t)number << 3 | type);
-    rpc_put_raw(builder, cursor_of_bytes(bytes, len + store_uvarint(bytes + len, value)));
+    len += store_uvarint(bytes + len, value);
+    rpc_put_raw(builder, cursor_of_bytes(bytes, len));
 }
 
 void rpc_put_fields(struct rpc_builder *builder, const ProtobufCMessage *message)
@@ -119,6 +131,8 @@ void rpc_builder_clear(struct rpc_builder *builder)
 
 static bool is_referenced(const struct rpc_builder *builder, const struct sti_slice *part)
 {
+    /* A referenced part adds up to two slices. The last condition keeps their number within
+     * RPC_MESSAGE_SLICES_MAX, however long the message is. */
     return part->owner != NULL && part->len >= REFERENCED_BYTES_MIN &&
            part->len > builder->len / (RPC_MESSAGE_SLICES_MAX / 2);
 }
@@ -149,9 +163,10 @@ static void message_fill(struct rpc_message *message, struct rpc_builder *builde
 
         message_add(message, part->data, part->len);
         message->held[message->held_count++] = part->owner;
-        part->owner = NULL;
+        part->owner = NULL; /* rpc_builder_clear must not release it */
     }
 
+    /* An empty message has one slice too: no slices would mean no message. */
     if (copies > run || message->count == 0) {
         message_add(message, run, (uint64_t)(copies - run));
     }
@@ -169,6 +184,7 @@ static struct rpc_message *finish(struct rpc_builder *builder, struct pool_accou
         }
     }
 
+    /* Copied bytes can come before each referenced part, and after the last one. */
     size_t slices = 2 * held + 1;
     size_t size = sizeof(struct rpc_message) + slices * sizeof(struct sti_slice) +
                   held * sizeof(void *) + (size_t)copied;
@@ -191,14 +207,14 @@ static struct rpc_message *finish(struct rpc_builder *builder, struct pool_accou
 
 struct rpc_message *rpc_builder_finish(struct rpc_builder *builder, struct pool_account *account)
 {
-    return finish(builder, account, false);
+    return finish(builder, account, /*charges_references=*/false);
 }
 
 struct rpc_message *rpc_message_adopt(struct pool_account *account, struct cursor bytes)
 {
     struct rpc_builder builder = {.slices = NULL};
     rpc_put_raw(&builder, bytes);
-    return finish(&builder, account, true);
+    return finish(&builder, account, /*charges_references=*/true);
 }
 
 void *rpc_cursor_unpack(struct net_arena *arena, const ProtobufCMessageDescriptor *type,
@@ -206,9 +222,12 @@ void *rpc_cursor_unpack(struct net_arena *arena, const ProtobufCMessageDescripto
 {
     ProtobufCAllocator allocator = rpc_arena_allocator(arena);
     size_t len = (size_t)bytes.left;
-    uint8_t *data = net_arena_alloc_raw(arena, len + 1);
 
-    return data != NULL && cursor_copy(&bytes, data, len)
-               ? protobuf_c_message_unpack(type, &allocator, len, data)
-               : NULL;
+    /* protobuf-c needs the message in one piece. */
+    uint8_t *data = net_arena_alloc_raw(arena, len + 1);
+    if (data == NULL || !cursor_copy(&bytes, data, len)) {
+        return NULL;
+    }
+
+    return protobuf_c_message_unpack(type, &allocator, len, data);
 }

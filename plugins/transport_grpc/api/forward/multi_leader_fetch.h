@@ -28,10 +28,10 @@ static inline uint64_t rpc_position_failing_ms(const struct rpc_position *positi
 /* The result of a round for one partition. It is valid until `on_result` returns. */
 struct rpc_reading {
     const struct rpc_route *route;
-    const struct rpc_route_partition *row;   /* has the error */
-    const Streamit__V1__FetchResult *fields; /* without records; NULL if the row has no result */
-    struct cursor records;                   /* the fields `records` or `batches`, as encoded */
-    bool advanced;                           /* the position has moved */
+    const struct rpc_route_partition *partition; /* has the error */
+    const Streamit__V1__FetchResult *fields;     /* without records; NULL if there is no result */
+    struct cursor records;                       /* the fields `records` or `batches`, as encoded */
+    bool advanced;                               /* the position has moved */
     bool first_epoch; /* the position had asked for its epoch, and has it now */
 };
 

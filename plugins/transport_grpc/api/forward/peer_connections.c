@@ -6,9 +6,9 @@
  *
  * A *link* is one connection to a node. It is filled only to half of the peer plugin's limits, so
  * that the other node never stops reading, and a cancellation always has room. Then another link is
- * opened, until it is idle. Two pools limit the calls and the bytes of all links, and give each
- * client a share. A call has no timeout in the peer plugin, because it fills its link until the
- * other node has responded. That node gets the deadline.
+ * opened, until it is idle. Two pools limit the calls and the bytes of all links, in total and per
+ * client. A call has no timeout in the peer plugin, because it fills its link until the other node
+ * has responded. That node gets the deadline.
  *
  * A node that hangs keeps its connections. So the links to a fenced node are closed, which fails
  * their calls.
@@ -56,9 +56,9 @@ struct rpc_links {
     struct sti_timer watch;
     bool armed, serving;
     uint64_t next_id;
-    atomic_bool asked,
-        unready;            /* a call has read `unready` since the last watch; see health_check */
-    uint64_t health_due_us; /* only the watch uses it */
+    atomic_bool asked;                  /* a call has read `unready` since the last watch */
+    atomic_bool unready;                /* see health_check */
+    uint64_t health_due_us;             /* only the watch uses it */
     pthread_mutex_t served_mu;          /* a leaf */
     struct list served[SERVED_BUCKETS]; /* the nested calls of other nodes, by id */
 };
@@ -98,7 +98,10 @@ static void *unframe(struct net_arena *arena, const ProtobufCMessageDescriptor *
                      struct cursor *cur)
 {
     struct cursor header;
-    return rpc_read_nested(cur, &header) ? rpc_cursor_unpack(arena, type, header) : NULL;
+    if (!rpc_read_nested(cur, &header)) {
+        return NULL;
+    }
+    return rpc_cursor_unpack(arena, type, header);
 }
 
 /* ---- links ---- */
@@ -121,16 +124,21 @@ static bool is_surplus(const struct rpc_links *links, const struct rpc_link *lin
     return false;
 }
 
-/* Close surplus links and those whose nodes are down or have moved, or all links. @locks none */
+/* True if the node of a link is down, or has another address now. */
+static bool is_stale(const struct rpc_links *links, const struct rpc_link *link)
+{
+    struct sti_location at;
+    return !locate(links->api, link->node_id, &at) || strcmp(at.peer, link->address) != 0;
+}
+
+/* Close the surplus and the stale links, or all links. @locks none */
 static void links_close(struct rpc_links *links, bool all)
 {
     struct list closing = {0};
-    struct sti_location at;
 
     pthread_mutex_lock(&links->mu);
     LIST_FOR_EACH_SAFE (link, &links->all, struct rpc_link, node) {
-        if (all || is_surplus(links, link) || !locate(links->api, link->node_id, &at) ||
-            strcmp(at.peer, link->address) != 0) {
+        if (all || is_surplus(links, link) || is_stale(links, link)) {
             link->closing = true;
             list_remove(&link->node);
             list_push_back(&closing, &link->node);
@@ -138,6 +146,7 @@ static void links_close(struct rpc_links *links, bool all)
     }
     pthread_mutex_unlock(&links->mu);
 
+    /* Hanging up fails the calls of a link, and on_result takes the lock. */
     LIST_FOR_EACH_SAFE (link, &closing, struct rpc_link, node) {
         peer_of(links)->hang_up(link->connection);
         free(link);
@@ -148,6 +157,8 @@ static void links_close(struct rpc_links *links, bool all)
 static void watch_arm(struct rpc_links *links)
 {
     const struct sti_host *host = links->api->host;
+
+    /* A node that forwards nothing runs no timer. */
     bool needed =
         !list_is_empty(&links->all) || atomic_load(&links->asked) || atomic_load(&links->unready);
     if (!links->armed && links->serving && needed) {
@@ -163,7 +174,10 @@ static void on_condition(void *unready, const char *instance, const char *condit
     (void)instance;
     (void)condition;
     (void)detail;
-    *(bool *)unready |= level == STI_HEALTH_NOT_READY;
+
+    if (level == STI_HEALTH_NOT_READY) {
+        *(bool *)unready = true;
+    }
 }
 
 /* Find out whether /ready would fail. This reads files, so a network thread must not do it. */
@@ -185,6 +199,8 @@ static void health_check(struct rpc_links *links)
 void rpc_links_dismiss_if_unready(struct rpc_call *rpc)
 {
     struct rpc_links *links = rpc->api->links;
+
+    /* Only the first call after each watch takes the lock. The others do not even write. */
     if (!atomic_load(&links->asked) && !atomic_exchange(&links->asked, true)) {
         pthread_mutex_lock(&links->mu);
         watch_arm(links);
@@ -200,7 +216,7 @@ static void on_watch(struct sti_task *task)
 {
     struct rpc_links *links = STI_CONTAINER_OF(task, struct rpc_links, watch.task);
 
-    links_close(links, false);
+    links_close(links, /*all=*/false);
     health_check(links);
 
     pthread_mutex_lock(&links->mu);
@@ -219,8 +235,8 @@ static struct rpc_link *link_get(struct rpc_links *links, const struct sti_locat
     LIST_FOR_EACH (link, &links->all, struct rpc_link, node) {
         bool fits = link->calls < links->info.calls_max / 2 &&
                     link->bytes + bytes <= links->info.bytes_max / 2;
-        if (link->node_id == at->node_id && (fits || link->calls == 0) &&
-            strcmp(link->address, at->peer) == 0) {
+        bool has_room = fits || link->calls == 0; /* or a large request would never find one */
+        if (link->node_id == at->node_id && has_room && strcmp(link->address, at->peer) == 0) {
             return link;
         }
     }
@@ -252,6 +268,7 @@ static uint64_t charge_of(const struct rpc_subcall *sub, int kind)
     return kind == CALLS ? 1 : sub->bytes;
 }
 
+/* Charge a subcall to both pools. `complete` gives back what was taken, also after a failure. */
 static int charge(struct rpc_links *links, struct rpc_subcall *sub)
 {
     for (int kind = CALLS; kind <= BYTES; kind++) {
@@ -291,11 +308,13 @@ static void fail(struct rpc_subcall *sub, int status, bool sent)
                    status == STI_E_PRECONDITION || status == STI_E_UNSUPPORTED;
 
     if (status == STI_E_MESSAGE_TOO_LARGE) {
+        /* If the request was sent, the response may be what is too large, after the change. */
         (void)sti_err_set(err, sent && sub->method->changes ? STI_E_INTERNAL : status,
                           "the message exceeds message_bytes_max of the peer plugin: call node %d "
                           "itself",
                           node_id);
     } else if (sent && !refused) {
+        /* The node may have served the call, so its outcome is unknown. */
         (void)sti_err_set(err, STI_E_CONNECTION_LOST, "the connection to node %d was lost",
                           node_id);
     } else {
@@ -319,12 +338,13 @@ static void on_result(struct sti_peer_call *call, int status, const struct sti_e
     sub->link = NULL;
     pthread_mutex_unlock(&rpc->api->links->mu);
 
+    /* A failed call is read as an empty response, which has no header. */
     struct cursor body =
         cursor_of_slices(call->response, status == STI_OK ? call->response_count : 0);
     const Streamit__Peer__ForwardedResult *result =
         unframe(&arena, &streamit__peer__forwarded_result__descriptor, &body);
     if (result == NULL) {
-        fail(sub, status == STI_OK ? STI_E_INTERNAL : status, true);
+        fail(sub, status == STI_OK ? STI_E_INTERNAL : status, /*sent=*/true);
     } else if (result->error.len > 0) {
         rpc_error_read(cursor_of_bytes(result->error.data, result->error.len), &outcome->err,
                        &outcome->retry_after_ms);
@@ -341,13 +361,22 @@ static int send_call(struct rpc_links *links, struct rpc_subcall *sub,
                      const struct rpc_message *request, struct net_arena *arena)
 {
     const struct rpc_call *rpc = sub->job->rpc;
-    Streamit__Peer__ForwardedCall header = STREAMIT__PEER__FORWARDED_CALL__INIT;
-    struct sti_location at;
-    uint64_t now_us = sti_now_us(links->api->host);
-    uint64_t left_ms = sub->deadline_us > now_us ? (sub->deadline_us - now_us) / 1000 + 1 : 1;
-    struct rpc_link *link =
-        locate(links->api, sub->node_id, &at) ? link_get(links, &at, sub->bytes) : NULL;
 
+    /* The nodes have no common clock, so the deadline travels as a timeout. It is at least 1,
+     * because 0 means none. */
+    uint64_t now_us = sti_now_us(links->api->host);
+    uint64_t left_ms = 1;
+    if (sub->deadline_us > now_us) {
+        left_ms += (sub->deadline_us - now_us) / 1000;
+    }
+
+    struct sti_location at;
+    struct rpc_link *link = NULL;
+    if (locate(links->api, sub->node_id, &at)) {
+        link = link_get(links, &at, sub->bytes);
+    }
+
+    Streamit__Peer__ForwardedCall header = STREAMIT__PEER__FORWARDED_CALL__INIT;
     header.id = sub->id = links->next_id++;
     header.principal = (char *)rpc->request.principal;
     header.client_id = (char *)rpc->request.client_id;
@@ -356,25 +385,27 @@ static int send_call(struct rpc_links *links, struct rpc_subcall *sub,
     header.connection = rpc->request.connection;
     header.address = rpc->client_key;
     header.timeout_ms = left_ms > INT32_MAX ? 0 : (uint32_t)left_ms;
+
     sub->call = (struct sti_peer_call){.struct_size = sizeof sub->call,
                                        .service = links->service,
                                        .method = sub->method->label,
                                        .done = on_result,
                                        .user = sub};
-
     sub->call.request = frame(arena, &header.base, request, &sub->call.request_count);
     if (link == NULL || sub->call.request == NULL) {
         return STI_E_UNAVAILABLE;
     }
 
     int rc = peer_of(links)->call(link->connection, &sub->call, NULL);
-    if (rc == STI_OK) {
-        sub->link = link;
-        link->calls++;
-        link->bytes += sub->bytes;
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc;
+    /* This is not too late: on_result waits for links->mu. */
+    sub->link = link;
+    link->calls++;
+    link->bytes += sub->bytes;
+    return STI_OK;
 }
 
 void rpc_links_call(struct rpc_subcall *sub, struct rpc_message *request)
@@ -394,7 +425,7 @@ void rpc_links_call(struct rpc_subcall *sub, struct rpc_message *request)
 
     net_arena_fini(&arena);
     if (rc != STI_OK) {
-        fail(sub, rc, false);
+        fail(sub, rc, /*sent=*/false);
         complete(sub);
     }
 }
@@ -423,9 +454,10 @@ void rpc_links_cancel(struct rpc_subcall *sub)
                                    .done = on_cancelled};
     call->request = frame(&arena, &header.base, NULL, &call->request_count);
 
+    /* A subcall without a link has its result, and one on a closing link is about to fail. */
     pthread_mutex_lock(&links->mu);
-    if (call->request == NULL || sub->link == NULL || sub->link->closing ||
-        peer_of(links)->call(sub->link->connection, call, NULL) != STI_OK) {
+    bool can_send = call->request != NULL && sub->link != NULL && !sub->link->closing;
+    if (!can_send || peer_of(links)->call(sub->link->connection, call, NULL) != STI_OK) {
         free(call);
     }
     pthread_mutex_unlock(&links->mu);
@@ -440,25 +472,43 @@ static uint64_t of_node(const struct sti_peer_incoming *incoming, uint64_t numbe
     return number ^ ((uint64_t)incoming->from_node + 1) * UINT64_C(0x9e3779b97f4a7c15);
 }
 
-static void on_served(struct rpc_nested *nested)
+/* Encode the response or the error of a served call. @return as `frame` */
+static struct sti_slice *frame_outcome(struct net_arena *arena, const struct rpc_outcome *outcome,
+                                       uint32_t *count)
 {
-    const struct rpc_outcome *outcome = &nested->outcome;
     Streamit__Peer__ForwardedResult header = STREAMIT__PEER__FORWARDED_RESULT__INIT;
-    struct net_arena arena = {.blocks = NULL};
-    struct sti_slice packed = sti_slice_borrow(NULL, 0), *slices = NULL;
-    uint32_t count = 0;
-    Streamit__V1__Error *error =
-        outcome->response == NULL ? rpc_error_new(&arena, outcome->err.code, &outcome->err) : NULL;
 
-    rpc_error_retry(error, outcome->retry_after_ms);
-    if (outcome->response != NULL || (error != NULL && rpc_pack(&arena, &error->base, &packed))) {
+    if (outcome->response == NULL) {
+        Streamit__V1__Error *error = rpc_error_new(arena, outcome->err.code, &outcome->err);
+        if (error == NULL) {
+            return NULL;
+        }
+        rpc_error_retry(error, outcome->retry_after_ms);
+
+        struct sti_slice packed;
+        if (!rpc_pack(arena, &error->base, &packed)) {
+            return NULL;
+        }
         header.error = (ProtobufCBinaryData){(size_t)packed.len, (uint8_t *)(uintptr_t)packed.data};
-        slices = frame(&arena, &header.base, outcome->response, &count);
     }
 
-    peer_of(nested->links)
-        ->respond(nested->user, slices == NULL ? STI_E_INTERNAL : STI_OK, NULL, slices,
-                  slices == NULL ? 0 : count);
+    return frame(arena, &header.base, outcome->response, count);
+}
+
+static void on_served(struct rpc_nested *nested)
+{
+    const struct sti_peer *peer = peer_of(nested->links);
+    struct net_arena arena = {.blocks = NULL};
+    uint32_t count = 0;
+
+    /* The error of a call travels in the header. The status only says if there is a header. */
+    struct sti_slice *slices = frame_outcome(&arena, &nested->outcome, &count);
+    if (slices != NULL) {
+        peer->respond(nested->user, STI_OK, NULL, slices, count);
+    } else {
+        peer->respond(nested->user, STI_E_INTERNAL, NULL, NULL, 0);
+    }
+
     net_arena_fini(&arena);
 }
 
@@ -476,14 +526,16 @@ static void serve_cancel(struct rpc_links *links, uint64_t id)
 
     pthread_mutex_lock(&links->served_mu);
     LIST_FOR_EACH (nested, &links->served[id % SERVED_BUCKETS], struct rpc_nested, node) {
-        found = nested->id == id ? nested : found;
+        if (nested->id == id) {
+            found = nested;
+        }
     }
-
     if (found != NULL) {
         rpc_ref(&found->rpc);
     }
     pthread_mutex_unlock(&links->served_mu);
 
+    /* Cancelling takes the lock of the call, and no lock may be taken under served_mu. */
     if (found != NULL) {
         rpc_nested_cancel(found);
         rpc_unref(&found->rpc);
@@ -493,16 +545,18 @@ static void serve_cancel(struct rpc_links *links, uint64_t id)
 /* True for a short produce request with few partitions. */
 static bool is_quick(const struct rpc_method *method, struct cursor body)
 {
-    uint32_t number, type, fields = 0;
     if (method->handle != rpc_produce_handle || body.left > RPC_PUBLIC_BYTES_MAX) {
         return false;
     }
 
-    while (fields <= QUICK_FIELDS_MAX && rpc_read_key(&body, &number, &type) &&
-           rpc_skip_field(&body, type)) {
-        fields++;
+    for (uint32_t fields = 0; fields <= QUICK_FIELDS_MAX; fields++) {
+        uint32_t number;
+        uint32_t type;
+        if (!rpc_read_key(&body, &number, &type) || !rpc_skip_field(&body, type)) {
+            return true;
+        }
     }
-    return fields <= QUICK_FIELDS_MAX;
+    return false;
 }
 
 /* Begin a nested call. A refusal responds at once, so `body` must not borrow from `incoming`. */
@@ -527,16 +581,23 @@ static void serve_call(struct rpc_links *links, struct rpc_nested *nested,
     nested->ended = on_served;
     nested->closed = on_served_closed;
 
+    /* List the call before it begins, because a refusal closes it, which removes it. */
     pthread_mutex_lock(&links->served_mu);
     list_push_back(&links->served[nested->id % SERVED_BUCKETS], &nested->node);
     pthread_mutex_unlock(&links->served_mu);
 
-    rpc_nested_begin(api, nested, method, &client, header->address, false);
+    rpc_nested_begin(api, nested, method, &client, header->address, /*own=*/false);
     struct pool_account *account = nested->rpc.arena.account;
 
     /* This thread also replicates, so it runs only what is quick and needs a short latency. */
     bool here = is_quick(method, body);
-    rpc_nested_deliver(nested, account == NULL ? NULL : rpc_message_adopt(account, body), here);
+
+    /* A refused call may have no account. It still needs its delivery, to be freed. */
+    struct rpc_message *request = NULL;
+    if (account != NULL) {
+        request = rpc_message_adopt(account, body);
+    }
+    rpc_nested_deliver(nested, request, here);
 }
 
 static const struct rpc_method *forwarded_method(const char *label)
@@ -560,7 +621,9 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
         unframe(&arena, &streamit__peer__forwarded_call__descriptor, &body);
     const struct rpc_method *method = forwarded_method(incoming->method);
 
+    /* Take references to the body, because `incoming` is valid only until the response. */
     rpc_put_raw(&held, body);
+
     if (header != NULL && strcmp(incoming->method, "cancel") == 0) {
         serve_cancel(links, of_node(incoming, header->id));
         peer_of(links)->respond(incoming, STI_OK, NULL, NULL, 0);
@@ -590,7 +653,9 @@ static void resource_pools_init(struct rpc_links *links)
     const struct sti_host *host = links->api->host;
     uint64_t bytes = pool_total(host, POOL_FORWARDED, conf->forwarded_bytes_max);
 
+    /* Also a node with little memory must be able to forward the largest requests. */
     bytes = MAX(bytes, 4 * (uint64_t)conf->max_message_bytes);
+
     pool_init_shared(&links->pools[CALLS], host,
                      &(struct pool_limits){.resource = "forwarded_calls",
                                            .what = "forwarded calls",
@@ -613,14 +678,19 @@ static int links_open(struct rpc_links *links, struct sti_err *err)
         .struct_size = sizeof service, .name = links->service, .handle = on_incoming, .ctx = links};
 
     (void)snprintf(links->service, sizeof links->service, "grpc:%.58s", host->instance);
-    links->info.struct_size = sizeof links->info;
 
     int rc = host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &links->peer, err);
-    if (rc == STI_OK) {
-        links->info.struct_size = sizeof links->info;
-        rc = peer_of(links)->info(links->peer.self, &links->info, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc == STI_OK ? peer_claim_start(&links->claim, host, &links->peer, &service, err) : rc;
+
+    links->info.struct_size = sizeof links->info;
+    rc = peer_of(links)->info(links->peer.self, &links->info, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return peer_claim_start(&links->claim, host, &links->peer, &service, err);
 }
 
 static void links_free(struct rpc_links *links)
@@ -642,7 +712,11 @@ int rpc_links_start(struct rpc_api *api, struct sti_err *err)
     links->api = api;
     links->watch.task.run = on_watch;
     links->serving = true;
+
+    /* Other nodes may still serve calls of an earlier instance, whose ids must not be used
+     * again. */
     host->random(host->ctx, &links->next_id, sizeof links->next_id);
+
     pthread_mutex_init(&links->mu, NULL);
     pthread_mutex_init(&links->served_mu, NULL);
     resource_pools_init(links);
@@ -669,19 +743,23 @@ void rpc_links_stop(struct rpc_api *api)
     pthread_mutex_lock(&links->mu);
     bool was_serving = links->serving;
     links->serving = false;
-
     if (links->armed && api->host->timer_cancel(api->host->ctx, &links->watch)) {
         sti_work_end(links->watching);
     }
     pthread_mutex_unlock(&links->mu);
 
-    if (was_serving) {
-        peer_claim_end(&links->claim);
-        links_close(links, true);
-        (void)sti_work_wait(links->watching, UINT32_MAX, NULL);
-        pool_unpublish(&links->pools[CALLS]);
-        pool_unpublish(&links->pools[BYTES]);
+    if (!was_serving) {
+        return;
     }
+
+    peer_claim_end(&links->claim);
+    links_close(links, /*all=*/true);
+
+    /* A watch that has already fired may still be closing links. */
+    (void)sti_work_wait(links->watching, UINT32_MAX, NULL);
+
+    pool_unpublish(&links->pools[CALLS]);
+    pool_unpublish(&links->pools[BYTES]);
 }
 
 void rpc_links_free(struct rpc_api *api)

@@ -1,6 +1,6 @@
-/* route.c -- sends the rows of a request to their nodes, and sends them again; see route.h.
+/* route.c -- sends the entries of a request to their nodes, and sends them again; see route.h.
  *
- * A row is sent again if nothing was done with it, or if it is repeatable. The rows of one
+ * An entry is sent again if nothing was done with it, or if it is repeatable. The entries of one
  * partition travel in one part. None is sent again after a later one was appended, so their order
  * is kept. In a stream they travel one at a time, because none may follow one that has failed.
  *
@@ -25,8 +25,9 @@ enum {
 struct part {
     struct rpc_subcall sub;
     struct list_node node;
-    struct rpc_route_partition *rows, **end;
-    bool hurried; /* it was cancelled, or sent without a wait */
+    struct rpc_route_partition *entries;
+    struct rpc_route_partition **end; /* where the next entry is linked */
+    bool hurried;                     /* it was cancelled, or sent without a wait */
 };
 
 static bool is_cancelled(const struct rpc_route *route)
@@ -34,7 +35,7 @@ static bool is_cancelled(const struct rpc_route *route)
     return route->reason.code != STI_OK;
 }
 
-/* ---- the outcome of a row ---- */
+/* ---- the outcome of an entry ---- */
 
 static bool is_misdirected(int code)
 {
@@ -42,18 +43,20 @@ static bool is_misdirected(int code)
            code == STI_E_NOT_CONTROLLER;
 }
 
-/* Let the row that a row holds follow it, or refuse all later rows of the partition. */
-static void held_release(struct rpc_route *route, const struct rpc_route_partition *partition)
+/* Let the next entry of the same partition follow this one, or refuse all later ones. */
+static void unblock_successors(struct rpc_route *route, const struct rpc_route_partition *partition)
 {
-    if (partition->held != NULL && partition->appended) {
-        partition->held->state = RPC_PARTITION_WAITING;
+    struct rpc_route_partition *next = partition->successor;
+    if (next != NULL && partition->appended) {
+        next->state = RPC_PARTITION_WAITING;
         route->waiting++;
+        return;
     }
 
-    for (struct rpc_route_partition *held = partition->held; held != NULL && !partition->appended;
-         held = held->held) {
-        rpc_route_partition_behind(held);
-        held->state = RPC_PARTITION_DONE;
+    /* Appending these would leave a gap in the producer's records. */
+    for (; next != NULL; next = next->successor) {
+        rpc_route_partition_behind(next);
+        next->state = RPC_PARTITION_DONE;
     }
 }
 
@@ -65,23 +68,25 @@ void rpc_route_partition_behind(struct rpc_route_partition *partition)
     partition->err.traits = STI_TRAIT_RETRIABLE;
 }
 
-/* End a row. A client that does not route gets no error that asks it to. */
-static void row_end(struct rpc_route *route, struct rpc_route_partition *partition)
+/* End an entry. A client that does not route gets no error that asks it to. */
+static void entry_end(struct rpc_route *route, struct rpc_route_partition *partition)
 {
     struct sti_err *err = &partition->err;
-    bool doubtful =
+    bool outcome_unknown =
         partition->in_doubt && err->code != STI_OK && err->code != STI_E_IDEMPOTENT_REPLAY;
     bool unreachable = is_misdirected(err->code) || err->code == STI_E_UNAVAILABLE ||
                        err->code == STI_E_CONNECTION_LOST;
 
     partition->state = RPC_PARTITION_DONE;
-    held_release(route, partition);
+    unblock_successors(route, partition);
 
-    if (unreachable && (doubtful || err->code != STI_E_UNAVAILABLE)) {
-        err->code = doubtful ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE;
+    /* UNAVAILABLE promises that nothing was done, so it must not follow an attempt that may have
+     * had an effect. When the error changes, the node's own result cannot be passed on. */
+    if (unreachable && (outcome_unknown || err->code != STI_E_UNAVAILABLE)) {
+        err->code = outcome_unknown ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE;
         err->traits = sti_status_traits(err->code);
         partition->has_response = false;
-    } else if (doubtful && (err->traits & STI_TRAIT_INDEFINITE) == 0) {
+    } else if (outcome_unknown && (err->traits & STI_TRAIT_INDEFINITE) == 0) {
         err->traits |= STI_TRAIT_INDEFINITE;
         partition->has_response = false;
     }
@@ -90,13 +95,17 @@ static void row_end(struct rpc_route *route, struct rpc_route_partition *partiti
 void rpc_route_refuse(struct rpc_route *route, struct rpc_route_partition *partition)
 {
     route->waiting--;
-    row_end(route, partition);
+    entry_end(route, partition);
 }
 
 /* Set the time of the next attempt, after a failure. */
 static void pause_begin(struct rpc_route *route, uint64_t now_us)
 {
-    route->failed_us = route->failed_us == 0 ? now_us : route->failed_us;
+    if (route->failed_us == 0) {
+        route->failed_us = now_us;
+    }
+
+    /* A quick failover is noticed quickly, and a long outage causes few attempts. */
     uint64_t pause_us = (now_us - route->failed_us) / PAUSE_PART;
     route->retry_us = now_us + MIN(MAX(pause_us, (uint64_t)PAUSE_MIN_US), (uint64_t)PAUSE_MAX_US);
 }
@@ -110,29 +119,41 @@ static bool may_retry(const struct rpc_route *route, const struct rpc_route_part
     /* The leader may not have learned of a new topic yet. */
     bool behind = of_partition && partition->first->located == STI_OK &&
                   (code == STI_E_UNKNOWN_TOPIC || code == STI_E_UNKNOWN_PARTITION);
-    bool passes = is_misdirected(code) || code == STI_E_UNAVAILABLE ||
-                  code == STI_E_CONNECTION_LOST || behind;
-    const struct rpc_route_partition *appended = partition->first->last_appended;
+    bool is_transient = is_misdirected(code) || code == STI_E_UNAVAILABLE ||
+                        code == STI_E_CONNECTION_LOST || behind;
+    if (!is_transient || partition->index < 0) {
+        return false;
+    }
 
-    return passes && (partition->repeatable || !partition->in_doubt) && partition->index >= 0 &&
-           (appended == NULL || appended <= partition);
+    /* A second attempt could append the same records twice. */
+    if (partition->in_doubt && !partition->repeatable) {
+        return false;
+    }
+
+    /* The entries are in the order of the request. None may be appended after a later one. */
+    const struct rpc_route_partition *appended = partition->first->last_appended;
+    return appended == NULL || appended <= partition;
 }
 
-/* Decide what becomes of a row whose part has ended. */
-static void row_settle(struct rpc_route *route, const struct part *part,
-                       struct rpc_route_partition *partition, uint64_t now_us)
+/* Decide what becomes of an entry whose part has ended. */
+static void entry_settle(struct rpc_route *route, const struct part *part,
+                         struct rpc_route_partition *partition, uint64_t now_us)
 {
-    partition->in_doubt =
-        partition->in_doubt ||
-        (route->method->changes && (partition->err.traits & STI_TRAIT_INDEFINITE) != 0);
+    /* This stays set: a later attempt that fails cleanly does not undo this one. */
+    if (route->method->changes && (partition->err.traits & STI_TRAIT_INDEFINITE) != 0) {
+        partition->in_doubt = true;
+    }
 
     if (part->hurried && partition->err.code == STI_E_CANCELLED) {
+        /* The route itself has cancelled the part, so this is no failure and needs no pause. */
         sti_err_clear(&partition->err);
         route->retry_us = now_us;
     } else if (may_retry(route, partition)) {
         pause_begin(route, now_us);
     } else {
-        row_end(route, partition);
+        entry_end(route, partition);
+
+        /* A fetch has something to return now, so it stops waiting at the other leaders. */
         route->hurried = route->fetch_wait_ms > 0;
         return;
     }
@@ -146,18 +167,23 @@ static void row_settle(struct rpc_route *route, const struct part *part,
  * before any records. */
 static void result_read(const struct rpc_route *route, struct rpc_route_partition *partition)
 {
-    struct cursor cur = partition->result, error;
-    uint32_t number, type;
+    struct cursor cur = partition->result;
+    uint32_t number;
+    uint32_t type;
     uint64_t base_offset = 0;
     bool good = true;
 
     while (good && rpc_read_key(&cur, &number, &type) && number <= RESULT_BASE_OFFSET) {
-        if (number == RESULT_ERROR && (good = rpc_read_nested(&cur, &error))) {
-            rpc_error_read(error, &partition->err, &partition->retry_after_ms);
+        if (number == RESULT_ERROR) {
+            struct cursor error;
+            good = rpc_read_nested(&cur, &error);
+            if (good) {
+                rpc_error_read(error, &partition->err, &partition->retry_after_ms);
+            }
         } else if (number == RESULT_BASE_OFFSET) {
             good = rpc_read_varint(&cur, &base_offset);
         } else {
-            good = good && rpc_skip_field(&cur, type);
+            good = rpc_skip_field(&cur, type);
         }
     }
 
@@ -169,17 +195,28 @@ static void result_read(const struct rpc_route *route, struct rpc_route_partitio
     }
 }
 
-/* Give the rows of a part their results. @return true if a row refers to the response */
+/* Take the result of the next partition from a response. @return false if there is none */
+static bool result_next(const struct rpc_route *route, struct cursor *response, struct cursor *out)
+{
+    uint32_t number;
+    uint32_t type;
+    if (!rpc_read_key(response, &number, &type) || number != rpc_route_result_field(route)) {
+        return false;
+    }
+    return rpc_read_nested(response, out);
+}
+
+/* Give the entries of a part their results. @return true if an entry refers to the response */
 static bool part_collect(struct rpc_route *route, struct part *part, uint64_t now_us)
 {
     const struct rpc_outcome *outcome = &part->sub.outcome;
-    struct cursor cur = outcome->response == NULL ? cursor_of_bytes(NULL, 0)
-                                                  : rpc_message_cursor(outcome->response);
-    bool needed = false;
+    struct cursor cur = cursor_of_bytes(NULL, 0);
+    if (outcome->response != NULL) {
+        cur = rpc_message_cursor(outcome->response);
+    }
 
-    for (struct rpc_route_partition *partition = part->rows; partition != NULL;
+    for (struct rpc_route_partition *partition = part->entries; partition != NULL;
          partition = partition->next) {
-        uint32_t number, type;
         partition->call_failed = outcome->response == NULL;
         partition->err = outcome->err;
         partition->retry_after_ms = outcome->retry_after_ms;
@@ -190,9 +227,8 @@ static bool part_collect(struct rpc_route *route, struct part *part, uint64_t no
             continue;
         }
 
-        partition->has_response = rpc_read_key(&cur, &number, &type) &&
-                                  number == rpc_route_result_field(route) &&
-                                  rpc_read_nested(&cur, &partition->result);
+        /* A response has its results in the order of the request. */
+        partition->has_response = result_next(route, &cur, &partition->result);
         if (partition->has_response) {
             result_read(route, partition);
         } else {
@@ -201,10 +237,14 @@ static bool part_collect(struct rpc_route *route, struct part *part, uint64_t no
         }
     }
 
-    for (struct rpc_route_partition *partition = part->rows; partition != NULL;
+    /* This is a second pass, because may_retry must know if a later entry was appended. */
+    bool needed = false;
+    for (struct rpc_route_partition *partition = part->entries; partition != NULL;
          partition = partition->next) {
-        row_settle(route, part, partition, now_us);
-        needed = needed || partition->has_response;
+        entry_settle(route, part, partition, now_us);
+        if (partition->has_response) {
+            needed = true;
+        }
     }
 
     return needed;
@@ -212,17 +252,21 @@ static bool part_collect(struct rpc_route *route, struct part *part, uint64_t no
 
 /* ---- sending ---- */
 
+/* True if there is still time to wait for the metadata of a topic that this node does not know. */
 static bool awaits_new_topics(const struct rpc_route *route, uint64_t now_us)
 {
-    return route->job->rpc->api->links != NULL && !route->hurried &&
-           (route->failed_us == 0 || now_us < route->failed_us + RPC_NEW_TOPIC_US) &&
-           now_us + RPC_NEW_TOPIC_US + MARGIN_US < route->deadline_us;
+    if (route->job->rpc->api->links == NULL || route->hurried) {
+        return false;
+    }
+
+    bool has_waited = route->failed_us != 0 && now_us >= route->failed_us + RPC_NEW_TOPIC_US;
+    return !has_waited && now_us + RPC_NEW_TOPIC_US + MARGIN_US < route->deadline_us;
 }
 
-/* Find the node of a row. This node answers if it still does not know the row's partition after a
- * short wait. @return false if the row has no node now */
-static bool row_locate(struct rpc_route *route, struct rpc_route_partition *partition,
-                       uint64_t now_us)
+/* Find the node of an entry. If its partition is still unknown after a short wait, that is this
+ * node, whose handler reports the error. @return false if the entry has no node now */
+static bool entry_locate(struct rpc_route *route, struct rpc_route_partition *partition,
+                         uint64_t now_us)
 {
     static const int32_t kinds[] = {[RPC_TO_LEADERS] = STI_LOCATE_PARTITION,
                                     [RPC_TO_LEADER] = STI_LOCATE_PARTITION,
@@ -237,22 +281,30 @@ static bool row_locate(struct rpc_route *route, struct rpc_route_partition *part
                               .name = partition->name,
                               .index = partition->index};
 
+    /* A partition is located once in each pass, so that a change of its leader cannot divide its
+     * entries between two nodes. */
     if (first->pass != route->pass) {
         memcpy(at.topic_id, partition->topic_id, sizeof at.topic_id);
         first->pass = route->pass;
-        first->located = rpc->api->links == NULL || route->target == RPC_HERE
-                             ? STI_E_NOT_FOUND
-                             : rpc_locate(rpc->api, &at);
+        if (rpc->api->links == NULL || route->target == RPC_HERE) {
+            first->located = STI_E_NOT_FOUND;
+        } else {
+            first->located = rpc_locate(rpc->api, &at);
+        }
         first->node_id = first->located == STI_OK ? at.node_id : rpc->api->host->node->node_id;
     }
 
-    if (at.kind == STI_LOCATE_NODE &&
-        (first->located != STI_OK || first->node_id != partition->index)) {
-        route->patience_ms = 0; /* the nodes that have answered may have taken over from it */
+    /* Instead of a node that is down, the broker returns the next one that is up. */
+    bool node_is_down = at.kind == STI_LOCATE_NODE &&
+                        (first->located != STI_OK || first->node_id != partition->index);
+    bool partition_is_unknown = at.kind == STI_LOCATE_PARTITION &&
+                                first->located == STI_E_NOT_FOUND && partition->index >= 0;
+
+    if (node_is_down) {
+        route->patience_ms = 0; /* the nodes that have responded may have taken over from it */
         (void)sti_err_set(&partition->err, STI_E_UNAVAILABLE, "node %d is down",
                           (int)partition->index);
-    } else if (first->located == STI_E_NOT_FOUND && at.kind == STI_LOCATE_PARTITION &&
-               partition->index >= 0 && awaits_new_topics(route, now_us)) {
+    } else if (partition_is_unknown && awaits_new_topics(route, now_us)) {
         sti_err_clear(&partition->err);
     } else if (first->located == STI_E_UNAVAILABLE && at.kind == STI_LOCATE_PARTITION) {
         (void)sti_err_set(&partition->err, STI_E_UNAVAILABLE, "%.200s-%d has no leader now",
@@ -278,18 +330,22 @@ static struct part *part_get(struct rpc_route *route, struct list *parts, int32_
         }
     }
 
+    /* Without reuse, each retry would grow the arena. A part with a response is still needed. */
     struct part *part = LIST_OBJECT(list_first(&route->ended), struct part, node);
     if (part != NULL && part->sub.outcome.response == NULL) {
         list_remove(&part->node);
-    } else if ((part = net_arena_alloc(&route->arena, 1, sizeof *part)) == NULL) {
-        return NULL;
+    } else {
+        part = net_arena_alloc(&route->arena, 1, sizeof *part);
+        if (part == NULL) {
+            return NULL;
+        }
     }
 
     *part = (struct part){.sub = {.job = route->job,
                                   .method = route->method,
                                   .node_id = node_id,
                                   .deadline_us = route->deadline_us},
-                          .end = &part->rows};
+                          .end = &part->entries};
     list_push_back(parts, &part->node);
     return part;
 }
@@ -297,11 +353,14 @@ static struct part *part_get(struct rpc_route *route, struct list *parts, int32_
 /* Divide the bytes of a fetch among its parts. The last value of a field counts. */
 static void put_fetch_limits(const struct rpc_route *route, struct rpc_builder *builder)
 {
+    /* The response must fit into a message between nodes, and into the client's memory. */
     uint64_t most = rpc_links_message_max(route->job->rpc->api) / 2;
     uint64_t bytes = pool_grant(route->job->rpc->arena.account, route->fetch_bytes);
     if (route->parts_max > 1 || bytes > most || bytes < route->fetch_bytes) {
+        /* At least 1, because 0 selects the default. */
         rpc_put_varint(builder, FETCH_MAX_BYTES, MAX(MIN(bytes / route->parts_max, most), 1));
     }
+
     if (route->hurried) {
         rpc_put_varint(builder, FETCH_MAX_WAIT_MS, 0);
     }
@@ -312,13 +371,14 @@ static void part_send(struct rpc_route *route, struct part *part)
     struct rpc_builder builder = {.slices = NULL};
 
     rpc_put_raw(&builder, rpc_message_cursor(route->head));
-    if (route->target == RPC_TO_LEADERS && route->method->handle == rpc_fetch_handle) {
-        put_fetch_limits(route, &builder);
-    }
-
-    for (const struct rpc_route_partition *partition = part->rows;
-         route->target == RPC_TO_LEADERS && partition != NULL; partition = partition->next) {
-        rpc_put_bytes(&builder, route->partition_field, partition->request);
+    if (route->target == RPC_TO_LEADERS) {
+        if (route->method->handle == rpc_fetch_handle) {
+            put_fetch_limits(route, &builder);
+        }
+        for (const struct rpc_route_partition *partition = part->entries; partition != NULL;
+             partition = partition->next) {
+            rpc_put_bytes(&builder, route->partition_field, partition->request);
+        }
     }
 
     struct rpc_message *request = rpc_builder_finish(&builder, route->arena.account);
@@ -330,14 +390,15 @@ static void part_send(struct rpc_route *route, struct part *part)
         rpc_subcall_start(&part->sub, request);
         rpc_message_unref(request);
     } else {
+        /* The next step collects this like any subcall that has failed. */
         (void)sti_err_set(&part->sub.outcome.err, STI_E_NO_MEMORY, "no memory for a request");
         atomic_store(&part->sub.done, true);
-        rpc_job_wake(route->job, false);
+        rpc_job_wake(route->job, /*here=*/false);
     }
 }
 
-/* Send the waiting rows that have a node. */
-static void rows_send(struct rpc_route *route, uint64_t now_us)
+/* Send the waiting entries that have a node. */
+static void entries_send(struct rpc_route *route, uint64_t now_us)
 {
     struct list parts = {0};
     uint32_t count = 0;
@@ -345,7 +406,7 @@ static void rows_send(struct rpc_route *route, uint64_t now_us)
     route->pass++;
     for (struct rpc_route_partition *partition = route->partitions;
          partition < route->partitions + route->partition_count; partition++) {
-        if (partition->state != RPC_PARTITION_WAITING || !row_locate(route, partition, now_us)) {
+        if (partition->state != RPC_PARTITION_WAITING || !entry_locate(route, partition, now_us)) {
             continue;
         }
 
@@ -355,7 +416,9 @@ static void rows_send(struct rpc_route *route, uint64_t now_us)
             continue;
         }
 
-        count += part->rows == NULL;
+        if (part->entries == NULL) {
+            count++;
+        }
         partition->state = RPC_PARTITION_SENT;
         partition->next = NULL;
         *part->end = partition;
@@ -363,6 +426,7 @@ static void rows_send(struct rpc_route *route, uint64_t now_us)
         route->waiting--;
     }
 
+    /* Sending comes last, because the size of each fetch depends on the number of parts. */
     route->parts_max = MAX(route->parts_max, count);
     for (struct list_node *node; (node = list_pop_front(&parts)) != NULL;) {
         part_send(route, STI_CONTAINER_OF(node, struct part, node));
@@ -375,23 +439,28 @@ static void rows_send(struct rpc_route *route, uint64_t now_us)
 
 /* ---- steps ---- */
 
-/* End the waiting rows that have failed, if there is no time or no need for another attempt. */
-static void rows_give_up(struct rpc_route *route)
+/* End the waiting entries that have failed, if there is no time or no need for another attempt. */
+static void entries_give_up(struct rpc_route *route)
 {
-    bool late = route->failed_us != 0 &&
-                (route->retry_us > route->failed_us + route->patience_ms * UINT64_C(1000) ||
-                 route->retry_us + MARGIN_US > route->deadline_us);
-    if (!late && !route->hurried && !is_cancelled(route) &&
-        !atomic_load(&route->job->rpc->api->draining)) {
+    bool out_of_patience = route->retry_us > route->failed_us + route->patience_ms * UINT64_C(1000);
+    bool near_deadline = route->retry_us + MARGIN_US > route->deadline_us;
+    bool late = route->failed_us != 0 && (out_of_patience || near_deadline);
+    bool must_end = late || route->hurried || is_cancelled(route);
+    if (!must_end && !atomic_load(&route->job->rpc->api->draining)) {
         return;
     }
 
     for (struct rpc_route_partition *partition = route->partitions;
          partition < route->partitions + route->partition_count; partition++) {
-        if (partition->state == RPC_PARTITION_WAITING && partition->err.code == STI_OK) {
+        if (partition->state != RPC_PARTITION_WAITING) {
+            continue;
+        }
+
+        /* An entry without an error still gets its attempt, unless the route is cancelled. */
+        if (partition->err.code == STI_OK) {
             partition->err = route->reason;
         }
-        if (partition->state == RPC_PARTITION_WAITING && partition->err.code != STI_OK) {
+        if (partition->err.code != STI_OK) {
             rpc_route_refuse(route, partition);
         }
     }
@@ -419,21 +488,23 @@ bool rpc_route_step(struct rpc_route *route)
         } else {
             rpc_message_unref(part->sub.outcome.response);
             part->sub.outcome.response = NULL;
-            list_push_front(&route->ended, &part->node);
+            list_push_front(&route->ended, &part->node); /* where part_get looks for a free one */
         }
     }
 
+    /* A change runs to its end, because the client must learn its outcome. */
     LIST_FOR_EACH (part, &route->flying, struct part, node) {
-        if (!part->hurried && !route->method->changes && (route->hurried || is_cancelled(route))) {
+        bool stops_waiting = route->hurried || is_cancelled(route);
+        if (stops_waiting && !part->hurried && !route->method->changes) {
             part->hurried = true;
             rpc_subcall_cancel(&part->sub);
         }
     }
 
-    rows_give_up(route);
+    entries_give_up(route);
     if (route->waiting > 0 && (now_us >= route->retry_us || route->hurried)) {
-        rows_send(route, now_us);
-        rows_give_up(route);
+        entries_send(route, now_us);
+        entries_give_up(route); /* for those that have found no node */
     }
 
     if (route->waiting > 0) {
@@ -455,6 +526,8 @@ void rpc_route_free(struct rpc_route *route)
 
     rpc_message_unref(route->head);
     rpc_payload_release(&route->payload);
+
+    /* The route lives in its own arena, so that is freed through a copy. */
     struct net_arena arena = route->arena;
     net_arena_fini(&arena);
 }

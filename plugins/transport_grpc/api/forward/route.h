@@ -1,9 +1,9 @@
 /* route.h -- takes a request to the nodes that serve it, and waits through a failover.
  *
- * A request is a list of *rows*: its partitions, or the nodes that must respond, or else the
- * request as a whole. The rows of one node form a *part*, which is one subcall. A row that meets
- * the wrong node, or none, is sent again after a pause. The results are joined in the order of the
- * rows.
+ * A request is a list of *entries*: its partitions, or the nodes that must respond, or else the
+ * request as a whole. The entries of one node form a *part*, which is one subcall. An entry that
+ * meets the wrong node, or none, is sent again after a pause. The results are joined in the order
+ * of the entries.
  */
 #ifndef STREAMIT_GRPC_FORWARD_ROUTE_H
 #define STREAMIT_GRPC_FORWARD_ROUTE_H
@@ -33,16 +33,17 @@ struct rpc_route_partition {
     /* The rest belongs to the route. */
     enum {
         RPC_PARTITION_WAITING,
-        RPC_PARTITION_HELD,
+        RPC_PARTITION_BLOCKED, /* it is the `successor` of an entry that is not done */
         RPC_PARTITION_SENT,
         RPC_PARTITION_DONE
     } state;
     bool in_doubt;                    /* an attempt may have had an effect */
     bool call_failed;                 /* `err` is the error of its whole part */
     struct rpc_route_partition *next; /* in its part */
-    struct rpc_route_partition *held; /* in a stream, the partition's next row waits for this one */
-    struct rpc_route_partition
-        *first; /* of the rows of the same partition; it has the next fields */
+    /* In a stream: the next entry of the same partition, which waits for this one. */
+    struct rpc_route_partition *successor;
+    /* The first entry of the same partition. The next fields are valid only there. */
+    struct rpc_route_partition *first;
     struct rpc_route_partition *last_appended;
     uint32_t pass;   /* in which it was last located */
     int located;     /* the result of that */
@@ -63,13 +64,13 @@ struct rpc_route {
     /* The rest belongs to the route. */
     enum rpc_target target;
     struct rpc_payload payload;
-    struct rpc_message *head; /* the fields of the request other than its rows */
+    struct rpc_message *head; /* the fields of the request other than its entries */
     uint32_t partition_field;
     uint32_t fetch_bytes, fetch_wait_ms;
     struct list flying, ended; /* the parts; those without a response come first in `ended` */
     uint32_t waiting, pass, parts_max;
     uint64_t failed_us, retry_us;
-    bool hurried;          /* a fetch has a result, so its other rows must not wait */
+    bool hurried;          /* a fetch has a result, so its other entries must not wait */
     struct sti_err reason; /* why it was cancelled, or STI_OK */
 };
 
@@ -85,9 +86,9 @@ int rpc_route_request(struct rpc_route *route, ProtobufCMessage *request, struct
 /* Give a route of Produce the message that the job has received.
  * @return as rpc_produce_read */
 int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind, struct sti_err *err);
-/* Hash a partition of a row's topic, as for `key`. */
-uint64_t rpc_route_key(const struct rpc_route_partition *row, int32_t partition);
-/* Decode the result of a row of Fetch, without its records.
+/* Hash a partition of an entry's topic, as for `key`. */
+uint64_t rpc_route_key(const struct rpc_route_partition *entry, int32_t partition);
+/* Decode the result of an entry of Fetch, without its records.
  * @param records  out: the fields `records` or `batches` @return NULL if memory has run out */
 Streamit__V1__FetchResult *rpc_route_fetched(const struct rpc_route_partition *partition,
                                              struct net_arena *arena, struct cursor *records);
@@ -97,21 +98,21 @@ void rpc_route_put_result(const struct rpc_route *route,
                           uint32_t number);
 /* Append the response of a route that is done and has not failed. */
 void rpc_route_put_response(const struct rpc_route *route, struct rpc_builder *builder);
-/* Return the row whose error is that of the whole call, or NULL. The route must be done. */
+/* Return the entry whose error is that of the whole call, or NULL. The route must be done. */
 const struct rpc_route_partition *rpc_route_failure(const struct rpc_route *route);
 /* The number of the field that has the results of the partitions. */
 uint32_t rpc_route_result_field(const struct rpc_route *route);
 
 /* ---- route.c ---- */
 
-/* Take the results that have arrived, and send the rows that are due. The job is woken when there
- * is more to do. @return true if the route is done */
+/* Take the results that have arrived, and send the entries that are due. The job is woken when
+ * there is more to do. @return true if the route is done */
 bool rpc_route_step(struct rpc_route *route);
-/* Give a row of a stream the error for records behind a failure. */
+/* Give an entry of a stream the error for records behind a failure. */
 void rpc_route_partition_behind(struct rpc_route_partition *partition);
-/* End a waiting row with its `err`, before the first step. */
+/* End a waiting entry with its `err`, before the first step. */
 void rpc_route_refuse(struct rpc_route *route, struct rpc_route_partition *partition);
-/* Send nothing more, and cancel the subcalls that change nothing. Rows without another error get
+/* Send nothing more, and cancel the subcalls that change nothing. Entries without another error get
  * `reason`. The route still needs steps until it is done. */
 void rpc_route_cancel(struct rpc_route *route, const struct sti_err *reason);
 /* Free a route that is done or has had no step. NULL is ignored. */

@@ -1,4 +1,4 @@
-/* route_request.c -- divides a request into rows, and joins their results; see route.h. */
+/* route_request.c -- divides a request into entries, and joins their results; see route.h. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -9,8 +9,8 @@
 #include "route.h"
 
 enum {
-    ROW_EXTRA_BYTES = 1024, /* for the copies of a row in its part, and in the response */
-    QUICK_ROWS_MAX = 64,
+    ENTRY_EXTRA_BYTES = 1024, /* for the copies of an entry in its part, and in the response */
+    QUICK_ENTRIES_MAX = 64,
     FETCH_BYTES_DEFAULT = 2 << 20,
     PRODUCE_PARTITIONS = 15, /* the numbers of fields */
     FETCH_RESULTS = 15,
@@ -23,35 +23,38 @@ struct rpc_route *rpc_route_new(struct rpc_job *job, const struct rpc_method *me
 {
     struct net_arena arena = {.account = job->rpc->arena.account};
     struct rpc_route *route = net_arena_alloc(&arena, 1, sizeof *route);
-    if (route != NULL) {
-        *route = (struct rpc_route){.arena = arena,
-                                    .job = job,
-                                    .method = method,
-                                    .deadline_us = UINT64_MAX,
-                                    .patience_ms = RPC_PATIENCE_MS,
-                                    .target = method->target};
+    if (route == NULL) {
+        return NULL;
     }
+
+    *route = (struct rpc_route){.arena = arena,
+                                .job = job,
+                                .method = method,
+                                .deadline_us = UINT64_MAX,
+                                .patience_ms = RPC_PATIENCE_MS,
+                                .target = method->target};
     return route;
 }
 
-/* ---- rows ---- */
+/* ---- entries ---- */
 
 static int no_memory(struct sti_err *err)
 {
     return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
 }
 
-/* Allocate the rows, and encode the other fields of the request. */
-static int rows_new(struct rpc_route *route, size_t count, const ProtobufCMessage *head,
-                    struct sti_err *err)
+/* Allocate the entries, and encode the other fields of the request. */
+static int entries_new(struct rpc_route *route, size_t count, const ProtobufCMessage *head,
+                       struct sti_err *err)
 {
-    struct rpc_builder builder = {.slices = NULL};
-    int rc = net_arena_reserve(&route->arena, count * (sizeof *route->partitions + ROW_EXTRA_BYTES),
-                               err);
+    /* The client chooses the count, so its memory is checked before anything is allocated. */
+    size_t bytes = count * (sizeof *route->partitions + ENTRY_EXTRA_BYTES);
+    int rc = net_arena_reserve(&route->arena, bytes, err);
     if (rc != STI_OK) {
         return rc;
     }
 
+    struct rpc_builder builder = {.slices = NULL};
     rpc_put_fields(&builder, head);
     route->head = rpc_builder_finish(&builder, route->arena.account);
 
@@ -61,7 +64,9 @@ static int rows_new(struct rpc_route *route, size_t count, const ProtobufCMessag
     }
 
     route->waiting = route->partition_count = (uint32_t)count;
-    route->quick = route->quick && count <= QUICK_ROWS_MAX;
+    if (count > QUICK_ENTRIES_MAX) {
+        route->quick = false;
+    }
 
     for (struct rpc_route_partition *partition = route->partitions;
          partition < route->partitions + count; partition++) {
@@ -77,18 +82,24 @@ static int by_key_and_place(const void *a, const void *b)
 {
     const struct rpc_route_partition *x = *(struct rpc_route_partition *const *)a;
     const struct rpc_route_partition *y = *(struct rpc_route_partition *const *)b;
-    return x->key != y->key ? (x->key > y->key) - (x->key < y->key) : (x > y) - (x < y);
+
+    if (x->key != y->key) {
+        return x->key > y->key ? 1 : -1;
+    }
+
+    /* qsort is not stable, and the entries of one partition must keep their order. */
+    return (x > y) - (x < y);
 }
 
-uint64_t rpc_route_key(const struct rpc_route_partition *row, int32_t partition)
+uint64_t rpc_route_key(const struct rpc_route_partition *entry, int32_t partition)
 {
-    uint64_t topic = siphash_slot(0, row->topic_id, sizeof row->topic_id);
-    return siphash_slot(topic + (uint32_t)partition, row->name, strlen(row->name));
+    uint64_t topic = siphash_slot(0, entry->topic_id, sizeof entry->topic_id);
+    return siphash_slot(topic + (uint32_t)partition, entry->name, strlen(entry->name));
 }
 
-/* Let the rows of one partition point to the first of them.
- * @param hold each waits for the one before */
-static int rows_link(struct rpc_route *route, bool hold, struct sti_err *err)
+/* Let the entries of one partition point to the first of them.
+ * @param one_by_one  each waits for the one before */
+static int entries_link(struct rpc_route *route, bool one_by_one, struct sti_err *err)
 {
     struct rpc_route_partition **sorted = (struct rpc_route_partition **)net_arena_alloc(
         &route->arena, route->partition_count, sizeof(void *));
@@ -103,10 +114,14 @@ static int rows_link(struct rpc_route *route, bool hold, struct sti_err *err)
 
     qsort((void *)sorted, route->partition_count, sizeof(void *), by_key_and_place);
     for (uint32_t i = 1; i < route->partition_count; i++) {
-        sorted[i]->first = sorted[i]->key == sorted[i - 1]->key ? sorted[i - 1]->first : sorted[i];
-        if (hold && sorted[i]->first != sorted[i]) {
-            sorted[i - 1]->held = sorted[i];
-            sorted[i]->state = RPC_PARTITION_HELD;
+        if (sorted[i]->key != sorted[i - 1]->key) {
+            continue; /* it stays its own `first` */
+        }
+
+        sorted[i]->first = sorted[i - 1]->first;
+        if (one_by_one) {
+            sorted[i - 1]->successor = sorted[i];
+            sorted[i]->state = RPC_PARTITION_BLOCKED;
             route->waiting--;
         }
     }
@@ -118,9 +133,17 @@ static int rows_link(struct rpc_route *route, bool hold, struct sti_err *err)
 
 static bool has_producer_id(const struct rpc_produce_partition *partition)
 {
+    if (partition->has_producer) {
+        return true;
+    }
+
     struct cursor batch = cursor_of_slices(partition->data.slices, partition->data.slice_count);
-    return partition->has_producer ||
-           (cursor_copy(&batch, NULL, PRODUCER_ID_POS) && cursor_get8(&batch) < 0x80);
+    if (!cursor_copy(&batch, NULL, PRODUCER_ID_POS)) {
+        return false;
+    }
+
+    /* The id is big-endian, and negative if there is none, so its first byte tells. */
+    return cursor_get8(&batch) < 0x80;
 }
 
 int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind, struct sti_err *err)
@@ -132,6 +155,7 @@ int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind, struc
     Streamit__V1__Transaction transaction = STREAMIT__V1__TRANSACTION__INIT;
     struct rpc_call *rpc = route->job->rpc;
 
+    /* The route takes the message over: its entries point into it, and a stream reads on. */
     route->payload = rpc->payload;
     rpc->payload = (struct rpc_payload){.count = 0};
     route->arena.message_bytes = rpc_payload_len(&route->payload);
@@ -156,9 +180,12 @@ int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind, struc
     }
 
     route->partition_field = PRODUCE_PARTITIONS;
-    route->patience_ms = call->timeout_ms == 0 ? route->patience_ms : call->timeout_ms;
+    if (call->timeout_ms != 0) {
+        route->patience_ms = call->timeout_ms;
+    }
 
-    if ((rc = rows_new(route, call->row_count, &head.base, err)) != STI_OK) {
+    rc = entries_new(route, call->row_count, &head.base, err);
+    if (rc != STI_OK) {
         return rc;
     }
 
@@ -169,10 +196,12 @@ int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind, struc
         memcpy(partition->topic_id, from->data.topic_id, sizeof partition->topic_id);
         partition->index = from->data.partition;
         partition->request = from->body;
+
+        /* The leader detects duplicates only of an idempotent or transactional producer. */
         partition->repeatable = call->transaction != NULL || has_producer_id(from);
     }
 
-    return rows_link(route, kind == RPC_PRODUCE_STREAMED, err);
+    return entries_link(route, kind == RPC_PRODUCE_STREAMED, err);
 }
 
 /* ---- other requests: their fields have the same names in all messages ---- */
@@ -185,7 +214,7 @@ static void *field_of(ProtobufCMessage *message, const char *name)
     return field == NULL ? NULL : (char *)message + field->offset;
 }
 
-static void partition_read(ProtobufCMessage *message, struct rpc_route_partition *row)
+static void partition_read(ProtobufCMessage *message, struct rpc_route_partition *entry)
 {
     const ProtobufCBinaryData *id = field_of(message, "topic_id");
     const int64_t *offset = field_of(message, "offset");
@@ -193,12 +222,12 @@ static void partition_read(ProtobufCMessage *message, struct rpc_route_partition
     const int32_t *partition = field_of(message, "partition");
     STI_ASSERT(topic != NULL && partition != NULL);
 
-    row->name = *topic;
-    row->index = *partition;
-    row->offset = offset == NULL ? -1 : *offset;
+    entry->name = *topic;
+    entry->index = *partition;
+    entry->offset = offset == NULL ? -1 : *offset;
 
-    if (id != NULL && id->len == sizeof row->topic_id) {
-        memcpy(row->topic_id, id->data, sizeof row->topic_id);
+    if (id != NULL && id->len == sizeof entry->topic_id) {
+        memcpy(entry->topic_id, id->data, sizeof entry->topic_id);
     }
 }
 
@@ -210,16 +239,21 @@ static int partitions_read(struct rpc_route *route, ProtobufCMessage *request, s
     size_t *count_field = (size_t *)(void *)((char *)request + field->quantifier_offset);
     size_t count = *count_field;
 
+    /* The local handler knows how to respond to a request with none or too many partitions. */
     if (count == 0 || count > (size_t)route->job->rpc->api->conf->partitions_per_call_max) {
-        route->target = RPC_HERE; /* the handler has the response to that */
-        return rows_new(route, 1, request, err);
+        route->target = RPC_HERE;
+        return entries_new(route, 1, request, err);
     }
 
+    /* Hide the partitions while the other fields are encoded: each part adds its own. */
     *count_field = 0;
-    int rc = rows_new(route, count, request, err);
+    int rc = entries_new(route, count, request, err);
     *count_field = count;
+    if (rc != STI_OK) {
+        return rc;
+    }
 
-    for (size_t i = 0; rc == STI_OK && i < count; i++) {
+    for (size_t i = 0; i < count; i++) {
         struct sti_slice packed;
         if (!rpc_pack(&route->arena, from[i], &packed)) {
             return no_memory(err);
@@ -236,7 +270,7 @@ static int partitions_read(struct rpc_route *route, ProtobufCMessage *request, s
         route->fetch_wait_ms = fetch->max_wait_ms;
     }
 
-    return rc == STI_OK ? rows_link(route, false, err) : rc;
+    return entries_link(route, /*one_by_one=*/false, err);
 }
 
 /* Return the group or the transactional id that a request is about. */
@@ -252,39 +286,54 @@ static const char *subject_of(ProtobufCMessage *request)
 
     Streamit__V1__Transaction *const *transaction =
         (Streamit__V1__Transaction *const *)field_of(request, "transaction");
-    return transaction == NULL || *transaction == NULL ? "" : (*transaction)->id;
+    if (transaction == NULL || *transaction == NULL) {
+        return "";
+    }
+    return (*transaction)->id;
 }
 
 /* Return the id of the next node that is up, or -1. @param after  -1 for the first one */
 static int32_t next_node(const struct rpc_api *api, int32_t after)
 {
-    struct sti_location at = {.kind = STI_LOCATE_NODE, .index = after + (after < INT32_MAX)};
-    return after < INT32_MAX && rpc_locate(api, &at) == STI_OK ? at.node_id : -1;
+    if (after == INT32_MAX) {
+        return -1;
+    }
+
+    struct sti_location at = {.kind = STI_LOCATE_NODE, .index = after + 1};
+    if (rpc_locate(api, &at) != STI_OK) {
+        return -1;
+    }
+    return at.node_id;
 }
 
 static bool has_address(const struct rpc_call *rpc, int32_t node_id, const char *wanted)
 {
     const struct rpc_api *api = rpc->api;
     struct sti_node_info node = {.struct_size = sizeof node};
-    char host[RPC_HOST_SIZE], address[RPC_HOST_SIZE + 16];
+    char host[RPC_HOST_SIZE];
 
-    if (rpc_broker(api)->find_node(api->broker.self, &rpc->request, node_id, host, &node) !=
-        STI_OK) {
+    int rc = rpc_broker(api)->find_node(api->broker.self, &rpc->request, node_id, host, &node);
+    if (rc != STI_OK) {
         return false;
     }
 
+    char address[RPC_HOST_SIZE + 16];
     address_format(address, sizeof address, host, node.port);
     return strcmp(address, wanted) == 0;
 }
 
-/* Make a row for the node that `x-node` names, or else for each node. */
+/* Make an entry for the node that `x-node` names, or else for each node. */
 static int nodes_read(struct rpc_route *route, ProtobufCMessage *request, struct sti_err *err)
 {
     const struct rpc_call *rpc = route->job->rpc;
     struct rpc_list ids = {.arena = &route->arena};
     for (int32_t id = next_node(rpc->api, -1); id >= 0; id = next_node(rpc->api, id)) {
         bool wanted = rpc->node == NULL || (ids.count == 0 && has_address(rpc, id, rpc->node));
-        int32_t *kept = wanted ? rpc_list_add(&ids, sizeof id) : NULL;
+        if (!wanted) {
+            continue;
+        }
+
+        int32_t *kept = rpc_list_add(&ids, sizeof id);
         if (kept != NULL) {
             *kept = id;
         }
@@ -293,9 +342,11 @@ static int nodes_read(struct rpc_route *route, ProtobufCMessage *request, struct
     if (ids.no_memory) {
         return no_memory(err);
     }
+    if (ids.count == 0 && rpc->node != NULL) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "no node is up at %.150s", rpc->node);
+    }
     if (ids.count == 0) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "no node is up%s%.150s",
-                           rpc->node == NULL ? "" : " at ", rpc->node == NULL ? "" : rpc->node);
+        return sti_err_set(err, STI_E_UNAVAILABLE, "no node is up");
     }
 
     if (rpc->node != NULL) { /* that client tries again by itself */
@@ -303,11 +354,15 @@ static int nodes_read(struct rpc_route *route, ProtobufCMessage *request, struct
         route->patience_ms = 0;
     }
 
-    int rc = rows_new(route, ids.count, request, err);
-    for (size_t i = 0; rc == STI_OK && i < ids.count; i++) {
+    int rc = entries_new(route, ids.count, request, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    for (size_t i = 0; i < ids.count; i++) {
         route->partitions[i].index = *(const int32_t *)ids.rows[i];
     }
-    return rc;
+    return STI_OK;
 }
 
 int rpc_route_request(struct rpc_route *route, ProtobufCMessage *request, struct sti_err *err)
@@ -319,15 +374,22 @@ int rpc_route_request(struct rpc_route *route, ProtobufCMessage *request, struct
         return nodes_read(route, request, err);
     }
 
-    int rc = rows_new(route, 1, request, err);
-    if (rc == STI_OK && route->target == RPC_TO_LEADER) {
-        partition_read(request, route->partitions);
-    } else if (rc == STI_OK) {
-        route->partitions->name = subject_of(request);
-        route->target = route->partitions->name[0] == '\0' ? RPC_HERE : route->target;
+    int rc = entries_new(route, 1, request, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc;
+    if (route->target == RPC_TO_LEADER) {
+        partition_read(request, route->partitions);
+        return STI_OK;
+    }
+
+    /* Without a name there is no coordinator, as for a producer without transactions. */
+    route->partitions->name = subject_of(request);
+    if (route->partitions->name[0] == '\0') {
+        route->target = RPC_HERE;
+    }
+    return STI_OK;
 }
 
 /* ---- results ---- */
@@ -352,8 +414,12 @@ void rpc_route_put_result(const struct rpc_route *route,
 
     Streamit__V1__Error *error =
         rpc_error_new(&builder->arena, partition->err.code, &partition->err);
-    builder->failed = builder->failed || error == NULL;
+    if (error == NULL) {
+        builder->failed = true;
+    }
     rpc_error_retry(error, partition->retry_after_ms);
+
+    /* No node has given a result, so make one with the error, in which all else is unknown. */
     produced.topic = fetched.topic = listed.topic = (char *)partition->name;
     produced.partition = fetched.partition = listed.partition = partition->index;
     produced.error = fetched.error = listed.error = error;
@@ -362,43 +428,59 @@ void rpc_route_put_result(const struct rpc_route *route,
     fetched.high_watermark = fetched.last_stable = fetched.log_start = -1;
     fetched.next_offset = partition->offset;
     listed.offset = listed.found_ms = -1;
-    rpc_put_message(builder, number,
-                    route->method->handle == rpc_produce_handle ? &produced.base
-                    : route->method->handle == rpc_fetch_handle ? &fetched.base
-                                                                : &listed.base);
+
+    if (route->method->handle == rpc_produce_handle) {
+        rpc_put_message(builder, number, &produced.base);
+    } else if (route->method->handle == rpc_fetch_handle) {
+        rpc_put_message(builder, number, &fetched.base);
+    } else {
+        rpc_put_message(builder, number, &listed.base);
+    }
 }
 
 Streamit__V1__FetchResult *rpc_route_fetched(const struct rpc_route_partition *partition,
                                              struct net_arena *arena, struct cursor *records)
 {
-    struct cursor cur = *records = partition->result, head = cur;
-    uint32_t number, type;
+    struct cursor cur = partition->result;
+    uint32_t number;
+    uint32_t type;
 
-    while (rpc_read_key(&cur, &number, &type) && number < FIRST_RECORDS_FIELD &&
-           rpc_skip_field(&cur, type)) {
+    /* A node writes the records last, so they can be split off without being decoded. */
+    *records = cur;
+    while (rpc_read_key(&cur, &number, &type) && number < FIRST_RECORDS_FIELD) {
+        if (!rpc_skip_field(&cur, type)) {
+            break;
+        }
         *records = cur;
     }
 
-    return rpc_cursor_unpack(arena, &streamit__v1__fetch_result__descriptor,
-                             cursor_split(&head, head.left - records->left));
+    struct cursor whole = partition->result;
+    struct cursor head = cursor_split(&whole, whole.left - records->left);
+    return rpc_cursor_unpack(arena, &streamit__v1__fetch_result__descriptor, head);
 }
 
 /* Each node returns its first batch even if that exceeds its part of max_bytes. A client can only
- * take one such excess, so later partitions that do not fit are answered without records. */
+ * take one such excess, so later partitions that do not fit get a result without records. */
 static void put_fetched(const struct rpc_route *route, struct rpc_builder *builder)
 {
-    uint64_t taken = 0, limit = route->fetch_bytes + route->fetch_bytes / UINT64_C(8);
+    uint64_t limit = route->fetch_bytes + route->fetch_bytes / UINT64_C(8);
+    uint64_t taken = 0;
 
     for (const struct rpc_route_partition *partition = route->partitions;
          partition < route->partitions + route->partition_count; partition++) {
         struct cursor records = {.left = 0};
-        Streamit__V1__FetchResult *result =
-            partition->has_response ? rpc_route_fetched(partition, &builder->arena, &records)
-                                    : NULL;
-        if (result == NULL || records.left == 0 || taken == 0 || taken + records.left <= limit) {
+        Streamit__V1__FetchResult *result = NULL;
+        if (partition->has_response) {
+            result = rpc_route_fetched(partition, &builder->arena, &records);
+        }
+
+        bool has_records = result != NULL && records.left > 0;
+        bool fits = taken == 0 || taken + records.left <= limit;
+        if (!has_records || fits) {
             taken += records.left;
             rpc_route_put_result(route, partition, builder, FETCH_RESULTS);
         } else {
+            /* The client must not move past the records that are left out. */
             result->next_offset = partition->offset;
             result->leader_epoch = -1;
             rpc_put_message(builder, FETCH_RESULTS, &result->base);
@@ -422,26 +504,34 @@ void rpc_route_put_response(const struct rpc_route *route, struct rpc_builder *b
         }
     }
 
-    if (route->target == RPC_TO_ALL) { /* the last value of a field counts */
+    /* The list is complete, so clear `next_node`. The last value of a field counts. */
+    if (route->target == RPC_TO_ALL) {
         rpc_put_bytes(builder, NEXT_NODE, cursor_of_bytes(NULL, 0));
     }
 }
 
 const struct rpc_route_partition *rpc_route_failure(const struct rpc_route *route)
 {
-    const struct rpc_route_partition *end = route->partitions + route->partition_count,
-                                     *row = route->partitions;
+    const struct rpc_route_partition *first = route->partitions;
+    const struct rpc_route_partition *end = first + route->partition_count;
 
+    /* These responses have no place for the error of one node, so any failure fails the call. */
     if (route->target != RPC_TO_LEADERS) {
-        while (row < end && row->has_response) {
-            row++;
+        for (const struct rpc_route_partition *entry = first; entry < end; entry++) {
+            if (!entry->has_response) {
+                return entry;
+            }
         }
-        return row < end ? row : NULL;
+        return NULL;
     }
 
-    while (row < end && row->call_failed && row->err.code == route->partitions->err.code &&
-           row->err.traits == route->partitions->err.traits) {
-        row++;
+    /* Partitions have their own errors. The call fails only if all subcalls have failed alike. */
+    for (const struct rpc_route_partition *entry = first; entry < end; entry++) {
+        bool same_error =
+            entry->err.code == first->err.code && entry->err.traits == first->err.traits;
+        if (!entry->call_failed || !same_error) {
+            return NULL;
+        }
     }
-    return row == end ? route->partitions : NULL;
+    return first;
 }

@@ -27,12 +27,16 @@ static int unary_route(struct unary *call, struct sti_err *err)
     route->deadline_us = rpc->request.deadline_us == 0 ? UINT64_MAX : rpc->request.deadline_us;
     route->quick = true;
 
+    /* Produce has its own decoder, which does not copy the batches. */
     if (rpc->method->handle == rpc_produce_handle) {
         return rpc_route_produce(route, RPC_PRODUCE_UNARY, err);
     }
 
     ProtobufCMessage *request = rpc_unpack_message(rpc, &route->arena, rpc->method->request, err);
-    return request == NULL ? err->code : rpc_route_request(route, request, err);
+    if (request == NULL) {
+        return err->code;
+    }
+    return rpc_route_request(route, request, err);
 }
 
 /* Records with `by_key` cannot be divided before their topic is known. Take a new route back, and
@@ -45,14 +49,17 @@ static bool unary_postpone(struct unary *call)
     bool unknown = false;
 
     for (uint32_t i = 0; route->produce != NULL && i < route->partition_count; i++) {
-        unknown =
-            unknown || (route->produce->partitions[i].by_key && route->partitions[i].index < 0);
+        if (route->produce->partitions[i].by_key && route->partitions[i].index < 0) {
+            unknown = true;
+            break;
+        }
     }
 
     if (!unknown || now_us >= rpc->request.received_us + RPC_NEW_TOPIC_US) {
         return false;
     }
 
+    /* Give the message back to the call, so that the next route can decode it again. */
     rpc->payload = route->payload;
     route->payload = (struct rpc_payload){.count = 0};
     rpc_route_free(route);
@@ -67,18 +74,23 @@ static void unary_step(struct rpc_job *job)
     struct rpc_builder response = {.slices = NULL};
     struct sti_err err;
     int rc = rpc_job_check(job, &err);
-    bool begins = call->route == NULL;
 
-    if (begins && (rc != STI_OK || (rc = unary_route(call, &err)) != STI_OK)) {
-        rpc_route_free(call->route);
-        rpc_job_end(job, rc, &err);
-        return;
+    if (call->route == NULL) {
+        if (rc == STI_OK) {
+            rc = unary_route(call, &err);
+        }
+        if (rc != STI_OK) {
+            rpc_route_free(call->route);
+            rpc_job_end(job, rc, &err);
+            return;
+        }
+
+        if (unary_postpone(call)) {
+            return;
+        }
     }
 
-    if (begins && unary_postpone(call)) {
-        return;
-    }
-
+    /* Even a cancelled call must wait for its subcalls, which live in the route. */
     struct rpc_route *route = call->route;
     if (rc != STI_OK) {
         rpc_route_cancel(route, &err);
@@ -121,7 +133,8 @@ struct failure {
 struct stream {
     struct rpc_job job; /* first */
     struct rpc_route *route;
-    uint64_t last_id, last_answered;
+    uint64_t last_id;
+    uint64_t last_read_id;    /* the client has read the responses up to this request */
     struct failure *failures; /* sorted by key */
     size_t failure_count;
     struct sti_err end; /* the first error that ends the stream */
@@ -140,25 +153,30 @@ static bool has_failure(const struct stream *stream, uint64_t key)
                    sizeof(struct failure), by_key) != NULL;
 }
 
-/* A row with `by_key` fails as partition -1 if it cannot be divided. That stops its whole topic. */
+/* An entry with `by_key` fails as partition -1 if it cannot be divided. That stops its whole
+ * topic. */
 static bool is_behind_failure(const struct stream *stream,
                               const struct rpc_route_partition *partition)
 {
-    return stream->failure_count > 0 && (has_failure(stream, partition->key) ||
-                                         has_failure(stream, rpc_route_key(partition, -1)));
+    if (stream->failure_count == 0) {
+        return false;
+    }
+    return has_failure(stream, partition->key) || has_failure(stream, rpc_route_key(partition, -1));
 }
 
-/* Forget the failures that the client has read, and refuse the rows behind the others. */
+/* Forget the failures that the client has read, and refuse the entries behind the others. */
 static void refuse_behind_failures(struct stream *stream)
 {
     struct rpc_route *route = stream->route;
+
     size_t kept = 0;
     for (size_t i = 0; i < stream->failure_count; i++) {
-        stream->failures[kept] = stream->failures[i];
-        kept += stream->failures[i].id > stream->last_answered;
+        if (stream->failures[i].id > stream->last_read_id) {
+            stream->failures[kept++] = stream->failures[i];
+        }
     }
-
     stream->failure_count = kept;
+
     for (struct rpc_route_partition *partition = route->partitions;
          partition < route->partitions + route->partition_count; partition++) {
         if (partition->state == RPC_PARTITION_WAITING && is_behind_failure(stream, partition)) {
@@ -174,6 +192,7 @@ static int remember_failures(struct stream *stream, struct sti_err *err)
     const struct rpc_route *route = stream->route;
     struct rpc_call *rpc = stream->job.rpc;
     size_t count = stream->failure_count;
+
     for (const struct rpc_route_partition *partition = route->partitions;
          partition < route->partitions + route->partition_count; partition++) {
         if (partition->appended || is_behind_failure(stream, partition)) {
@@ -186,7 +205,8 @@ static int remember_failures(struct stream *stream, struct sti_err *err)
                                count);
         }
 
-        if (count == stream->failure_count) { /* the first new one */
+        /* The first new failure makes room for all that this request can add. */
+        if (count == stream->failure_count) {
             size_t size = (count + route->partition_count) * sizeof(struct failure);
             struct failure *grown = realloc(stream->failures, size);
             if (grown == NULL) {
@@ -198,6 +218,7 @@ static int remember_failures(struct stream *stream, struct sti_err *err)
         stream->failures[count++] = (struct failure){partition->key, stream->last_id};
     }
 
+    /* The new ones count only now, because the search above needs a sorted array. */
     if (count > stream->failure_count) {
         stream->failure_count = count;
         qsort(stream->failures, count, sizeof(struct failure), by_key);
@@ -214,22 +235,28 @@ static int request_begin(struct stream *stream, struct sti_err *err)
 
     route->quick = true;
     int rc = rpc_route_produce(route, RPC_PRODUCE_STREAMED, err);
-    if (rc == STI_OK) {
-        rc = rpc_produce_check_ids(route->produce, stream->last_id, stream->last_id,
-                                   stream->last_answered, err);
+    if (rc != STI_OK) {
+        goto fail;
     }
 
+    rc = rpc_produce_check_ids(route->produce, stream->last_id, stream->last_id,
+                               stream->last_read_id, err);
     if (rc != STI_OK) {
-        rpc_route_free(route);
-        return rc;
+        goto fail;
     }
 
     stream->route = route;
     stream->last_id = route->produce->id;
-    stream->last_answered = route->produce->answered;
+    stream->last_read_id = route->produce->answered;
     refuse_behind_failures(stream);
+
+    /* The next request can arrive while this one is in progress. */
     rpc_job_read(&stream->job);
     return STI_OK;
+
+fail:
+    rpc_route_free(route);
+    return rc;
 }
 
 static int request_respond(struct stream *stream, struct sti_err *err)
@@ -242,10 +269,11 @@ static int request_respond(struct stream *stream, struct sti_err *err)
         rpc_route_put_result(route, &route->partitions[i], &builder, RESULT_PARTITIONS);
     }
 
+    /* The result is a nested message, so it is finished first, to know its length. */
     struct rpc_message *result = rpc_builder_finish(&builder, route->arena.account);
-    builder.failed = result == NULL;
-
-    if (result != NULL) {
+    if (result == NULL) {
+        builder.failed = true; /* rpc_job_send reports it */
+    } else {
         rpc_put_varint(&builder, THROUGH, stream->last_id);
         rpc_put_bytes(&builder, RESULTS, rpc_message_cursor(result));
     }
@@ -261,29 +289,45 @@ static int request_respond(struct stream *stream, struct sti_err *err)
     return rc;
 }
 
+/* Work on the request in progress. @return true if it is over; false if another step follows */
+static bool request_step(struct stream *stream)
+{
+    struct rpc_job *job = &stream->job;
+
+    if (stream->end.code != STI_OK) {
+        rpc_route_cancel(stream->route, &stream->end);
+    }
+    if (!rpc_route_step(stream->route) || rpc_job_is_writing(job)) {
+        return false;
+    }
+
+    /* A response with many partitions is too much work for the thread of an event. */
+    if (job->here && !stream->route->quick) {
+        rpc_job_wake(job, /*here=*/false);
+        return false;
+    }
+
+    /* An ending stream responds too, because records may have been appended. */
+    struct sti_err err;
+    if (request_respond(stream, &err) != STI_OK) {
+        stream->end = err;
+    }
+    return true;
+}
+
 static void stream_step(struct rpc_job *job)
 {
     struct stream *stream = (struct stream *)(void *)job;
-    struct sti_err *end = &stream->end, err;
+    struct sti_err *end = &stream->end;
+    struct sti_err err;
+
     if (end->code == STI_OK) {
         (void)rpc_job_check(job, end);
     }
 
     for (;;) {
-        if (stream->route != NULL && end->code != STI_OK) {
-            rpc_route_cancel(stream->route, end);
-        }
-        if (stream->route != NULL && (!rpc_route_step(stream->route) || rpc_job_is_writing(job))) {
+        if (stream->route != NULL && !request_step(stream)) {
             return;
-        }
-
-        if (stream->route != NULL && job->here && !stream->route->quick) {
-            rpc_job_wake(job, false);
-            return;
-        }
-
-        if (stream->route != NULL && request_respond(stream, &err) != STI_OK) {
-            *end = err;
         }
         if (end->code != STI_OK || stream->half_closed) {
             break;
@@ -298,6 +342,7 @@ static void stream_step(struct rpc_job *job)
         }
     }
 
+    /* The status must follow the last response. */
     if (!rpc_job_is_writing(job)) {
         free(stream->failures);
         rpc_job_end(job, end->code, end);
@@ -310,6 +355,6 @@ void rpc_routed_produce_stream_handle(struct rpc_call *rpc)
     if (job != NULL) {
         job->quick = true;
         rpc->wire->open(rpc);
-        rpc_job_begin(job, true);
+        rpc_job_begin(job, /*here=*/true);
     }
 }

@@ -24,17 +24,21 @@ static void on_result(struct rpc_reader *reader, struct rpc_position *position,
                       const struct rpc_reading *reading)
 {
     struct stream *stream = STI_CONTAINER_OF(reader, struct stream, reader);
-    const struct rpc_route_partition *partition = reading->row;
+    const struct rpc_route_partition *partition = reading->partition;
 
     /* A round gives up on a partition without a leader as soon as another one has a result. */
     bool awaits_leader =
         partition->err.code == STI_E_UNAVAILABLE &&
         rpc_position_failing_ms(position, rpc_job_now_us(&stream->job)) < RPC_PATIENCE_MS;
-    if (awaits_leader ||
-        (partition->err.code == STI_E_THROTTLED && partition->retry_after_ms <= stream->wait_ms)) {
+
+    /* The reader tries again by itself, so the client need not see these errors. */
+    bool briefly_throttled =
+        partition->err.code == STI_E_THROTTLED && partition->retry_after_ms <= stream->wait_ms;
+    if (awaits_leader || briefly_throttled) {
         return;
     }
 
+    /* Any other error is reported once, and ends only this partition. */
     if (partition->err.code != STI_OK) {
         rpc_reader_remove(position);
         stream->left--;
@@ -50,10 +54,17 @@ static int stream_open(struct stream *stream, struct sti_err *err)
     struct rpc_call *rpc = stream->job.rpc;
     Streamit__V1__FetchRequest *request =
         rpc_unpack_message(rpc, &rpc->arena, &streamit__v1__fetch_request__descriptor, err);
-    if (request == NULL || rpc_fetch_check_count(rpc, request, err) != STI_OK ||
-        net_arena_reserve(&rpc->arena, request->n_partitions * sizeof(struct rpc_position), err) !=
-            STI_OK ||
-        rpc_client_wait(rpc, err) != STI_OK) {
+    if (request == NULL || rpc_fetch_check_count(rpc, request, err) != STI_OK) {
+        return err->code;
+    }
+
+    size_t bytes = request->n_partitions * sizeof(struct rpc_position);
+    if (net_arena_reserve(&rpc->arena, bytes, err) != STI_OK) {
+        return err->code;
+    }
+
+    /* The stream counts as a waiting fetch for as long as it lasts. */
+    if (rpc_client_wait(rpc, err) != STI_OK) {
         return err->code;
     }
 
@@ -66,6 +77,9 @@ static int stream_open(struct stream *stream, struct sti_err *err)
     struct rpc_reader *reader = &stream->reader;
     *reader = (struct rpc_reader){.job = &stream->job, .request = *request, .on_result = on_result};
     stream->wait_ms = request->max_wait_ms == 0 ? RPC_STREAM_WAIT_MS : request->max_wait_ms;
+
+    /* Without min_bytes, a leader responds at the first record, so it may wait for long.
+     * stream_send makes the empty messages by itself. */
     reader->request.max_wait_ms = request->min_bytes > 1 ? stream->wait_ms : RPC_STREAM_WAIT_MS;
     reader->request.max_bytes = request->max_bytes == 0 ? RPC_STREAM_BYTES : request->max_bytes;
 
@@ -83,6 +97,8 @@ static int stream_open(struct stream *stream, struct sti_err *err)
 static int stream_send(struct stream *stream, struct sti_err *err)
 {
     struct rpc_builder *message = &stream->message;
+
+    /* on_result fills the message. Stop at the first round that has updates. */
     while (message->count == 0 && !message->failed && rpc_reader_collect(&stream->reader)) {
     }
 
@@ -93,24 +109,45 @@ static int stream_send(struct stream *stream, struct sti_err *err)
         return STI_OK;
     }
 
+    /* A tiny max_wait_ms must not cause a flood of empty messages. */
     uint64_t wait_ms = empty ? MAX(stream->wait_ms, (uint32_t)RPC_IDLE_MS_MIN) : stream->wait_ms;
     stream->silent_until_us = now_us + wait_ms * 1000;
     return rpc_job_send(&stream->job, message, err);
+}
+
+/* Send and fetch what is possible now. An error is left in stream->end. */
+static void stream_serve(struct stream *stream)
+{
+    if (rpc_job_check(&stream->job, &stream->end) != STI_OK) {
+        return;
+    }
+    if (stream->left == 0 || rpc_job_is_writing(&stream->job)) {
+        return;
+    }
+
+    if (stream_send(stream, &stream->end) == STI_OK) {
+        rpc_reader_fetch(&stream->reader);
+    }
 }
 
 static void step(struct rpc_job *job)
 {
     struct stream *stream = (struct stream *)(void *)job;
     struct sti_err *end = &stream->end;
+
     if (stream->reader.job == NULL && end->code == STI_OK) {
         (void)stream_open(stream, end);
     }
-    if (end->code == STI_OK && rpc_job_check(job, end) == STI_OK && stream->left > 0 &&
-        !rpc_job_is_writing(job) && stream_send(stream, end) == STI_OK) {
-        rpc_reader_fetch(&stream->reader);
+    if (end->code == STI_OK) {
+        stream_serve(stream);
     }
-    if ((end->code != STI_OK || stream->left == 0) && rpc_reader_stop(&stream->reader) &&
-        !rpc_job_is_writing(job)) {
+    if (end->code == STI_OK && stream->left > 0) {
+        return;
+    }
+
+    /* The rounds refer to the job, and the status must follow the last message. */
+    bool stopped = rpc_reader_stop(&stream->reader);
+    if (stopped && !rpc_job_is_writing(job)) {
         rpc_job_end(job, end->code, end);
     }
 }
@@ -119,6 +156,6 @@ void rpc_routed_fetch_stream_handle(struct rpc_call *rpc)
 {
     struct rpc_job *job = rpc_job_new(rpc, sizeof(struct stream), step);
     if (job != NULL) {
-        rpc_job_begin(job, false);
+        rpc_job_begin(job, /*here=*/false);
     }
 }
