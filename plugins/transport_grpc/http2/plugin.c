@@ -165,24 +165,18 @@ static void on_sent(struct h2_call *h2)
 
 static void on_throttled(struct h2_call *h2, const struct sti_err *err)
 {
-    if (h2_call_user(h2) != NULL) {
-        rpc_throttled(h2_call_user(h2), err);
-    }
+    rpc_throttled(h2_call_user(h2), err);
 }
 
 static void on_lingers(struct h2_call *h2)
 {
-    if (h2_call_user(h2) != NULL) {
-        rpc_lingers(h2_call_user(h2));
-    }
+    rpc_lingers(h2_call_user(h2));
 }
 
 static void on_closed(struct h2_call *h2, const struct h2_status *status)
 {
     (void)status;
-    if (h2_call_user(h2) != NULL) {
-        rpc_closed(h2_call_user(h2));
-    }
+    rpc_closed(h2_call_user(h2));
 }
 
 static void on_disconnected(void *ctx, uint64_t connection)
