@@ -29,6 +29,7 @@
 #include "broker/storage_moves/storage_moves.h"
 #include "broker/users/users.h"
 #include "lib/base/shutdown.h"
+#include "lib/base/xalloc.h"
 #include "streamit/validator.h"
 
 enum {
@@ -325,8 +326,7 @@ static bool create_internal_topic(struct broker *broker, const char *name)
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
 
-/* Allocate the broker, its catalog and the state of all modules as one zeroed block, or return
- * NULL. */
+/* Allocate the broker, its catalog and the state of all modules as one zeroed block. */
 static struct broker *broker_alloc(void)
 {
     size_t pos[MODULES], len = sizeof(struct broker) + sizeof(struct catalog);
@@ -336,11 +336,7 @@ static struct broker *broker_alloc(void)
         len = pos[i] + modules[i].state_size;
     }
 
-    struct broker *broker = calloc(1, len);
-    if (broker == NULL) {
-        return NULL;
-    }
-
+    struct broker *broker = xcalloc(1, len);
     broker->catalog = (void *)(broker + 1);
     for (int i = 0; i < MODULES; i++) {
         void *state = (char *)broker + pos[i];
@@ -373,16 +369,12 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     struct broker *broker = broker_alloc();
 
     *self = NULL;
-    if (broker == NULL || (broker->catalog->image = catalog_image_copy(NULL, 0)) == NULL) {
-        free(broker);
-        return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
-    }
-
+    broker->catalog->image = xcheck(catalog_image_copy(NULL, 0));
     broker->host = host;
     broker->defaults = &conf->defaults;
     broker_fair_queues_init(&broker->fair_queues, host);
     broker_timeouts_init(&broker->timeouts, host);
-    broker->pending = sti_work_new();
+    broker->pending = xcheck(sti_work_new());
     pthread_mutex_init(&broker->admin_mu, NULL);
     pthread_mutex_init(&broker->catalog->mu, NULL);
     broker->limits->run_retention = broker_retention_check_now;
@@ -395,7 +387,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     broker->groups->resume_queue = broker_queues_resume;
     broker->topics->create_internal = create_internal_topic;
 
-    bool ok = broker->pending != NULL;
+    bool ok = true;
     for (const struct broker_module *m = modules; m < modules + MODULES; m++) {
         ok = (m->init == NULL || m->init(broker, (const char *)conf + m->conf_at)) && ok;
     }
@@ -520,7 +512,7 @@ static int broker_start(void *self, struct sti_err *err)
         rc = broker_applied_index_load(broker, err);
     }
     if (rc == STI_OK) {
-        rc = broker_disk_start(broker, err);
+        broker_disk_start(broker);
     }
     if (rc == STI_OK) {
         rc = broker_cluster_start(broker, err);

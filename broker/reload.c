@@ -217,12 +217,10 @@ static void commit(void *self, const void *options)
     struct sti_err err;
 
     broker_validators_schedule_report(broker);
-    int rc = broker_disks_bind(broker, &err);
-    if (rc == STI_OK) {
-        broker->defaults = &conf->defaults;
-        rc = broker_groups_bind(broker, conf->groups.assignment, &err);
-    }
+    broker_disks_bind(broker);
+    broker->defaults = &conf->defaults;
 
+    int rc = broker_groups_bind(broker, conf->groups.assignment, &err);
     if (rc == STI_OK) {
         rc = broker_tiering_bind(broker, conf->tiering.objects, &err);
     }

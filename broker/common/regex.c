@@ -1,5 +1,6 @@
 /* regex.c -- compiles and runs a regular expression within limits. */
 #include "broker/common/regex.h"
+#include "lib/base/xalloc.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -213,11 +214,7 @@ static int compile(struct broker_regex *regex, struct sti_err *err)
     uint32_t references = 0; /* with enough groups, PCRE2 takes an octal escape for one */
     int code = 0;
 
-    pcre2_compile_context *context = pcre2_compile_context_create(NULL);
-    if (context == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-
+    pcre2_compile_context *context = xcheck(pcre2_compile_context_create(NULL));
     (void)pcre2_set_parens_nest_limit(context, DEPTH_MAX);
     regex->code = pcre2_compile((PCRE2_SPTR)regex->text, PCRE2_ZERO_TERMINATED, options, &code,
                                 &pos, context);
@@ -244,13 +241,10 @@ int broker_regex_new(const char *text, struct broker_regex **out, struct sti_err
                            BROKER_REGEX_MAX);
     }
 
-    struct broker_regex *regex = calloc(1, sizeof *regex);
-    if (regex == NULL || (regex->data = pcre2_match_data_create(1, NULL)) == NULL ||
-        (regex->context = pcre2_match_context_create(NULL)) == NULL ||
-        (regex->text = calloc(2, strlen(text) + 1)) == NULL) {
-        broker_regex_free(regex);
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
+    struct broker_regex *regex = xcalloc(1, sizeof *regex);
+    regex->data = xcheck(pcre2_match_data_create(1, NULL));
+    regex->context = xcheck(pcre2_match_context_create(NULL));
+    regex->text = xcalloc(2, strlen(text) + 1);
 
     int rc =
         translate(text, regex->text)

@@ -13,6 +13,7 @@
 #include <sys/param.h>
 
 #include "broker/limits/limits.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 
 void broker_budget_fini(struct broker_budget *budget)
@@ -176,16 +177,16 @@ void broker_admission_leave(struct broker *broker, const struct broker_reservati
 /* Queue a transport, which takes over the reservation. admit_waiting is written before the check
  * here, and after the return of a reservation in broker_admission_leave. So one of the two sees the
  * other.
- * @return false if the reservation fits now, or memory has run out */
+ * @return false if the reservation fits now */
 static bool waiter_add(struct broker_limits *limits, struct sti_admit *admit,
                        const struct broker_reservation *reservation)
 {
     pthread_mutex_lock(&limits->admit_mu);
     atomic_fetch_add(&limits->admit_waiting, 1);
-    struct waiter *waiter = verdict_of(reservation) != POOL_OK ? malloc(sizeof *waiter) : NULL;
 
-    bool waits = waiter != NULL;
+    bool waits = verdict_of(reservation) != POOL_OK;
     if (waits) {
+        struct waiter *waiter = xmalloc(sizeof *waiter);
         *waiter = (struct waiter){.admit = admit, .reservation = *reservation};
         list_push_back(queue_of(limits, reservation->account), &waiter->node);
     } else {

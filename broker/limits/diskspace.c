@@ -23,6 +23,7 @@
 #include <unistd.h>
 
 #include "broker/limits/limits.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 #include "lib/limits/resource_pool.h"
 
@@ -298,11 +299,10 @@ static void disk_init(struct broker *broker, struct broker_disk *disk,
         return;
     }
 
-    /* See lib/datadir/plugin_marker.h. Without memory, the disk counts as that of the data
-     * folder. */
+    /* See lib/datadir/plugin_marker.h. */
     char link[PATH_MAX];
     (void)snprintf(link, sizeof link, "%s/%s/folder", host->node->data_dir, binding->name);
-    disk->separate = access(link, F_OK) == 0 ? strdup(binding->name) : NULL;
+    disk->separate = access(link, F_OK) == 0 ? xstrdup(binding->name) : NULL;
 
     disk->failed_metric =
         host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_disk_failed", labels,
@@ -325,25 +325,25 @@ static void disk_init(struct broker *broker, struct broker_disk *disk,
 struct listing {
     struct broker *broker;
     struct broker_disks *disks;
-    bool grown, no_memory;
+    bool grown;
 };
 
 static void disk_list(void *arg, const struct sti_binding *binding)
 {
     struct listing *listing = arg;
     struct broker_disk *disk = broker_disk_find(listing->broker, binding->name);
-    if (disk == NULL && (disk = calloc(1, sizeof *disk)) != NULL) {
+    if (disk == NULL) {
+        disk = xcalloc(1, sizeof *disk);
         disk_init(listing->broker, disk, binding);
         listing->broker->limits->newest_disk = disk;
         listing->grown = true;
         check(disk, false);
     }
 
-    listing->no_memory |= disk == NULL;
     listing->disks->disks[listing->disks->count++] = disk;
 }
 
-int broker_disks_bind(struct broker *broker, struct sti_err *err)
+void broker_disks_bind(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     struct broker_disks *old = broker->limits->disks;
@@ -351,19 +351,12 @@ int broker_disks_bind(struct broker *broker, struct sti_err *err)
 
     host->each(host->ctx, STI_STORAGE_ID, disk_count, &count);
     struct listing listing = {
-        .broker = broker, .disks = calloc(1, sizeof *old + count * sizeof(struct broker_disk *))};
-    if (listing.disks != NULL) {
-        host->each(host->ctx, STI_STORAGE_ID, disk_list, &listing);
-    }
-
-    if (listing.disks == NULL || listing.no_memory) {
-        free(listing.disks);
-        return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
-    }
+        .broker = broker, .disks = xcalloc(1, sizeof *old + count * sizeof(struct broker_disk *))};
+    host->each(host->ctx, STI_STORAGE_ID, disk_list, &listing);
 
     if (old != NULL && old->count == count && !listing.grown) {
         free(listing.disks);
-        return STI_OK;
+        return;
     }
 
     listing.disks->older = old;
@@ -375,8 +368,6 @@ int broker_disks_bind(struct broker *broker, struct sti_err *err)
             check(old->disks[i], false); /* ends its conditions */
         }
     }
-
-    return STI_OK;
 }
 
 bool broker_disk_uses(struct broker *broker, const struct sti_binding *storage)
@@ -390,18 +381,13 @@ bool broker_disk_uses(struct broker *broker, const struct sti_binding *storage)
     return used;
 }
 
-int broker_disk_start(struct broker *broker, struct sti_err *err)
+void broker_disk_start(struct broker *broker)
 {
-    const struct sti_host *host = broker->host;
-    int rc = broker_disks_bind(broker, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
+    broker_disks_bind(broker);
 
-    broker_periodic_task_schedule(
-        &broker->limits->disk_task,
-        sti_now_us(host) + (uint64_t)broker->limits->conf->disk.check_interval_ms * 1000u);
-    return STI_OK;
+    uint64_t interval_us = (uint64_t)broker->limits->conf->disk.check_interval_ms * 1000u;
+    broker_periodic_task_schedule(&broker->limits->disk_task,
+                                  sti_now_us(broker->host) + interval_us);
 }
 
 void broker_disk_init(struct broker *broker)

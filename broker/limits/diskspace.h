@@ -104,12 +104,10 @@ int broker_disk_next_level(int level, uint64_t free_bytes, const struct broker_d
 
 /* Initialize the timer of the disk checks. */
 void broker_disk_init(struct broker *broker);
-/* Find the storage instances and measure them. Call this before the first partition is opened.
- * @return STI_OK, STI_E_NO_MEMORY */
-int broker_disk_start(struct broker *broker, struct sti_err *err);
-/* Find the storage instances again, and measure the new ones.
- * @return STI_OK; STI_E_NO_MEMORY: nothing has changed @thread main */
-int broker_disks_bind(struct broker *broker, struct sti_err *err);
+/* Find the storage instances and measure them. Call this before the first partition is opened. */
+void broker_disk_start(struct broker *broker);
+/* Find the storage instances again, and measure the new ones. @thread main */
+void broker_disks_bind(struct broker *broker);
 /* True if a storage instance is measured now, or will be. Any thread. */
 bool broker_disk_uses(struct broker *broker, const struct sti_binding *storage);
 /* Stop the timer. May be called twice. */

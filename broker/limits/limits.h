@@ -64,7 +64,7 @@ bool broker_limits_init(struct broker *broker, const void *options);
 void broker_limits_fini(struct broker *broker);
 void broker_limits_stop(struct broker *broker);
 /* Set the quotas.
- * @return STI_OK, STI_E_CONFIG (a quota, or an unused auth plugin), STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_CONFIG (a quota, or an unused auth plugin) */
 int broker_limits_check(struct broker *broker, struct sti_err *err);
 /* Bind the auth plugin, and register the metrics. @return STI_OK, or an error of sti_host.bind */
 int broker_limits_bind(struct broker *broker, struct sti_err *err);

@@ -18,6 +18,7 @@
 #include "lib/base/option_row.h"
 #include "lib/base/principal.h"
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 #include "streamit/status.h"
 
 enum { SLOTS_MIN = 16, LOG_INTERVAL_S = 10, US_PER_PERCENT = 10000 };
@@ -608,18 +609,14 @@ static void wait_for_readers(struct quota *q)
     }
 }
 
-/* Replace the rules by a copy of `next`. @return STI_OK, STI_E_NO_MEMORY
- * @locks q->rules_mu held */
-static int rules_replace(struct quota *q, struct quota_rules next, struct sti_err *err)
+/* Replace the rules by a copy of `next`. @locks q->rules_mu held */
+static void rules_replace(struct quota *q, struct quota_rules next)
 {
     STI_ASSERT_LOCKED(&q->rules_mu);
     uint32_t active[QUOTA_KINDS] = {0};
 
-    struct quota_rules *rules = malloc(sizeof *rules), *old = atomic_load(&q->rules);
-    if (rules == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "broker.quotas: out of memory");
-    }
-
+    struct quota_rules *old = atomic_load(&q->rules);
+    struct quota_rules *rules = xmalloc(sizeof *rules);
     *rules = next;
     rules->generation++;
 
@@ -642,7 +639,6 @@ static int rules_replace(struct quota *q, struct quota_rules next, struct sti_er
 
     wait_for_readers(q);
     free(old);
-    return STI_OK;
 }
 
 int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *err)
@@ -663,22 +659,21 @@ int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *er
 
     next.window_ns = (uint64_t)conf->window_ms * 1000000u;
     next.rows = conf->rules;
-    rc = rules_replace(q, next, err);
+    rules_replace(q, next);
     pthread_mutex_unlock(&q->rules_mu);
-    return rc;
+    return STI_OK;
 }
 
-int quota_store(struct quota *q, struct quota_stored *rows, size_t count, struct sti_err *err)
+void quota_store(struct quota *q, struct quota_stored *stored, size_t count)
 {
     pthread_mutex_lock(&q->rules_mu);
     struct quota_rules next = *atomic_load(&q->rules);
     struct quota_stored *old = next.stored;
-    next.stored = rows;
+    next.stored = stored;
     next.stored_count = count;
 
-    int rc = rules_replace(q, next, err);
+    rules_replace(q, next);
     pthread_mutex_unlock(&q->rules_mu);
 
-    free(rc == STI_OK ? old : rows);
-    return rc;
+    free(old);
 }

@@ -109,11 +109,11 @@ void quota_fini(struct quota *q);
 /* Replace the rules; after an error the old rules stay. A client's throttle time is converted to
  * its new rate: if the rate doubles, the remaining wait halves.
  * @param conf  its rules are borrowed until the next quota_set or quota_fini returns
- * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_CONFIG */
 int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *err);
 /* Replace the stored rules, after the first quota_set.
- * @param rows  given; sorted by `by`, then by name  @return STI_OK, STI_E_NO_MEMORY */
-int quota_store(struct quota *q, struct quota_stored *rows, size_t count, struct sti_err *err);
+ * @param stored  given; sorted by `by`, then by name */
+void quota_store(struct quota *q, struct quota_stored *stored, size_t count);
 /* Check the rules without using them. @return STI_OK, STI_E_CONFIG */
 int quota_check(const struct quota_conf *conf, struct sti_err *err);
 

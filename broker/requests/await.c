@@ -13,6 +13,7 @@
 #include <stdlib.h>
 
 #include "broker/requests/await.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 
 enum {
@@ -141,12 +142,7 @@ int broker_await_topic(void *self, struct sti_await *call, struct sti_err *err)
         return STI_OK;
     }
 
-    struct topic_await *t = calloc(1, sizeof *t);
-    if (t == NULL) {
-        broker_topic_unref(topic);
-        return sti_err_set(err, STI_E_NO_MEMORY, "topic %.249s: out of memory", call->topic);
-    }
-
+    struct topic_await *t = xcalloc(1, sizeof *t);
     broker_await_init(&t->await, broker, call->request, topic_resume);
     t->call = call;
     t->topic = topic;

@@ -28,6 +28,7 @@
 #include "broker/partition/remote/remote.h"
 #include "broker/requests/await.h"
 #include "broker/tiering/tiering.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/resource_pool.h"
 
 enum {
@@ -898,14 +899,10 @@ static void offsets_throttle(struct sti_list_offsets *call, const struct sti_err
 }
 
 /* @param authorized  the number of rows that need no authorization */
-static int offsets_start(struct broker *broker, struct sti_list_offsets *call,
-                         enum request_kind kind, uint32_t authorized, struct sti_err *err)
+static void offsets_start(struct broker *broker, struct sti_list_offsets *call,
+                          enum request_kind kind, uint32_t authorized)
 {
-    struct broker_list_offsets *o = calloc(1, sizeof *o);
-    if (o == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "list offsets: out of memory");
-    }
-
+    struct broker_list_offsets *o = xcalloc(1, sizeof *o);
     o->turn.task.run = offsets_run;
     o->turn.client_key = client_key_of(call->request);
     o->broker = broker;
@@ -917,7 +914,6 @@ static int offsets_start(struct broker *broker, struct sti_list_offsets *call,
     broker_await_init(&o->await, broker, call->request, offsets_resume);
     o->wait_due_us = o->await.due_us;
     turn_enter(o);
-    return STI_OK;
 }
 
 static int offsets_call(struct broker *broker, struct sti_list_offsets *call,
@@ -940,7 +936,9 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call,
     if (rc != STI_OK) {
         return rc;
     }
-    return offsets_start(broker, call, kind, 0, err);
+
+    offsets_start(broker, call, kind, 0);
+    return STI_OK;
 }
 
 int broker_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *err)
@@ -951,7 +949,12 @@ int broker_list_offsets(void *self, struct sti_list_offsets *call, struct sti_er
 int broker_search_offsets(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err)
 {
     int rc = broker_node_check_serving(broker, err);
-    return rc != STI_OK ? rc : offsets_start(broker, call, LISTS, call->row_count, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    offsets_start(broker, call, LISTS, call->row_count);
+    return STI_OK;
 }
 
 int broker_delete_records(void *self, struct sti_list_offsets *call, struct sti_err *err)

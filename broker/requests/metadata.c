@@ -12,6 +12,7 @@
 #include "broker/cluster/cluster.h"
 #include "broker/requests/requests.h"
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 enum {
     QUICK_PARTITIONS_MAX = 512, /* the most partitions that are shown without a turn */
@@ -146,35 +147,29 @@ static int begin(struct metadata_call *m)
     m->disks = m->broker->limits->disks;
     size_t node_count = m->image->nodes == NULL ? 1 : m->image->nodes->count;
     uint32_t disk_count = has_flag(m, STI_TOPOLOGY_STORAGE) ? m->disks->count : 0;
-    struct sti_topology_node *nodes = calloc(node_count + 1, sizeof *nodes);
-    struct sti_topology_disk *disks = calloc(disk_count + 1u, sizeof *disks);
-    const struct sti_topology_node **node_partitions = calloc(node_count + 1, sizeof(void *));
-    const struct sti_topology_disk **disk_partitions = calloc(disk_count + 1u, sizeof(void *));
-    int rc;
 
-    m->listed = calloc(node_count + 1, sizeof *m->listed);
-    if (nodes == NULL || disks == NULL || node_partitions == NULL || disk_partitions == NULL ||
-        m->listed == NULL) {
-        rc = sti_err_set(&m->call->err, STI_E_NO_MEMORY, "metadata: out of memory");
-    } else {
-        list_nodes(m, nodes);
-        for (uint32_t i = 0; i < m->cluster.node_count; i++) {
-            node_partitions[i] = &nodes[i];
-        }
-
-        for (uint32_t i = 0; i < disk_count; i++) {
-            disks[i] = disk_of(m->disks->disks[i]);
-            disk_partitions[i] = &disks[i];
-        }
-
-        m->cluster.nodes = node_partitions;
-        m->cluster.disks = disk_partitions;
-        m->cluster.disk_count = disk_count;
-        rc = show_cluster(m);
+    struct sti_topology_node *nodes = xcalloc(node_count, sizeof *nodes);
+    const struct sti_topology_node **node_pointers = xcalloc(node_count, sizeof(void *));
+    m->listed = xcalloc(node_count, sizeof *m->listed);
+    list_nodes(m, nodes);
+    for (uint32_t i = 0; i < m->cluster.node_count; i++) {
+        node_pointers[i] = &nodes[i];
     }
 
-    free((void *)disk_partitions);
-    free((void *)node_partitions);
+    struct sti_topology_disk *disks = xcalloc(disk_count, sizeof *disks);
+    const struct sti_topology_disk **disk_pointers = xcalloc(disk_count, sizeof(void *));
+    for (uint32_t i = 0; i < disk_count; i++) {
+        disks[i] = disk_of(m->disks->disks[i]);
+        disk_pointers[i] = &disks[i];
+    }
+
+    m->cluster.nodes = node_pointers;
+    m->cluster.disks = disk_pointers;
+    m->cluster.disk_count = disk_count;
+    int rc = show_cluster(m);
+
+    free((void *)disk_pointers);
+    free((void *)node_pointers);
     free(disks);
     free(nodes);
     return rc;

@@ -61,7 +61,7 @@ struct sti_task *broker_fetch_on_change(struct broker_reader *reader,
 int broker_produce(void *self, struct sti_produce *call, struct sti_err *err);
 int broker_fetch(void *self, struct sti_fetch *call, struct sti_err *err);
 void broker_fetch_cancel(void *self, struct sti_fetch *call);
-struct sti_watch *broker_watch_open(void *self);
+struct sti_watch *broker_watch_open(void *self); /* never NULL */
 int broker_watch_update(void *self, struct sti_watch *watch, struct sti_fetch_row *in);
 void broker_watch_remove(void *self, struct sti_watch *watch, struct sti_fetch_row *in);
 void broker_watch_close(void *self, struct sti_watch *watch);

@@ -25,6 +25,7 @@
 #include <string.h>
 
 #include "broker/requests/fetch.h"
+#include "lib/base/xalloc.h"
 
 enum { CAPACITY_MIN = 4 };
 
@@ -329,11 +330,9 @@ void broker_watch_list_all(struct sti_watch *watch, struct sti_fetch *call)
 struct sti_watch *broker_watch_open(void *self)
 {
     const struct broker *broker = self;
-    struct sti_watch *watch = calloc(1, sizeof *watch);
-    if (watch != NULL) {
-        pthread_mutex_init(&watch->mu, NULL);
-        watch->recheck_us = sti_now_us(broker->host) + BROKER_RECHECK_US;
-    }
+    struct sti_watch *watch = xcalloc(1, sizeof *watch);
+    pthread_mutex_init(&watch->mu, NULL);
+    watch->recheck_us = sti_now_us(broker->host) + BROKER_RECHECK_US;
     return watch;
 }
 
@@ -367,11 +366,11 @@ int broker_watch_update(void *self, struct sti_watch *watch, struct sti_fetch_ro
     (void)self;
 
     if (partition == NULL) {
-        partition = watch_grow(watch) ? calloc(1, sizeof *partition) : NULL;
-        if (partition == NULL) {
+        if (!watch_grow(watch)) {
             return STI_E_NO_MEMORY;
         }
 
+        partition = xcalloc(1, sizeof *partition);
         partition->base.watch = watch;
         partition->base.data = in;
         in->state = partition;

@@ -626,7 +626,7 @@ static void test_stored(void **state)
     assert_int_equal(quota_left(&b->q, &a, QUOTA_FETCH_BYTES, S), 4000);
     void *copy = malloc(sizeof rows);
     assert_non_null(copy);
-    assert_int_equal(quota_store(&b->q, memcpy(copy, rows, sizeof rows), 3, NULL), STI_OK);
+    quota_store(&b->q, memcpy(copy, rows, sizeof rows), 3);
     assert_int_equal(quota_set(&b->q, &b->conf, NULL), STI_OK); /* a reload keeps them */
     assert_int_equal(quota_left(&b->q, &a, QUOTA_PRODUCE_BYTES, S), 3000);
     assert_int_equal(quota_left(&b->q, &a, QUOTA_FETCH_BYTES, S), 200);
@@ -634,7 +634,7 @@ static void test_stored(void **state)
     assert_int_equal(quota_left(&b->q, &other, QUOTA_PRODUCE_BYTES, S), 100);
     assert_int_equal(quota_left(&b->q, &other, QUOTA_FETCH_BYTES, S), 2000);
     assert_int_equal(quota_left(&b->q, &slow, QUOTA_PRODUCE_BYTES, S), 10);
-    assert_int_equal(quota_store(&b->q, NULL, 0, NULL), STI_OK);
+    quota_store(&b->q, NULL, 0);
     assert_int_equal(quota_left(&b->q, &slow, QUOTA_PRODUCE_BYTES, S), 3000);
 
     bench_free(b);

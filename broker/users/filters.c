@@ -8,6 +8,7 @@
 #include <sys/param.h>
 
 #include "broker/users/users.h"
+#include "lib/base/xalloc.h"
 
 static bool name_matches(const struct sti_acl_filter *filter, const struct sti_acl *acl)
 {
@@ -40,23 +41,12 @@ static bool matches(const struct sti_acl_filter *filter, const struct sti_acl *a
 static void found_add(struct broker_found *found, const struct sti_acl *acl)
 {
     if (found->count == found->capacity) {
-        uint32_t capacity = found->capacity * 2 + 16;
-        void *acls = realloc((void *)found->acls, capacity * sizeof(void *));
-        if (acls == NULL) {
-            found->no_memory = true;
-            return;
-        }
-
-        found->acls = (struct sti_acl **)acls;
-        found->capacity = capacity;
+        found->capacity = found->capacity * 2 + 16;
+        found->acls =
+            (struct sti_acl **)xrealloc((void *)found->acls, found->capacity * sizeof(void *));
     }
 
-    struct sti_acl *copy = malloc(sizeof *copy + strlen(acl->principal) + strlen(acl->name) + 2);
-    if (copy == NULL) {
-        found->no_memory = true;
-        return;
-    }
-
+    struct sti_acl *copy = xmalloc(sizeof *copy + strlen(acl->principal) + strlen(acl->name) + 2);
     char *principal = (char *)(copy + 1), *name = stpcpy(principal, acl->principal) + 1;
     memcpy(name, acl->name, strlen(acl->name) + 1);
     *copy =
@@ -88,10 +78,6 @@ int broker_filters_run(struct broker *broker, struct sti_auth_change *change, st
                                       .arg = users};
 
     int rc = auth->manage(broker->limits->auth.self, &step, change, err);
-    if (rc == STI_OK && found->no_memory) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the rules that were found");
-    }
-
     uint64_t version = change->version;
     uint32_t count = users->command.operation == STI_ACCESS_FIND_ACLS ? 0 : found->count;
     step.operation = STI_ACCESS_REMOVE_ACLS;

@@ -18,6 +18,7 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/users/users.h"
+#include "lib/base/xalloc.h"
 
 #define OF_CLIENT_ID "\1quota\tclient_id\t"
 #define OF_PRINCIPAL "\1quota\tprincipal\t"
@@ -77,27 +78,25 @@ int broker_quotas_load(struct broker *broker, const struct catalog_entries *acce
                        struct sti_err *err)
 {
     uint32_t count = broker_quotas_count(access);
-    struct quota_stored *rows = count == 0 ? NULL : calloc(count, sizeof *rows);
-    if (count > 0 && rows == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %u stored quotas", count);
-    }
+    struct quota_stored *stored = count == 0 ? NULL : xcalloc(count, sizeof *stored);
 
     for (uint32_t i = 0; i < count; i++) {
         struct sti_quota quota;
-        if (!entry_parse(access->entries[i], rows[i].name, &quota)) {
-            free(rows);
+        if (!entry_parse(access->entries[i], stored[i].name, &quota)) {
+            free(stored);
             return sti_err_set(err, STI_E_DATA_LOSS,
                                "cannot read stored quota %u: a newer version wrote it", i);
         }
 
-        rows[i].by = quota.of_client_id ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
-        rows[i].rate[QUOTA_PRODUCE_BYTES] = (double)quota.produce_bytes_per_s;
-        rows[i].rate[QUOTA_FETCH_BYTES] = (double)quota.fetch_bytes_per_s;
-        rows[i].rate[QUOTA_TIME] = quota.request_percentage;
-        rows[i].rate[QUOTA_MUTATIONS] = quota.controller_mutation_rate;
+        stored[i].by = quota.of_client_id ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
+        stored[i].rate[QUOTA_PRODUCE_BYTES] = (double)quota.produce_bytes_per_s;
+        stored[i].rate[QUOTA_FETCH_BYTES] = (double)quota.fetch_bytes_per_s;
+        stored[i].rate[QUOTA_TIME] = quota.request_percentage;
+        stored[i].rate[QUOTA_MUTATIONS] = quota.controller_mutation_rate;
     }
 
-    return quota_store(&broker->limits->quota, rows, count, err);
+    quota_store(&broker->limits->quota, stored, count);
+    return STI_OK;
 }
 
 static int quota_validate(const struct sti_quota *quota, struct sti_err *err)

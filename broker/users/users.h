@@ -48,7 +48,6 @@ struct broker_logins {
 struct broker_found {
     struct sti_acl **acls;
     uint32_t count, capacity;
-    bool no_memory;
 };
 
 struct broker_users {
@@ -117,7 +116,7 @@ void broker_filters_end(struct broker_users *users, bool visit);
 uint32_t broker_quotas_count(const struct catalog_entries *access);
 /* Tell `streamit doctor` whether users lack quotas. Call it after the quotas have changed. */
 void broker_quotas_advise(struct broker *broker);
-/* Put the stored quotas into effect. @return STI_OK, STI_E_NO_MEMORY, STI_E_DATA_LOSS */
+/* Put the stored quotas into effect. @return STI_OK, STI_E_DATA_LOSS */
 int broker_quotas_load(struct broker *broker, const struct catalog_entries *access,
                        struct sti_err *err);
 /* Run a command about quotas, like sti_auth.manage. */
