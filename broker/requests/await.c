@@ -8,7 +8,7 @@
  *
  * A client can have tens of thousands of such requests, and their checks run on the executor. So
  * the pause grows with their number: a client gets about one check in CHECK_SPACING_US. All waits
- * can still end at once, and one check can visit a whole topic. So the checks also take turns.
+ * can still end at once, and one check can visit a whole topic. So the checks use a fair queue.
  */
 #include <stdlib.h>
 
@@ -23,22 +23,23 @@ enum {
     SPACED_PAUSE_MAX_US = 3000000 /* a stop of the node waits for the next check */
 };
 
-static void turn_run(struct sti_task *task)
+static void check_run(struct sti_task *task)
 {
     struct broker_await *await = STI_CONTAINER_OF(task, struct broker_await, fair_task.task);
     struct broker *broker = await->broker;
-    uint64_t owner = await->fair_task.client_key;
+    uint64_t client_key = await->fair_task.client_key;
 
     (void)atomic_fetch_sub(await->paused_count, 1);
-    await->resume(await);
-    fair_queue_leave(&broker->fair_queues.cpu, owner);
+    await->resume(await); /* may free `await` */
+
+    fair_queue_leave(&broker->fair_queues.cpu, client_key);
     sti_work_end(broker->pending);
 }
 
 static void timer_run(struct sti_task *task)
 {
     struct broker_await *await = STI_CONTAINER_OF(task, struct broker_await, timer.task);
-    sti_work_begin(await->broker->pending); /* the turn may end after the response */
+    sti_work_begin(await->broker->pending); /* check_run may end after the response */
     fair_queue_enter(&await->broker->fair_queues.cpu, &await->fair_task);
 }
 
@@ -50,7 +51,7 @@ void broker_await_init(struct broker_await *await, struct broker *broker,
         sti_now_us(broker->host) + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
 
     *await = (struct broker_await){
-        .fair_task = {.task.run = turn_run, .client_key = client_key_of(request)},
+        .fair_task = {.task.run = check_run, .client_key = client_key_of(request)},
         .broker = broker,
         .request = request,
         .due_us = MIN(broker_deadline_us(request), limit_us),
@@ -86,11 +87,13 @@ bool broker_await_pause(struct broker_await *await)
         return false;
     }
 
+    /* The more requests of the client wait, the longer each one pauses. */
     await->paused_count = &requests->paused_counts[client_key_slot(
         requests->paused_clients, BROKER_AWAIT_SLOTS, await->fair_task.client_key)];
     uint64_t others = atomic_fetch_add(await->paused_count, 1);
     uint64_t spaced = MIN(others * CHECK_SPACING_US, SPACED_PAUSE_MAX_US);
     uint64_t pause = MIN(MAX(await->pause_us, spaced), await->due_us - now);
+
     await->pause_us = MIN(await->pause_us * 2, PAUSE_MAX_US);
     host->timer_arm(host->ctx, &await->timer, now + pause);
     return true;
@@ -146,10 +149,11 @@ int broker_await_topic(void *self, struct sti_await *call, struct sti_err *err)
     broker_await_init(&t->await, broker, call->request, topic_resume);
     t->call = call;
     t->topic = topic;
-    struct broker_partition *part;
 
+    /* Prioritize all partitions before the first wait, so that they are opened side by side. */
+    struct broker_partition *part;
     for (int32_t at = 0; (part = broker_partition_next(topic, &at)) != NULL;) {
-        broker_open_queue_prioritize(part); /* prioritize all partitions before the first wait */
+        broker_open_queue_prioritize(part);
         broker_partition_unref(part);
     }
 

@@ -29,15 +29,14 @@ struct broker_fetch_partition {
     struct sti_watch *watch;    /* or NULL */
     struct sti_fetch_row *data;
     struct broker_partition *part; /* holds a reference, or NULL */
-    int64_t from; /* the offset to read at; above row->offset after empty batches */
+    int64_t from; /* the offset to read at; above data->offset after empty batches */
 };
 
 struct broker_fetch {
     struct broker *broker;
     struct sti_fetch *call;
-    struct sti_watch *watch; /* or NULL */
-    struct fair_task
-        fair_task; /* its task continues the fetch on the executor, also without a turn */
+    struct sti_watch *watch;    /* or NULL */
+    struct fair_task fair_task; /* its task also continues the fetch outside a fair queue */
     struct broker_timeout timeout;
     struct broker_reservation reservation;
     _Atomic uint32_t refs;
@@ -46,7 +45,12 @@ struct broker_fetch {
     _Atomic bool cancelled;
     _Atomic bool timer_armed;
     _Atomic int64_t bytes_needed; /* while delayed: bytes still needed; 0: any record is enough */
-    bool may_wait, respond_now, delayed, may_block, would_block, uses_fair_queue;
+    bool may_wait;                /* for records */
+    bool respond_now;             /* even with less than min_bytes */
+    bool delayed;                 /* from fetch_delay until fetch_continue */
+    bool may_block;               /* this thread may wait for the disk */
+    bool would_block;             /* the current partition must be read again, on such a thread */
+    bool uses_fair_queue;         /* see "Fairness" in fetch.c */
     uint32_t partition_count, next_partition;
     uint64_t started_us, due_us, open_due_us, bytes;
     const char *rack;    /* of the consumer; NULL if it has none, or on a standalone node */
@@ -60,7 +64,7 @@ struct broker_fetch {
     bool is_full;                 /* no further partition is read, for lack of memory or of room */
     bool needs_scan, may_scan;    /* the current partition: a scan for aborted transactions */
     uint64_t quota_left;          /* the client's remaining quota when reading began */
-    struct sti_storage_read read; /* the read of row next_partition */
+    struct sti_storage_read read; /* the read of partitions[next_partition] */
     struct broker_log *log;       /* the log of that partition; a reference until the read ends */
     bool has_files;               /* its storage has STI_STORAGE_FILES */
     uint32_t version;             /* broker_transactions_version before the current read */
@@ -68,8 +72,8 @@ struct broker_fetch {
     bool compacted;               /* the current read may return batches without records */
     struct broker_remote_read remote; /* more results of that read, if the partition is remote */
     struct broker_fetch_partition **partitions;
-    struct broker_fetch_partition
-        own[]; /* the partitions of a fetch without a watch; `partitions` follows them */
+    /* The partitions of a fetch without a watch. The array `partitions` follows them. */
+    struct broker_fetch_partition own[];
 };
 
 /* True if the fetch of a partition leaves out batches without records. */
@@ -112,9 +116,9 @@ void broker_fetch_refer_to_leader(struct broker_fetch_partition *partition);
 
 /* ---- watch.c */
 
-/* Add a row that was read to the list of its partition. Its fetch must not be delayed. */
-void broker_fetch_link(struct broker_fetch_partition *partition, uint64_t owner);
-/* Remove a partition from that list, if it is in it. */
+/* Join the readers of a partition that was read. Its fetch must not be delayed. */
+void broker_fetch_link(struct broker_fetch_partition *partition, uint64_t client_key);
+/* Leave those readers. Does nothing if the partition is not linked. */
 void broker_fetch_unlink(struct broker_fetch_partition *partition);
 /* Record the changes of a linked partition. This may unlink it.
  * @return its fetch, if that must continue and the caller has claimed it; otherwise NULL
@@ -156,7 +160,7 @@ int broker_fetch_drop_empty(struct broker_fetch_partition *partition, bool keeps
  * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY: the slices were released */
 int broker_fetch_charge_stored(struct broker_fetch_partition *partition, struct sti_err *err);
 
-/* Set row->aborted for a completed read that has batches.
+/* Set data->aborted for a completed read that has batches.
  * @param log  NULL if this thread must not read headers
  * @param err    set only with STI_E_THROTTLED
  * @return as broker_aborted_find, STI_E_THROTTLED or STI_E_UNSUPPORTED; after an error the slices
@@ -164,30 +168,30 @@ int broker_fetch_charge_stored(struct broker_fetch_partition *partition, struct 
 int broker_fetch_list_aborted(struct broker_fetch_partition *partition, struct broker_log *log,
                               struct sti_err *err);
 
-/* Read the remaining partitions in a turn of the client, in which it may wait for the disk. */
+/* Read the remaining partitions in the fair queue for reads, whose tasks may wait for the disk. */
 void broker_fetch_post_read(struct broker_fetch *f);
 
 /* ---- fields that older transports lack */
 
-static inline void fetch_result_clear(struct sti_fetch_row *row)
+static inline void fetch_result_clear(struct sti_fetch_row *out)
 {
-    row->status = STI_OK;
-    row->current_leader_epoch = -1;
-    row->leader_hint = -1;
-    row->slice_count = 0;
-    row->aborted = sti_slice_borrow(NULL, 0);
-    row->high_watermark = -1;
-    row->last_stable = -1;
-    row->log_start = -1;
-    row->bytes = 0;
-    sti_err_clear(&row->err);
-    row->retry_after_ms = 0;
-    row->diverging_offset = row->diverging_epoch = -1;
-    row->next_offset = row->offset;
-    row->next_last_epoch = -1;
+    out->status = STI_OK;
+    out->current_leader_epoch = -1;
+    out->leader_hint = -1;
+    out->slice_count = 0;
+    out->aborted = sti_slice_borrow(NULL, 0);
+    out->high_watermark = -1;
+    out->last_stable = -1;
+    out->log_start = -1;
+    out->bytes = 0;
+    sti_err_clear(&out->err);
+    out->retry_after_ms = 0;
+    out->diverging_offset = out->diverging_epoch = -1;
+    out->next_offset = out->offset;
+    out->next_last_epoch = -1;
 
-    if (row->struct_size > offsetof(struct sti_fetch_row, preferred_replica)) {
-        row->preferred_replica = -1;
+    if (out->struct_size > offsetof(struct sti_fetch_row, preferred_replica)) {
+        out->preferred_replica = -1;
     }
 }
 

@@ -33,9 +33,9 @@ struct copy {
 /* @return NULL if memory has run out */
 static struct pool_account *account_open(const struct broker_fetch *f)
 {
-    char owner[CLIENT_NAME_SIZE];
-    client_name_of(f->call->request, owner);
-    return pool_open(&f->broker->requests->copies, owner);
+    char client[CLIENT_NAME_SIZE];
+    client_name_of(f->call->request, client);
+    return pool_open(&f->broker->requests->copies, client);
 }
 
 uint64_t broker_fetch_copy_room(const struct broker_fetch *f, uint64_t wanted)
@@ -57,18 +57,25 @@ static struct copy *copy_new(const struct broker_fetch *f, size_t len, size_t ca
                              struct sti_err *err)
 {
     struct pool_account *account = account_open(f);
-    enum pool_verdict verdict = account == NULL ? POOL_OK : pool_check(account, len, 0);
-
-    /* A response that has records ends here, and leaves the rest to the client's other fetches. */
-    if (account != NULL && verdict == POOL_OK && f->bytes > 0 && pool_is_tight(account)) {
-        verdict = pool_report(account, POOL_OVER_CLIENT);
+    if (account == NULL) {
+        *rc = STI_E_NO_MEMORY;
+        return NULL;
     }
 
-    struct copy *copy =
-        account != NULL && verdict == POOL_OK ? malloc(sizeof *copy + capacity) : NULL;
+    /* A response that has records ends here, and leaves the rest to the client's other fetches. */
+    enum pool_verdict verdict = pool_check(account, len, 0);
+    if (verdict == POOL_OK && f->bytes > 0 && pool_is_tight(account)) {
+        verdict = pool_report(account, POOL_OVER_CLIENT);
+    }
+    if (verdict != POOL_OK) {
+        *rc = pool_refusal(account, verdict, STI_E_THROTTLED, err);
+        pool_close(account);
+        return NULL;
+    }
+
+    struct copy *copy = malloc(sizeof *copy + capacity);
     if (copy == NULL) {
-        *rc = verdict == POOL_OK ? STI_E_NO_MEMORY
-                                 : pool_refusal(account, verdict, STI_E_THROTTLED, err);
+        *rc = STI_E_NO_MEMORY;
         pool_close(account);
         return NULL;
     }
@@ -168,7 +175,10 @@ int broker_fetch_drop_empty(struct broker_fetch_partition *partition, bool keeps
 {
     struct broker_fetch *f = partition->fetch;
     struct sti_storage_read *read = &f->read;
-    size_t len = read->bytes, capacity = MAX(len, STI_MARKER_LEN), kept = 0;
+    size_t len = read->bytes;
+
+    /* put_end_gap may replace an empty batch by a marker, which is longer. */
+    size_t capacity = MAX(len, STI_MARKER_LEN);
     int rc = STI_OK;
     struct copy *copy = copy_new(f, capacity, capacity, &rc, err);
 
@@ -177,6 +187,8 @@ int broker_fetch_drop_empty(struct broker_fetch_partition *partition, bool keeps
         return rc;
     }
 
+    /* Move the batches that have records to the front of the copy. */
+    size_t kept = 0;
     for (size_t pos = 0; pos < len;) {
         struct sti_batch_header header;
         const uint8_t *batch = copy->bytes + pos;
@@ -216,13 +228,16 @@ int broker_fetch_charge_stored(struct broker_fetch_partition *partition, struct 
     for (uint32_t i = 0; i < read->slice_count; i++) {
         const struct sti_slice *slice = &read->slices[i];
         bool may_be_copy = slice->fd < 0 || slice->len <= STI_READ_COPY_MAX;
-        len += slice->data != NULL && may_be_copy ? slice->len : 0;
+        if (slice->data != NULL && may_be_copy) {
+            len += slice->len;
+        }
     }
 
     f->storage_copied += len;
     if (f->is_remote) {
         len = f->remote.held;
     } else if (len == 0 || f->storage_copied <= FREE_BYTES || !f->has_files) {
+        /* Too little to charge, or the memory in which a storage without files keeps its log. */
         return STI_OK;
     }
 
@@ -232,7 +247,8 @@ int broker_fetch_charge_stored(struct broker_fetch_partition *partition, struct 
         return rc;
     }
 
-    struct sti_slice *last = &read->slices[read->slice_count - 1]; /* it carries the whole charge */
+    /* The last slice carries the whole charge. Its new owner releases the old one. */
+    struct sti_slice *last = &read->slices[read->slice_count - 1];
     copy->stored = *last;
     last->owner = copy_slice(copy, 0).owner;
     return STI_OK;
@@ -250,9 +266,10 @@ int broker_fetch_list_aborted(struct broker_fetch_partition *partition, struct b
         rc = found.failed ? STI_E_NO_MEMORY : STI_OK;
     } else {
         rc = broker_aborted_find(partition->part, log, read->offset, read->next_offset, &found);
-        rc = partition->fetch->version != broker_transactions_version(partition->part)
-                 ? STI_E_WOULD_BLOCK
-                 : rc;
+        if (partition->fetch->version != broker_transactions_version(partition->part)) {
+            /* The log has changed since the read, so the list may not match the batches. */
+            rc = STI_E_WOULD_BLOCK;
+        }
     }
 
     if (rc == STI_OK && found.len > 0) {
@@ -264,8 +281,12 @@ int broker_fetch_list_aborted(struct broker_fetch_partition *partition, struct b
     }
 
     free(found.data);
-    for (uint32_t i = 0; rc != STI_OK && i < read->slice_count; i++) {
-        sti_slice_release(&read->slices[i]);
+
+    /* Without their list, the consumer would take aborted records for committed ones. */
+    if (rc != STI_OK) {
+        for (uint32_t i = 0; i < read->slice_count; i++) {
+            sti_slice_release(&read->slices[i]);
+        }
     }
     return rc;
 }

@@ -22,24 +22,36 @@ static bool is_going_away(struct broker *broker)
 void broker_fetch_set_rack(struct broker_fetch *f)
 {
     const struct sti_fetch *call = f->call;
-    if (f->broker->clustered && call->struct_size > offsetof(struct sti_fetch, rack) &&
-        call->rack != NULL && call->rack[0] != '\0') {
-        f->rack = call->rack;
-        f->in_rack =
-            strcmp(f->rack, f->broker->cluster->conf->rack) == 0 && !is_going_away(f->broker);
+
+    /* An older transport passes a shorter struct. */
+    if (!f->broker->clustered || call->struct_size <= offsetof(struct sti_fetch, rack)) {
+        return;
     }
+    if (call->rack == NULL || call->rack[0] == '\0') {
+        return;
+    }
+
+    f->rack = call->rack;
+    f->in_rack = strcmp(f->rack, f->broker->cluster->conf->rack) == 0 && !is_going_away(f->broker);
 }
 
 /* Keep the nodes that are in the consumer's rack, and that it can reach. @return their number */
 static uint32_t keep_near(const struct broker_fetch *f, int32_t *nodes, uint32_t count)
 {
     const struct catalog_image *image = catalog_get(f->broker->catalog);
+    if (!catalog_level_finalized(image, CATALOG_LEVEL_FOLLOWER_READS)) {
+        /* A follower may still run a version that serves no consumers. */
+        catalog_unref(image);
+        return 0;
+    }
+
     uint32_t kept = 0;
-    for (uint32_t i = 0; i < count && catalog_level_finalized(image, CATALOG_LEVEL_FOLLOWER_READS);
-         i++) {
+    for (uint32_t i = 0; i < count; i++) {
         const struct catalog_node *node = catalog_node(image, nodes[i]);
-        if (node != NULL && !node->fenced && !catalog_node_avoids_leading(node) &&
-            strcmp(node->rack, f->rack) == 0 &&
+        if (node == NULL || node->fenced || catalog_node_avoids_leading(node)) {
+            continue;
+        }
+        if (strcmp(node->rack, f->rack) == 0 &&
             broker_listener_of(node, f->call->request) != NULL) {
             nodes[kept++] = nodes[i];
         }
@@ -59,7 +71,10 @@ bool broker_fetch_redirect(struct broker_fetch_partition *partition)
     }
 
     uint32_t count = broker_serving_followers(partition->part, partition->data->offset, nodes);
-    if (count == 0 || (count = keep_near(f, nodes, count)) == 0) {
+    if (count > 0) {
+        count = keep_near(f, nodes, count);
+    }
+    if (count == 0) {
         return false;
     }
 

@@ -4,22 +4,23 @@
  * request waits for it without a thread.
  *
  * Storage finds the first batch whose max timestamp is high enough. That batch is decoded, and its
- * first record with such a timestamp is the response. There may be none, because that record lies
+ * first record with such a timestamp is the result. There may be none, because that record lies
  * before the start of the log, or because an older version stored a wrong max timestamp in the
  * header, or because the batch is a marker. Then the following batches are decoded one by one. As
- * in Kafka, the response may be an aborted record, and the largest timestamp may be that of a
+ * in Kafka, the result may be an aborted record, and the largest timestamp may be that of a
  * marker.
  *
- * In a tiered partition the search begins in the remote log. A row that needs a load keeps its
- * position, and the request goes on with the next row, so the partitions load side by side. Such
- * rows are repeated after a pause. So are deletions and uploads, until they are committed.
+ * In a tiered partition the search begins in the remote log. A search that needs a load keeps its
+ * position, and the request goes on with its next entry, so the partitions load side by side. Such
+ * entries are repeated after a pause. So are deletions and uploads, until they are committed.
  *
- * Fairness. A request that may read a log, or has many rows, takes turns with those of other
- * clients (lib/limits/fair_queue.h), so a short search does not wait for a long one. If the client
- * cancels or its deadline passes, the request ends before its next batch. Deletions sync files, so
- * they always take turns. A row keeps its turn while it is on the partition's strand. A large batch
- * is read again in a turn of the queue for large batches.
- * A client can make its own turns wait for long. So a search does not keep the log open between its
+ * Fairness. A request that may read a log, or has many entries, runs in a fair queue
+ * (lib/limits/fair_queue.h), so a short search does not wait for a long one. If the client cancels
+ * or its deadline passes, the request ends before its next batch. Deletions sync files, so they
+ * always use a fair queue, and keep their slot in it while they are on the partition's strand. A
+ * large batch is read again in the queue for large batches.
+ *
+ * A client can make its own tasks wait for long. So a search does not keep the log open between its
  * reads: that would stop the deletion of the partition, and its reopening after a failure.
  */
 #include <stdlib.h>
@@ -41,18 +42,18 @@ enum {
 enum request_kind { LISTS, DELETES, UPLOADS };
 
 struct broker_list_offsets {
-    struct fair_task turn;
-    struct fair_queue *turns; /* NULL: the request is quick */
-    uint64_t turn_ends_us;
+    struct fair_task fair_task;
+    struct fair_queue *queue; /* NULL: the request is quick */
+    uint64_t slice_ends_us;
     struct broker_await await;
     struct broker *broker;
     struct sti_list_offsets *call;
-    uint32_t next;       /* the index of the current row */
-    uint32_t authorized; /* rows below this index have been checked for authorization */
-    uint32_t visited;    /* rows below this index have their results, or are unfinished */
-    uint32_t loading;    /* the rows of this pass that wait for the object store */
+    uint32_t next;       /* the index of the current entry */
+    uint32_t authorized; /* entries below this index have been checked for authorization */
+    uint32_t visited;    /* entries below this index have their results, or are unfinished */
+    uint32_t loading;    /* the entries of this pass that wait for the object store */
     bool is_last_pass;   /* the time for loads is over */
-    /* The search of row `next`. */
+    /* The search of entry `next`. */
     int64_t resume_offset, resume_ms; /* its state from the pass before; the offset is -1 if none */
     struct broker_partition *part;    /* holds a reference; NULL without a search */
     struct broker_log *log;           /* its log, while a batch is read; else NULL */
@@ -65,86 +66,88 @@ struct broker_list_offsets {
     bool located;  /* storage's time index has moved read.offset */
     bool large;    /* the batch at read.offset decompresses to more than STI_BATCH_SMALL_MAX */
     _Atomic int read_step; /* decides whether search_read or its callback continues */
-    bool deletes, deleted; /* the request is a deletion or an upload; the current row's has ended */
+    bool deletes;          /* the request is a deletion or an upload */
+    bool deleted;          /* that of the current entry has ended */
     bool uploads;
-    bool in_partition;    /* row `next` has begun, so its status is that of this pass */
-    bool unfinished;      /* a row of this pass waits for its commit */
+    bool in_partition;    /* entry `next` has begun, so its status is that of this pass */
+    bool unfinished;      /* an entry of this pass waits for its commit */
     uint64_t wait_due_us; /* the end of that wait */
     struct broker_deletion deletion;
 };
 
-/* ---- turns ----------------------------------------------------------------------------------- */
+/* ---- fair queues ----------------------------------------------------------------------------- */
 
-/* Continue a request on the executor when it has its turn. The caller must not use it any more. */
-static void turn_enter(struct broker_list_offsets *o)
+/* Continue a request on the executor through its queue. The caller must not use it any more. */
+static void queue_enter(struct broker_list_offsets *o)
 {
-    if (o->turns != NULL) {
+    if (o->queue != NULL) {
         /* A search decompresses, so more of them than cores would only take memory. */
-        fair_queue_enter_limited(o->turns, &o->turn, o->broker->fair_queues.cpu.per_client_max);
+        fair_queue_enter_limited(o->queue, &o->fair_task,
+                                 o->broker->fair_queues.cpu.per_client_max);
     } else {
-        o->broker->host->post(o->broker->host->ctx, &o->turn.task);
+        o->broker->host->post(o->broker->host->ctx, &o->fair_task.task);
     }
 }
 
-static void turn_leave(struct fair_queue *turns, uint64_t owner)
+static void queue_leave(struct fair_queue *queue, uint64_t client_key)
 {
-    if (turns != NULL) {
-        fair_queue_leave(turns, owner);
+    if (queue != NULL) {
+        fair_queue_leave(queue, client_key);
     }
 }
 
-/* Queue the request again if its turn is over, or is one of the wrong queue.
+/* Queue the request again if its time slice is over, or it is in the wrong queue.
  * Returns true if so; `o` must then not be used. */
-static bool turn_yield(struct broker_list_offsets *o)
+static bool queue_yield(struct broker_list_offsets *o)
 {
     struct broker_fair_queues *queues = &o->broker->fair_queues;
-    bool moves = o->large != (o->turns == &queues->large);
-    if (o->turns == NULL || (!moves && sti_now_us(o->broker->host) < o->turn_ends_us)) {
+    bool moves = o->large != (o->queue == &queues->large);
+    if (o->queue == NULL || (!moves && sti_now_us(o->broker->host) < o->slice_ends_us)) {
         return false;
     }
 
-    fair_queue_leave(o->turns, o->turn.client_key);
+    fair_queue_leave(o->queue, o->fair_task.client_key);
     if (moves) {
-        o->turns = o->large ? &queues->large : &queues->reads;
+        o->queue = o->large ? &queues->large : &queues->reads;
     }
 
-    fair_queue_enter_limited(o->turns, &o->turn, queues->cpu.per_client_max);
+    fair_queue_enter_limited(o->queue, &o->fair_task, queues->cpu.per_client_max);
     return true;
 }
 
 /* ---- search by timestamp ------------------------------------------------------------------- */
 
-/* Set the row's status to the reason why the partition has no storage handle. */
-static void partition_not_open(struct broker_partition *part, struct sti_list_offsets_row *row)
+/* Set the entry's status to the reason why the partition has no storage handle. */
+static void partition_not_open(struct broker_partition *part, struct sti_list_offsets_row *entry)
 {
-    row->status = broker_partition_not_open_error(part, &row->err);
+    entry->status = broker_partition_not_open_error(part, &entry->err);
 }
 
-static bool has_flag(const struct sti_list_offsets_row *row, uint32_t flag)
+static bool has_flag(const struct sti_list_offsets_row *entry, uint32_t flag)
 {
-    return (row->flags & flag) != 0;
+    return (entry->flags & flag) != 0;
 }
 
-static bool has_epochs(const struct sti_list_offsets_row *row)
+static bool has_epochs(const struct sti_list_offsets_row *entry)
 {
-    return has_flag(row, STI_OFFSETS_EPOCHS);
+    return has_flag(entry, STI_OFFSETS_EPOCHS);
 }
 
-/* True if the row asks for this STI_OFFSET_*, which needs STI_OFFSETS_EPOCHS. */
-static bool asks_for(const struct sti_list_offsets_row *row, int64_t what)
+/* True if the entry asks for this STI_OFFSET_*, which needs STI_OFFSETS_EPOCHS. */
+static bool asks_for(const struct sti_list_offsets_row *entry, int64_t what)
 {
-    return row->timestamp_ms == what && has_epochs(row);
+    return entry->timestamp_ms == what && has_epochs(entry);
 }
 
-static bool is_search(const struct sti_list_offsets_row *row)
+static bool is_search(const struct sti_list_offsets_row *entry)
 {
-    return row->timestamp_ms >= 0 || asks_for(row, STI_OFFSET_MAX_TIMESTAMP);
+    return entry->timestamp_ms >= 0 || asks_for(entry, STI_OFFSET_MAX_TIMESTAMP);
 }
 
 /* True if the response may need the header of a batch. */
-static bool reads_headers(const struct sti_list_offsets_row *row)
+static bool reads_headers(const struct sti_list_offsets_row *entry)
 {
-    return asks_for(row, STI_OFFSET_EARLIEST) || asks_for(row, STI_OFFSET_EPOCH_END);
+    return asks_for(entry, STI_OFFSET_EARLIEST) || asks_for(entry, STI_OFFSET_EPOCH_END);
 }
 
 /* Find the largest timestamp below `end` by a binary search in the time index; 0 if there is none.
@@ -152,9 +155,13 @@ static bool reads_headers(const struct sti_list_offsets_row *row)
 static int find_max_timestamp(struct broker_list_offsets *o, struct broker_log *log, int64_t end,
                               struct sti_err *err)
 {
-    int64_t low = 0, high = INT64_MAX;
+    int64_t low = 0;
+    int64_t high = INT64_MAX;
+
     while (low < high) {
-        int64_t middle = high - (high - low) / 2, offset = -1, found_ms = -1;
+        int64_t middle = high - (high - low) / 2; /* rounded up, so that `low` always moves */
+        int64_t offset = -1;
+        int64_t found_ms = -1;
         int rc = log->vt->offset_for_time(log->store, middle, &offset, &found_ms, err);
         if (rc == STI_OK && offset < end) {
             low = MAX(middle, found_ms);
@@ -173,14 +180,14 @@ static int find_max_timestamp(struct broker_list_offsets *o, struct broker_log *
 /* End the search with a result. Offset -1: no record has such a timestamp, which is no error. */
 static void search_end(struct broker_list_offsets *o, int status, int64_t offset, int64_t found_ms)
 {
-    struct sti_list_offsets_row *row = o->call->rows[o->next];
+    struct sti_list_offsets_row *entry = o->call->rows[o->next];
 
-    row->status = status;
-    row->offset = offset;
-    row->found_ms = found_ms;
+    entry->status = status;
+    entry->offset = offset;
+    entry->found_ms = found_ms;
 
-    if (has_epochs(row)) {
-        row->leader_epoch = offset < 0 ? -1 : o->read.last_epoch;
+    if (has_epochs(entry)) {
+        entry->leader_epoch = offset < 0 ? -1 : o->read.last_epoch;
     }
 
     broker_partition_unref(o->part);
@@ -192,26 +199,26 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
 /* Return a reference to the log, or fail the lookup and return NULL. On a disk that hangs, each
  * retry of a client would take one more shared thread. */
 static struct broker_log *log_for_lookup(struct broker_partition *part,
-                                         struct sti_list_offsets_row *row)
+                                         struct sti_list_offsets_row *entry)
 {
-    int rc = broker_disk_check_usable(broker_partition_disk(part), &row->err);
+    int rc = broker_disk_check_usable(broker_partition_disk(part), &entry->err);
     if (rc != STI_OK) {
-        row->status = rc;
+        entry->status = rc;
         return NULL;
     }
 
     struct broker_log *log = broker_log_get(part);
     if (log == NULL) {
-        partition_not_open(part, row);
+        partition_not_open(part, entry);
     }
     return log;
 }
 
-/* Start a search. If o->part is NULL afterwards, the row has its result. */
+/* Start a search. If o->part is NULL afterwards, the entry has its result. */
 static void search_begin(struct broker_list_offsets *o, struct broker_partition *part,
-                         struct sti_list_offsets_row *row, int64_t end)
+                         struct sti_list_offsets_row *entry, int64_t end)
 {
-    struct broker_log *log = log_for_lookup(part, row);
+    struct broker_log *log = log_for_lookup(part, entry);
     if (log == NULL) {
         return;
     }
@@ -220,11 +227,12 @@ static void search_begin(struct broker_list_offsets *o, struct broker_partition 
     o->part = part;
     o->searched = true;
     o->located = false;
-    o->timestamp_ms = o->resume_offset >= 0 ? o->resume_ms : row->timestamp_ms;
+    o->timestamp_ms = o->resume_offset >= 0 ? o->resume_ms : entry->timestamp_ms;
 
+    /* STI_OFFSET_MAX_TIMESTAMP becomes an ordinary search, for the largest timestamp. */
     int rc = STI_OK;
     if (o->timestamp_ms < 0) {
-        rc = find_max_timestamp(o, log, end, &row->err);
+        rc = find_max_timestamp(o, log, end, &entry->err);
         o->timestamp_ms = MAX(o->timestamp_ms, broker_remote_max_timestamp(part));
     }
 
@@ -255,8 +263,10 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
     if (status != STI_OK && err != NULL) {
         o->read_err = *err;
     }
+
+    /* Both search_read and this callback set read_step. The second one to do so continues. */
     if (atomic_exchange(&o->read_step, 1) == 1) {
-        host->post(host->ctx, &o->turn.task);
+        host->post(host->ctx, &o->fair_task.task);
     }
 }
 
@@ -265,14 +275,19 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
 static int search_remote(struct broker_list_offsets *o, int64_t local_start, struct sti_err *err)
 {
     struct broker_remote_read remote = {
-        .client_key = o->turn.client_key, .searches = true, .timestamp_ms = o->timestamp_ms};
+        .client_key = o->fair_task.client_key, .searches = true, .timestamp_ms = o->timestamp_ms};
 
     o->located = false;
-    int rc =
-        broker_remote_find_time(o->part, o->turn.client_key, o->timestamp_ms, &o->read.offset, err);
-    return rc != STI_OK                    ? rc
-           : o->read.offset >= local_start ? STI_E_END
-                                           : broker_remote_read(o->part, &o->read, &remote, err);
+    int rc = broker_remote_find_time(o->part, o->fair_task.client_key, o->timestamp_ms,
+                                     &o->read.offset, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (o->read.offset >= local_start) {
+        return STI_E_END;
+    }
+
+    return broker_remote_read(o->part, &o->read, &remote, err);
 }
 
 /* Move the search to the first local batch that may have the record.
@@ -281,9 +296,11 @@ static int search_remote(struct broker_list_offsets *o, int64_t local_start, str
 static int search_locate(struct broker_list_offsets *o, struct sti_err *err)
 {
     const struct sti_storage *vt = o->log->vt;
-    int64_t offset = -1, found_ms;
+    int64_t offset = -1;
+    int64_t found_ms;
     int rc = vt->offset_for_time(o->log->store, o->timestamp_ms, &offset, &found_ms, err);
 
+    /* The local index misses records that have just become remote only. */
     struct sti_storage_state state = broker_log_state(o->log);
     if (broker_has_remote(o->part) && state.log_start > o->read.offset) {
         return STI_E_OFFSET_OUT_OF_RANGE;
@@ -291,7 +308,10 @@ static int search_locate(struct broker_list_offsets *o, struct sti_err *err)
 
     o->located = true;
     o->read.offset = MAX(o->read.offset, offset);
-    return rc == STI_OK && o->read.offset >= o->read.end_offset ? STI_E_NOT_FOUND : rc;
+    if (rc == STI_OK && o->read.offset >= o->read.end_offset) {
+        return STI_E_NOT_FOUND;
+    }
+    return rc;
 }
 
 /* Start to read one batch.
@@ -302,19 +322,30 @@ static bool search_start_read(struct broker_list_offsets *o, int *status, struct
     struct sti_storage_state state = broker_log_state(o->log);
     bool tiered = broker_has_remote(o->part);
 
-    o->read.offset = MAX(o->read.offset, tiered ? broker_log_start(o->part) : state.log_start);
-    if (o->read.offset < state.log_start &&
-        (*status = search_remote(o, state.log_start, err)) != STI_E_END) {
-        return true;
+    /* Retention may have moved the start of the log since the last read. */
+    int64_t log_start = tiered ? broker_log_start(o->part) : state.log_start;
+    o->read.offset = MAX(o->read.offset, log_start);
+
+    if (o->read.offset < state.log_start) {
+        *status = search_remote(o, state.log_start, err);
+        if (*status != STI_E_END) {
+            return true;
+        }
     }
 
-    *status = o->located ? STI_OK : search_locate(o, err);
-    if (*status == STI_E_NOT_FOUND) { /* consumers may not read any such record yet */
-        *status = STI_OK;
-        return true;
+    if (!o->located) {
+        *status = search_locate(o, err);
+        if (*status == STI_E_NOT_FOUND) { /* consumers may not read any such record yet */
+            *status = STI_OK;
+            return true;
+        }
+        if (*status != STI_OK) {
+            return true;
+        }
     }
 
-    return *status != STI_OK || (*status = vt->read(o->log->store, &o->read)) != STI_OK;
+    *status = vt->read(o->log->store, &o->read);
+    return *status != STI_OK;
 }
 
 /* Read one batch. Returns false if the search has to wait; a callback then continues it. */
@@ -330,7 +361,7 @@ static bool search_read(struct broker_list_offsets *o)
 
     o->log = broker_log_get(o->part);
     if (o->log == NULL) {
-        return true;
+        return true; /* search_batch reports it */
     }
 
     sti_err_clear(&err);
@@ -340,13 +371,14 @@ static bool search_read(struct broker_list_offsets *o)
     return atomic_exchange(&o->read_step, 1) == 1;
 }
 
-/* Leave a search that needs a load from the object store. Its row keeps the state for the next
+/* Leave a search that needs a load from the object store. Its entry keeps the state for the next
  * pass. */
-static void search_defer(struct broker_list_offsets *o, struct sti_list_offsets_row *row)
+static void search_defer(struct broker_list_offsets *o, struct sti_list_offsets_row *entry)
 {
     if (o->is_last_pass) {
-        sti_err_set(&row->err, STI_E_UNAVAILABLE, "%s-%d is still being read from the object store",
-                    o->part->topic, o->part->index);
+        sti_err_set(&entry->err, STI_E_UNAVAILABLE,
+                    "%s-%d is still being read from the object store", o->part->topic,
+                    o->part->index);
         search_end(o, STI_E_UNAVAILABLE, -1, -1);
     } else {
         o->loading++;
@@ -363,33 +395,50 @@ static int batch_find(const struct broker_list_offsets *o, bool markers, struct 
     int64_t timestamp_ms = o->timestamp_ms;
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_batch_header header;
-    int rc = sti_batch_check(read->slices, read->slice_count, 0, read->bytes, &header, err);
 
+    /* The header alone can rule a batch out, which saves its CRC and its decompression. */
+    int rc = sti_batch_check(read->slices, read->slice_count, 0, read->bytes, &header, err);
     *next_offset = sti_batch_last_offset(&header) + 1;
-    if (rc == STI_OK && (header.max_timestamp < timestamp_ms ||
-                         (!markers && (header.attributes & STI_BATCH_CONTROL) != 0))) {
+    if (rc != STI_OK) {
+        goto out;
+    }
+
+    bool is_marker = (header.attributes & STI_BATCH_CONTROL) != 0;
+    if (header.max_timestamp < timestamp_ms || (is_marker && !markers)) {
         return STI_E_END;
     }
-    if (rc == STI_OK) {
-        rc = sti_batch_check(read->slices, read->slice_count, STI_CHECK_CRC, read->bytes, &header,
-                             err);
+
+    rc = sti_batch_check(read->slices, read->slice_count, STI_CHECK_CRC, read->bytes, &header, err);
+    if (rc != STI_OK) {
+        goto out;
     }
 
-    if (rc == STI_OK && o->turns == &o->broker->fair_queues.large) {
-        rc = sti_batch_iter_init_slices(&iter, read->slices, read->slice_count,
-                                        STI_BATCH_INFLATED_MAX, err);
-    } else if (rc == STI_OK) {
-        rc = sti_batch_iter_init_slices(&iter, read->slices, read->slice_count, STI_BATCH_SMALL_MAX,
-                                        err);
-        rc = rc == STI_E_MESSAGE_TOO_LARGE ? FOUND_LARGE : rc;
+    /* Only the queue for large batches may use much memory. */
+    bool may_be_large = o->queue == &o->broker->fair_queues.large;
+    size_t inflated_max = may_be_large ? STI_BATCH_INFLATED_MAX : STI_BATCH_SMALL_MAX;
+    rc = sti_batch_iter_init_slices(&iter, read->slices, read->slice_count, inflated_max, err);
+    if (rc == STI_E_MESSAGE_TOO_LARGE && !may_be_large) {
+        rc = FOUND_LARGE;
+    }
+    if (rc != STI_OK) {
+        goto out;
     }
 
-    while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, record, err)) == STI_OK &&
-           (record->offset < read->offset || record->timestamp < timestamp_ms)) {
+    /* The log can start in the middle of the batch. */
+    while ((rc = sti_batch_iter_next(&iter, record, err)) == STI_OK) {
+        if (record->offset >= read->offset && record->timestamp >= timestamp_ms) {
+            break;
+        }
     }
 
+out:
     sti_batch_iter_fini(&iter);
-    return rc >= STI_OK || rc == STI_E_END || rc == STI_E_NO_MEMORY ? rc : STI_E_DATA_LOSS;
+    if (rc >= STI_OK || rc == STI_E_END || rc == STI_E_NO_MEMORY) {
+        return rc;
+    }
+
+    /* The batch was valid when it was appended, so any other error is corruption. */
+    return STI_E_DATA_LOSS;
 }
 
 /* True if retention has deleted the batch. The next read then finds where the search continues. */
@@ -403,7 +452,7 @@ static bool search_skip_deleted(struct broker_list_offsets *o)
 /* Search the batch that was read. If o->part stays set, the next batch must be read. */
 static void search_batch(struct broker_list_offsets *o)
 {
-    struct sti_list_offsets_row *row = o->call->rows[o->next];
+    struct sti_list_offsets_row *entry = o->call->rows[o->next];
     struct sti_record record = {.offset = -1};
     struct sti_err cause;
     int64_t next = 0;
@@ -412,8 +461,8 @@ static void search_batch(struct broker_list_offsets *o)
     o->large = false;
 
     if (o->log == NULL) { /* the log was closed between two reads */
-        partition_not_open(o->part, row);
-        search_end(o, row->status, -1, -1);
+        partition_not_open(o->part, entry);
+        search_end(o, entry->status, -1, -1);
         return;
     }
 
@@ -426,28 +475,32 @@ static void search_batch(struct broker_list_offsets *o)
     }
 
     if (o->read_status != STI_OK) {
-        row->err = o->read_err;
-        if (row->err.msg[0] == '\0') {
-            sti_err_set(&row->err, o->read_status, "%s-%d: offset %lld: %s", o->part->topic,
+        entry->err = o->read_err;
+        if (entry->err.msg[0] == '\0') {
+            sti_err_set(&entry->err, o->read_status, "%s-%d: offset %lld: %s", o->part->topic,
                         o->part->index, (long long)o->read.offset, sti_status_text(o->read_status));
         }
         search_end(o, o->read_status, -1, -1);
         return;
     }
 
-    int rc = o->read.bytes == 0 ? STI_E_END
-                                : batch_find(o, row->timestamp_ms < 0, &record, &next, &cause);
+    int rc = STI_E_END;
+    if (o->read.bytes > 0) {
+        /* Only the search for the largest timestamp can find a marker. */
+        bool markers = entry->timestamp_ms < 0;
+        rc = batch_find(o, markers, &record, &next, &cause);
+    }
 
     for (uint32_t i = 0; i < o->read.slice_count; i++) {
         sti_slice_release(&o->slices[i]);
     }
 
     if (rc == FOUND_LARGE) {
-        o->large = true;
+        o->large = true; /* queue_yield moves the request, which reads the batch again */
     } else if (rc == STI_OK) {
         search_end(o, STI_OK, record.offset, record.timestamp);
     } else if (rc != STI_E_END) {
-        sti_err_set(&row->err, rc, "%s-%d: the batch at offset %lld cannot be read: %.120s",
+        sti_err_set(&entry->err, rc, "%s-%d: the batch at offset %lld cannot be read: %.120s",
                     o->part->topic, o->part->index, (long long)o->read.offset, cause.msg);
         search_end(o, rc, -1, -1);
     } else if (o->read.bytes == 0 || next >= o->read.end_offset) {
@@ -459,111 +512,128 @@ static void search_batch(struct broker_list_offsets *o)
 
 /* Return true if the search may read its next batch. Otherwise end it: its client has gone, or its
  * deadline has passed. */
-static bool search_continues(struct broker_list_offsets *o, struct sti_list_offsets_row *row)
+static bool search_continues(struct broker_list_offsets *o, struct sti_list_offsets_row *entry)
 {
     int rc = broker_request_check_alive(o->broker, o->call->request);
     if (rc != STI_OK) {
-        sti_err_set(&row->err, rc, "%s-%d: no record at or after %lld ms up to offset %lld",
-                    o->part->topic, o->part->index, (long long)row->timestamp_ms,
+        sti_err_set(&entry->err, rc, "%s-%d: no record at or after %lld ms up to offset %lld",
+                    o->part->topic, o->part->index, (long long)entry->timestamp_ms,
                     (long long)o->read.offset);
         search_end(o, rc, -1, -1);
     }
     return rc == STI_OK;
 }
 
-/* ---- rows ---------------------------------------------------------------------------------- */
+/* ---- entries --------------------------------------------------------------------------------- */
 
-static void fetch_result_clear(struct sti_list_offsets_row *row)
+static void result_clear(struct sti_list_offsets_row *entry)
 {
-    row->status = STI_OK;
-    row->offset = -1;
-    row->found_ms = -1;
-    row->leader_epoch = -1;
-    sti_err_clear(&row->err);
-    row->retry_after_ms = 0;
+    entry->status = STI_OK;
+    entry->offset = -1;
+    entry->found_ms = -1;
+    entry->leader_epoch = -1;
+    sti_err_clear(&entry->err);
+    entry->retry_after_ms = 0;
 }
 
-/* Authorize a row and return its partition, with a reference. Returns NULL if the row fails. */
+/* Authorize an entry and return its partition, with a reference; NULL if the entry fails. */
 static struct broker_partition *authorized_partition(struct broker_list_offsets *o,
-                                                     struct sti_list_offsets_row *row)
+                                                     struct sti_list_offsets_row *entry)
 {
     struct broker_partition *part = NULL;
-    int64_t before = row->offset;
+    int64_t before = entry->offset;
 
-    fetch_result_clear(row);
-    row->offset = o->deletes ? before : -1; /* for a deletion the offset is an input */
+    result_clear(entry);
+    if (o->deletes) {
+        entry->offset = before; /* for a deletion the offset is an input */
+    }
+
+    int operation = STI_OP_DESCRIBE;
+    const char *action = NULL;
+    if (o->uploads) {
+        operation = STI_OP_ALTER;
+        action = "upload records";
+    } else if (o->deletes) {
+        operation = STI_OP_DELETE;
+        action = "delete records";
+    }
 
     /* A wait repeats this function, but not the check. */
-    const struct sti_request *request =
-        o->authorized <= o->next ? o->call->request : &broker_internal_request;
-    const char *topic = row->topic;
+    const struct sti_request *request = o->call->request;
+    if (o->next < o->authorized) {
+        request = &broker_internal_request;
+    }
+
+    const char *topic = entry->topic;
     char name[STI_TOPIC_NAME_MAX + 1];
-    int operation = o->uploads ? STI_OP_ALTER : o->deletes ? STI_OP_DELETE : STI_OP_DESCRIBE;
-    const char *action = o->uploads ? "upload records" : o->deletes ? "delete records" : NULL;
-    row->status = broker_authorize_partition(o->broker, request, operation, action, &topic,
-                                             row->topic_id, name, &row->err);
+    entry->status = broker_authorize_partition(o->broker, request, operation, action, &topic,
+                                               entry->topic_id, name, &entry->err);
     o->authorized = MAX(o->authorized, o->next + 1);
 
-    if (row->status == STI_OK && o->deletes) {
-        row->status = broker_topic_check_not_reserved(topic, &row->err);
+    if (entry->status == STI_OK && o->deletes) {
+        entry->status = broker_topic_check_not_reserved(topic, &entry->err);
     }
-    if (row->status == STI_OK) {
-        row->status =
-            broker_lookup(o->broker, topic, row->topic_id, row->partition, &part, &row->err);
+    if (entry->status == STI_OK) {
+        entry->status =
+            broker_lookup(o->broker, topic, entry->topic_id, entry->partition, &part, &entry->err);
     }
 
-    if (row->status == STI_E_NOT_LEADER) {
+    if (entry->status == STI_E_NOT_LEADER) {
         int32_t leader;
-        row->status = broker_not_leader_error(o->broker, topic, row->partition, &leader,
-                                              &row->leader_epoch, &row->err);
+        entry->status = broker_not_leader_error(o->broker, topic, entry->partition, &leader,
+                                                &entry->leader_epoch, &entry->err);
     }
 
     return part;
 }
 
-/* True unless the row asks for the log start offset or the end of an epoch. */
+/* True unless the entry asks for the log start offset or the end of an epoch. */
 static bool needs_watermark(const struct broker_list_offsets *o,
-                            const struct sti_list_offsets_row *row)
+                            const struct sti_list_offsets_row *entry)
 {
     return o->deletes ||
-           (row->timestamp_ms != STI_OFFSET_EARLIEST && !asks_for(row, STI_OFFSET_EPOCH_END));
+           (entry->timestamp_ms != STI_OFFSET_EARLIEST && !asks_for(entry, STI_OFFSET_EPOCH_END));
 }
 
-/* Return the offset at which the log ends for a row; -1 while its transactions are not loaded. */
+/* Return the offset at which the log ends for an entry; -1 until its transactions are loaded. */
 static int64_t partition_end(const struct broker_list_offsets *o, struct broker_partition *part,
-                             const struct sti_list_offsets_row *row)
+                             const struct sti_list_offsets_row *entry)
 {
-    return o->deletes ? broker_deletable_end(part)
-           : has_flag(row, STI_OFFSETS_COMMITTED) && broker_is_isolated(part) &&
-                   needs_watermark(o, row)
-               ? broker_stable_offset_load(part)
-               : broker_high_watermark(part);
+    if (o->deletes) {
+        return broker_deletable_end(part);
+    }
+
+    bool read_committed = has_flag(entry, STI_OFFSETS_COMMITTED) && broker_is_isolated(part);
+    if (read_committed && needs_watermark(o, entry)) {
+        return broker_stable_offset_load(part);
+    }
+    return broker_high_watermark(part);
 }
 
-/* Find the end of an epoch, or else the epoch of the batch at the row's offset. Both read
+/* Find the end of an epoch, or else the epoch of the batch at the entry's offset. Both read
  * headers. */
-static void partition_read_epoch(struct broker_partition *part, struct sti_list_offsets_row *row)
+static void partition_read_epoch(struct broker_partition *part, struct sti_list_offsets_row *entry)
 {
     struct sti_batch_header header = {.leader_epoch = -1}; /* stays so if it was just deleted */
-    struct broker_log *log = log_for_lookup(part, row);
+    struct broker_log *log = log_for_lookup(part, entry);
     if (log == NULL) {
         return;
     }
 
-    if (row->timestamp_ms == STI_OFFSET_EPOCH_END) {
-        row->status = broker_epochs_find_end(part, log, row->ended_epoch, &row->offset,
-                                             &row->leader_epoch, &row->err);
+    if (entry->timestamp_ms == STI_OFFSET_EPOCH_END) {
+        entry->status = broker_epochs_find_end(part, log, entry->ended_epoch, &entry->offset,
+                                               &entry->leader_epoch, &entry->err);
     } else {
-        (void)broker_read_header(log, row->offset, &header, NULL);
-        row->leader_epoch = header.leader_epoch;
+        (void)broker_read_header(log, entry->offset, &header, NULL);
+        entry->leader_epoch = header.leader_epoch;
     }
     broker_log_put(log);
 }
 
-/* Charge a row that may move the start of a log to the produce quota. The end of the log is no test
- * for that, because it can grow before the deletion runs.
+/* Charge an entry that may move the start of a log to the produce quota. The end of the log is no
+ * test for that, because it can grow before the deletion runs.
  * @return STI_OK, STI_E_THROTTLED */
-static int deletion_charge(struct broker_list_offsets *o, struct sti_list_offsets_row *row)
+static int deletion_charge(struct broker_list_offsets *o, struct sti_list_offsets_row *entry)
 {
     struct quota *quota = &o->broker->limits->quota;
     const struct sti_request *request = o->call->request;
@@ -575,197 +645,241 @@ static int deletion_charge(struct broker_list_offsets *o, struct sti_list_offset
     }
 
     if (quota_is_overdrawn(quota, request, QUOTA_PRODUCE_BYTES, now_us, &refusal)) {
-        row->retry_after_ms = refusal.retry_after_ms - QUOTA_GRACE_MS;
-        return broker_quota_refused(request, &refusal, &row->err);
+        entry->retry_after_ms = refusal.retry_after_ms - QUOTA_GRACE_MS;
+        return broker_quota_refused(request, &refusal, &entry->err);
     }
 
     quota_charge(quota, request, QUOTA_PRODUCE_BYTES, DELETION_BYTES, now_us);
     return STI_OK;
 }
 
-/* Process a row. It has its result afterwards, unless o->part is set for a search or deletion. */
+/* Set o->part for a deletion or an upload, unless the quota refuses it. */
+static void deletion_begin(struct broker_list_offsets *o, struct broker_partition *part,
+                           struct sti_list_offsets_row *entry, int64_t log_start)
+{
+    /* An entry is charged only in its first pass, and not if its records are already deleted. */
+    bool deleted = entry->offset >= 0 && entry->offset <= log_start;
+    bool repeats = o->next < o->visited;
+    if (!deleted && !repeats) {
+        entry->status = deletion_charge(o, entry);
+        if (entry->status != STI_OK) {
+            return;
+        }
+    }
+
+    broker_partition_ref(part);
+    o->part = part;
+}
+
+/* Process an entry. It then has its result, unless o->part is set for a search or deletion. */
 static void partition_process(struct broker_list_offsets *o, struct broker_partition *part,
-                              struct sti_list_offsets_row *row)
+                              struct sti_list_offsets_row *entry)
 {
     struct broker_partition_snapshot snapshot;
 
-    row->status = broker_partition_check_serving(part, has_epochs(row) ? row->known_epoch : -1,
-                                                 &snapshot, &row->err);
-    row->leader_epoch = snapshot.leader_epoch;
+    int32_t known_epoch = has_epochs(entry) ? entry->known_epoch : -1;
+    entry->status = broker_partition_check_serving(part, known_epoch, &snapshot, &entry->err);
+    entry->leader_epoch = snapshot.leader_epoch;
 
-    if (row->status != STI_OK) {
+    if (entry->status != STI_OK) {
         return;
     }
 
-    int64_t end = partition_end(o, part, row);
-    if (end < 0 && snapshot.isr_count <= 1 &&
-        (row->status = broker_stable_check(part, &row->err)) != STI_OK) {
-        return;
+    /* Corruption can keep the last stable offset unknown. That error is final only if no other
+     * replica can take over. */
+    int64_t end = partition_end(o, part, entry);
+    if (end < 0 && snapshot.isr_count <= 1) {
+        entry->status = broker_stable_check(part, &entry->err);
+        if (entry->status != STI_OK) {
+            return;
+        }
     }
 
-    if (snapshot.readable && needs_watermark(o, row) && (!snapshot.high_known || end < 0)) {
-        row->status =
-            sti_err_set(&row->err, STI_E_UNAVAILABLE,
+    /* A new leader must not report a lower end than the old one did (KIP-207). */
+    bool end_is_known = snapshot.high_known && end >= 0;
+    if (snapshot.readable && needs_watermark(o, entry) && !end_is_known) {
+        entry->status =
+            sti_err_set(&entry->err, STI_E_UNAVAILABLE,
                         "%s-%d: the new leader does not know the high watermark yet; try again",
                         part->topic, part->index);
-    } else if (o->deletes) {
-        bool deleted = row->offset >= 0 && row->offset <= snapshot.log_start;
-        if (deleted || o->next < o->visited || (row->status = deletion_charge(o, row)) == STI_OK) {
-            broker_partition_ref(part);
-            o->part = part;
-        }
-    } else if (row->timestamp_ms != STI_OFFSET_LATEST && broker_start_is_unknown(part)) {
-        row->status = broker_start_unknown_error(part, &row->err);
-    } else if (is_search(row)) {
-        search_begin(o, part, row, end);
-    } else if (asks_for(row, STI_OFFSET_EPOCH_END)) {
-        partition_read_epoch(part, row);
-    } else if (row->timestamp_ms == STI_OFFSET_LATEST || row->timestamp_ms == STI_OFFSET_EARLIEST) {
-        if (snapshot.readable) {
-            bool latest = row->timestamp_ms == STI_OFFSET_LATEST;
-            row->offset = latest ? end : snapshot.log_start;
-            if (!latest && has_epochs(row) && row->offset < snapshot.written_end) {
-                partition_read_epoch(part, row);
-            }
-        } else {
-            partition_not_open(part, row);
-        }
+        return;
+    }
+
+    if (o->deletes) {
+        deletion_begin(o, part, entry, snapshot.log_start);
+    } else if (entry->timestamp_ms != STI_OFFSET_LATEST && broker_start_is_unknown(part)) {
+        entry->status = broker_start_unknown_error(part, &entry->err);
+    } else if (is_search(entry)) {
+        search_begin(o, part, entry, end);
+    } else if (asks_for(entry, STI_OFFSET_EPOCH_END)) {
+        partition_read_epoch(part, entry);
+    } else if (entry->timestamp_ms != STI_OFFSET_LATEST &&
+               entry->timestamp_ms != STI_OFFSET_EARLIEST) {
+        entry->status = sti_err_set(&entry->err, STI_E_INVALID_ARGUMENT,
+                                    "timestamp %lld: expected -1 (end), -2 (start) or a time",
+                                    (long long)entry->timestamp_ms);
+    } else if (!snapshot.readable) {
+        partition_not_open(part, entry);
+    } else if (entry->timestamp_ms == STI_OFFSET_LATEST) {
+        entry->offset = end;
     } else {
-        row->status = sti_err_set(&row->err, STI_E_INVALID_ARGUMENT,
-                                  "timestamp %lld: expected -1 (end), -2 (start) or a time",
-                                  (long long)row->timestamp_ms);
+        /* The epoch is that of the first batch. An empty log reports the leader's epoch. */
+        entry->offset = snapshot.log_start;
+        if (has_epochs(entry) && entry->offset < snapshot.written_end) {
+            partition_read_epoch(part, entry);
+        }
     }
 }
 
-/* Store the result of a deletion in the current row, and continue the request. The row is repeated
+/* Store the result of a deletion, and continue the request. The entry is repeated
  * until the other replicas have deleted the records too. */
 static void deletion_done(struct broker_deletion *deletion, int status, const struct sti_err *err)
 {
     struct broker_list_offsets *o =
         STI_CONTAINER_OF(deletion, struct broker_list_offsets, deletion);
-    struct sti_list_offsets_row *row = o->call->rows[o->next];
+    struct sti_list_offsets_row *entry = o->call->rows[o->next];
 
-    row->status = status;
-    row->offset = deletion->offset;
+    entry->status = status;
+    entry->offset = deletion->offset;
 
     if (status != STI_OK) {
-        row->err = *err;
+        entry->err = *err;
     }
 
     o->part = NULL;
-    turn_leave(o->turns, o->turn.client_key);
+    queue_leave(o->queue, o->fair_task.client_key);
 
     if (status == STI_E_NOT_ENOUGH_REPLICAS && broker_await_pause(&o->await)) {
         return;
     }
 
-    /* Each row has the full time. */
+    /* Each entry has the full time. */
     broker_await_init(&o->await, o->broker, o->call->request, o->await.resume);
     o->deleted = true;
-    turn_enter(o);
+    queue_enter(o);
 }
 
-/* Start the current row. Returns false if it waits for its partition; `o` must then not be used. */
-static bool partition_begin(struct broker_list_offsets *o, struct sti_list_offsets_row *row)
+/* True if the last stable offset that an entry needs is still being loaded. */
+static bool awaits_stable_offset(const struct broker_list_offsets *o, struct broker_partition *part,
+                                 const struct sti_list_offsets_row *entry)
 {
-    struct fair_queue *turns = o->turns;
-    uint64_t owner = o->turn.client_key;
-    struct broker_partition *part = authorized_partition(o, row);
+    if (partition_end(o, part, entry) >= 0) {
+        return false;
+    }
+    return broker_partition_snapshot(part).readable && broker_stable_check(part, NULL) == STI_OK;
+}
 
-    bool waits = part != NULL && broker_await_partition(&o->await, part, needs_watermark(o, row));
-    if (part != NULL && !waits && partition_end(o, part, row) < 0 &&
-        broker_partition_snapshot(part).readable && broker_stable_check(part, NULL) == STI_OK) {
+/* Start the current entry. Returns false if it has to wait; `o` must then not be used. */
+static bool partition_begin(struct broker_list_offsets *o, struct sti_list_offsets_row *entry)
+{
+    /* Once a wait has begun, another thread may continue the request and free it. */
+    struct fair_queue *queue = o->queue;
+    uint64_t client_key = o->fair_task.client_key;
+
+    struct broker_partition *part = authorized_partition(o, entry);
+    if (part == NULL) {
+        return true;
+    }
+
+    bool waits = broker_await_partition(&o->await, part, needs_watermark(o, entry));
+    if (!waits && awaits_stable_offset(o, part, entry)) {
         waits = broker_await_pause(&o->await);
     }
-    if (part != NULL && !waits) {
-        partition_process(o, part, row);
+    if (!waits) {
+        partition_process(o, part, entry);
     }
-    if (part != NULL) {
-        broker_partition_unref(part);
-    }
+    broker_partition_unref(part);
 
     if (waits) {
-        turn_leave(turns, owner);
+        queue_leave(queue, client_key);
     }
     return !waits;
 }
 
-/* True if a row waits for a load, or for the commit of its upload or deletion. */
+/* True if an entry waits for a load, or for the commit of its upload or deletion. */
 static bool is_unfinished(const struct broker_list_offsets *o,
-                          const struct sti_list_offsets_row *row)
+                          const struct sti_list_offsets_row *entry)
 {
-    return row->status == (o->deletes ? STI_E_TIMED_OUT : STI_E_WOULD_BLOCK);
+    return entry->status == (o->deletes ? STI_E_TIMED_OUT : STI_E_WOULD_BLOCK);
 }
 
-/* Continue the current row. Returns false if it has to wait; a callback then continues it. */
+/* Continue the current entry. Returns false if it has to wait; a callback then continues it. */
 static bool partition_continue(struct broker_list_offsets *o)
 {
-    struct sti_list_offsets_row *row = o->call->rows[o->next];
+    struct sti_list_offsets_row *entry = o->call->rows[o->next];
     if (o->part != NULL && !o->searched) { /* a batch was read */
         search_batch(o);
-    } else if (o->part == NULL && !o->deleted && !partition_begin(o, row)) {
-        return false;
+    } else if (o->part == NULL && !o->deleted) {
+        if (!partition_begin(o, entry)) {
+            return false;
+        }
     }
 
     o->deleted = false;
     if (o->deletes && o->part != NULL) {
         o->deletion = (struct broker_deletion){
-            .offset = row->offset, .uploads = o->uploads, .done = deletion_done};
+            .offset = entry->offset, .uploads = o->uploads, .done = deletion_done};
         broker_records_delete(o->part, &o->deletion);
         return false;
     }
 
-    while (o->part != NULL && search_continues(o, row)) {
-        if (turn_yield(o) || !search_read(o)) {
+    while (o->part != NULL && search_continues(o, entry)) {
+        if (queue_yield(o)) {
+            return false;
+        }
+        if (!search_read(o)) {
             return false;
         }
 
         search_batch(o);
         if (o->part != NULL && o->read_status == STI_E_WOULD_BLOCK) {
-            search_defer(o, row);
+            search_defer(o, entry);
         }
-        if (o->read_status == STI_OK &&
-            broker_await_has_paused(&o->await)) { /* each load has the full time */
+
+        /* The search has made progress, so its next load has the full time again. */
+        if (o->read_status == STI_OK && broker_await_has_paused(&o->await)) {
             broker_await_init(&o->await, o->broker, o->call->request, o->await.resume);
         }
     }
 
-    if (is_unfinished(o, row)) {
+    /* An unfinished entry keeps its offset, which the next pass needs. */
+    if (is_unfinished(o, entry)) {
         o->unfinished = o->deletes;
-    } else if (row->status != STI_OK) {
-        row->offset = -1;
+    } else if (entry->status != STI_OK) {
+        entry->offset = -1;
     }
 
-    if (row->status == STI_E_UNAVAILABLE) {
-        row->retry_after_ms = BROKER_RETRY_AFTER_MS;
+    if (entry->status == STI_E_UNAVAILABLE) {
+        entry->retry_after_ms = BROKER_RETRY_AFTER_MS;
     }
     return true;
 }
 
 /* ---- the call ------------------------------------------------------------------------------ */
 
-/* Fail the remaining rows, because the client has disconnected or the deadline has passed. */
+/* Fail the remaining entries, because the client has disconnected or the deadline has passed. */
 static void fail_remaining_partitions(struct broker_list_offsets *o, int status)
 {
     for (; o->next < o->call->row_count; o->next++) {
-        struct sti_list_offsets_row *row = o->call->rows[o->next];
-        if (o->next < o->visited && !o->in_partition && (o->deletes || !is_unfinished(o, row))) {
-            continue; /* the row has its result, or says how far it has come */
+        struct sti_list_offsets_row *entry = o->call->rows[o->next];
+        bool visited = o->next < o->visited && !o->in_partition;
+        if (visited && (o->deletes || !is_unfinished(o, entry))) {
+            continue; /* the entry has its result, or says how far it has come */
         }
 
         o->in_partition = false;
-        fetch_result_clear(row);
-        row->status =
-            sti_err_set(&row->err, status, "%.80s-%d: %s", row->topic, row->partition,
+        result_clear(entry);
+        entry->status =
+            sti_err_set(&entry->err, status, "%.80s-%d: %s", entry->topic, entry->partition,
                         status == STI_E_CANCELLED ? "the client has disconnected" : "timed out");
     }
 }
 
-/* Repeat the unfinished rows after a pause. Returns true if so; `o` must then not be used. */
+/* Repeat the unfinished entries after a pause. Returns true if so; `o` must then not be used. */
 static bool repeat_unfinished(struct broker_list_offsets *o)
 {
-    struct fair_queue *turns = o->turns;
-    uint64_t owner = o->turn.client_key;
+    struct fair_queue *queue = o->queue;
+    uint64_t client_key = o->fair_task.client_key;
     bool unfinished = o->unfinished;
 
     o->unfinished = false;
@@ -774,23 +888,25 @@ static bool repeat_unfinished(struct broker_list_offsets *o)
     o->await.pause_us = WAIT_PAUSE_US;
 
     if (unfinished && broker_await_pause(&o->await)) {
-        turn_leave(turns, owner);
+        queue_leave(queue, client_key);
         return true;
     }
 
+    /* There is no further pass, so STI_E_TIMED_OUT is the result of what is still unfinished. */
     for (uint32_t i = 0; i < o->call->row_count; i++) {
-        o->call->rows[i]->offset =
-            is_unfinished(o, o->call->rows[i]) ? -1 : o->call->rows[i]->offset;
+        if (is_unfinished(o, o->call->rows[i])) {
+            o->call->rows[i]->offset = -1;
+        }
     }
     return false;
 }
 
-/* Repeat the searches that wait for loads, and go on with the other rows. When the time is over, a
+/* Repeat the searches that wait for loads, and go on with the others. When the time is over, a
  * last pass fails them. Returns true if the request continues; `o` must then not be used. */
 static bool repeat_loading(struct broker_list_offsets *o)
 {
-    struct fair_queue *turns = o->turns;
-    uint64_t owner = o->turn.client_key;
+    struct fair_queue *queue = o->queue;
+    uint64_t client_key = o->fair_task.client_key;
 
     if (o->loading == 0) {
         return false;
@@ -798,11 +914,11 @@ static bool repeat_loading(struct broker_list_offsets *o)
 
     o->loading = o->next = 0;
     bool waits = broker_await_pause(&o->await);
-    turn_leave(turns, owner);
+    queue_leave(queue, client_key);
 
     if (!waits) {
         o->is_last_pass = true;
-        turn_enter(o);
+        queue_enter(o);
     }
     return true;
 }
@@ -811,29 +927,34 @@ static void offsets_continue(struct broker_list_offsets *o)
 {
     struct sti_list_offsets *call = o->call;
 
-    o->turn_ends_us = sti_now_us(o->broker->host) + FAIR_SLICE_US;
+    o->slice_ends_us = sti_now_us(o->broker->host) + FAIR_SLICE_US;
     for (; o->next < call->row_count && o->loading < LOADING_PARTITIONS_MAX; o->next++) {
-        const struct sti_list_offsets_row *row = call->rows[o->next];
+        const struct sti_list_offsets_row *entry = call->rows[o->next];
         bool repeats = o->next < o->visited;
-        if (repeats && !o->in_partition && !is_unfinished(o, row)) {
+        if (repeats && !o->in_partition && !is_unfinished(o, entry)) {
             continue;
         }
 
-        int rc = o->part == NULL && !o->deleted
-                     ? broker_request_check_alive(o->broker, call->request)
-                     : STI_OK;
-        if (rc != STI_OK) {
-            fail_remaining_partitions(o, rc);
-            break;
+        /* A search makes this check itself, and a deletion that has ended keeps its result. */
+        if (o->part == NULL && !o->deleted) {
+            int rc = broker_request_check_alive(o->broker, call->request);
+            if (rc != STI_OK) {
+                fail_remaining_partitions(o, rc);
+                break;
+            }
         }
 
+        /* search_defer has left its position in the result, which is about to be cleared. */
         if (!o->in_partition) {
-            o->resume_offset = repeats ? row->offset : -1;
-            o->resume_ms = repeats ? row->found_ms : -1;
+            o->resume_offset = repeats ? entry->offset : -1;
+            o->resume_ms = repeats ? entry->found_ms : -1;
         }
 
         o->in_partition = true;
-        if ((o->part == NULL && turn_yield(o)) || !partition_continue(o)) {
+        if (o->part == NULL && queue_yield(o)) {
+            return;
+        }
+        if (!partition_continue(o)) {
             return;
         }
 
@@ -841,18 +962,25 @@ static void offsets_continue(struct broker_list_offsets *o)
         o->visited = MAX(o->visited, o->next + 1);
     }
 
-    if (o->deletes ? repeat_unfinished(o) : repeat_loading(o)) {
+    bool continues;
+    if (o->deletes) {
+        continues = repeat_unfinished(o);
+    } else {
+        continues = repeat_loading(o);
+    }
+    if (continues) {
         return;
     }
 
-    turn_leave(o->turns, o->turn.client_key);
+    queue_leave(o->queue, o->fair_task.client_key);
     free(o);
     call->done(call);
 }
 
 static void offsets_run(struct sti_task *task)
 {
-    struct broker_list_offsets *o = STI_CONTAINER_OF(task, struct broker_list_offsets, turn.task);
+    struct broker_list_offsets *o =
+        STI_CONTAINER_OF(task, struct broker_list_offsets, fair_task.task);
     struct broker *broker = o->broker;
     struct quota_timer timer;
 
@@ -866,11 +994,11 @@ static void offsets_run(struct sti_task *task)
 /* Check again whether the partition is open. */
 static void offsets_resume(struct broker_await *await)
 {
-    turn_enter(STI_CONTAINER_OF(await, struct broker_list_offsets, await));
+    queue_enter(STI_CONTAINER_OF(await, struct broker_list_offsets, await));
 }
 
 /* Return the queue of a request, or NULL if it is quick. */
-static struct fair_queue *turns_of(struct broker *broker, const struct sti_list_offsets *call,
+static struct fair_queue *queue_of(struct broker *broker, const struct sti_list_offsets *call,
                                    bool deletes)
 {
     if (deletes) {
@@ -888,32 +1016,33 @@ static void offsets_throttle(struct sti_list_offsets *call, const struct sti_err
                              uint32_t retry_after_ms)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_list_offsets_row *row = call->rows[i];
-        fetch_result_clear(row);
-        row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
-                                  row->partition, reason->msg);
-        row->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
-        row->retry_after_ms = retry_after_ms;
+        struct sti_list_offsets_row *entry = call->rows[i];
+        result_clear(entry);
+        entry->status = sti_err_set(&entry->err, STI_E_THROTTLED, "%.80s-%d: %s", entry->topic,
+                                    entry->partition, reason->msg);
+        entry->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
+        entry->retry_after_ms = retry_after_ms;
     }
     call->done(call);
 }
 
-/* @param authorized  the number of rows that need no authorization */
+/* @param authorized  the number of entries that need no authorization */
 static void offsets_start(struct broker *broker, struct sti_list_offsets *call,
                           enum request_kind kind, uint32_t authorized)
 {
     struct broker_list_offsets *o = xcalloc(1, sizeof *o);
-    o->turn.task.run = offsets_run;
-    o->turn.client_key = client_key_of(call->request);
+    o->fair_task.task.run = offsets_run;
+    o->fair_task.client_key = client_key_of(call->request);
     o->broker = broker;
     o->call = call;
     o->authorized = authorized;
     o->deletes = kind != LISTS;
     o->uploads = kind == UPLOADS;
-    o->turns = turns_of(broker, call, o->deletes);
+    o->queue = queue_of(broker, call, o->deletes);
+
     broker_await_init(&o->await, broker, call->request, offsets_resume);
     o->wait_due_us = o->await.due_us;
-    turn_enter(o);
+    queue_enter(o);
 }
 
 static int offsets_call(struct broker *broker, struct sti_list_offsets *call,
@@ -928,6 +1057,8 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call,
 
     int rc =
         broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+
+    /* A transport that delays gets the error itself, and repeats the call later. */
     if (rc == STI_E_THROTTLED && !sti_request_delays(call->request)) {
         offsets_throttle(call, err, retry_after_ms);
         return STI_OK;

@@ -3,7 +3,7 @@
  *     measure the topics -> begin, which may refuse the size -> show each topic -> done
  *
  * A client chooses the size of the response, with a request of a few bytes. So only a small call
- * runs on the caller's thread; a large one continues in the turns of its client. A topic that is
+ * runs on the caller's thread; a large one continues in the fair queue. A topic that is
  * named many times is shown once, so the response is never larger than the request plus all topics.
  */
 #include <stdlib.h>
@@ -15,13 +15,14 @@
 #include "lib/base/xalloc.h"
 
 enum {
-    QUICK_PARTITIONS_MAX = 512, /* the most partitions that are shown without a turn */
+    QUICK_PARTITIONS_MAX = 512, /* the most partitions that are shown outside the fair queue */
     SLOT_BITS = 32,
+    TOPIC_ID_LEN = 16,
     CREATIONS_MAX = 64 /* the most creations that one call tries to start, or logs as missing */
 };
 
 struct metadata_call {
-    struct fair_task turn;
+    struct fair_task fair_task;
     struct broker *broker;
     struct sti_topology *call;
     const struct catalog_image *image;
@@ -29,7 +30,8 @@ struct metadata_call {
     struct sti_topology_cluster cluster;
     int32_t *listed; /* the IDs of those of cluster.nodes that are not fenced */
     uint32_t listed_count;
-    bool in_turn, begun;
+    bool queued;                  /* it runs in the fair queue */
+    bool begun;                   /* the topics are measured, and the second pass shows them */
     uint32_t next;                /* the index of the next topic */
     struct catalog_cursor cursor; /* the next of all topics */
     uint32_t creations, logged;
@@ -76,23 +78,30 @@ static void list_nodes(struct metadata_call *m, struct sti_topology_node *nodes)
     const struct catalog_nodes *all = m->image->nodes;
     const struct catalog_node alone = {.id = m->broker->host->node->node_id,
                                        .rack = m->broker->cluster->conf->rack};
-    for (uint32_t i = 0; i < (all == NULL ? 1 : all->count); i++) {
+    uint32_t count = all == NULL ? 1 : all->count;
+
+    for (uint32_t i = 0; i < count; i++) {
         const struct catalog_node *node = all == NULL ? &alone : all->nodes[i];
         const struct catalog_listener *listener = broker_listener_of(node, m->call->request);
-        if ((!node->fenced || has_flag(m, STI_TOPOLOGY_FENCED)) && !node->controller_only &&
-            (listener != NULL || node->id == alone.id)) {
-            if (!node->fenced) {
-                m->listed[m->listed_count++] = node->id;
-            }
 
-            nodes[m->cluster.node_count++] =
-                (struct sti_topology_node){.struct_size = sizeof *nodes,
-                                           .node_id = node->id,
-                                           .host = listener == NULL ? "" : listener->host,
-                                           .port = listener == NULL ? 0 : listener->port,
-                                           .rack = node->rack,
-                                           .fenced = node->fenced};
+        /* The client has reached this node, even if it has no registered listener. */
+        bool reachable = listener != NULL || node->id == alone.id;
+        bool hidden = node->fenced && !has_flag(m, STI_TOPOLOGY_FENCED);
+        if (hidden || node->controller_only || !reachable) {
+            continue;
         }
+
+        if (!node->fenced) {
+            m->listed[m->listed_count++] = node->id;
+        }
+
+        nodes[m->cluster.node_count++] =
+            (struct sti_topology_node){.struct_size = sizeof *nodes,
+                                       .node_id = node->id,
+                                       .host = listener == NULL ? "" : listener->host,
+                                       .port = listener == NULL ? 0 : listener->port,
+                                       .rack = node->rack,
+                                       .fenced = node->fenced};
     }
 }
 
@@ -100,10 +109,15 @@ static void list_nodes(struct metadata_call *m, struct sti_topology_node *nodes)
 static int32_t listed_controller(const struct metadata_call *m)
 {
     const struct sti_binding *metadata = &m->broker->metadata;
-    int32_t controller = -1, self = m->broker->host->node->node_id;
+    int32_t controller = -1;
     uint64_t term;
     (void)sti_metadata_of(metadata)->is_leader(metadata->self, &term, &controller);
-    return is_listed(m, controller) ? controller : is_listed(m, self) ? self : m->listed[0];
+    if (is_listed(m, controller)) {
+        return controller;
+    }
+
+    int32_t self = m->broker->host->node->node_id;
+    return is_listed(m, self) ? self : m->listed[0];
 }
 
 static struct sti_topology_disk disk_of(const struct broker_disk *disk)
@@ -137,11 +151,13 @@ static int show_cluster(struct metadata_call *m)
         cluster.operations = permitted(m, call->cluster_operations, STI_RESOURCE_CLUSTER, "");
     }
 
-    return call->begin(call, &cluster)
-               ? STI_OK
-               : sti_err_set(&call->err, STI_E_RESOURCE_EXHAUSTED, "the response is too large");
+    if (!call->begin(call, &cluster)) {
+        return sti_err_set(&call->err, STI_E_RESOURCE_EXHAUSTED, "the response is too large");
+    }
+    return STI_OK;
 }
 
+/* Show the nodes, the disks and the measured size to the transport, which may refuse that size. */
 static int begin(struct metadata_call *m)
 {
     m->disks = m->broker->limits->disks;
@@ -163,6 +179,7 @@ static int begin(struct metadata_call *m)
         disk_pointers[i] = &disks[i];
     }
 
+    /* The interface takes arrays of pointers, so that its structs can grow. */
     m->cluster.nodes = node_pointers;
     m->cluster.disks = disk_pointers;
     m->cluster.disk_count = disk_count;
@@ -191,6 +208,8 @@ static void describe_replica(const struct metadata_call *m, const struct catalog
     struct broker_log *log = broker_log_get(part);
     if (log != NULL) {
         state = broker_log_state(log);
+
+        /* The search ends at -1 for a disk that a reload has added since the call began. */
         out->disk = (int32_t)m->disks->count - 1;
         while (out->disk >= 0 && m->disks->disks[out->disk] != log->disk) {
             out->disk--;
@@ -208,6 +227,7 @@ static void show_partition(const struct metadata_call *m, const struct catalog_t
     const struct catalog_partition *p = &topic->partitions[index];
     uint32_t staying = catalog_replica_mask(catalog_final_replica_count(p));
 
+    /* A client has no address for a node that is not listed, so such a leader counts as none. */
     struct sti_topology_partition out = {.struct_size = sizeof out,
                                          .partition = index,
                                          .leader = is_listed(m, p->leader) ? p->leader : -1,
@@ -223,7 +243,9 @@ static void show_partition(const struct metadata_call *m, const struct catalog_t
                                          .moving = p->target > 0,
                                          .disk = -1};
     for (uint32_t i = 0; i < p->replica_count; i++) {
-        out.offline |= is_listed(m, p->replicas[i]) ? 0 : 1u << i;
+        if (!is_listed(m, p->replicas[i])) {
+            out.offline |= 1u << i;
+        }
     }
 
     if (has_flag(m, STI_TOPOLOGY_STORAGE)) {
@@ -248,20 +270,33 @@ static void show_topic(const struct metadata_call *m, const struct catalog_topic
     }
 }
 
+static bool is_same_topic(const struct sti_topology *call, uint32_t a, uint32_t b)
+{
+    if (call->names != NULL) {
+        return strcmp(call->names[a], call->names[b]) == 0;
+    }
+    return memcmp(call->ids[a], call->ids[b], TOPIC_ID_LEN) == 0;
+}
+
 /* True unless an earlier entry of the call names the same topic. */
 static bool is_first(struct metadata_call *m, uint32_t index)
 {
     const char *const *names = m->call->names;
     const uint8_t *const *ids = m->call->ids;
-    uint64_t hash = names != NULL ? siphash_slot(0, names[index], strlen(names[index]))
-                                  : siphash_slot(0, ids[index], 16);
-    size_t at = hash % m->slot_count;
 
+    /* The client chooses the names, so the hash must be one that it cannot predict. */
+    uint64_t hash;
+    if (names != NULL) {
+        hash = siphash_slot(0, names[index], strlen(names[index]));
+    } else {
+        hash = siphash_slot(0, ids[index], TOPIC_ID_LEN);
+    }
+
+    size_t at = hash % m->slot_count;
     for (; m->slots[at] != 0; at = (at + 1) % m->slot_count) {
         uint32_t other = m->slots[at] - 1;
-        if (names != NULL ? strcmp(names[other], names[index]) == 0
-                          : memcmp(ids[other], ids[index], 16) == 0) {
-            return other == index;
+        if (is_same_topic(m->call, other, index)) {
+            return other == index; /* in the second pass, an entry finds itself */
         }
     }
 
@@ -271,8 +306,10 @@ static bool is_first(struct metadata_call *m, uint32_t index)
 
 static const struct catalog_topic *find_named(const struct metadata_call *m, uint32_t index)
 {
-    return m->call->names != NULL ? catalog_find(m->image, m->call->names[index])
-                                  : catalog_find_id(m->image, m->call->ids[index]);
+    if (m->call->names != NULL) {
+        return catalog_find(m->image, m->call->names[index]);
+    }
+    return catalog_find_id(m->image, m->call->ids[index]);
 }
 
 /* Returns the status of a topic that does not exist, and may start its creation. */
@@ -280,21 +317,28 @@ static int missing_status(struct metadata_call *m, const char *name)
 {
     struct sti_err err;
     int rc = broker_topic_name_check(name, NULL);
-    if (rc != STI_OK || !has_flag(m, STI_TOPOLOGY_CREATE)) {
-        return rc != STI_OK ? rc : STI_E_UNKNOWN_TOPIC;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (!has_flag(m, STI_TOPOLOGY_CREATE)) {
+        return STI_E_UNKNOWN_TOPIC;
     }
     if (m->creations == CREATIONS_MAX) {
         return STI_E_UNAVAILABLE; /* the client asks again */
     }
 
+    /* The client expects the topic to be created, so tell the operator why it is not. */
     if (!m->broker->topics->conf->auto_create_topics && m->call->request != NULL &&
-        m->logged++ < CREATIONS_MAX) {
+        m->logged < CREATIONS_MAX) {
+        m->logged++;
         broker_topic_log_missing(m->broker, m->call->request, name);
         broker_missing_topics_note(m->broker, name, sti_now_us(m->broker->host));
     }
 
     rc = broker_auto_create_asked(m->broker, m->call->request, name, &err);
-    m->creations += rc != STI_E_UNKNOWN_TOPIC && rc != STI_E_PERMISSION_DENIED;
+    if (rc != STI_E_UNKNOWN_TOPIC && rc != STI_E_PERMISSION_DENIED) {
+        m->creations++;
+    }
     return rc;
 }
 
@@ -306,6 +350,7 @@ static void show_named(struct metadata_call *m, uint32_t index)
     const char *name = topic == NULL ? given : topic->name;
     struct sti_topology_topic out = {.struct_size = sizeof out, .name = given};
 
+    /* Authorize an unknown name too, so that a refusal does not reveal which topics exist. */
     if (name == NULL) {
         out.status = STI_E_UNKNOWN_TOPIC;
     } else if (!has_flag(m, STI_TOPOLOGY_OPERATOR)) {
@@ -344,7 +389,8 @@ static bool step_all(struct metadata_call *m)
         return false;
     }
 
-    uint32_t *slot = &m->slots[m->next / SLOT_BITS], bit = 1u << m->next % SLOT_BITS;
+    uint32_t *slot = &m->slots[m->next / SLOT_BITS];
+    uint32_t bit = 1u << m->next % SLOT_BITS;
     m->next++;
 
     if (m->begun && (*slot & bit) != 0) {
@@ -395,11 +441,16 @@ static int admit(struct metadata_call *m)
     uint32_t retry_after_ms;
     int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms,
                                   &call->err);
+    if (rc != STI_OK) {
+        return rc;
+    }
 
-    return rc == STI_OK && has_flag(m, STI_TOPOLOGY_ALL) && !has_flag(m, STI_TOPOLOGY_OPERATOR)
-               ? broker_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_TOPIC,
-                                           &call->err)
-               : rc;
+    /* may_describe filters all topics without audit events, so the list gets a single one. */
+    if (has_flag(m, STI_TOPOLOGY_ALL) && !has_flag(m, STI_TOPOLOGY_OPERATOR)) {
+        return broker_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_TOPIC,
+                                         &call->err);
+    }
+    return STI_OK;
 }
 
 static bool is_large(const struct metadata_call *m)
@@ -409,7 +460,7 @@ static bool is_large(const struct metadata_call *m)
            (m->begun && m->cluster.partition_count > QUICK_PARTITIONS_MAX);
 }
 
-/* Continue the call. Returns false if it needs a new turn, and true if it has its status. */
+/* Continue the call. Returns false if it must be queued, and true if it has its status. */
 static bool advance(struct metadata_call *m)
 {
     struct sti_topology *call = m->call;
@@ -421,19 +472,24 @@ static bool advance(struct metadata_call *m)
     }
 
     while (rc == STI_OK) {
-        if (!m->in_turn && is_large(m)) {
+        /* Checked in each round, because only the first pass finds the number of partitions. */
+        if (!m->queued && is_large(m)) {
             return false;
         }
 
         if (step(m)) {
-            if (m->in_turn && sti_now_us(m->broker->host) >= ends_us) {
+            if (m->queued && sti_now_us(m->broker->host) >= ends_us) {
                 return false;
             }
         } else if (m->begun) {
             break;
         } else {
+            /* All topics are measured. Go through them again, and show them. */
             rc = begin(m);
-            rc = rc == STI_OK ? admit(m) : rc;
+            if (rc == STI_OK) {
+                rc = admit(m);
+            }
+
             m->begun = true;
             m->next = 0;
             m->cursor = (struct catalog_cursor){0};
@@ -446,28 +502,31 @@ static bool advance(struct metadata_call *m)
 
 static void run(struct sti_task *task)
 {
-    struct metadata_call *m = STI_CONTAINER_OF(task, struct metadata_call, turn.task);
+    struct metadata_call *m = STI_CONTAINER_OF(task, struct metadata_call, fair_task.task);
     struct broker *broker = m->broker;
     struct sti_topology *call = m->call;
-    uint64_t owner = m->turn.client_key;
-    bool had_turn = m->in_turn;
+    uint64_t client_key = m->fair_task.client_key;
+    bool was_queued = m->queued;
     struct quota_timer timer;
 
-    quota_timer_start(&timer, &broker->limits->quota, had_turn ? call->request : NULL);
+    quota_timer_start(&timer, &broker->limits->quota, was_queued ? call->request : NULL);
     if (advance(m)) {
         catalog_unref(m->image);
         free(m->listed);
         free(m);
-        call->done(call); /* within the turn, because the transport encodes the response here */
+
+        /* Before leaving the fair queue, because the transport encodes the response here. */
+        call->done(call);
     } else {
-        m->in_turn = true;
+        m->queued = true;
         sti_work_begin(broker->pending);
-        fair_queue_enter(&broker->fair_queues.cpu, &m->turn);
+        fair_queue_enter(&broker->fair_queues.cpu, &m->fair_task);
     }
 
-    if (had_turn) {
+    /* `m` is freed, or belongs to another thread. */
+    if (was_queued) {
         quota_timer_stop(&timer);
-        fair_queue_leave(&broker->fair_queues.cpu, owner);
+        fair_queue_leave(&broker->fair_queues.cpu, client_key);
         sti_work_end(broker->pending);
     }
 }
@@ -476,11 +535,21 @@ static int check_access(struct broker *broker, const struct sti_topology *call, 
 {
     bool is_operator = (call->flags & (STI_TOPOLOGY_OPERATOR | STI_TOPOLOGY_STORAGE)) != 0;
     int rc = broker_node_check_serving(broker, err);
-    if (rc == STI_OK) {
-        rc = is_operator ? broker_authorize(broker, call->request, STI_OP_DESCRIBE, "", err)
-                         : broker_check_auth_plugin(broker, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc == STI_OK ? broker_check_metadata_current(broker, err) : rc;
+
+    /* An operator sees all topics. For other clients, each topic is authorized later. */
+    if (is_operator) {
+        rc = broker_authorize(broker, call->request, STI_OP_DESCRIBE, "", err);
+    } else {
+        rc = broker_check_auth_plugin(broker, err);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return broker_check_metadata_current(broker, err);
 }
 
 int broker_metadata(void *self, struct sti_topology *call, struct sti_err *err)
@@ -501,13 +570,13 @@ int broker_metadata(void *self, struct sti_topology *call, struct sti_err *err)
         return sti_err_set(err, STI_E_NO_MEMORY, "metadata: out of memory");
     }
 
-    m->turn.task.run = run;
-    m->turn.client_key = client_key_of(call->request);
+    m->fair_task.task.run = run;
+    m->fair_task.client_key = client_key_of(call->request);
     m->broker = broker;
     m->call = call;
     m->image = image;
     m->slot_count = slot_count;
     sti_err_clear(&call->err);
-    run(&m->turn.task);
+    run(&m->fair_task.task);
     return STI_OK;
 }

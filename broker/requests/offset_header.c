@@ -8,10 +8,13 @@
 
 int64_t broker_offset_header_parse(const struct sti_record *record)
 {
-    const uint8_t *pos = record->headers, *end = pos + record->headers_len, *value;
+    const uint8_t *pos = record->headers;
+    const uint8_t *end = pos + record->headers_len;
     const char *name;
     uint32_t name_len;
-    int64_t len, offset = -1;
+    const uint8_t *value;
+    int64_t len;
+    int64_t offset = -1;
 
     while (sti_record_header_next(&pos, end, &name, &name_len, &value, &len) == STI_OK) {
         if (name_len != strlen(STI_EXPECTED_OFFSET_HEADER) ||
@@ -19,6 +22,7 @@ int64_t broker_offset_header_parse(const struct sti_record *record)
             continue;
         }
 
+        /* A value that is null or too long leaves the text empty, and so fails the check. */
         char text[sizeof "9223372036854775807"] = "";
         if (len > 0 && len < (int64_t)sizeof text) {
             memcpy(text, value, (size_t)len);

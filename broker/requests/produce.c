@@ -1,5 +1,5 @@
-/* produce.c -- a produce request: each row is checked and queued at its partition; the request is
- * answered when its last partition has a result.
+/* produce.c -- a produce request: each batch is checked and queued at its partition. The response
+ * is sent when the last partition has a result.
  *
  * Everything that does not need the log is checked on the caller's thread: limits, authorization,
  * topic and partition, the CRC of the batch, and each of its records, so that consumers can decode
@@ -8,7 +8,7 @@
  * A request with a compressed batch or very many partitions is checked on the executor instead
  * (produce_offload.c). Its remaining partitions fail when its client has gone, or when it has
  * reached inflate_bytes_max.
- * A large batch has its turn in another queue, so that smaller batches do not wait for it.
+ * A large batch is checked in another fair queue, so that smaller batches do not wait for it.
  *
  * A request that is over a quota (limits/quota.c) or a limit on requests in flight
  * (limits/admission.c) fails with THROTTLED in all partitions. A disk that fills up only affects
@@ -16,11 +16,11 @@
  * does not fail: its request pauses in the queue of its connection, so that no later batch
  * overtakes it.
  *
- * Validators have their own fair queue, so that a slow one takes no turns from other topics.
+ * Validators have their own fair queue, so that a slow one does not delay other topics.
  * A validator that has no result yet pauses the request in the same way, with any transport.
  *
  * Lifetime. A request has one block of memory. `pending` counts the partitions without a result,
- * plus one while partitions are being queued, so that the request is not answered too early. `refs`
+ * plus one while partitions are being queued, so that the response is not sent too early. `refs`
  * keeps the memory until the timeout, which may fire late, has ended too.
  */
 #include <stdlib.h>
@@ -36,14 +36,16 @@ enum { PAUSE_MAX_MS = 100 }; /* a paused request sees a cancellation or a stop a
 
 static void produce_unref(struct broker_produce *p)
 {
-    if (atomic_fetch_sub_explicit(&p->refs, 1, memory_order_acq_rel) == 1) {
-        for (uint32_t i = 0; i < p->partition_count; i++) {
-            if (p->partitions[i].batch.part != NULL) {
-                broker_partition_unref(p->partitions[i].batch.part);
-            }
-        }
-        free(p);
+    if (atomic_fetch_sub_explicit(&p->refs, 1, memory_order_acq_rel) != 1) {
+        return;
     }
+
+    for (uint32_t i = 0; i < p->partition_count; i++) {
+        if (p->partitions[i].batch.part != NULL) {
+            broker_partition_unref(p->partitions[i].batch.part);
+        }
+    }
+    free(p);
 }
 
 /* Decrement `pending`, and respond to the request when it reaches zero. */
@@ -55,6 +57,8 @@ static void produce_partition_finished(struct broker_produce *p)
     if (atomic_fetch_sub_explicit(&p->pending, 1, memory_order_acq_rel) != 1) {
         return;
     }
+
+    /* If it is too late to cancel the timeout, on_timeout drops its reference. */
     if (p->timer_armed && broker_timeout_cancel(&broker->timeouts, &p->timeout)) {
         produce_unref(p);
     }
@@ -77,6 +81,7 @@ static void partition_done(struct broker_batch *batch, int status, const struct 
         STI_CONTAINER_OF(batch, struct broker_produce_partition, batch)->produce;
     struct broker_metrics *m = &p->broker->metrics;
     struct sti_produce_row *out = batch->data;
+
     out->status = status;
     if (status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY) {
         sti_metric_add(m->produce_partitions_ok, 1);
@@ -133,26 +138,48 @@ static void on_timeout(struct broker_timeout *timeout)
 
 /* ---- checking ------------------------------------------------------------------------------ */
 
-static void fetch_result_clear(struct sti_produce_row *row)
+static void result_clear(struct sti_produce_row *data)
 {
-    row->status = STI_OK;
-    row->base_offset = -1;
-    row->log_start = -1;
-    row->append_time_ms = -1;
-    row->leader_epoch = -1;
-    row->leader_hint = -1;
-    row->replicas = 0;
-    row->replicas_synced = 0;
-    row->retry_after_ms = 0;
-    row->bytes_needed = 0;
-    sti_err_clear(&row->err);
+    data->status = STI_OK;
+    data->base_offset = -1;
+    data->log_start = -1;
+    data->append_time_ms = -1;
+    data->leader_epoch = -1;
+    data->leader_hint = -1;
+    data->replicas = 0;
+    data->replicas_synced = 0;
+    data->retry_after_ms = 0;
+    data->bytes_needed = 0;
+    sti_err_clear(&data->err);
 
-    if (broker_produce_has_conditions(row)) {
-        row->log_end = -1;
-        row->refused_record = -1;
+    /* The struct of an older transport lacks these fields. */
+    if (broker_produce_has_conditions(data)) {
+        data->log_end = -1;
+        data->refused_record = -1;
     }
 }
 
+/* Check that the disk of a partition has room for a batch. @return as broker_disk_admit */
+static int batch_check_space(struct broker_batch *batch, const char *topic, struct sti_err *err)
+{
+    struct sti_produce_row *data = batch->data;
+    int rc = broker_disk_admit(broker_partition_disk(batch->part), batch->header.total_len,
+                               &data->retry_after_ms, err);
+    data->bytes_needed = 0;
+    if (rc == STI_OK) {
+        return STI_OK;
+    }
+
+    (void)sti_err_wrap(err, rc, "%.80s-%d", topic, data->partition);
+    if (rc == STI_E_DISK_FULL) {
+        data->bytes_needed = batch->header.total_len;
+        broker_replica_report_disk_full(batch->part);
+    }
+    return rc;
+}
+
+/* Find the partition of a batch, check the batch, and start its append.
+ * @return as broker_produce_check_batch; with STI_OK, partition_done gets the result */
 static int batch_submit(struct broker_produce *p, struct broker_batch *batch, bool queued,
                         struct sti_err *err)
 {
@@ -162,54 +189,52 @@ static int batch_submit(struct broker_produce *p, struct broker_batch *batch, bo
     const char *topic = in->topic;
     char name[STI_TOPIC_NAME_MAX + 1];
 
+    /* Authorize first, so that a refusal does not reveal whether the topic exists. */
     int rc = broker_authorize_partition(broker, call->request, STI_OP_WRITE, NULL, &topic,
                                         in->topic_id, name, err);
     if (rc == STI_OK) {
         rc = broker_lookup(broker, topic, in->topic_id, in->partition, &batch->part, err);
     }
+
+    /* A missing topic can be created only by name: an ID means one that has existed before. */
     if (rc == STI_E_UNKNOWN_TOPIC && broker_id_is_zero(in->topic_id) &&
         (in->flags & STI_PRODUCE_NO_CREATE) == 0) {
-        return broker_auto_create(broker, call->request, in->topic, err); /* the topic is missing */
+        return broker_auto_create(broker, call->request, in->topic, err);
     }
     if (rc == STI_E_NOT_LEADER) {
         return broker_not_leader_error(broker, topic, in->partition, &batch->data->leader_hint,
                                        &batch->data->leader_epoch, err);
     }
-
-    if (rc == STI_OK) {
-        rc = broker_topic_check_not_reserved(topic, err);
-    }
-    if (rc == STI_OK) {
-        rc = broker_produce_check_batch(p, batch, queued, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    if (rc == STI_OK) {
-        rc = broker_disk_admit(broker_partition_disk(batch->part), batch->header.total_len,
-                               &batch->data->retry_after_ms, err);
-        if (rc != STI_OK) {
-            (void)sti_err_wrap(err, rc, "%.80s-%d", topic, in->partition);
-        }
-
-        batch->data->bytes_needed = rc == STI_E_DISK_FULL ? batch->header.total_len : 0;
-        if (rc == STI_E_DISK_FULL) {
-            broker_replica_report_disk_full(batch->part);
-        }
+    rc = broker_topic_check_not_reserved(topic, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    if (rc == STI_OK) {
-        broker_batch_set_payload(batch, in->slices, in->slice_count);
-        /* The append of a batch without records also writes a checkpoint. */
-        bool may_inline = p->may_inline && batch->header.record_count > 0;
-        rc = broker_log_append(batch->part, batch,
-                               may_inline ? BROKER_APPEND_INLINE : BROKER_APPEND_NEW, err);
+    rc = broker_produce_check_batch(p, batch, queued, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc;
+    rc = batch_check_space(batch, topic, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    broker_batch_set_payload(batch, in->slices, in->slice_count);
+
+    /* The append of a batch without records also writes a checkpoint. */
+    bool may_inline = p->may_inline && batch->header.record_count > 0;
+    return broker_log_append(batch->part, batch,
+                             may_inline ? BROKER_APPEND_INLINE : BROKER_APPEND_NEW, err);
 }
 
 /* A request with STI_REQUEST_DELAY can outlive its connection, and has no deadline. Its limit is
  * later than that of may_pause, so that a throttled partition still fails with its own reason. */
-static int check_queue_time(const struct broker_produce *p, const struct sti_produce_row *row,
+static int check_queue_time(const struct broker_produce *p, const struct sti_produce_row *data,
                             struct sti_err *err)
 {
     long long timeout_ms = p->broker->requests->conf->produce_timeout_ms;
@@ -221,34 +246,42 @@ static int check_queue_time(const struct broker_produce *p, const struct sti_pro
     return sti_err_set(err, STI_E_TIMED_OUT,
                        "%.60s-%d: the batch has waited too long for its check "
                        "(broker.produce_timeout_ms = %lld); send it again",
-                       row->topic, row->partition, timeout_ms);
+                       data->topic, data->partition, timeout_ms);
 }
 
-/* Check that a queued request may continue with `row`. */
-static int check_continues(const struct broker_produce *p, struct sti_produce_row *row,
+/* Check that a queued request may continue with `data`. */
+static int check_continues(const struct broker_produce *p, struct sti_produce_row *data,
                            struct sti_err *err)
 {
-    long long max = p->broker->requests->conf->inflate_bytes_max;
     int rc = broker_node_check_serving(p->broker, err);
-    if (rc == STI_OK) {
-        rc = broker_request_check_alive(p->broker, p->call->request);
-    }
-    if (rc == STI_OK) {
-        rc = check_queue_time(p, row, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    if (rc == STI_OK && p->inflated >= (uint64_t)max) {
-        char owner[CLIENT_NAME_SIZE];
-        client_name_of(p->call->request, owner);
-        sti_limit_reached(p->broker->host, "broker.inflate_bytes_max", owner);
-        row->retry_after_ms = BROKER_RETRY_AFTER_MS;
-        rc = sti_err_set(err, STI_E_THROTTLED,
-                         "%.60s-%d: this request of %.60s decompresses to too many bytes "
-                         "(broker.inflate_bytes_max = %lld); send the batch again",
-                         row->topic, row->partition, owner, max);
+    rc = broker_request_check_alive(p->broker, p->call->request);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc;
+    rc = check_queue_time(p, data, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* Only earlier batches count, so each request gets at least one batch through. */
+    long long max = p->broker->requests->conf->inflate_bytes_max;
+    if (p->inflated < (uint64_t)max) {
+        return STI_OK;
+    }
+
+    char client[CLIENT_NAME_SIZE];
+    client_name_of(p->call->request, client);
+    sti_limit_reached(p->broker->host, "broker.inflate_bytes_max", client);
+    data->retry_after_ms = BROKER_RETRY_AFTER_MS;
+    return sti_err_set(err, STI_E_THROTTLED,
+                       "%.60s-%d: this request of %.60s decompresses to too many bytes "
+                       "(broker.inflate_bytes_max = %lld); send the batch again",
+                       data->topic, data->partition, client, max);
 }
 
 /* The client chooses the timeout of its request, so the node's default limits the pauses too. */
@@ -263,11 +296,13 @@ static bool may_pause(const struct broker_produce *p)
 /* Decide whether a partition waits for its validator. The wait ends after half of the timeout, so
  * that the client gets the reason. The pauses grow, because each check decompresses the batch
  * again. */
-static bool awaits_validator(const struct broker_produce *p, struct sti_produce_row *row)
+static bool awaits_validator(const struct broker_produce *p, struct sti_produce_row *data)
 {
-    uint64_t now = sti_now_us(p->broker->host), waited_us = now - p->started_us;
+    uint64_t now = sti_now_us(p->broker->host);
+    uint64_t waited_us = now - p->started_us;
     uint64_t timeout_us = (uint64_t)p->broker->requests->conf->produce_timeout_ms * 1000u;
-    row->retry_after_ms = MAX(row->retry_after_ms, (uint32_t)(waited_us / 1000u / 2));
+
+    data->retry_after_ms = MAX(data->retry_after_ms, (uint32_t)(waited_us / 1000u / 2));
     return now + waited_us < MIN(produce_due_us(p), p->started_us + timeout_us);
 }
 
@@ -286,17 +321,20 @@ static void produce_pause(struct broker_produce *p)
     uint32_t asked_ms = batch->data->retry_after_ms;
     uint64_t pause_ms = asked_ms == 0 ? PAUSE_MAX_MS : MIN(asked_ms, PAUSE_MAX_MS);
 
+    /* Otherwise a request that pauses for inflate_bytes_max could never continue. */
     p->inflated = 0;
     batch->data->retry_after_ms = 0;
+
     p->pause.task.run = pause_ended;
     host->timer_arm(host->ctx, &p->pause, sti_now_us(host) + pause_ms * 1000u);
 }
 
-enum next_step { STEP_CONTINUE, STEP_PAUSE, STEP_TURN };
+enum next_step { STEP_CONTINUE, STEP_PAUSE, STEP_CHANGE_QUEUE };
 
-/* Let the request check a partition again, after a pause or in another turn. */
+/* Let the request check a partition again, after a pause or in another fair queue. */
 static enum next_step partition_repeat(struct broker_batch *batch, enum next_step step)
 {
+    /* The next check looks the partition up again. */
     if (batch->part != NULL) {
         broker_partition_unref(batch->part);
         batch->part = NULL;
@@ -304,33 +342,43 @@ static enum next_step partition_repeat(struct broker_batch *batch, enum next_ste
     return step;
 }
 
-/* Check the next row, and queue it at its partition, unless it must be checked again. */
+/* Check the next batch, and queue it at its partition, unless it must be checked again. */
 static enum next_step partition_submit(struct broker_produce *p, bool queued)
 {
     struct broker_batch *batch = &p->partitions[p->next_partition].batch;
     struct sti_err err;
 
     sti_err_clear(&err);
-    int rc = queued ? check_continues(p, batch->data, &err) : STI_OK;
+    int rc = STI_OK;
+    if (queued) {
+        rc = check_continues(p, batch->data, &err);
+    }
     if (rc == STI_OK) {
         rc = batch_submit(p, batch, queued, &err);
     }
 
     if (rc == BROKER_FOUND_LARGE || rc == BROKER_NEEDS_FAIR_QUEUE) {
         p->large = rc == BROKER_FOUND_LARGE;
-        return partition_repeat(batch, STEP_TURN);
+        return partition_repeat(batch, STEP_CHANGE_QUEUE);
     }
 
-    if ((rc == STI_E_THROTTLED && may_pause(p)) ||
-        (rc == BROKER_VALIDATOR_WAITS && awaits_validator(p, batch->data))) {
+    /* A pause keeps the order of the connection's batches. After an error, a later batch could
+     * overtake the client's retry. */
+    if (rc == STI_E_THROTTLED && may_pause(p)) {
         return partition_repeat(batch, STEP_PAUSE);
+    }
+    if (rc == BROKER_VALIDATOR_WAITS) {
+        if (awaits_validator(p, batch->data)) {
+            return partition_repeat(batch, STEP_PAUSE);
+        }
+        rc = STI_E_UNAVAILABLE;
     }
 
     p->next_partition++;
     p->large = false;
 
     if (rc != STI_OK) {
-        partition_done(batch, rc == BROKER_VALIDATOR_WAITS ? STI_E_UNAVAILABLE : rc, &err);
+        partition_done(batch, rc, &err);
     }
     return STEP_CONTINUE;
 }
@@ -349,6 +397,7 @@ static void produce_defer(struct broker_produce *p, enum next_step step)
  * afterwards. */
 static void produce_submitted(struct broker_produce *p)
 {
+    /* One count is that of the submission. If no other is left, the request needs no timeout. */
     if (atomic_load(&p->pending) > 1) {
         atomic_fetch_add(&p->refs, 1); /* the reference of the timeout */
         p->timer_armed = true;
@@ -357,27 +406,30 @@ static void produce_submitted(struct broker_produce *p)
     produce_partition_finished(p);
 }
 
-/* Submit partitions of a queued request for one turn. @thread executor */
-static void on_turn(struct sti_task *task)
+/* Submit partitions of a queued request for one time slice. @thread executor */
+static void produce_task_run(struct sti_task *task)
 {
     struct broker_produce *p = STI_CONTAINER_OF(task, struct broker_produce, fair_task.task);
-    struct fair_queue *turns = broker_produce_fair_queue(p);
+    struct fair_queue *queue = broker_produce_fair_queue(p);
     uint64_t ends_us = sti_now_us(p->broker->host) + FAIR_SLICE_US;
     enum next_step step;
     struct quota_timer timer;
 
     quota_timer_start(&timer, &p->broker->limits->quota, p->call->request);
     do {
-        step = partition_submit(p, true);
-    } while (step == STEP_CONTINUE && p->next_partition < p->partition_count &&
-             broker_produce_fair_queue(p) == turns && sti_now_us(p->broker->host) < ends_us);
+        step = partition_submit(p, /*queued=*/true);
+        if (step != STEP_CONTINUE || p->next_partition >= p->partition_count) {
+            break;
+        }
+    } while (broker_produce_fair_queue(p) == queue && sti_now_us(p->broker->host) < ends_us);
 
     quota_timer_stop(&timer);
-    fair_queue_leave(turns, p->fair_task.client_key);
+    fair_queue_leave(queue, p->fair_task.client_key);
 
     if (p->next_partition < p->partition_count) {
         produce_defer(p, step);
     } else {
+        /* The order of the appends is fixed now, so the next request need not wait for the acks. */
         broker_produce_dequeue(p);
         produce_submitted(p);
     }
@@ -393,6 +445,7 @@ static struct broker_produce *produce_new(struct broker *broker, struct sti_prod
         slices += call->rows[i]->slice_count + 1u;
     }
 
+    /* One block has the request, its partitions, and then the slices of all batches. */
     size_t partitions_len = call->row_count * sizeof(struct broker_produce_partition);
     struct broker_produce *p =
         calloc(1, sizeof *p + partitions_len + slices * sizeof(struct sti_slice));
@@ -433,12 +486,12 @@ static void produce_throttle(struct broker *broker, struct sti_produce *call,
                              const struct sti_err *reason, uint32_t retry_after_ms)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_produce_row *row = call->rows[i];
-        row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
-                                  row->partition, reason->msg);
-        row->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
-        row->retry_after_ms = retry_after_ms;
-        broker_metrics_failed(broker, BROKER_CALL_PRODUCE, row->status);
+        struct sti_produce_row *data = call->rows[i];
+        data->status = sti_err_set(&data->err, STI_E_THROTTLED, "%.80s-%d: %s", data->topic,
+                                   data->partition, reason->msg);
+        data->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
+        data->retry_after_ms = retry_after_ms;
+        broker_metrics_failed(broker, BROKER_CALL_PRODUCE, data->status);
     }
     call->done(call);
 }
@@ -457,8 +510,12 @@ static int produce_admit(struct broker *broker, const struct sti_produce *call, 
 
     *bytes = cost - (uint64_t)call->row_count * STI_PRODUCE_ROW_COST;
     *retry_after_ms = BROKER_RETRY_AFTER_MS;
+    if (rc != STI_OK) {
+        return rc;
+    }
 
-    if (rc == STI_OK && quota_active(&limits->quota, QUOTA_PRODUCE_BYTES) &&
+    /* The quota comes second, so that a request that the budget refuses is not charged. */
+    if (quota_active(&limits->quota, QUOTA_PRODUCE_BYTES) &&
         !quota_take(&limits->quota, call->request, QUOTA_PRODUCE_BYTES, *bytes, now_us, &refusal)) {
         broker_admission_leave(broker, reservation);
         rc = broker_quota_refused(call->request, &refusal, err);
@@ -467,13 +524,27 @@ static int produce_admit(struct broker *broker, const struct sti_produce *call, 
     return rc;
 }
 
-static int produce_check(const struct sti_produce *call, struct sti_err *err)
+/* Check the request as a whole. */
+static int produce_check(struct broker *broker, const struct sti_produce *call, uint64_t now_us,
+                         uint32_t *retry_after_ms, struct sti_err *err)
 {
-    if (call->row_count == 0 || call->acks < STI_ACKS_NONE || call->acks > STI_ACKS_QUORUM) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           call->row_count == 0 ? "produce: no partitions"
-                                                : "produce: acks %d, expected 0 to 2",
+    if (call->row_count == 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "produce: no partitions");
+    }
+    if (call->acks < STI_ACKS_NONE || call->acks > STI_ACKS_QUORUM) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "produce: acks %d, expected 0 to 2",
                            call->acks);
+    }
+
+    int rc = broker_request_enter(broker, call->request, now_us, retry_after_ms, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (call->transaction != NULL) {
+        return broker_authorize_action(broker, call->request, STI_OP_WRITE,
+                                       STI_RESOURCE_TRANSACTIONAL_ID, call->transaction->id, NULL,
+                                       err);
     }
     return STI_OK;
 }
@@ -492,27 +563,19 @@ int broker_produce(void *self, struct sti_produce *call, struct sti_err *err)
         err = &own;
     }
 
-    int rc = produce_check(call, err);
-    if (rc == STI_OK) {
-        rc = broker_request_enter(broker, call->request, now, &retry_after_ms, err);
-    }
-    if (rc == STI_OK && call->transaction != NULL) {
-        rc = broker_authorize_action(broker, call->request, STI_OP_WRITE,
-                                     STI_RESOURCE_TRANSACTIONAL_ID, call->transaction->id, NULL,
-                                     err);
-    }
-
+    int rc = produce_check(broker, call, now, &retry_after_ms, err);
     if (rc == STI_OK) {
         sti_metric_add(broker->metrics.produce_requests, 1);
         rc = produce_admit(broker, call, now, &reservation, &bytes, &retry_after_ms, err);
     }
 
+    /* A transport that delays repeats the call later, so the partitions need no results. */
     if (rc == STI_E_THROTTLED && sti_request_delays(call->request)) {
         return rc;
     }
 
     for (uint32_t i = 0; i < call->row_count; i++) {
-        fetch_result_clear(call->rows[i]);
+        result_clear(call->rows[i]);
     }
 
     if (rc == STI_E_THROTTLED) {
@@ -540,9 +603,10 @@ int broker_produce(void *self, struct sti_produce *call, struct sti_err *err)
         call->timeout_ms = (uint32_t)broker->requests->conf->produce_timeout_ms;
     }
 
+    /* An inline append saves a switch of threads, but delays the caller's other connections. */
     p->may_inline = p->partition_count <= BROKER_INLINE_PARTITIONS &&
                     p->bytes <= (uint64_t)broker->partitions->conf->inline_append_bytes_max;
-    p->fair_task.task.run = on_turn;
+    p->fair_task.task.run = produce_task_run;
     p->fair_task.client_key = p->reservation.client_key;
 
     if (broker_produce_enqueue(p)) {
@@ -550,8 +614,9 @@ int broker_produce(void *self, struct sti_produce *call, struct sti_err *err)
     }
 
     while (p->next_partition < p->partition_count) {
-        enum next_step step = partition_submit(p, false);
+        enum next_step step = partition_submit(p, /*queued=*/false);
         if (step != STEP_CONTINUE) {
+            /* From now on, later requests of the connection must wait behind this one. */
             broker_produce_hold(p);
             produce_defer(p, step);
             return STI_OK;

@@ -12,8 +12,8 @@ struct broker_produce_partition {
 struct broker_produce {
     struct broker *broker;
     struct sti_produce *call;
-    _Atomic uint32_t
-        pending; /* partitions without a result, plus one while partitions are being queued */
+    /* The partitions without a result, plus one while partitions are being queued. */
+    _Atomic uint32_t pending;
     _Atomic uint32_t refs;
     struct broker_timeout timeout;
     bool timer_armed, may_inline;
@@ -38,7 +38,7 @@ enum {
     BROKER_VALIDATOR_WAITS   /* after its retry_after_ms; `err` has STI_E_UNAVAILABLE */
 };
 
-/* Return the fair queue for the next turn of a request. */
+/* Return the fair queue in which a request must continue. */
 static inline struct fair_queue *broker_produce_fair_queue(const struct broker_produce *p)
 {
     if (p->large) {
@@ -48,16 +48,15 @@ static inline struct fair_queue *broker_produce_fair_queue(const struct broker_p
 }
 
 /* Check a batch whose partition is set. This fills in its header, its condition and its refusal.
- * @param queued  the request has its turn in a fair queue
+ * @param queued  the request runs in a fair queue
  * @return STI_OK (append it); one of the reasons above; the error of the partition */
 int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *batch, bool queued,
                                struct sti_err *err);
 /* Queue a request if it has a compressed batch or very many partitions, or if its connection has a
- * queued request. Its turn starts after those of the connection's earlier requests.
+ * queued request. It starts after the connection's earlier requests.
  * @return true if it was queued; the caller must then not use it any more */
 bool broker_produce_enqueue(struct broker_produce *p);
-/* Queue a request for which broker_produce_enqueue has returned false, without starting its
- * turn. */
+/* Queue a request for which broker_produce_enqueue has returned false, without starting it. */
 void broker_produce_hold(struct broker_produce *p);
 /* Remove a queued request whose partitions are all submitted, and continue its connection. */
 void broker_produce_dequeue(struct broker_produce *p);

@@ -1,7 +1,6 @@
 /* produce_checks.c -- checks a produced batch, before it is queued at its partition.
  *
- *     the condition of the partition -> the size -> the format -> the rules of the topic -> its
- *     validator
+ *     its condition -> its size -> its format -> the rules of the topic -> the validator
  *
  * The check of the format decompresses and decodes all records, once. A rule that needs the records
  * gets a copy of that iterator, so a topic without such a rule does not read them again. With
@@ -25,18 +24,22 @@
  * more. */
 enum { DECOMPRESSED_PERCENT = 20 };
 
+enum { NO_TIMESTAMP = -1 };
+
 /* Check the condition that a partition has in its flags. */
 static int condition_check(struct broker_batch *batch, struct sti_err *err)
 {
-    const struct sti_produce_row *row = batch->data;
+    const struct sti_produce_row *data = batch->data;
     struct broker_partition *part = batch->part;
-    if (!batch->conditional || !broker_produce_has_conditions(row) || row->expected_offset < 0 ||
-        row->expected_offset > EXPECTED_OFFSET_MAX) {
+
+    /* A mirrored batch needs a condition too. An older transport lacks the field. */
+    bool has_offset = batch->conditional && broker_produce_has_conditions(data);
+    if (!has_offset || data->expected_offset < 0 || data->expected_offset > EXPECTED_OFFSET_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "%.80s-%d: expected_offset is missing, or is not from 0 to 2^62",
                            part->topic, part->index);
     }
-    batch->expected_offset = row->expected_offset;
+    batch->expected_offset = data->expected_offset;
 
     /* An older leader would ignore the condition. */
     const struct catalog_image *image = catalog_get(part->broker->catalog);
@@ -63,6 +66,7 @@ static int size_check(const struct broker_batch *batch, uint64_t len, struct sti
                            (unsigned long long)max);
     }
 
+    /* A batch that no follower can fetch would stop the replication of its partition. */
     uint64_t replicable = broker_replicable_bytes_max(part->broker);
     if (len > replicable) {
         sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
@@ -85,6 +89,7 @@ memory_check(struct broker_produce *p, const struct broker_batch *batch, struct 
     const struct sti_host *host = p->broker->host;
     size_t max = pool_decompressed_max(host, DECOMPRESSED_PERCENT);
     if (max == STI_BATCH_INFLATED_MAX) {
+        /* format_check applies this limit anyway. */
         return STI_OK;
     }
 
@@ -112,15 +117,21 @@ memory_check(struct broker_produce *p, const struct broker_batch *batch, struct 
         part->topic, part->index, max);
 }
 
-/* @param records  out: at the first record */
+/* Check the CRC and the records of a batch, and decode its header.
+ * @param records  out: at the first record */
 static int format_check(struct broker_produce *p, struct broker_batch *batch, uint64_t len,
                         bool queued, struct sti_batch_iter *records, struct sti_err *err)
 {
     struct broker_partition *part = batch->part;
     bool compacts = atomic_load_explicit(&broker_live_config(part)->compacts, memory_order_relaxed);
+
     uint32_t checks = STI_CHECK_CRC | STI_CHECK_PRODUCER | STI_CHECK_RECORDS;
-    checks |= p->large && !p->validated ? 0 : STI_CHECK_SMALL;
-    checks |= batch->mirrored ? STI_CHECK_SPARSE : 0;
+    if (!p->large || p->validated) {
+        checks |= STI_CHECK_SMALL;
+    }
+    if (batch->mirrored) {
+        checks |= STI_CHECK_SPARSE; /* its source may have been compacted */
+    }
 
     uint64_t inflated = 0;
     int rc = sti_batch_check_and_iter(batch->data->slices, batch->data->slice_count, checks, len,
@@ -140,15 +151,20 @@ static int format_check(struct broker_produce *p, struct broker_batch *batch, ui
         return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
     }
 
-    if (compacts &&
-        (rc = broker_compaction_check_batch(part, &batch->header, inflated, err)) != STI_OK) {
-        sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
-        return rc;
+    if (compacts) {
+        rc = broker_compaction_check_batch(part, &batch->header, inflated, err);
+        if (rc != STI_OK) {
+            sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
+            return rc;
+        }
     }
 
     bool has_producer = batch->transaction != NULL || batch->header.producer_id >= 0 ||
                         (batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0;
-    return has_producer ? broker_transaction_check(batch, err) : STI_OK;
+    if (has_producer) {
+        return broker_transaction_check(batch, err);
+    }
+    return STI_OK;
 }
 
 /* ---- the rules of the topic ------------------------------------------------------------------ */
@@ -160,7 +176,9 @@ __attribute__((noinline)) static int64_t oldest_timestamp(struct sti_batch_iter 
     struct sti_record record;
     int64_t oldest = INT64_MAX;
     while (sti_batch_iter_next(&records, &record, NULL) == STI_OK) {
-        oldest = record.timestamp == -1 ? oldest : MIN(oldest, record.timestamp);
+        if (record.timestamp != NO_TIMESTAMP) {
+            oldest = MIN(oldest, record.timestamp);
+        }
     }
     return oldest;
 }
@@ -177,8 +195,10 @@ __attribute__((noinline)) static int32_t first_invalid_timestamp(struct broker_p
     struct sti_record record;
     for (int32_t i = 0; sti_batch_iter_next(&records, &record, NULL) == STI_OK; i++) {
         int64_t at = record.timestamp;
+
+        /* The differences are unsigned, because a client's timestamp could overflow them. */
         bool late = at > now && (uint64_t)at - (uint64_t)now > after_max;
-        bool early = at != -1 && at < now && (uint64_t)now - (uint64_t)at > before_max;
+        bool early = at != NO_TIMESTAMP && at < now && (uint64_t)now - (uint64_t)at > before_max;
         if (late || early) {
             return i;
         }
@@ -237,6 +257,7 @@ static void mode_check(struct broker_batch *batch, int mode, const struct sti_ba
     } else if (batch->transaction != NULL) {
         broker_batch_refuse(batch, -1, "a conditional append cannot be part of a transaction");
     } else if (!batch->conditional) {
+        /* The Kafka protocol has no field for the condition. */
         condition_read(batch, *records);
     }
 }
@@ -249,6 +270,8 @@ static int rules_check(struct broker_batch *batch, const struct sti_batch_iter *
     if (mode != TOPIC_APPEND_ANY || batch->conditional) {
         mode_check(batch, mode, records);
     }
+
+    /* A refusal takes effect only after the check for duplicates, so it is no error here. */
     if (batch->mirrored || batch->refused) {
         return STI_OK;
     }
@@ -260,11 +283,13 @@ static int rules_check(struct broker_batch *batch, const struct sti_batch_iter *
         }
     }
 
+    /* Finding the oldest timestamp reads all records again, so it is done only for a limit. */
     bool limits_age =
         atomic_load_explicit(&config->timestamp_before, memory_order_relaxed) < INT64_MAX &&
         atomic_load_explicit(&config->timestamp_type, memory_order_relaxed) == TOPIC_CREATE_TIME;
-    int rc =
-        broker_timestamp_check(batch, limits_age ? oldest_timestamp(*records) : INT64_MAX, err);
+    int64_t oldest = limits_age ? oldest_timestamp(*records) : INT64_MAX;
+
+    int rc = broker_timestamp_check(batch, oldest, err);
     if (rc != STI_OK && broker_produce_has_conditions(batch->data)) {
         batch->data->refused_record = first_invalid_timestamp(batch->part, *records);
     }
@@ -274,15 +299,16 @@ static int rules_check(struct broker_batch *batch, const struct sti_batch_iter *
 int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *batch, bool queued,
                                struct sti_err *err)
 {
-    const struct sti_produce_row *row = batch->data;
+    const struct sti_produce_row *data = batch->data;
     struct sti_batch_iter records = {0};
-    uint64_t len = sti_slices_len(row->slices, row->slice_count);
+    uint64_t len = sti_slices_len(data->slices, data->slice_count);
 
-    batch->conditional = (row->flags & STI_PRODUCE_CONDITIONAL) != 0;
-    batch->mirrored = (row->flags & STI_PRODUCE_KEEP_OFFSETS) != 0;
-    batch->refused = false;           /* a paused partition is checked again */
-    bool may_validate = p->validated; /* the request has the right kind of turn */
+    batch->conditional = (data->flags & STI_PRODUCE_CONDITIONAL) != 0;
+    batch->mirrored = (data->flags & STI_PRODUCE_KEEP_OFFSETS) != 0;
+    batch->refused = false; /* a paused partition is checked again */
 
+    /* The old value of `validated` has chosen the fair queue in which the request runs. */
+    bool may_validate = p->validated;
     p->validated =
         atomic_load_explicit(&broker_live_config(batch->part)->validated, memory_order_relaxed) &&
         !batch->mirrored;
@@ -290,26 +316,44 @@ int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *ba
         return BROKER_NEEDS_FAIR_QUEUE;
     }
 
-    int rc = batch->conditional || batch->mirrored ? condition_check(batch, err) : STI_OK;
-    if (rc == STI_OK) {
-        rc = size_check(batch, len, err);
+    int rc;
+    if (batch->conditional || batch->mirrored) {
+        rc = condition_check(batch, err);
+        if (rc != STI_OK) {
+            goto out;
+        }
     }
-    if (rc == STI_OK && p->large) {
+
+    rc = size_check(batch, len, err);
+    if (rc != STI_OK) {
+        goto out;
+    }
+
+    if (p->large) {
         rc = memory_check(p, batch, err);
-    }
-    if (rc == STI_OK) {
-        rc = format_check(p, batch, len, queued, &records, err);
-    }
-
-    if (rc == STI_OK) {
-        rc = rules_check(batch, &records, err);
+        if (rc != STI_OK) {
+            goto out;
+        }
     }
 
-    if (p->validated && rc == STI_OK && !batch->refused) {
+    rc = format_check(p, batch, len, queued, &records, err);
+    if (rc != STI_OK) {
+        goto out;
+    }
+
+    rc = rules_check(batch, &records, err);
+    if (rc != STI_OK) {
+        goto out;
+    }
+
+    if (p->validated && !batch->refused) {
         rc = broker_validator_check_batch(batch, &records, &batch->data->retry_after_ms, err);
-        rc = row->retry_after_ms > 0 ? BROKER_VALIDATOR_WAITS : rc;
+        if (data->retry_after_ms > 0) {
+            rc = BROKER_VALIDATOR_WAITS;
+        }
     }
 
+out:
     sti_batch_iter_fini(&records);
     return rc;
 }

@@ -1,8 +1,8 @@
 /* produce_offload.c -- the produce requests that continue on the executor.
  *
  * A compressed batch is decompressed to check its records, and a few kilobytes can grow to
- * STI_BATCH_INFLATED_MAX. So a request with such a batch takes turns with those of other clients
- * (lib/limits/fair_queue.h). So does one with more than BROKER_PRODUCE_PARTITIONS_FREE partitions.
+ * STI_BATCH_INFLATED_MAX. So a request with such a batch is checked in a fair queue
+ * (lib/limits/fair_queue.h). So is one with more than BROKER_PRODUCE_PARTITIONS_FREE partitions.
  * Later requests of its connection wait behind it, which keeps the order of their appends. All of
  * them count towards inflight_bytes_max, which limits the queue.
  *
@@ -14,11 +14,12 @@
 
 enum { CODEC_POS = 22 }; /* the low byte of the attributes in a batch header */
 
-static bool is_compressed(const struct sti_produce_row *row)
+static bool is_compressed(const struct sti_produce_row *data)
 {
+    /* The batch is not checked yet: its header may be too short, or span several slices. */
     uint64_t pos = CODEC_POS;
-    for (uint32_t i = 0; i < row->slice_count; i++) {
-        const struct sti_slice *slice = &row->slices[i];
+    for (uint32_t i = 0; i < data->slice_count; i++) {
+        const struct sti_slice *slice = &data->slices[i];
         if (pos < slice->len) {
             return slice->data != NULL && (slice->data[pos] & STI_BATCH_CODEC_MASK) != 0;
         }
@@ -43,6 +44,7 @@ static struct broker_produce *first_of(struct broker_produce_queue *queue,
                                        const struct broker_produce *p)
 {
     LIST_FOR_EACH (first, &queue->firsts, struct broker_produce, node) {
+        /* Two listeners can give the same number to their connections. */
         if (first->reservation.connection == p->reservation.connection &&
             strcmp(listener_of(first), listener_of(p)) == 0) {
             return first;
@@ -74,6 +76,7 @@ bool broker_produce_enqueue(struct broker_produce *p)
     }
     pthread_mutex_unlock(&queue->mu);
 
+    /* A request that waits behind another one is started by broker_produce_dequeue. */
     if (first == NULL && slow) {
         fair_queue_enter(&p->broker->fair_queues.cpu, &p->fair_task);
     }
@@ -107,7 +110,8 @@ void broker_produce_dequeue(struct broker_produce *p)
     pthread_mutex_unlock(&queue->mu);
 
     if (next != NULL) {
-        next->validated = p->validated; /* it is probably for the same topic, which saves a turn */
+        /* It is probably for the same topic, so this saves a change of queues. */
+        next->validated = p->validated;
         fair_queue_enter(broker_produce_fair_queue(next), &next->fair_task);
     }
 }

@@ -8,15 +8,16 @@
 #include "lib/limits/resource_pool.h"
 
 enum {
-    BROKER_QUICK_PARTITIONS_MAX =
-        64, /* a lookup of more offsets takes turns even without a search */
-    BROKER_INLINE_PARTITIONS =
-        8, /* the most partitions of a produce request that is appended inline */
-    BROKER_PRODUCE_PARTITIONS_FREE =
-        1024, /* the most partitions of a produce request that takes no turns */
-    BROKER_FETCH_PARTITIONS_FREE =
-        1024,                  /* the partitions that a client's fetches hold without turns */
-    BROKER_AWAIT_SLOTS = 1024, /* for the clients whose requests wait in await.c */
+    /* A lookup of more offsets uses a fair queue even without a search. */
+    BROKER_QUICK_PARTITIONS_MAX = 64,
+    /* The most partitions of a produce request that is appended inline. */
+    BROKER_INLINE_PARTITIONS = 8,
+    /* The most partitions of a produce request that bypasses the fair queue. */
+    BROKER_PRODUCE_PARTITIONS_FREE = 1024,
+    /* The same for all fetches of a client together. */
+    BROKER_FETCH_PARTITIONS_FREE = 1024,
+    /* For the clients whose requests wait in await.c. */
+    BROKER_AWAIT_SLOTS = 1024,
 };
 
 struct broker_requests_conf {
@@ -39,7 +40,7 @@ struct broker_requests {
     /* For cancelling fetches; chosen by the call's address. */
     pthread_mutex_t delayed_mu[BROKER_SHARDS];
     struct broker_produce_queue queues[BROKER_SHARDS];
-    struct fair_queue validations; /* the turns of produce requests that call a validator */
+    struct fair_queue validations; /* for the produce requests that call a validator */
     struct resource_pool copies;   /* fetch_copies.c */
     /* await.c: for each client, the number of its requests that wait for their next check. */
     _Atomic uint64_t paused_clients[BROKER_AWAIT_SLOTS];

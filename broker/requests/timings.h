@@ -9,7 +9,7 @@
 
 #include "broker/requests/produce.h"
 
-/* Record the timings of a produce request. Call it when all rows have results, before `done`. */
+/* Record the timings of a produce request. Call it when all results are set, before `done`. */
 void broker_timings_produced(const struct broker_produce *produce, uint64_t now_us);
 /* Record the timings of a fetch request, before `done`. */
 void broker_timings_fetched(struct broker *broker, const struct sti_fetch *call,

@@ -1,23 +1,23 @@
-/* watch.c -- links the rows of fetches to their partitions, and keeps them there between fetches.
+/* watch.c -- links fetches to their partitions, and keeps the links between fetches.
  *
- * A row of a plain fetch is linked only while its fetch is delayed. A row of a watch is in one of
- * three states:
+ * A fetch has one reader for each partition. A reader of a plain fetch is linked only while its
+ * fetch is delayed. A reader of a watch is in one of three states:
  *
  *     idle   -- the partition changes, or watch_update --> changed -- a fetch takes it -->  taken
  *       ^                                                    ^                               |
  *       +------- it is at the end of its partition ----------+------- otherwise -------------+
  *
- * An idle row is linked, and costs nothing until its partition changes. A fetch takes the rows with
- * changes when it begins and each time it wakes, and gives them back when it responds. In between
- * they are ordinary rows of fetch.c.
+ * An idle reader is linked, and costs nothing until its partition changes. A fetch takes the
+ * readers with changes when it begins and each time it wakes, and gives them back when it responds.
+ * In between they are ordinary readers of fetch.c.
  *
- * While a fetch runs, a row with changes stays linked, so that it counts bytes for min_bytes.
+ * While a fetch runs, a reader with changes stays linked, so that it counts bytes for min_bytes.
  * Otherwise its first change unlinks it. So a watch that nobody reads costs each partition one
  * check.
  *
  * Permissions and the contact to the cluster can change without an event at a partition. So a fetch
- * checks them for the idle rows, but only every BROKER_RECHECK_US, while the node is impaired, or
- * when a follower has not heard from its leader in time.
+ * checks them for the idle readers, but only every BROKER_RECHECK_US, while the node is impaired,
+ * or when a follower has not heard from its leader in time.
  *
  * Locks. part->mu > watch->mu. What they do not protect belongs to the one user of the watch.
  */
@@ -31,19 +31,18 @@ enum { CAPACITY_MIN = 4 };
 
 struct sti_watch {
     pthread_mutex_t mu;
-    struct list
-        changed_partitions;     /* of struct watch_partition, in the order of reading. @locks mu */
-    uint32_t changed_count;     /* @locks mu */
-    struct broker_fetch *fetch; /* the one in progress, or NULL. @locks mu */
-    int64_t grown;              /* bytes that have arrived since it took the changes. @locks mu */
-    bool changed;               /* since then, a row has a change that ends a wait. @locks mu */
+    struct list changed_partitions; /* in the order of reading. @locks mu */
+    uint32_t changed_count;         /* @locks mu */
+    struct broker_fetch *fetch;     /* the one in progress, or NULL. @locks mu */
+    int64_t grown; /* bytes that have arrived since it took the changes. @locks mu */
+    bool changed;  /* a change since then ends a wait. @locks mu */
 
     struct list all; /* of struct watch_partition */
     uint32_t count, capacity;
     uint64_t recheck_us;
-    struct broker_fetch_partition *
-        *taken;                     /* the rows of `fetch`; both arrays have `capacity` entries */
-    struct sti_fetch_row **results; /* the same rows, for its caller */
+    /* Both arrays have `capacity` entries. */
+    struct broker_fetch_partition **taken; /* the readers of `fetch` */
+    struct sti_fetch_row **results;        /* their results, for its caller */
 };
 
 struct watch_partition {
@@ -53,19 +52,22 @@ struct watch_partition {
     bool idle;                     /* @locks watch->mu */
 };
 _Static_assert(sizeof(struct watch_partition) + 6 * sizeof(void *) <= STI_WATCH_ROW_COST,
-               "the cost covers a row, its allocation, and arrays that are half empty");
+               "the cost covers a reader, its allocation, and arrays that are half empty");
 
 static struct watch_partition *watch_partition_of(struct broker_fetch_partition *partition)
 {
     return STI_CONTAINER_OF(partition, struct watch_partition, base);
 }
 
-/* ---- rows at their partitions ---------------------------------------------------------------- */
+/* ---- readers at their partitions ------------------------------------------------------------- */
 
-/* Move a row to the end of the changes. @locks watch->mu held */
+/* Move a reader to the end of the changes. @locks watch->mu held */
 static void changed_append(struct sti_watch *watch, struct watch_partition *partition)
 {
-    watch->changed_count += list_is_linked(&partition->changed_node) ? 0 : 1;
+    if (!list_is_linked(&partition->changed_node)) {
+        watch->changed_count++;
+    }
+
     partition->idle = false;
     list_remove(&partition->changed_node);
     list_push_back(&watch->changed_partitions, &partition->changed_node);
@@ -78,7 +80,7 @@ static bool is_due(const struct sti_watch *watch)
            (watch->grown > 0 && watch->grown >= atomic_load(&watch->fetch->bytes_needed));
 }
 
-/* Record the changes of a row in its watch.
+/* Record the changes of a reader in its watch.
  * @return as broker_fetch_partition_notify
  * @locks part->mu held */
 static struct broker_fetch *watch_notify(struct broker_fetch_partition *partition,
@@ -93,26 +95,32 @@ static struct broker_fetch *watch_notify(struct broker_fetch_partition *partitio
         changed_append(watch, watch_partition_of(partition));
     }
 
-    watch->changed = watch->changed || change == BROKER_CHANGED_STATE;
-    watch->grown +=
-        change == BROKER_CHANGED_RECORDS ? MAX(grown, 1) : 0; /* the count of bytes can lag */
-
-    if (f == NULL) {
-        list_remove(&partition->reader.node);
+    if (change == BROKER_CHANGED_STATE) {
+        watch->changed = true;
+    } else if (change == BROKER_CHANGED_RECORDS) {
+        watch->grown += MAX(grown, 1); /* the count of bytes can lag */
     }
 
-    bool claimed = f != NULL && is_due(watch) && fetch_claim(f);
+    bool claimed = false;
+    if (f == NULL) {
+        /* No fetch counts bytes, so further changes of the partition would add nothing. */
+        list_remove(&partition->reader.node);
+    } else if (is_due(watch)) {
+        claimed = fetch_claim(f);
+    }
     pthread_mutex_unlock(&watch->mu);
     return claimed ? f : NULL;
 }
 
-/* True if the change is enough for a row without a watch. */
+/* Count a change towards min_bytes of a fetch without a watch. True if its wait is over. */
 static bool ends_wait(struct broker_fetch_partition *partition, enum broker_reader_change change,
                       int64_t grown)
 {
-    return change == BROKER_CHANGED_STATE ||
-           (change == BROKER_CHANGED_RECORDS &&
-            atomic_fetch_sub(&partition->fetch->bytes_needed, grown) <= grown);
+    if (change == BROKER_CHANGED_RECORDS) {
+        int64_t needed = atomic_fetch_sub(&partition->fetch->bytes_needed, grown);
+        return needed <= grown;
+    }
+    return change == BROKER_CHANGED_STATE;
 }
 
 struct broker_fetch *broker_fetch_partition_notify(struct broker_fetch_partition *partition,
@@ -121,14 +129,19 @@ struct broker_fetch *broker_fetch_partition_notify(struct broker_fetch_partition
     if (partition->watch != NULL) {
         return watch_notify(partition, change, grown);
     }
-    return ends_wait(partition, change, grown) && fetch_claim(partition->fetch) ? partition->fetch
-                                                                                : NULL;
+    if (!ends_wait(partition, change, grown)) {
+        return NULL;
+    }
+    if (!fetch_claim(partition->fetch)) {
+        return NULL; /* it runs, and checks its partitions before it waits again */
+    }
+    return partition->fetch;
 }
 
-void broker_fetch_link(struct broker_fetch_partition *partition, uint64_t owner)
+void broker_fetch_link(struct broker_fetch_partition *partition, uint64_t client_key)
 {
     /* The fetch is not delayed, so the check only records the changes in the watch. */
-    broker_reader_link(partition->part, &partition->reader, partition->data, owner,
+    broker_reader_link(partition->part, &partition->reader, partition->data, client_key,
                        partition->watch != NULL);
 }
 
@@ -151,13 +164,16 @@ bool broker_fetch_delay_partitions(struct broker_fetch *f)
         return ready;
     }
 
+    /* The state is set first. So an append either can claim the fetch, or is seen by this loop. */
     atomic_store(&f->state, FETCH_DELAYED);
     for (uint32_t i = 0; i < f->partition_count; i++) {
         struct broker_fetch_partition *partition = f->partitions[i];
         int64_t grown;
         enum broker_reader_change change =
             broker_reader_poll(partition->part, &partition->reader, &grown);
-        ready = ends_wait(partition, change, grown) || ready;
+        if (ends_wait(partition, change, grown)) {
+            ready = true;
+        }
     }
 
     return ready;
@@ -172,7 +188,7 @@ static bool must_recheck(const struct broker *broker, const struct sti_watch *wa
            atomic_load_explicit(&broker->stalled, memory_order_relaxed);
 }
 
-/* Make the next fetch read a row, without changing its place if it has one. */
+/* Make the next fetch take a reader, without changing its place if it has one. */
 static void mark_changed(struct sti_watch *watch, struct watch_partition *partition)
 {
     pthread_mutex_lock(&watch->mu);
@@ -182,7 +198,7 @@ static void mark_changed(struct sti_watch *watch, struct watch_partition *partit
     pthread_mutex_unlock(&watch->mu);
 }
 
-/* Find the idle rows that would fail if they were read. */
+/* Find the idle readers whose next read would fail. */
 static void recheck(struct broker_fetch *f)
 {
     struct broker *broker = f->broker;
@@ -192,16 +208,22 @@ static void recheck(struct broker_fetch *f)
 
     LIST_FOR_EACH (partition, &f->watch->all, struct watch_partition, all_node) {
         struct broker_partition *part = partition->base.part;
-        if (part != NULL && strcmp(part->topic, topic) != 0) {
+        if (part == NULL) {
+            continue; /* it is new or has failed, so it is not idle */
+        }
+
+        /* Adjacent readers often have the same topic, and then need only one check. */
+        if (strcmp(part->topic, topic) != 0) {
             topic = part->topic;
             allowed = broker_is_authorized(broker, f->call->request, STI_OP_READ,
                                            STI_RESOURCE_TOPIC, topic);
         }
 
-        uint64_t until_us = part != NULL && broker->clustered
-                                ? broker_serves_until(part, f->in_rack)
-                                : BROKER_NEVER;
-        if (part != NULL && (!allowed || until_us == 0)) {
+        uint64_t until_us = BROKER_NEVER;
+        if (broker->clustered) {
+            until_us = broker_serves_until(part, f->in_rack);
+        }
+        if (!allowed || until_us == 0) {
             mark_changed(f->watch, partition);
         } else {
             next_us = MIN(next_us, until_us);
@@ -250,6 +272,7 @@ void broker_watch_take(struct broker_fetch *f)
     }
     pthread_mutex_unlock(&watch->mu);
 
+    /* Unlinking takes part->mu, which must not be taken under watch->mu. */
     for (uint32_t i = first; i < f->partition_count; i++) {
         broker_fetch_unlink(watch->taken[i]);
         watch->results[i] = watch->taken[i]->data;
@@ -261,16 +284,19 @@ void broker_watch_take(struct broker_fetch *f)
     f->call->row_count = f->partition_count;
 }
 
-/* True if reading the row again would give the same result, as long as its partition stays. */
+/* True if another read would give the same result, as long as its partition stays. */
 static bool is_settled(const struct broker_fetch_partition *partition)
 {
     const struct sti_fetch_row *out = partition->data;
-    return out->status == STI_OK && out->high_watermark >= 0 &&
-           out->offset == partition->reader.end && out->diverging_offset < 0 &&
-           !partition->reader.redirected;
+    if (out->status != STI_OK || out->high_watermark < 0) {
+        return false;
+    }
+
+    bool must_move = out->diverging_offset >= 0 || partition->reader.redirected;
+    return !must_move && out->offset == partition->reader.end;
 }
 
-/* Give up the partition of an unlinked row. If the row is read again, it is looked up again. */
+/* Give up the partition of an unlinked reader. The next read looks it up again. */
 static void partition_detach(struct broker_fetch_partition *partition)
 {
     if (partition->part != NULL) {
@@ -284,7 +310,7 @@ void broker_watch_return(struct broker_fetch *f)
     struct sti_watch *watch = f->watch;
     struct watch_partition *first_served = NULL;
 
-    watch->recheck_us = f->recheck_us; /* the rows of followers may have lowered it */
+    watch->recheck_us = f->recheck_us; /* the readers of followers may have lowered it */
 
     pthread_mutex_lock(&watch->mu);
     watch->fetch = NULL;
@@ -295,10 +321,13 @@ void broker_watch_return(struct broker_fetch *f)
         if (!partition->idle) {
             list_push_front(&watch->changed_partitions, &partition->changed_node);
             watch->changed_count++;
-            first_served = partition->base.data->slice_count > 0 ? partition : first_served;
+            if (partition->base.data->slice_count > 0) {
+                first_served = partition;
+            }
         }
     }
 
+    /* Rotate, so that a partition that fills every response cannot starve the others. */
     if (first_served != NULL) {
         changed_append(watch, first_served);
     }
@@ -308,6 +337,7 @@ void broker_watch_return(struct broker_fetch *f)
         if (is_settled(f->partitions[i])) {
             broker_fetch_link(f->partitions[i], f->reservation.client_key);
         } else if (f->partitions[i]->data->status != STI_OK) {
+            /* The partition may have been deleted, or have left this node. */
             partition_detach(f->partitions[i]);
         }
     }
@@ -336,7 +366,7 @@ struct sti_watch *broker_watch_open(void *self)
     return watch;
 }
 
-/* Make room for one more row in the arrays. @return false if memory has run out */
+/* Make room for one more reader in the arrays. @return false if memory has run out */
 static bool watch_grow(struct sti_watch *watch)
 {
     if (watch->count < watch->capacity) {
@@ -393,7 +423,9 @@ void broker_watch_remove(void *self, struct sti_watch *watch, struct sti_fetch_r
     partition_detach(&partition->base);
 
     pthread_mutex_lock(&watch->mu);
-    watch->changed_count -= list_is_linked(&partition->changed_node) ? 1 : 0;
+    if (list_is_linked(&partition->changed_node)) {
+        watch->changed_count--;
+    }
     list_remove(&partition->changed_node);
     pthread_mutex_unlock(&watch->mu);
 
