@@ -10,11 +10,18 @@
 static int locate_partition(struct broker *broker, const struct catalog_image *image,
                             struct sti_location *at)
 {
-    const struct catalog_topic *topic = broker_id_is_zero(at->topic_id)
-                                            ? catalog_find(image, at->name)
-                                            : catalog_find_id(image, at->topic_id);
-    if (topic == NULL || (at->name[0] != '\0' && strcmp(at->name, topic->name) != 0) ||
-        !broker_is_authorized(broker, at->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+    const struct catalog_topic *topic;
+    if (broker_id_is_zero(at->topic_id)) {
+        topic = catalog_find(image, at->name);
+    } else {
+        topic = catalog_find_id(image, at->topic_id);
+    }
+    if (topic == NULL || (at->name[0] != '\0' && strcmp(at->name, topic->name) != 0)) {
+        return STI_E_NOT_FOUND;
+    }
+
+    /* A refusal must not reveal that the topic exists. */
+    if (!broker_is_authorized(broker, at->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
                               topic->name)) {
         return STI_E_NOT_FOUND;
     }
@@ -28,22 +35,28 @@ static int locate_partition(struct broker *broker, const struct catalog_image *i
     return at->node_id < 0 ? STI_E_UNAVAILABLE : STI_OK;
 }
 
-/* Only an authorized call may create the journal's topic, so this does not. */
+/* Only an authorized call may create the state topic, so this does not. */
 static int locate_coordinator(struct state_topic *state_topic, const struct catalog_image *image,
                               struct sti_location *at)
 {
+    if (catalog_find(image, state_topic->name) == NULL) {
+        return STI_E_NOT_FOUND;
+    }
+
     int32_t index;
-    return catalog_find(image, state_topic->name) == NULL
-               ? STI_E_NOT_FOUND
-               : state_topic_find(state_topic, at->name, &index, &at->node_id, NULL);
+    return state_topic_find(state_topic, at->name, &index, &at->node_id, NULL);
 }
 
+/* Find the node with the lowest ID from at->index on that is not fenced. */
 static int locate_node(const struct catalog_image *image, struct sti_location *at)
 {
     const struct catalog_node *found = NULL;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         const struct catalog_node *node = image->nodes->nodes[i];
-        if (!node->fenced && node->id >= at->index && (found == NULL || node->id < found->id)) {
+        if (node->fenced || node->id < at->index) {
+            continue;
+        }
+        if (found == NULL || node->id < found->id) {
             found = node;
         }
     }

@@ -143,7 +143,8 @@ static void caps_note(void *caps, const struct sti_binding *binding)
 static int cluster_plugins_check(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
-    uint64_t metadata = 0, replication = 0;
+    uint64_t metadata = 0;
+    uint64_t replication = 0;
 
     if (host->node->cluster_count == 0) {
         return STI_OK;
@@ -151,14 +152,20 @@ static int cluster_plugins_check(struct broker *broker, struct sti_err *err)
 
     host->each(host->ctx, STI_METADATA_ID, caps_note, &metadata);
     host->each(host->ctx, STI_REPLICATION_ID, caps_note, &replication);
-    const char *lacks = (metadata & STI_METADATA_REPLICATED) == 0   ? "metadata_raft"
-                        : (replication & STI_REPLICATION_MANY) == 0 ? "replication_isr"
-                                                                    : NULL;
-    return lacks == NULL ? STI_OK
-                         : sti_err_set(err, STI_E_CONFIG,
-                                       "node.cluster is set, and a cluster needs a plugin such as "
-                                       "%s: add it, or remove node.cluster",
-                                       lacks);
+
+    const char *lacks;
+    if ((metadata & STI_METADATA_REPLICATED) == 0) {
+        lacks = "metadata_raft";
+    } else if ((replication & STI_REPLICATION_MANY) == 0) {
+        lacks = "replication_isr";
+    } else {
+        return STI_OK;
+    }
+
+    return sti_err_set(err, STI_E_CONFIG,
+                       "node.cluster is set, and a cluster needs a plugin such as "
+                       "%s: add it, or remove node.cluster",
+                       lacks);
 }
 
 static int topics_check(struct broker *broker, struct sti_err *err)
@@ -377,6 +384,8 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     broker->pending = xcheck(sti_work_new());
     pthread_mutex_init(&broker->admin_mu, NULL);
     pthread_mutex_init(&broker->catalog->mu, NULL);
+
+    /* A module reaches those above it only through these pointers. */
     broker->limits->run_retention = broker_retention_check_now;
     broker->limits->disk_down = broker_recovery_check_disks;
     broker->partitions->callbacks = &partition_callbacks;
@@ -387,19 +396,28 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     broker->groups->resume_queue = broker_queues_resume;
     broker->topics->create_internal = create_internal_topic;
 
+    /* Go on after a failure, because broker_destroy calls `fini` of every module. */
     bool ok = true;
     for (const struct broker_module *m = modules; m < modules + MODULES; m++) {
-        ok = (m->init == NULL || m->init(broker, (const char *)conf + m->conf_at)) && ok;
+        if (m->init != NULL && !m->init(broker, (const char *)conf + m->conf_at)) {
+            ok = false;
+        }
     }
-
-    int rc = ok ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
-    for (int i = 0; rc == STI_OK && i < MODULES; i++) {
-        rc = modules[i].check == NULL ? STI_OK : modules[i].check(broker, err);
-    }
-
-    if (rc != STI_OK) {
+    if (!ok) {
         broker_destroy(broker);
-        return rc;
+        return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
+    }
+
+    for (int i = 0; i < MODULES; i++) {
+        if (modules[i].check == NULL) {
+            continue;
+        }
+
+        int rc = modules[i].check(broker, err);
+        if (rc != STI_OK) {
+            broker_destroy(broker);
+            return rc;
+        }
     }
 
     *self = broker;
@@ -422,7 +440,9 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
     }
 
     for (int i = 0; rc == STI_OK && i < MODULES; i++) {
-        rc = modules[i].bind == NULL ? STI_OK : modules[i].bind(broker, err);
+        if (modules[i].bind != NULL) {
+            rc = modules[i].bind(broker, err);
+        }
     }
     return rc;
 }
@@ -487,6 +507,34 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     return broker_epoch_bump_check(broker, true, err);
 }
 
+/* The steps of a start that need the open metadata. The caller closes it after an error. */
+static int load_and_start(struct broker *broker, struct sti_err *err)
+{
+    int rc;
+
+    /* A standalone node has replayed its metadata by now. */
+    if (!broker->clustered) {
+        rc = broker_users_load(broker, broker->catalog->image->access, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
+
+    rc = broker_locations_load(broker, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    rc = broker_applied_index_load(broker, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* The disks must be known before the first partition is opened. */
+    broker_disk_start(broker);
+    return broker_cluster_start(broker, err);
+}
+
 static int broker_start(void *self, struct sti_err *err)
 {
     struct broker *broker = self;
@@ -501,23 +549,8 @@ static int broker_start(void *self, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    if (!broker->clustered) { /* after the replay */
-        rc = broker_users_load(broker, broker->catalog->image->access, err);
-    }
-    if (rc == STI_OK) {
-        rc = broker_locations_load(broker, err);
-    }
 
-    if (rc == STI_OK) {
-        rc = broker_applied_index_load(broker, err);
-    }
-    if (rc == STI_OK) {
-        broker_disk_start(broker);
-    }
-    if (rc == STI_OK) {
-        rc = broker_cluster_start(broker, err);
-    }
-
+    rc = load_and_start(broker, err);
     if (rc != STI_OK) {
         sti_metadata_of(&broker->metadata)->close(broker->metadata.self);
         return rc;

@@ -82,20 +82,31 @@ int broker_plugins(void *self, struct sti_plugins_call *call, struct sti_err *er
 
     int rc =
         broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
-    if (rc == STI_OK) {
-        rc = broker_authorize_action(broker, call->request, lists ? STI_OP_DESCRIBE : STI_OP_ALTER,
-                                     STI_RESOURCE_CLUSTER, "", lists ? NULL : "reload", err);
-    }
-    if (rc == STI_OK && broker->kernel.submit == NULL) {
-        return sti_err_set(err, STI_E_UNSUPPORTED, "the host of this broker has no plugins");
+    if (rc != STI_OK) {
+        return rc;
     }
 
+    int operation = lists ? STI_OP_DESCRIBE : STI_OP_ALTER;
+    const char *action = lists ? NULL : "reload";
+    rc = broker_authorize_action(broker, call->request, operation, STI_RESOURCE_CLUSTER, "", action,
+                                 err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (broker->kernel.submit == NULL) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "the host of this broker has no plugins");
+    }
+    if (!lists) {
+        return broker->kernel.submit(broker->kernel.ctx, call, err);
+    }
+
+    /* The kernel completes a listing before it returns, so this can be on the stack. */
     struct listing list = {.call = *call, .broker = broker};
     list.call.visit = listing_visit;
     list.call.done = listing_done;
     list.call.user = call;
-    return rc == STI_OK ? broker->kernel.submit(broker->kernel.ctx, lists ? &list.call : call, err)
-                        : rc;
+    return broker->kernel.submit(broker->kernel.ctx, &list.call, err);
 }
 
 static void finish(void *self, struct sti_plugins_call *call)
@@ -119,16 +130,22 @@ static struct providers providers_of(struct reload_bindings planned, const char 
                                      const char *name)
 {
     struct providers found = {.count = 0};
-    for (const struct sti_binding *row = planned.bindings; row < planned.bindings + planned.count;
-         row++) {
-        if (strcmp(row->vtable->id, iface) == 0) {
-            found.count++;
-            found.caps |= row->vtable->caps;
-            found.chosen = name == NULL || strcmp(row->name, name) == 0 ? row : found.chosen;
+    for (size_t i = 0; i < planned.count; i++) {
+        const struct sti_binding *binding = &planned.bindings[i];
+        if (strcmp(binding->vtable->id, iface) != 0) {
+            continue;
+        }
+
+        found.count++;
+        found.caps |= binding->vtable->caps;
+        if (name == NULL || strcmp(binding->name, name) == 0) {
+            found.chosen = binding;
         }
     }
 
-    found.chosen = name == NULL && found.count > 1 ? NULL : found.chosen;
+    if (name == NULL && found.count > 1) {
+        found.chosen = NULL; /* the choice is ambiguous */
+    }
     return found;
 }
 
@@ -136,12 +153,15 @@ static struct providers providers_of(struct reload_bindings planned, const char 
 static int choice_check(struct providers found, const char *option, const char *name,
                         struct sti_err *err)
 {
-    return found.chosen != NULL || (name == NULL && found.count == 0)
-               ? STI_OK
-               : sti_err_set(err, STI_E_CONFIG,
-                             "broker.%s does not select an instance that can run without a "
-                             "restart: restart the node",
-                             option);
+    bool unused = name == NULL && found.count == 0;
+    if (found.chosen != NULL || unused) {
+        return STI_OK;
+    }
+
+    return sti_err_set(err, STI_E_CONFIG,
+                       "broker.%s does not select an instance that can run without a "
+                       "restart: restart the node",
+                       option);
 }
 
 static int storage_check(struct broker *broker, const char *name, struct reload_bindings planned,
@@ -167,7 +187,11 @@ static int assignment_check(struct broker *broker, const char *name, struct relo
 {
     struct providers found = providers_of(planned, STI_ASSIGNMENT_ID, name);
     int rc = choice_check(found, "assignment", name, err);
-    return rc == STI_OK ? broker_assignors_check(broker, found.count > 0, found.caps, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return broker_assignors_check(broker, found.count > 0, found.caps, err);
 }
 
 static int objects_check(struct broker *broker, const char *name, struct reload_bindings planned,
@@ -175,7 +199,11 @@ static int objects_check(struct broker *broker, const char *name, struct reload_
 {
     struct providers found = providers_of(planned, STI_OBJECTS_ID, name);
     int rc = choice_check(found, "objects", name, err);
-    return rc == STI_OK ? broker_tiering_check(broker, found.chosen, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return broker_tiering_check(broker, found.chosen, err);
 }
 
 static void count_one(void *count, const struct sti_binding *binding)
@@ -198,14 +226,21 @@ static int prepare(void *self, const void *options, struct reload_bindings plann
     }
 
     int rc = storage_check(broker, conf->defaults.storage, planned, err);
-    if (rc == STI_OK) {
-        rc = assignment_check(broker, conf->groups.assignment, planned, err);
-    }
-    if (rc == STI_OK) {
-        rc = broker_validators_check_reload(broker, planned, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc == STI_OK ? objects_check(broker, conf->tiering.objects, planned, err) : rc;
+    rc = assignment_check(broker, conf->groups.assignment, planned, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    rc = broker_validators_check_reload(broker, planned, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return objects_check(broker, conf->tiering.objects, planned, err);
 }
 
 /* ---- the switch ----------------------------------------------------------------------------- */
@@ -217,6 +252,8 @@ static void commit(void *self, const void *options)
     struct sti_err err;
 
     broker_validators_schedule_report(broker);
+
+    /* The disks come first, because the new defaults may name a new storage. */
     broker_disks_bind(broker);
     broker->defaults = &conf->defaults;
 
@@ -240,10 +277,13 @@ static bool uses(void *self, const struct sti_binding *dropped)
     if (strcmp(iface, STI_STORAGE_ID) == 0) {
         return broker_disk_uses(self, dropped) || broker_storage_is_used(self, dropped->name);
     }
-
-    return strcmp(iface, STI_ASSIGNMENT_ID) == 0 ? broker_groups_use(self, dropped)
-           : strcmp(iface, STI_OBJECTS_ID) == 0  ? broker_tiering_uses(self, dropped)
-                                                 : false;
+    if (strcmp(iface, STI_ASSIGNMENT_ID) == 0) {
+        return broker_groups_use(self, dropped);
+    }
+    if (strcmp(iface, STI_OBJECTS_ID) == 0) {
+        return broker_tiering_uses(self, dropped);
+    }
+    return false;
 }
 
 const struct reload_provider broker_reload_vtable = {

@@ -32,7 +32,7 @@ enum broker_state {
 
 /* The fair queues in front of the executor. A task in one of them never waits for another slot. */
 struct broker_fair_queues {
-    struct fair_queue cpu;   /* decompression, and requests with many rows */
+    struct fair_queue cpu;   /* decompression, and requests with many partitions */
     struct fair_queue reads; /* fetches, searches and scans that may wait for the disk */
     struct fair_queue syncs; /* deletions of records and snapshots of producers, which sync files */
     struct fair_queue large; /* one slot: see struct large_batches */
@@ -43,7 +43,7 @@ struct broker {
     _Atomic int state; /* enum broker_state */
     struct broker_metrics metrics;
     struct broker_timeouts timeouts;
-    struct sti_work *pending; /* partitions that are being opened or closed; turns of fetches */
+    struct sti_work *pending; /* partitions that are being opened or closed; tasks of fetches */
     struct sti_binding metadata;
     bool clustered; /* metadata is shared with other nodes; constant after start */
     _Atomic uint64_t contact_until_us; /* see broker_is_cut_off */

@@ -1,6 +1,5 @@
 /* regex.c -- compiles and runs a regular expression within limits. */
 #include "broker/common/regex.h"
-#include "lib/base/xalloc.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -8,6 +7,8 @@
 
 #define PCRE2_CODE_UNIT_WIDTH 8
 #include <pcre2.h>
+
+#include "lib/base/xalloc.h"
 
 /* The limits count points. One point is about the work of trying one simple item of an
  * expression. */
@@ -130,6 +131,21 @@ static bool is_repetition(const char *c)
     return end > c + 1 && *(end[0] == ',' ? skip_number(end + 1) : end) == '}';
 }
 
+/* Return the end of the form that begins at `c`, or NULL if it is not valid. */
+static const char *skip_form(const char *c)
+{
+    switch (c[0]) {
+    case '\\':
+        return skip_escape(c);
+    case '[':
+        return skip_class(c);
+    case '(':
+        return skip_opening(c);
+    default:
+        return c + 1;
+    }
+}
+
 /* Check the syntax, and copy the expression with `aa*` for `a+`. The DFA matcher would otherwise
  * follow a separate path for each number of repetitions.
  * @param out  a zeroed buffer with room for twice the text
@@ -148,10 +164,7 @@ static bool translate(const char *c, char *out)
             return false;
         } else {
             repeats = is_among(c[0], "*+?}");
-            end = c[0] == '\\'  ? skip_escape(c)
-                  : c[0] == '[' ? skip_class(c)
-                  : c[0] == '(' ? skip_opening(c)
-                                : c + 1;
+            end = skip_form(c);
         }
 
         if (end == NULL) {
@@ -246,10 +259,12 @@ int broker_regex_new(const char *text, struct broker_regex **out, struct sti_err
     regex->context = xcheck(pcre2_match_context_create(NULL));
     regex->text = xcalloc(2, strlen(text) + 1);
 
-    int rc =
-        translate(text, regex->text)
-            ? compile(regex, err)
-            : sti_err_set(err, STI_E_CONFIG, "the regular expression is not valid in RE2 syntax");
+    int rc;
+    if (translate(text, regex->text)) {
+        rc = compile(regex, err);
+    } else {
+        rc = sti_err_set(err, STI_E_CONFIG, "the regular expression is not valid in RE2 syntax");
+    }
     if (rc != STI_OK) {
         broker_regex_free(regex);
         return rc;
@@ -334,10 +349,11 @@ int broker_regex_match(struct broker_regex *regex, const char *name, bool *match
     }
 
     *matches = result >= 0;
-    return is_decided(result)
-               ? STI_OK
-               : sti_err_set(err, STI_E_CONFIG,
-                             "the regular expression takes too long to match: make it simpler");
+    if (is_decided(result)) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_CONFIG,
+                       "the regular expression takes too long to match: make it simpler");
 }
 
 uint64_t broker_regex_steps(const struct broker_regex *regex)

@@ -30,11 +30,11 @@ __attribute__((noinline)) static void account_open(struct broker_budget *budget,
                                                    const struct sti_request *request,
                                                    struct broker_reservation *reservation)
 {
-    char owner[CLIENT_NAME_SIZE];
+    char client[CLIENT_NAME_SIZE];
     struct pool_account *none = NULL;
 
-    client_name_of(request, owner);
-    reservation->account = pool_open(&budget->pool, owner);
+    client_name_of(request, client);
+    reservation->account = pool_open(&budget->pool, client);
     reservation->has_ref =
         budget->keys[slot] != reservation->client_key ||
         !atomic_compare_exchange_strong(&budget->accounts[slot], &none, reservation->account);
@@ -44,15 +44,15 @@ __attribute__((noinline)) static void account_open(struct broker_budget *budget,
 static inline bool reservation_open(struct broker_budget *budget, const struct sti_request *request,
                                     uint64_t amount, struct broker_reservation *reservation)
 {
-    uint64_t owner = client_key_of(request);
-    size_t slot = client_key_slot(budget->keys, BROKER_CACHED_ACCOUNTS, owner);
+    uint64_t client_key = client_key_of(request);
+    size_t slot = client_key_slot(budget->keys, BROKER_CACHED_ACCOUNTS, client_key);
 
     *reservation =
         (struct broker_reservation){.amount = MIN(amount, (budget->pool.limits.per_client + 1) / 2),
                                     .connection = request == NULL ? 0 : request->connection,
-                                    .client_key = owner,
+                                    .client_key = client_key,
                                     .account = budget->accounts[slot]};
-    if (reservation->account == NULL || budget->keys[slot] != owner) {
+    if (reservation->account == NULL || budget->keys[slot] != client_key) {
         account_open(budget, slot, request, reservation);
     }
     return reservation->account != NULL;
@@ -75,9 +75,10 @@ static enum pool_verdict verdict_of(const struct broker_reservation *reservation
 {
     uint64_t limit = reservation->account->pool->limits.per_client;
     uint64_t spare = MIN(reservation->amount, limit / POOL_SMALL_PART);
-    return pool_held(reservation->account) + reservation->amount + spare > limit
-               ? POOL_OVER_CLIENT
-               : pool_fits(reservation->account, reservation->amount);
+    if (pool_held(reservation->account) + reservation->amount + spare > limit) {
+        return POOL_OVER_CLIENT;
+    }
+    return pool_fits(reservation->account, reservation->amount);
 }
 
 int broker_budget_enter(struct broker_budget *budget, const struct sti_request *request,

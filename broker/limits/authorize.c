@@ -24,26 +24,29 @@ int broker_audit(struct broker *broker, struct sti_audit event, struct sti_err *
     const struct sti_host *host = broker->host;
 
     event.struct_size = sizeof event;
-    return host->audit(host->ctx, &event) == STI_OK
-               ? STI_OK
-               : sti_err_set(
-                     err, STI_E_THROTTLED,
-                     "too many different requests of %.60s for the audit log "
-                     "(node.audit_bytes_per_client_max, node.audit_entries_max); try again later",
-                     event.principal == NULL ? "a client" : event.principal);
+    if (host->audit(host->ctx, &event) == STI_OK) {
+        return STI_OK;
+    }
+
+    return sti_err_set(err, STI_E_THROTTLED,
+                       "too many different requests of %.60s for the audit log "
+                       "(node.audit_bytes_per_client_max, node.audit_entries_max); try again later",
+                       event.principal == NULL ? "a client" : event.principal);
 }
 
 int broker_check_auth_plugin(const struct broker *broker, struct sti_err *err)
 {
     int32_t other = atomic_load(&broker->limits->secured_node);
 
-    return other < 0
-               ? STI_OK
-               : sti_err_set(err, STI_E_UNAVAILABLE,
-                             "node %d refuses all clients: it has no auth plugin, but node %d "
-                             "requires authentication. Set broker.auth as on that node, or allow "
-                             "anonymous clients there",
-                             broker->host->node->node_id, other);
+    if (other < 0) {
+        return STI_OK;
+    }
+
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "node %d refuses all clients: it has no auth plugin, but node %d "
+                       "requires authentication. Set broker.auth as on that node, or allow "
+                       "anonymous clients there",
+                       broker->host->node->node_id, other);
 }
 
 void broker_set_secured_node(struct broker *broker, int32_t secured_node)
@@ -132,9 +135,11 @@ static const struct sti_request *request_to_check(const struct broker *broker,
                                                   const struct sti_request *request)
 {
     bool open = !broker->limits->has_auth && broker_check_auth_plugin(broker, NULL) == STI_OK;
-    return open || request == &broker_internal_request ? NULL
-           : request == NULL                           ? &anonymous_request
-                                                       : request;
+    if (open || request == &broker_internal_request) {
+        return NULL;
+    }
+
+    return request == NULL ? &anonymous_request : request;
 }
 
 static bool decide(struct broker *broker, const struct sti_request *request, int operation,
@@ -144,16 +149,23 @@ static bool decide(struct broker *broker, const struct sti_request *request, int
     if (resource == STI_RESOURCE_CLUSTER) {
         name = "";
     }
+
+    /* A plugin that does not know the operations on settings decides by the general ones. */
     if (broker->limits->has_auth && (auth->vtable->caps & STI_AUTH_CONFIGS) == 0) {
-        operation = operation == STI_OP_DESCRIBE_CONFIGS ? STI_OP_DESCRIBE
-                    : operation == STI_OP_ALTER_CONFIGS  ? STI_OP_ALTER
-                                                         : operation;
+        if (operation == STI_OP_DESCRIBE_CONFIGS) {
+            operation = STI_OP_DESCRIBE;
+        } else if (operation == STI_OP_ALTER_CONFIGS) {
+            operation = STI_OP_ALTER;
+        }
     }
 
     sti_err_clear(cause);
-    return broker->limits->has_auth &&
-           sti_auth_of(auth)->authorize(auth->self, request, operation, resource, name, cause) ==
-               STI_OK;
+    if (!broker->limits->has_auth) {
+        return false; /* the node needs an auth plugin: see request_to_check */
+    }
+
+    int rc = sti_auth_of(auth)->authorize(auth->self, request, operation, resource, name, cause);
+    return rc == STI_OK;
 }
 
 static struct sti_audit event_of(const struct sti_request *request, const char *action,
@@ -209,10 +221,14 @@ int broker_audit_unrestricted(struct broker *broker, const struct sti_request *r
                               const char *action, int resource, struct sti_err *err)
 {
     request = request_to_check(broker, request);
-    return request == NULL ? STI_OK
-           : broker->limits->has_auth
-               ? broker_audit(broker, event_of(request, action, resource, ""), err)
-               : broker_check_auth_plugin(broker, err);
+    if (request == NULL) {
+        return STI_OK;
+    }
+    if (!broker->limits->has_auth) {
+        return broker_check_auth_plugin(broker, err);
+    }
+
+    return broker_audit(broker, event_of(request, action, resource, ""), err);
 }
 
 void broker_audit_done(struct broker *broker, const struct sti_request *request, int operation,
@@ -297,16 +313,18 @@ int broker_authorize_partition(struct broker *broker, const struct sti_request *
 
     int rc =
         broker_authorize_action(broker, request, operation, STI_RESOURCE_TOPIC, *name, action, err);
-    return by_id && rc == STI_E_PERMISSION_DENIED
-               ? sti_err_set(err, rc, "the client may not %s the topic with this ID",
-                             sti_operation_name(operation))
-               : rc;
+    if (by_id && rc == STI_E_PERMISSION_DENIED) {
+        return sti_err_set(err, rc, "the client may not %s the topic with this ID",
+                           sti_operation_name(operation));
+    }
+    return rc;
 }
 
 int broker_authorize_resource(void *self, const struct sti_request *request, int operation,
                               int resource, const char *name, struct sti_err *err)
 {
-    return resource < STI_RESOURCE_CLUSTER || resource > STI_RESOURCE_TRANSACTIONAL_ID
-               ? sti_err_set(err, STI_E_PERMISSION_DENIED, "unknown resource %d", resource)
-               : broker_authorize_action(self, request, operation, resource, name, NULL, err);
+    if (resource < STI_RESOURCE_CLUSTER || resource > STI_RESOURCE_TRANSACTIONAL_ID) {
+        return sti_err_set(err, STI_E_PERMISSION_DENIED, "unknown resource %d", resource);
+    }
+    return broker_authorize_action(self, request, operation, resource, name, NULL, err);
 }

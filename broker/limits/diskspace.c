@@ -202,14 +202,23 @@ static void check_once(struct broker_disk *disk, bool timer)
     struct broker *broker = disk->broker;
     struct sti_storage_space space = {.struct_size = sizeof space};
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = sti_storage_of(&disk->storage)->space(disk->storage.self, &space, &err);
-    bool level_rose = rc == STI_OK && level_update(disk, &space);
-    if ((rc != STI_OK) != disk->check_failed) {
-        disk->check_failed = rc != STI_OK;
-        sti_log(broker->host, rc != STI_OK ? STI_LOG_WARN : STI_LOG_INFO,
-                rc != STI_OK ? "disk_not_measured" : "disk_measured",
-                rc != STI_OK ? err.msg : "the free space of the storage can be measured again",
+    bool level_rose = false;
+    if (rc == STI_OK) {
+        level_rose = level_update(disk, &space);
+    }
+
+    /* The check is repeated often, so only a change is logged. */
+    if (rc != STI_OK && !disk->check_failed) {
+        disk->check_failed = true;
+        sti_log(broker->host, STI_LOG_WARN, "disk_not_measured", err.msg,
+                STI_F_STR("storage", disk->storage.name));
+    } else if (rc == STI_OK && disk->check_failed) {
+        disk->check_failed = false;
+        sti_log(broker->host, STI_LOG_INFO, "disk_measured",
+                "the free space of the storage can be measured again",
                 STI_F_STR("storage", disk->storage.name));
     }
 
@@ -289,6 +298,7 @@ static void disk_init(struct broker *broker, struct broker_disk *disk,
     const struct sti_storage *vt = sti_storage_of(binding);
     char labels[128];
     (void)snprintf(labels, sizeof labels, "storage=\"%.64s\"", binding->name);
+
     disk->broker = broker;
     disk->older = broker->limits->newest_disk;
     disk->storage = *binding;
@@ -302,7 +312,9 @@ static void disk_init(struct broker *broker, struct broker_disk *disk,
     /* See lib/datadir/plugin_marker.h. */
     char link[PATH_MAX];
     (void)snprintf(link, sizeof link, "%s/%s/folder", host->node->data_dir, binding->name);
-    disk->separate = access(link, F_OK) == 0 ? xstrdup(binding->name) : NULL;
+    if (access(link, F_OK) == 0) {
+        disk->separate = xstrdup(binding->name);
+    }
 
     disk->failed_metric =
         host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_disk_failed", labels,
@@ -359,6 +371,7 @@ void broker_disks_bind(struct broker *broker)
         return;
     }
 
+    /* Other threads read the list without a lock, so the old one must stay. */
     listing.disks->older = old;
     broker->limits->disks = listing.disks;
 
@@ -539,8 +552,13 @@ bool broker_disk_may_inline(const struct broker_disk *disk, uint64_t bytes)
     }
 
     uint64_t slow_until = atomic_load_explicit(&disk->slow_until_us, memory_order_relaxed);
-    return (slow_until == 0 || sti_now_us(disk->broker->host) >= slow_until) &&
-           !(disk->enforced && check_due(disk, bytes));
+    if (slow_until != 0 && sti_now_us(disk->broker->host) < slow_until) {
+        return false;
+    }
+
+    /* Measuring the free space can block too. */
+    bool must_measure = disk->enforced && check_due(disk, bytes);
+    return !must_measure;
 }
 
 void broker_disk_inline_done(struct broker_disk *disk, bool slow)
@@ -599,8 +617,8 @@ static struct broker_disk *low_state_topic_disk(struct broker *broker)
 static _Atomic uint64_t *reserve_used_by(struct broker_disk *disk,
                                          const struct sti_request *request)
 {
-    uint64_t owner = client_key_of(request);
-    return &disk->reserve_used[client_key_slot(disk->reserve_clients, BROKER_RESERVE_SLOTS, owner)];
+    uint64_t key = client_key_of(request);
+    return &disk->reserve_used[client_key_slot(disk->reserve_clients, BROKER_RESERVE_SLOTS, key)];
 }
 
 void broker_reserve_charge(struct broker *broker, const struct sti_request *request, uint64_t bytes)
@@ -615,7 +633,7 @@ int broker_reserve_check(struct broker *broker, const struct sti_request *reques
                          uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct broker_disk *disk = low_state_topic_disk(broker);
-    char owner[CLIENT_NAME_SIZE];
+    char client[CLIENT_NAME_SIZE];
 
     if (disk == NULL || request == &broker_internal_request) {
         return STI_OK;
@@ -627,12 +645,12 @@ int broker_reserve_check(struct broker *broker, const struct sti_request *reques
         return STI_OK;
     }
 
-    client_name_of(request, owner);
+    client_name_of(request, client);
     *retry_after_ms = RESERVE_RETRY_MS;
     return sti_err_set(err, STI_E_THROTTLED,
                        "the disk of storage %.40s is full, and %.60s has used its share of "
                        "broker.disk_refuse_bytes: free some space",
-                       disk->storage.name, owner);
+                       disk->storage.name, client);
 }
 
 /* Reword a DISK_FULL error of storage. If enough bytes are free, the cause is something else, such

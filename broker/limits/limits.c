@@ -59,7 +59,10 @@ static int bind_auth(struct broker *broker, struct sti_err *err)
                         &broker->limits->auth, err);
 
     broker->limits->has_auth = rc == STI_OK;
-    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "broker.auth = \"%s\"", wanted);
+    if (rc != STI_OK) {
+        return sti_err_wrap(err, rc, "broker.auth = \"%s\"", wanted);
+    }
+    return STI_OK;
 }
 
 static uint64_t fetch_partitions_max(const struct broker *broker)

@@ -33,7 +33,7 @@ struct broker_budget {
 
 /* What one request has taken from a budget. */
 struct broker_reservation {
-    uint64_t amount, connection, client_key; /* owner: client_key_of */
+    uint64_t amount, connection, client_key; /* the key is from client_key_of */
     struct pool_account *account;
     bool has_ref; /* false: `account` is borrowed from the budget */
 };
@@ -102,10 +102,10 @@ int broker_authorize_action(struct broker *broker, const struct sti_request *req
 /* broker_authorize_action for a topic, or for the cluster if `topic` is "". */
 int broker_authorize(struct broker *broker, const struct sti_request *request, int operation,
                      const char *topic, struct sti_err *err);
-/* broker_authorize_action for the topic of a row, which may have an ID and no name. Rules name
+/* broker_authorize_action for the topic of an entry, which may have an ID and no name. Rules name
  * topics, so the name is looked up first. A refusal does not reveal it.
- * @param name    in: the name in the row. Out: the name of the topic, possibly in `buffer`
- * @return as broker_authorize_action; STI_E_UNKNOWN_TOPIC if the row has only an unknown ID */
+ * @param name    in: the name in the entry. Out: the name of the topic, possibly in `buffer`
+ * @return as broker_authorize_action; STI_E_UNKNOWN_TOPIC if the entry has only an unknown ID */
 int broker_authorize_partition(struct broker *broker, const struct sti_request *request,
                                int operation, const char *action, const char **name,
                                const uint8_t id[16], char buffer[STI_TOPIC_NAME_MAX + 1],

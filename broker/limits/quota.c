@@ -105,22 +105,34 @@ struct stored_key {
 static int compare_stored(const void *a, const void *b)
 {
     const struct stored_key *key = a;
-    const struct quota_stored *row = b;
-    return key->by != row->by ? (int)key->by - (int)row->by : strcmp(key->name, row->name);
+    const struct quota_stored *stored = b;
+    if (key->by != stored->by) {
+        return (int)key->by - (int)stored->by;
+    }
+    return strcmp(key->name, stored->name);
 }
 
 /* Overwrite the rates that are stored for a name. @return false if it has no stored rule */
 static bool stored_apply(const struct quota_rules *rules, enum quota_by by, const char *name,
                          double rate[QUOTA_KINDS])
 {
-    const struct quota_stored *row =
-        rules->stored_count == 0 ? NULL
-                                 : bsearch(&(struct stored_key){by, name}, rules->stored,
-                                           rules->stored_count, sizeof *row, compare_stored);
-    for (int k = 0; row != NULL && k < QUOTA_KINDS; k++) {
-        rate[k] = row->rate[k] > 0 ? MIN(row->rate[k], (double)RATE_MAX) : rate[k];
+    if (rules->stored_count == 0) {
+        return false;
     }
-    return row != NULL;
+
+    const struct stored_key key = {by, name};
+    const struct quota_stored *stored =
+        bsearch(&key, rules->stored, rules->stored_count, sizeof *stored, compare_stored);
+    if (stored == NULL) {
+        return false;
+    }
+
+    for (int k = 0; k < QUOTA_KINDS; k++) {
+        if (stored->rate[k] > 0) {
+            rate[k] = MIN(stored->rate[k], (double)RATE_MAX);
+        }
+    }
+    return true;
 }
 
 /* Find the rates of a name. @return false if no rule applies to it */
@@ -308,9 +320,10 @@ static bool bucket_lock(struct quota *q, const struct sti_request *request, enum
     }
 
     char buffer[STI_PRINCIPAL_MAX + 1];
-    const char *principal = request == NULL || request->principal == NULL
-                                ? NULL
-                                : principal_without_subject(request->principal, buffer);
+    const char *principal = NULL;
+    if (request != NULL && request->principal != NULL) {
+        principal = principal_without_subject(request->principal, buffer);
+    }
 
     const char *name = by == QUOTA_CLIENT_ID && request != NULL ? request->client_id : principal;
     if (name == NULL) {
@@ -318,14 +331,15 @@ static bool bucket_lock(struct quota *q, const struct sti_request *request, enum
     }
 
     size_t len = strlen(name);
-    uint64_t owner = HASH64_INIT;
+    uint64_t seed = HASH64_INIT;
 
     if (by == QUOTA_CLIENT_ID && principal != NULL) {
-        owner = hash64_text(owner, principal); /* nobody can use up another's bucket */
+        seed = hash64_text(seed, principal); /* nobody can use up another's bucket */
     }
 
     /* The shard decides which client is evicted, so it is the same in every run. */
-    uint64_t shard = hash64_bytes(owner, name, len), hash = siphash_slot(owner, name, len);
+    uint64_t shard = hash64_bytes(seed, name, len);
+    uint64_t hash = siphash_slot(seed, name, len);
     b->shard = &q->shards[by][(shard ^ shard >> 32) % QUOTA_SHARDS];
     b->now_ns = now_us * 1000u;
 
@@ -499,14 +513,19 @@ void quota_timer_start(struct quota_timer *timer, struct quota *q,
                        const struct sti_request *request)
 {
     timer->quota = NULL;
-    if (quota_active(q, QUOTA_TIME) && request != NULL && request->principal != NULL &&
-        request->principal[0] != '\0') {
-        (void)snprintf(timer->principal, sizeof timer->principal, "%s", request->principal);
-        (void)snprintf(timer->client_id, sizeof timer->client_id, "%s",
-                       request->client_id != NULL ? request->client_id : "");
-        timer->quota = q;
-        timer->began_us = sti_now_us(q->host);
+    if (!quota_active(q, QUOTA_TIME)) {
+        return;
     }
+    if (request == NULL || request->principal == NULL || request->principal[0] == '\0') {
+        return;
+    }
+
+    /* The names are copied, because the request may be freed before the timer stops. */
+    (void)snprintf(timer->principal, sizeof timer->principal, "%s", request->principal);
+    (void)snprintf(timer->client_id, sizeof timer->client_id, "%s",
+                   request->client_id != NULL ? request->client_id : "");
+    timer->quota = q;
+    timer->began_us = sti_now_us(q->host);
 }
 
 void quota_timer_stop(const struct quota_timer *timer)
@@ -528,10 +547,15 @@ uint64_t quota_left(struct quota *q, const struct sti_request *request, enum quo
 
     for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
         if (bucket_lock(q, request, kind, by, now_us, &b)) {
-            uint64_t full = b.entity->full_ns[kind], now = b.now_ns;
-            uint64_t left_ns = bucket_empty(&b, kind) ? 0
-                               : full <= now          ? b.window_ns
-                                                      : now + b.window_ns - full;
+            /* A bucket stores the time at which it is full again, and not its content. */
+            uint64_t full_ns = b.entity->full_ns[kind];
+            uint64_t left_ns = b.window_ns;
+            if (bucket_empty(&b, kind)) {
+                left_ns = 0;
+            } else if (full_ns > b.now_ns) {
+                left_ns -= full_ns - b.now_ns;
+            }
+
             double left = (double)left_ns * amount_per_s(&b, kind) / NS_PER_S;
             smallest = MIN(smallest, (uint64_t)left);
             pthread_mutex_unlock(&b.shard->mu);
@@ -624,7 +648,9 @@ static void rules_replace(struct quota *q, struct quota_rules next)
         for (size_t i = 0; i < rules->rows.count; i++) {
             const struct quota_rule *rule = rules->rows.rows[i];
             enum quota_by by = rule->client_id != NULL ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
-            active[k] |= rule->rate[k] == 0 ? 0 : 1u << by;
+            if (rule->rate[k] != 0) {
+                active[k] |= 1u << by;
+            }
         }
 
         for (size_t i = 0; i < rules->stored_count; i++) {

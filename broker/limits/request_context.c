@@ -47,6 +47,23 @@ int broker_request_check_alive(const struct broker *broker, const struct sti_req
     return broker_request_status_at(request, sti_now_us(broker->host));
 }
 
+/* Check the quota of time, and take one from that of requests. False if either refuses. */
+static bool take_quotas(struct quota *q, const struct sti_request *request, uint64_t now_us,
+                        struct quota_refusal *refusal)
+{
+    /* A transport that delays gets the throttle time from broker_charge_time. Its retries would
+     * take time too, and so might never end. */
+    bool checks_time = quota_active(q, QUOTA_TIME) && !sti_request_delays(request);
+    if (checks_time && !quota_take(q, request, QUOTA_TIME, 0, now_us, refusal)) {
+        return false;
+    }
+
+    if (!quota_active(q, QUOTA_REQUESTS)) {
+        return true;
+    }
+    return quota_take(q, request, QUOTA_REQUESTS, 1, now_us, refusal);
+}
+
 int broker_request_enter(struct broker *broker, const struct sti_request *request, uint64_t now_us,
                          uint32_t *retry_after_ms, struct sti_err *err)
 {
@@ -67,24 +84,19 @@ int broker_request_enter(struct broker *broker, const struct sti_request *reques
             "the deadline had passed before the request was started; it had no effect");
     }
 
-    struct quota *q = &broker->limits->quota;
-
-    /* A transport that delays gets the throttle time from broker_charge_time. Its retries would
-     * take time too, and so might never end. */
-    bool checks_time = quota_active(q, QUOTA_TIME) && !sti_request_delays(request);
-    if (request != &broker_internal_request &&
-        ((checks_time && !quota_take(q, request, QUOTA_TIME, 0, now_us, &refusal)) ||
-         (quota_active(q, QUOTA_REQUESTS) &&
-          !quota_take(q, request, QUOTA_REQUESTS, 1, now_us, &refusal)))) {
-        if (refusal.kind == QUOTA_TIME && !sti_request_delays(request)) {
-            refusal.retry_after_ms += RETRY_MARGIN_MS;
-        }
-        *retry_after_ms = refusal.retry_after_ms;
-        broker_retry_after(request, refusal.retry_after_ms);
-        return broker_quota_refused(request, &refusal, err);
+    if (request == &broker_internal_request) {
+        return STI_OK;
+    }
+    if (take_quotas(&broker->limits->quota, request, now_us, &refusal)) {
+        return STI_OK;
     }
 
-    return STI_OK;
+    if (refusal.kind == QUOTA_TIME && !sti_request_delays(request)) {
+        refusal.retry_after_ms += RETRY_MARGIN_MS;
+    }
+    *retry_after_ms = refusal.retry_after_ms;
+    broker_retry_after(request, refusal.retry_after_ms);
+    return broker_quota_refused(request, &refusal, err);
 }
 
 bool broker_limits_time(void *self)
@@ -110,9 +122,11 @@ int broker_quota_refused(const struct sti_request *request, const struct quota_r
 {
     const char *what = quota_kind_name(refusal->kind);
     const char *by = refusal->by == QUOTA_CLIENT_ID ? "client id" : "principal";
-    const char *name = request == NULL                  ? ""
-                       : refusal->by == QUOTA_CLIENT_ID ? or_empty(request->client_id)
-                                                        : or_empty(request->principal);
+    const char *name = "";
+    if (request != NULL) {
+        name = or_empty(refusal->by == QUOTA_CLIENT_ID ? request->client_id : request->principal);
+    }
+
     int rc = sti_err_set(err, STI_E_THROTTLED, "%s \"%.60s\" is over its quota of %s = %.15g", by,
                          name, what, refusal->rate);
 
@@ -122,31 +136,44 @@ int broker_quota_refused(const struct sti_request *request, const struct quota_r
     return rc;
 }
 
+static const char *topic_event_name(int operation)
+{
+    switch (operation) {
+    case STI_OP_CREATE:
+        return "topic_created";
+    case STI_OP_ALTER:
+        return "topic_altered";
+    default:
+        return "topic_deleted";
+    }
+}
+
 void broker_audit_topic_change(struct broker *broker, const struct sti_topic_change *call,
                                int operation, int status, const struct sti_err *err)
 {
     const struct sti_request *request = call->request;
-    const char *event = operation == STI_OP_CREATE  ? "topic_created"
-                        : operation == STI_OP_ALTER ? "topic_altered"
-                                                    : "topic_deleted";
-
     if ((call->flags & STI_TOPIC_VALIDATE_ONLY) != 0 || request == NULL) {
         return;
     }
 
-    bool done = status == STI_OK;
-    if (done) {
-        broker_audit_done(broker, request, operation,
-                          call->name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC,
-                          call->name);
+    int level = STI_LOG_INFO;
+    const char *event;
+    const char *message;
+    if (status == STI_OK) {
+        int resource = call->name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC;
+        broker_audit_done(broker, request, operation, resource, call->name);
+
+        /* Every change is logged. Refusals, which any client can cause, have a rate limit. */
+        level |= STI_LOG_EVERY;
+        event = topic_event_name(operation);
+        message = "changed a topic";
+    } else {
+        event = "topic_change_refused";
+        message = err == NULL ? sti_status_text(status) : err->msg;
     }
 
-    sti_log(broker->host, done ? STI_LOG_INFO | STI_LOG_EVERY : STI_LOG_INFO,
-            done ? event : "topic_change_refused",
-            done          ? "changed a topic"
-            : err == NULL ? sti_status_text(status)
-                          : err->msg,
-            STI_F_STR("topic", call->name), STI_F_STR("operation", sti_operation_name(operation)),
+    sti_log(broker->host, level, event, message, STI_F_STR("topic", call->name),
+            STI_F_STR("operation", sti_operation_name(operation)),
             STI_F_STR("code", sti_status_name(status)), STI_F_STR("principal", request->principal),
             STI_F_STR("client_id", request->client_id), STI_F_STR("peer", request->peer),
             STI_F_STR("listener", request->listener), STI_F_STR("trace_id", request->trace_id));

@@ -14,27 +14,45 @@ static bool name_matches(const struct sti_acl_filter *filter, const struct sti_a
 {
     size_t len = strlen(acl->name);
     bool prefix = len > 1 && acl->name[len - 1] == '*';
-    if ((filter->match == STI_MATCH_LITERAL && prefix) ||
-        (filter->match == STI_MATCH_PREFIX && !prefix)) {
+    if (filter->match == STI_MATCH_LITERAL && prefix) {
+        return false;
+    }
+    if (filter->match == STI_MATCH_PREFIX && !prefix) {
         return false;
     }
     if (filter->name == NULL || acl->resource == STI_RESOURCE_CLUSTER) {
         return true;
     }
 
+    /* Compare without the star. A single star is a literal name, as in Kafka, but covers all. */
     bool covering = filter->match == STI_MATCH_COVERING;
-    len -= prefix || (covering && strcmp(acl->name, "*") == 0);
-    return strncmp(filter->name, acl->name, len) == 0 &&
-           (filter->name[len] == '\0' || (covering && acl->name[len] == '*'));
+    if (prefix || (covering && strcmp(acl->name, "*") == 0)) {
+        len--;
+    }
+    if (strncmp(filter->name, acl->name, len) != 0) {
+        return false;
+    }
+
+    return filter->name[len] == '\0' || (covering && acl->name[len] == '*');
 }
 
 static bool matches(const struct sti_acl_filter *filter, const struct sti_acl *acl)
 {
-    return (uint32_t)acl->resource < 32 && (filter->resources >> acl->resource & 1u) != 0 &&
-           (acl->deny ? filter->deny : filter->allow) &&
-           (filter->operation == 0 || filter->operation == acl->operation) &&
-           (filter->principal == NULL || strcmp(filter->principal, acl->principal) == 0) &&
-           name_matches(filter, acl);
+    bool wants_resource =
+        (uint32_t)acl->resource < 32 && (filter->resources >> acl->resource & 1u) != 0;
+    bool wants_effect = acl->deny ? filter->deny : filter->allow;
+    if (!wants_resource || !wants_effect) {
+        return false;
+    }
+
+    /* A field that is not set matches everything. */
+    if (filter->operation != 0 && filter->operation != acl->operation) {
+        return false;
+    }
+    if (filter->principal != NULL && strcmp(filter->principal, acl->principal) != 0) {
+        return false;
+    }
+    return name_matches(filter, acl);
 }
 
 /* Keep a copy of a rule, in one block with its strings. */
@@ -47,7 +65,8 @@ static void found_add(struct broker_found *found, const struct sti_acl *acl)
     }
 
     struct sti_acl *copy = xmalloc(sizeof *copy + strlen(acl->principal) + strlen(acl->name) + 2);
-    char *principal = (char *)(copy + 1), *name = stpcpy(principal, acl->principal) + 1;
+    char *principal = (char *)(copy + 1);
+    char *name = stpcpy(principal, acl->principal) + 1;
     memcpy(name, acl->name, strlen(acl->name) + 1);
     *copy =
         (struct sti_acl){sizeof *copy, acl->resource, principal, name, acl->operation, acl->deny};

@@ -152,15 +152,21 @@ static struct sti_login **find_next(struct broker_logins *logins, int *turn, uin
         }
 
         double weight = by_age ? 0 : weight_of(logins, *at);
-        if ((count < lowest || weight <= lightest) &&
-            (early_us == BROKER_NEVER || early_due_us(logins, *at) <= early_us)) {
+        bool is_better = count < lowest || weight <= lightest;
+        if (!is_better) {
+            continue;
+        }
+
+        if (early_us == BROKER_NEVER || early_due_us(logins, *at) <= early_us) {
             found = at;
             lowest = count;
             lightest = weight;
         }
     }
 
-    *turn = (*turn + (found != NULL)) % (BROKER_LOGIN_KEYS + 1);
+    if (found != NULL) {
+        *turn = (*turn + 1) % (BROKER_LOGIN_KEYS + 1);
+    }
     return found;
 }
 
@@ -228,9 +234,10 @@ static int check(struct broker *broker, struct sti_login *call)
         return STI_E_UNAUTHENTICATED;
     }
 
-    return call->exchange == NULL
-               ? auth->login(self, call->credentials, &call->token, &call->err)
-               : auth->exchange(self, call->credentials, call->exchange, &call->token, &call->err);
+    if (call->exchange == NULL) {
+        return auth->login(self, call->credentials, &call->token, &call->err);
+    }
+    return auth->exchange(self, call->credentials, call->exchange, &call->token, &call->err);
 }
 
 static void digest_of(const struct broker_logins *logins, struct sti_login *call, uint64_t out[2])
@@ -264,9 +271,10 @@ static void run_turn(struct broker *broker)
 
     pthread_mutex_lock(&logins->mu);
     decay(logins, began_us);
-    struct sti_login *call = began_us < logins->resume_us
-                                 ? NULL
-                                 : dequeue(logins, find_next(logins, &logins->turn, BROKER_NEVER));
+    struct sti_login *call = NULL;
+    if (began_us >= logins->resume_us) {
+        call = dequeue(logins, find_next(logins, &logins->turn, BROKER_NEVER));
+    }
     pthread_mutex_unlock(&logins->mu);
 
     if (call == NULL) {
@@ -318,7 +326,10 @@ static uint64_t early_due_us(struct broker_logins *logins, struct sti_login *cal
     }
 
     const uint64_t *resume_us = pause_of(logins, call, &pause_us);
-    return is_first_step(call) ? 0 : resume_us == NULL ? BROKER_NEVER : *resume_us;
+    if (is_first_step(call)) {
+        return 0; /* it is no guess, so no pause applies */
+    }
+    return resume_us == NULL ? BROKER_NEVER : *resume_us;
 }
 
 /* Only the periodic task changes the known users, so it reads them without the lock.

@@ -161,12 +161,14 @@ static int quota_change(const struct catalog_image *image, const struct sti_acce
         }
     }
 
+    /* A negative rate (STI_QUOTA_KEEP) keeps the stored one. */
     int64_t produce = (given->produce_bytes_per_s < 0 ? &old : given)->produce_bytes_per_s;
     int64_t fetch = (given->fetch_bytes_per_s < 0 ? &old : given)->fetch_bytes_per_s;
     double percent = (given->request_percentage < 0 ? &old : given)->request_percentage;
     double mutations =
         (given->controller_mutation_rate < 0 ? &old : given)->controller_mutation_rate;
 
+    /* An entry without any rate is removed. */
     bool stays = produce > 0 || fetch > 0 || percent > 0 || mutations > 0;
     if (stays && old.name == NULL && count >= QUOTAS_MAX) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "at most %d quotas can be stored",
@@ -180,6 +182,8 @@ static int quota_change(const struct catalog_image *image, const struct sti_acce
     if (stays) {
         len += (size_t)snprintf(entry + len, sizeof entry - len, "%" PRId64 "\t%" PRId64, produce,
                                 fetch);
+
+        /* Without these two fields, older versions can still read the entry. */
         if (percent > 0 || mutations > 0) {
             (void)snprintf(entry + len, sizeof entry - len, "\t%.17g\t%.17g", percent, mutations);
         }

@@ -23,7 +23,7 @@ enum { RETRY_US = 1000000 };
 /* What the broker keeps in the `state` of a call. */
 struct access_state {
     struct sti_access *next; /* in the queue */
-    uint64_t owner;          /* client_key_of */
+    uint64_t client_key;     /* client_key_of */
 };
 
 static struct access_state *state_of(struct sti_access *call)
@@ -169,7 +169,7 @@ static void queue_append(struct broker_users *users, struct sti_access *call)
     users->tail = call;
 }
 
-/* Take the first call, and move the other calls of its owner to the back. @locks users->mu held */
+/* Take the first call, and move the other calls of its client to the back. @locks users->mu held */
 static struct sti_access *queue_take(struct broker_users *users)
 {
     struct sti_access *first = users->head, *own = NULL, **own_end = &own, *next;
@@ -177,7 +177,7 @@ static struct sti_access *queue_take(struct broker_users *users)
     users->head = NULL;
     for (struct sti_access *call = state_of(first)->next; call != NULL; call = next) {
         next = state_of(call)->next;
-        if (state_of(call)->owner == state_of(first)->owner) {
+        if (state_of(call)->client_key == state_of(first)->client_key) {
             *own_end = call;
             own_end = &state_of(call)->next;
         } else {
@@ -201,7 +201,7 @@ static int enqueue(struct broker *broker, struct sti_access *call, uint64_t dela
 {
     struct broker_users *users = broker->users;
 
-    state_of(call)->owner = client_key_of(call->request);
+    state_of(call)->client_key = client_key_of(call->request);
 
     pthread_mutex_lock(&users->mu);
     bool stopped = users->stopped;
@@ -265,7 +265,7 @@ static void on_committed(struct broker_proposal *commit, int status, const struc
                 status == STI_E_STALE_EPOCH || (bootstrap && call->status == STI_OK));
 }
 
-/* Check a command, and collect its change or its rows. */
+/* Check a command, and collect its change or its results. */
 static int current_check(struct broker *broker, struct sti_access *call,
                          struct sti_auth_change *change)
 {
@@ -277,6 +277,7 @@ static int current_check(struct broker *broker, struct sti_access *call,
     command->struct_size = sizeof *command;
     command->flags &= ~(STI_ACCESS_NEW_ENTRIES | STI_ACCESS_KAFKA_RULES);
 
+    /* The plugin may write only entries that all nodes can read. */
     if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
         command->flags |= STI_ACCESS_NEW_ENTRIES;
     }
@@ -284,12 +285,16 @@ static int current_check(struct broker *broker, struct sti_access *call,
         command->flags |= STI_ACCESS_KAFKA_RULES;
     }
 
-    int rc = is_about_quotas(command->operation)
-                 ? broker_quotas_run(image, command, change, &call->err)
-             : has_filters(command->operation)
-                 ? broker_filters_run(broker, change, &call->err)
-                 : broker_managed_auth(broker)->manage(broker->limits->auth.self, command, change,
-                                                       &call->err);
+    int rc;
+    if (is_about_quotas(command->operation)) {
+        rc = broker_quotas_run(image, command, change, &call->err);
+    } else if (has_filters(command->operation)) {
+        rc = broker_filters_run(broker, change, &call->err);
+    } else {
+        const struct sti_auth *auth = broker_managed_auth(broker);
+        rc = auth->manage(broker->limits->auth.self, command, change, &call->err);
+    }
+
     if (rc == STI_E_UNSUPPORTED && catalog_level_is_pending(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
         rc = catalog_level_require(image, CATALOG_LEVEL_KAFKA_ACCESS,
                                    "stored quotas and Kafka's credentials and rules", &call->err);
@@ -316,13 +321,17 @@ static void current_run(struct broker *broker, struct sti_access *call)
         strings_free(&change.remove);
     }
 
-    if (change.add.count + change.remove.count > 0 || change.no_memory || rc == STI_E_NOT_FOUND ||
-        rc == STI_E_ALREADY_EXISTS ||
-        (rc == STI_OK && call->command->operation == STI_ACCESS_REMOVE_FOUND_ACLS)) {
-        uint8_t *command =
-            change.no_memory
-                ? NULL
-                : catalog_encode_access(change.out.version, &change.remove, &change.add, &len);
+    /* This node's entries may be out of date. So a result that depends on them is proposed even
+     * without a change: the commit fails if their version is not the latest. */
+    bool has_change = change.add.count + change.remove.count > 0 || change.no_memory;
+    bool removes_found = rc == STI_OK && call->command->operation == STI_ACCESS_REMOVE_FOUND_ACLS;
+    bool may_be_stale = rc == STI_E_NOT_FOUND || rc == STI_E_ALREADY_EXISTS || removes_found;
+    if (has_change || may_be_stale) {
+        uint8_t *command = NULL; /* broker_propose reports this as a lack of memory */
+        if (!change.no_memory) {
+            command = catalog_encode_access(change.out.version, &change.remove, &change.add, &len);
+        }
+
         /* Revoking permissions must also work on a full disk. */
         broker_propose(broker, &broker->users->proposal,
                        change.remove.count > 0 ? STI_PROPOSAL_FREES_SPACE : 0, command, len);
@@ -375,13 +384,18 @@ static int command_check(struct broker *broker, const struct sti_access_command 
                            broker->limits->auth.name);
     }
 
-    uint32_t count = has_rules(operation)     ? command->acl_count
-                     : has_filters(operation) ? command->filter_count
-                                              : 1;
-    return count > 0 && count <= STI_ACLS_MAX
-               ? STI_OK
-               : sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                             "a request must have 1 to %u rules, not %u", STI_ACLS_MAX, count);
+    uint32_t count = 1;
+    if (has_rules(operation)) {
+        count = command->acl_count;
+    } else if (has_filters(operation)) {
+        count = command->filter_count;
+    }
+    if (count == 0 || count > STI_ACLS_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a request must have 1 to %u rules, not %u",
+                           STI_ACLS_MAX, count);
+    }
+
+    return STI_OK;
 }
 
 int broker_access(void *self, struct sti_access *call, struct sti_err *err)
@@ -390,14 +404,22 @@ int broker_access(void *self, struct sti_access *call, struct sti_err *err)
     uint32_t retry_after_ms;
 
     int rc = command_check(broker, call->command, err);
-    if (rc == STI_OK) {
-        rc = broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms,
-                                  err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    if (rc == STI_OK) {
-        rc = authorize_or_audit(broker, call, false, err);
+
+    rc =
+        broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc == STI_OK ? enqueue(broker, call, 0, err) : rc;
+
+    rc = authorize_or_audit(broker, call, /*done=*/false, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return enqueue(broker, call, 0, err);
 }
 
 int broker_offer(void *self, uint32_t offers, struct sti_err *err)
@@ -410,9 +432,13 @@ int broker_offer(void *self, uint32_t offers, struct sti_err *err)
     }
 
     broker->users->offers |= offers;
-    return --broker->users->transports > 0 || auth == NULL
-               ? STI_OK
-               : auth->reachable(broker->limits->auth.self, broker->users->offers, err);
+    broker->users->transports--;
+
+    /* Only the last transport completes the list of offers. */
+    if (broker->users->transports > 0 || auth == NULL) {
+        return STI_OK;
+    }
+    return auth->reachable(broker->limits->auth.self, broker->users->offers, err);
 }
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
