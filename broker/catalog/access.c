@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "broker/catalog/internal.h"
+#include "lib/base/xalloc.h"
 
 static const struct catalog_entries none;
 
@@ -31,14 +32,11 @@ static void remove_prefix(const struct catalog_entries *access, const char *pref
     }
 }
 
-bool catalog_access_change(struct catalog_image *image, uint64_t version,
+void catalog_access_change(struct catalog_image *image, uint64_t version,
                            Streamit__Internal__ChangeAccess *c)
 {
     const struct catalog_entries *previous = image->access == NULL ? &none : image->access;
-    const char **all = calloc(c->n_add + previous->count + 1, sizeof *all);
-    if (all == NULL) {
-        return false;
-    }
+    const char **all = xcalloc(c->n_add + previous->count, sizeof *all);
 
     const char **old = all + c->n_add; /* the merged output never overtakes these */
     uint32_t count = 0;
@@ -61,9 +59,8 @@ bool catalog_access_change(struct catalog_image *image, uint64_t version,
         }
     }
 
-    bool ok = catalog_image_strings(image, &image->access, version, all, count);
+    catalog_image_strings(image, &image->access, version, all, count);
     free((void *)all);
-    return ok;
 }
 
 int catalog_apply_access(struct catalog_image *next, Streamit__Internal__ChangeAccess *c,
@@ -73,7 +70,8 @@ int catalog_apply_access(struct catalog_image *next, Streamit__Internal__ChangeA
         return sti_err_set(err, STI_E_STALE_EPOCH, "users or rules were changed meanwhile");
     }
 
-    return c->n_add + c->n_remove == 0 || catalog_access_change(next, next->index, c)
-               ? STI_OK
-               : catalog_no_memory(err);
+    if (c->n_add + c->n_remove > 0) {
+        catalog_access_change(next, next->index, c);
+    }
+    return STI_OK;
 }

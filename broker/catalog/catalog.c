@@ -4,6 +4,7 @@
 #include <sys/param.h>
 
 #include "broker/catalog/internal.h"
+#include "lib/base/xalloc.h"
 
 /* Version 1 was never released. The message is short, because the path of the file precedes it. */
 #define OLD_FORMAT                                                                                 \
@@ -38,17 +39,14 @@ static void draft_elect(const struct catalog_image *image, struct catalog_topic 
 }
 
 /* Give a draft its own array of settings, and apply `changes` to it. Returns the array, which the
- * caller frees, or NULL if out of memory. */
+ * caller frees. */
 static struct catalog_setting *draft_settings(struct catalog_topic *draft,
                                               Streamit__Internal__Setting *const *changes,
                                               size_t count)
 {
-    struct catalog_setting *all = calloc(draft->setting_count + count + 1, sizeof *all);
+    struct catalog_setting *all = xcalloc(draft->setting_count + count, sizeof *all);
     uint32_t have = draft->setting_count;
 
-    if (all == NULL) {
-        return NULL;
-    }
     if (have > 0) {
         memcpy(all, draft->settings, have * sizeof *all);
     }
@@ -72,7 +70,7 @@ static struct catalog_setting *draft_settings(struct catalog_topic *draft,
     return all;
 }
 
-/* ---- commands: each returns its verdict, or STI_E_NO_MEMORY, which is fatal ----------------- */
+/* ---- commands: each returns its verdict ----------------------------------------------------- */
 
 /* True if the ID belongs to an existing topic or to a recently deleted one. */
 static bool id_is_used(const struct catalog_image *image, const uint8_t id[16])
@@ -130,26 +128,32 @@ static int topic_add(struct catalog_image *next, const Streamit__Internal__Creat
     struct catalog_partition *partitions =
         catalog_draft_partitions(&draft, c->partitions, c->replicas, next->index);
     struct catalog_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
-    bool ok = partitions != NULL && settings != NULL;
 
-    int rc = ok ? catalog_check_tiering(next, &draft, err) : STI_OK;
-    if (ok && rc == STI_OK) {
-        rc = catalog_check_restore(next, c->sources, c->taken, err);
+    int rc = catalog_check_tiering(next, &draft, err);
+    if (rc != STI_OK) {
+        goto done;
+    }
+    rc = catalog_check_restore(next, c->sources, c->taken, err);
+    if (rc != STI_OK) {
+        goto done;
     }
 
-    if (ok && rc == STI_OK && (ok = catalog_draft_remotes(next, &draft, 0, &remotes))) {
-        for (size_t i = 0; remotes != NULL && i < c->n_remotes; i++) {
-            remotes[i] = catalog_remote_of(c->remotes[i]);
-            partitions[i].leader_epoch = remotes[i].epoch;
-        }
-        draft_elect(next, &draft, 0);
-        ok = catalog_image_put(next, NULL, &draft);
+    /* A restored topic continues its remote logs, so its leader epochs must not start again at
+     * 0. */
+    catalog_draft_remotes(next, &draft, 0, &remotes);
+    for (size_t i = 0; i < c->n_remotes && remotes != NULL; i++) {
+        remotes[i] = catalog_remote_of(c->remotes[i]);
+        partitions[i].leader_epoch = remotes[i].epoch;
     }
 
+    draft_elect(next, &draft, 0);
+    catalog_image_put(next, NULL, &draft);
+
+done:
     free(partitions);
     free(settings);
     free(remotes);
-    return ok ? rc : catalog_no_memory(err);
+    return rc;
 }
 
 static int apply_create(struct catalog_image *next, const Streamit__Internal__CreateTopic *c,
@@ -214,7 +218,7 @@ static void draft_reapply_rules(const struct catalog_image *image,
 }
 
 /* Alter a topic, and add `more` partitions. An empty command only applies new cluster defaults.
- * @return STI_OK, STI_E_NO_MEMORY, or an error of catalog_check_tiering */
+ * @return STI_OK, or an error of catalog_check_tiering */
 static int topic_alter(struct catalog_image *next, const struct catalog_topic *topic,
                        const Streamit__Internal__AlterTopic *c, int32_t more, struct sti_err *err)
 {
@@ -226,20 +230,19 @@ static int topic_alter(struct catalog_image *next, const struct catalog_topic *t
     struct catalog_partition *partitions =
         catalog_draft_partitions(&draft, more, c->replicas, next->index);
     struct catalog_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
-    bool ok = partitions != NULL && settings != NULL;
 
-    int rc = ok ? catalog_check_tiering(next, &draft, err) : STI_OK;
-    if (ok && rc == STI_OK) {
+    int rc = catalog_check_tiering(next, &draft, err);
+    if (rc == STI_OK) {
         draft_elect(next, &draft, topic->partition_count);
         draft_reapply_rules(next, topic, &draft);
-        ok = catalog_draft_remotes(next, &draft, topic->partition_count, &remotes) &&
-             catalog_image_put(next, topic, &draft);
+        catalog_draft_remotes(next, &draft, topic->partition_count, &remotes);
+        catalog_image_put(next, topic, &draft);
     }
 
     free(partitions);
     free(settings);
     free(remotes);
-    return ok ? rc : catalog_no_memory(err);
+    return rc;
 }
 
 /* Check that the settings from which a command was computed have not changed. `topic` may be
@@ -298,8 +301,8 @@ static int apply_alter(struct catalog_image *next, const Streamit__Internal__Alt
     return rc != STI_OK ? rc : topic_alter(next, topic, c, more, err);
 }
 
-/* Change the cluster's default settings. Returns false if out of memory. */
-static bool defaults_alter(struct catalog_image *next, Streamit__Internal__Setting *const *changes,
+/* Change the cluster's default settings. */
+static void defaults_alter(struct catalog_image *next, Streamit__Internal__Setting *const *changes,
                            size_t count)
 {
     struct catalog_topic draft = {.name = ""};
@@ -308,9 +311,8 @@ static bool defaults_alter(struct catalog_image *next, Streamit__Internal__Setti
     }
 
     struct catalog_setting *settings = draft_settings(&draft, changes, count);
-    bool ok = settings != NULL && catalog_image_defaults(next, &draft);
+    catalog_image_defaults(next, &draft);
     free(settings);
-    return ok;
 }
 
 static int apply_defaults(const struct catalog_image *image, struct catalog_image *next,
@@ -325,11 +327,13 @@ static int apply_defaults(const struct catalog_image *image, struct catalog_imag
         return rc;
     }
 
-    bool ok = defaults_alter(next, c->settings, c->n_settings);
-    while (ok && (topic = catalog_next(image, &at)) != NULL) {
-        ok = topic_alter(next, topic, &none, 0, err) != STI_E_NO_MEMORY;
+    defaults_alter(next, c->settings, c->n_settings);
+
+    /* Every topic points to the defaults, and its elections may depend on them. */
+    while ((topic = catalog_next(image, &at)) != NULL) {
+        (void)topic_alter(next, topic, &none, 0, err);
     }
-    return ok ? STI_OK : catalog_no_memory(err);
+    return STI_OK;
 }
 
 static int apply_delete(struct catalog_image *next, const Streamit__Internal__DeleteTopic *c,
@@ -343,10 +347,11 @@ static int apply_delete(struct catalog_image *next, const Streamit__Internal__De
     struct catalog_topic draft = *topic;
     draft.deleted = next->index;
     draft.defaults = NULL; /* the defaults may be freed before the deleted topic is */
-    return catalog_remote_drop(next, &draft) && catalog_image_put(next, topic, NULL) &&
-                   catalog_image_add_deleted(next, &draft)
-               ? STI_OK
-               : catalog_no_memory(err);
+
+    catalog_remote_drop(next, &draft);
+    catalog_image_put(next, topic, NULL);
+    catalog_image_add_deleted(next, &draft);
+    return STI_OK;
 }
 
 static bool bump_change(void *ctx, const struct catalog_image *image, struct catalog_topic *topic,
@@ -361,19 +366,24 @@ static bool bump_change(void *ctx, const struct catalog_image *image, struct cat
     return false;
 }
 
-static int apply_epoch_bump(const struct catalog_image *image, struct catalog_image *next,
-                            Streamit__Internal__RaiseEpochs *c, struct sti_err *err)
+static void apply_epoch_bump(const struct catalog_image *image, struct catalog_image *next,
+                             Streamit__Internal__RaiseEpochs *c)
 {
-    bool ok = c->n_topic_ids > 0 || catalog_change_all(image, next, bump_change, c);
-    if (c->n_topic_ids == 0 && c->recovered_by > 0) {
-        next->recovered = catalog_level_finalized(image, CATALOG_LEVEL_COMPARE_LOGS);
+    /* A command that lists no topics is about all of them. */
+    if (c->n_topic_ids == 0) {
+        catalog_change_all(image, next, bump_change, c);
+        if (c->recovered_by > 0) {
+            next->recovered = catalog_level_finalized(image, CATALOG_LEVEL_COMPARE_LOGS);
+        }
+        return;
     }
 
-    for (size_t i = 0; ok && i < c->n_topic_ids; i++) {
+    for (size_t i = 0; i < c->n_topic_ids; i++) {
         const struct catalog_topic *topic = catalog_find_id_bytes(next, &c->topic_ids[i]);
-        ok = topic == NULL || catalog_change_topic(next, topic, -1, bump_change, c);
+        if (topic != NULL) {
+            catalog_change_topic(next, topic, -1, bump_change, c);
+        }
     }
-    return ok ? STI_OK : catalog_no_memory(err);
 }
 
 static int apply_producer_ids(struct catalog_image *next,
@@ -406,7 +416,8 @@ static int apply(const struct catalog_image *image, struct catalog_image *next,
     case STREAMIT__INTERNAL__COMMAND__COMMAND_DELETE_TOPIC:
         return apply_delete(next, c->delete_topic, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_RAISE_EPOCHS:
-        return apply_epoch_bump(image, next, c->raise_epochs, err);
+        apply_epoch_bump(image, next, c->raise_epochs);
+        return STI_OK;
     case STREAMIT__INTERNAL__COMMAND__COMMAND_TAKE_PRODUCER_IDS:
         return apply_producer_ids(next, c->take_producer_ids, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ISR:
@@ -428,7 +439,7 @@ static int apply(const struct catalog_image *image, struct catalog_image *next,
     case STREAMIT__INTERNAL__COMMAND__COMMAND_COMMIT_REMOTE:
         return catalog_apply_commit(next, c->commit_remote, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_STORE:
-        return catalog_apply_store(next, c->change_store, err);
+        return catalog_apply_store(next, c->change_store);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_ALTER_GROUP:
         return catalog_apply_group(next, c->alter_group, true, err);
     default: /* catalog_apply has rejected unknown commands */
@@ -495,8 +506,6 @@ int catalog_apply(const struct catalog_image *image, uint64_t index, const void 
     struct catalog_image *next = catalog_image_copy(image, index);
     if (c->version < CATALOG_LEVEL_FIRST) {
         rc = sti_err_set(err, STI_E_UNSUPPORTED, OLD_FORMAT);
-    } else if (next == NULL) {
-        rc = catalog_no_memory(err);
     } else if (c->version > next->level) { /* even if this node does not know the command */
         *verdict = sti_err_set(
             err, STI_E_UNSUPPORTED,
@@ -515,7 +524,7 @@ int catalog_apply(const struct catalog_image *image, uint64_t index, const void 
     } else {
         next->term = MAX(next->term, c->term);
         *verdict = apply(image, next, c, err);
-        rc = *verdict == STI_E_NO_MEMORY ? STI_E_NO_MEMORY : level_check(next->level, err);
+        rc = level_check(next->level, err);
     }
 
     streamit__internal__command__free_unpacked(c, NULL);
@@ -530,6 +539,11 @@ int catalog_apply(const struct catalog_image *image, uint64_t index, const void 
 
 /* ---- snapshots ------------------------------------------------------------------------------ */
 
+static int no_memory(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_NO_MEMORY, "cluster state: out of memory");
+}
+
 /* Write one part of a snapshot. Protobuf merges concatenated messages when it decodes them, so a
  * snapshot can be written in parts, with memory for one topic at a time. */
 static int piece_write(const Streamit__Internal__Snapshot *piece,
@@ -538,7 +552,7 @@ static int piece_write(const Streamit__Internal__Snapshot *piece,
     size_t len;
     uint8_t *data = catalog_pack(&piece->base, &len);
     if (data == NULL) {
-        return catalog_no_memory(err);
+        return no_memory(err);
     }
 
     int rc = sink->write(sink->ctx, data, len, err);
@@ -589,7 +603,7 @@ static int topic_write(const struct catalog_topic *topic, const struct sti_metad
         m.partitions[i]->replicas = (int32_t *)(uintptr_t)from->replicas;
     }
 
-    int rc = ok ? piece_write(&piece, sink, err) : catalog_no_memory(err);
+    int rc = ok ? piece_write(&piece, sink, err) : no_memory(err);
     free(m.settings);
     free(m.partitions);
     free(m.remotes);
@@ -605,7 +619,7 @@ static int node_write(const struct catalog_node *node, const struct sti_metadata
 
     piece.n_nodes = 1;
     piece.nodes = &row;
-    int rc = listeners != NULL ? piece_write(&piece, sink, err) : catalog_no_memory(err);
+    int rc = listeners != NULL ? piece_write(&piece, sink, err) : no_memory(err);
     free(listeners);
     return rc;
 }
@@ -629,7 +643,7 @@ static int group_write(const struct catalog_group *group, const struct sti_metad
     catalog_group_message(&all, &m);
     piece.n_groups = 1;
     piece.groups = &row;
-    int rc = m.settings != NULL ? piece_write(&piece, sink, err) : catalog_no_memory(err);
+    int rc = m.settings != NULL ? piece_write(&piece, sink, err) : no_memory(err);
     free(m.settings);
     return rc;
 }
@@ -666,7 +680,7 @@ int catalog_snapshot(const struct catalog_image *image, const struct sti_metadat
     head.n_defaults = image->defaults == NULL ? 0 : image->defaults->setting_count;
     head.defaults = catalog_settings_to_proto(
         head.n_defaults == 0 ? NULL : image->defaults->settings, head.n_defaults);
-    int rc = head.defaults != NULL ? piece_write(&head, sink, err) : catalog_no_memory(err);
+    int rc = head.defaults != NULL ? piece_write(&head, sink, err) : no_memory(err);
     free(head.defaults);
 
     for (uint32_t i = 0; rc == STI_OK && image->nodes != NULL && i < image->nodes->count; i++) {
@@ -690,7 +704,7 @@ int catalog_snapshot(const struct catalog_image *image, const struct sti_metadat
     return rc;
 }
 
-/* Add a topic from a snapshot to an image. @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY */
+/* Add a topic from a snapshot to an image. @return STI_OK, STI_E_DATA_LOSS */
 static int topic_restore(struct catalog_image *image, const Streamit__Internal__Topic *m)
 {
     bool ok = m->topic_id.len == 16 && m->replication >= 1 &&
@@ -719,17 +733,17 @@ static int topic_restore(struct catalog_image *image, const Streamit__Internal__
                                   .taken = m->taken,
                                   .sources = m->sources};
 
-    struct catalog_remote *remotes = calloc(m->n_remotes + 1, sizeof *remotes);
-    for (size_t i = 0; remotes != NULL && i < m->n_remotes; i++) {
+    struct catalog_remote *remotes = xcalloc(m->n_remotes, sizeof *remotes);
+    for (size_t i = 0; i < m->n_remotes; i++) {
         remotes[i] = catalog_remote_of(m->remotes[i]);
         draft.remotes = remotes;
     }
 
     memcpy(draft.id, m->topic_id.data, sizeof draft.id);
-    struct catalog_partition *partitions = calloc(m->n_partitions, sizeof *partitions);
+    struct catalog_partition *partitions = xcalloc(m->n_partitions, sizeof *partitions);
     struct catalog_setting *settings = draft_settings(&draft, m->settings, m->n_settings);
 
-    for (size_t i = 0; partitions != NULL && i < m->n_partitions; i++) {
+    for (size_t i = 0; i < m->n_partitions; i++) {
         const Streamit__Internal__Partition *p = m->partitions[i];
         uint32_t all = catalog_replica_mask((uint32_t)p->n_replicas);
         partitions[i] = (struct catalog_partition){.leader = p->leader,
@@ -749,17 +763,20 @@ static int topic_restore(struct catalog_image *image, const Streamit__Internal__
     }
 
     draft.partitions = partitions;
-    for (size_t i = 0; partitions != NULL && settings != NULL && i < m->n_partitions; i++) {
+    for (size_t i = 0; i < m->n_partitions; i++) {
         partitions[i].min_insync = catalog_min_insync_of(&draft, &partitions[i]);
     }
 
-    ok = partitions != NULL && settings != NULL && remotes != NULL &&
-         (m->deleted != 0 ? catalog_image_add_deleted(image, &draft)
-                          : catalog_image_put(image, NULL, &draft));
+    if (m->deleted != 0) {
+        catalog_image_add_deleted(image, &draft);
+    } else {
+        catalog_image_put(image, NULL, &draft);
+    }
+
     free(partitions);
     free(settings);
     free(remotes);
-    return ok ? STI_OK : STI_E_NO_MEMORY;
+    return STI_OK;
 }
 
 int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog_image **out,
@@ -784,9 +801,6 @@ int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog
                          m->version);
     } else if (level_check(m->level, err) != STI_OK) {
         rc = STI_E_UNSUPPORTED;
-    } else if (image == NULL) {
-        (void)catalog_no_memory(err);
-        rc = STI_E_NO_MEMORY;
     } else {
         image->level = MAX(CATALOG_LEVEL_FIRST, m->level);
         image->next_producer_id = m->next_producer_id;
@@ -796,14 +810,17 @@ int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog
         image->recovered = m->recovered;
         image->store_id = m->store_id;
 
-        bool ok = m->n_defaults == 0 || defaults_alter(image, m->defaults, m->n_defaults);
-        ok = ok && (m->n_removals == 0 || catalog_image_strings(image, &image->removals, index,
-                                                                (const char *const *)m->removals,
-                                                                (uint32_t)m->n_removals));
-        rc =
-            ok && (m->access == NULL || catalog_access_change(image, m->access->version, m->access))
-                ? STI_OK
-                : catalog_no_memory(err);
+        /* The defaults come before the topics, which point to them. */
+        if (m->n_defaults > 0) {
+            defaults_alter(image, m->defaults, m->n_defaults);
+        }
+        if (m->n_removals > 0) {
+            catalog_image_strings(image, &image->removals, index, (const char *const *)m->removals,
+                                  (uint32_t)m->n_removals);
+        }
+        if (m->access != NULL) {
+            catalog_access_change(image, m->access->version, m->access);
+        }
     }
 
     for (size_t i = 0; rc == STI_OK && i < m->n_nodes; i++) {
@@ -824,7 +841,7 @@ int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog
 
     for (size_t i = 0; rc == STI_OK && i < m->n_groups; i++) {
         rc = catalog_apply_group(image, m->groups[i], false, err);
-        if (rc != STI_OK && rc != STI_E_NO_MEMORY) {
+        if (rc != STI_OK) {
             rc = sti_err_set(err, STI_E_DATA_LOSS, "group %s of a cluster snapshot is malformed",
                              m->groups[i]->name);
         }

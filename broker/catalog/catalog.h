@@ -90,7 +90,7 @@ uint32_t catalog_level(void);
  *     STI_E_IN_USE            the node ID belongs to another node that is up
  *     STI_E_NOT_FOUND         the node is not registered
  * @return STI_OK, or a fatal error: STI_E_UNSUPPORTED (unknown command or feature level),
- * STI_E_DATA_LOSS (cannot be decoded), STI_E_NO_MEMORY */
+ * STI_E_DATA_LOSS (cannot be decoded) */
 int catalog_apply(const struct catalog_image *image, uint64_t index, const void *command,
                   size_t len, struct catalog_image **out, int *verdict, struct sti_err *err);
 /* Write an image to `sink`. @return STI_OK, STI_E_NO_MEMORY, or an error of the sink */
@@ -98,7 +98,7 @@ int catalog_snapshot(const struct catalog_image *image, const struct sti_metadat
                      struct sti_err *err);
 /* Build an image from a snapshot.
  * @param out  the image, with a reference; NULL after an error
- * @return STI_OK, STI_E_DATA_LOSS, STI_E_UNSUPPORTED, STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_DATA_LOSS, STI_E_UNSUPPORTED */
 int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog_image **out,
                     struct sti_err *err);
 
@@ -406,7 +406,7 @@ struct catalog_plan {
 /* Plan as few moves as possible that reach the goal of a selection. The topic IDs in the plan point
  * into the image.
  * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_INVALID_ARGUMENT (too many
- * replicas), STI_E_PRECONDITION (too few nodes are up), STI_E_NO_MEMORY */
+ * replicas), STI_E_PRECONDITION (too few nodes are up) */
 int catalog_plan(const struct catalog_image *image, const struct catalog_selection *selection,
                  struct catalog_plan *out, struct sti_err *err);
 

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "broker/catalog/internal.h"
+#include "lib/base/xalloc.h"
 
 uint8_t *catalog_pack(const ProtobufCMessage *message, size_t *len)
 {
@@ -226,15 +227,15 @@ uint8_t *catalog_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, in
                                    size_t *len)
 {
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
-    ProtobufCBinaryData *rows = calloc(count + 1u, sizeof *rows);
-    for (uint32_t i = 0; rows != NULL && i < count; i++) {
+    ProtobufCBinaryData *rows = xcalloc(count, sizeof *rows);
+    for (uint32_t i = 0; i < count; i++) {
         rows[i] = id_bytes(ids[i]);
     }
 
     raise.n_topic_ids = count;
     raise.topic_ids = rows;
     raise.leader = leader;
-    uint8_t *data = rows == NULL ? NULL : pack(KIND(RAISE_EPOCHS), &raise, 0, len);
+    uint8_t *data = pack(KIND(RAISE_EPOCHS), &raise, 0, len);
     free(rows);
     return data;
 }
@@ -293,24 +294,25 @@ uint8_t *catalog_encode_register(const struct catalog_register *reg, size_t *len
 {
     Streamit__Internal__RegisterNode m = STREAMIT__INTERNAL__REGISTER_NODE__INIT;
     Streamit__Internal__Node node;
-    uint8_t *data = NULL;
+
     Streamit__Internal__Listener **listeners = catalog_node_message(reg->node, &node);
-
-    ProtobufCBinaryData *empty = calloc(reg->empty_count + 1u, sizeof *empty);
-    if (listeners != NULL && empty != NULL) {
-        for (uint32_t i = 0; i < reg->empty_count; i++) {
-            empty[i] = id_bytes(reg->empty[i]);
-        }
-
-        m.node = &node;
-        m.n_known = reg->known_count;
-        m.known = (uint64_t *)(uintptr_t)reg->known;
-        m.end = (Streamit__Internal__NodeEnd)reg->end;
-        m.seen = reg->seen;
-        m.n_empty = reg->empty_count;
-        m.empty = empty;
-        data = pack(KIND(REGISTER_NODE), &m, 0, len);
+    if (listeners == NULL) {
+        return NULL;
     }
+
+    ProtobufCBinaryData *empty = xcalloc(reg->empty_count, sizeof *empty);
+    for (uint32_t i = 0; i < reg->empty_count; i++) {
+        empty[i] = id_bytes(reg->empty[i]);
+    }
+
+    m.node = &node;
+    m.n_known = reg->known_count;
+    m.known = (uint64_t *)(uintptr_t)reg->known;
+    m.end = (Streamit__Internal__NodeEnd)reg->end;
+    m.seen = reg->seen;
+    m.n_empty = reg->empty_count;
+    m.empty = empty;
+    uint8_t *data = pack(KIND(REGISTER_NODE), &m, 0, len);
 
     free(listeners);
     free(empty);

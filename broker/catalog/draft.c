@@ -4,11 +4,7 @@
 #include <string.h>
 
 #include "broker/catalog/internal.h"
-
-int catalog_no_memory(struct sti_err *err)
-{
-    return sti_err_set(err, STI_E_NO_MEMORY, "cluster state: out of memory");
-}
+#include "lib/base/xalloc.h"
 
 const struct catalog_topic *catalog_find_id_bytes(const struct catalog_image *image,
                                                   const ProtobufCBinaryData *id)
@@ -20,10 +16,8 @@ struct catalog_partition *catalog_draft_partitions(struct catalog_topic *draft, 
                                                    const int32_t *replicas, uint64_t index)
 {
     size_t old_count = (size_t)draft->partition_count, replication = (size_t)draft->replication;
-    struct catalog_partition *all = calloc(old_count + (size_t)more + 1, sizeof *all);
-    if (all == NULL) {
-        return NULL;
-    }
+    struct catalog_partition *all = xcalloc(old_count + (size_t)more, sizeof *all);
+
     if (old_count > 0) {
         memcpy(all, draft->partitions, old_count * sizeof *all);
     }
@@ -52,7 +46,7 @@ bool catalog_partition_differs(const struct catalog_partition *a, const struct c
            a->replica_count != b->replica_count || a->replicas != b->replicas;
 }
 
-bool catalog_change_topic(struct catalog_image *next, const struct catalog_topic *topic,
+void catalog_change_topic(struct catalog_image *next, const struct catalog_topic *topic,
                           int32_t index, catalog_change_fn *change, void *ctx)
 {
     struct catalog_topic draft = *topic;
@@ -60,7 +54,7 @@ bool catalog_change_topic(struct catalog_image *next, const struct catalog_topic
     int32_t end = index < 0 ? draft.partition_count : index + 1;
     bool changed = false;
 
-    for (int32_t i = index < 0 ? 0 : index; partitions != NULL && i < end; i++) {
+    for (int32_t i = index < 0 ? 0 : index; i < end; i++) {
         const struct catalog_partition previous = partitions[i];
         if (change(ctx, next, &draft, &partitions[i]) ||
             catalog_partition_differs(&previous, &partitions[i])) {
@@ -69,16 +63,18 @@ bool catalog_change_topic(struct catalog_image *next, const struct catalog_topic
         }
     }
 
-    bool ok = partitions != NULL && (!changed || catalog_image_put(next, topic, &draft));
+    if (changed) {
+        catalog_image_put(next, topic, &draft);
+    }
     free(partitions);
-    return ok;
 }
 
-bool catalog_change_partition(struct catalog_image *next, const struct catalog_topic *topic,
+void catalog_change_partition(struct catalog_image *next, const struct catalog_topic *topic,
                               int32_t index, catalog_change_fn *change, void *ctx)
 {
     if (topic->image_index != next->index) {
-        return catalog_change_topic(next, topic, index, change, ctx);
+        catalog_change_topic(next, topic, index, change, ctx);
+        return;
     }
 
     struct catalog_topic draft = *topic;
@@ -88,17 +84,15 @@ bool catalog_change_partition(struct catalog_image *next, const struct catalog_t
         current.epoch++;
         catalog_image_set(next, topic, index, &current);
     }
-    return true;
 }
 
-bool catalog_change_all(const struct catalog_image *image, struct catalog_image *next,
+void catalog_change_all(const struct catalog_image *image, struct catalog_image *next,
                         catalog_change_fn *change, void *ctx)
 {
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
-    bool ok = true;
-    while (ok && (topic = catalog_next(image, &at)) != NULL) {
-        ok = catalog_change_topic(next, topic, -1, change, ctx);
+
+    while ((topic = catalog_next(image, &at)) != NULL) {
+        catalog_change_topic(next, topic, -1, change, ctx);
     }
-    return ok;
 }

@@ -30,6 +30,7 @@
 
 #include "broker/catalog/internal.h"
 #include "lib/base/assert.h"
+#include "lib/base/xalloc.h"
 
 static uint32_t bit(int replica)
 {
@@ -252,21 +253,18 @@ static bool elect_less_busy(struct catalog_image *next, const struct catalog_top
     return false;
 }
 
-bool catalog_spread_failover(const struct catalog_image *image, struct catalog_image *next,
+void catalog_spread_failover(const struct catalog_image *image, struct catalog_image *next,
                              int32_t node)
 {
     struct catalog_cursor at = {0};
     const struct catalog_topic *old;
 
     if (!catalog_level_finalized(image, CATALOG_LEVEL_SPREAD_FAILOVER)) {
-        return true;
+        return;
     }
 
     size_t size = (next->nodes->count + 1u) * sizeof(uint32_t);
-    uint32_t *leads = malloc(size);
-    if (leads == NULL) {
-        return false;
-    }
+    uint32_t *leads = xmalloc(size);
 
     while ((old = catalog_next(image, &at)) != NULL) {
         const struct catalog_topic *topic = catalog_find_id(next, old->id);
@@ -289,7 +287,6 @@ bool catalog_spread_failover(const struct catalog_image *image, struct catalog_i
     }
 
     free(leads);
-    return true;
 }
 
 /* ---- commands about partitions -------------------------------------------------------------- */
@@ -419,9 +416,8 @@ int catalog_apply_isr(const struct catalog_image *image, struct catalog_image *n
                                                topic->name, change.row->partition);
         }
 
-        if (rc == STI_OK &&
-            !catalog_change_partition(next, topic, change.row->partition, isr_change, &change)) {
-            return catalog_no_memory(err);
+        if (rc == STI_OK) {
+            catalog_change_partition(next, topic, change.row->partition, isr_change, &change);
         }
         keep_first_error(rc, &cause, &verdict, err);
     }
@@ -465,9 +461,8 @@ int catalog_apply_report(const struct catalog_image *image, struct catalog_image
                            c->partition, c->node_id);
     }
 
-    return catalog_change_topic(next, topic, c->partition, report_change, (void *)(uintptr_t)c)
-               ? STI_OK
-               : catalog_no_memory(err);
+    catalog_change_topic(next, topic, c->partition, report_change, (void *)(uintptr_t)c);
+    return STI_OK;
 }
 
 /* Elect the replica that the controller has chosen after a restart. A restarted replica with a
@@ -532,9 +527,9 @@ int catalog_apply_elect(const struct catalog_image *image, struct catalog_image 
                              "%s-%d: node %d has no replica, or is not up", topic->name,
                              row->partition, row->leader);
         }
-        if (rc == STI_OK && !catalog_change_partition(next, topic, row->partition, elect_change,
-                                                      (void *)(uintptr_t)row)) {
-            return catalog_no_memory(err);
+        if (rc == STI_OK) {
+            catalog_change_partition(next, topic, row->partition, elect_change,
+                                     (void *)(uintptr_t)row);
         }
         keep_first_error(rc, &cause, &verdict, err);
     }
@@ -667,9 +662,8 @@ int catalog_apply_reassign(const struct catalog_image *image, struct catalog_ima
             rc = catalog_check_move(image, topic, move.row->partition, move.row->replicas,
                                     move.row->n_replicas, &cause);
         }
-        if (rc == STI_OK &&
-            !catalog_change_topic(next, topic, move.row->partition, move_change, &move)) {
-            return catalog_no_memory(err);
+        if (rc == STI_OK) {
+            catalog_change_topic(next, topic, move.row->partition, move_change, &move);
         }
         keep_first_error(rc, &cause, &verdict, err);
     }

@@ -8,6 +8,7 @@
 
 #include "broker/catalog/group_config.h"
 #include "broker/catalog/internal.h"
+#include "lib/base/xalloc.h"
 
 /* The last eighth of the total is for clients that have few entries, or may alter the cluster. */
 enum {
@@ -150,7 +151,7 @@ int catalog_check_group(const struct catalog_image *image,
                                                              : rc;
 }
 
-/* Returns a deep copy in one block, or NULL if out of memory. */
+/* Returns a deep copy in one block. */
 static struct catalog_group *group_copy(struct catalog_group draft)
 {
     const char **texts[GROUP_SETTING_COUNT + 4] = {&draft.name, &draft.owner,
@@ -168,10 +169,7 @@ static struct catalog_group *group_copy(struct catalog_group draft)
         size += strlen(*texts[i]) + 1;
     }
 
-    struct catalog_group *group = malloc(size);
-    if (group == NULL) {
-        return NULL;
-    }
+    struct catalog_group *group = xmalloc(size);
 
     char *at = (char *)(group + 1);
     for (size_t i = 0; i < count; i++) {
@@ -213,10 +211,6 @@ int catalog_apply_group(struct catalog_image *next, const Streamit__Internal__Gr
     }
 
     struct catalog_group *group = stays ? group_copy(draft) : NULL;
-    if ((stays && group == NULL) || !catalog_image_put_group(next, at, old, group)) {
-        free(group);
-        return catalog_no_memory(err);
-    }
-
+    catalog_image_put_group(next, at, old, group);
     return STI_OK;
 }

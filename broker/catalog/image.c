@@ -6,6 +6,7 @@
 
 #include "lib/base/assert.h"
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 /* ---- topics --------------------------------------------------------------------------------- */
 
@@ -17,7 +18,7 @@ static const char *text_copy(char **at, const char *text)
     return copy;
 }
 
-/* Returns a deep copy in one block, or NULL if out of memory. */
+/* Returns a deep copy in one block. */
 static struct catalog_topic *topic_copy(const struct catalog_topic *from)
 {
     size_t count = (size_t)from->partition_count, replica_count = 0;
@@ -39,10 +40,7 @@ static struct catalog_topic *topic_copy(const struct catalog_topic *from)
         size += strlen(from->settings[i].key) + strlen(from->settings[i].value) + 2;
     }
 
-    struct catalog_topic *topic = malloc(size);
-    if (topic == NULL) {
-        return NULL;
-    }
+    struct catalog_topic *topic = xmalloc(size);
 
     struct catalog_partition *partitions = (struct catalog_partition *)(void *)(topic + 1);
     struct catalog_remote *remotes = (struct catalog_remote *)(void *)(partitions + count);
@@ -92,7 +90,7 @@ const char *catalog_setting(const struct catalog_topic *topic, const char *key, 
 /* ---- nodes ------------------------------------------------------------------------------------
  */
 
-/* Returns a deep copy in one block, or NULL if out of memory. */
+/* Returns a deep copy in one block. */
 static struct catalog_node *node_copy(const struct catalog_node *from)
 {
     size_t size = sizeof *from + from->listener_count * sizeof *from->listeners +
@@ -102,10 +100,7 @@ static struct catalog_node *node_copy(const struct catalog_node *from)
         size += strlen(from->listeners[i].name) + strlen(from->listeners[i].host) + 2;
     }
 
-    struct catalog_node *node = malloc(size);
-    if (node == NULL) {
-        return NULL;
-    }
+    struct catalog_node *node = xmalloc(size);
 
     struct catalog_listener *listeners = (struct catalog_listener *)(void *)(node + 1);
     char *text = (char *)(listeners + from->listener_count);
@@ -193,10 +188,7 @@ static struct catalog_page *page_make_writable(struct catalog_image *image,
     uint32_t count = old == NULL ? 0 : old->count;
     size_t size = sizeof *old + count * sizeof old->slots[0];
 
-    struct catalog_page *page = realloc(own ? old : NULL, size + sizeof old->slots[0]);
-    if (page == NULL) {
-        return NULL;
-    }
+    struct catalog_page *page = xrealloc(own ? old : NULL, size + sizeof old->slots[0]);
 
     if (!own && old != NULL) {
         memcpy(page, old, size);
@@ -209,15 +201,11 @@ static struct catalog_page *page_make_writable(struct catalog_image *image,
     return page;
 }
 
-static bool page_put(struct catalog_image *image, struct catalog_page **at, uint32_t hash,
+static void page_put(struct catalog_image *image, struct catalog_page **at, uint32_t hash,
                      const struct catalog_topic *old, const struct catalog_topic *topic)
 {
     struct catalog_page *page = page_make_writable(image, at);
     uint32_t i = 0;
-
-    if (page == NULL) {
-        return false;
-    }
 
     while (i < page->count && page->slots[i].topic != old) {
         i++;
@@ -231,8 +219,6 @@ static bool page_put(struct catalog_image *image, struct catalog_page **at, uint
         memmove(&page->slots[i], &page->slots[i + 1],
                 (--page->count - i) * sizeof page->slots[0]); /* keep the order */
     }
-
-    return true;
 }
 
 /* ---- images --------------------------------------------------------------------------------- */
@@ -467,10 +453,7 @@ void catalog_diff(const struct catalog_image *before, const struct catalog_image
 
 struct catalog_image *catalog_image_copy(const struct catalog_image *from, uint64_t index)
 {
-    struct catalog_image *image = calloc(1, sizeof *image);
-    if (image == NULL) {
-        return NULL;
-    }
+    struct catalog_image *image = xcalloc(1, sizeof *image);
 
     atomic_init(&image->refs, 1);
     image->index = index;
@@ -505,17 +488,13 @@ struct catalog_image *catalog_image_copy(const struct catalog_image *from, uint6
     return image;
 }
 
-bool catalog_image_put_node(struct catalog_image *image, const struct catalog_node *old,
+void catalog_image_put_node(struct catalog_image *image, const struct catalog_node *old,
                             const struct catalog_node *value)
 {
     uint32_t count = image->nodes == NULL ? 0 : image->nodes->count, at = 0;
-    struct catalog_nodes *nodes = malloc(sizeof *nodes + (count + 1u) * sizeof nodes->nodes[0]);
+    struct catalog_nodes *nodes = xmalloc(sizeof *nodes + (count + 1u) * sizeof nodes->nodes[0]);
 
     const struct catalog_node *node = value == NULL ? NULL : node_copy(value);
-    if (nodes == NULL || (value != NULL && node == NULL)) {
-        free(nodes);
-        return false;
-    }
 
     for (uint32_t i = 0; i < count; i++) {
         const struct catalog_node *row = image->nodes->nodes[i];
@@ -537,7 +516,6 @@ bool catalog_image_put_node(struct catalog_image *image, const struct catalog_no
     retire(image, old);
     retire(image, image->nodes);
     image->nodes = nodes;
-    return true;
 }
 
 static uint32_t leaderless(const struct catalog_topic *topic)
@@ -569,7 +547,7 @@ void catalog_image_set(struct catalog_image *image, const struct catalog_topic *
     *own = *value;
 }
 
-bool catalog_image_put(struct catalog_image *image, const struct catalog_topic *old,
+void catalog_image_put(struct catalog_image *image, const struct catalog_topic *old,
                        const struct catalog_topic *value)
 {
     const struct catalog_topic *any =
@@ -577,9 +555,6 @@ bool catalog_image_put(struct catalog_image *image, const struct catalog_topic *
     uint32_t name = hash_name(any->name), id = hash_id(any->id);
 
     struct catalog_topic *topic = value == NULL ? NULL : topic_copy(value);
-    if (value != NULL && topic == NULL) {
-        return false;
-    }
 
     if (old != NULL) {
         image->topic_count--;
@@ -600,22 +575,19 @@ bool catalog_image_put(struct catalog_image *image, const struct catalog_topic *
     }
 
     retire(image, old);
-    return page_put(image, &image->by_name[name % CATALOG_PAGES], name, old, topic) &&
-           page_put(image, &image->by_id[id % CATALOG_PAGES], id, old, topic) &&
-           page_put(image, &image->listed[any->id[0] % CATALOG_PAGES], 0, old, topic);
+    page_put(image, &image->by_name[name % CATALOG_PAGES], name, old, topic);
+    page_put(image, &image->by_id[id % CATALOG_PAGES], id, old, topic);
+    page_put(image, &image->listed[any->id[0] % CATALOG_PAGES], 0, old, topic);
 }
 
-bool catalog_image_put_group(struct catalog_image *image, struct catalog_cursor at,
+void catalog_image_put_group(struct catalog_image *image, struct catalog_cursor at,
                              const struct catalog_group *old, struct catalog_group *group)
 {
     struct catalog_group_page *from = image->groups[at.page];
     uint32_t count = from == NULL ? 0 : from->count, removed = old != NULL, added = group != NULL;
 
     struct catalog_group_page *page =
-        malloc(sizeof *page + (count + added) * sizeof page->groups[0]);
-    if (page == NULL) {
-        return false;
-    }
+        xmalloc(sizeof *page + (count + added) * sizeof page->groups[0]);
 
     page->index = image->index;
     page->count = count + added - removed;
@@ -639,20 +611,16 @@ bool catalog_image_put_group(struct catalog_image *image, struct catalog_cursor 
     retire(image, old);
     image->groups[at.page] = page;
     image->group_count = image->group_count + added - removed;
-    return true;
 }
 
-bool catalog_image_defaults(struct catalog_image *image, const struct catalog_topic *value)
+void catalog_image_defaults(struct catalog_image *image, const struct catalog_topic *value)
 {
     const struct catalog_topic *defaults = topic_copy(value);
-    if (defaults != NULL) {
-        retire(image, image->defaults);
-        image->defaults = defaults;
-    }
-    return defaults != NULL;
+    retire(image, image->defaults);
+    image->defaults = defaults;
 }
 
-bool catalog_image_strings(struct catalog_image *image, const struct catalog_entries **list,
+void catalog_image_strings(struct catalog_image *image, const struct catalog_entries **list,
                            uint64_t version, const char *const *entries, uint32_t count)
 {
     size_t size = sizeof **list + count * sizeof *entries;
@@ -660,10 +628,7 @@ bool catalog_image_strings(struct catalog_image *image, const struct catalog_ent
         size += strlen(entries[i]) + 1;
     }
 
-    struct catalog_entries *copy = malloc(size);
-    if (copy == NULL) {
-        return false;
-    }
+    struct catalog_entries *copy = xmalloc(size);
 
     char *text = (char *)&copy->entries[count];
     copy->version = version;
@@ -675,12 +640,11 @@ bool catalog_image_strings(struct catalog_image *image, const struct catalog_ent
 
     retire(image, *list);
     *list = copy;
-    return true;
 }
 
 /* Cut the older deleted topics down to one partition, so that snapshots stay small. Their IDs stay,
  * because verdicts depend on them. image->deleted must have been copied for this image. */
-static bool deleted_shrink(struct catalog_image *image)
+static void deleted_shrink(struct catalog_image *image)
 {
     struct catalog_page *page = image->deleted;
     int64_t partitions = page->slots[page->count - 1].topic->partition_count;
@@ -695,25 +659,23 @@ static bool deleted_shrink(struct catalog_image *image)
         draft.partition_count = 1;
 
         const struct catalog_topic *topic = topic_copy(&draft);
-        if (topic == NULL) {
-            return false;
-        }
 
         page->slots[i].topic = topic;
         retire(image, old);
     }
-
-    return true;
 }
 
-bool catalog_image_add_deleted(struct catalog_image *image, const struct catalog_topic *value)
+void catalog_image_add_deleted(struct catalog_image *image, const struct catalog_topic *value)
 {
     const struct catalog_page *page = image->deleted;
-    const struct catalog_topic *oldest =
-        page != NULL && page->count >= CATALOG_DELETED_MAX ? page->slots[0].topic : NULL;
     const struct catalog_topic *topic = topic_copy(value);
 
-    retire(image, oldest);
-    return topic != NULL && (oldest == NULL || page_put(image, &image->deleted, 0, oldest, NULL)) &&
-           page_put(image, &image->deleted, 0, NULL, topic) && deleted_shrink(image);
+    if (page != NULL && page->count >= CATALOG_DELETED_MAX) {
+        const struct catalog_topic *oldest = page->slots[0].topic;
+        retire(image, oldest);
+        page_put(image, &image->deleted, 0, oldest, NULL);
+    }
+
+    page_put(image, &image->deleted, 0, NULL, topic);
+    deleted_shrink(image);
 }

@@ -301,32 +301,33 @@ static inline bool catalog_under_replicated(const struct catalog_partition *p)
 uint32_t catalog_isr_bits(const int32_t *replicas, uint32_t replica_count, int32_t leader,
                           const int32_t *nodes, size_t count);
 
-/* ---- building, by the state machine only. NULL or false means out of memory ----------------- */
+/* ---- building, by the state machine only ---------------------------------------------------- */
 
-/* Create the successor of `from`, to be changed and published. With NULL, create an empty image. */
+/* Create the successor of `from`, to be changed and published. With NULL, create an empty image.
+ * The result is never NULL. */
 struct catalog_image *catalog_image_copy(const struct catalog_image *from, uint64_t index);
 /* Replace a topic with a deep copy of `value`. `old` NULL adds a topic; `value` NULL removes
  * one. */
-bool catalog_image_put(struct catalog_image *image, const struct catalog_topic *old,
+void catalog_image_put(struct catalog_image *image, const struct catalog_topic *old,
                        const struct catalog_topic *value);
 /* Change a partition in place. The topic must have been copied for this image, so that no reader
  * has seen it. `value` must have the same list of replicas. */
 void catalog_image_set(struct catalog_image *image, const struct catalog_topic *topic,
                        int32_t partition, const struct catalog_partition *value);
 /* Replace a node with a deep copy of `value`. `old` NULL adds a node; `value` NULL removes one. */
-bool catalog_image_put_node(struct catalog_image *image, const struct catalog_node *old,
+void catalog_image_put_node(struct catalog_image *image, const struct catalog_node *old,
                             const struct catalog_node *value);
 /* Replace the entry of a group at its place. `old` NULL adds an entry; `group` NULL removes one.
- * `group` is given, unless this fails. */
-bool catalog_image_put_group(struct catalog_image *image, struct catalog_cursor at,
+ * `group` is given. */
+void catalog_image_put_group(struct catalog_image *image, struct catalog_cursor at,
                              const struct catalog_group *old, struct catalog_group *group);
 /* Replace the cluster's default settings. The caller must then replace every topic. */
-bool catalog_image_defaults(struct catalog_image *image, const struct catalog_topic *value);
+void catalog_image_defaults(struct catalog_image *image, const struct catalog_topic *value);
 /* Replace a list of the image with a copy of `entries`. */
-bool catalog_image_strings(struct catalog_image *image, const struct catalog_entries **list,
+void catalog_image_strings(struct catalog_image *image, const struct catalog_entries **list,
                            uint64_t version, const char *const *entries, uint32_t count);
 /* Add a copy of a topic to image->deleted. If that list is full, its oldest topic is dropped. */
-bool catalog_image_add_deleted(struct catalog_image *image, const struct catalog_topic *value);
+void catalog_image_add_deleted(struct catalog_image *image, const struct catalog_topic *value);
 /* Make an image the current one, and give the caller's reference to the catalog. The image must be
  * the successor of the current one, or share nothing with it. */
 void catalog_publish(struct catalog *catalog, struct catalog_image *image);

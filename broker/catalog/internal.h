@@ -11,14 +11,12 @@
 /* Give a draft its own array of partitions, and append `more` new ones.
  * @param replicas  the node IDs of the new partitions, one partition after another
  * @param index     the index of the command that adds them
- * @return the array, which the caller frees; NULL if out of memory */
+ * @return the array, which the caller frees */
 struct catalog_partition *catalog_draft_partitions(struct catalog_topic *draft, int32_t more,
                                                    const int32_t *replicas, uint64_t index);
 /* True if the difference needs a new partition epoch. */
 bool catalog_partition_differs(const struct catalog_partition *a,
                                const struct catalog_partition *b);
-/* Set `err`, and return STI_E_NO_MEMORY. */
-int catalog_no_memory(struct sti_err *err);
 /* Find a topic by an ID from a message. Returns NULL if there is none, or if the ID is
  * malformed. */
 const struct catalog_topic *catalog_find_id_bytes(const struct catalog_image *image,
@@ -28,17 +26,15 @@ const struct catalog_topic *catalog_find_id_bytes(const struct catalog_image *im
  * true. */
 typedef bool catalog_change_fn(void *ctx, const struct catalog_image *image,
                                struct catalog_topic *topic, struct catalog_partition *partition);
-/* Call `change` for partition `index` of a topic, or for all partitions if `index` is -1. Returns
- * false if out of memory. */
-bool catalog_change_topic(struct catalog_image *next, const struct catalog_topic *topic,
+/* Call `change` for partition `index` of a topic, or for all partitions if `index` is -1. */
+void catalog_change_topic(struct catalog_image *next, const struct catalog_topic *topic,
                           int32_t index, catalog_change_fn *change, void *ctx);
 /* Like catalog_change_topic for one partition, but copies the topic at most once per image.
  * `change` must not read other partitions or change the list of replicas. */
-bool catalog_change_partition(struct catalog_image *next, const struct catalog_topic *topic,
+void catalog_change_partition(struct catalog_image *next, const struct catalog_topic *topic,
                               int32_t index, catalog_change_fn *change, void *ctx);
-/* Call `change` for every partition of `image`, and store the results in its successor `next`.
- * Returns false if out of memory. */
-bool catalog_change_all(const struct catalog_image *image, struct catalog_image *next,
+/* Call `change` for every partition of `image`, and store the results in its successor `next`. */
+void catalog_change_all(const struct catalog_image *image, struct catalog_image *next,
                         catalog_change_fn *change, void *ctx);
 
 /* ---- command.c ------------------------------------------------------------------------------ */
@@ -57,14 +53,14 @@ Streamit__Internal__Setting **catalog_settings_to_proto(const struct catalog_set
 Streamit__Internal__RemoteRow **catalog_remotes_to_proto(const struct catalog_remote *rows,
                                                          size_t count);
 
-/* ---- remote_logs.c: false means out of memory ----------------------------------------------- */
+/* ---- remote_logs.c -------------------------------------------------------------------------- */
 
 /* End the remote log of a draft, if it has one, and add its folders to next->removals. */
-bool catalog_remote_drop(struct catalog_image *next, struct catalog_topic *draft);
+void catalog_remote_drop(struct catalog_image *next, struct catalog_topic *draft);
 /* Make the remote log of a draft fit its settings and partitions.
  * @param old_count  the number of partitions that draft->remotes has
  * @param out        the draft's new array, which the caller frees; NULL if it is not tiered */
-bool catalog_draft_remotes(struct catalog_image *next, struct catalog_topic *draft,
+void catalog_draft_remotes(struct catalog_image *next, struct catalog_topic *draft,
                            int32_t old_count, struct catalog_remote **out);
 
 /* ---- elections.c: rules for one partition --------------------------------------------------- */
@@ -98,12 +94,12 @@ void catalog_demote(const struct catalog_image *image, struct catalog_partition 
 void catalog_finish_change(const struct catalog_image *image, const struct catalog_topic *topic,
                            struct catalog_partition *p);
 /* After a command has elected new leaders for the partitions of `node`, spread these over the
- * in-sync replicas, for each topic by itself. Returns false if out of memory. */
-bool catalog_spread_failover(const struct catalog_image *image, struct catalog_image *next,
+ * in-sync replicas, for each topic by itself. */
+void catalog_spread_failover(const struct catalog_image *image, struct catalog_image *next,
                              int32_t node);
 
 /* Each catalog_apply_* function applies one kind of command to `next`, the successor of `image`. It
- * returns the verdict (see catalog_apply), or STI_E_NO_MEMORY. */
+ * returns the verdict (see catalog_apply). */
 
 int catalog_apply_isr(const struct catalog_image *image, struct catalog_image *next,
                       const Streamit__Internal__ChangeIsr *c, struct sti_err *err);
@@ -120,20 +116,18 @@ int catalog_apply_node(const struct catalog_image *image, struct catalog_image *
                        struct sti_err *err);
 int catalog_apply_commit(struct catalog_image *next, const Streamit__Internal__CommitRemote *c,
                          struct sti_err *err);
-int catalog_apply_store(struct catalog_image *next, const Streamit__Internal__ChangeStore *c,
-                        struct sti_err *err);
+int catalog_apply_store(struct catalog_image *next, const Streamit__Internal__ChangeStore *c);
 int catalog_apply_access(struct catalog_image *next, Streamit__Internal__ChangeAccess *c,
                          struct sti_err *err);
-/* Remove and add entries without checking the version. Sorts c->add. Returns false if out of
- * memory. */
-bool catalog_access_change(struct catalog_image *image, uint64_t version,
+/* Remove and add entries without checking the version. Sorts c->add. */
+void catalog_access_change(struct catalog_image *image, uint64_t version,
                            Streamit__Internal__ChangeAccess *c);
 /* @param limited  false for an entry of a snapshot, to which the limits do not apply */
 int catalog_apply_group(struct catalog_image *next, const Streamit__Internal__GroupSettings *c,
                         bool limited, struct sti_err *err);
 int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__FinalizeLevel *c,
                         struct sti_err *err);
-/* Add a node from a snapshot to an image. @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY */
+/* Add a node from a snapshot to an image. @return STI_OK, STI_E_DATA_LOSS */
 int catalog_node_restore(struct catalog_image *image, const Streamit__Internal__Node *m);
 
 #endif /* STREAMIT_BROKER_CATALOG_INTERNAL_H */

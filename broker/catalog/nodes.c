@@ -10,15 +10,15 @@
 #include <sys/param.h>
 
 #include "broker/catalog/internal.h"
+#include "lib/base/xalloc.h"
 
 /* ---- nodes from messages -------------------------------------------------------------------- */
 
-/* Fill `out` from a message. Returns out->listeners, which the caller frees, or NULL if out of
- * memory. */
+/* Fill `out` from a message. Returns out->listeners, which the caller frees. */
 static struct catalog_listener *node_from_message(const Streamit__Internal__Node *m,
                                                   struct catalog_node *out)
 {
-    struct catalog_listener *listeners = calloc(m->n_listeners + 1u, sizeof *listeners);
+    struct catalog_listener *listeners = xcalloc(m->n_listeners, sizeof *listeners);
 
     *out = (struct catalog_node){.id = m->node_id,
                                  .fenced = m->fenced,
@@ -37,7 +37,7 @@ static struct catalog_listener *node_from_message(const Streamit__Internal__Node
                                  .version = m->version};
     memcpy(out->disk_id, m->disk_id.data, sizeof out->disk_id);
 
-    for (size_t i = 0; listeners != NULL && i < m->n_listeners; i++) {
+    for (size_t i = 0; i < m->n_listeners; i++) {
         listeners[i] = (struct catalog_listener){.name = m->listeners[i]->name,
                                                  .host = m->listeners[i]->host,
                                                  .port = m->listeners[i]->port};
@@ -59,9 +59,9 @@ int catalog_node_restore(struct catalog_image *image, const Streamit__Internal__
     }
 
     struct catalog_listener *listeners = node_from_message(m, &node);
-    bool ok = listeners != NULL && catalog_image_put_node(image, NULL, &node);
+    catalog_image_put_node(image, NULL, &node);
     free(listeners);
-    return ok ? STI_OK : STI_E_NO_MEMORY;
+    return STI_OK;
 }
 
 /* ---- registration --------------------------------------------------------------------------- */
@@ -257,13 +257,19 @@ int catalog_apply_register(const struct catalog_image *image, struct catalog_ima
     node.leaving = old != NULL && old->leaving;
     node.changed = same_process ? old->changed : next->index;
 
-    bool ok = listeners != NULL && catalog_image_put_node(next, old, &node) &&
-              (same_process || catalog_change_all(image, next, start_change, &start)) &&
-              (!same_process || !node.refuses ||
-               catalog_change_all(image, next, handover_change, &start)) &&
-              catalog_spread_failover(image, next, node.id);
+    catalog_image_put_node(next, old, &node);
+
+    if (!same_process) {
+        /* A restart may have lost records, so the node's replicas must catch up again. */
+        catalog_change_all(image, next, start_change, &start);
+    } else if (node.refuses) {
+        /* Clients cannot use a leader that refuses them. */
+        catalog_change_all(image, next, handover_change, &start);
+    }
+    catalog_spread_failover(image, next, node.id);
+
     free(listeners);
-    return ok ? STI_OK : catalog_no_memory(err);
+    return STI_OK;
 }
 
 /* ---- fencing, draining and removing nodes --------------------------------------------------- */
@@ -317,7 +323,8 @@ int catalog_apply_node(const struct catalog_image *image, struct catalog_image *
     case STREAMIT__INTERNAL__NODE_ACTION__REMOVE:
         /* The controller sends this command after it has removed the node from the quorum. */
         if (by_controller && catalog_replicas_on(image, old->id) == 0) {
-            return catalog_image_put_node(next, old, NULL) ? STI_OK : catalog_no_memory(err);
+            catalog_image_put_node(next, old, NULL);
+            return STI_OK;
         }
         node.draining = node.leaving = true;
         break;
@@ -331,11 +338,11 @@ int catalog_apply_node(const struct catalog_image *image, struct catalog_image *
         return STI_OK; /* nothing changes */
     }
 
-    return catalog_image_put_node(next, old, &node) &&
-                   catalog_change_all(image, next, node_change, (void *)(uintptr_t)c) &&
-                   catalog_spread_failover(image, next, node.id)
-               ? STI_OK
-               : catalog_no_memory(err);
+    /* The node changes first, because the elections read its new state. */
+    catalog_image_put_node(next, old, &node);
+    catalog_change_all(image, next, node_change, (void *)(uintptr_t)c);
+    catalog_spread_failover(image, next, node.id);
+    return STI_OK;
 }
 
 int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__FinalizeLevel *c,

@@ -21,6 +21,7 @@
 #include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
+#include "lib/base/xalloc.h"
 #include "streamit/auth.h"
 
 /* What a count covers: the topic that is being placed, or all topics. */
@@ -123,21 +124,16 @@ static int32_t brokers(const struct catalog_image *image)
     return count;
 }
 
-/* Find the candidates and count their totals. Returns false if out of memory. The caller calls
- * placer_free in either case.
+/* Find the candidates and count their totals. The caller calls placer_free.
  * @param wanted  add brokers that are down until there are this many, if one is up to lead */
-static bool placer_init(struct placer *placer, const struct catalog_image *image,
+static void placer_init(struct placer *placer, const struct catalog_image *image,
                         int32_t excluded_node, size_t wanted)
 {
     size_t nodes = image->nodes == NULL ? 0 : image->nodes->count, count = 0;
-    struct candidate *all = calloc(nodes + 1u, sizeof *all);
+    struct candidate *all = xcalloc(nodes, sizeof *all);
 
-    *placer = (struct placer){.image = image,
-                              .all = all,
-                              .inherits = calloc(nodes * nodes + 1u, sizeof *placer->inherits)};
-    if (all == NULL || placer->inherits == NULL) {
-        return false;
-    }
+    *placer = (struct placer){
+        .image = image, .all = all, .inherits = xcalloc(nodes * nodes, sizeof *placer->inherits)};
 
     for (size_t i = 0; i < nodes; i++) {
         const struct catalog_node *node = image->nodes->nodes[i];
@@ -162,7 +158,6 @@ static bool placer_init(struct placer *placer, const struct catalog_image *image
     while (count > 0 && (topic = catalog_next(image, &at)) != NULL) {
         count_topic(placer, TOTAL, topic);
     }
-    return true;
 }
 
 static void placer_free(struct placer *placer)
@@ -723,12 +718,14 @@ int catalog_place(const struct catalog_image *image, const char *name, int32_t s
 
     const struct catalog_topic *topic = catalog_find(image, name);
     struct planned *list = calloc((size_t)partitions, sizeof *list);
+    if (list == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+
     struct placer placer;
     int rc = STI_OK;
-
-    if (!placer_init(&placer, image, -1, (size_t)replication) || list == NULL) {
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    } else if ((size_t)replication > MIN(placer.count, (size_t)CATALOG_REPLICATION_MAX)) {
+    placer_init(&placer, image, -1, (size_t)replication);
+    if ((size_t)replication > MIN(placer.count, (size_t)CATALOG_REPLICATION_MAX)) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE,
                          "replication %d needs as many nodes, but only %zu can take partitions now",
                          replication, placer.count);
@@ -886,20 +883,23 @@ static int plan_topic(struct placer *placer, const struct catalog_selection *sel
 }
 
 /* Fill `out` with a move for each partition whose planned replicas differ from the current ones. */
-static int plan_end(const struct planned *list, uint32_t planned, struct catalog_plan *out,
-                    struct sti_err *err)
+static void plan_end(const struct planned *list, uint32_t planned, struct catalog_plan *out)
 {
     uint32_t count = 0, at = 0;
     for (uint32_t i = 0; i < planned; i++) {
         count += needs_move(&list[i]);
     }
 
-    size_t row = sizeof *out->moves + sizeof list->replicas;
-    out->moves = count == 0 ? NULL : malloc(count * row);
-    out->count = out->moves == NULL ? 0 : count;
+    if (count == 0) {
+        return;
+    }
+
+    /* The replica lists follow the moves in the same block, so that the caller frees only one. */
+    out->moves = xmalloc(count * (sizeof *out->moves + sizeof list->replicas));
+    out->count = count;
     int32_t *replicas = (int32_t *)(void *)(out->moves + out->count);
 
-    for (uint32_t i = 0; out->moves != NULL && i < planned; i++) {
+    for (uint32_t i = 0; i < planned; i++) {
         const struct planned *p = &list[i];
         if (needs_move(p)) {
             memcpy(replicas, p->replicas, sizeof p->replicas);
@@ -912,9 +912,6 @@ static int plan_end(const struct planned *list, uint32_t planned, struct catalog
             replicas += CATALOG_REPLICATION_MAX;
         }
     }
-
-    return count > 0 && out->moves == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-                                           : STI_OK;
 }
 
 static int selection_check(const struct catalog_image *image,
@@ -953,24 +950,25 @@ int catalog_plan(const struct catalog_image *image, const struct catalog_selecti
         return rc;
     }
 
-    struct planned *list = calloc(image->partition_count + 1u, sizeof *list);
-    if (!placer_init(&placer, image, selection->excluded_node, 0) || list == NULL) {
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
+    struct planned *list = xcalloc(image->partition_count, sizeof *list);
+    placer_init(&placer, image, selection->excluded_node, 0);
 
-    while (list != NULL && rc == STI_OK && (topic = catalog_next(image, &at)) != NULL) {
-        if (only == NULL || only == topic) {
-            rc = plan_topic(&placer, selection, topic, list, &planned, err);
+    while ((topic = catalog_next(image, &at)) != NULL) {
+        if (only != NULL && only != topic) {
+            continue;
+        }
+        rc = plan_topic(&placer, selection, topic, list, &planned, err);
+        if (rc != STI_OK) {
+            goto done;
         }
     }
 
-    if (rc == STI_OK && selection->balance) {
+    if (selection->balance) {
         balance(&placer, list, planned);
     }
-    if (rc == STI_OK) {
-        rc = plan_end(list, planned, out, err);
-    }
+    plan_end(list, planned, out);
 
+done:
     placer_free(&placer);
     free(list);
     return rc;

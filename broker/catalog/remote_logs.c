@@ -9,6 +9,7 @@
 #include <stdlib.h>
 
 #include "broker/catalog/internal.h"
+#include "lib/base/xalloc.h"
 #include "streamit/record_batch.h"
 
 enum { REMOVALS_MAX = 1000 /* beyond it, only an administrator can turn tiering on */ };
@@ -151,59 +152,56 @@ int catalog_check_tiering(const struct catalog_image *image, const struct catalo
     return STI_OK;
 }
 
-/* Add a folder to the removals. Returns false if out of memory. */
-static bool removal_add(struct catalog_image *next, const char *folder)
+/* Add a folder to the removals. */
+static void removal_add(struct catalog_image *next, const char *folder)
 {
     uint32_t count = next->removals == NULL ? 0 : next->removals->count;
-    const char **all = calloc(count + 1u, sizeof *all);
-    if (all == NULL) {
-        return false;
-    }
+    const char **all = xcalloc(count + 1u, sizeof *all);
 
     for (uint32_t i = 0; i < count; i++) {
         all[i] = next->removals->entries[i];
     }
 
     all[count] = folder;
-    bool ok = catalog_image_strings(next, &next->removals, next->index, all, count + 1);
+    catalog_image_strings(next, &next->removals, next->index, all, count + 1);
     free((void *)all);
-    return ok;
 }
 
-bool catalog_remote_drop(struct catalog_image *next, struct catalog_topic *draft)
+void catalog_remote_drop(struct catalog_image *next, struct catalog_topic *draft)
 {
     char folder[CATALOG_FOLDER_SIZE];
     if (draft->remotes == NULL) {
-        return true;
+        return;
     }
 
     catalog_remote_folder(draft, folder);
-    bool ok = removal_add(next, folder);
-    for (const char *list = draft->taken; ok && catalog_folders_next(&list, folder);) {
-        ok = catalog_is_being_removed(next, folder) || removal_add(next, folder);
+    removal_add(next, folder);
+    for (const char *list = draft->taken; catalog_folders_next(&list, folder);) {
+        if (!catalog_is_being_removed(next, folder)) {
+            removal_add(next, folder);
+        }
     }
 
     draft->remotes = NULL;
     draft->taken = draft->sources = "";
     draft->remote_generation++;
-    return ok;
 }
 
-bool catalog_draft_remotes(struct catalog_image *next, struct catalog_topic *draft,
+void catalog_draft_remotes(struct catalog_image *next, struct catalog_topic *draft,
                            int32_t old_count, struct catalog_remote **out)
 {
     *out = NULL;
     if (!is_true(draft, CATALOG_TIERED)) {
-        return catalog_remote_drop(next, draft);
+        catalog_remote_drop(next, draft);
+        return;
     }
 
-    *out = calloc((size_t)draft->partition_count, sizeof **out);
-    if (*out != NULL && draft->remotes != NULL) {
+    *out = xcalloc((size_t)draft->partition_count, sizeof **out);
+    if (draft->remotes != NULL) {
         memcpy(*out, draft->remotes, (size_t)old_count * sizeof **out);
     }
 
     draft->remotes = *out;
-    return *out != NULL;
 }
 
 /* ---- commands ------------------------------------------------------------------------------- */
@@ -244,8 +242,8 @@ int catalog_apply_commit(struct catalog_image *next, const Streamit__Internal__C
             continue;
         }
 
-        if (topic->image_index != next->index && !catalog_image_put(next, topic, topic)) {
-            return catalog_no_memory(err);
+        if (topic->image_index != next->index) {
+            catalog_image_put(next, topic, topic);
         }
 
         /* No reader has seen this copy of the topic. */
@@ -266,8 +264,7 @@ static bool has_tiered_topic(const struct catalog_image *image)
     return topic != NULL;
 }
 
-int catalog_apply_store(struct catalog_image *next, const Streamit__Internal__ChangeStore *c,
-                        struct sti_err *err)
+int catalog_apply_store(struct catalog_image *next, const Streamit__Internal__ChangeStore *c)
 {
     if (c->emptied[0] == '\0') {
         next->store_id = next->store_id == 0 ? c->store_id : next->store_id;
@@ -278,20 +275,19 @@ int catalog_apply_store(struct catalog_image *next, const Streamit__Internal__Ch
         return STI_OK; /* this command is a repeat */
     }
 
-    const char **rest = calloc(next->removals->count, sizeof *rest);
+    const char **rest = xcalloc(next->removals->count, sizeof *rest);
     uint32_t count = 0;
-    for (uint32_t i = 0; rest != NULL && i < next->removals->count; i++) {
+    for (uint32_t i = 0; i < next->removals->count; i++) {
         if (strcmp(next->removals->entries[i], c->emptied) != 0) {
             rest[count++] = next->removals->entries[i];
         }
     }
 
-    bool ok =
-        rest != NULL && catalog_image_strings(next, &next->removals, next->index, rest, count);
+    catalog_image_strings(next, &next->removals, next->index, rest, count);
     free((void *)rest);
 
     if (count == 0 && !has_tiered_topic(next)) {
         next->store_id = 0; /* the cluster may use another store from now on */
     }
-    return ok ? STI_OK : catalog_no_memory(err);
+    return STI_OK;
 }

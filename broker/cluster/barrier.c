@@ -11,6 +11,7 @@
 #include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
+#include "lib/base/xalloc.h"
 
 enum { PING_INTERVAL_MIN_US = 1000, PING_INTERVAL_MAX_US = 50000, LATE_PING_INTERVAL_US = 250000 };
 
@@ -30,11 +31,7 @@ void broker_barrier(struct broker *broker, void (*done)(void *ctx, bool confirme
         return;
     }
 
-    struct barrier *barrier = malloc(sizeof *barrier);
-    if (barrier == NULL) {
-        done(ctx, false);
-        return;
-    }
+    struct barrier *barrier = xmalloc(sizeof *barrier);
 
     /* The index is read under the lock, so that the list is sorted by it. */
     pthread_mutex_lock(&c->mu);

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "broker/cluster/cluster.h"
+#include "lib/base/xalloc.h"
 #include "streamit/metrics.h"
 
 enum { RECOVERY_DELAY_US = 20000 /* lets a burst of images pass first */ };
@@ -18,7 +19,8 @@ bool broker_cluster_init(struct broker *broker, const void *conf)
                               broker_unclean_recovery_run, broker);
     broker_periodic_task_init(&broker->cluster->maintenance.periodic_task, broker->host,
                               broker_maintenance_run, broker);
-    return broker_membership_init(broker);
+    broker_membership_init(broker);
+    return true;
 }
 
 void broker_cluster_fini(struct broker *broker)
@@ -178,11 +180,8 @@ void broker_cluster_before_publish(struct broker *broker, const struct catalog_i
         return;
     }
 
-    struct sti_replication_node *nodes = calloc(count + 1u, sizeof *nodes);
-    const struct sti_replication_node **rows = calloc(count + 1u, sizeof(void *));
-    if (nodes == NULL || rows == NULL) {
-        broker_fatal(broker, "out of memory while applying a committed change of the nodes");
-    }
+    struct sti_replication_node *nodes = xcalloc(count, sizeof *nodes);
+    const struct sti_replication_node **rows = xcalloc(count, sizeof(void *));
 
     for (uint32_t i = 0; i < count; i++) {
         const struct catalog_node *node = after->nodes->nodes[i];

@@ -285,7 +285,7 @@ struct broker_surroundings broker_surroundings_get(struct broker *broker, uint64
 /* ---- membership.c --------------------------------------------------------------------------- */
 
 /* The lifecycle of struct broker_membership. */
-bool broker_membership_init(struct broker *broker); /* false: out of memory */
+void broker_membership_init(struct broker *broker);
 void broker_membership_fini(struct broker *broker);
 void broker_membership_start(struct broker *broker);
 /* Encode the command that finalizes a level, with a random key for producer IDs. Returns bytes that
@@ -295,10 +295,10 @@ uint8_t *broker_level_command(struct broker *broker, uint32_t level, size_t *len
 void broker_finalize_new_standalone(struct broker *broker);
 /* Take the addresses of the present transports, after a reload. If they have changed, wait up to
  * two seconds for their registration.
- * @return STI_OK, STI_E_NO_MEMORY
+ * @return STI_OK
  * @thread main */
 int broker_listeners_publish(struct broker *broker, struct sti_err *err);
-/* Implements sti_broker.listener. @return STI_OK, STI_E_NO_MEMORY */
+/* Implements sti_broker.listener. @return STI_OK */
 int broker_listener(void *self, const char *instance, const char *host, int32_t port,
                     struct sti_err *err);
 
@@ -309,7 +309,7 @@ enum { BROKER_BARRIER_TIMEOUT_US = 3000000 };
 
 /* Call `done` when every live node has applied all commands that this node has applied now. It runs
  * once, inside this call or on another thread, and must not block. `confirmed` is false if a node
- * is late, this node stops, or memory has run out. @thread any @locks none */
+ * is late, or this node stops. @thread any @locks none */
 void broker_barrier(struct broker *broker, void (*done)(void *ctx, bool confirmed), void *ctx);
 /* After a barrier: find a node that may accept records for a topic, and is not known to have
  * applied the command `index`.
@@ -444,7 +444,7 @@ void broker_find_longest_logs(struct broker *broker, struct broker_log_search *s
  * leaders. */
 uint64_t broker_maintenance_run(void *ctx);
 /* Implements sti_broker.change_cluster. After STI_OK, the result arrives through call->done.
- * @return STI_OK, STI_E_NO_MEMORY, or an error of broker_request_enter */
+ * @return STI_OK, or an error of broker_request_enter */
 int broker_change_cluster(void *self, struct sti_cluster_change *call, struct sti_err *err);
 
 /* ---- describe.c ----------------------------------------------------------------------------- */
@@ -461,7 +461,7 @@ const struct catalog_listener *broker_listener_of(const struct catalog_node *nod
 int broker_find_node(void *self, const struct sti_request *request, int32_t node_id, char *host,
                      struct sti_node_info *out);
 /* Implements sti_broker.describe_cluster.
- * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_NO_MEMORY, or an error of broker_request_enter */
+ * @return STI_OK, STI_E_PERMISSION_DENIED, or an error of broker_request_enter */
 int broker_describe_cluster(void *self, const struct sti_request *request,
                             void (*visit)(void *arg, const struct sti_cluster_info *info),
                             void *arg, struct sti_err *err);

@@ -28,6 +28,7 @@
 #include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
+#include "lib/base/xalloc.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum {
@@ -582,10 +583,7 @@ static void member_add(struct broker *broker, const struct catalog_node *node)
     struct sti_err err;
     size_t len = strlen(node->address) + 1;
 
-    struct broker_member *member = calloc(1, sizeof *member + len);
-    if (member == NULL) {
-        return; /* the next run of connections_run retries */
-    }
+    struct broker_member *member = xcalloc(1, sizeof *member + len);
 
     atomic_init(&member->refs, 1);
     member->broker = broker;

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
+#include "lib/base/xalloc.h"
 
 enum { HOST_MAX = 256 /* the size of the buffer in sti_broker.find_node */ };
 
@@ -125,15 +126,12 @@ static int32_t own_port(struct broker *broker, const struct sti_request *request
     return port;
 }
 
-static int describe(struct broker *broker, const struct sti_request *request,
-                    const struct catalog_image *image, struct sti_cluster_info *info,
-                    struct sti_cluster_node *nodes, struct sti_err *err)
+static void describe(struct broker *broker, const struct sti_request *request,
+                     const struct catalog_image *image, struct sti_cluster_info *info,
+                     struct sti_cluster_node *nodes)
 {
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
     struct members members = {.nodes = nodes, .count = info->node_count};
-    if (nodes == NULL || info->nodes == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "describe the cluster: out of memory");
-    }
 
     if (image->nodes == NULL) {
         nodes[0] = (struct sti_cluster_node){.struct_size = sizeof nodes[0],
@@ -161,7 +159,6 @@ static int describe(struct broker *broker, const struct sti_request *request,
     info->under_replicated = counts.under_replicated;
     info->below_min_insync = counts.below_min_insync;
     info->moving = counts.moving;
-    return STI_OK;
 }
 
 int broker_describe_cluster(void *self, const struct sti_request *request,
@@ -187,24 +184,22 @@ int broker_describe_cluster(void *self, const struct sti_request *request,
     host->cluster_id(host->ctx, cluster_id);
     const struct catalog_image *image = catalog_get(broker->catalog);
     uint32_t count = image->nodes == NULL ? 1 : image->nodes->count;
-    struct sti_cluster_node *nodes = calloc(count + 1u, sizeof *nodes);
-    const struct sti_cluster_node **rows = calloc(count + 1u, sizeof(void *));
+    struct sti_cluster_node *nodes = xcalloc(count, sizeof *nodes);
+    const struct sti_cluster_node **rows = xcalloc(count, sizeof(void *));
 
     struct sti_cluster_info info = {
         .struct_size = sizeof info, .cluster_id = cluster_id, .nodes = rows, .node_count = count};
-    for (uint32_t i = 0; rows != NULL && i < count; i++) {
+    for (uint32_t i = 0; i < count; i++) {
         rows[i] = &nodes[i];
     }
 
-    rc = describe(broker, request, image, &info, nodes, err);
-    if (rc == STI_OK) {
-        visit(arg, &info);
-    }
+    describe(broker, request, image, &info, nodes);
+    visit(arg, &info);
 
     free((void *)rows);
     free(nodes);
     catalog_unref(image);
-    return rc;
+    return STI_OK;
 }
 
 /* ---- metrics -------------------------------------------------------------------------------- */
@@ -242,10 +237,7 @@ static void collect_leaders(const struct broker *broker, const struct catalog_im
                             const struct sti_metrics_visitor *visitor, void *arg)
 {
     uint32_t count = image->nodes == NULL ? 1 : image->nodes->count;
-    struct sti_cluster_node *nodes = calloc(count + 1u, sizeof *nodes);
-    if (nodes == NULL) {
-        return;
-    }
+    struct sti_cluster_node *nodes = xcalloc(count, sizeof *nodes);
 
     for (uint32_t i = 0; i < count; i++) {
         nodes[i].node_id =

@@ -16,6 +16,7 @@
 #include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
+#include "lib/base/xalloc.h"
 
 enum {
     ROWS_MAX = 1000,    /* the most rows in one command */
@@ -71,16 +72,16 @@ struct elect_filter {
 };
 
 /* Build a row for each partition that the filter selects.
- * @return the rows, which the caller frees; NULL if out of memory */
+ * @return the rows, which the caller frees */
 static struct catalog_elect *elect_rows(const struct catalog_image *image,
                                         const struct elect_filter *filter, uint32_t *count)
 {
-    struct catalog_elect *rows = calloc(image->partition_count + 1u, sizeof *rows);
+    struct catalog_elect *rows = xcalloc(image->partition_count, sizeof *rows);
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
 
     *count = 0;
-    while (rows != NULL && (topic = catalog_next(image, &at)) != NULL) {
+    while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             const struct catalog_partition *p = &topic->partitions[i];
             bool drains = filter->drained >= 0;
@@ -415,9 +416,6 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
         uint32_t count;
         change->elects =
             elect_rows(image, &(struct elect_filter){.drained = call->node_id}, &count);
-        if (change->elects == NULL) {
-            return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-        }
 
         call->changed = (int32_t)count;
         change->elect_count =
@@ -458,7 +456,7 @@ static int change_partitions(struct change *change, struct sti_err *err)
         .only = topic, .drained = -1, .accept_loss = (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0};
     change->elects = elect_rows(change->image, &filter, &change->elect_count);
     call->changed = (int32_t)change->elect_count;
-    return change->elects != NULL ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    return STI_OK;
 }
 
 /* The highest feature level that any node supports. With this level, even a node of the old release
@@ -569,10 +567,7 @@ int broker_change_cluster(void *self, struct sti_cluster_change *call, struct st
         return rc;
     }
 
-    struct change *change = calloc(1, sizeof *change);
-    if (change == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
+    struct change *change = xcalloc(1, sizeof *change);
     call->changed = 0;
     change->call = call;
     change->proposal.broker = broker;

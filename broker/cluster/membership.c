@@ -31,6 +31,7 @@
 #include "broker/cluster/cluster.h"
 #include "broker/common/note.h"
 #include "lib/base/address.h"
+#include "lib/base/xalloc.h"
 #include "streamit/internal/control.pb-c.h"
 #include "streamit/transport.h"
 
@@ -80,18 +81,14 @@ static int note_add(struct broker *broker, struct sti_err *err)
     size_t keep = MIN(count, KNOWN_MAX - 1);
     free(m->known);
 
-    m->known = calloc(keep + 1, sizeof *m->known);
-    if (m->known == NULL) {
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    } else {
-        m->known[0] = broker->host->node->incarnation;
-        for (size_t i = 0; i < keep; i++) {
-            m->known[i + 1] = old->incarnations[i + 1 == keep ? count - 1 : i];
-        }
-        m->known_count = (uint32_t)keep + 1;
-        m->power_lost = old->power_lost || broker->host->node->last_end == STI_END_POWER_LOST;
-        rc = note_write(broker, m->known, m->known_count, m->power_lost, err);
+    m->known = xcalloc(keep + 1, sizeof *m->known);
+    m->known[0] = broker->host->node->incarnation;
+    for (size_t i = 0; i < keep; i++) {
+        m->known[i + 1] = old->incarnations[i + 1 == keep ? count - 1 : i];
     }
+    m->known_count = (uint32_t)keep + 1;
+    m->power_lost = old->power_lost || broker->host->node->last_end == STI_END_POWER_LOST;
+    rc = note_write(broker, m->known, m->known_count, m->power_lost, err);
 
     m->note_written = rc == STI_OK;
     streamit__internal__registration__free_unpacked(old, NULL);
@@ -288,23 +285,12 @@ static void listeners_clear(struct broker_listeners *list)
     free(list->entries);
 }
 
-/* Returns false if out of memory. */
-static bool listeners_add(struct broker_listeners *list, const char *instance, const char *host,
+static void listeners_add(struct broker_listeners *list, const char *instance, const char *host,
                           int32_t port)
 {
-    char *name = strdup(instance), *address = strdup(host);
-    struct catalog_listener *grown =
-        realloc(list->entries, (list->count + 1u) * sizeof *list->entries);
-
-    list->entries = grown != NULL ? grown : list->entries;
-    if (grown == NULL || name == NULL || address == NULL) {
-        free(name);
-        free(address);
-        return false;
-    }
-
-    grown[list->count++] = (struct catalog_listener){.name = name, .host = address, .port = port};
-    return true;
+    list->entries = xrealloc(list->entries, (list->count + 1u) * sizeof *list->entries);
+    list->entries[list->count++] =
+        (struct catalog_listener){.name = xstrdup(instance), .host = xstrdup(host), .port = port};
 }
 
 int broker_listener(void *self, const char *instance, const char *host, int32_t port,
@@ -312,6 +298,7 @@ int broker_listener(void *self, const char *instance, const char *host, int32_t 
 {
     struct broker *broker = self;
     struct broker_membership *m = &broker->cluster->membership;
+    (void)err;
 
     if (broker_is_reloading(broker)) {
         /* the reload may still fail; broker_listeners_publish follows if it does not */
@@ -319,16 +306,16 @@ int broker_listener(void *self, const char *instance, const char *host, int32_t 
     }
 
     pthread_mutex_lock(&m->mu);
-    bool added = listeners_add(&m->listeners, instance, host, port);
+    listeners_add(&m->listeners, instance, host, port);
     m->listeners_version++;
     pthread_mutex_unlock(&m->mu);
-    return added ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    return STI_OK;
 }
 
 struct endpoints {
     struct broker_listeners list;
     const struct catalog_node *known;
-    bool differs, no_memory;
+    bool differs;
 };
 
 static void endpoint_add(void *arg, const struct sti_binding *binding)
@@ -341,7 +328,7 @@ static void endpoint_add(void *arg, const struct sti_binding *binding)
     if (transport->endpoint(binding->self, &at, NULL) == STI_OK) {
         char host[256] = "";
         (void)address_advertised_host(host, sizeof host, at.host, "");
-        found->no_memory |= !listeners_add(&found->list, binding->name, host, at.port);
+        listeners_add(&found->list, binding->name, host, at.port);
         found->differs |= known == NULL || known->port != at.port || strcmp(known->host, host) != 0;
     }
 }
@@ -357,6 +344,7 @@ static bool listeners_are_registered(struct broker_membership *m)
 int broker_listeners_publish(struct broker *broker, struct sti_err *err)
 {
     struct broker_membership *m = &broker->cluster->membership;
+    (void)err;
 
     /* Only this thread changes the list. */
     const struct catalog_node known = {.listeners = m->listeners.entries,
@@ -364,7 +352,7 @@ int broker_listeners_publish(struct broker *broker, struct sti_err *err)
     struct endpoints found = {.known = &known};
 
     broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, endpoint_add, &found);
-    bool changes = !found.no_memory && (found.differs || found.list.count != known.listener_count);
+    bool changes = found.differs || found.list.count != known.listener_count;
     struct broker_listeners unused = changes ? m->listeners : found.list;
 
     if (changes) {
@@ -383,7 +371,7 @@ int broker_listeners_publish(struct broker *broker, struct sti_err *err)
         }
     }
 
-    return found.no_memory ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
+    return STI_OK;
 }
 
 /* ---- the feature level of a new cluster ------------------------------------------------------ */
@@ -717,18 +705,15 @@ void broker_membership_start(struct broker *broker)
                                   sti_now_us(broker->host));
 }
 
-bool broker_membership_init(struct broker *broker)
+void broker_membership_init(struct broker *broker)
 {
     struct broker_membership *m = &broker->cluster->membership;
 
     pthread_mutex_init(&m->mu, NULL);
     broker_periodic_task_init(&m->periodic_task, broker->host, membership_run, broker);
 
-    m->handover = sti_work_new();
-    if (m->handover != NULL) {
-        sti_work_begin(m->handover);
-    }
-    return m->handover != NULL;
+    m->handover = xcheck(sti_work_new());
+    sti_work_begin(m->handover);
 }
 
 void broker_membership_fini(struct broker *broker)

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "broker/cluster/cluster.h"
+#include "lib/base/xalloc.h"
 
 static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
@@ -14,8 +15,11 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
                                call->response_count);
     }
 
-    struct broker_replica_end *ends =
-        m != NULL && m->n_rows >= query->count ? calloc(query->count, sizeof *ends) : NULL;
+    struct broker_replica_end *ends = NULL;
+    if (m != NULL && m->n_rows >= query->count) {
+        ends = xcalloc(query->count, sizeof *ends);
+    }
+
     for (uint32_t i = 0; ends != NULL && i < query->count; i++) {
         ends[i] = (struct broker_replica_end){.known = m->rows[i]->known,
                                               .failed = m->rows[i]->failed,

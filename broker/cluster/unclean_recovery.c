@@ -21,6 +21,7 @@
 #include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
+#include "lib/base/xalloc.h"
 
 enum { ROWS_MAX = 1000, RETRY_US = 200000, REQUEST_TIMEOUT_MS = 2000 };
 
@@ -222,8 +223,7 @@ uint32_t broker_replicas_up(const struct catalog_image *image, const struct cata
     return up;
 }
 
-/* Add a row of the search to the round, unless its partition has a leader. If memory runs out, the
- * row stays undecided. */
+/* Add a row of the search to the round, unless its partition has a leader. */
 static void round_add(struct round *round, const struct broker_log_search *search,
                       struct catalog_elect *row)
 {
@@ -232,8 +232,8 @@ static void round_add(struct round *round, const struct broker_log_search *searc
     bool unclean = !search->forced && catalog_allows_unclean(topic);
     bool restart = p->leader < 0 && !search->forced && restarted_up(search->image, p) != 0;
 
-    struct broker_replica_end *ends = restart ? calloc(p->replica_count, sizeof *ends) : NULL;
-    if (p->leader < 0 && (!restart || ends != NULL)) {
+    struct broker_replica_end *ends = restart ? xcalloc(p->replica_count, sizeof *ends) : NULL;
+    if (p->leader < 0) {
         row->accept_loss = !restart;
         round->partitions[round->count++] = (struct undecided){
             .elect = row,
@@ -249,10 +249,10 @@ void broker_find_longest_logs(struct broker *broker, struct broker_log_search *s
 {
     const struct catalog_image *image = search->image;
     struct round *round = calloc(1, sizeof *round + search->count * sizeof round->partitions[0]);
-    struct query *queries = calloc(image->nodes->count + 1u, sizeof *queries);
+    struct query *queries = xcalloc(image->nodes->count, sizeof *queries);
 
     struct broker_replica_id *ids = calloc(search->count + 1u, sizeof *ids);
-    if (round == NULL || queries == NULL || ids == NULL) {
+    if (round == NULL || ids == NULL) {
         struct sti_err err;
         free(ids);
         free(queries);
@@ -401,7 +401,7 @@ uint64_t broker_unclean_recovery_run(void *ctx)
 
     const struct catalog_image *image = catalog_get(broker->catalog);
     bool any = image->leaderless > 0 && image->nodes != NULL;
-    struct election *election = any ? calloc(1, sizeof *election) : NULL;
+    struct election *election = any ? xcalloc(1, sizeof *election) : NULL;
     uint32_t skip = broker->cluster->recovery.skip;
 
     uint32_t count = election == NULL ? 0 : find_decidable(image, skip, election->rows);

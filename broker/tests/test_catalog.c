@@ -383,7 +383,7 @@ static void test_isr(void **state)
     memcpy(topic.id, id_a, sizeof topic.id);
     assert_int_equal(change_isr(m, 1, 9, 8, some, 2, &err), STI_E_UNKNOWN_TOPIC);
     struct catalog_image *image = catalog_image_copy(m->image, 0);
-    assert_true(catalog_image_put(image, NULL, &topic));
+    catalog_image_put(image, NULL, &topic);
 
     take(m, image);
     assert_int_equal(change_isr(m, 2, 9, 8, some, 2, &err), STI_E_UNKNOWN_PARTITION);
@@ -432,7 +432,7 @@ static void test_isr_of_many(void **state)
 
     memcpy(topic.id, id_a, sizeof topic.id);
     struct catalog_image *image = catalog_image_copy(m->image, 0);
-    assert_true(catalog_image_put(image, NULL, &topic));
+    catalog_image_put(image, NULL, &topic);
 
     take(m, image);
     for (int i = 0; i < 4; i++) {
@@ -605,7 +605,7 @@ static void test_snapshot_of_isr(void **state)
     (void)state;
 
     assert_non_null(image);
-    assert_true(catalog_image_put(image, NULL, &topic));
+    catalog_image_put(image, NULL, &topic);
     snapshot(image, &bytes);
     assert_int_equal(catalog_restore(1, bytes.data, bytes.len, &again, &err), STI_OK);
 
