@@ -17,6 +17,8 @@ static void remove_prefix(const struct catalog_entries *access, const char *pref
                           const char **copy)
 {
     size_t len = strlen(prefix);
+
+    /* The entries are sorted, so those with the prefix are adjacent. Find the first. */
     uint32_t at = 0;
     for (uint32_t end = access->count; at < end;) {
         uint32_t middle = at + (end - at) / 2;
@@ -50,10 +52,17 @@ void catalog_access_change(struct catalog_image *image, uint64_t version,
         qsort((void *)c->add, c->n_add, sizeof *c->add, compare_strings);
     }
 
+    /* Merge the two sorted lists, without duplicates and without the removed (NULL) entries. */
     for (size_t o = 0, a = 0; o < previous->count || a < c->n_add;) {
         bool is_old = o < previous->count &&
                       (a == c->n_add || old[o] == NULL || strcmp(old[o], c->add[a]) < 0);
-        const char *entry = is_old ? old[o++] : c->add[a++];
+        const char *entry;
+        if (is_old) {
+            entry = old[o++];
+        } else {
+            entry = c->add[a++];
+        }
+
         if (entry != NULL && (count == 0 || strcmp(all[count - 1], entry) != 0)) {
             all[count++] = entry;
         }
@@ -66,7 +75,9 @@ void catalog_access_change(struct catalog_image *image, uint64_t version,
 int catalog_apply_access(struct catalog_image *next, Streamit__Internal__ChangeAccess *c,
                          struct sti_err *err)
 {
-    if (c->version != (next->access == NULL ? 0 : next->access->version)) {
+    /* The change was computed from one version of the entries, and is valid only for that. */
+    uint64_t version = next->access == NULL ? 0 : next->access->version;
+    if (c->version != version) {
         return sti_err_set(err, STI_E_STALE_EPOCH, "users or rules were changed meanwhile");
     }
 

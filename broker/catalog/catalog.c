@@ -24,17 +24,19 @@ static void draft_elect(const struct catalog_image *image, struct catalog_topic 
         const struct catalog_rules rules = catalog_rules_of(draft, &all[i]);
         all[i].min_insync = rules.min_insync;
 
-        for (int r = 0; image->nodes != NULL && r < (int)all[i].replica_count; r++) {
+        if (image->nodes == NULL) {
+            continue;
+        }
+
+        for (int r = 0; r < (int)all[i].replica_count; r++) {
             if (!catalog_node_is_up(image, all[i].replicas[r])) {
                 catalog_demote(image, &all[i], &rules, r,
                                STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
             }
         }
 
-        if (image->nodes != NULL) {
-            catalog_elect_leader(image, &all[i], -1);
-            catalog_finish_change(image, draft, &all[i]);
-        }
+        catalog_elect_leader(image, &all[i], -1);
+        catalog_finish_change(image, draft, &all[i]);
     }
 }
 
@@ -58,7 +60,9 @@ static struct catalog_setting *draft_settings(struct catalog_topic *draft,
         }
 
         if (!changes[c]->reset) {
-            have += i == have ? 1 : 0;
+            if (i == have) {
+                have++;
+            }
             all[i] = (struct catalog_setting){.key = changes[c]->key, .value = changes[c]->value};
         } else if (i < have) {
             all[i] = all[--have];
@@ -75,11 +79,17 @@ static struct catalog_setting *draft_settings(struct catalog_topic *draft,
 /* True if the ID belongs to an existing topic or to a recently deleted one. */
 static bool id_is_used(const struct catalog_image *image, const uint8_t id[16])
 {
-    bool used = catalog_find_id(image, id) != NULL;
-    for (uint32_t i = 0; image->deleted != NULL && i < image->deleted->count; i++) {
-        used = used || memcmp(image->deleted->slots[i].topic->id, id, 16) == 0;
+    if (catalog_find_id(image, id) != NULL) {
+        return true;
     }
-    return used;
+
+    /* A node that was down may still have the files of a deleted topic. */
+    for (uint32_t i = 0; image->deleted != NULL && i < image->deleted->count; i++) {
+        if (memcmp(image->deleted->slots[i].topic->id, id, 16) == 0) {
+            return true;
+        }
+    }
+    return false;
 }
 
 /* Check that the chosen nodes are still registered; they may have been removed since. */
@@ -138,8 +148,7 @@ static int topic_add(struct catalog_image *next, const Streamit__Internal__Creat
         goto done;
     }
 
-    /* A restored topic continues its remote logs, so its leader epochs must not start again at
-     * 0. */
+    /* A restored topic continues its remote logs, and so also their leader epochs. */
     catalog_draft_remotes(next, &draft, 0, &remotes);
     for (size_t i = 0; i < c->n_remotes && remotes != NULL; i++) {
         remotes[i] = catalog_remote_of(c->remotes[i]);
@@ -159,12 +168,15 @@ done:
 static int apply_create(struct catalog_image *next, const Streamit__Internal__CreateTopic *c,
                         struct sti_err *err)
 {
-    const struct catalog_topic *other = catalog_find(next, c->name);
-    if (c->topic_id.len != 16 || c->partitions < 1 || c->replication < 1 ||
-        c->replication > CATALOG_REPLICATION_MAX || c->n_remotes > (size_t)c->partitions ||
-        c->n_replicas != (size_t)c->partitions * (size_t)c->replication) {
+    bool valid_counts =
+        c->partitions >= 1 && c->replication >= 1 && c->replication <= CATALOG_REPLICATION_MAX;
+    bool valid_lists = c->n_remotes <= (size_t)c->partitions &&
+                       c->n_replicas == (size_t)c->partitions * (size_t)c->replication;
+    if (c->topic_id.len != 16 || !valid_counts || !valid_lists) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s: malformed creation", c->name);
     }
+
+    const struct catalog_topic *other = catalog_find(next, c->name);
     if (other != NULL && memcmp(other->id, c->topic_id.data, 16) == 0) {
         return STI_OK; /* this command is a repeat */
     }
@@ -179,10 +191,15 @@ static int apply_create(struct catalog_image *next, const Streamit__Internal__Cr
     }
 
     int rc = replicas_check(next, c->replicas, c->n_replicas, err);
-    if (rc == STI_OK) {
-        rc = limits_check(next, c->limits, c->name, c->owner, 1, c->partitions, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc != STI_OK ? rc : topic_add(next, c, err);
+    rc = limits_check(next, c->limits, c->name, c->owner, 1, c->partitions, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return topic_add(next, c, err);
 }
 
 static int unknown_topic(struct sti_err *err)
@@ -201,6 +218,7 @@ static void draft_reapply_rules(const struct catalog_image *image,
     for (int32_t i = 0; i < draft->partition_count; i++) {
         const struct catalog_partition previous = all[i];
         if (begins_syncs && i < topic->partition_count) {
+            /* The records that were acknowledged so far may be only in the page cache. */
             all[i].unsynced = catalog_replica_mask(all[i].replica_count);
         }
 
@@ -213,7 +231,9 @@ static void draft_reapply_rules(const struct catalog_image *image,
 
         /* A new partition epoch rejects an unclean election that was proposed before the ban. */
         bool forbidden = previous.leader < 0 && bans_unclean;
-        all[i].epoch += forbidden || catalog_partition_differs(&previous, &all[i]) ? 1 : 0;
+        if (forbidden || catalog_partition_differs(&previous, &all[i])) {
+            all[i].epoch++;
+        }
     }
 }
 
@@ -253,8 +273,15 @@ static int expected_check(const struct catalog_topic *topic,
     for (size_t i = 0; i < c->n_expected; i++) {
         const Streamit__Internal__Setting *expected = c->expected[i];
         const char *value = catalog_setting(topic, expected->key, NULL);
-        if (expected->reset ? value != NULL
-                            : value == NULL || strcmp(value, expected->value) != 0) {
+
+        /* Here `reset` means that the setting had no value. */
+        bool unchanged;
+        if (expected->reset) {
+            unchanged = value == NULL;
+        } else {
+            unchanged = value != NULL && strcmp(value, expected->value) == 0;
+        }
+        if (!unchanged) {
             return sti_err_set(err, STI_E_STALE_EPOCH, "%.80s was changed by another client",
                                expected->key);
         }
@@ -270,16 +297,16 @@ static int apply_alter(struct catalog_image *next, const Streamit__Internal__Alt
         return unknown_topic(err);
     }
 
-    bool fewer = c->partitions != 0 && c->partitions < topic->partition_count;
-    int32_t more = c->partitions == 0 || fewer ? 0 : c->partitions - topic->partition_count;
-
-    if (fewer) {
+    /* A count of 0 keeps the partitions as they are. */
+    if (c->partitions != 0 && c->partitions < topic->partition_count) {
         return sti_err_set(
             err, STI_E_INVALID_ARGUMENT,
             "topic %s has %d partitions, which cannot become %d: partitions can only be added",
             topic->name, topic->partition_count, c->partitions);
     }
 
+    /* The replicas were placed for the counts that the topic had at the time of the proposal. */
+    int32_t more = c->partitions == 0 ? 0 : c->partitions - topic->partition_count;
     if (c->n_replicas != (size_t)more * (size_t)topic->replication) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "topic %s was changed by another client; try again", topic->name);
@@ -291,14 +318,21 @@ static int apply_alter(struct catalog_image *next, const Streamit__Internal__Alt
     }
 
     int rc = replicas_check(next, c->replicas, c->n_replicas, err);
-    if (rc == STI_OK) {
-        rc = expected_check(topic, c, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    if (rc == STI_OK && more > 0) {
+    rc = expected_check(topic, c, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (more > 0) {
         rc = limits_check(next, c->limits, topic->name, topic->owner, 0, more, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
 
-    return rc != STI_OK ? rc : topic_alter(next, topic, c, more, err);
+    return topic_alter(next, topic, c, more, err);
 }
 
 /* Change the cluster's default settings. */
@@ -358,11 +392,18 @@ static bool bump_change(void *ctx, const struct catalog_image *image, struct cat
                         struct catalog_partition *p)
 {
     const Streamit__Internal__RaiseEpochs *c = ctx;
-    int32_t by = c->recovered_by > 0 ? c->recovered_by : p->leader == c->leader ? 1 : 0;
     (void)image;
     (void)topic;
 
-    p->leader_epoch = p->leader_epoch > INT32_MAX - by ? INT32_MAX : p->leader_epoch + by;
+    int32_t by = 0;
+    if (c->recovered_by > 0) {
+        /* Skip the epochs that the lost metadata may have used. */
+        by = c->recovered_by;
+    } else if (p->leader == c->leader) {
+        by = 1;
+    }
+
+    p->leader_epoch = MIN(p->leader_epoch, INT32_MAX - by) + by;
     return false;
 }
 
@@ -389,6 +430,7 @@ static void apply_epoch_bump(const struct catalog_image *image, struct catalog_i
 static int apply_producer_ids(struct catalog_image *next,
                               const Streamit__Internal__TakeProducerIds *c, struct sti_err *err)
 {
+    /* Two nodes may propose the same block. The first command gets it. */
     if (c->first < next->next_producer_id) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "producer ids are free from %lld on, not from %lld; try again",
@@ -441,7 +483,7 @@ static int apply(const struct catalog_image *image, struct catalog_image *next,
     case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_STORE:
         return catalog_apply_store(next, c->change_store);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_ALTER_GROUP:
-        return catalog_apply_group(next, c->alter_group, true, err);
+        return catalog_apply_group(next, c->alter_group, CATALOG_FROM_COMMAND, err);
     default: /* catalog_apply has rejected unknown commands */
         return STI_OK;
     }
@@ -481,12 +523,13 @@ int catalog_level_require(const struct catalog_image *image, uint32_t level, con
 /* Fail if this release does not support the cluster's finalized feature level. */
 static int level_check(uint32_t level, struct sti_err *err)
 {
-    return level <= catalog_level()
-               ? STI_OK
-               : sti_err_set(err, STI_E_UNSUPPORTED,
-                             "the cluster uses feature level %u, but this version supports only "
-                             "levels up to %u: upgrade StreamIt",
-                             level, catalog_level());
+    if (level > catalog_level()) {
+        return sti_err_set(err, STI_E_UNSUPPORTED,
+                           "the cluster uses feature level %u, but this version supports only "
+                           "levels up to %u: upgrade StreamIt",
+                           level, catalog_level());
+    }
+    return STI_OK;
 }
 
 int catalog_apply(const struct catalog_image *image, uint64_t index, const void *command,
@@ -503,6 +546,8 @@ int catalog_apply(const struct catalog_image *image, uint64_t index, const void 
                            len);
     }
 
+    /* A refusal that every node reaches is a verdict, and still yields an image. What only this
+     * release cannot apply is an error: skipping it would make the nodes differ. */
     struct catalog_image *next = catalog_image_copy(image, index);
     if (c->version < CATALOG_LEVEL_FIRST) {
         rc = sti_err_set(err, STI_E_UNSUPPORTED, OLD_FORMAT);
@@ -524,6 +569,8 @@ int catalog_apply(const struct catalog_image *image, uint64_t index, const void 
     } else {
         next->term = MAX(next->term, c->term);
         *verdict = apply(image, next, c, err);
+
+        /* The command itself may have raised the level. */
         rc = level_check(next->level, err);
     }
 
@@ -564,10 +611,11 @@ static int topic_write(const struct catalog_topic *topic, const struct sti_metad
                        struct sti_err *err)
 {
     Streamit__Internal__Snapshot piece = STREAMIT__INTERNAL__SNAPSHOT__INIT;
-    Streamit__Internal__Topic m = STREAMIT__INTERNAL__TOPIC__INIT, *row = &m;
+    Streamit__Internal__Topic m = STREAMIT__INTERNAL__TOPIC__INIT;
+    Streamit__Internal__Topic *element = &m;
 
     piece.n_topics = 1;
-    piece.topics = &row;
+    piece.topics = &element;
     m.name = (char *)(uintptr_t)topic->name;
     m.owner = (char *)(uintptr_t)topic->owner;
     m.topic_id = (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)topic->id};
@@ -583,8 +631,15 @@ static int topic_write(const struct catalog_topic *topic, const struct sti_metad
     m.taken = (char *)(uintptr_t)topic->taken;
     m.sources = (char *)(uintptr_t)topic->sources;
 
-    bool ok = m.settings != NULL && m.partitions != NULL && m.remotes != NULL;
-    for (size_t i = 0; ok && i < m.n_partitions; i++) {
+    int rc;
+    if (m.settings == NULL || m.partitions == NULL || m.remotes == NULL) {
+        rc = no_memory(err);
+        goto done;
+    }
+
+    /* The ISR and the loss epoch are stored so that their usual values are 0, which protobuf leaves
+     * out. */
+    for (size_t i = 0; i < m.n_partitions; i++) {
         const struct catalog_partition *from = &topic->partitions[i];
         streamit__internal__partition__init(m.partitions[i]);
         m.partitions[i]->leader = from->leader;
@@ -603,7 +658,9 @@ static int topic_write(const struct catalog_topic *topic, const struct sti_metad
         m.partitions[i]->replicas = (int32_t *)(uintptr_t)from->replicas;
     }
 
-    int rc = ok ? piece_write(&piece, sink, err) : no_memory(err);
+    rc = piece_write(&piece, sink, err);
+
+done:
     free(m.settings);
     free(m.partitions);
     free(m.remotes);
@@ -614,12 +671,16 @@ static int node_write(const struct catalog_node *node, const struct sti_metadata
                       struct sti_err *err)
 {
     Streamit__Internal__Snapshot piece = STREAMIT__INTERNAL__SNAPSHOT__INIT;
-    Streamit__Internal__Node m, *row = &m;
+    Streamit__Internal__Node m;
+    Streamit__Internal__Node *element = &m;
     Streamit__Internal__Listener **listeners = catalog_node_message(node, &m);
+    if (listeners == NULL) {
+        return no_memory(err);
+    }
 
     piece.n_nodes = 1;
-    piece.nodes = &row;
-    int rc = listeners != NULL ? piece_write(&piece, sink, err) : no_memory(err);
+    piece.nodes = &element;
+    int rc = piece_write(&piece, sink, err);
     free(listeners);
     return rc;
 }
@@ -628,11 +689,13 @@ static int group_write(const struct catalog_group *group, const struct sti_metad
                        struct sti_err *err)
 {
     Streamit__Internal__Snapshot piece = STREAMIT__INTERNAL__SNAPSHOT__INIT;
-    Streamit__Internal__GroupSettings m, *row = &m;
+    Streamit__Internal__GroupSettings m;
+    Streamit__Internal__GroupSettings *element = &m;
     struct catalog_group_change all = {.name = group->name,
                                        .owner = group->owner,
                                        .principal = group->config.dead_letter_principal};
 
+    /* An entry is stored as the change that creates it. */
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
         if (group->values[i] != NULL) {
             all.settings[all.setting_count++] =
@@ -641,19 +704,22 @@ static int group_write(const struct catalog_group *group, const struct sti_metad
     }
 
     catalog_group_message(&all, &m);
+    if (m.settings == NULL) {
+        return no_memory(err);
+    }
+
     piece.n_groups = 1;
-    piece.groups = &row;
-    int rc = m.settings != NULL ? piece_write(&piece, sink, err) : no_memory(err);
+    piece.groups = &element;
+    int rc = piece_write(&piece, sink, err);
     free(m.settings);
     return rc;
 }
 
-int catalog_snapshot(const struct catalog_image *image, const struct sti_metadata_sink *sink,
-                     struct sti_err *err)
+/* Write all of an image except its nodes, topics and groups. */
+static int head_write(const struct catalog_image *image, const struct sti_metadata_sink *sink,
+                      struct sti_err *err)
 {
     Streamit__Internal__Snapshot head = STREAMIT__INTERNAL__SNAPSHOT__INIT;
-    struct catalog_cursor at = {0};
-    const struct catalog_topic *topic;
 
     head.version = CATALOG_LEVEL_FIRST;
     head.level = image->level;
@@ -677,48 +743,96 @@ int catalog_snapshot(const struct catalog_image *image, const struct sti_metadat
         head.access = &access;
     }
 
-    head.n_defaults = image->defaults == NULL ? 0 : image->defaults->setting_count;
-    head.defaults = catalog_settings_to_proto(
-        head.n_defaults == 0 ? NULL : image->defaults->settings, head.n_defaults);
-    int rc = head.defaults != NULL ? piece_write(&head, sink, err) : no_memory(err);
+    const struct catalog_setting *defaults = NULL;
+    if (image->defaults != NULL) {
+        defaults = image->defaults->settings;
+        head.n_defaults = image->defaults->setting_count;
+    }
+    head.defaults = catalog_settings_to_proto(defaults, head.n_defaults);
+    if (head.defaults == NULL) {
+        return no_memory(err);
+    }
+
+    int rc = piece_write(&head, sink, err);
     free(head.defaults);
+    return rc;
+}
 
-    for (uint32_t i = 0; rc == STI_OK && image->nodes != NULL && i < image->nodes->count; i++) {
+int catalog_snapshot(const struct catalog_image *image, const struct sti_metadata_sink *sink,
+                     struct sti_err *err)
+{
+    int rc = head_write(image, sink, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         rc = node_write(image->nodes->nodes[i], sink, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
 
-    while (rc == STI_OK && (topic = catalog_next(image, &at)) != NULL) {
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    while ((topic = catalog_next(image, &at)) != NULL) {
         rc = topic_write(topic, sink, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
 
-    for (uint32_t i = 0; rc == STI_OK && image->deleted != NULL && i < image->deleted->count; i++) {
+    /* Oldest first, so that a restored node drops them in the same order as the others. */
+    for (uint32_t i = 0; image->deleted != NULL && i < image->deleted->count; i++) {
         rc = topic_write(image->deleted->slots[i].topic, sink, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
 
     at = (struct catalog_cursor){0};
-    for (const struct catalog_group *group;
-         rc == STI_OK && (group = catalog_group_next(image, &at)) != NULL;) {
+    const struct catalog_group *group;
+    while ((group = catalog_group_next(image, &at)) != NULL) {
         rc = group_write(group, sink, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
 
-    return rc;
+    return STI_OK;
+}
+
+/* True if a topic from a snapshot is well formed, and not in the image yet. */
+static bool topic_is_valid(const struct catalog_image *image, const Streamit__Internal__Topic *m)
+{
+    bool valid_replication = m->replication >= 1 && m->replication <= CATALOG_REPLICATION_MAX;
+    if (m->topic_id.len != 16 || !valid_replication || m->n_partitions == 0) {
+        return false;
+    }
+    if (m->n_remotes != 0 && m->n_remotes != m->n_partitions) {
+        return false;
+    }
+
+    /* The name of a deleted topic may be in use again. */
+    if (m->deleted == 0 && (catalog_find(image, m->name) != NULL ||
+                            catalog_find_id(image, m->topic_id.data) != NULL)) {
+        return false;
+    }
+
+    for (size_t i = 0; i < m->n_partitions; i++) {
+        const Streamit__Internal__Partition *p = m->partitions[i];
+        if (p->n_replicas < 1 || p->n_replicas > CATALOG_REPLICATION_MAX ||
+            p->target > p->n_replicas) {
+            return false;
+        }
+    }
+    return true;
 }
 
 /* Add a topic from a snapshot to an image. @return STI_OK, STI_E_DATA_LOSS */
 static int topic_restore(struct catalog_image *image, const Streamit__Internal__Topic *m)
 {
-    bool ok = m->topic_id.len == 16 && m->replication >= 1 &&
-              m->replication <= CATALOG_REPLICATION_MAX && m->n_partitions > 0 &&
-              (m->n_remotes == 0 || m->n_remotes == m->n_partitions) &&
-              (m->deleted != 0 || (catalog_find(image, m->name) == NULL &&
-                                   catalog_find_id(image, m->topic_id.data) == NULL));
-    for (size_t i = 0; ok && i < m->n_partitions; i++) {
-        const Streamit__Internal__Partition *p = m->partitions[i];
-        ok = p->n_replicas >= 1 && p->n_replicas <= CATALOG_REPLICATION_MAX &&
-             p->target <= p->n_replicas;
-    }
-
-    if (!ok) {
+    if (!topic_is_valid(image, m)) {
         return STI_E_DATA_LOSS;
     }
 
@@ -733,6 +847,7 @@ static int topic_restore(struct catalog_image *image, const Streamit__Internal__
                                   .taken = m->taken,
                                   .sources = m->sources};
 
+    /* draft.remotes must stay NULL unless the topic is tiered. */
     struct catalog_remote *remotes = xcalloc(m->n_remotes, sizeof *remotes);
     for (size_t i = 0; i < m->n_remotes; i++) {
         remotes[i] = catalog_remote_of(m->remotes[i]);
@@ -745,6 +860,8 @@ static int topic_restore(struct catalog_image *image, const Streamit__Internal__
 
     for (size_t i = 0; i < m->n_partitions; i++) {
         const Streamit__Internal__Partition *p = m->partitions[i];
+
+        /* The sets are masked, because their bits are used as indexes into the replicas. */
         uint32_t all = catalog_replica_mask((uint32_t)p->n_replicas);
         partitions[i] = (struct catalog_partition){.leader = p->leader,
                                                    .leader_epoch = p->leader_epoch,
@@ -762,6 +879,7 @@ static int topic_restore(struct catalog_image *image, const Streamit__Internal__
                                                    .replicas = p->replicas};
     }
 
+    /* min_insync is not stored, because it follows from the settings. */
     draft.partitions = partitions;
     for (size_t i = 0; i < m->n_partitions; i++) {
         partitions[i].min_insync = catalog_min_insync_of(&draft, &partitions[i]);
@@ -779,12 +897,76 @@ static int topic_restore(struct catalog_image *image, const Streamit__Internal__
     return STI_OK;
 }
 
+/* Fill an empty image from a decoded snapshot. */
+static int image_restore(struct catalog_image *image, const Streamit__Internal__Snapshot *m,
+                         struct sti_err *err)
+{
+    if (m->version < CATALOG_LEVEL_FIRST) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, OLD_FORMAT);
+    }
+    if (m->version != CATALOG_LEVEL_FIRST) {
+        return sti_err_set(err, STI_E_UNSUPPORTED,
+                           "this version does not support cluster snapshots of version %u: upgrade "
+                           "StreamIt",
+                           m->version);
+    }
+    int rc = level_check(m->level, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    image->level = MAX(CATALOG_LEVEL_FIRST, m->level);
+    image->next_producer_id = m->next_producer_id;
+    image->producer_key[0] = m->producer_key_0;
+    image->producer_key[1] = m->producer_key_1;
+    image->term = m->term;
+    image->recovered = m->recovered;
+    image->store_id = m->store_id;
+
+    /* The defaults come before the topics, which point to them. */
+    if (m->n_defaults > 0) {
+        defaults_alter(image, m->defaults, m->n_defaults);
+    }
+    if (m->n_removals > 0) {
+        catalog_image_strings(image, &image->removals, image->index,
+                              (const char *const *)m->removals, (uint32_t)m->n_removals);
+    }
+    if (m->access != NULL) {
+        catalog_access_change(image, m->access->version, m->access);
+    }
+
+    for (size_t i = 0; i < m->n_nodes; i++) {
+        rc = catalog_node_restore(image, m->nodes[i]);
+        if (rc != STI_OK) {
+            return sti_err_set(err, rc, "node %d of a cluster snapshot is malformed",
+                               m->nodes[i]->node_id);
+        }
+    }
+
+    for (size_t i = 0; i < m->n_topics; i++) {
+        rc = topic_restore(image, m->topics[i]);
+        if (rc != STI_OK) {
+            return sti_err_set(err, rc, "topic %s of a cluster snapshot is malformed",
+                               m->topics[i]->name);
+        }
+    }
+
+    for (size_t i = 0; i < m->n_groups; i++) {
+        rc = catalog_apply_group(image, m->groups[i], CATALOG_FROM_SNAPSHOT, err);
+        if (rc != STI_OK) {
+            return sti_err_set(err, STI_E_DATA_LOSS, "group %s of a cluster snapshot is malformed",
+                               m->groups[i]->name);
+        }
+    }
+
+    return STI_OK;
+}
+
 int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog_image **out,
                     struct sti_err *err)
 {
-    int rc = STI_OK;
-
     *out = NULL;
+
     Streamit__Internal__Snapshot *m = streamit__internal__snapshot__unpack(NULL, len, data);
     if (m == NULL) {
         return sti_err_set(err, STI_E_DATA_LOSS,
@@ -792,67 +974,13 @@ int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog
     }
 
     struct catalog_image *image = catalog_image_copy(NULL, index);
-    if (m->version < CATALOG_LEVEL_FIRST) {
-        rc = sti_err_set(err, STI_E_UNSUPPORTED, OLD_FORMAT);
-    } else if (m->version != CATALOG_LEVEL_FIRST) {
-        rc = sti_err_set(err, STI_E_UNSUPPORTED,
-                         "this version does not support cluster snapshots of version %u: upgrade "
-                         "StreamIt",
-                         m->version);
-    } else if (level_check(m->level, err) != STI_OK) {
-        rc = STI_E_UNSUPPORTED;
-    } else {
-        image->level = MAX(CATALOG_LEVEL_FIRST, m->level);
-        image->next_producer_id = m->next_producer_id;
-        image->producer_key[0] = m->producer_key_0;
-        image->producer_key[1] = m->producer_key_1;
-        image->term = m->term;
-        image->recovered = m->recovered;
-        image->store_id = m->store_id;
-
-        /* The defaults come before the topics, which point to them. */
-        if (m->n_defaults > 0) {
-            defaults_alter(image, m->defaults, m->n_defaults);
-        }
-        if (m->n_removals > 0) {
-            catalog_image_strings(image, &image->removals, index, (const char *const *)m->removals,
-                                  (uint32_t)m->n_removals);
-        }
-        if (m->access != NULL) {
-            catalog_access_change(image, m->access->version, m->access);
-        }
-    }
-
-    for (size_t i = 0; rc == STI_OK && i < m->n_nodes; i++) {
-        rc = catalog_node_restore(image, m->nodes[i]);
-        if (rc != STI_OK) {
-            (void)sti_err_set(err, rc, "node %d of a cluster snapshot is malformed",
-                              m->nodes[i]->node_id);
-        }
-    }
-
-    for (size_t i = 0; rc == STI_OK && i < m->n_topics; i++) {
-        rc = topic_restore(image, m->topics[i]);
-        if (rc != STI_OK) {
-            (void)sti_err_set(err, rc, "topic %s of a cluster snapshot is malformed",
-                              m->topics[i]->name);
-        }
-    }
-
-    for (size_t i = 0; rc == STI_OK && i < m->n_groups; i++) {
-        rc = catalog_apply_group(image, m->groups[i], false, err);
-        if (rc != STI_OK) {
-            rc = sti_err_set(err, STI_E_DATA_LOSS, "group %s of a cluster snapshot is malformed",
-                             m->groups[i]->name);
-        }
-    }
-
+    int rc = image_restore(image, m, err);
     streamit__internal__snapshot__free_unpacked(m, NULL);
-    if (rc == STI_OK) {
-        *out = image;
-    } else {
+    if (rc != STI_OK) {
         catalog_unref(image);
+        return rc;
     }
 
-    return rc;
+    *out = image;
+    return STI_OK;
 }

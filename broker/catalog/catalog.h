@@ -162,7 +162,7 @@ uint8_t *catalog_encode_producer_ids(int64_t first, int32_t count, size_t *len);
 struct catalog_isr {
     const uint8_t *id; /* the topic ID */
     int32_t partition;
-    int32_t partition_epoch, leader_epoch; /* the row is refused if either has changed */
+    int32_t partition_epoch, leader_epoch; /* the change is refused if either has changed */
     const int32_t *nodes;                  /* the new ISR, including the leader */
     const uint64_t *incarnations; /* of `nodes`, as seen by the leader; NULL: not checked */
     uint32_t count;
@@ -170,9 +170,9 @@ struct catalog_isr {
     uint32_t lost_count;
 };
 
-/* Change the ISR of partitions. The verdict comes from the first row that is refused; the other
- * rows are still applied. */
-uint8_t *catalog_encode_isr(const struct catalog_isr *rows, uint32_t count, size_t *len);
+/* Change the ISR of partitions. The verdict comes from the first change that is refused; the other
+ * changes are still applied. */
+uint8_t *catalog_encode_isr(const struct catalog_isr *changes, uint32_t count, size_t *len);
 
 /* This enum, catalog_node_end and catalog_node_action mirror the enums in cluster.proto. */
 enum catalog_replica_state {
@@ -238,7 +238,7 @@ struct catalog_elect {
 };
 
 /* Elect leaders. `term` is the term of the proposing controller, or 0 for an operator. */
-uint8_t *catalog_encode_elect(const struct catalog_elect *rows, uint32_t count, uint64_t term,
+uint8_t *catalog_encode_elect(const struct catalog_elect *elections, uint32_t count, uint64_t term,
                               size_t *len);
 
 struct catalog_move {
@@ -249,7 +249,7 @@ struct catalog_move {
 };
 
 /* Start moving partitions to the given replicas. */
-uint8_t *catalog_encode_reassign(const struct catalog_move *rows, uint32_t count, size_t *len);
+uint8_t *catalog_encode_reassign(const struct catalog_move *moves, uint32_t count, size_t *len);
 /* Finalize a feature level. `key` has random bits, which become the key of producer IDs if the
  * level needs one and the cluster has none. */
 uint8_t *catalog_encode_level_and_key(uint32_t level, const uint64_t key[2], size_t *len);
@@ -274,20 +274,20 @@ uint8_t *catalog_encode_access(uint64_t version, const struct catalog_strings *r
 struct catalog_commit {
     uint8_t id[16]; /* the topic ID */
     int32_t partition;
-    uint32_t generation; /* the row is refused unless this, `replaces` and row.epoch are current */
+    uint32_t generation; /* refused unless this, `replaces` and remote.epoch are current */
     uint64_t replaces;   /* a version */
     struct catalog_remote remote;
 };
 
-/* Commit remote logs. Each row is applied or refused by itself. */
-uint8_t *catalog_encode_commit(const struct catalog_commit *const *rows, uint32_t count,
+/* Commit remote logs. Each commit is applied or refused by itself. */
+uint8_t *catalog_encode_commit(const struct catalog_commit *const *commits, uint32_t count,
                                size_t *len);
 /* Name the marker of the cluster's store, unless it has one. With a folder in `emptied` instead of
  * "", remove that from image->removals. */
 uint8_t *catalog_encode_store(uint64_t store_id, const char *emptied, size_t *len);
-/* Convert a row from and to its message. */
+/* Convert a remote log from and to its message. */
 struct catalog_remote catalog_remote_of(const struct Streamit__Internal__RemoteRow *m);
-void catalog_remote_message(const struct catalog_remote *row,
+void catalog_remote_message(const struct catalog_remote *remote,
                             struct Streamit__Internal__RemoteRow *m);
 
 /* ---- remote_logs.c -------------------------------------------------------------------------- */
@@ -396,7 +396,7 @@ struct catalog_selection {
     bool cancel;           /* undo reassignments that are in progress */
 };
 
-/* The moves of a reassignment. `rows` is one block that the caller frees, or NULL if it is
+/* The moves of a reassignment. `moves` is one block that the caller frees, or NULL if it is
  * empty. */
 struct catalog_plan {
     struct catalog_move *moves;

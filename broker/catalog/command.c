@@ -22,11 +22,17 @@ static uint8_t *pack(Streamit__Internal__Command__CommandCase kind, void *messag
                      size_t *len)
 {
     Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
-    bool tiers = kind == KIND(COMMIT_REMOTE) || kind == KIND(CHANGE_STORE);
 
-    command.version = kind == KIND(ALTER_GROUP) ? CATALOG_LEVEL_QUEUES
-                      : tiers                   ? CATALOG_LEVEL_TIERING
-                                                : CATALOG_LEVEL_FIRST;
+    /* A command names the lowest level that has it, so that older nodes can apply it during a
+     * rolling upgrade. */
+    if (kind == KIND(ALTER_GROUP)) {
+        command.version = CATALOG_LEVEL_QUEUES;
+    } else if (kind == KIND(COMMIT_REMOTE) || kind == KIND(CHANGE_STORE)) {
+        command.version = CATALOG_LEVEL_TIERING;
+    } else {
+        command.version = CATALOG_LEVEL_FIRST;
+    }
+
     command.term = term;
     command.command_case = kind;
     command.create_topic = message; /* all members of this union are pointers to messages */
@@ -40,33 +46,46 @@ static ProtobufCBinaryData id_bytes(const uint8_t id[16])
 
 void *catalog_alloc_repeated(size_t count, size_t size)
 {
+    /* protobuf-c wants an array of pointers. The messages follow it in the same block. */
     char *block = calloc(count + 1, sizeof(void *) + size);
-    void **rows = (void **)(void *)block;
-    for (size_t i = 0; rows != NULL && i < count; i++) {
-        rows[i] = block + (count + 1) * sizeof(void *) + i * size;
+    void **pointers = (void **)(void *)block;
+    if (pointers == NULL) {
+        return NULL;
     }
-    return rows;
+
+    for (size_t i = 0; i < count; i++) {
+        pointers[i] = block + (count + 1) * sizeof(void *) + i * size;
+    }
+    return pointers;
 }
 
 Streamit__Internal__Setting **catalog_settings_to_proto(const struct catalog_setting *settings,
                                                         size_t count)
 {
     static char empty[] = "";
-    Streamit__Internal__Setting **rows = catalog_alloc_repeated(count, sizeof **rows);
-    for (size_t i = 0; rows != NULL && i < count; i++) {
-        streamit__internal__setting__init(rows[i]);
-        rows[i]->key = (char *)(uintptr_t)settings[i].key;
-        rows[i]->value = settings[i].value == NULL ? empty : (char *)(uintptr_t)settings[i].value;
-        rows[i]->reset = settings[i].value == NULL;
+    Streamit__Internal__Setting **messages = catalog_alloc_repeated(count, sizeof **messages);
+    if (messages == NULL) {
+        return NULL;
     }
-    return rows;
+
+    for (size_t i = 0; i < count; i++) {
+        streamit__internal__setting__init(messages[i]);
+        messages[i]->key = (char *)(uintptr_t)settings[i].key;
+        messages[i]->value =
+            settings[i].value == NULL ? empty : (char *)(uintptr_t)settings[i].value;
+        messages[i]->reset = settings[i].value == NULL;
+    }
+    return messages;
 }
 
 Streamit__Internal__Listener **catalog_node_message(const struct catalog_node *node,
                                                     Streamit__Internal__Node *m)
 {
-    Streamit__Internal__Listener **rows =
-        catalog_alloc_repeated(node->listener_count, sizeof **rows);
+    Streamit__Internal__Listener **messages =
+        catalog_alloc_repeated(node->listener_count, sizeof **messages);
+    if (messages == NULL) {
+        return NULL;
+    }
 
     streamit__internal__node__init(m);
     m->node_id = node->id;
@@ -84,16 +103,16 @@ Streamit__Internal__Listener **catalog_node_message(const struct catalog_node *n
     m->leaving = node->leaving;
     m->changed = node->changed;
     m->n_listeners = node->listener_count;
-    m->listeners = rows;
+    m->listeners = messages;
 
-    for (uint32_t i = 0; rows != NULL && i < node->listener_count; i++) {
-        streamit__internal__listener__init(rows[i]);
-        rows[i]->name = (char *)(uintptr_t)node->listeners[i].name;
-        rows[i]->host = (char *)(uintptr_t)node->listeners[i].host;
-        rows[i]->port = node->listeners[i].port;
+    for (uint32_t i = 0; i < node->listener_count; i++) {
+        streamit__internal__listener__init(messages[i]);
+        messages[i]->name = (char *)(uintptr_t)node->listeners[i].name;
+        messages[i]->host = (char *)(uintptr_t)node->listeners[i].host;
+        messages[i]->port = node->listeners[i].port;
     }
 
-    return rows;
+    return messages;
 }
 
 struct catalog_remote catalog_remote_of(const Streamit__Internal__RemoteRow *m)
@@ -111,28 +130,32 @@ struct catalog_remote catalog_remote_of(const Streamit__Internal__RemoteRow *m)
                                    .first_bytes = m->first_bytes};
 }
 
-void catalog_remote_message(const struct catalog_remote *row, Streamit__Internal__RemoteRow *m)
+void catalog_remote_message(const struct catalog_remote *remote, Streamit__Internal__RemoteRow *m)
 {
     streamit__internal__remote_row__init(m);
-    m->version = row->version;
-    m->nonce = row->nonce;
-    m->epoch = row->epoch;
-    m->last_epoch = row->last_epoch;
-    m->start = row->start;
-    m->end = row->end;
-    m->bytes = row->bytes;
-    m->time_ms = row->time_ms;
-    m->max_timestamp = row->max_timestamp;
-    m->first_timestamp = row->first_timestamp;
-    m->first_bytes = row->first_bytes;
+    m->version = remote->version;
+    m->nonce = remote->nonce;
+    m->epoch = remote->epoch;
+    m->last_epoch = remote->last_epoch;
+    m->start = remote->start;
+    m->end = remote->end;
+    m->bytes = remote->bytes;
+    m->time_ms = remote->time_ms;
+    m->max_timestamp = remote->max_timestamp;
+    m->first_timestamp = remote->first_timestamp;
+    m->first_bytes = remote->first_bytes;
 }
 
-Streamit__Internal__RemoteRow **catalog_remotes_to_proto(const struct catalog_remote *rows,
+Streamit__Internal__RemoteRow **catalog_remotes_to_proto(const struct catalog_remote *remotes,
                                                          size_t count)
 {
     Streamit__Internal__RemoteRow **messages = catalog_alloc_repeated(count, sizeof **messages);
-    for (size_t i = 0; messages != NULL && i < count; i++) {
-        catalog_remote_message(&rows[i], messages[i]);
+    if (messages == NULL) {
+        return NULL;
+    }
+
+    for (size_t i = 0; i < count; i++) {
+        catalog_remote_message(&remotes[i], messages[i]);
     }
     return messages;
 }
@@ -152,16 +175,16 @@ static Streamit__Internal__TopicLimits *limits_message(const struct catalog_limi
     m->partitions = limits->partitions;
     m->topics_per_client = limits->topics_per_client;
     m->partitions_per_client = limits->partitions_per_client;
-    return (m->topics | m->partitions | m->topics_per_client | m->partitions_per_client) != 0
-               ? m
-               : NULL;
+
+    bool any = (m->topics | m->partitions | m->topics_per_client | m->partitions_per_client) != 0;
+    return any ? m : NULL;
 }
 
 uint8_t *catalog_encode_create(const struct catalog_create *create, size_t *len)
 {
     Streamit__Internal__CreateTopic topic = STREAMIT__INTERNAL__CREATE_TOPIC__INIT;
     Streamit__Internal__TopicLimits limits;
-    Streamit__Internal__Setting **rows =
+    Streamit__Internal__Setting **settings =
         catalog_settings_to_proto(create->settings, create->setting_count);
 
     topic.name = (char *)(uintptr_t)create->name;
@@ -170,7 +193,7 @@ uint8_t *catalog_encode_create(const struct catalog_create *create, size_t *len)
     topic.partitions = create->partitions;
     topic.replication = create->replication;
     topic.n_settings = create->setting_count;
-    topic.settings = rows;
+    topic.settings = settings;
     topic.n_replicas = (size_t)create->partitions * (size_t)create->replication;
     topic.replicas = numbers(create->replicas);
     topic.limits = limits_message(&create->limits, &limits);
@@ -179,10 +202,13 @@ uint8_t *catalog_encode_create(const struct catalog_create *create, size_t *len)
     topic.n_remotes = create->remotes == NULL ? 0 : (size_t)create->partitions;
     topic.remotes = catalog_remotes_to_proto(create->remotes, topic.n_remotes);
 
-    uint8_t *data =
-        rows == NULL || topic.remotes == NULL ? NULL : pack(KIND(CREATE_TOPIC), &topic, 0, len);
+    uint8_t *data = NULL;
+    if (settings != NULL && topic.remotes != NULL) {
+        data = pack(KIND(CREATE_TOPIC), &topic, 0, len);
+    }
+
     free(topic.remotes);
-    free(rows);
+    free(settings);
     return data;
 }
 
@@ -190,7 +216,7 @@ uint8_t *catalog_encode_alter(const struct catalog_alter *alter, size_t *len)
 {
     Streamit__Internal__AlterTopic m = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
     Streamit__Internal__TopicLimits limits;
-    Streamit__Internal__Setting **rows =
+    Streamit__Internal__Setting **settings =
         catalog_settings_to_proto(alter->settings, alter->setting_count);
 
     if (alter->id != NULL) {
@@ -199,7 +225,7 @@ uint8_t *catalog_encode_alter(const struct catalog_alter *alter, size_t *len)
 
     m.partitions = alter->partitions;
     m.n_settings = alter->setting_count;
-    m.settings = rows;
+    m.settings = settings;
     m.n_replicas = alter->replica_count;
     m.replicas = numbers(alter->replicas);
     m.limits = limits_message(&alter->limits, &limits);
@@ -207,12 +233,13 @@ uint8_t *catalog_encode_alter(const struct catalog_alter *alter, size_t *len)
     m.n_expected = alter->expected_count;
     m.expected = catalog_settings_to_proto(alter->expected, alter->expected_count);
 
-    uint8_t *data =
-        rows == NULL || m.expected == NULL
-            ? NULL
-            : pack(alter->id == NULL ? KIND(ALTER_DEFAULTS) : KIND(ALTER_TOPIC), &m, 0, len);
+    uint8_t *data = NULL;
+    if (settings != NULL && m.expected != NULL) {
+        data = pack(alter->id == NULL ? KIND(ALTER_DEFAULTS) : KIND(ALTER_TOPIC), &m, 0, len);
+    }
+
     free(m.expected);
-    free(rows);
+    free(settings);
     return data;
 }
 
@@ -227,52 +254,57 @@ uint8_t *catalog_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, in
                                    size_t *len)
 {
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
-    ProtobufCBinaryData *rows = xcalloc(count, sizeof *rows);
+    ProtobufCBinaryData *topic_ids = xcalloc(count, sizeof *topic_ids);
     for (uint32_t i = 0; i < count; i++) {
-        rows[i] = id_bytes(ids[i]);
+        topic_ids[i] = id_bytes(ids[i]);
     }
 
     raise.n_topic_ids = count;
-    raise.topic_ids = rows;
+    raise.topic_ids = topic_ids;
     raise.leader = leader;
     uint8_t *data = pack(KIND(RAISE_EPOCHS), &raise, 0, len);
-    free(rows);
+    free(topic_ids);
     return data;
 }
 
 uint8_t *catalog_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len)
 {
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
-    ProtobufCBinaryData row = id_bytes(id);
+    ProtobufCBinaryData topic_id = id_bytes(id);
 
+    /* Without an ID, the command is about all topics. */
     raise.n_topic_ids = id != NULL ? 1 : 0;
-    raise.topic_ids = &row;
+    raise.topic_ids = &topic_id;
     raise.recovered_by = by;
     return pack(KIND(RAISE_EPOCHS), &raise, 0, len);
 }
 
-uint8_t *catalog_encode_isr(const struct catalog_isr *rows, uint32_t count, size_t *len)
+uint8_t *catalog_encode_isr(const struct catalog_isr *changes, uint32_t count, size_t *len)
 {
     Streamit__Internal__ChangeIsr change = STREAMIT__INTERNAL__CHANGE_ISR__INIT;
 
     change.n_rows = count;
     change.rows = catalog_alloc_repeated(count, sizeof **change.rows);
-    for (uint32_t i = 0; change.rows != NULL && i < count; i++) {
-        Streamit__Internal__IsrRow *row = change.rows[i];
-        streamit__internal__isr_row__init(row);
-        row->topic_id = id_bytes(rows[i].id);
-        row->partition = rows[i].partition;
-        row->partition_epoch = rows[i].partition_epoch;
-        row->leader_epoch = rows[i].leader_epoch;
-        row->n_isr = rows[i].count;
-        row->isr = numbers(rows[i].nodes);
-        row->n_incarnations = rows[i].incarnations == NULL ? 0 : rows[i].count;
-        row->incarnations = (uint64_t *)(uintptr_t)rows[i].incarnations;
-        row->n_lost = rows[i].lost_count;
-        row->lost = numbers(rows[i].lost);
+    if (change.rows == NULL) {
+        return NULL;
     }
 
-    uint8_t *data = change.rows == NULL ? NULL : pack(KIND(CHANGE_ISR), &change, 0, len);
+    for (uint32_t i = 0; i < count; i++) {
+        Streamit__Internal__IsrRow *entry = change.rows[i];
+        streamit__internal__isr_row__init(entry);
+        entry->topic_id = id_bytes(changes[i].id);
+        entry->partition = changes[i].partition;
+        entry->partition_epoch = changes[i].partition_epoch;
+        entry->leader_epoch = changes[i].leader_epoch;
+        entry->n_isr = changes[i].count;
+        entry->isr = numbers(changes[i].nodes);
+        entry->n_incarnations = changes[i].incarnations == NULL ? 0 : changes[i].count;
+        entry->incarnations = (uint64_t *)(uintptr_t)changes[i].incarnations;
+        entry->n_lost = changes[i].lost_count;
+        entry->lost = numbers(changes[i].lost);
+    }
+
+    uint8_t *data = pack(KIND(CHANGE_ISR), &change, 0, len);
     free(change.rows);
     return data;
 }
@@ -329,45 +361,53 @@ uint8_t *catalog_encode_node(int32_t node, uint64_t incarnation, enum catalog_no
     return pack(KIND(CHANGE_NODE), &m, term, len);
 }
 
-uint8_t *catalog_encode_elect(const struct catalog_elect *rows, uint32_t count, uint64_t term,
+uint8_t *catalog_encode_elect(const struct catalog_elect *elections, uint32_t count, uint64_t term,
                               size_t *len)
 {
     Streamit__Internal__Elect elect = STREAMIT__INTERNAL__ELECT__INIT;
 
     elect.n_rows = count;
     elect.rows = catalog_alloc_repeated(count, sizeof **elect.rows);
-    for (uint32_t i = 0; elect.rows != NULL && i < count; i++) {
-        streamit__internal__elect_row__init(elect.rows[i]);
-        elect.rows[i]->topic_id = id_bytes(rows[i].id);
-        elect.rows[i]->partition = rows[i].partition;
-        elect.rows[i]->partition_epoch = rows[i].partition_epoch;
-        elect.rows[i]->leader = rows[i].leader;
-        elect.rows[i]->accept_loss = rows[i].accept_loss;
-        elect.rows[i]->compared = rows[i].compared;
-        elect.rows[i]->shorter = rows[i].shorter;
+    if (elect.rows == NULL) {
+        return NULL;
     }
 
-    uint8_t *data = elect.rows == NULL ? NULL : pack(KIND(ELECT), &elect, term, len);
+    for (uint32_t i = 0; i < count; i++) {
+        streamit__internal__elect_row__init(elect.rows[i]);
+        elect.rows[i]->topic_id = id_bytes(elections[i].id);
+        elect.rows[i]->partition = elections[i].partition;
+        elect.rows[i]->partition_epoch = elections[i].partition_epoch;
+        elect.rows[i]->leader = elections[i].leader;
+        elect.rows[i]->accept_loss = elections[i].accept_loss;
+        elect.rows[i]->compared = elections[i].compared;
+        elect.rows[i]->shorter = elections[i].shorter;
+    }
+
+    uint8_t *data = pack(KIND(ELECT), &elect, term, len);
     free(elect.rows);
     return data;
 }
 
-uint8_t *catalog_encode_reassign(const struct catalog_move *rows, uint32_t count, size_t *len)
+uint8_t *catalog_encode_reassign(const struct catalog_move *moves, uint32_t count, size_t *len)
 {
     Streamit__Internal__Reassign move = STREAMIT__INTERNAL__REASSIGN__INIT;
 
     move.n_rows = count;
     move.rows = catalog_alloc_repeated(count, sizeof **move.rows);
-    for (uint32_t i = 0; move.rows != NULL && i < count; i++) {
-        streamit__internal__reassign_row__init(move.rows[i]);
-        move.rows[i]->topic_id = id_bytes(rows[i].id);
-        move.rows[i]->partition = rows[i].partition;
-        move.rows[i]->partition_epoch = rows[i].partition_epoch;
-        move.rows[i]->n_replicas = rows[i].replica_count;
-        move.rows[i]->replicas = numbers(rows[i].replicas);
+    if (move.rows == NULL) {
+        return NULL;
     }
 
-    uint8_t *data = move.rows == NULL ? NULL : pack(KIND(REASSIGN), &move, 0, len);
+    for (uint32_t i = 0; i < count; i++) {
+        streamit__internal__reassign_row__init(move.rows[i]);
+        move.rows[i]->topic_id = id_bytes(moves[i].id);
+        move.rows[i]->partition = moves[i].partition;
+        move.rows[i]->partition_epoch = moves[i].partition_epoch;
+        move.rows[i]->n_replicas = moves[i].replica_count;
+        move.rows[i]->replicas = numbers(moves[i].replicas);
+    }
+
+    uint8_t *data = pack(KIND(REASSIGN), &move, 0, len);
     free(move.rows);
     return data;
 }
@@ -409,7 +449,11 @@ uint8_t *catalog_encode_group(const struct catalog_group_change *change, size_t 
 {
     Streamit__Internal__GroupSettings m;
     catalog_group_message(change, &m);
-    uint8_t *data = m.settings == NULL ? NULL : pack(KIND(ALTER_GROUP), &m, 0, len);
+    if (m.settings == NULL) {
+        return NULL;
+    }
+
+    uint8_t *data = pack(KIND(ALTER_GROUP), &m, 0, len);
     free(m.settings);
     return data;
 }
@@ -422,30 +466,35 @@ uint8_t *catalog_encode_producer_ids(int64_t first, int32_t count, size_t *len)
     return pack(KIND(TAKE_PRODUCER_IDS), &take, 0, len);
 }
 
-uint8_t *catalog_encode_commit(const struct catalog_commit *const *rows, uint32_t count,
+uint8_t *catalog_encode_commit(const struct catalog_commit *const *commits, uint32_t count,
                                size_t *len)
 {
+    /* Each commit has a nested message, which is allocated with it. */
     struct both {
         Streamit__Internal__CommitRow commit; /* must be first */
-        Streamit__Internal__RemoteRow row;
+        Streamit__Internal__RemoteRow remote;
     };
 
     Streamit__Internal__CommitRemote m = STREAMIT__INTERNAL__COMMIT_REMOTE__INIT;
     m.n_rows = count;
 
     m.rows = catalog_alloc_repeated(count, sizeof(struct both));
-    for (uint32_t i = 0; m.rows != NULL && i < count; i++) {
-        struct both *to = (struct both *)(void *)m.rows[i];
-        streamit__internal__commit_row__init(&to->commit);
-        catalog_remote_message(&rows[i]->remote, &to->row);
-        to->commit.topic_id = id_bytes(rows[i]->id);
-        to->commit.partition = rows[i]->partition;
-        to->commit.generation = rows[i]->generation;
-        to->commit.replaces = rows[i]->replaces;
-        to->commit.row = &to->row;
+    if (m.rows == NULL) {
+        return NULL;
     }
 
-    uint8_t *data = m.rows == NULL ? NULL : pack(KIND(COMMIT_REMOTE), &m, 0, len);
+    for (uint32_t i = 0; i < count; i++) {
+        struct both *to = (struct both *)(void *)m.rows[i];
+        streamit__internal__commit_row__init(&to->commit);
+        catalog_remote_message(&commits[i]->remote, &to->remote);
+        to->commit.topic_id = id_bytes(commits[i]->id);
+        to->commit.partition = commits[i]->partition;
+        to->commit.generation = commits[i]->generation;
+        to->commit.replaces = commits[i]->replaces;
+        to->commit.row = &to->remote;
+    }
+
+    uint8_t *data = pack(KIND(COMMIT_REMOTE), &m, 0, len);
     free(m.rows);
     return data;
 }

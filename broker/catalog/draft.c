@@ -15,13 +15,15 @@ const struct catalog_topic *catalog_find_id_bytes(const struct catalog_image *im
 struct catalog_partition *catalog_draft_partitions(struct catalog_topic *draft, int32_t more,
                                                    const int32_t *replicas, uint64_t index)
 {
-    size_t old_count = (size_t)draft->partition_count, replication = (size_t)draft->replication;
+    size_t old_count = (size_t)draft->partition_count;
+    size_t replication = (size_t)draft->replication;
     struct catalog_partition *all = xcalloc(old_count + (size_t)more, sizeof *all);
 
     if (old_count > 0) {
         memcpy(all, draft->partitions, old_count * sizeof *all);
     }
 
+    /* A new partition has no records, so all its replicas start in sync. */
     for (size_t i = 0; i < (size_t)more; i++, replicas += replication) {
         all[old_count + i] =
             (struct catalog_partition){.leader = replicas[0],
@@ -56,13 +58,14 @@ void catalog_change_topic(struct catalog_image *next, const struct catalog_topic
 
     for (int32_t i = index < 0 ? 0 : index; i < end; i++) {
         const struct catalog_partition previous = partitions[i];
-        if (change(ctx, next, &draft, &partitions[i]) ||
-            catalog_partition_differs(&previous, &partitions[i])) {
+        bool needs_epoch = change(ctx, next, &draft, &partitions[i]);
+        if (needs_epoch || catalog_partition_differs(&previous, &partitions[i])) {
             partitions[i].epoch++;
             changed = true;
         }
     }
 
+    /* An unchanged topic stays shared with the last image, so catalog_diff skips it. */
     if (changed) {
         catalog_image_put(next, topic, &draft);
     }
@@ -77,10 +80,11 @@ void catalog_change_partition(struct catalog_image *next, const struct catalog_t
         return;
     }
 
+    /* This command has copied the topic already, and no reader has seen the copy. */
     struct catalog_topic draft = *topic;
     struct catalog_partition current = topic->partitions[index];
-    if (change(ctx, next, &draft, &current) ||
-        catalog_partition_differs(&topic->partitions[index], &current)) {
+    bool needs_epoch = change(ctx, next, &draft, &current);
+    if (needs_epoch || catalog_partition_differs(&topic->partitions[index], &current)) {
         current.epoch++;
         catalog_image_set(next, topic, index, &current);
     }

@@ -6,9 +6,10 @@
  *     isr       It is in sync and has every acknowledged record. The leader is in this set.
  *     eligible  It left an ISR that then had fewer than min.insync.replicas members. Nothing was
  *               acknowledged since, so it still has every acknowledged record.
- *     doubtful  It was in sync or eligible, but may have lost records from the end of its log. If
- *               the last such replica reports a loss, all replicas become doubtful.
- *     none      It may lack records, so it can lead only after an unclean election.
+ *     may_lack_records
+ *               It was in sync or eligible, but may have lost records from the end of its log. If
+ *               the last complete replica reports a loss, all replicas join this set.
+ *     none      It has fallen behind, so it can lead only after an unclean election.
  *
  * The leader is the first replica in the list that is up and in sync, or else the first eligible
  * one. An eligible leader becomes the only member of the ISR, and the former members become
@@ -52,13 +53,24 @@ uint32_t catalog_min_insync(const struct catalog_topic *topic, uint32_t replicas
 {
     bool own = false;
     const char *value = catalog_setting(topic, "min.insync.replicas", &own);
-    uint32_t minimum = value != NULL ? (uint32_t)strtoul(value, NULL, 10) : replicas >= 3 ? 2 : 1;
+
+    /* Without a setting, require a second copy only if a replica can then still fail. */
+    uint32_t minimum = replicas >= 3 ? 2 : 1;
+    if (value != NULL) {
+        minimum = (uint32_t)strtoul(value, NULL, 10);
+    }
+
     /* A default is capped at the number of replicas; a topic's own value is not. */
-    return own || minimum <= replicas ? minimum : replicas > 1 ? replicas : 1;
+    if (own || minimum <= replicas) {
+        return minimum;
+    }
+    return replicas > 1 ? replicas : 1;
 }
 
 bool catalog_syncs_commits(const struct catalog_topic *topic)
 {
+    /* A sync before each acknowledgement satisfies any flush.messages. INT64_MAX is Kafka's value
+     * for "never". */
     const char *messages = catalog_setting(topic, "flush.messages", NULL);
     return setting_is(topic, "flush.policy", "commit") || setting_is(topic, "flush.ms", "0") ||
            (messages != NULL && strtoll(messages, NULL, 10) < INT64_MAX);
@@ -89,8 +101,11 @@ static int first_up(const struct catalog_image *image, const struct catalog_part
 {
     int found = -1;
     for (int i = 0; i < (int)p->replica_count; i++) {
-        const struct catalog_node *node =
-            (set & bit(i)) != 0 ? catalog_node(image, p->replicas[i]) : NULL;
+        if ((set & bit(i)) == 0) {
+            continue;
+        }
+
+        const struct catalog_node *node = catalog_node(image, p->replicas[i]);
         if (node == NULL || node->fenced) {
             continue;
         }
@@ -105,20 +120,27 @@ static int first_up(const struct catalog_image *image, const struct catalog_part
     return found;
 }
 
-/* Make a replica the leader in a new leader epoch; -1 means no leader. With `loss`, the election is
- * unclean, and the replica becomes the only member of the ISR. */
-static void set_leader(struct catalog_partition *p, int replica, bool loss)
-{
-    STI_ASSERT(replica < (int)p->replica_count && (replica >= 0 || !loss));
+enum election_kind { CLEAN, UNCLEAN };
 
-    p->leader = replica < 0 ? -1 : p->replicas[replica];
-    p->restarted &= replica < 0 ? UINT32_MAX : ~bit(replica);
+/* Make a replica the leader in a new leader epoch; -1 means no leader. After an unclean election,
+ * the replica is the only member of the ISR. */
+static void set_leader(struct catalog_partition *p, int replica, enum election_kind kind)
+{
+    STI_ASSERT(replica < (int)p->replica_count && (replica >= 0 || kind == CLEAN));
+
+    if (replica < 0) {
+        p->leader = -1;
+    } else {
+        p->leader = p->replicas[replica];
+        p->restarted &= ~bit(replica);
+    }
 
     if (p->leader_epoch < INT32_MAX) {
         p->leader_epoch++;
     }
 
-    if (loss) {
+    if (kind == UNCLEAN) {
+        /* The leader's log now defines the partition, whatever the other replicas have. */
         p->loss_epoch = p->leader_epoch;
         p->isr = bit(replica);
         p->eligible = p->may_lack_records = 0;
@@ -131,25 +153,34 @@ void catalog_elect_leader(const struct catalog_image *image, struct catalog_part
     int old_leader = catalog_replica_index(p, p->leader);
     bool leads =
         old_leader >= 0 && (p->isr & bit(old_leader)) != 0 && catalog_node_is_up(image, p->leader);
-    bool loss = false;
-
     if (leads && p->leader != avoid) {
         return;
     }
 
     int next = first_up(image, p, p->isr & ~p->restarted, avoid);
-    if (next < 0 && (next = first_up(image, p, p->eligible & ~p->restarted, avoid)) >= 0) {
-        p->eligible = (p->eligible | p->isr) & ~bit(next);
-        p->isr = bit(next);
+    if (next < 0) {
+        next = first_up(image, p, p->eligible & ~p->restarted, avoid);
+        if (next >= 0) {
+            /* The former members still have every acknowledged record. */
+            p->eligible = (p->eligible | p->isr) & ~bit(next);
+            p->isr = bit(next);
+        }
     }
 
+    /* A single replica leads even after a loss: there is no other copy to wait for. */
+    enum election_kind kind = CLEAN;
     if (next < 0 && (p->isr | p->eligible) == 0 && p->replica_count == 1) {
-        next = first_up(image, p, p->may_lack_records, avoid); /* there is no other copy */
-        loss = next >= 0;
+        next = first_up(image, p, p->may_lack_records, avoid);
+        if (next >= 0) {
+            kind = UNCLEAN;
+        }
     }
 
-    if (next < 0 ? p->leader >= 0 : !leads || next != old_leader) {
-        set_leader(p, next, loss);
+    /* The leader epoch stays if the election has changed nothing. */
+    bool loses_leader = next < 0 && p->leader >= 0;
+    bool gets_leader = next >= 0 && (!leads || next != old_leader);
+    if (loses_leader || gets_leader) {
+        set_leader(p, next, kind);
     }
 }
 
@@ -159,13 +190,18 @@ void catalog_demote(const struct catalog_image *image, struct catalog_partition 
 {
     STI_ASSERT(replica >= 0 && replica < (int)p->replica_count);
     uint32_t own = bit(replica);
-    bool member = (p->isr & own) != 0, known = member || (p->eligible & own) != 0;
+    bool member = (p->isr & own) != 0;
+    bool was_complete = member || (p->eligible & own) != 0;
 
     switch (state) {
     case STREAMIT__INTERNAL__REPLICA_STATE__BEHIND:
         if (member && p->isr != own) {
             p->isr &= ~own;
-            p->eligible |= count_of(p->isr) < rules->min_insync ? own : 0;
+
+            /* Too small an ISR acknowledges nothing, so the replica misses no such record. */
+            if (count_of(p->isr) < rules->min_insync) {
+                p->eligible |= own;
+            }
         }
         break;
 
@@ -183,10 +219,13 @@ void catalog_demote(const struct catalog_image *image, struct catalog_partition 
     case STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL:
         p->isr &= ~own;
         p->eligible &= ~own;
-        p->may_lack_records |= known ? own : 0;
+        if (was_complete) {
+            p->may_lack_records |= own;
+        }
         break;
 
     default:
+        /* The log is lost, so no election needs to wait for it. */
         p->isr &= ~own;
         p->eligible &= ~own;
         p->may_lack_records &= ~own;
@@ -199,6 +238,7 @@ void catalog_finish_change(const struct catalog_image *image, const struct catal
 {
     uint32_t wanted = catalog_replica_mask(p->target);
     if (p->target > 0 && (p->isr & wanted) == wanted) {
+        /* The replicas to remove are at the end of the list. One of them may be the leader. */
         p->replica_count = p->target;
         p->isr = wanted;
         p->unsynced &= wanted;
@@ -208,6 +248,7 @@ void catalog_finish_change(const struct catalog_image *image, const struct catal
 
     p->min_insync = catalog_min_insync_of(topic, p);
     if (p->leader >= 0 && count_of(p->isr) >= p->min_insync) {
+        /* Records are acknowledged again, and the replicas outside the ISR do not get them. */
         p->eligible = p->may_lack_records = 0;
     }
     p->restarted &= p->isr | p->eligible;
@@ -215,14 +256,14 @@ void catalog_finish_change(const struct catalog_image *image, const struct catal
 
 /* ---- spreading a failover ------------------------------------------------------------------- */
 
-/* The counter of a node in `leads`, which has one for each row of nodes, and one for no node. */
+/* The counter of a node in `leads`, which has one for each registered node, and one for no node. */
 static uint32_t *leads_of(const struct catalog_image *image, uint32_t *leads, int32_t node)
 {
-    uint32_t row = 0;
-    while (row < image->nodes->count && image->nodes->nodes[row]->id != node) {
-        row++;
+    uint32_t i = 0;
+    while (i < image->nodes->count && image->nodes->nodes[i]->id != node) {
+        i++;
     }
-    return &leads[row];
+    return &leads[i];
 }
 
 /* Replace a leader that this command has elected by an in-sync replica that leads at least two
@@ -259,6 +300,7 @@ void catalog_spread_failover(const struct catalog_image *image, struct catalog_i
     struct catalog_cursor at = {0};
     const struct catalog_topic *old;
 
+    /* Nodes of an older release do not spread, and all nodes must elect the same leaders. */
     if (!catalog_level_finalized(image, CATALOG_LEVEL_SPREAD_FAILOVER)) {
         return;
     }
@@ -268,19 +310,25 @@ void catalog_spread_failover(const struct catalog_image *image, struct catalog_i
 
     while ((old = catalog_next(image, &at)) != NULL) {
         const struct catalog_topic *topic = catalog_find_id(next, old->id);
-        bool changed = topic != old;
-        memset(leads, 0, size);
+        if (topic == old) {
+            continue;
+        }
 
-        for (int32_t i = 0; changed && i < topic->partition_count; i++) {
+        memset(leads, 0, size);
+        for (int32_t i = 0; i < topic->partition_count; i++) {
             (*leads_of(next, leads, topic->partitions[i].leader))++;
         }
 
-        while (changed) { /* this ends, because each change lowers the sum of the squared counts */
+        /* This ends, because each change lowers the sum of the squared counts. */
+        bool changed = true;
+        while (changed) {
             changed = false;
             for (int32_t i = 0; i < topic->partition_count; i++) {
                 int32_t leader = topic->partitions[i].leader;
-                if (old->partitions[i].leader == node && leader != node && leader >= 0) {
-                    changed = elect_less_busy(next, topic, i, leads) || changed;
+                bool failed_over =
+                    old->partitions[i].leader == node && leader != node && leader >= 0;
+                if (failed_over && elect_less_busy(next, topic, i, leads)) {
+                    changed = true;
                 }
             }
         }
@@ -307,13 +355,14 @@ static int find_partition(const struct catalog_image *image, const ProtobufCBina
     }
 
     const struct catalog_partition *now = &(*topic)->partitions[index];
-    return epoch == now->epoch
-               ? STI_OK
-               : sti_err_set(err, STI_E_STALE_EPOCH, "%s-%d is in partition epoch %d, not in %d",
-                             (*topic)->name, index, now->epoch, epoch);
+    if (epoch != now->epoch) {
+        return sti_err_set(err, STI_E_STALE_EPOCH, "%s-%d is in partition epoch %d, not in %d",
+                           (*topic)->name, index, now->epoch, epoch);
+    }
+    return STI_OK;
 }
 
-/* Record the result of one row. The first refusal becomes the verdict of the command. */
+/* Record the result for one partition. The first refusal becomes the verdict of the command. */
 static void keep_first_error(int rc, const struct sti_err *cause, int *verdict, struct sti_err *err)
 {
     if (rc != STI_OK && *verdict == STI_OK) {
@@ -325,7 +374,7 @@ static void keep_first_error(int rc, const struct sti_err *cause, int *verdict, 
 }
 
 struct isr_change {
-    const Streamit__Internal__IsrRow *row;
+    const Streamit__Internal__IsrRow *entry;
     uint32_t isr;
 };
 
@@ -343,13 +392,17 @@ static bool isr_change(void *ctx, const struct catalog_image *image, struct cata
     p->eligible &= ~p->isr;
     p->may_lack_records &= ~p->isr;
 
+    /* Too small an ISR acknowledges nothing, so those that leave miss no such record. */
     if (count_of(p->isr) < rules.min_insync) {
         p->eligible |= leaving;
     }
 
-    for (size_t i = 0; i < change->row->n_lost; i++) {
-        int replica = catalog_replica_index(p, change->row->lost[i]);
-        p->eligible &= replica >= 0 ? ~bit(replica) : UINT32_MAX; /* even if it left earlier */
+    /* A replica that has lost records is not eligible, even if it left the ISR earlier. */
+    for (size_t i = 0; i < change->entry->n_lost; i++) {
+        int replica = catalog_replica_index(p, change->entry->lost[i]);
+        if (replica >= 0) {
+            p->eligible &= ~bit(replica);
+        }
     }
 
     const struct catalog_node *leader = catalog_node(image, p->leader);
@@ -364,29 +417,59 @@ static bool isr_change(void *ctx, const struct catalog_image *image, struct cata
 /* Check the leader epoch of a new ISR, that no member has restarted since the leader saw it, and
  * that no joining member is fenced. */
 static int isr_check(const struct catalog_image *image, const struct catalog_topic *topic,
-                     const Streamit__Internal__IsrRow *row, struct sti_err *err)
+                     const Streamit__Internal__IsrRow *entry, struct sti_err *err)
 {
-    const struct catalog_partition *now = &topic->partitions[row->partition];
-    if (row->leader_epoch != now->leader_epoch) {
+    const struct catalog_partition *now = &topic->partitions[entry->partition];
+    if (entry->leader_epoch != now->leader_epoch) {
         return sti_err_set(err, STI_E_STALE_EPOCH, "%s-%d is in leader epoch %d, not in %d",
-                           topic->name, row->partition, now->leader_epoch, row->leader_epoch);
+                           topic->name, entry->partition, now->leader_epoch, entry->leader_epoch);
     }
 
-    for (size_t i = 0; i < row->n_isr && row->n_incarnations > 0; i++) {
-        const struct catalog_node *node = catalog_node(image, row->isr[i]);
-        int replica = catalog_replica_index(now, row->isr[i]);
+    for (size_t i = 0; i < entry->n_isr && entry->n_incarnations > 0; i++) {
+        const struct catalog_node *node = catalog_node(image, entry->isr[i]);
+        int replica = catalog_replica_index(now, entry->isr[i]);
         bool stays = replica >= 0 && (now->isr & bit(replica)) != 0;
-        bool same =
-            node != NULL && i < row->n_incarnations && row->incarnations[i] == node->incarnation;
+        bool same_process = node != NULL && i < entry->n_incarnations &&
+                            entry->incarnations[i] == node->incarnation;
 
-        if (!same || (node->fenced && !stays)) {
+        if (!same_process || (node->fenced && !stays)) {
             return sti_err_set(err, STI_E_PRECONDITION,
                                "%s-%d: node %d cannot join the in-sync replicas: %s", topic->name,
-                               row->partition, row->isr[i],
-                               same ? "it is fenced" : "it has been restarted");
+                               entry->partition, entry->isr[i],
+                               same_process ? "it is fenced" : "it has been restarted");
         }
     }
 
+    return STI_OK;
+}
+
+/* Check and apply the new ISR of one partition. */
+static int isr_apply(const struct catalog_image *image, struct catalog_image *next,
+                     const Streamit__Internal__IsrRow *entry, struct sti_err *err)
+{
+    const struct catalog_topic *topic;
+    int rc = find_partition(next, &entry->topic_id, entry->partition, entry->partition_epoch,
+                            &topic, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    rc = isr_check(image, topic, entry, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    const struct catalog_partition *now = &topic->partitions[entry->partition];
+    uint32_t isr =
+        catalog_isr_bits(now->replicas, now->replica_count, now->leader, entry->isr, entry->n_isr);
+    if (isr == 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%s-%d: the in-sync replicas must include the "
+                           "leader, and only replicas of the partition",
+                           topic->name, entry->partition);
+    }
+
+    struct isr_change change = {.entry = entry, .isr = isr};
+    catalog_change_partition(next, topic, entry->partition, isr_change, &change);
     return STI_OK;
 }
 
@@ -395,30 +478,8 @@ int catalog_apply_isr(const struct catalog_image *image, struct catalog_image *n
 {
     int verdict = STI_OK;
     for (size_t i = 0; i < c->n_rows; i++) {
-        struct isr_change change = {.row = c->rows[i]};
-        const struct catalog_topic *topic;
         struct sti_err cause;
-
-        int rc = find_partition(next, &change.row->topic_id, change.row->partition,
-                                change.row->partition_epoch, &topic, &cause);
-        if (rc == STI_OK) {
-            rc = isr_check(image, topic, change.row, &cause);
-        }
-
-        if (rc == STI_OK) {
-            const struct catalog_partition *now = &topic->partitions[change.row->partition];
-            change.isr = catalog_isr_bits(now->replicas, now->replica_count, now->leader,
-                                          change.row->isr, change.row->n_isr);
-            rc = change.isr != 0 ? STI_OK
-                                 : sti_err_set(&cause, STI_E_INVALID_ARGUMENT,
-                                               "%s-%d: the in-sync replicas must include the "
-                                               "leader, and only replicas of the partition",
-                                               topic->name, change.row->partition);
-        }
-
-        if (rc == STI_OK) {
-            catalog_change_partition(next, topic, change.row->partition, isr_change, &change);
-        }
+        int rc = isr_apply(image, next, c->rows[i], &cause);
         keep_first_error(rc, &cause, &verdict, err);
     }
 
@@ -454,8 +515,11 @@ int catalog_apply_report(const struct catalog_image *image, struct catalog_image
     if (rc != STI_OK) {
         return rc;
     }
-    if (catalog_replica_index(&topic->partitions[c->partition], c->node_id) < 0 || node == NULL ||
-        node->incarnation != c->incarnation) {
+
+    /* A late report of an earlier process says nothing about the present log. */
+    bool has_replica = catalog_replica_index(&topic->partitions[c->partition], c->node_id) >= 0;
+    bool same_process = node != NULL && node->incarnation == c->incarnation;
+    if (!has_replica || !same_process) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "%s-%d: node %d has no replica, or has been restarted", topic->name,
                            c->partition, c->node_id);
@@ -470,37 +534,44 @@ int catalog_apply_report(const struct catalog_image *image, struct catalog_image
 static void elect_compared(struct catalog_partition *p, int replica, uint32_t shorter)
 {
     uint32_t others = (p->isr | p->eligible) & ~bit(replica);
-    uint32_t doubted = others & p->restarted & shorter;
+    uint32_t may_be_snapshots = others & p->restarted & shorter;
 
     p->isr = bit(replica);
-    p->eligible = others & ~doubted;
-    p->may_lack_records = (p->may_lack_records | doubted) & ~p->isr;
-    set_leader(p, replica, false);
+    p->eligible = others & ~may_be_snapshots;
+    p->may_lack_records = (p->may_lack_records | may_be_snapshots) & ~p->isr;
+    set_leader(p, replica, CLEAN);
 }
 
 static bool elect_change(void *ctx, const struct catalog_image *image, struct catalog_topic *topic,
                          struct catalog_partition *p)
 {
-    const Streamit__Internal__ElectRow *row = ctx;
-    int replica = row->leader < 0 ? first_up(image, p, p->isr & ~p->restarted, -1)
-                                  : catalog_replica_index(p, row->leader);
-    if (replica < 0 &&
-        /* Only old metadata logs accept a loss without naming the leader. */
-        row->accept_loss) {
+    const Streamit__Internal__ElectRow *entry = ctx;
+
+    int replica;
+    if (entry->leader < 0) {
+        /* The preferred leader is the first in the list that can lead. */
+        replica = first_up(image, p, p->isr & ~p->restarted, -1);
+    } else {
+        replica = catalog_replica_index(p, entry->leader);
+    }
+
+    /* Only old metadata logs accept a loss without naming the leader. */
+    if (replica < 0 && entry->accept_loss) {
         replica = first_up(image, p, p->may_lack_records, -1);
         if (replica < 0) {
             replica = first_up(image, p, UINT32_MAX, -1);
         }
     }
 
-    if (replica >= 0 && p->leader < 0 && row->compared) {
-        elect_compared(p, replica, row->shorter);
+    if (replica >= 0 && p->leader < 0 && entry->compared) {
+        elect_compared(p, replica, entry->shorter);
     } else if (replica >= 0 && (p->isr & bit(replica)) != 0) {
         if (p->replicas[replica] != p->leader) {
-            set_leader(p, replica, false);
+            set_leader(p, replica, CLEAN);
         }
-    } else if (replica >= 0 && p->leader < 0 && row->accept_loss) {
-        set_leader(p, replica, true);
+    } else if (replica >= 0 && p->leader < 0 && entry->accept_loss) {
+        /* A loss is accepted only to get a leader, never to replace one. */
+        set_leader(p, replica, UNCLEAN);
     } else {
         catalog_elect_leader(image, p, -1);
     }
@@ -509,28 +580,38 @@ static bool elect_change(void *ctx, const struct catalog_image *image, struct ca
     return false;
 }
 
+/* Check and apply the election of one partition. */
+static int elect_apply(const struct catalog_image *image, struct catalog_image *next,
+                       const Streamit__Internal__ElectRow *entry, struct sti_err *err)
+{
+    const struct catalog_topic *topic;
+    int rc = find_partition(next, &entry->topic_id, entry->partition, entry->partition_epoch,
+                            &topic, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* The chosen node may have been fenced since the proposal. */
+    if (entry->leader >= 0) {
+        int replica = catalog_replica_index(&topic->partitions[entry->partition], entry->leader);
+        if (replica < 0 || !catalog_node_is_up(image, entry->leader)) {
+            return sti_err_set(err, STI_E_PRECONDITION,
+                               "%s-%d: node %d has no replica, or is not up", topic->name,
+                               entry->partition, entry->leader);
+        }
+    }
+
+    catalog_change_partition(next, topic, entry->partition, elect_change, (void *)(uintptr_t)entry);
+    return STI_OK;
+}
+
 int catalog_apply_elect(const struct catalog_image *image, struct catalog_image *next,
                         const Streamit__Internal__Elect *c, struct sti_err *err)
 {
     int verdict = STI_OK;
     for (size_t i = 0; i < c->n_rows; i++) {
-        const Streamit__Internal__ElectRow *row = c->rows[i];
-        const struct catalog_topic *topic;
         struct sti_err cause;
-
-        int rc = find_partition(next, &row->topic_id, row->partition, row->partition_epoch, &topic,
-                                &cause);
-        if (rc == STI_OK && row->leader >= 0 &&
-            (catalog_replica_index(&topic->partitions[row->partition], row->leader) < 0 ||
-             !catalog_node_is_up(image, row->leader))) {
-            rc = sti_err_set(&cause, STI_E_PRECONDITION,
-                             "%s-%d: node %d has no replica, or is not up", topic->name,
-                             row->partition, row->leader);
-        }
-        if (rc == STI_OK) {
-            catalog_change_partition(next, topic, row->partition, elect_change,
-                                     (void *)(uintptr_t)row);
-        }
+        int rc = elect_apply(image, next, c->rows[i], &cause);
         keep_first_error(rc, &cause, &verdict, err);
     }
 
@@ -540,7 +621,7 @@ int catalog_apply_elect(const struct catalog_image *image, struct catalog_image 
 /* ---- moving replicas ------------------------------------------------------------------------ */
 
 struct move {
-    const Streamit__Internal__ReassignRow *row;
+    const Streamit__Internal__ReassignRow *entry;
     /* The target replicas, then those that will be removed. */
     int32_t replicas[CATALOG_REPLICATION_MAX];
 };
@@ -551,8 +632,14 @@ static uint32_t set_map(const struct catalog_partition *from, uint32_t set,
 {
     uint32_t out = 0;
     for (int i = 0; i < (int)from->replica_count; i++) {
-        int at = (set & bit(i)) != 0 ? catalog_replica_index(to, from->replicas[i]) : -1;
-        out |= at >= 0 ? bit(at) : 0;
+        if ((set & bit(i)) == 0) {
+            continue;
+        }
+
+        int at = catalog_replica_index(to, from->replicas[i]);
+        if (at >= 0) {
+            out |= bit(at);
+        }
     }
     return out;
 }
@@ -562,41 +649,43 @@ static bool move_change(void *ctx, const struct catalog_image *image, struct cat
 {
     struct move *move = ctx;
     const struct catalog_partition previous = *p;
-    uint32_t wanted = (uint32_t)move->row->n_replicas;
+    uint32_t wanted = (uint32_t)move->entry->n_replicas;
 
-    memcpy(move->replicas, move->row->replicas, wanted * sizeof move->replicas[0]);
+    memcpy(move->replicas, move->entry->replicas, wanted * sizeof move->replicas[0]);
     p->replicas = move->replicas;
-
     p->replica_count = wanted;
+
+    /* The old replicas stay behind the new ones until these are in sync. But a replica that an
+     * earlier reassignment added is dropped at once if it never caught up. */
+    uint32_t needed =
+        ~previous.joining | previous.isr | previous.eligible | previous.may_lack_records;
     for (uint32_t i = 0; i < previous.replica_count; i++) {
-        /* A replica that an earlier reassignment added is dropped at once if it never caught up. */
-        bool needed =
-            ((~previous.joining | previous.isr | previous.eligible | previous.may_lack_records) >>
-                 i &
-             1u) != 0;
-        if (needed && catalog_replica_index(p, previous.replicas[i]) < 0) {
+        if ((needed >> i & 1u) != 0 && catalog_replica_index(p, previous.replicas[i]) < 0) {
             move->replicas[p->replica_count++] = previous.replicas[i];
         }
     }
 
+    /* The bits of a set are positions in the list, which have just changed. */
     p->isr = set_map(&previous, previous.isr, p);
     p->eligible = set_map(&previous, previous.eligible, p);
     p->may_lack_records = set_map(&previous, previous.may_lack_records, p);
     p->unsynced = set_map(&previous, previous.unsynced, p);
     p->restarted = set_map(&previous, previous.restarted, p);
 
-    uint32_t all = catalog_replica_mask(p->replica_count),
-             old_count = catalog_replica_mask(previous.replica_count);
-    p->joining = all & ~set_map(&previous, old_count & ~previous.joining, p);
+    uint32_t all = catalog_replica_mask(p->replica_count);
+    uint32_t old_all = catalog_replica_mask(previous.replica_count);
+    p->joining = all & ~set_map(&previous, old_all & ~previous.joining, p);
 
-    if (p->leader >= 0 && (all & ~set_map(&previous, old_count, p)) != 0 &&
-        p->leader_epoch < INT32_MAX) {
+    uint32_t added = all & ~set_map(&previous, old_all, p);
+    if (p->leader >= 0 && added != 0 && p->leader_epoch < INT32_MAX) {
         /* An added node may have had a replica before, and deleted it since. A new leader epoch
          * makes the leader forget the position that the node reported then. */
         p->leader_epoch++;
     }
 
     p->target = wanted;
+
+    /* The topic's replication factor changes once all its partitions agree on the new one. */
     bool same = true;
     for (int32_t i = 0; i < topic->partition_count; i++) {
         same = same && catalog_final_replica_count(&topic->partitions[i]) == wanted;
@@ -617,8 +706,11 @@ int catalog_check_move(const struct catalog_image *image, const struct catalog_t
     const struct catalog_partition *now = &topic->partitions[partition];
     bool own = false;
     const char *value = catalog_setting(topic, "min.insync.replicas", &own);
+
+    /* Only the topic's own value can forbid a move: a default adapts to the replicas. */
     unsigned long minimum = own ? strtoul(value, NULL, 10) : 1;
 
+    /* During the move, the list has both the old and the new replicas. */
     if (count < 1 || count + now->replica_count > CATALOG_REPLICATION_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "%s-%d cannot have %zu replicas: the limit is %d while they are moved",
@@ -647,24 +739,35 @@ int catalog_check_move(const struct catalog_image *image, const struct catalog_t
     return STI_OK;
 }
 
+/* Check and begin the reassignment of one partition. */
+static int move_apply(const struct catalog_image *image, struct catalog_image *next,
+                      const Streamit__Internal__ReassignRow *entry, struct sti_err *err)
+{
+    const struct catalog_topic *topic;
+    int rc = find_partition(next, &entry->topic_id, entry->partition, entry->partition_epoch,
+                            &topic, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    rc =
+        catalog_check_move(image, topic, entry->partition, entry->replicas, entry->n_replicas, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* The list of replicas changes its size, so the topic cannot be changed in place. */
+    struct move move = {.entry = entry};
+    catalog_change_topic(next, topic, entry->partition, move_change, &move);
+    return STI_OK;
+}
+
 int catalog_apply_reassign(const struct catalog_image *image, struct catalog_image *next,
                            const Streamit__Internal__Reassign *c, struct sti_err *err)
 {
     int verdict = STI_OK;
     for (size_t i = 0; i < c->n_rows; i++) {
-        struct move move = {.row = c->rows[i]};
-        const struct catalog_topic *topic;
         struct sti_err cause;
-
-        int rc = find_partition(next, &move.row->topic_id, move.row->partition,
-                                move.row->partition_epoch, &topic, &cause);
-        if (rc == STI_OK) {
-            rc = catalog_check_move(image, topic, move.row->partition, move.row->replicas,
-                                    move.row->n_replicas, &cause);
-        }
-        if (rc == STI_OK) {
-            catalog_change_topic(next, topic, move.row->partition, move_change, &move);
-        }
+        int rc = move_apply(image, next, c->rows[i], &cause);
         keep_first_error(rc, &cause, &verdict, err);
     }
 

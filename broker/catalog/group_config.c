@@ -105,6 +105,7 @@ int group_setting_find(const char *key, struct sti_err *err)
         }
     }
 
+    /* Kafka has these settings, so "unknown" would mislead. */
     if (strncmp(key, "consumer.", 9) == 0 || strncmp(key, "streams.", 8) == 0) {
         (void)sti_err_set(err, STI_E_CONFIG,
                           "%.80s is not supported: only queue groups have settings (share.* and "
@@ -117,11 +118,13 @@ int group_setting_find(const char *key, struct sti_err *err)
         suggestion_try(&near, group_settings[i].key);
     }
 
-    (void)sti_err_set(err, STI_E_CONFIG,
-                      near.nearest == NULL
-                          ? "unknown group setting \"%.80s\""
-                          : "unknown group setting \"%.80s\"; did you mean \"%s\"?",
-                      key, near.nearest);
+    if (near.nearest == NULL) {
+        (void)sti_err_set(err, STI_E_CONFIG, "unknown group setting \"%.80s\"", key);
+    } else {
+        (void)sti_err_set(err, STI_E_CONFIG,
+                          "unknown group setting \"%.80s\"; did you mean \"%s\"?", key,
+                          near.nearest);
+    }
     return -1;
 }
 
@@ -134,11 +137,13 @@ static bool duration_part(const char **text, char letter, int64_t unit_ms, int64
     int64_t fraction_ms = 0;
 
     if (letter == 'S' && *at == '.') {
+        /* From the fourth digit on, the weight is 0: such digits are only skipped. */
         for (int64_t weight = 100; isdigit((unsigned char)*++at); weight /= 10) {
             fraction_ms += (*at - '0') * weight;
         }
     }
 
+    /* The limit on digits keeps the sum from overflowing. */
     if (digits == 0 || digits > DIGITS_MAX || toupper((unsigned char)*at) != letter) {
         return false;
     }
@@ -161,9 +166,12 @@ static bool parse_duration(const char *text, int64_t *ms)
 
     if (toupper((unsigned char)*text) == 'T') {
         text++;
-        valid = duration_part(&text, 'H', HOUR_MS, ms);
-        valid = duration_part(&text, 'M', 60000, ms) || valid;
-        valid = duration_part(&text, 'S', 1000, ms) || valid;
+        bool has_hours = duration_part(&text, 'H', HOUR_MS, ms);
+        bool has_minutes = duration_part(&text, 'M', 60000, ms);
+        bool has_seconds = duration_part(&text, 'S', 1000, ms);
+
+        /* A T needs at least one part after it, even if days came before. */
+        valid = has_hours || has_minutes || has_seconds;
     }
     return valid && *text == '\0';
 }
@@ -186,17 +194,18 @@ static bool parse_bool(const char *value, bool *out)
     return *out || strcasecmp(value, "false") == 0;
 }
 
-static bool parse_number(const struct group_setting *row, const char *value, uint32_t *out)
+static bool parse_number(const struct group_setting *setting, const char *value, uint32_t *out)
 {
     int64_t number;
-    bool valid = units_parse(row->unit, value, &number) && number >= row->min && number <= row->max;
+    bool valid = units_parse(setting->unit, value, &number) && number >= setting->min &&
+                 number <= setting->max;
     *out = valid ? (uint32_t)number : 0;
     return valid;
 }
 
 static bool parse_value(int index, const char *value, struct group_config *config)
 {
-    const struct group_setting *row = &group_settings[index];
+    const struct group_setting *setting = &group_settings[index];
     switch (index) {
     case GROUP_DEAD_LETTER_COPIES:
         return parse_bool(value, &config->dead_letter_copies);
@@ -206,39 +215,40 @@ static bool parse_value(int index, const char *value, struct group_config *confi
     case GROUP_OFFSET_RESET:
         return parse_reset(value, config);
     case GROUP_DELIVERY_COUNT_LIMIT:
-        return parse_number(row, value, &config->delivery_count_limit);
+        return parse_number(setting, value, &config->delivery_count_limit);
     case GROUP_HEARTBEAT_INTERVAL:
-        return parse_number(row, value, &config->heartbeat_interval_ms);
+        return parse_number(setting, value, &config->heartbeat_interval_ms);
     case GROUP_UNFINISHED_MAX:
-        return parse_number(row, value, &config->unfinished_max);
+        return parse_number(setting, value, &config->unfinished_max);
     case GROUP_LOCK_DURATION:
-        return parse_number(row, value, &config->lock_ms);
+        return parse_number(setting, value, &config->lock_ms);
     case GROUP_MAY_RENEW:
         return parse_bool(value, &config->may_renew);
     case GROUP_RETRY_BACKOFF:
-        return parse_number(row, value, &config->retry_backoff_ms);
+        return parse_number(setting, value, &config->retry_backoff_ms);
     case GROUP_SESSION_TIMEOUT:
-        return parse_number(row, value, &config->session_timeout_ms);
+        return parse_number(setting, value, &config->session_timeout_ms);
     default:
-        return strcmp(value, row->def) == 0;
+        /* The isolation level has only one supported value. */
+        return strcmp(value, setting->def) == 0;
     }
 }
 
 static int value_refused(int index, const char *value, struct sti_err *err)
 {
-    const struct group_setting *row = &group_settings[index];
+    const struct group_setting *setting = &group_settings[index];
     char range[UNITS_EXPECTED_MAX];
 
     if (index == GROUP_ISOLATION_LEVEL && strcmp(value, "read_uncommitted") == 0) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%s=read_uncommitted is not supported: workers get only committed "
                            "records. Leave it out; without transactions there is no difference",
-                           row->key);
+                           setting->key);
     }
 
-    units_expected(row->unit, row->min, row->max, range);
-    return sti_err_set(err, STI_E_CONFIG, "%s: expected %s, found \"%.40s\"", row->key,
-                       row->forms != NULL ? row->forms : range, value);
+    units_expected(setting->unit, setting->min, setting->max, range);
+    return sti_err_set(err, STI_E_CONFIG, "%s: expected %s, found \"%.40s\"", setting->key,
+                       setting->forms != NULL ? setting->forms : range, value);
 }
 
 int group_config_parse(const char *const values[GROUP_SETTING_COUNT], struct group_config *out,
@@ -246,8 +256,12 @@ int group_config_parse(const char *const values[GROUP_SETTING_COUNT], struct gro
 {
     *out = group_config_defaults;
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
-        if (values[i] != NULL &&
-            (strlen(values[i]) > STI_TOPIC_NAME_MAX || !parse_value(i, values[i], out))) {
+        if (values[i] == NULL) {
+            continue;
+        }
+
+        /* Values are stored as text, and none needs to be longer than the name of a topic. */
+        if (strlen(values[i]) > STI_TOPIC_NAME_MAX || !parse_value(i, values[i], out)) {
             return value_refused(i, values[i], err);
         }
     }
@@ -264,16 +278,17 @@ int group_config_parse(const char *const values[GROUP_SETTING_COUNT], struct gro
 
 const char *group_setting_stored(int index, const char *value, char number[UNITS_TEXT_MAX])
 {
-    const struct group_setting *row = &group_settings[index];
+    const struct group_setting *setting = &group_settings[index];
     uint32_t parsed;
     bool on;
 
-    if (row->forms == NULL && parse_number(row, value, &parsed)) {
+    if (setting->forms == NULL && parse_number(setting, value, &parsed)) {
         units_text(NULL, parsed, number);
         return number;
     }
 
-    if (parse_bool(row->def, &on) && parse_bool(value, &on)) {
+    /* The default tells whether the setting is a boolean: a topic may be named "TRUE". */
+    if (parse_bool(setting->def, &on) && parse_bool(value, &on)) {
         return on ? "true" : "false";
     }
     return value;

@@ -71,32 +71,38 @@ const struct catalog_group *catalog_group_next(const struct catalog_image *image
 
 static bool has_values(const struct catalog_group *group)
 {
-    bool any = false;
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
-        any = any || group->values[i] != NULL;
+        if (group->values[i] != NULL) {
+            return true;
+        }
     }
-    return any;
+    return false;
 }
 
-/* Check that an owner can have one more entry. */
+/* Check that a client can have one more entry. */
 static int room_check(const struct catalog_image *image, const char *owner, struct sti_err *err)
 {
-    struct catalog_cursor at = {0};
-    uint32_t held = 0;
-    bool counts = owner[0] != '\0' && image->group_count >= CATALOG_GROUPS_PER_OWNER_MAX;
-    for (const struct catalog_group *group;
-         counts && (group = catalog_group_next(image, &at)) != NULL;) {
-        held += strcmp(group->owner, owner) == 0;
+    /* While the whole cluster is below the limit of one client, counting is not needed. */
+    uint32_t owned = 0;
+    if (owner[0] != '\0' && image->group_count >= CATALOG_GROUPS_PER_OWNER_MAX) {
+        struct catalog_cursor at = {0};
+        const struct catalog_group *group;
+        while ((group = catalog_group_next(image, &at)) != NULL) {
+            if (strcmp(group->owner, owner) == 0) {
+                owned++;
+            }
+        }
     }
 
-    if (held >= CATALOG_GROUPS_PER_OWNER_MAX) {
+    if (owned >= CATALOG_GROUPS_PER_OWNER_MAX) {
         return sti_err_set(
             err, STI_E_RESOURCE_EXHAUSTED,
             "%.80s has settings for %u groups, which is the limit: reset those of unused groups",
-            owner, held);
+            owner, owned);
     }
-    if (image->group_count >=
-        (held < FEW ? (uint32_t)CATALOG_GROUPS_MAX : (uint32_t)RESERVE_FROM)) {
+
+    uint32_t total_max = owned < FEW ? (uint32_t)CATALOG_GROUPS_MAX : (uint32_t)RESERVE_FROM;
+    if (image->group_count >= total_max) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "the cluster has settings for %u groups, which is the limit: reset "
                            "those of unused groups",
@@ -113,6 +119,7 @@ static int draft_make(const struct catalog_group *old, const struct catalog_grou
 {
     const char *principal = old == NULL ? "" : old->config.dead_letter_principal;
 
+    /* An entry keeps counting for the client that created it. */
     *draft = (struct catalog_group){.name = change->name,
                                     .owner = old == NULL ? change->owner : old->owner};
 
@@ -128,8 +135,10 @@ static int draft_make(const struct catalog_group *old, const struct catalog_grou
         }
 
         /* The same value counts too: that is how another principal takes over the dead letters. */
-        if ((index == GROUP_DEAD_LETTER_TOPIC || index == GROUP_DEAD_LETTER_COPIES) &&
-            (setting->value != NULL || draft->values[index] != NULL)) {
+        bool about_dead_letters =
+            index == GROUP_DEAD_LETTER_TOPIC || index == GROUP_DEAD_LETTER_COPIES;
+        bool stays_unset = setting->value == NULL && draft->values[index] == NULL;
+        if (about_dead_letters && !stays_unset) {
             principal = change->principal;
         }
         draft->values[index] = setting->value;
@@ -147,17 +156,26 @@ int catalog_check_group(const struct catalog_image *image,
     const struct catalog_group *old = catalog_group_find(image, change->name);
     struct catalog_group draft;
     int rc = draft_make(old, change, &draft, err);
-    return rc == STI_OK && old == NULL && has_values(&draft) ? room_check(image, change->owner, err)
-                                                             : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* Only a new entry needs room, so a client at its limit can still change and reset. */
+    if (old == NULL && has_values(&draft)) {
+        return room_check(image, change->owner, err);
+    }
+    return STI_OK;
 }
 
 /* Returns a deep copy in one block. */
 static struct catalog_group *group_copy(struct catalog_group draft)
 {
+    /* List the string fields, to measure them and then point them at their copies. */
     const char **texts[GROUP_SETTING_COUNT + 4] = {&draft.name, &draft.owner,
                                                    &draft.config.dead_letter_topic,
                                                    &draft.config.dead_letter_principal};
-    size_t count = 4, size = sizeof draft;
+    size_t count = 4;
+    size_t size = sizeof draft;
 
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
         if (draft.values[i] != NULL) {
@@ -183,7 +201,7 @@ static struct catalog_group *group_copy(struct catalog_group draft)
 }
 
 int catalog_apply_group(struct catalog_image *next, const Streamit__Internal__GroupSettings *c,
-                        bool limited, struct sti_err *err)
+                        enum catalog_source source, struct sti_err *err)
 {
     struct catalog_group_change change = {
         .name = c->name, .owner = c->owner, .principal = c->principal};
@@ -195,22 +213,32 @@ int catalog_apply_group(struct catalog_image *next, const Streamit__Internal__Gr
     }
 
     for (size_t i = 0; i < c->n_settings; i++) {
-        const Streamit__Internal__Setting *row = c->settings[i];
-        change.settings[change.setting_count++] =
-            (struct catalog_setting){.key = row->key, .value = row->reset ? NULL : row->value};
+        const Streamit__Internal__Setting *setting = c->settings[i];
+        change.settings[change.setting_count++] = (struct catalog_setting){
+            .key = setting->key, .value = setting->reset ? NULL : setting->value};
     }
 
     const struct catalog_group *old = search(next, c->name, &at);
     int rc = draft_make(old, &change, &draft, err);
-    bool stays = has_values(&draft);
-    if (rc == STI_OK && limited && old == NULL && stays) {
-        rc = room_check(next, c->owner, err);
-    }
-    if (rc != STI_OK || (old == NULL && !stays)) {
+    if (rc != STI_OK) {
         return rc;
     }
 
-    struct catalog_group *group = stays ? group_copy(draft) : NULL;
-    catalog_image_put_group(next, at, old, group);
+    /* A group whose last setting is reset has no entry. */
+    if (!has_values(&draft)) {
+        if (old != NULL) {
+            catalog_image_put_group(next, at, old, NULL);
+        }
+        return STI_OK;
+    }
+
+    if (source == CATALOG_FROM_COMMAND && old == NULL) {
+        rc = room_check(next, c->owner, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
+
+    catalog_image_put_group(next, at, old, group_copy(draft));
     return STI_OK;
 }

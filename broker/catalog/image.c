@@ -21,7 +21,8 @@ static const char *text_copy(char **at, const char *text)
 /* Returns a deep copy in one block. */
 static struct catalog_topic *topic_copy(const struct catalog_topic *from)
 {
-    size_t count = (size_t)from->partition_count, replica_count = 0;
+    size_t count = (size_t)from->partition_count;
+    size_t replica_count = 0;
     const char *owner = from->owner == NULL ? "" : from->owner;
     const char *taken = from->taken == NULL ? "" : from->taken;
     const char *sources = from->sources == NULL ? "" : from->sources;
@@ -42,11 +43,13 @@ static struct catalog_topic *topic_copy(const struct catalog_topic *from)
 
     struct catalog_topic *topic = xmalloc(size);
 
+    /* The arrays follow in the order of their alignment, so that none needs padding. */
     struct catalog_partition *partitions = (struct catalog_partition *)(void *)(topic + 1);
     struct catalog_remote *remotes = (struct catalog_remote *)(void *)(partitions + count);
     struct catalog_setting *settings = (struct catalog_setting *)(void *)(remotes + remote_count);
     int32_t *replicas = (int32_t *)(void *)(settings + from->setting_count);
     char *text = (char *)(replicas + replica_count);
+
     *topic = *from;
     topic->partitions = partitions;
     topic->settings = settings;
@@ -74,6 +77,7 @@ static struct catalog_topic *topic_copy(const struct catalog_topic *from)
 
 const char *catalog_setting(const struct catalog_topic *topic, const char *key, bool *own)
 {
+    /* The defaults are a topic too, which has no defaults itself. */
     for (const struct catalog_topic *from = topic; from != NULL; from = from->defaults) {
         for (uint32_t i = 0; i < from->setting_count; i++) {
             if (strcmp(from->settings[i].key, key) == 0) {
@@ -87,8 +91,7 @@ const char *catalog_setting(const struct catalog_topic *topic, const char *key, 
     return NULL;
 }
 
-/* ---- nodes ------------------------------------------------------------------------------------
- */
+/* ---- nodes --------------------------------------------------------------------------------- */
 
 /* Returns a deep copy in one block. */
 static struct catalog_node *node_copy(const struct catalog_node *from)
@@ -104,6 +107,7 @@ static struct catalog_node *node_copy(const struct catalog_node *from)
 
     struct catalog_listener *listeners = (struct catalog_listener *)(void *)(node + 1);
     char *text = (char *)(listeners + from->listener_count);
+
     *node = *from;
     node->listeners = listeners;
     node->address = text_copy(&text, from->address);
@@ -188,6 +192,7 @@ static struct catalog_page *page_make_writable(struct catalog_image *image,
     uint32_t count = old == NULL ? 0 : old->count;
     size_t size = sizeof *old + count * sizeof old->slots[0];
 
+    /* Readers of older images may be using a shared page, so only an own page is resized. */
     struct catalog_page *page = xrealloc(own ? old : NULL, size + sizeof old->slots[0]);
 
     if (!own && old != NULL) {
@@ -205,19 +210,23 @@ static void page_put(struct catalog_image *image, struct catalog_page **at, uint
                      const struct catalog_topic *old, const struct catalog_topic *topic)
 {
     struct catalog_page *page = page_make_writable(image, at);
-    uint32_t i = 0;
 
+    /* For a new topic, `old` is NULL, and the search ends at the free slot. */
+    uint32_t i = 0;
     while (i < page->count && page->slots[i].topic != old) {
         i++;
     }
 
     if (topic != NULL) {
-        page->count += i == page->count ? 1 : 0;
+        if (i == page->count) {
+            page->count++;
+        }
         page->slots[i].hash = hash;
         page->slots[i].topic = topic;
     } else {
-        memmove(&page->slots[i], &page->slots[i + 1],
-                (--page->count - i) * sizeof page->slots[0]); /* keep the order */
+        /* Keep the order: catalog_next_since and is_near rely on it. */
+        page->count--;
+        memmove(&page->slots[i], &page->slots[i + 1], (page->count - i) * sizeof page->slots[0]);
     }
 }
 
@@ -244,6 +253,7 @@ static void free_replaced(struct catalog_image *image)
 static void free_all(struct catalog_image *image)
 {
     for (int i = 0; i < CATALOG_PAGES; i++) {
+        /* Each topic is in all three tables, and is freed through one of them. */
         free_topics(image->listed[i]);
         free(image->by_id[i]);
         free(image->by_name[i]);
@@ -271,6 +281,8 @@ static void free_all(struct catalog_image *image)
 void catalog_unref(const struct catalog_image *image)
 {
     struct catalog_image *own = (struct catalog_image *)(uintptr_t)image;
+
+    /* An image holds a reference to its successor, so freeing one may free a whole chain. */
     while (own != NULL && atomic_fetch_sub_explicit(&own->refs, 1, memory_order_acq_rel) == 1) {
         struct catalog_image *after = own->after;
         free_replaced(own); /* an image from a snapshot has no predecessor that has done this */
@@ -280,6 +292,7 @@ void catalog_unref(const struct catalog_image *image)
             return;
         }
 
+        /* The successor keeps the shared blocks. Only those that it replaced are unused now. */
         free_replaced(after);
         free(own);
         own = after;
@@ -297,8 +310,10 @@ const struct catalog_image *catalog_get(struct catalog *catalog)
 
 void catalog_publish(struct catalog *catalog, struct catalog_image *image)
 {
+    /* Only this thread replaces the image, so it can read the pointer without the lock. */
     struct catalog_image *old = catalog->image;
     if (old != NULL && image->base == old) {
+        /* The shared blocks are freed through the successor, so it must outlive `old`. */
         old->after = image;
         atomic_fetch_add_explicit(&image->refs, 1, memory_order_relaxed);
     }
@@ -352,7 +367,11 @@ const struct catalog_topic *catalog_next_since(const struct catalog_image *image
     for (; at->page < CATALOG_PAGES; at->page++, at->slot = 0) {
         const struct catalog_page *page = image->listed[at->page];
         uint32_t left = page == NULL || page->index <= since ? 0 : page->count;
-        left = at->slot > 0 && at->slot - 1 < left ? at->slot - 1 : left;
+
+        /* The cursor is one above the slot returned last, or 0 at the start of a page. */
+        if (at->slot > 0 && at->slot - 1 < left) {
+            left = at->slot - 1;
+        }
         if (left > 0) {
             at->slot = left;
             return page->slots[left - 1].topic;
@@ -368,7 +387,9 @@ uint32_t catalog_replicas_on(const struct catalog_image *image, int32_t node)
     uint32_t count = 0;
     while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            count += catalog_replica_index(&topic->partitions[i], node) >= 0 ? 1u : 0u;
+            if (catalog_replica_index(&topic->partitions[i], node) >= 0) {
+                count++;
+            }
         }
     }
     return count;
@@ -414,9 +435,15 @@ static bool is_near(const struct catalog_page *page, uint32_t k, const struct ca
 static const struct catalog_topic *find_same(const struct catalog_image *image,
                                              const struct catalog_topic *topic)
 {
-    const struct catalog_topic *found = image == NULL ? NULL : catalog_find_id(image, topic->id);
-    return found != NULL && catalog_created_index(found) == catalog_created_index(topic) ? found
-                                                                                         : NULL;
+    if (image == NULL) {
+        return NULL;
+    }
+
+    const struct catalog_topic *found = catalog_find_id(image, topic->id);
+    if (found == NULL || catalog_created_index(found) != catalog_created_index(topic)) {
+        return NULL;
+    }
+    return found;
 }
 
 void catalog_diff(const struct catalog_image *before, const struct catalog_image *after,
@@ -424,9 +451,14 @@ void catalog_diff(const struct catalog_image *before, const struct catalog_image
                                   const struct catalog_topic *after),
                   void *ctx)
 {
+    /* Deletions come first, because a new topic may have the name of a deleted one. */
     for (int i = 0; before != NULL && i < CATALOG_PAGES; i++) {
         const struct catalog_page *page = before->listed[i];
-        for (uint32_t k = 0; page != after->listed[i] && page != NULL && k < page->count; k++) {
+        if (page == NULL || page == after->listed[i]) {
+            continue;
+        }
+
+        for (uint32_t k = 0; k < page->count; k++) {
             if (!is_near(after->listed[i], k, page->slots[k].topic) &&
                 find_same(after, page->slots[k].topic) == NULL) {
                 changed(ctx, page->slots[k].topic, NULL);
@@ -435,9 +467,14 @@ void catalog_diff(const struct catalog_image *before, const struct catalog_image
     }
 
     for (int i = 0; i < CATALOG_PAGES; i++) {
+        /* Published pages and topics never change, so equal pointers mean equal contents. */
         const struct catalog_page *page = after->listed[i];
-        bool same = before != NULL && page == before->listed[i];
-        for (uint32_t k = 0; !same && page != NULL && k < page->count; k++) {
+        bool shared = before != NULL && page == before->listed[i];
+        if (page == NULL || shared) {
+            continue;
+        }
+
+        for (uint32_t k = 0; k < page->count; k++) {
             const struct catalog_topic *topic = page->slots[k].topic;
             if (before != NULL && is_near(before->listed[i], k, topic)) {
                 continue;
@@ -460,6 +497,7 @@ struct catalog_image *catalog_image_copy(const struct catalog_image *from, uint6
     image->level = CATALOG_LEVEL_FIRST;
 
     if (from != NULL) {
+        /* No struct assignment: other threads may be changing from->refs. */
         image->level = from->level;
         image->lowest_level = from->lowest_level;
         image->topic_count = from->topic_count;
@@ -491,20 +529,22 @@ struct catalog_image *catalog_image_copy(const struct catalog_image *from, uint6
 void catalog_image_put_node(struct catalog_image *image, const struct catalog_node *old,
                             const struct catalog_node *value)
 {
-    uint32_t count = image->nodes == NULL ? 0 : image->nodes->count, at = 0;
+    uint32_t count = image->nodes == NULL ? 0 : image->nodes->count;
+    uint32_t at = 0;
     struct catalog_nodes *nodes = xmalloc(sizeof *nodes + (count + 1u) * sizeof nodes->nodes[0]);
 
     const struct catalog_node *node = value == NULL ? NULL : node_copy(value);
 
+    /* Insert the node at the place of its ID. `node` becomes NULL once it is in the list. */
     for (uint32_t i = 0; i < count; i++) {
-        const struct catalog_node *row = image->nodes->nodes[i];
-        if (node != NULL && row->id >= node->id) {
+        const struct catalog_node *other = image->nodes->nodes[i];
+        if (node != NULL && other->id >= node->id) {
             nodes->nodes[at++] = node;
             node = NULL;
         }
 
-        if (row != old) {
-            nodes->nodes[at++] = row;
+        if (other != old) {
+            nodes->nodes[at++] = other;
         }
     }
 
@@ -550,9 +590,10 @@ void catalog_image_set(struct catalog_image *image, const struct catalog_topic *
 void catalog_image_put(struct catalog_image *image, const struct catalog_topic *old,
                        const struct catalog_topic *value)
 {
-    const struct catalog_topic *any =
-        value == NULL ? old : value; /* both have the same name and id */
-    uint32_t name = hash_name(any->name), id = hash_id(any->id);
+    /* Both have the same name and ID. */
+    const struct catalog_topic *any = value == NULL ? old : value;
+    uint32_t name = hash_name(any->name);
+    uint32_t id = hash_id(any->id);
 
     struct catalog_topic *topic = value == NULL ? NULL : topic_copy(value);
 
@@ -570,8 +611,11 @@ void catalog_image_put(struct catalog_image *image, const struct catalog_topic *
         image->leaderless += leaderless(topic);
     }
 
-    for (int32_t i = 0; old != NULL && topic != NULL && i < old->partition_count; i++) {
-        count_election(image, &old->partitions[i], &topic->partitions[i]);
+    if (old != NULL && topic != NULL) {
+        /* Partitions are never removed, so the new version has all those of the old one. */
+        for (int32_t i = 0; i < old->partition_count; i++) {
+            count_election(image, &old->partitions[i], &topic->partitions[i]);
+        }
     }
 
     retire(image, old);
@@ -584,7 +628,9 @@ void catalog_image_put_group(struct catalog_image *image, struct catalog_cursor 
                              const struct catalog_group *old, struct catalog_group *group)
 {
     struct catalog_group_page *from = image->groups[at.page];
-    uint32_t count = from == NULL ? 0 : from->count, removed = old != NULL, added = group != NULL;
+    uint32_t count = from == NULL ? 0 : from->count;
+    uint32_t removed = old != NULL;
+    uint32_t added = group != NULL;
 
     struct catalog_group_page *page =
         xmalloc(sizeof *page + (count + added) * sizeof page->groups[0]);
@@ -632,7 +678,6 @@ void catalog_image_strings(struct catalog_image *image, const struct catalog_ent
 
     char *text = (char *)&copy->entries[count];
     copy->version = version;
-
     copy->count = count;
     for (uint32_t i = 0; i < count; i++) {
         copy->entries[i] = text_copy(&text, entries[i]);
@@ -647,6 +692,8 @@ void catalog_image_strings(struct catalog_image *image, const struct catalog_ent
 static void deleted_shrink(struct catalog_image *image)
 {
     struct catalog_page *page = image->deleted;
+
+    /* Count from the newest topic, which always keeps all its partitions. */
     int64_t partitions = page->slots[page->count - 1].topic->partition_count;
     for (uint32_t i = page->count - 1; i-- > 0;) {
         const struct catalog_topic *old = page->slots[i].topic;

@@ -49,7 +49,7 @@ struct catalog_partition {
     uint32_t target;
     uint32_t joining; /* replicas that the current reassignment has added */
     /* Replicas that may not have synced records that were acknowledged before flush.policy=commit
-     * was set. A power failure makes them doubtful. */
+     * was set. After a power failure they may lack records. */
     uint32_t unsynced;
     /* In-sync or eligible replicas whose node has crashed and started again. Its data folder may be
      * a snapshot, so they lead only after the controller has compared the logs. */
@@ -141,9 +141,9 @@ struct catalog_topic {
     const struct catalog_setting *settings; /* only those that override a default */
     const struct catalog_topic *defaults;   /* the cluster's defaults; NULL if there are none */
     const char *name;
-    const char *owner; /* the client whose share it counts for; "" (NULL in a draft): none */
-    const struct catalog_remote
-        *remotes;               /* one for each partition; NULL unless the topic is tiered */
+    const char *owner; /* the client whose limits it counts for; "" (NULL in a draft): none */
+    /* One for each partition; NULL unless the topic is tiered. */
+    const struct catalog_remote *remotes;
     uint32_t remote_generation; /* how often tiering was turned off */
     /* The folders of other remote logs that a restore has taken over; "" (NULL in a draft): none.
      * catalog_folders_next reads the list. */
@@ -198,8 +198,8 @@ struct catalog_image {
     /* The cluster's default settings, as a topic without name and partitions. NULL if there are
      * none. */
     const struct catalog_topic *defaults;
-    const struct catalog_entries
-        *access; /* of the auth plugin, sorted; NULL if there never were any */
+    /* The entries of the auth plugin, sorted; NULL if there never were any. */
+    const struct catalog_entries *access;
     /* The folders of deleted remote logs that may still have objects; may be NULL. */
     const struct catalog_entries *removals;
     uint64_t store_id; /* names the object that marks the cluster's store; 0 before its first use */

@@ -49,8 +49,9 @@ void catalog_group_message(const struct catalog_group_change *change,
 Streamit__Internal__Setting **catalog_settings_to_proto(const struct catalog_setting *settings,
                                                         size_t count);
 
-/* Convert rows to a repeated field, which the caller frees. Returns NULL if out of memory. */
-Streamit__Internal__RemoteRow **catalog_remotes_to_proto(const struct catalog_remote *rows,
+/* Convert remote logs to a repeated field, which the caller frees. Returns NULL if out of
+ * memory. */
+Streamit__Internal__RemoteRow **catalog_remotes_to_proto(const struct catalog_remote *remotes,
                                                          size_t count);
 
 /* ---- remote_logs.c -------------------------------------------------------------------------- */
@@ -122,9 +123,10 @@ int catalog_apply_access(struct catalog_image *next, Streamit__Internal__ChangeA
 /* Remove and add entries without checking the version. Sorts c->add. */
 void catalog_access_change(struct catalog_image *image, uint64_t version,
                            Streamit__Internal__ChangeAccess *c);
-/* @param limited  false for an entry of a snapshot, to which the limits do not apply */
+/* The limits on entries apply to commands, but not to what a snapshot already has. */
+enum catalog_source { CATALOG_FROM_COMMAND, CATALOG_FROM_SNAPSHOT };
 int catalog_apply_group(struct catalog_image *next, const Streamit__Internal__GroupSettings *c,
-                        bool limited, struct sti_err *err);
+                        enum catalog_source source, struct sti_err *err);
 int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__FinalizeLevel *c,
                         struct sti_err *err);
 /* Add a node from a snapshot to an image. @return STI_OK, STI_E_DATA_LOSS */

@@ -76,11 +76,18 @@ struct start {
 
 static int compare_ids(const void *a, const void *b)
 {
-    const ProtobufCBinaryData *left = a, *right = b;
-    return left->len == 16 && right->len == 16 ? memcmp(left->data, right->data, 16)
-                                               : (left->len == 16) - (right->len == 16);
+    const ProtobufCBinaryData *left = a;
+    const ProtobufCBinaryData *right = b;
+
+    if (left->len == 16 && right->len == 16) {
+        return memcmp(left->data, right->data, 16);
+    }
+
+    /* Malformed IDs sort first, and match no topic. */
+    return (left->len == 16) - (right->len == 16);
 }
 
+/* What a replica still has after its node has started again. */
 static Streamit__Internal__ReplicaState start_state(const struct start *start,
                                                     const struct catalog_topic *topic,
                                                     const struct catalog_partition *p, int replica)
@@ -89,20 +96,25 @@ static Streamit__Internal__ReplicaState start_state(const struct start *start,
         /* An election that waits for this replica must still see its log. */
         bool awaited =
             start->compare_logs && start->same_disk && (p->may_lack_records >> replica & 1u) != 0;
-        return awaited ? STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL
-                       : STREAMIT__INTERNAL__REPLICA_STATE__LOST;
+        if (awaited) {
+            return STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL;
+        }
+        return STREAMIT__INTERNAL__REPLICA_STATE__LOST;
     }
 
+    /* The node lists the topics whose storage keeps nothing across a restart. */
     const ProtobufCBinaryData id = {.len = 16, .data = (uint8_t *)(uintptr_t)topic->id};
     if (start->c->n_empty > 0 &&
         bsearch(&id, start->c->empty, start->c->n_empty, sizeof id, compare_ids) != NULL) {
         return STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL;
     }
 
+    /* The page cache survives the end of a process, but not a power failure. */
     bool synced = catalog_rules_of(topic, p).commit && (p->unsynced >> replica & 1u) == 0;
-    return start->c->end == STREAMIT__INTERNAL__NODE_END__POWER_LOST && !synced
-               ? STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL
-               : STREAMIT__INTERNAL__REPLICA_STATE__BEHIND;
+    if (start->c->end == STREAMIT__INTERNAL__NODE_END__POWER_LOST && !synced) {
+        return STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL;
+    }
+    return STREAMIT__INTERNAL__REPLICA_STATE__BEHIND;
 }
 
 /* True if the data folder may be a snapshot that was taken while the registered process ran. It is
@@ -127,21 +139,23 @@ static bool start_change(void *ctx, const struct catalog_image *image, struct ca
         p->leader = -1;
     }
 
-    if (replica >= 0) {
-        catalog_demote(image, p, &rules, replica, start_state(start, topic, p, replica));
-        if (start->compare_logs && may_be_snapshot(start->c) && p->replica_count > 1) {
-            p->restarted |= 1u << replica;
-        }
-        if (p->leader == node) { /* a new process must lead in a new leader epoch */
-            p->leader = -1;
-        }
-
-        catalog_elect_leader(image, p, -1);
-        catalog_finish_change(image, topic, p);
+    if (replica < 0) {
+        return false;
     }
 
+    catalog_demote(image, p, &rules, replica, start_state(start, topic, p, replica));
+    if (start->compare_logs && may_be_snapshot(start->c) && p->replica_count > 1) {
+        p->restarted |= 1u << replica;
+    }
+    if (p->leader == node) { /* a new process must lead in a new leader epoch */
+        p->leader = -1;
+    }
+
+    catalog_elect_leader(image, p, -1);
+    catalog_finish_change(image, topic, p);
+
     /* A new partition epoch rejects an election that has compared the log of the last process. */
-    return replica >= 0 && start->compare_logs && p->leader < 0;
+    return start->compare_logs && p->leader < 0;
 }
 
 static bool handover_change(void *ctx, const struct catalog_image *image,
@@ -169,14 +183,15 @@ static bool has_newer(const struct catalog_image *image, const struct catalog_no
 
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
-    bool newer = false;
-    while (!newer && (topic = catalog_next(image, &at)) != NULL) {
-        for (int32_t i = 0; !newer && i < topic->partition_count; i++) {
-            newer = topic->partitions[i].added > seen &&
-                    catalog_replica_index(&topic->partitions[i], node->id) >= 0;
+    while ((topic = catalog_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            const struct catalog_partition *p = &topic->partitions[i];
+            if (p->added > seen && catalog_replica_index(p, node->id) >= 0) {
+                return true;
+            }
         }
     }
-    return newer;
+    return false;
 }
 
 static int register_check(const struct catalog_image *image, const struct catalog_node *old,
@@ -187,6 +202,8 @@ static int register_check(const struct catalog_image *image, const struct catalo
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "node %d: malformed registration",
                            m->node_id);
     }
+
+    /* A new disk may take over an ID only when the old node is fenced: otherwise both may run. */
     if (old != NULL && !old->fenced && memcmp(old->disk_id, m->disk_id.data, 16) != 0) {
         return sti_err_set(err, STI_E_IN_USE,
                            "node id %d is in use by a node at %s with another data folder",
@@ -202,8 +219,8 @@ static int register_check(const struct catalog_image *image, const struct catalo
 
     /* A delayed registration may arrive after that of the next process. It may also fail to list a
      * newer topic whose records were lost with the previous process. */
-    if (old != NULL && old->incarnation != m->incarnation &&
-        (old->changed > c->seen || has_newer(image, old, c->seen))) {
+    bool new_process = old != NULL && old->incarnation != m->incarnation;
+    if (new_process && (old->changed > c->seen || has_newer(image, old, c->seen))) {
         return sti_err_set(
             err, STI_E_STALE_EPOCH,
             "the registration of node %d was based on outdated information; the node tries again",
@@ -230,21 +247,26 @@ int catalog_apply_register(const struct catalog_image *image, struct catalog_ima
     }
 
     struct catalog_listener *listeners = node_from_message(c->node, &node);
-    bool same = old != NULL && memcmp(old->disk_id, node.disk_id, sizeof node.disk_id) == 0;
-    bool same_process = same && old->incarnation == node.incarnation;
+    bool same_disk = old != NULL && memcmp(old->disk_id, node.disk_id, sizeof node.disk_id) == 0;
+    bool same_process = same_disk && old->incarnation == node.incarnation;
 
     /* A formerly standalone node has partitions but no registration; its replicas are valid. */
     start.unknown = old != NULL;
 
-    for (size_t i = 0; same && i < c->n_known; i++) {
-        start.unknown = start.unknown && c->known[i] != old->incarnation;
+    /* The data folder lists the processes that used it. If the registered one is missing, the
+     * folder is an older copy. */
+    for (size_t i = 0; same_disk && i < c->n_known; i++) {
+        if (c->known[i] == old->incarnation) {
+            start.unknown = false;
+        }
     }
 
+    /* start_state searches this list for every replica of the node. */
     if (c->n_empty > 0) {
         qsort(c->empty, c->n_empty, sizeof *c->empty, compare_ids);
     }
 
-    start.same_disk = same;
+    start.same_disk = same_disk;
     start.compare_logs = catalog_level_finalized(image, CATALOG_LEVEL_COMPARE_LOGS);
     start.recovered = image->recovered;
 
@@ -252,6 +274,8 @@ int catalog_apply_register(const struct catalog_image *image, struct catalog_ima
     bool first = image->nodes == NULL && image->topic_count == 0;
     next->lowest_level = first ? node.level : MIN(image->lowest_level, node.level);
     next->recovered = image->recovered && same_process;
+
+    /* A restart ends a fence, but not a drain or a removal that the operator has ordered. */
     node.fenced = same_process && old->fenced;
     node.draining = old != NULL && old->draining;
     node.leaving = old != NULL && old->leaving;
@@ -288,6 +312,7 @@ static bool node_change(void *ctx, const struct catalog_image *image, struct cat
         catalog_demote(image, p, &rules, replica, STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
     }
 
+    /* A draining node stays in sync, and gives up only its leadership. */
     bool draining = c->action == STREAMIT__INTERNAL__NODE_ACTION__DRAIN ||
                     c->action == STREAMIT__INTERNAL__NODE_ACTION__REMOVE;
     catalog_elect_leader(image, p, draining ? c->node_id : -1);
@@ -303,6 +328,8 @@ int catalog_apply_node(const struct catalog_image *image, struct catalog_image *
     if (old == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "node %d is not registered", c->node_id);
     }
+
+    /* A late command about an earlier process must not fence its successor. */
     if (c->incarnation != 0 && c->incarnation != old->incarnation) {
         return sti_err_set(err, STI_E_STALE_EPOCH, "node %d has been restarted meanwhile",
                            c->node_id);
@@ -313,11 +340,15 @@ int catalog_apply_node(const struct catalog_image *image, struct catalog_image *
     case STREAMIT__INTERNAL__NODE_ACTION__FENCE:
     case STREAMIT__INTERNAL__NODE_ACTION__UNFENCE:
         node.fenced = c->action == STREAMIT__INTERNAL__NODE_ACTION__FENCE;
-        node.changed = node.fenced == old->fenced ? old->changed : next->index;
+        if (node.fenced != old->fenced) {
+            node.changed = next->index;
+        }
         break;
     case STREAMIT__INTERNAL__NODE_ACTION__DRAIN:
     case STREAMIT__INTERNAL__NODE_ACTION__UNDRAIN:
         node.draining = c->action == STREAMIT__INTERNAL__NODE_ACTION__DRAIN;
+
+        /* Ending a drain also cancels a removal. */
         node.leaving = node.draining && old->leaving;
         break;
     case STREAMIT__INTERNAL__NODE_ACTION__REMOVE:
@@ -348,6 +379,7 @@ int catalog_apply_node(const struct catalog_image *image, struct catalog_image *
 int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__FinalizeLevel *c,
                         struct sti_err *err)
 {
+    /* Fenced nodes count too, because they could not return to a cluster of a higher level. */
     char old[128] = "";
     size_t len = 0;
     for (uint32_t i = 0; next->nodes != NULL && i < next->nodes->count; i++) {
@@ -369,6 +401,8 @@ int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__Fi
     }
 
     next->level = c->level; /* catalog_apply fails if this node does not support the level */
+
+    /* The key is set only once, because the producer IDs in use depend on it. */
     if (catalog_level_finalized(next, CATALOG_LEVEL_PRODUCER_KEY) &&
         !catalog_has_producer_key(next)) {
         next->producer_key[0] = c->producer_key_0;

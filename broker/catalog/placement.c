@@ -73,6 +73,8 @@ static void count_list(struct placer *placer, enum scope scope, const int32_t *r
     const struct candidate *leader = NULL;
     for (uint32_t i = 0; i < replica_count; i++) {
         struct candidate *c = candidate_of(placer, replicas[i]);
+
+        /* A replica may be on a node that is no candidate, such as one that is down. */
         if (c == NULL) {
             continue;
         }
@@ -119,7 +121,9 @@ static int32_t brokers(const struct catalog_image *image)
 {
     int32_t count = 0;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        count += is_broker(image->nodes->nodes[i]);
+        if (is_broker(image->nodes->nodes[i])) {
+            count++;
+        }
     }
     return count;
 }
@@ -129,7 +133,8 @@ static int32_t brokers(const struct catalog_image *image)
 static void placer_init(struct placer *placer, const struct catalog_image *image,
                         int32_t excluded_node, size_t wanted)
 {
-    size_t nodes = image->nodes == NULL ? 0 : image->nodes->count, count = 0;
+    size_t nodes = image->nodes == NULL ? 0 : image->nodes->count;
+    size_t count = 0;
     struct candidate *all = xcalloc(nodes, sizeof *all);
 
     *placer = (struct placer){
@@ -143,6 +148,7 @@ static void placer_init(struct placer *placer, const struct catalog_image *image
         }
     }
 
+    /* A topic can be created while a node is down: its replicas catch up when it returns. */
     for (size_t i = 0; count > 0 && count < wanted && i < nodes; i++) {
         const struct catalog_node *node = image->nodes->nodes[i];
         if (node->fenced && is_broker(node)) {
@@ -177,10 +183,16 @@ static uint32_t leads_without(const struct placer *placer, const struct candidat
 static bool improves(const struct placer *placer, const uint32_t from[SCOPES],
                      const uint32_t to[SCOPES])
 {
-    return from[TOPIC] >= to[TOPIC] + 2u ||
-           (!placer->topics_only && from[TOPIC] > to[TOPIC] && from[TOTAL] >= to[TOTAL] + 2u);
+    /* With a difference of one, the two counts would only change places. */
+    if (from[TOPIC] >= to[TOPIC] + 2u) {
+        return true;
+    }
+
+    /* That leaves the topic as even as before, so it is allowed if it helps the totals. */
+    return !placer->topics_only && from[TOPIC] > to[TOPIC] && from[TOTAL] >= to[TOTAL] + 2u;
 }
 
+/* Compare two lists of costs. The first difference decides. */
 static bool is_less(const uint32_t *a, const uint32_t *b, size_t count)
 {
     size_t i = 0;
@@ -201,12 +213,19 @@ static void mark_used(struct placer *placer, const struct planned *p, uint32_t a
     }
 
     for (uint32_t r = 0; r < p->count; r++) {
-        const struct catalog_node *node =
-            r == at ? NULL : catalog_node(placer->image, p->replicas[r]);
+        if (r == at) {
+            continue;
+        }
+
+        const struct catalog_node *node = catalog_node(placer->image, p->replicas[r]);
         for (size_t i = 0; node != NULL && i < placer->count; i++) {
             struct candidate *c = &placer->all[i];
-            c->used = c->used || c->node == node;
-            c->in_rack += strcmp(c->node->rack, node->rack) == 0;
+            if (c->node == node) {
+                c->used = true;
+            }
+            if (strcmp(c->node->rack, node->rack) == 0) {
+                c->in_rack++;
+            }
         }
     }
 }
@@ -217,19 +236,24 @@ static struct candidate *choose(struct placer *placer, const struct planned *p, 
 {
     enum { COSTS = 7 };
     const struct candidate *leader = at == 1 ? candidate_of(placer, p->replicas[0]) : NULL;
-    bool first = p->count == 0, successor = at == 1 && p->count == 1;
+    bool first = p->count == 0;
+    bool successor = at == 1 && p->count == 1;
     struct candidate *best = NULL;
     uint32_t best_cost[COSTS] = {0};
     mark_used(placer, p, at);
 
     for (size_t i = 0; i < placer->count; i++) {
         struct candidate *c = &placer->all[i];
-        const uint32_t cost[COSTS] = {/* in order of weight */
-                                      at == 0 && catalog_node_avoids_leading(c->node),
+
+        /* The first replica goes where few partitions are led, the others where few are stored. */
+        const uint32_t *load = first ? c->leads : c->replicas;
+
+        /* In order of weight. */
+        const uint32_t cost[COSTS] = {at == 0 && catalog_node_avoids_leading(c->node),
                                       c->in_rack,
-                                      first ? c->leads[TOPIC] : c->replicas[TOPIC],
+                                      load[TOPIC],
                                       successor ? leads_without(placer, c, leader, TOPIC) : 0,
-                                      first ? c->leads[TOTAL] : c->replicas[TOTAL],
+                                      load[TOTAL],
                                       leads_without(placer, c, leader, TOTAL),
                                       c->replicas[TOTAL]};
         if (!c->used && (best == NULL || is_less(cost, best_cost, COSTS))) {
@@ -245,6 +269,7 @@ static struct candidate *choose(struct placer *placer, const struct planned *p, 
  * places with the one at that index. */
 static void set_replica(struct placer *placer, struct planned *p, uint32_t at, int32_t node)
 {
+    /* The leader and the successor may change too, so the whole list is counted again. */
     count_planned(placer, p, -1);
     for (uint32_t i = 0; i < p->count; i++) {
         if (p->replicas[i] == node) {
@@ -281,9 +306,11 @@ static bool spread_racks(struct placer *placer, struct planned *list, uint32_t c
     bool changed = false;
 
     for (struct planned *p = list; p < list + count; p++) {
-        const struct candidate *from = NULL, *to = NULL;
+        const struct candidate *from = NULL;
+        const struct candidate *to = NULL;
         uint32_t at = 0;
 
+        /* Take the replica on the busiest node. Going backwards, a tie spares the leader. */
         for (uint32_t i = p->count; i-- > 0;) {
             const struct candidate *c = candidate_of(placer, p->replicas[i]);
             const struct candidate *other = choose(placer, p, i);
@@ -306,18 +333,23 @@ static bool spread_racks(struct placer *placer, struct planned *list, uint32_t c
 /* Move the replica on the busiest node that can give one away, from index `first` on. */
 static bool move_replica(struct placer *placer, struct planned *p, uint32_t first)
 {
-    const struct candidate *from = NULL, *to = NULL;
+    const struct candidate *from = NULL;
+    const struct candidate *to = NULL;
     uint32_t at = 0;
     for (uint32_t i = p->count; i-- > first;) {
         const struct candidate *c = candidate_of(placer, p->replicas[i]);
-        if (c != NULL && (from == NULL || is_less(from->replicas, c->replicas, SCOPES))) {
-            const struct candidate *other = choose(placer, p, i);
-            if (other != NULL && other->in_rack <= c->in_rack &&
-                improves(placer, c->replicas, other->replicas)) {
-                from = c;
-                to = other;
-                at = i;
-            }
+        bool busier = c != NULL && (from == NULL || is_less(from->replicas, c->replicas, SCOPES));
+        if (!busier) {
+            continue;
+        }
+
+        /* An even load must not cost the spread over the racks. */
+        const struct candidate *other = choose(placer, p, i);
+        if (other != NULL && other->in_rack <= c->in_rack &&
+            improves(placer, c->replicas, other->replicas)) {
+            from = c;
+            to = other;
+            at = i;
         }
     }
 
@@ -332,7 +364,9 @@ static bool spread_replicas(struct placer *placer, struct planned *list, uint32_
     bool changed = false;
     for (uint32_t i = 0; i < count; i++) {
         /* The leader of a new partition is already the best one. */
-        changed = move_replica(placer, &list[i], list[i].now == NULL ? 1 : 0) || changed;
+        if (move_replica(placer, &list[i], list[i].now == NULL ? 1 : 0)) {
+            changed = true;
+        }
     }
     return changed;
 }
@@ -360,24 +394,39 @@ static struct candidate *find_chain(struct placer *placer, struct planned *list,
                                     const struct candidate *from, const struct candidate *failed)
 {
     uint32_t at = failed == NULL ? 0 : 1;
+
+    /* The search starts only if some node would be a better leader at all. */
     bool grown = false;
     for (size_t i = 0; i < placer->count; i++) {
         placer->all[i].via = NULL;
         grown = grown || leads_too_much(placer, from, &placer->all[i], failed);
     }
 
+    /* Grow the set of nodes that `from` can reach: a reached node can hand each of its partitions
+     * to a later replica. `via` records the way back. */
     while (grown) {
         grown = false;
         for (struct planned *p = list; p < list + count; p++) {
-            bool usable = failed == NULL ? may_change_leader(placer, p)
-                                         : p->count > 2 && p->replicas[0] == failed->node->id;
-            const struct candidate *leader = usable ? candidate_of(placer, p->replicas[at]) : NULL;
+            bool usable;
+            if (failed == NULL) {
+                usable = may_change_leader(placer, p);
+            } else {
+                usable = p->count > 2 && p->replicas[0] == failed->node->id;
+            }
+            if (!usable) {
+                continue;
+            }
 
+            const struct candidate *leader = candidate_of(placer, p->replicas[at]);
             bool reached = leader != NULL && (leader == from || leader->via != NULL);
-            for (uint32_t i = at + 1; reached && i < p->count; i++) {
+            if (!reached) {
+                continue;
+            }
+
+            for (uint32_t i = at + 1; i < p->count; i++) {
                 struct candidate *c = candidate_of(placer, p->replicas[i]);
-                if (c == NULL || c == from || c->via != NULL ||
-                    catalog_node_avoids_leading(c->node)) {
+                bool is_new = c != NULL && c != from && c->via == NULL;
+                if (!is_new || catalog_node_avoids_leading(c->node)) {
                     continue;
                 }
 
@@ -401,17 +450,23 @@ static bool hand_along(struct placer *placer, struct planned *list, uint32_t cou
                        const struct candidate *from, const struct candidate *failed)
 {
     uint32_t at = failed == NULL ? 0 : 1;
-    uint32_t has =
-        failed == NULL ? from->leads[TOPIC] : from->inherits[failed - placer->all][TOPIC];
-    const struct candidate *to = has == 0 ? NULL : find_chain(placer, list, count, from, failed);
-    bool found = to != NULL;
+    const uint32_t *leads = failed == NULL ? from->leads : from->inherits[failed - placer->all];
+    if (leads[TOPIC] == 0) {
+        return false;
+    }
 
+    const struct candidate *to = find_chain(placer, list, count, from, failed);
+    if (to == NULL) {
+        return false;
+    }
+
+    /* Walk the chain back. Each node in between gains one partition and loses one. */
     while (to != NULL && to != from) {
         const struct candidate *previous = candidate_of(placer, to->via->replicas[at]);
         set_replica(placer, to->via, at, to->node->id);
         to = previous;
     }
-    return found;
+    return true;
 }
 
 /* Give partitions to followers that lead fewer. Chains are the last resort, because they change
@@ -423,8 +478,8 @@ static bool spread_leaders(struct placer *placer, struct planned *list, uint32_t
         for (uint32_t i = 1; may_change_leader(placer, p) && i < p->count; i++) {
             const struct candidate *from = candidate_of(placer, p->replicas[0]);
             const struct candidate *to = candidate_of(placer, p->replicas[i]);
-            if (from != NULL && to != NULL && !catalog_node_avoids_leading(to->node) &&
-                improves(placer, from->leads, to->leads)) {
+            bool can_lead = to != NULL && !catalog_node_avoids_leading(to->node);
+            if (from != NULL && can_lead && improves(placer, from->leads, to->leads)) {
                 set_replica(placer, p, 0, to->node->id);
                 changed = true;
             }
@@ -457,12 +512,17 @@ static bool spread_successors(struct placer *placer, struct planned *list, uint3
 {
     bool changed = false;
     for (uint32_t i = 0; i < count; i++) {
-        changed = choose_successor(placer, &list[i]) || changed;
+        if (choose_successor(placer, &list[i])) {
+            changed = true;
+        }
     }
 
+    /* As for leaders, chains are the last resort. Node i is the one that is assumed to fail. */
     for (size_t i = 0; !changed && i < placer->count; i++) {
         for (size_t k = 0; placer->all[i].leads[TOPIC] > 1 && k < placer->count; k++) {
-            changed = hand_along(placer, list, count, &placer->all[k], &placer->all[i]) || changed;
+            if (hand_along(placer, list, count, &placer->all[k], &placer->all[i])) {
+                changed = true;
+            }
         }
     }
     return changed;
@@ -481,9 +541,14 @@ static bool can_replace(struct placer *placer, const struct planned *p, uint32_t
 static int more_copies(const struct planned *p, const struct candidate *from,
                        const struct candidate *to)
 {
-    return p->now == NULL ? 0
-                          : (catalog_replica_index(p->now, to->node->id) < 0) -
-                                (catalog_replica_index(p->now, from->node->id) < 0);
+    /* A new partition has no records to copy. */
+    if (p->now == NULL) {
+        return 0;
+    }
+
+    bool adds_copy = catalog_replica_index(p->now, to->node->id) < 0;
+    bool saves_copy = catalog_replica_index(p->now, from->node->id) < 0;
+    return (int)adds_copy - (int)saves_copy;
 }
 
 /* Give `to` a replica that `from` has as a follower, without making any failover less even.
@@ -498,9 +563,11 @@ static bool give_follower(struct placer *placer, struct planned *list, uint32_t 
             }
 
             const struct candidate *leader = candidate_of(placer, p->replicas[0]);
-            if ((i > 1 || leads_without(placer, from, leader, TOPIC) >
-                              leads_without(placer, to, leader, TOPIC)) &&
-                can_replace(placer, p, i, to)) {
+
+            /* Only the second replica matters for a failover. */
+            bool stays_even = i > 1 || leads_without(placer, from, leader, TOPIC) >
+                                           leads_without(placer, to, leader, TOPIC);
+            if (stays_even && can_replace(placer, p, i, to)) {
                 set_replica(placer, p, i, to->node->id);
                 return true;
             }
@@ -518,11 +585,19 @@ static bool trade_successors(struct placer *placer, struct planned *list, uint32
     for (struct planned *p = list; p < list + count; p++) {
         const struct candidate *leader = candidate_of(placer, p->replicas[0]);
         const struct candidate *from = p->count > 1 ? candidate_of(placer, p->replicas[1]) : NULL;
-        for (size_t i = 0; leader != NULL && from != NULL && i < placer->count; i++) {
+        if (leader == NULL || from == NULL) {
+            continue;
+        }
+
+        for (size_t i = 0; i < placer->count; i++) {
             const struct candidate *to = &placer->all[i];
-            if (leads_too_much(placer, from, to, leader) && can_replace(placer, p, 1, to) &&
-                ((p->now == NULL && from->replicas[TOPIC] > to->replicas[TOPIC]) ||
-                 give_follower(placer, list, count, to, from, -more_copies(p, from, to)))) {
+            if (!leads_too_much(placer, from, to, leader) || !can_replace(placer, p, 1, to)) {
+                continue;
+            }
+
+            bool needs_no_return = p->now == NULL && from->replicas[TOPIC] > to->replicas[TOPIC];
+            if (needs_no_return ||
+                give_follower(placer, list, count, to, from, -more_copies(p, from, to))) {
                 set_replica(placer, p, 1, to->node->id);
                 changed = true;
                 break;
@@ -545,7 +620,8 @@ static struct planned *find_pair(struct planned *list, uint32_t count, int32_t l
     return NULL;
 }
 
-enum { CHAIN_MAX = 3, UNEVEN_COSTS = 3 };
+enum { CHAIN_MAX = 3 };
+enum { TOPIC_LEADERS, FAILOVER_LEADERS, ALL_LEADERS, UNEVEN_COSTS };
 
 /* Measure how uneven the load of these nodes is, as sums of squares in order of weight: the leaders
  * of the topic, its leaders after each failure, and all leaders. */
@@ -554,11 +630,11 @@ static void unevenness(const struct placer *placer, const struct candidate *cons
 {
     for (size_t i = 0; i < CHAIN_MAX && nodes[i] != NULL; i++) {
         const struct candidate *c = nodes[i];
-        sums[0] += sign * c->leads[TOPIC] * c->leads[TOPIC];
-        sums[2] += sign * c->leads[TOTAL] * c->leads[TOTAL];
+        sums[TOPIC_LEADERS] += sign * c->leads[TOPIC] * c->leads[TOPIC];
+        sums[ALL_LEADERS] += sign * c->leads[TOTAL] * c->leads[TOTAL];
         for (const struct candidate *f = placer->all; f < placer->all + placer->count; f++) {
             int64_t leads = f == c ? 0 : leads_without(placer, c, f, TOPIC);
-            sums[1] += sign * leads * leads;
+            sums[FAILOVER_LEADERS] += sign * leads * leads;
         }
     }
 }
@@ -575,13 +651,23 @@ static bool try_reversal(struct placer *placer, struct planned *const chain[CHAI
     }
 
     unevenness(placer, nodes, 1, change);
-    bool better = change[0] != 0   ? change[0] < 0
-                  : change[1] != 0 ? change[1] < 0
-                                   : change[2] < 0 && !placer->topics_only;
-    for (size_t i = 0; !better && i < length; i++) {
+    bool better;
+    if (change[TOPIC_LEADERS] != 0) {
+        better = change[TOPIC_LEADERS] < 0;
+    } else if (change[FAILOVER_LEADERS] != 0) {
+        better = change[FAILOVER_LEADERS] < 0;
+    } else {
+        better = change[ALL_LEADERS] < 0 && !placer->topics_only;
+    }
+    if (better) {
+        return true;
+    }
+
+    /* Reversing a list of two again restores it. */
+    for (size_t i = 0; i < length; i++) {
         set_replica(placer, chain[i], 0, chain[i]->replicas[1]);
     }
-    return better;
+    return false;
 }
 
 /* With two replicas the successor changes only together with the leader. So try to reverse a list
@@ -590,10 +676,16 @@ static bool reverse_pairs(struct placer *placer, struct planned *list, uint32_t 
 {
     bool changed = false;
     for (struct planned *p = list; p < list + count; p++) {
-        const struct candidate *a = p->count == 2 ? candidate_of(placer, p->replicas[0]) : NULL;
-        const struct candidate *b = a == NULL ? NULL : candidate_of(placer, p->replicas[1]);
-        if (b == NULL || catalog_node_avoids_leading(b->node) ||
-            find_pair(list, count, a->node->id, b->node->id) != p) {
+        if (p->count != 2) {
+            continue;
+        }
+
+        const struct candidate *a = candidate_of(placer, p->replicas[0]);
+        const struct candidate *b = candidate_of(placer, p->replicas[1]);
+        if (a == NULL || b == NULL || catalog_node_avoids_leading(b->node)) {
+            continue;
+        }
+        if (find_pair(list, count, a->node->id, b->node->id) != p) {
             continue; /* of equal lists, only the first is tried */
         }
 
@@ -601,17 +693,24 @@ static bool reverse_pairs(struct placer *placer, struct planned *list, uint32_t 
         const struct candidate *nodes[CHAIN_MAX] = {a, b};
         bool done = try_reversal(placer, chain, 1, nodes);
         for (size_t i = 0; !done && i < placer->count; i++) {
-            const struct candidate *c = nodes[2] = &placer->all[i];
+            /* If c inherits nothing from b, there is no list b,c to search for. */
+            const struct candidate *c = &placer->all[i];
             if (c == a || c->inherits[b - placer->all][TOPIC] == 0 ||
                 catalog_node_avoids_leading(c->node)) {
                 continue;
             }
 
+            nodes[2] = c;
             chain[1] = find_pair(list, count, b->node->id, c->node->id);
             chain[2] = find_pair(list, count, c->node->id, a->node->id);
-            done =
-                chain[1] != NULL && (try_reversal(placer, chain, 2, nodes) ||
-                                     (chain[2] != NULL && try_reversal(placer, chain, 3, nodes)));
+            if (chain[1] == NULL) {
+                continue;
+            }
+
+            done = try_reversal(placer, chain, 2, nodes);
+            if (!done && chain[2] != NULL) {
+                done = try_reversal(placer, chain, 3, nodes);
+            }
         }
         changed = changed || done;
     }
@@ -625,11 +724,15 @@ static void repeat(struct placer *placer, struct planned *list, uint32_t count, 
     for (bool changed = true; changed;) {
         changed = false;
         for (uint32_t first = 0, end = 0; first < count; first = end) {
+            /* The partitions of a topic are adjacent in the list. */
             while (end < count && list[end].topic == list[first].topic) {
                 end++;
             }
+
             focus(placer, list + first, end - first, 1);
-            changed = step(placer, list + first, end - first) || changed;
+            if (step(placer, list + first, end - first)) {
+                changed = true;
+            }
             focus(placer, list + first, end - first, -1);
         }
     }
@@ -656,6 +759,7 @@ static void balance(struct placer *placer, struct planned *list, uint32_t count)
 
 int32_t catalog_default_replication(const struct catalog_image *image, uint32_t expected)
 {
+    /* Expected nodes count, or the first topics of a new cluster would get too few replicas. */
     uint32_t registered = image->nodes == NULL ? 0 : image->nodes->count;
     int32_t count = brokers(image) + (int32_t)(expected > registered ? expected - registered : 0);
     return count == 0 ? 1 : MIN(count, CATALOG_REPLICATION_DEFAULT);
@@ -666,7 +770,9 @@ int catalog_check_replication(const struct catalog_image *image, uint32_t expect
 {
     uint32_t nodes = 0;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        nodes += image->nodes->nodes[i]->controller_only ? 0 : 1;
+        if (!image->nodes->nodes[i]->controller_only) {
+            nodes++;
+        }
     }
 
     nodes = MAX(nodes, expected);
@@ -696,6 +802,7 @@ static void place_new(struct placer *placer, struct planned *list, uint32_t coun
         (void)grow_replicas(placer, &list[i], replication);
     }
 
+    /* `repeat` adds the lists to the topic's counts itself, so take them out first. */
     focus(placer, list, count, -1);
     placer->topics_only = true; /* a move for the totals could undo the choice of a successor */
     repeat(placer, list, count, spread_replicas);
@@ -709,6 +816,7 @@ int catalog_place(const struct catalog_image *image, const char *name, int32_t s
                   int32_t partitions, int32_t replication, const int32_t *pending, int32_t *out,
                   struct sti_err *err)
 {
+    /* A standalone node does not register, and has every replica itself. */
     if (image->nodes == NULL || image->nodes->count == 0 || partitions <= 0) {
         for (int32_t i = 0; i < partitions * replication; i++) {
             out[i] = self;
@@ -729,20 +837,25 @@ int catalog_place(const struct catalog_image *image, const char *name, int32_t s
         rc = sti_err_set(err, STI_E_UNAVAILABLE,
                          "replication %d needs as many nodes, but only %zu can take partitions now",
                          replication, placer.count);
-    } else {
-        if (topic != NULL) {
-            count_topic(&placer, TOPIC, topic);
-        }
-        for (const int32_t *at = pending; at != NULL && at[0] > 0; at += 1 + at[0]) {
-            count_list(&placer, TOTAL, at + 1, (uint32_t)at[0], 1);
-        }
-
-        place_new(&placer, list, (uint32_t)partitions, (uint32_t)replication);
-        for (int32_t i = 0; i < partitions; i++, out += replication) {
-            memcpy(out, list[i].replicas, (size_t)replication * sizeof *out);
-        }
+        goto done;
     }
 
+    /* Partitions that are added to a topic even out those that it has. */
+    if (topic != NULL) {
+        count_topic(&placer, TOPIC, topic);
+    }
+
+    /* Without the pending lists, topics that are created together would get the same nodes. */
+    for (const int32_t *at = pending; at != NULL && at[0] > 0; at += 1 + at[0]) {
+        count_list(&placer, TOTAL, at + 1, (uint32_t)at[0], 1);
+    }
+
+    place_new(&placer, list, (uint32_t)partitions, (uint32_t)replication);
+    for (int32_t i = 0; i < partitions; i++, out += replication) {
+        memcpy(out, list[i].replicas, (size_t)replication * sizeof *out);
+    }
+
+done:
     placer_free(&placer);
     free(list);
     return rc;
@@ -752,7 +865,8 @@ int catalog_place(const struct catalog_image *image, const char *name, int32_t s
 
 static void replica_remove(struct planned *p, uint32_t at)
 {
-    memmove(&p->replicas[at], &p->replicas[at + 1], (--p->count - at) * sizeof p->replicas[0]);
+    p->count--;
+    memmove(&p->replicas[at], &p->replicas[at + 1], (p->count - at) * sizeof p->replicas[0]);
 }
 
 /* The index of the replica to drop first: one that is out of sync, else one in the rack that has
@@ -760,16 +874,24 @@ static void replica_remove(struct planned *p, uint32_t at)
 static uint32_t least_needed(struct placer *placer, const struct planned *p)
 {
     enum { COSTS = 4 };
-    uint32_t best = 0, best_cost[COSTS] = {0};
+    uint32_t best = 0;
+    uint32_t best_cost[COSTS] = {0};
     for (uint32_t i = 0; i < p->count; i++) {
         int replica = catalog_replica_index(p->now, p->replicas[i]);
         const struct candidate *c = candidate_of(placer, p->replicas[i]);
 
         mark_used(placer, p, i);
-        const uint32_t cost[COSTS] = {replica < 0 || (p->now->isr >> replica & 1u) == 0,
-                                      c == NULL ? UINT32_MAX : c->in_rack,
-                                      c == NULL ? UINT32_MAX : c->replicas[TOPIC],
-                                      c == NULL ? UINT32_MAX : c->replicas[TOTAL]};
+
+        /* A node that is no candidate, because it is down, counts as the busiest. */
+        bool out_of_sync = replica < 0 || (p->now->isr >> replica & 1u) == 0;
+        uint32_t cost[COSTS] = {out_of_sync, UINT32_MAX, UINT32_MAX, UINT32_MAX};
+        if (c != NULL) {
+            cost[1] = c->in_rack;
+            cost[2] = c->replicas[TOPIC];
+            cost[3] = c->replicas[TOTAL];
+        }
+
+        /* A tie drops the later replica, so the preferred leader stays. */
         if (!is_less(cost, best_cost, COSTS)) {
             best = i;
             memcpy(best_cost, cost, sizeof cost);
@@ -812,7 +934,10 @@ static bool plan_one(struct placer *placer, const struct catalog_selection *sele
         /* An internal topic follows the number of brokers, so it does not prevent a removal. */
         if (selection->excluded_node >= 0 && sti_topic_is_internal(p->topic->name)) {
             const struct catalog_node *node = catalog_node(placer->image, selection->excluded_node);
-            int32_t left = brokers(placer->image) - (node != NULL && is_broker(node));
+            int32_t left = brokers(placer->image);
+            if (node != NULL && is_broker(node)) {
+                left--;
+            }
             wanted = MIN(wanted, MAX(left, (int32_t)catalog_min_insync(p->topic, p->count)));
         }
         return resize_replicas(placer, p, (uint32_t)wanted, selection->excluded_node);
@@ -823,6 +948,7 @@ static bool plan_one(struct placer *placer, const struct catalog_selection *sele
         p->count = selection->replica_count;
         memcpy(p->replicas, selection->replicas, p->count * sizeof p->replicas[0]);
     } else {
+        /* A cancellation is a move to the replicas that the reassignment did not add. */
         p->count = 0;
         for (uint32_t i = 0; i < now->replica_count; i++) {
             if ((now->joining >> i & 1u) == 0) {
@@ -841,7 +967,7 @@ static bool needs_move(const struct planned *p)
            memcmp(p->replicas, p->now->replicas, p->count * sizeof p->replicas[0]) != 0;
 }
 
-/* Plan the selected partitions of one topic, and append them to the `*planned` rows of `list`. */
+/* Plan the selected partitions of one topic, and append them to the `*planned` ones in `list`. */
 static int plan_topic(struct placer *placer, const struct catalog_selection *selection,
                       const struct catalog_topic *topic, struct planned *list, uint32_t *planned,
                       struct sti_err *err)
@@ -874,7 +1000,9 @@ static int plan_topic(struct placer *placer, const struct catalog_selection *sel
     for (bool changed = selection->replicas == NULL && !selection->cancel; changed;) {
         changed = false;
         for (uint32_t i = 0; i < count; i++) {
-            changed = (needs_move(&list[i]) && choose_successor(placer, &list[i])) || changed;
+            if (needs_move(&list[i]) && choose_successor(placer, &list[i])) {
+                changed = true;
+            }
         }
     }
 
@@ -885,7 +1013,8 @@ static int plan_topic(struct placer *placer, const struct catalog_selection *sel
 /* Fill `out` with a move for each partition whose planned replicas differ from the current ones. */
 static void plan_end(const struct planned *list, uint32_t planned, struct catalog_plan *out)
 {
-    uint32_t count = 0, at = 0;
+    uint32_t count = 0;
+    uint32_t at = 0;
     for (uint32_t i = 0; i < planned; i++) {
         count += needs_move(&list[i]);
     }

@@ -1,6 +1,6 @@
 /* remote_logs.c -- the remote logs of tiered topics in the cluster state.
  *
- * A topic is tiered while its own remote.storage.enable is true. It then has one row for each
+ * A topic is tiered while its own remote.storage.enable is true. It then has one entry for each
  * partition, which only the leader of the current epoch can replace. When the topic is deleted, or
  * tiering is turned off, its folder in the store moves to image->removals until it is empty.
  * Nothing is removed from a folder while a restored topic reads it.
@@ -18,6 +18,8 @@ enum { REMOVALS_MAX = 1000 /* beyond it, only an administrator can turn tiering 
 static void remote_id(const struct catalog_topic *topic, uint8_t id[16])
 {
     memcpy(id, topic->id, 16);
+
+    /* A new generation needs a new folder, because the old one may still be being removed. */
     for (int i = 0; i < 4; i++) {
         id[15 - i] ^= (uint8_t)(topic->remote_generation >> (8 * i));
     }
@@ -82,6 +84,7 @@ bool catalog_is_in_use(const struct catalog_image *image, const char *folder)
     const struct catalog_topic *topic;
 
     while ((topic = catalog_next(image, &at)) != NULL) {
+        /* A folder begins with the name of its topic, so most need not be formatted. */
         char own[CATALOG_FOLDER_SIZE] = "";
         if (topic->remotes != NULL &&
             strncmp(topic->name, folder, strnlen(topic->name, CATALOG_FOLDER_NAME_MAX)) == 0) {
@@ -127,9 +130,14 @@ static bool is_true(const struct catalog_topic *topic, const char *key)
 int catalog_check_tiering(const struct catalog_image *image, const struct catalog_topic *draft,
                           struct sti_err *err)
 {
-    bool was_tiered = draft->remotes != NULL, tiered = is_true(draft, CATALOG_TIERED), own = false;
+    bool was_tiered = draft->remotes != NULL;
+    bool tiered = is_true(draft, CATALOG_TIERED);
+    bool own = false;
     const char *policy = catalog_setting(draft, "cleanup.policy", &own);
-    if (tiered && policy != NULL && strcmp(policy, "delete") != 0 && (own || !was_tiered)) {
+
+    /* A later change of the cluster's default is no error: a tiered topic ignores it. */
+    bool compacts = policy != NULL && strcmp(policy, "delete") != 0;
+    if (tiered && compacts && (own || !was_tiered)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, CATALOG_TIERED_COMPACTED);
     }
 
@@ -141,8 +149,11 @@ int catalog_check_tiering(const struct catalog_image *image, const struct catalo
             "=true; to stop only the uploads, set " CATALOG_COPY_DISABLE "=true instead");
     }
 
-    if (tiered && !was_tiered && draft->owner != NULL && draft->owner[0] != '\0' &&
-        image->removals != NULL && image->removals->count >= REMOVALS_MAX) {
+    /* A client that keeps creating and deleting tiered topics must not grow the list forever. */
+    bool turns_on = tiered && !was_tiered;
+    bool has_owner = draft->owner != NULL && draft->owner[0] != '\0';
+    bool removals_full = image->removals != NULL && image->removals->count >= REMOVALS_MAX;
+    if (turns_on && has_owner && removals_full) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "%u deleted topics are still being removed from the object store; "
                            "try again later",
@@ -176,6 +187,8 @@ void catalog_remote_drop(struct catalog_image *next, struct catalog_topic *draft
 
     catalog_remote_folder(draft, folder);
     removal_add(next, folder);
+
+    /* The folders that a restore took over go too. Those that it only reads are not ours. */
     for (const char *list = draft->taken; catalog_folders_next(&list, folder);) {
         if (!catalog_is_being_removed(next, folder)) {
             removal_add(next, folder);
@@ -209,18 +222,23 @@ void catalog_draft_remotes(struct catalog_image *next, struct catalog_topic *dra
 static int commit_check(const struct catalog_topic *topic, const Streamit__Internal__CommitRow *c,
                         struct sti_err *err)
 {
-    if (topic == NULL || topic->remotes == NULL || topic->remote_generation != c->generation ||
-        c->partition < 0 || c->partition >= topic->partition_count) {
+    bool exists =
+        topic != NULL && topic->remotes != NULL && topic->remote_generation == c->generation;
+    if (!exists || c->partition < 0 || c->partition >= topic->partition_count) {
         return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "the remote log was deleted in the meantime");
     }
 
     const struct catalog_remote *now = &topic->remotes[c->partition];
-    const Streamit__Internal__RemoteRow *row = c->row;
-    if (row == NULL || row->version <= c->replaces || row->start < 0 || row->start > row->end) {
+    const Streamit__Internal__RemoteRow *remote = c->row;
+    if (remote == NULL || remote->version <= c->replaces || remote->start < 0 ||
+        remote->start > remote->end) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "malformed commit of a remote log");
     }
-    if (row->epoch != topic->partitions[c->partition].leader_epoch || c->replaces != now->version ||
-        row->start < now->start || row->end < now->end) {
+
+    /* A former leader may still be uploading, and must not replace its successor's manifest. */
+    bool other_leader = remote->epoch != topic->partitions[c->partition].leader_epoch;
+    bool moves_back = remote->start < now->start || remote->end < now->end;
+    if (other_leader || c->replaces != now->version || moves_back) {
         return sti_err_set(err, STI_E_STALE_EPOCH, "%.80s-%d: its leader or remote log has changed",
                            topic->name, c->partition);
     }
@@ -233,23 +251,27 @@ int catalog_apply_commit(struct catalog_image *next, const Streamit__Internal__C
 {
     int verdict = STI_OK;
     for (size_t i = 0; i < c->n_rows; i++) {
-        const Streamit__Internal__CommitRow *row = c->rows[i];
-        const struct catalog_topic *topic = catalog_find_id_bytes(next, &row->topic_id);
+        const Streamit__Internal__CommitRow *commit = c->rows[i];
+        const struct catalog_topic *topic = catalog_find_id_bytes(next, &commit->topic_id);
 
-        int rc = commit_check(topic, row, verdict == STI_OK ? err : NULL);
+        /* The first refusal is the verdict, so later ones must not overwrite its message. */
+        int rc = commit_check(topic, commit, verdict == STI_OK ? err : NULL);
         if (rc != STI_OK) {
-            verdict = verdict == STI_OK ? rc : verdict;
+            if (verdict == STI_OK) {
+                verdict = rc;
+            }
             continue;
         }
 
+        /* Copy the topic only once, however many of its partitions the command has. */
         if (topic->image_index != next->index) {
             catalog_image_put(next, topic, topic);
         }
 
         /* No reader has seen this copy of the topic. */
-        topic = catalog_find_id_bytes(next, &row->topic_id);
-        *(struct catalog_remote *)(uintptr_t)&topic->remotes[row->partition] =
-            catalog_remote_of(row->row);
+        topic = catalog_find_id_bytes(next, &commit->topic_id);
+        *(struct catalog_remote *)(uintptr_t)&topic->remotes[commit->partition] =
+            catalog_remote_of(commit->row);
     }
 
     return verdict;
@@ -259,15 +281,21 @@ static bool has_tiered_topic(const struct catalog_image *image)
 {
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
-    while ((topic = catalog_next(image, &at)) != NULL && topic->remotes == NULL) {
+    while ((topic = catalog_next(image, &at)) != NULL) {
+        if (topic->remotes != NULL) {
+            return true;
+        }
     }
-    return topic != NULL;
+    return false;
 }
 
 int catalog_apply_store(struct catalog_image *next, const Streamit__Internal__ChangeStore *c)
 {
     if (c->emptied[0] == '\0') {
-        next->store_id = next->store_id == 0 ? c->store_id : next->store_id;
+        /* If several IDs are proposed, the first one wins. */
+        if (next->store_id == 0) {
+            next->store_id = c->store_id;
+        }
         return STI_OK;
     }
 

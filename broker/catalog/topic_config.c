@@ -32,15 +32,16 @@ int topic_config_check_key(const char *key, struct sti_err *err)
         return STI_OK;
     }
 
+    /* The search for a similar key serves only the message. */
     for (int i = 0; err != NULL && i < topic_setting_count; i++) {
         suggestion_try(&near, topic_settings[i].key);
     }
 
+    if (near.nearest == NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown topic setting \"%.80s\"", key);
+    }
     return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                       near.nearest == NULL
-                           ? "unknown topic setting \"%.80s\""
-                           : "unknown topic setting \"%.80s\"; did you mean \"%s\"?",
-                       key, near.nearest);
+                       "unknown topic setting \"%.80s\"; did you mean \"%s\"?", key, near.nearest);
 }
 
 static int word_index(const char *const *words, const char *value)
@@ -67,9 +68,10 @@ static void words_list(const char *const *words, char *out, size_t max)
 static bool parse_ratio(const char *value, int64_t *out)
 {
     double ratio = strtod(value, NULL);
-    bool valid = value[0] >= '0' && value[0] <= '1' &&
-                 value[strspn(value, "0123456789.")] == '\0' &&
-                 strchr(value, '.') == strrchr(value, '.') && ratio <= 1;
+    bool starts_well = value[0] == '0' || value[0] == '1';
+    bool is_decimal =
+        value[strspn(value, "0123456789.")] == '\0' && strchr(value, '.') == strrchr(value, '.');
+    bool valid = starts_well && is_decimal && ratio <= 1;
 
     *out = valid ? (int64_t)(ratio * RATIO_ONE + 0.5) : 0;
     return valid;
@@ -105,14 +107,23 @@ static bool is_replica_list(const char *value)
         return true;
     }
 
-    for (const char *at = value; *at != '\0'; at += *at == ',') {
+    const char *at = value;
+    while (*at != '\0') {
         size_t partition = strspn(at, digits);
-        size_t node =
-            partition > 0 && at[partition] == ':' ? strspn(at + partition + 1, digits) : 0;
+        if (partition == 0 || at[partition] != ':') {
+            return false;
+        }
+        at += partition + 1;
+
+        size_t node = strspn(at, digits);
         if (node == 0) {
             return false;
         }
-        at += partition + 1 + node;
+        at += node;
+
+        if (*at == ',') {
+            at++;
+        }
     }
 
     return strlen(value) <= TOPIC_CONFIG_VALUE_MAX;
@@ -126,12 +137,15 @@ void topic_config_respell(const char *key, char *value)
     if (strcmp(key, "retention.bytes") == 0 && units_parse(NULL, value, &number) && number < 0) {
         units_text(NULL, -1, value); /* in Kafka, every negative size means no limit */
     } else if (setting != NULL && setting->type == SETTING_RATIO) {
+        /* Kafka accepts forms such as 1.0E-4, which parse_ratio does not. */
         char *end;
         double ratio = strtod(value, &end);
-        if (end != value && *end == '\0' && ratio >= 0 && ratio <= 1) {
+        bool is_number = end != value && *end == '\0';
+        if (is_number && ratio >= 0 && ratio <= 1) {
             snprintf(value, RATIO_TEXT_MAX, "%.6f", ratio);
         }
     } else if (setting != NULL && setting->words == topic_config_bools) {
+        /* Kafka ignores the case of true and false. */
         for (const char *const *word = topic_config_bools; *word != NULL; word++) {
             if (strcasecmp(value, *word) == 0) {
                 memcpy(value, *word, strlen(*word));
@@ -161,10 +175,11 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
         return STI_OK;
 
     case SETTING_RATIO:
-        return strlen(value) <= RATIO_TEXT_MAX && parse_ratio(value, &number)
-                   ? STI_OK
-                   : sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                                 "%s: expected a number from 0 to 1, found \"%.40s\"", key, value);
+        if (strlen(value) <= RATIO_TEXT_MAX && parse_ratio(value, &number)) {
+            return STI_OK;
+        }
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%s: expected a number from 0 to 1, found \"%.40s\"", key, value);
 
     case SETTING_NAME:
         if (value[0] == '\0' || !is_text(value, TOPIC_CONFIG_STORAGE_MAX)) {
@@ -174,26 +189,28 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
         return STI_OK;
 
     case SETTING_TEXT:
-        return is_text(value, setting->max)
-                   ? STI_OK
-                   : sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                                 "%s: expected at most %lld printable ASCII characters", key,
-                                 (long long)setting->max);
+        if (is_text(value, setting->max)) {
+            return STI_OK;
+        }
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%s: expected at most %lld printable ASCII characters", key,
+                           (long long)setting->max);
 
     case SETTING_REPLICAS:
-        return is_replica_list(value)
-                   ? STI_OK
-                   : sti_err_set(
-                         err, STI_E_INVALID_ARGUMENT,
-                         "%s: expected * or a short list of PARTITION:NODE, found \"%.40s\"", key,
-                         value);
+        if (is_replica_list(value)) {
+            return STI_OK;
+        }
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%s: expected * or a short list of PARTITION:NODE, found \"%.40s\"", key,
+                           value);
 
     case SETTING_FIXED:
-        return strcmp(value, setting->def) == 0
-                   ? STI_OK
-                   : sti_err_set(err, STI_E_UNSUPPORTED,
-                                 "%s=%.40s is not supported by this version; use %s=%s", key, value,
-                                 key, setting->def);
+        if (strcmp(value, setting->def) == 0) {
+            return STI_OK;
+        }
+        return sti_err_set(err, STI_E_UNSUPPORTED,
+                           "%s=%.40s is not supported by this version; use %s=%s", key, value, key,
+                           setting->def);
 
     default:
         return check_word(setting, value, err);
@@ -214,15 +231,18 @@ int topic_config_check_combination(const struct catalog_setting *given, uint32_t
                                    int32_t replication, const struct topic_config *values,
                                    struct sti_err *err)
 {
+    /* These two conflicts count only if the request sets a value that is involved. Otherwise a
+     * default could block unrelated changes. */
     if (is_given(given, count, "min.insync.replicas") &&
         values->min_insync_replicas > replication) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "min.insync.replicas=%lld exceeds the replication of the topic, %d",
                            (long long)values->min_insync_replicas, replication);
     }
-    if ((is_given(given, count, "min.compaction.lag.ms") ||
-         is_given(given, count, "max.compaction.lag.ms")) &&
-        values->min_compaction_lag_ms > values->max_compaction_lag_ms) {
+
+    bool sets_lag = is_given(given, count, "min.compaction.lag.ms") ||
+                    is_given(given, count, "max.compaction.lag.ms");
+    if (sets_lag && values->min_compaction_lag_ms > values->max_compaction_lag_ms) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "min.compaction.lag.ms=%lld exceeds max.compaction.lag.ms=%lld",
                            (long long)values->min_compaction_lag_ms,
@@ -245,6 +265,7 @@ const char *topic_config_stored(const char *key, const char *value, char number[
         return value;
     }
 
+    /* Numbers are stored without a unit, because the state machine reads them with strtoll. */
     units_text(NULL, parsed, number);
     return number;
 }
@@ -266,12 +287,14 @@ static void copy_node_default(const struct topic_setting *setting,
 
     if (setting->type == SETTING_RATIO) {
         (void)parse_ratio(setting->def, to);
+    } else if (setting->option == NULL && setting->words == NULL) {
+        *(int64_t *)to = default_number(setting);
     } else if (setting->option == NULL) {
-        *(int64_t *)to = setting->words == NULL ? default_number(setting)
-                                                : word_index(setting->words, setting->def);
+        *(int64_t *)to = word_index(setting->words, setting->def);
     } else if (setting->type == SETTING_INT) {
         memcpy(to, from, sizeof(int64_t));
     } else if (setting->type == SETTING_WORD) {
+        /* The node's option has 32 bits, and the topic's field 64. */
         int32_t word;
         memcpy(&word, from, sizeof word);
         *(int64_t *)to = word;
@@ -289,9 +312,12 @@ static void apply_flush_limits(const struct catalog_topic *topic, struct topic_c
     if (catalog_syncs_commits(topic)) {
         values->flush_policy = STI_FLUSH_COMMIT;
     } else if (ms < INT64_MAX && values->flush_policy != STI_FLUSH_COMMIT) {
-        bool has_interval = values->flush_policy == STI_FLUSH_INTERVAL;
-        int64_t longest =
-            has_interval ? values->flush_interval_ms : topic_setting_find("flush.interval.ms")->max;
+        /* flush.interval.ms counts only if the policy already uses it. */
+        int64_t longest = values->flush_interval_ms;
+        if (values->flush_policy != STI_FLUSH_INTERVAL) {
+            longest = topic_setting_find("flush.interval.ms")->max;
+        }
+
         values->flush_policy = STI_FLUSH_INTERVAL;
         values->flush_interval_ms = MIN(ms, longest);
     }
@@ -310,6 +336,7 @@ static void values_as_set(const struct topic_config_defaults *d, const struct ca
         const char *value = catalog_setting(topic, topic_settings[i].key, NULL);
         void *at = (char *)out + topic_settings[i].offset;
 
+        /* Stored values were checked when they were set, so parsing them cannot fail. */
         if (value == NULL) {
             copy_node_default(&topic_settings[i], d, out);
         } else if (topic_settings[i].type == SETTING_INT) {
@@ -331,6 +358,8 @@ void topic_config_of(const struct topic_config_defaults *d, const struct catalog
 
     values_as_set(d, topic, out);
     out->validated = validator != NULL && validator[0] != '\0';
+
+    /* Use the rule of the state machine, so that leaders and elections agree. */
     out->min_insync_replicas = catalog_min_insync(topic, (uint32_t)topic->replication);
     apply_flush_limits(topic, out);
 
@@ -405,10 +434,14 @@ void topic_config_fallbacks(int i, const struct topic_config_defaults *defaults,
     const struct catalog_topic plain = {.replication = topic->replication};
     char number[UNITS_TEXT_MAX];
 
+    /* A topic without settings and cluster defaults shows the values of the node. */
     value_text(setting, defaults, &plain, of_node, max);
-    snprintf(of_table, max, "%s",
-             setting->option == NULL ? of_node
-                                     : topic_config_stored(setting->key, setting->def, number));
+
+    const char *text = of_node;
+    if (setting->option != NULL) {
+        text = topic_config_stored(setting->key, setting->def, number);
+    }
+    snprintf(of_table, max, "%s", text);
 }
 
 /* True if the node's option differs from the table's default. */
@@ -477,23 +510,29 @@ void topic_config_describe(int i, const struct topic_config_defaults *defaults,
                            const struct catalog_topic *topic, char *value, size_t value_max,
                            struct sti_topic_config *out)
 {
-    bool own = false, shared = catalog_setting(topic, topic_settings[i].key, &own) != NULL && !own;
+    bool own = false;
+    bool of_cluster = catalog_setting(topic, topic_settings[i].key, &own) != NULL && !own;
 
     value_text(&topic_settings[i], defaults, topic, value, value_max);
     *out = (struct sti_topic_config){.struct_size = sizeof *out,
-                                     .source = own      ? STI_CONFIG_TOPIC
-                                               : shared ? STI_CONFIG_CLUSTER
-                                               : node_differs(&topic_settings[i], defaults)
-                                                   ? STI_CONFIG_NODE
-                                                   : STI_CONFIG_DEFAULT,
+                                     .source = STI_CONFIG_DEFAULT,
                                      .key = topic_settings[i].key,
                                      .value = value,
                                      .help = topic_settings[i].help};
+
+    if (own) {
+        out->source = STI_CONFIG_TOPIC;
+    } else if (of_cluster) {
+        out->source = STI_CONFIG_CLUSTER;
+    } else if (node_differs(&topic_settings[i], defaults)) {
+        out->source = STI_CONFIG_NODE;
+    }
+
     if (out->source != STI_CONFIG_DEFAULT) {
         out->help = help_as_set(&topic_settings[i], defaults, topic);
     }
 
-    if (!topic_settings[i].has_field && (own || shared)) { /* it may be longer than `value` */
+    if (!topic_settings[i].has_field && (own || of_cluster)) { /* it may be longer than `value` */
         out->value = catalog_setting(topic, topic_settings[i].key, NULL);
     }
 }

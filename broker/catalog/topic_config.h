@@ -20,8 +20,10 @@ enum {
     TOPIC_SETTINGS_MAX = 64 /* the size of an array with an entry for each setting */
 };
 
-#define TOPIC_CONFIG_APPEND_MODE      "append.mode"
-#define TOPIC_CONFIG_DEAD_LETTERS     "errors.deadletterqueue.group.enable" /* CATALOG_LEVEL_QUEUES */
+#define TOPIC_CONFIG_APPEND_MODE "append.mode"
+
+/* This setting needs CATALOG_LEVEL_QUEUES. */
+#define TOPIC_CONFIG_DEAD_LETTERS     "errors.deadletterqueue.group.enable"
 #define TOPIC_CONFIG_VALIDATOR        "validator"
 #define TOPIC_CONFIG_VALIDATOR_CONFIG "validator.config"
 

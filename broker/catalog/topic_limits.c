@@ -1,4 +1,4 @@
-/* topic_limits.c -- checks the totals and shares of topics and partitions against an image.
+/* topic_limits.c -- checks the limits on topics and partitions, in total and for each client.
  *
  * The state machine makes this check, so nodes that propose at the same moment cannot exceed a
  * limit together. The rule is that of a pool (lib/limits/resource_pool.h). It is repeated here
@@ -14,7 +14,7 @@ enum { RESERVE_PART = 8, SMALL_PART = 16 };
 struct room {
     const char *what;
     uint64_t total, per_client; /* 0: no limit */
-    uint64_t used, held;        /* by all, and by the owner */
+    uint64_t used, owned;       /* by all, and by the owner */
 };
 
 static bool is_in_reserve(const struct room *room)
@@ -23,7 +23,7 @@ static bool is_in_reserve(const struct room *room)
            room->used > room->total - room->total / RESERVE_PART;
 }
 
-/* False if the verdict is the same whatever the owner holds. */
+/* False if the verdict is the same whatever the owner has. */
 static bool depends_on_owner(const struct room *room)
 {
     return (room->per_client != 0 && room->used > room->per_client) || is_in_reserve(room);
@@ -33,8 +33,8 @@ static bool depends_on_owner(const struct room *room)
 static int room_check(const struct room *room, const char *name, const char *owner,
                       struct sti_err *err)
 {
-    bool owned = owner[0] != '\0';
-    if (owned && room->per_client != 0 && room->held > room->per_client) {
+    bool has_owner = owner[0] != '\0';
+    if (has_owner && room->per_client != 0 && room->owned > room->per_client) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "%.80s would exceed its share of %s (broker.%s_per_client_max = %llu)",
                            owner, room->what, room->what, (unsigned long long)room->per_client);
@@ -45,7 +45,9 @@ static int room_check(const struct room *room, const char *name, const char *own
                            (unsigned long long)room->total);
     }
 
-    if (is_in_reserve(room) && (!owned || room->held > room->per_client / SMALL_PART)) {
+    /* The reserve keeps a few large clients from locking out all others. */
+    bool has_few = has_owner && room->owned <= room->per_client / SMALL_PART;
+    if (is_in_reserve(room) && !has_few) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "topic %s: the last eighth of broker.%s_max = %llu is reserved for "
                            "clients that have few",
@@ -63,21 +65,22 @@ int catalog_check_limits(const struct catalog_image *image, const struct catalog
                              .total = limits->topics,
                              .per_client = limits->topics_per_client,
                              .used = (uint64_t)image->topic_count + topics,
-                             .held = topics};
+                             .owned = topics};
     struct room of_partitions = {.what = "partitions",
                                  .total = limits->partitions,
                                  .per_client = limits->partitions_per_client,
                                  .used = (uint64_t)image->partition_count + partitions,
-                                 .held = partitions};
+                                 .owned = partitions};
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
 
+    /* Counting visits every topic, so it is done only if it can change the verdict. */
     bool counts =
         owner[0] != '\0' && (depends_on_owner(&of_topics) || depends_on_owner(&of_partitions));
     while (counts && (topic = catalog_next(image, &at)) != NULL) {
         if (strcmp(topic->owner, owner) == 0) {
-            of_topics.held++;
-            of_partitions.held += (uint64_t)topic->partition_count;
+            of_topics.owned++;
+            of_partitions.owned += (uint64_t)topic->partition_count;
         }
     }
 
@@ -86,6 +89,14 @@ int catalog_check_limits(const struct catalog_image *image, const struct catalog
     }
 
     /* A limit that was lowered does not refuse a change that adds nothing to it. */
-    int rc = topics == 0 ? STI_OK : room_check(&of_topics, name, owner, err);
-    return rc != STI_OK || partitions == 0 ? rc : room_check(&of_partitions, name, owner, err);
+    if (topics > 0) {
+        int rc = room_check(&of_topics, name, owner, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
+    if (partitions > 0) {
+        return room_check(&of_partitions, name, owner, err);
+    }
+    return STI_OK;
 }

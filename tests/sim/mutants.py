@@ -114,8 +114,8 @@ MUTANTS = [
     (
         10,
         ELECTIONS,
-        "p->eligible |= count_of(p->isr) < rules->min_insync ? own : 0;",
-        "p->eligible |= count_of(p->isr) < rules->min_insync || MUTANT(10) ? own : 0;",
+        "if (count_of(p->isr) < rules->min_insync) {",
+        "if (count_of(p->isr) < rules->min_insync || MUTANT(10)) {",
     ),
     (
         10,
@@ -360,8 +360,8 @@ MUTANTS = [
     (
         92,
         COMMITS,
-        "if (row->epoch != topic->partitions[c->partition].leader_epoch ||",
-        "if ((row->epoch != topic->partitions[c->partition].leader_epoch && !MUTANT(92)) ||",
+        "if (other_leader ||",
+        "if ((other_leader && !MUTANT(92)) ||",
     ),
     # A replica trims only below the remote end.
     (
