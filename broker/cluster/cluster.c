@@ -149,8 +149,9 @@ static void check_caught_up(struct broker *broker, const struct catalog_image *i
 {
     const struct sti_node *self = broker->host->node;
     const struct catalog_node *node = catalog_node(image, self->node_id);
-    if (broker->cluster->catching_up && node != NULL && node->incarnation == self->incarnation &&
-        !node->fenced && count_behind(image, self->node_id).others == 0) {
+    bool joined = node != NULL && node->incarnation == self->incarnation && !node->fenced;
+
+    if (broker->cluster->catching_up && joined && count_behind(image, self->node_id).others == 0) {
         report_catching_up(broker, false);
     }
 }
@@ -164,8 +165,9 @@ void broker_cluster_before_publish(struct broker *broker, const struct catalog_i
     const struct catalog_node *current = catalog_node(after, self->node_id);
     uint32_t count = after->nodes == NULL ? 0 : after->nodes->count;
 
-    if (broker->clustered && previous != NULL && previous->incarnation == self->incarnation &&
-        current != NULL && current->incarnation != self->incarnation) {
+    bool was_registered = previous != NULL && previous->incarnation == self->incarnation;
+    bool other_registered = current != NULL && current->incarnation != self->incarnation;
+    if (broker->clustered && was_registered && other_registered) {
         /* Two processes would take the same roles. */
         broker_fatal(broker,
                      "another process registered with the node_id of this node, so this node "
@@ -181,7 +183,7 @@ void broker_cluster_before_publish(struct broker *broker, const struct catalog_i
     }
 
     struct sti_replication_node *nodes = xcalloc(count, sizeof *nodes);
-    const struct sti_replication_node **rows = xcalloc(count, sizeof(void *));
+    const struct sti_replication_node **pointers = xcalloc(count, sizeof(void *));
 
     for (uint32_t i = 0; i < count; i++) {
         const struct catalog_node *node = after->nodes->nodes[i];
@@ -190,11 +192,11 @@ void broker_cluster_before_publish(struct broker *broker, const struct catalog_i
                                                  .address = node->address,
                                                  .incarnation = node->incarnation,
                                                  .up = !node->fenced};
-        rows[i] = &nodes[i];
+        pointers[i] = &nodes[i];
     }
 
-    sti_replication_of(replication)->nodes(replication->self, rows, count);
-    free((void *)rows);
+    sti_replication_of(replication)->nodes(replication->self, pointers, count);
+    free((void *)pointers);
     free(nodes);
 }
 

@@ -1,6 +1,6 @@
 /* cluster.h -- this node as a member of the cluster, and as its controller.
  *
- * A clustered node registers (membership.c), answers the controller (peer_service.c), and monitors
+ * A clustered node registers (membership.c), responds to pings (peer_service.c), and monitors
  * the other nodes while it leads the metadata (controller.c). A standalone node uses only
  * producer_ids.c, describe.c, and the finalizing of feature levels in maintenance.c.
  */
@@ -94,10 +94,10 @@ struct broker_member {
     enum catalog_node_action action;        /* the action of that command */
     const struct catalog_image *before;     /* a reference to the state before that command */
     struct broker_member *decided; /* links the members that need a command, in monitor_run */
-    uint64_t
-        dialed_incarnation; /* the process that the periodic task `connections` last saw registered */
+    /* The process that the periodic task `connections` last saw registered. */
+    uint64_t dialed_incarnation;
     /* The controller's mu protects the fields from here to timed_out. */
-    /* Send times of the last ping, and of the last answered ping. */
+    /* Send times of the last ping, and of the last one that got a response. */
     uint64_t pinged_us, responded_us;
     uint64_t sent_us;       /* send time of the ping in flight */
     uint64_t remote_now_us; /* the node's monotonic clock in its last response */
@@ -253,7 +253,7 @@ struct broker_replica_end broker_replica_end_get(struct broker *broker, const ui
 
 /* ---- impairment.c --------------------------------------------------------------------------- */
 
-enum { BROKER_IMPAIRED_MAX = 32 /* the most rows in a ping */ };
+enum { BROKER_IMPAIRED_MAX = 32 /* the most nodes in a ping */ };
 
 /* On the controller, set `impairment` and `not_fenced` of all members. @locks c->mu held */
 void broker_impairments_judge(struct broker_controller *c, const struct catalog_image *image,
@@ -262,9 +262,9 @@ void broker_impairments_judge(struct broker_controller *c, const struct catalog_
 struct broker_impaired_nodes {
     Streamit__Internal__ImpairedNode nodes[BROKER_IMPAIRED_MAX], *pointers[BROKER_IMPAIRED_MAX];
 };
-/* List the impaired members in a ping, which then points into `rows`. @locks c->mu held */
-void broker_impairments_put(const struct broker_controller *c, struct broker_impaired_nodes *rows,
-                            Streamit__Internal__Ping *ping);
+/* List the impaired members in a ping, which then points into `impaired`. @locks c->mu held */
+void broker_impairments_put(const struct broker_controller *c,
+                            struct broker_impaired_nodes *impaired, Streamit__Internal__Ping *ping);
 /* Record that a node has reached this one.
  * @param ping  the ping if it is from the current controller, whose verdicts are then adopted;
  *              else NULL */
@@ -384,7 +384,7 @@ struct broker_ends_query {
     uint32_t count; /* of replicas; at least 1 */
     bool urgent;    /* use the connection of the pings: see broker_controller_call */
     /* Runs once, on any thread, possibly inside broker_replica_ends_query, and may free the query.
-     * `ends` is borrowed and has `count` rows. It is NULL after any failure. */
+     * `ends` is borrowed and has `count` entries. It is NULL after any failure. */
     void (*done)(struct broker_ends_query *query, const struct broker_replica_end *ends);
 };
 /* Ask another node for the state of some of its replicas. `ids` is borrowed. */
@@ -412,8 +412,8 @@ struct broker_restart {
     bool newly_down;                       /* a replica has been down for less than a session */
     bool unclean;                          /* the topic has unclean.leader.election.enable */
 };
-/* Set `leader`, `compared` and `shorter` of a row, or nothing if the election must wait. */
-void broker_restart_elect(const struct broker_restart *restart, struct catalog_elect *row);
+/* Set `leader`, `compared` and `shorter` of an entry, or nothing if the election must wait. */
+void broker_restart_elect(const struct broker_restart *restart, struct catalog_elect *elect);
 
 /* ---- unclean_recovery.c --------------------------------------------------------------------- */
 
@@ -430,11 +430,11 @@ struct broker_log_search {
     uint32_t count;
     bool forced; /* an operator has accepted the loss of records */
     /* Runs once, on any thread, possibly inside broker_find_longest_logs. The status is STI_OK,
-     * STI_E_UNAVAILABLE (a replica did not respond) or STI_E_NO_MEMORY. Undecided rows keep
+     * STI_E_UNAVAILABLE (a replica did not respond) or STI_E_NO_MEMORY. Undecided entries keep
      * `leader` -1. */
     void (*done)(struct broker_log_search *search, int status, const struct sti_err *err);
 };
-/* Query the replicas, and set `leader` and `accept_loss` in each row whose partition has no
+/* Query the replicas, and set `leader` and `accept_loss` in each entry whose partition has no
  * leader. */
 void broker_find_longest_logs(struct broker *broker, struct broker_log_search *search);
 
@@ -475,7 +475,7 @@ void *broker_peer_unpack(const struct ProtobufCMessageDescriptor *type,
 /* Respond to a peer call with a message, or with STI_E_NO_MEMORY if it cannot be encoded. */
 void broker_peer_respond(struct broker *broker, struct sti_peer_incoming *incoming,
                          const struct ProtobufCMessage *message);
-/* Start and stop answering peer calls. @return STI_OK, or an error of sti_peer.serve */
+/* Start and stop serving peer calls. @return STI_OK, or an error of sti_peer.serve */
 int broker_peer_service_start(struct broker *broker, struct sti_err *err);
 void broker_peer_service_stop(struct broker *broker);
 /* Record that this node's wall clock is `ahead_ms` ahead of the cluster's median. Retention by time

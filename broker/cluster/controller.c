@@ -4,7 +4,7 @@
  * which processes have ended. The controller pings each node, and proposes one of two commands:
  *
  *     fence     The node's process seems to have ended: its address refuses connections, or
- *               another process answers there. Or the node has not responded for a session timeout.
+ *               another process responds there. Or the node has been silent for a session timeout.
  *               Or its disk hangs: it says so, or it has stopped applying commands. Such a node
  *               is not fenced if no healthier node can take over (impairment.c).
  *     unfence   A fenced node responds again, and has applied the command that fenced it.
@@ -13,7 +13,7 @@
  * names the controller's term and the node's incarnation, so an outdated command changes nothing.
  *
  * All sessions restart when the controller changes. They also restart when the controller's timer
- * is late, because its process was paused and answers may be waiting. Safety depends on none of
+ * is late, because its process was paused and responses may be waiting. Safety depends on none of
  * this.
  *
  * A node without contact to a controller pings the other nodes itself. It keeps serving the
@@ -136,7 +136,7 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
 }
 
 /* Compute the median wall clock of the nodes that have responded, relative to the local clock.
- * @return false if fewer than three nodes have answered
+ * @return false if fewer than three nodes have responded
  * @locks c->mu held */
 static bool clock_median(const struct broker_controller *c, int64_t *median_ms)
 {
@@ -147,7 +147,8 @@ static bool clock_median(const struct broker_controller *c, int64_t *median_ms)
     }
 
     for (const struct broker_member *m = c->members; m != NULL; m = m->next) {
-        uint32_t below = 0, same = 0;
+        uint32_t below = 0;
+        uint32_t same = 0;
         for (const struct broker_member *other = c->members; other != NULL; other = other->next) {
             below += other->applied > 0 && other->clock_ms < m->clock_ms;
             same += other->applied > 0 && other->clock_ms == m->clock_ms;
@@ -168,8 +169,8 @@ static void ping(struct broker_controller *c, struct broker_member *member, uint
     STI_ASSERT_LOCKED(&c->mu);
     struct broker *broker = member->broker;
     Streamit__Internal__Ping m = STREAMIT__INTERNAL__PING__INIT;
-    struct broker_impaired_nodes rows;
-    uint8_t data[96 + BROKER_IMPAIRED_MAX * 24]; /* a row takes at most 17 bytes */
+    struct broker_impaired_nodes impaired;
+    uint8_t data[96 + BROKER_IMPAIRED_MAX * 24]; /* a node takes at most 17 bytes */
     int64_t median_ms = 0;
 
     m.term = c->leads ? c->term : 0;
@@ -184,7 +185,7 @@ static void ping(struct broker_controller *c, struct broker_member *member, uint
     catalog_unref(image);
 
     if (c->leads) {
-        broker_impairments_put(c, &rows, &m);
+        broker_impairments_put(c, &impaired, &m);
     }
 
     struct sti_slice request = sti_slice_borrow(data, streamit__internal__ping__pack(&m, data));
@@ -219,7 +220,8 @@ static void fence_log(struct broker *broker, int32_t node_id, const struct catal
     struct catalog_cursor at = {0};
     char leaders[512] = "";
     size_t len = 0;
-    int32_t moved = 0, leaderless = 0;
+    int32_t moved = 0;
+    int32_t leaderless = 0;
 
     while ((old = catalog_next(before, &at)) != NULL) {
         const struct catalog_topic *topic = catalog_find_id(image, old->id);
@@ -247,6 +249,19 @@ static void fence_log(struct broker *broker, int32_t node_id, const struct catal
             STI_F_STR("leaders", leaders));
 }
 
+/* Why a node is fenced, for the log. @locks c->mu held */
+static const char *fence_reason(const struct broker_member *member)
+{
+    if (member->timed_out) {
+        return "a node does not respond: other nodes take over its partitions";
+    }
+    if (member->hangs) {
+        return "a node cannot write to its disk, or gets no metadata: other nodes take "
+               "over its partitions";
+    }
+    return "the process of a node has ended: other nodes take over its partitions";
+}
+
 static void decision_done(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
     struct broker_member *member = STI_CONTAINER_OF(proposal, struct broker_member, decision);
@@ -256,11 +271,7 @@ static void decision_done(struct broker_proposal *proposal, int status, const st
     pthread_mutex_lock(&c->mu);
     bool fence = member->action == CATALOG_FENCE;
     const struct catalog_image *before = member->before;
-    const char *reason =
-        member->timed_out ? "a node does not respond: other nodes take over its partitions"
-        : member->hangs ? "a node cannot write to its disk, or gets no metadata: other nodes take "
-                          "over its partitions"
-                        : "the process of a node has ended: other nodes take over its partitions";
+    const char *reason = fence_reason(member);
     STI_ASSERT(member->deciding);
     member->deciding = false;
 
@@ -320,14 +331,20 @@ static bool needs_command(struct broker_member *member, const struct catalog_nod
 {
     STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
     bool gone = member->ended || member->timed_out;
-    bool answers = !gone && !member->hangs && !member->stopping &&
-                   member->incarnation == node->incarnation && member->applied >= node->changed;
 
-    member->action = node->fenced ? CATALOG_UNFENCE : CATALOG_FENCE;
-    return node->fenced ? answers : gone || (member->hangs && !member->not_fenced);
+    if (!node->fenced) {
+        member->action = CATALOG_FENCE;
+        return gone || (member->hangs && !member->not_fenced);
+    }
+
+    /* The node must have applied its own fence, so that it has given up its former roles. */
+    bool healthy = !gone && !member->hangs && !member->stopping;
+    bool knows_fence = member->incarnation == node->incarnation && member->applied >= node->changed;
+    member->action = CATALOG_UNFENCE;
+    return healthy && knows_fence;
 }
 
-/* Update the member for this node, which always counts as answering. If this node's ID is
+/* Update the member for this node, which always counts as responding. If this node's ID is
  * registered with another disk at the same address, that process has ended. It must be fenced
  * before this node can register.
  * @locks c->mu held */
@@ -381,7 +398,8 @@ static void member_check(struct broker_controller *c, struct broker_member *memb
     STI_ASSERT_LOCKED(&c->mu);
     struct broker *broker = member->broker;
     const struct catalog_node *node = catalog_node(image, member->id);
-    uint64_t session = broker_session_us(broker), interval = session / PINGS_PER_SESSION;
+    uint64_t session = broker_session_us(broker);
+    uint64_t interval = session / PINGS_PER_SESSION;
 
     if (node != NULL && !node->fenced) {
         member->unfenced_us = now;
@@ -412,8 +430,9 @@ static struct broker_member *members_check(struct broker *broker, const struct c
     STI_ASSERT_LOCKED(&broker->cluster->controller.mu);
     struct broker_controller *c = &broker->cluster->controller;
     struct broker_member *decided = NULL;
-    uint64_t responded = 0; /* send time of the latest ping that any other node has responded */
-    bool stuck = false, alone = true;
+    uint64_t responded = 0; /* send time of the latest ping that got a response */
+    bool stuck = false;
+    bool alone = true;
 
     for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member_check(c, member, image, now, next_us);
@@ -598,6 +617,8 @@ static void member_add(struct broker *broker, const struct catalog_node *node)
                                        .state = on_connection_state,
                                        .ctx = member,
                                        .flags = STI_PEER_DIAL_URGENT};
+
+    /* This node is a member too, but needs no connection to itself. */
     if (node->id != broker->host->node->node_id &&
         sti_peer_of(peer)->dial(peer->self, &dial, &connection, &err) != STI_OK) {
         sti_log(broker->host, STI_LOG_WARN, "node_not_dialed", err.msg,
@@ -763,10 +784,16 @@ bool broker_confirm_leadership(struct broker *broker, const int32_t *nodes, uint
     pthread_mutex_lock(&c->mu);
     for (uint32_t i = 0; i < count; i++) {
         const struct catalog_node *node = catalog_node(image, nodes[i]);
-        uint64_t when_us = node == NULL ? 0 : confirmed_us(c, image, node);
-        confirmed = confirmed && node != NULL &&
-                    (node->id == broker->host->node->node_id ||
-                     (when_us != 0 && when_us + broker_session_us(broker) > now));
+        if (node == NULL) {
+            confirmed = false;
+            continue;
+        }
+
+        uint64_t when_us = confirmed_us(c, image, node);
+        bool recent = when_us != 0 && when_us + broker_session_us(broker) > now;
+        if (node->id != broker->host->node->node_id && !recent) {
+            confirmed = false;
+        }
     }
     pthread_mutex_unlock(&c->mu);
 
@@ -793,24 +820,30 @@ static int check_current(struct broker *broker, bool last_known, struct sti_err 
                            "the disk of this node does not respond: connect to another node");
     }
 
-    bool current = !broker->clustered || !broker_is_cut_off(broker, sti_now_us(broker->host));
-    if (!current) {
-        const struct catalog_image *image = catalog_get(broker->catalog);
-        const struct catalog_node *self = catalog_node(image, broker->host->node->node_id);
-        current = self != NULL && self->incarnation == broker->host->node->incarnation;
-        for (uint32_t i = 0; current && i < image->nodes->count; i++) {
-            const struct catalog_node *node = image->nodes->nodes[i];
-            current = node->fenced || node->controller_only ||
-                      broker_confirm_leadership(broker, &node->id, 1) ||
-                      (last_known && refuses_connections(broker, node->id));
-        }
-        catalog_unref(image);
+    if (!broker->clustered || !broker_is_cut_off(broker, sti_now_us(broker->host))) {
+        return STI_OK;
     }
 
-    return current ? STI_OK
-                   : sti_err_set(err, STI_E_UNAVAILABLE,
-                                 "this node has no contact to the cluster, or was removed from "
-                                 "it: connect to another node");
+    /* Without a controller, the image is still good if every node that could lead confirms it. */
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_node *self = catalog_node(image, broker->host->node->node_id);
+    bool current = self != NULL && self->incarnation == broker->host->node->incarnation;
+    for (uint32_t i = 0; current && i < image->nodes->count; i++) {
+        const struct catalog_node *node = image->nodes->nodes[i];
+        if (node->fenced || node->controller_only) {
+            continue;
+        }
+        current = broker_confirm_leadership(broker, &node->id, 1) ||
+                  (last_known && refuses_connections(broker, node->id));
+    }
+    catalog_unref(image);
+
+    if (current) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "this node has no contact to the cluster, or was removed from "
+                       "it: connect to another node");
 }
 
 int broker_check_metadata_current(struct broker *broker, struct sti_err *err)

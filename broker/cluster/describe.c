@@ -99,9 +99,7 @@ static void nodes_fill(struct broker *broker, const struct sti_request *request,
 
         nodes[i] = (struct sti_cluster_node){.struct_size = sizeof nodes[i],
                                              .node_id = from->id,
-                                             .state = from->fenced     ? STI_NODE_IS_FENCED
-                                                      : from->draining ? STI_NODE_IS_DRAINING
-                                                                       : STI_NODE_IS_UP,
+                                             .state = STI_NODE_IS_UP,
                                              .port = listener == NULL ? 0 : listener->port,
                                              .host = listener == NULL || self ? "" : listener->host,
                                              .rack = from->rack,
@@ -109,6 +107,11 @@ static void nodes_fill(struct broker *broker, const struct sti_request *request,
                                              .feature_level = (int32_t)from->level,
                                              .peer = from->address,
                                              .impairment = broker_impairment_of(broker, from->id)};
+        if (from->fenced) {
+            nodes[i].state = STI_NODE_IS_FENCED;
+        } else if (from->draining) {
+            nodes[i].state = STI_NODE_IS_DRAINING;
+        }
     }
 }
 
@@ -171,12 +174,14 @@ int broker_describe_cluster(void *self, const struct sti_request *request,
     uint32_t retry_after_ms;
 
     int rc = broker_authorize(broker, request, STI_OP_DESCRIBE, "", err);
-    if (rc == STI_OK) {
-        rc = broker_request_enter(broker, request, sti_now_us(host), &retry_after_ms, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    if (rc == STI_OK) {
-        rc = broker_check_last_known(broker, err);
+    rc = broker_request_enter(broker, request, sti_now_us(host), &retry_after_ms, err);
+    if (rc != STI_OK) {
+        return rc;
     }
+    rc = broker_check_last_known(broker, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -185,18 +190,20 @@ int broker_describe_cluster(void *self, const struct sti_request *request,
     const struct catalog_image *image = catalog_get(broker->catalog);
     uint32_t count = image->nodes == NULL ? 1 : image->nodes->count;
     struct sti_cluster_node *nodes = xcalloc(count, sizeof *nodes);
-    const struct sti_cluster_node **rows = xcalloc(count, sizeof(void *));
+    const struct sti_cluster_node **pointers = xcalloc(count, sizeof(void *));
 
-    struct sti_cluster_info info = {
-        .struct_size = sizeof info, .cluster_id = cluster_id, .nodes = rows, .node_count = count};
+    struct sti_cluster_info info = {.struct_size = sizeof info,
+                                    .cluster_id = cluster_id,
+                                    .nodes = pointers,
+                                    .node_count = count};
     for (uint32_t i = 0; i < count; i++) {
-        rows[i] = &nodes[i];
+        pointers[i] = &nodes[i];
     }
 
     describe(broker, request, image, &info, nodes);
     visit(arg, &info);
 
-    free((void *)rows);
+    free((void *)pointers);
     free(nodes);
     catalog_unref(image);
     return STI_OK;
@@ -207,7 +214,8 @@ int broker_describe_cluster(void *self, const struct sti_request *request,
 void broker_cluster_stats_update(struct broker *broker)
 {
     struct broker_cluster *cluster = broker->cluster;
-    uint64_t now = sti_now_us(broker->host), since = cluster->stats.since_us;
+    uint64_t now = sti_now_us(broker->host);
+    uint64_t since = cluster->stats.since_us;
     uint32_t leaderless = broker->catalog->image->leaderless; /* this thread is its only writer */
     if (leaderless != cluster->stats.leaderless) {
         cluster->stats.leaderless_us += (now - since) * cluster->stats.leaderless;
@@ -223,13 +231,13 @@ static void collect_impaired(struct broker *broker, const struct sti_metrics_vis
     const struct {
         const char *labels;
         bool value;
-    } rows[] = {{"cause=\"cut_off\"", broker_is_cut_off(broker, sti_now_us(broker->host))},
-                {"cause=\"disk_hangs\"", atomic_load(&watchdog->disk_hangs)},
-                {"cause=\"followers_lost\"", atomic_load(&watchdog->followers_lost)}};
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
-        visitor->value(arg, STI_METRIC_GAUGE, "streamit_node_impaired", rows[i].labels,
+    } metrics[] = {{"cause=\"cut_off\"", broker_is_cut_off(broker, sti_now_us(broker->host))},
+                   {"cause=\"disk_hangs\"", atomic_load(&watchdog->disk_hangs)},
+                   {"cause=\"followers_lost\"", atomic_load(&watchdog->followers_lost)}};
+    for (size_t i = 0; i < sizeof metrics / sizeof metrics[0]; i++) {
+        visitor->value(arg, STI_METRIC_GAUGE, "streamit_node_impaired", metrics[i].labels,
                        "1 while this node runs but cannot do its work, by cause",
-                       rows[i].value ? 1 : 0);
+                       metrics[i].value ? 1 : 0);
     }
 }
 
@@ -260,7 +268,9 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
 {
     struct broker *broker =
         STI_CONTAINER_OF(collector, struct broker_cluster, stats.collector)->stats.broker;
-    uint32_t up = 0, fenced = 0, draining = 0;
+    uint32_t up = 0;
+    uint32_t fenced = 0;
+    uint32_t draining = 0;
     uint64_t term;
     int32_t controller;
 
@@ -288,7 +298,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         int type;
         const char *name, *labels, *help;
         double value;
-    } rows[] = {
+    } metrics[] = {
         {STI_METRIC_GAUGE, "streamit_controller_active", "",
          "1 on the controller (the node that leads the metadata), 0 on other nodes", leads ? 1 : 0},
         {STI_METRIC_GAUGE, "streamit_cluster_nodes", "state=\"up\"",
@@ -314,9 +324,9 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
          "Time that partitions were without a leader, summed over all partitions",
          (double)leaderless_us / 1e6},
     };
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
-        visitor->value(arg, rows[i].type, rows[i].name, rows[i].labels, rows[i].help,
-                       rows[i].value);
+    for (size_t i = 0; i < sizeof metrics / sizeof metrics[0]; i++) {
+        visitor->value(arg, metrics[i].type, metrics[i].name, metrics[i].labels, metrics[i].help,
+                       metrics[i].value);
     }
 
     collect_leaders(broker, image, visitor, arg);

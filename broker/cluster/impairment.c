@@ -23,7 +23,7 @@ static bool is_hanging(const struct broker_member *member)
            member->impairment == STREAMIT__INTERNAL__IMPAIRMENT__METADATA_BEHIND;
 }
 
-/* True if a node is up, has answered this controller, and does not hang. */
+/* True if a node is up, has responded to this controller, and does not hang. */
 static bool is_healthy(const struct broker_member *member, const struct catalog_image *image)
 {
     return catalog_node_is_up(image, member->id) && member->applied > 0 && !is_hanging(member) &&
@@ -39,7 +39,8 @@ static bool works_without_hanging(const struct broker_controller *c,
                                   const struct catalog_image *image,
                                   const struct catalog_partition *p)
 {
-    uint32_t healthy = 0, hanging = 0;
+    uint32_t healthy = 0;
+    uint32_t hanging = 0;
     for (uint32_t i = 0; i < p->replica_count; i++) {
         const struct broker_member *member = broker_member_find(c, p->replicas[i]);
         if (member != NULL) {
@@ -103,21 +104,21 @@ void broker_impairments_judge(struct broker_controller *c, const struct catalog_
 
 /* ---- pings ---------------------------------------------------------------------------------- */
 
-void broker_impairments_put(const struct broker_controller *c, struct broker_impaired_nodes *rows,
-                            Streamit__Internal__Ping *ping)
+void broker_impairments_put(const struct broker_controller *c,
+                            struct broker_impaired_nodes *impaired, Streamit__Internal__Ping *ping)
 {
     STI_ASSERT_LOCKED(&c->mu);
 
-    ping->impaired = rows->pointers;
+    ping->impaired = impaired->pointers;
     for (const struct broker_member *member = c->members; member != NULL; member = member->next) {
         if (member->impairment != STREAMIT__INTERNAL__IMPAIRMENT__UNIMPAIRED &&
             ping->n_impaired < BROKER_IMPAIRED_MAX) {
-            Streamit__Internal__ImpairedNode *row = &rows->nodes[ping->n_impaired];
-            streamit__internal__impaired_node__init(row);
-            row->node_id = member->id;
-            row->cause = member->impairment;
-            row->not_fenced = member->not_fenced;
-            rows->pointers[ping->n_impaired++] = row;
+            Streamit__Internal__ImpairedNode *entry = &impaired->nodes[ping->n_impaired];
+            streamit__internal__impaired_node__init(entry);
+            entry->node_id = member->id;
+            entry->cause = member->impairment;
+            entry->not_fenced = member->not_fenced;
+            impaired->pointers[ping->n_impaired++] = entry;
         }
     }
 }

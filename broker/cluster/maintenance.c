@@ -1,10 +1,10 @@
 /* maintenance.c -- changes of the cluster by an operator, or by the controller in the background.
  *
  *     drain, undrain, remove    one command, which changes the state of the node
- *     elect, move, cancel       one row per partition, in as many commands as needed
+ *     elect, move, cancel       one entry per partition, in as many commands as needed
  *     finalize                  one command, which sets the feature level of the cluster
  *
- * A call is answered when its commands have been applied on this node. Replicas move afterwards.
+ * A call completes when its commands have been applied on this node. Replicas move afterwards.
  * A drain fails if the node still leads then, and a removal if it cannot end without a data loss.
  *
  * In the background, the controller moves replicas off a node that is being removed, and removes
@@ -19,7 +19,7 @@
 #include "lib/base/xalloc.h"
 
 enum {
-    ROWS_MAX = 1000,    /* the most rows in one command */
+    ENTRIES_MAX = 1000, /* the most entries in one command */
     CHECK_US = 1000000, /* the interval of the controller's background work */
     MOVING_MAX = 500    /* no more replicas move off a node while this many partitions are moving */
 };
@@ -28,12 +28,12 @@ enum {
 struct change {
     struct broker_proposal proposal;
     struct sti_cluster_change *call;
-    const struct catalog_image *image; /* the rows point into this image */
+    const struct catalog_image *image; /* the entries point into this image */
     struct catalog_plan moves;
     struct broker_log_search search;
     struct fair_task planning;
     struct catalog_elect *elects;
-    uint32_t elect_count, at; /* `at` is the number of rows proposed so far */
+    uint32_t elect_count, at; /* `at` is the number of entries proposed so far */
     bool listed;              /* the call lists partitions, and they have been checked */
 };
 
@@ -43,11 +43,14 @@ struct change {
 static bool is_electable(const struct catalog_image *image, const struct catalog_partition *p,
                          bool accept_loss)
 {
+    if (p->leader < 0) {
+        return accept_loss && broker_replicas_up(image, p) != 0;
+    }
+
     const struct catalog_node *first = catalog_node(image, p->replicas[0]);
-    bool preferred_ready = first != NULL && !first->fenced && !catalog_node_avoids_leading(first) &&
-                           (p->isr & 1u) != 0;
-    return p->leader < 0 ? accept_loss && broker_replicas_up(image, p) != 0
-                         : preferred_ready && p->leader != p->replicas[0];
+    bool can_lead = first != NULL && !first->fenced && !catalog_node_avoids_leading(first);
+    bool in_sync = (p->isr & 1u) != 0;
+    return can_lead && in_sync && p->leader != p->replicas[0];
 }
 
 /* Returns an in-sync replica that can take over from the leader, or -1. */
@@ -55,8 +58,9 @@ static int32_t successor(const struct catalog_image *image, const struct catalog
 {
     for (uint32_t i = 0; i < p->replica_count; i++) {
         const struct catalog_node *node = catalog_node(image, p->replicas[i]);
-        if ((p->isr >> i & 1u) != 0 && node != NULL && node->id != p->leader && !node->fenced &&
-            !catalog_node_avoids_leading(node)) {
+        bool can_lead = node != NULL && !node->fenced && !catalog_node_avoids_leading(node);
+        bool in_sync = (p->isr >> i & 1u) != 0;
+        if (can_lead && in_sync && node->id != p->leader) {
             return node->id;
         }
     }
@@ -71,33 +75,49 @@ struct elect_filter {
     struct broker *unless_impaired; /* if set, skip preferred leaders that are impaired */
 };
 
-/* Build a row for each partition that the filter selects.
- * @return the rows, which the caller frees */
-static struct catalog_elect *elect_rows(const struct catalog_image *image,
-                                        const struct elect_filter *filter, uint32_t *count)
+/* Build an election for each partition that the filter selects.
+ * @return the elections, which the caller frees */
+static struct catalog_elect *select_elections(const struct catalog_image *image,
+                                              const struct elect_filter *filter, uint32_t *count)
 {
-    struct catalog_elect *rows = xcalloc(image->partition_count, sizeof *rows);
+    struct catalog_elect *entries = xcalloc(image->partition_count, sizeof *entries);
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
 
     *count = 0;
     while ((topic = catalog_next(image, &at)) != NULL) {
+        if (filter->only != NULL && filter->only != topic) {
+            continue;
+        }
+
         for (int32_t i = 0; i < topic->partition_count; i++) {
             const struct catalog_partition *p = &topic->partitions[i];
-            bool drains = filter->drained >= 0;
 
-            int32_t next = drains && p->leader == filter->drained ? successor(image, p) : -1;
-            if ((filter->only == NULL || filter->only == topic) &&
-                (drains ? next >= 0 : is_electable(image, p, filter->accept_loss)) &&
-                (filter->unless_impaired == NULL ||
-                 broker_impairment_of(filter->unless_impaired, p->replicas[0]) == NULL)) {
-                rows[(*count)++] = (struct catalog_elect){
-                    .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = next};
+            /* Only a drain names the new leader here. */
+            int32_t next = -1;
+            if (filter->drained >= 0) {
+                if (p->leader == filter->drained) {
+                    next = successor(image, p);
+                }
+                if (next < 0) {
+                    continue;
+                }
+            } else if (!is_electable(image, p, filter->accept_loss)) {
+                continue;
             }
+
+            /* An impaired node would only have to hand the partition over again. */
+            if (filter->unless_impaired != NULL &&
+                broker_impairment_of(filter->unless_impaired, p->replicas[0]) != NULL) {
+                continue;
+            }
+
+            entries[(*count)++] = (struct catalog_elect){
+                .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = next};
         }
     }
 
-    return rows;
+    return entries;
 }
 
 /* ---- draining and removing nodes ------------------------------------------------------------ */
@@ -112,8 +132,12 @@ static bool is_obstacle(const struct catalog_image *image, const struct catalog_
     }
 
     int replica = catalog_replica_index(p, call->node_id);
-    return p->leader < 0 && replica >= 0 && !catalog_node_is_up(image, call->node_id) &&
-           (p->isr | p->eligible | p->may_lack_records) == 1u << replica;
+    if (p->leader >= 0 || replica < 0 || catalog_node_is_up(image, call->node_id)) {
+        return false;
+    }
+
+    /* The node is down with the only good copy, so there is nothing to move the records from. */
+    return (p->isr | p->eligible | p->may_lack_records) == 1u << replica;
 }
 
 /* Check the outcome of a drain or a removal. The node keeps its new state after an error.
@@ -156,81 +180,85 @@ static int check_outcome(struct broker *broker, const struct sti_cluster_change 
 
 /* ---- lists of partitions -------------------------------------------------------------------- */
 
-static bool has_rows(const struct sti_cluster_change *call)
+static bool lists_partitions(const struct sti_cluster_change *call)
 {
     return call->rows != NULL && call->operation >= STI_CLUSTER_ELECT &&
            call->operation <= STI_CLUSTER_CANCEL;
 }
 
-/* Returns NULL and sets the status if the row's partition does not exist. */
-static const struct catalog_topic *row_topic(const struct catalog_image *image,
-                                             struct sti_cluster_row *row)
+/* Returns NULL and sets the status if the entry's partition does not exist. */
+static const struct catalog_topic *entry_topic(const struct catalog_image *image,
+                                               struct sti_cluster_row *entry)
 {
-    const struct catalog_topic *topic = catalog_find(image, row->topic);
+    const struct catalog_topic *topic = catalog_find(image, entry->topic);
     if (topic == NULL) {
-        row->status =
-            sti_err_set(&row->err, STI_E_UNKNOWN_TOPIC, "topic %.200s does not exist", row->topic);
-    } else if (row->partition < 0 || row->partition >= topic->partition_count) {
-        row->status = sti_err_set(&row->err, STI_E_UNKNOWN_PARTITION,
-                                  "topic %.200s has no partition %d", row->topic, row->partition);
+        entry->status = sti_err_set(&entry->err, STI_E_UNKNOWN_TOPIC, "topic %.200s does not exist",
+                                    entry->topic);
+    } else if (entry->partition < 0 || entry->partition >= topic->partition_count) {
+        entry->status =
+            sti_err_set(&entry->err, STI_E_UNKNOWN_PARTITION, "topic %.200s has no partition %d",
+                        entry->topic, entry->partition);
         return NULL;
     }
     return topic;
 }
 
-/* True if a partition is in the state that a row asks for, or is moving there. */
-static bool row_is_reached(const struct sti_cluster_change *call, const struct sti_cluster_row *row,
-                           const struct catalog_partition *p)
+/* True if a partition is in the state that an entry asks for, or is moving there. */
+static bool entry_is_reached(const struct sti_cluster_change *call,
+                             const struct sti_cluster_row *entry, const struct catalog_partition *p)
 {
     if (call->operation == STI_CLUSTER_ELECT) {
         return (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0 ? p->leader >= 0
                                                             : p->leader == p->replicas[0];
     }
-    if (call->operation == STI_CLUSTER_CANCEL || row->replicas == NULL) {
+    if (call->operation == STI_CLUSTER_CANCEL || entry->replicas == NULL) {
         return p->target == 0;
     }
 
-    return row->replica_count == catalog_final_replica_count(p) &&
-           memcmp(row->replicas, p->replicas, row->replica_count * sizeof *p->replicas) == 0;
+    return entry->replica_count == catalog_final_replica_count(p) &&
+           memcmp(entry->replicas, p->replicas, entry->replica_count * sizeof *p->replicas) == 0;
 }
 
-static int row_elect(struct change *change, const struct catalog_topic *topic,
-                     struct sti_cluster_row *row)
+static int entry_elect(struct change *change, const struct catalog_topic *topic,
+                       struct sti_cluster_row *entry)
 {
-    const struct catalog_partition *p = &topic->partitions[row->partition];
+    const struct catalog_partition *p = &topic->partitions[entry->partition];
     bool accept_loss = (change->call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0;
 
-    if (row_is_reached(change->call, row, p)) {
-        return sti_err_set(&row->err, STI_E_NOT_FOUND, "no election is needed");
+    if (entry_is_reached(change->call, entry, p)) {
+        return sti_err_set(&entry->err, STI_E_NOT_FOUND, "no election is needed");
     }
     if (!is_electable(change->image, p, accept_loss)) {
-        return sti_err_set(&row->err, STI_E_PRECONDITION,
+        return sti_err_set(&entry->err, STI_E_PRECONDITION,
                            accept_loss ? "no replica is up"
                                        : "the preferred leader is down, draining or not in sync");
     }
 
     change->elects[change->elect_count++] = (struct catalog_elect){
-        .id = topic->id, .partition = row->partition, .partition_epoch = p->epoch, .leader = -1};
+        .id = topic->id, .partition = entry->partition, .partition_epoch = p->epoch, .leader = -1};
     return STI_OK;
 }
 
 /* @param spare  room for the replicas of one partition */
-static int row_move(struct change *change, const struct catalog_topic *topic,
-                    struct sti_cluster_row *row, int32_t *spare)
+static int entry_move(struct change *change, const struct catalog_topic *topic,
+                      struct sti_cluster_row *entry, int32_t *spare)
 {
-    const struct catalog_partition *p = &topic->partitions[row->partition];
-    bool cancels = change->call->operation == STI_CLUSTER_CANCEL || row->replicas == NULL;
+    const struct catalog_partition *p = &topic->partitions[entry->partition];
+    bool cancels = change->call->operation == STI_CLUSTER_CANCEL || entry->replicas == NULL;
     struct catalog_move move = {.id = topic->id,
-                                .partition = row->partition,
+                                .partition = entry->partition,
                                 .partition_epoch = p->epoch,
-                                .replicas = cancels ? spare : row->replicas,
-                                .replica_count = cancels ? 0 : row->replica_count};
+                                .replicas = cancels ? spare : entry->replicas,
+                                .replica_count = cancels ? 0 : entry->replica_count};
 
-    if (row_is_reached(change->call, row, p)) {
-        return cancels ? sti_err_set(&row->err, STI_E_NOT_FOUND, "no reassignment is in progress")
-                       : STI_OK;
+    if (entry_is_reached(change->call, entry, p)) {
+        if (cancels) {
+            return sti_err_set(&entry->err, STI_E_NOT_FOUND, "no reassignment is in progress");
+        }
+        return STI_OK;
     }
 
+    /* A cancellation is a move to the replicas that the reassignment did not add. */
     for (uint32_t i = 0; cancels && i < p->replica_count; i++) {
         if ((p->joining >> i & 1u) == 0) {
             spare[move.replica_count++] = p->replicas[i];
@@ -238,23 +266,25 @@ static int row_move(struct change *change, const struct catalog_topic *topic,
     }
 
     int rc = catalog_check_move(change->image, topic, move.partition, move.replicas,
-                                move.replica_count, &row->err);
-    if (rc == STI_OK && !cancels && (change->call->flags & STI_CLUSTER_KEEP_REPLICATION) != 0 &&
-        move.replica_count != catalog_final_replica_count(p)) {
-        rc = sti_err_set(
-            &row->err, STI_E_PRECONDITION,
-            "the replication factor would change from %u to %u, which the request forbids",
-            catalog_final_replica_count(p), row->replica_count);
-    }
-    if (rc == STI_OK) {
-        change->moves.moves[change->moves.count++] = move;
+                                move.replica_count, &entry->err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc;
+    bool keeps_replication = !cancels && (change->call->flags & STI_CLUSTER_KEEP_REPLICATION) != 0;
+    if (keeps_replication && move.replica_count != catalog_final_replica_count(p)) {
+        return sti_err_set(
+            &entry->err, STI_E_PRECONDITION,
+            "the replication factor would change from %u to %u, which the request forbids",
+            catalog_final_replica_count(p), entry->replica_count);
+    }
+
+    change->moves.moves[change->moves.count++] = move;
+    return STI_OK;
 }
 
 /* Check the listed partitions, and plan the change of those that pass. */
-static int rows_plan(struct change *change, struct sti_err *err)
+static int entries_plan(struct change *change, struct sti_err *err)
 {
     struct sti_cluster_change *call = change->call;
     size_t room = (size_t)call->row_count + 1;
@@ -263,10 +293,12 @@ static int rows_plan(struct change *change, struct sti_err *err)
     if (call->operation == STI_CLUSTER_ELECT) {
         change->elects = calloc(room, sizeof *change->elects);
     } else {
+        /* After the moves, the block has room for the replica lists of cancellations. */
         change->moves.moves =
             calloc(room, sizeof(struct catalog_move) + CATALOG_REPLICATION_MAX * sizeof *spare);
-        spare =
-            change->moves.moves == NULL ? NULL : (int32_t *)(void *)(change->moves.moves + room);
+        if (change->moves.moves != NULL) {
+            spare = (int32_t *)(void *)(change->moves.moves + room);
+        }
     }
 
     if (change->elects == NULL && spare == NULL) {
@@ -274,14 +306,18 @@ static int rows_plan(struct change *change, struct sti_err *err)
     }
 
     for (size_t i = 0; i < call->row_count; i++) {
-        struct sti_cluster_row *row = call->rows[i];
-        sti_err_clear(&row->err);
+        struct sti_cluster_row *entry = call->rows[i];
+        sti_err_clear(&entry->err);
 
-        const struct catalog_topic *topic = row_topic(change->image, row);
-        if (topic != NULL) {
-            row->status = spare == NULL
-                              ? row_elect(change, topic, row)
-                              : row_move(change, topic, row, spare + i * CATALOG_REPLICATION_MAX);
+        const struct catalog_topic *topic = entry_topic(change->image, entry);
+        if (topic == NULL) {
+            continue;
+        }
+
+        if (spare == NULL) {
+            entry->status = entry_elect(change, topic, entry);
+        } else {
+            entry->status = entry_move(change, topic, entry, spare + i * CATALOG_REPLICATION_MAX);
         }
     }
 
@@ -290,19 +326,20 @@ static int rows_plan(struct change *change, struct sti_err *err)
     return STI_OK;
 }
 
-/* Pass an error on to the rows that were not carried out. A command has only one verdict, and its
- * other rows are applied all the same, so each row is compared with the new state. */
-static void rows_fail(struct broker *broker, struct sti_cluster_change *call, int status,
-                      const struct sti_err *err)
+/* Pass an error on to the entries that were not carried out. A command has only one verdict, and
+ * its other entries are applied all the same, so each entry is compared with the new state. */
+static void entries_fail(struct broker *broker, struct sti_cluster_change *call, int status,
+                         const struct sti_err *err)
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
 
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_cluster_row *row = call->rows[i];
-        const struct catalog_topic *topic = row->status == STI_OK ? row_topic(image, row) : NULL;
-        if (topic != NULL && !row_is_reached(call, row, &topic->partitions[row->partition])) {
-            row->status = status;
-            row->err = *err;
+        struct sti_cluster_row *entry = call->rows[i];
+        const struct catalog_topic *topic =
+            entry->status == STI_OK ? entry_topic(image, entry) : NULL;
+        if (topic != NULL && !entry_is_reached(call, entry, &topic->partitions[entry->partition])) {
+            entry->status = status;
+            entry->err = *err;
         }
     }
     catalog_unref(image);
@@ -322,18 +359,23 @@ static void change_end(struct change *change, int status, const struct sti_err *
     struct sti_cluster_change *call = change->call;
     struct broker *broker = change->proposal.broker;
     const struct sti_request *request = call->request;
+
+    /* The command only marks the node. Whether that had its effect shows in the new image. */
     struct sti_err outcome;
     if (status == STI_OK &&
         (call->operation == STI_CLUSTER_DRAIN || call->operation == STI_CLUSTER_REMOVE)) {
         status = check_outcome(broker, call, &outcome);
         err = &outcome;
     }
+
+    /* A call that lists partitions gets its errors in their entries. */
     call->status = change->listed ? STI_OK : status;
     if (status != STI_OK && change->listed) {
-        rows_fail(broker, call, status, err);
+        entries_fail(broker, call, status, err);
     } else if (status != STI_OK) {
         call->err = *err;
     }
+
     if ((call->flags & STI_CLUSTER_VALIDATE_ONLY) == 0) {
         sti_log(broker->host, status == STI_OK ? STI_LOG_INFO | STI_LOG_EVERY : STI_LOG_INFO,
                 status == STI_OK ? "cluster_changed" : "cluster_change_refused",
@@ -343,24 +385,26 @@ static void change_end(struct change *change, int status, const struct sti_err *
                 STI_F_STR("principal", request == NULL ? "" : request->principal),
                 STI_F_STR("peer", request == NULL ? "" : request->peer));
     }
+
     catalog_unref(change->image);
     free(change->moves.moves);
     free(change->elects);
     free(change);
 
     if (call->status == STI_OK && (call->flags & STI_CLUSTER_VALIDATE_ONLY) == 0) {
+        /* The client's next request may go to another node, which should show the change. */
         broker_barrier(broker, on_applied_everywhere, call);
     } else {
         call->done(call);
     }
 }
 
-/* Propose the next rows, or answer the call after the last row or an error. */
+/* Propose the next entries, or complete the call after the last entry or an error. */
 static void change_next(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
     struct change *change = STI_CONTAINER_OF(proposal, struct change, proposal);
     uint32_t all = change->moves.count + change->elect_count;
-    uint32_t count = MIN(all - change->at, ROWS_MAX);
+    uint32_t count = MIN(all - change->at, ENTRIES_MAX);
     size_t len = 0;
     uint8_t *command;
 
@@ -380,7 +424,7 @@ static void change_next(struct broker_proposal *proposal, int status, const stru
 }
 
 /* Continue after the search for the longest logs. Nothing is elected unless it decided every
- * row. */
+ * entry. */
 static void change_search_done(struct broker_log_search *search, int status,
                                const struct sti_err *err)
 {
@@ -415,7 +459,7 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
     if (call->operation == STI_CLUSTER_DRAIN) {
         uint32_t count;
         change->elects =
-            elect_rows(image, &(struct elect_filter){.drained = call->node_id}, &count);
+            select_elections(image, &(struct elect_filter){.drained = call->node_id}, &count);
 
         call->changed = (int32_t)count;
         change->elect_count =
@@ -454,7 +498,7 @@ static int change_partitions(struct change *change, struct sti_err *err)
 
     const struct elect_filter filter = {
         .only = topic, .drained = -1, .accept_loss = (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0};
-    change->elects = elect_rows(change->image, &filter, &change->elect_count);
+    change->elects = select_elections(change->image, &filter, &change->elect_count);
     call->changed = (int32_t)change->elect_count;
     return STI_OK;
 }
@@ -518,8 +562,8 @@ static void change_start(struct change *change)
         uint32_t level = newest_level(change->image);
         call->changed = (int32_t)level;
         command = broker_level_command(broker, level, &len); /* refused if a node is too old */
-    } else if (has_rows(call)) {
-        rc = rows_plan(change, &cause);
+    } else if (lists_partitions(call)) {
+        rc = entries_plan(change, &cause);
     } else if (change->image->nodes == NULL) {
         rc = sti_err_set(&cause, STI_E_PRECONDITION, "this node is not part of a cluster");
     } else if (call->operation <= STI_CLUSTER_REMOVE) {
@@ -584,7 +628,7 @@ int broker_change_cluster(void *self, struct sti_cluster_change *call, struct st
     /* Placing replicas can take a second, which is too long for a network thread. The other
      * changes are quick, and must also work while a hung disk occupies the executor. */
     bool places_replicas = call->operation == STI_CLUSTER_REMOVE ||
-                           (call->operation == STI_CLUSTER_MOVE && !has_rows(call));
+                           (call->operation == STI_CLUSTER_MOVE && !lists_partitions(call));
     if (!places_replicas) {
         change_start(change);
         return STI_OK;
@@ -686,26 +730,26 @@ static void evacuate_node(struct broker *broker, const struct catalog_image *ima
     }
 }
 
-/* Propose the next command of a round of elections. A round has at most as many rows as were due at
- * its start, so it also ends if the elections fail. @return true if the round has ended */
+/* Propose the next command of a round of elections. A round has at most as many entries as were due
+ * at its start, so it also ends if the elections fail. @return true if the round has ended */
 static bool balance_leaders(struct broker *broker, const struct catalog_image *image, uint64_t term)
 {
     uint32_t *left = &broker->cluster->maintenance.balance_elections;
     uint32_t count;
     size_t len = 0;
     const struct elect_filter filter = {.drained = -1, .unless_impaired = broker};
-    struct catalog_elect *rows = elect_rows(image, &filter, &count);
+    struct catalog_elect *entries = select_elections(image, &filter, &count);
 
     *left = *left == 0 ? count : MIN(*left, count);
-    count = MIN(*left, ROWS_MAX);
+    count = MIN(*left, ENTRIES_MAX);
     *left -= count;
 
     if (count > 0) {
-        uint8_t *command = catalog_encode_elect(rows, count, term, &len);
+        uint8_t *command = catalog_encode_elect(entries, count, term, &len);
         maintenance_propose(broker, command, len);
     }
 
-    free(rows);
+    free(entries);
     return *left == 0;
 }
 
@@ -713,7 +757,8 @@ uint64_t broker_maintenance_run(void *ctx)
 {
     struct broker *broker = ctx;
     uint64_t interval = (uint64_t)broker->cluster->conf->leader_rebalance_interval_ms * 1000u;
-    uint64_t now = sti_now_us(broker->host), term;
+    uint64_t now = sti_now_us(broker->host);
+    uint64_t term;
 
     if (!broker_is_controller(broker, &term)) {
         broker->cluster->maintenance.balance_us = 0;
@@ -721,12 +766,14 @@ uint64_t broker_maintenance_run(void *ctx)
         return BROKER_NEVER;
     }
 
+    /* A new controller waits a whole interval before it moves leaders. */
     if (broker->cluster->maintenance.balance_us == 0) {
         broker->cluster->maintenance.balance_us = interval == 0 ? BROKER_NEVER : now + interval;
     }
 
     const struct catalog_image *image = catalog_get(broker->catalog);
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
+        /* One command at a time: a second plan would not see the effect of the first. */
         if (image->nodes->nodes[i]->leaving && !atomic_load(&broker->cluster->maintenance.busy)) {
             evacuate_node(broker, image, image->nodes->nodes[i], term);
         }

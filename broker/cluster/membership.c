@@ -158,34 +158,38 @@ static uint8_t *registration_encode(struct broker *broker, const struct catalog_
     }
 
     (void)sti_peer_of(&cluster->peer)->info(cluster->peer.self, &info, NULL);
-    struct catalog_node row = {.id = node->node_id,
-                               .controller_only = cluster->conf->controller_only,
-                               .secured = broker_is_secured(broker),
-                               .refuses = broker_check_auth_plugin(broker, NULL) != STI_OK,
-                               .incarnation = node->incarnation,
-                               .level = catalog_level(),
-                               .address = info.address,
-                               .rack = cluster->conf->rack,
-                               .version = node->version};
-    broker_disk_id(broker, row.disk_id);
+    struct catalog_node self = {.id = node->node_id,
+                                .controller_only = cluster->conf->controller_only,
+                                .secured = broker_is_secured(broker),
+                                .refuses = broker_check_auth_plugin(broker, NULL) != STI_OK,
+                                .incarnation = node->incarnation,
+                                .level = catalog_level(),
+                                .address = info.address,
+                                .rack = cluster->conf->rack,
+                                .version = node->version};
+    broker_disk_id(broker, self.disk_id);
 
-    /* If the list is too long, report a power failure instead. That also makes these replicas
-     * doubtful, because they never sync. If a cluster default has given one flush.policy=commit,
-     * its storage refuses to open it, and it is reported as unwritable. */
+    /* If the list is too long, report a power failure instead. That also tells that these replicas
+     * may lack records, because they never sync. If a cluster default has given one
+     * flush.policy=commit, its storage refuses to open it, and it is reported as unwritable. */
     bool listed = empty_count <= EMPTY_MAX;
-    struct catalog_register reg = {.node = &row,
+    struct catalog_register reg = {.node = &self,
                                    .known = m->known,
                                    .known_count = m->known_count,
                                    .seen = image->index,
                                    .empty = empty,
                                    .empty_count = listed ? empty_count : 0,
-                                   .end = m->power_lost || !listed ? CATALOG_END_POWER_LOST
-                                          : node->last_end == STI_END_ORDERLY ? CATALOG_END_STOPPED
-                                                                              : CATALOG_END_KILLED};
+                                   .end = CATALOG_END_KILLED};
+    if (m->power_lost || !listed) {
+        reg.end = CATALOG_END_POWER_LOST;
+    } else if (node->last_end == STI_END_ORDERLY) {
+        reg.end = CATALOG_END_STOPPED;
+    }
 
+    /* A reload may replace the listeners, so they are encoded under the lock. */
     pthread_mutex_lock(&m->mu);
-    row.listeners = m->listeners.entries;
-    row.listener_count = m->listeners.count;
+    self.listeners = m->listeners.entries;
+    self.listener_count = m->listeners.count;
     m->proposed_version = m->listeners_version;
 
     uint8_t *command = catalog_encode_register(&reg, len);
@@ -220,8 +224,10 @@ static bool blocks_registration(struct broker *broker, const struct catalog_node
     bool refused = m->outdated >= OUTDATED_MAX;
     pthread_mutex_unlock(&m->mu);
 
-    return refused && node != NULL && !node->fenced &&
-           node->incarnation != broker->host->node->incarnation &&
+    if (!refused || node == NULL || node->fenced) {
+        return false;
+    }
+    return node->incarnation != broker->host->node->incarnation &&
            memcmp(node->disk_id, disk_id, sizeof disk_id) == 0;
 }
 
@@ -447,13 +453,18 @@ static void leave_run(struct broker *broker, const struct catalog_image *image, 
     int32_t leader;
 
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        others += image->nodes->nodes[i]->id != self->node_id && !image->nodes->nodes[i]->fenced;
+        const struct catalog_node *other = image->nodes->nodes[i];
+        if (other->id != self->node_id && !other->fenced) {
+            others++;
+        }
     }
 
-    if (node == NULL || node->incarnation != self->incarnation || others == 0 ||
-        !broker_any_peer_connected(broker) || broker_is_cut_off(broker, now)) {
+    bool registered = node != NULL && node->incarnation == self->incarnation;
+    if (!registered || others == 0 || !broker_any_peer_connected(broker) ||
+        broker_is_cut_off(broker, now)) {
         leave_end(m); /* no other node can take over */
     } else if (!node->fenced) {
+        /* The fence moves this node's partitions to other leaders. */
         if (command_begin(m, now)) {
             propose_fence(broker, node);
         }
@@ -596,7 +607,8 @@ static int32_t secured_node(struct broker_membership *m, const struct catalog_im
                             const struct sti_node *self)
 {
     const struct catalog_node *own = catalog_node(image, self->node_id);
-    uint32_t count = image->nodes == NULL ? 0 : image->nodes->count, open = 0;
+    uint32_t count = image->nodes == NULL ? 0 : image->nodes->count;
+    uint32_t open = 0;
     int32_t secured = -1;
     for (uint32_t i = 0; i < count; i++) {
         const struct catalog_node *node = image->nodes->nodes[i];
@@ -669,11 +681,16 @@ static uint64_t membership_run(void *ctx)
     bool leaving = atomic_load(&m->leaving);
     bool finalize = should_finalize(image, host->node);
 
-    if (leaving && !m->handed_over) {
-        leave_run(broker, image, now);
-    } else if (!leaving && (registered ? !current : !m->joined)) {
+    /* A process that has joined and then lost its registration was removed, and stays out. */
+    bool must_register = registered ? !current : !m->joined;
+
+    if (leaving) {
+        if (!m->handed_over) {
+            leave_run(broker, image, now);
+        }
+    } else if (must_register) {
         node_register(broker, image, now);
-    } else if (!leaving && current && finalize && command_begin(m, now)) {
+    } else if (current && finalize && command_begin(m, now)) {
         m->proposal.done = command_done;
         propose_level(broker, image->lowest_level);
     }
@@ -683,6 +700,8 @@ static uint64_t membership_run(void *ctx)
     }
 
     catalog_unref(image);
+
+    /* A node of a new cluster joins only after the feature level is finalized. */
     registered = registered && (m->joined || !finalize);
     contact_check(broker, registered);
 

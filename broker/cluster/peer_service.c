@@ -1,6 +1,6 @@
 /* peer_service.c -- the peer service "cluster", which responds to calls from other nodes.
  *
- * "ping", "ends" and "heavy" are answered at once from memory, so they never wait for a disk. The
+ * "ping", "ends" and "heavy" are served at once from memory, so they never wait for a disk. The
  * other calls go to the modules that plugin.c lists.
  */
 #include <stdlib.h>
@@ -103,11 +103,12 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
     } else {
         m.n_rows = request->n_rows;
         for (size_t i = 0; i < m.n_rows; i++) {
-            const Streamit__Internal__ReplicaOf *row = request->rows[i];
+            const Streamit__Internal__ReplicaOf *replica = request->rows[i];
             struct broker_replica_end end = {.known = false};
 
-            if (row->topic_id.len == 16) {
-                end = broker_replica_end_get(broker, row->topic_id.data, row->partition);
+            /* Responses are matched by position, so a malformed ID gets an entry too. */
+            if (replica->topic_id.len == 16) {
+                end = broker_replica_end_get(broker, replica->topic_id.data, replica->partition);
             }
 
             streamit__internal__replica_end__init(m.rows[i]);

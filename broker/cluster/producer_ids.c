@@ -30,7 +30,7 @@ enum { BLOCK_FIRST = 1000, BLOCK_MAX = 1 << 30, IDS_PER_MS = 1000 };
 
 /* The broker's use of sti_init_producer.state. */
 struct call_state {
-    struct sti_init_producer *next; /* in the list of waiting or answered calls */
+    struct sti_init_producer *next; /* in the list of waiting or completed calls */
 };
 _Static_assert(sizeof(struct call_state) <= sizeof((struct sti_init_producer *)0)->state,
                "the state must fit into the call");
@@ -87,7 +87,7 @@ static void respond_to_all(struct broker *broker, struct sti_init_producer *call
     }
 }
 
-/* End the request for a block: answer the waiting calls with IDs, or with the error. Returns true
+/* End the request for a block: complete the waiting calls with IDs, or with the error. Returns true
  * if the caller must request another block. */
 static bool block_request_end(struct broker_producer_ids *ids, int status,
                               const struct sti_err *err)
@@ -179,10 +179,11 @@ int broker_init_producer(void *self, struct sti_init_producer *call, struct sti_
 
     int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
                                   &call->retry_after_ms, err);
-    if (rc == STI_OK) {
-        rc = broker_audit_unrestricted(broker, call->request, "init producer", STI_RESOURCE_CLUSTER,
-                                       err);
+    if (rc != STI_OK) {
+        return rc;
     }
+    rc = broker_audit_unrestricted(broker, call->request, "init producer", STI_RESOURCE_CLUSTER,
+                                   err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -194,6 +195,7 @@ int broker_init_producer(void *self, struct sti_init_producer *call, struct sti_
     pthread_mutex_lock(&ids->mu);
     call->producer_id = id_take(ids);
 
+    /* Once the lock is released, another thread may complete a waiting call at any time. */
     bool waits = call->producer_id == -1;
     if (waits) {
         state_of(call)->next = ids->waiting;

@@ -1,4 +1,4 @@
-/* replica_ends.c -- asks a node where the logs of its replicas end. peer_service.c answers. */
+/* replica_ends.c -- asks a node where the logs of its replicas end. peer_service.c responds. */
 #include <stdlib.h>
 
 #include "broker/cluster/cluster.h"
@@ -62,9 +62,14 @@ void broker_replica_ends_query(struct broker *broker, struct broker_ends_query *
                                          .request_count = 1,
                                          .done = on_response};
 
-    int rc = data == NULL    ? STI_E_NO_MEMORY
-             : query->urgent ? broker_controller_call(broker, query->node, &query->call)
-                             : broker_query_call(broker, query->node, &query->call);
+    int rc;
+    if (data == NULL) {
+        rc = STI_E_NO_MEMORY;
+    } else if (query->urgent) {
+        rc = broker_controller_call(broker, query->node, &query->call);
+    } else {
+        rc = broker_query_call(broker, query->node, &query->call);
+    }
     free(data);
     free(m.rows);
 

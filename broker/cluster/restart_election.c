@@ -28,12 +28,16 @@ static bool is_empty(const struct broker_replica_end *end)
 static int replica_end_compare(const struct broker_replica_end *a,
                                const struct broker_replica_end *b)
 {
-    if (a->epoch != b->epoch && (a->end == b->end || !(is_empty(a) || is_empty(b)))) {
+    /* The newer epoch wins. But an empty log has none, so its end offset counts first. */
+    bool any_empty = is_empty(a) || is_empty(b);
+    if (a->epoch != b->epoch && (a->end == b->end || !any_empty)) {
         return a->epoch > b->epoch ? 1 : -1;
     }
     if (a->end != b->end) {
         return a->end > b->end ? 1 : -1;
     }
+
+    /* Of two logs that end alike, the intact one is better. */
     return (int)b->corrupt - (int)a->corrupt;
 }
 
@@ -42,15 +46,29 @@ static int replica_end_compare(const struct broker_replica_end *a,
 static bool has_deleted_more(const struct catalog_partition *p, const struct broker_replica_end *a,
                              const struct broker_replica_end *b)
 {
-    return a->known && b->known && a->end == b->end && a->start > b->start &&
-           (is_empty(a) ? p->loss_epoch < 0 : a->epoch == b->epoch);
+    bool same_end = a->known && b->known && a->end == b->end;
+    if (!same_end || a->start <= b->start) {
+        return false;
+    }
+
+    if (is_empty(a)) {
+        return p->loss_epoch < 0;
+    }
+    return a->epoch == b->epoch;
 }
 
 int broker_candidate_compare(const struct catalog_partition *p, const struct broker_replica_end *a,
                              const struct broker_replica_end *b)
 {
-    int order = (int)has_deleted_more(p, a, b) - (int)has_deleted_more(p, b, a);
-    return order != 0 ? order : replica_end_compare(a, b);
+    /* Deleted records would return if the replica that missed the deletion led. */
+    if (has_deleted_more(p, a, b)) {
+        return 1;
+    }
+    if (has_deleted_more(p, b, a)) {
+        return -1;
+    }
+
+    return replica_end_compare(a, b);
 }
 
 /* Returns the first replica in `set` that has the best log, or -1 if the set is empty. */
@@ -84,26 +102,35 @@ static uint32_t acknowledged_beyond(const struct broker_replica_end *ends, uint3
 }
 
 /* Returns the replica that must lead, or -1 if the election must wait.
- * @param online, failed  the sets of replicas that have answered so */
+ * @param online, failed  the sets of replicas that have reported these states */
 static int choose(const struct broker_restart *restart, uint32_t online, uint32_t failed)
 {
     const struct catalog_partition *p = restart->partition;
     const struct broker_replica_end *ends = restart->ends;
-    uint32_t complete = p->isr | p->eligible, silent = restart->up & ~(online | failed);
-    int best = longest(restart, complete & online), other = longest(restart, online & ~complete);
+    uint32_t complete = p->isr | p->eligible;
+    uint32_t silent = restart->up & ~(online | failed);
+    int best = longest(restart, complete & online);
+    int other = longest(restart, online & ~complete);
 
+    /* One of two complete replicas may be a snapshot, but then the other has the records. */
     if (__builtin_popcount(complete & online) >= 2) {
         return best;
     }
-    if (restart->newly_down || (silent & complete) != 0 ||
-        (silent != 0 && restart->sessions < SILENT_SESSIONS_MAX) ||
-        (restart->up != catalog_replica_mask(p->replica_count) && restart->sessions < 1)) {
+
+    /* Wait for more logs: without a limit only for a complete replica that is up. */
+    bool waits_for_response =
+        (silent & complete) != 0 || (silent != 0 && restart->sessions < SILENT_SESSIONS_MAX);
+    bool waits_for_start =
+        restart->up != catalog_replica_mask(p->replica_count) && restart->sessions < 1;
+    if (restart->newly_down || waits_for_response || waits_for_start) {
         return -1;
     }
+
     if (best < 0) {
         return longest(restart, complete & failed); /* it serves what it can read */
     }
 
+    /* No other log has more, so nothing suggests that the complete one is a snapshot. */
     if (other < 0 || replica_end_compare(&ends[other], &ends[best]) <= 0) {
         return best;
     }
@@ -116,6 +143,8 @@ static int choose(const struct broker_restart *restart, uint32_t online, uint32_
     if (contains || (witness >= 0 && ends[witness].epoch == ends[other].epoch)) {
         return other;
     }
+
+    /* Either log may lack acknowledged records. Only a second complete replica can tell. */
     if ((complete & ~restart->up) != 0 && !restart->unclean) {
         return -1;
     }
@@ -123,13 +152,19 @@ static int choose(const struct broker_restart *restart, uint32_t online, uint32_
     return witness >= 0 ? witness : best;
 }
 
-void broker_restart_elect(const struct broker_restart *restart, struct catalog_elect *row)
+void broker_restart_elect(const struct broker_restart *restart, struct catalog_elect *elect)
 {
     const struct broker_replica_end *ends = restart->ends;
-    uint32_t count = restart->partition->replica_count, online = 0, failed = 0;
+    uint32_t count = restart->partition->replica_count;
+    uint32_t online = 0;
+    uint32_t failed = 0;
     for (uint32_t i = 0; i < count; i++) {
-        online |= ends[i].known ? 1u << i : 0;
-        failed |= ends[i].failed ? 1u << i : 0;
+        if (ends[i].known) {
+            online |= 1u << i;
+        }
+        if (ends[i].failed) {
+            failed |= 1u << i;
+        }
     }
 
     int leader = choose(restart, online, failed);
@@ -137,12 +172,13 @@ void broker_restart_elect(const struct broker_restart *restart, struct catalog_e
         return;
     }
 
-    row->leader = restart->partition->replicas[leader];
-    row->compared = true;
+    elect->leader = restart->partition->replicas[leader];
+    elect->compared = true;
 
+    /* A shorter log may be a snapshot. The state machine cannot see logs, so tell it which. */
     for (uint32_t i = 0; i < count; i++) {
         if (ends[i].known && replica_end_compare(&ends[i], &ends[leader]) < 0) {
-            row->shorter |= 1u << i;
+            elect->shorter |= 1u << i;
         }
     }
 }

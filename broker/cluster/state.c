@@ -26,8 +26,8 @@ bool broker_is_leaving(struct broker *broker)
 
 void broker_record_contact(struct broker *broker, uint64_t when_us)
 {
-    uint64_t until = when_us + broker_session_us(broker),
-             previous = atomic_load(&broker->contact_until_us);
+    uint64_t until = when_us + broker_session_us(broker);
+    uint64_t previous = atomic_load(&broker->contact_until_us);
     while (until > previous &&
            !atomic_compare_exchange_weak(&broker->contact_until_us, &previous, until)) {
     }
@@ -67,6 +67,7 @@ struct broker_replica_end broker_replica_end_get(struct broker *broker, const ui
         end.partition_epoch = snapshot.partition_epoch;
 
         if (!end.known) {
+            /* An election may be waiting for this log. */
             broker_open_queue_prioritize(part);
         }
         broker_partition_unref(part);

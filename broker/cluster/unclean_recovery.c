@@ -5,9 +5,9 @@
  * leader epoch wins, among those the longest log, and then the one that has deleted most. Records
  * that it lacks are lost, which the cluster state records in loss_epoch. There are three cases:
  *
- *   - Only doubtful replicas are left, and they are up. The controller decides. Each of them must
- *     respond, because any may have the longest log. A corrupt log cannot win, and the winner must
- *     have all that is known of it. Undecided partitions are retried.
+ *   - Only replicas that may lack records are left, and they are up. The controller decides. Each
+ *     of them must respond, because any may have the longest log. A corrupt log cannot win, and the
+ *     winner must have all that is known of it. Undecided partitions are retried.
  *   - The topic has unclean.leader.election.enable. The controller decides. Every replica that is
  *     up must respond. A failed replica is skipped, because it accepts no writes.
  *   - An operator accepts a loss, on any node (maintenance.c). Every replica that is up must
@@ -15,7 +15,7 @@
  *
  * The same queries serve the elections after a restart, which lose nothing (restart_election.c).
  *
- * The command names the partition epoch, so outdated answers have no effect.
+ * The command names the partition epoch, so outdated responses have no effect.
  */
 #include <stdlib.h>
 #include <sys/param.h>
@@ -23,7 +23,7 @@
 #include "broker/cluster/cluster.h"
 #include "lib/base/xalloc.h"
 
-enum { ROWS_MAX = 1000, RETRY_US = 200000, REQUEST_TIMEOUT_MS = 2000 };
+enum { ENTRIES_MAX = 1000, RETRY_US = 200000, REQUEST_TIMEOUT_MS = 2000 };
 
 /* A partition whose longest log is being searched. */
 struct undecided {
@@ -32,7 +32,7 @@ struct undecided {
     uint32_t awaited; /* the set of replicas whose response is still required */
     bool unclean;     /* the topic has unclean.leader.election.enable */
     struct broker_replica_end best;
-    /* What the winner must reach: the highest epoch and offset of the corrupt, doubtful logs. */
+    /* What the winner must reach: the highest epoch and offset of the awaited, corrupt logs. */
     int32_t needed_epoch;
     int64_t needed_end;
     struct broker_replica_end *ends; /* after a restart: the response of each replica; else NULL */
@@ -122,7 +122,7 @@ static void query_end(struct round *round)
                     undecided->best.epoch < undecided->needed_epoch)) {
             undecided->elect->leader = -1; /* an operator restores the files, or accepts the loss */
         } else if (undecided->elect->leader < 0) {
-            undecided->elect->accept_loss = false; /* the row has no effect, and stops no other */
+            undecided->elect->accept_loss = false; /* the entry has no effect, and stops no other */
             if (++unreadable == round->count) {
                 sti_err_set(&err, STI_E_DATA_LOSS,
                             "%.100s-%d: no replica that is up has a readable log; start another "
@@ -150,26 +150,39 @@ static void record_end(struct round *round, struct undecided *undecided, int32_t
     bool useful = end->end > end->start || p->replica_count == 1;
     bool candidate = end->known || (end->corrupt && round->search->forced && useful);
 
-    if (replica >= 0 && undecided->ends != NULL) {
+    if (replica < 0) {
+        return;
+    }
+
+    /* An election after a restart compares all responses at the end. */
+    if (undecided->ends != NULL) {
         undecided->ends[replica] = *end; /* no lock: each node has its own element */
         return;
     }
 
-    if (replica < 0 || !(candidate || end->corrupt || (end->failed && undecided->unclean))) {
+    bool ends_wait = candidate || end->corrupt || (end->failed && undecided->unclean);
+    if (!ends_wait) {
         return;
     }
 
     pthread_mutex_lock(&round->mu);
     bool accepts_loss = undecided->unclean || round->search->forced;
     if (!candidate && !accepts_loss && (undecided->awaited >> replica & 1u) != 0) {
+        /* This corrupt log cannot lead, but it shows how far the winner's log must reach. */
         undecided->needed_epoch = MAX(undecided->needed_epoch, end->epoch);
         undecided->needed_end = MAX(undecided->needed_end, MAX(end->end, end->high_watermark));
     }
 
     undecided->awaited &= ~(1u << replica);
-    int order = !candidate                     ? -1
-                : undecided->elect->leader < 0 ? 1
-                                               : broker_candidate_compare(p, end, &undecided->best);
+
+    int order;
+    if (!candidate) {
+        order = -1;
+    } else if (undecided->elect->leader < 0) {
+        order = 1;
+    } else {
+        order = broker_candidate_compare(p, end, &undecided->best);
+    }
     if (order > 0 || (order == 0 && replica < catalog_replica_index(p, undecided->elect->leader))) {
         undecided->elect->leader = node;
         undecided->best = *end;
@@ -223,25 +236,31 @@ uint32_t broker_replicas_up(const struct catalog_image *image, const struct cata
     return up;
 }
 
-/* Add a row of the search to the round, unless its partition has a leader. */
+/* Add an entry of the search to the round, unless its partition has a leader. */
 static void round_add(struct round *round, const struct broker_log_search *search,
-                      struct catalog_elect *row)
+                      struct catalog_elect *entry)
 {
-    const struct catalog_topic *topic = catalog_find_id(search->image, row->id);
-    const struct catalog_partition *p = &topic->partitions[row->partition];
-    bool unclean = !search->forced && catalog_allows_unclean(topic);
-    bool restart = p->leader < 0 && !search->forced && restarted_up(search->image, p) != 0;
+    const struct catalog_topic *topic = catalog_find_id(search->image, entry->id);
+    const struct catalog_partition *p = &topic->partitions[entry->partition];
+    if (p->leader >= 0) {
+        return;
+    }
 
-    struct broker_replica_end *ends = restart ? xcalloc(p->replica_count, sizeof *ends) : NULL;
-    if (p->leader < 0) {
-        row->accept_loss = !restart;
-        round->partitions[round->count++] = (struct undecided){
-            .elect = row,
-            .topic = topic,
-            .unclean = unclean,
-            .ends = ends,
-            .awaited = search->forced || unclean ? broker_replicas_up(search->image, p)
-                                                 : p->may_lack_records};
+    bool unclean = !search->forced && catalog_allows_unclean(topic);
+    bool restart = !search->forced && restarted_up(search->image, p) != 0;
+    struct undecided *undecided = &round->partitions[round->count++];
+    *undecided = (struct undecided){.elect = entry, .topic = topic, .unclean = unclean};
+
+    entry->accept_loss = !restart;
+    if (restart) {
+        undecided->ends = xcalloc(p->replica_count, sizeof *undecided->ends);
+    }
+
+    /* If a loss is allowed, the election does not wait for replicas that are down. */
+    if (search->forced || unclean) {
+        undecided->awaited = broker_replicas_up(search->image, p);
+    } else {
+        undecided->awaited = p->may_lack_records;
     }
 }
 
@@ -271,6 +290,8 @@ void broker_find_longest_logs(struct broker *broker, struct broker_log_search *s
     round->search = search;
     round->queries = queries;
     pthread_mutex_init(&round->mu, NULL);
+
+    /* This function counts as one query, so that an early response cannot end the round. */
     atomic_init(&round->pending, 1);
 
     for (uint32_t i = 0; round->count > 0 && i < image->nodes->count; i++) {
@@ -288,8 +309,8 @@ void broker_find_longest_logs(struct broker *broker, struct broker_log_search *s
 struct election {
     struct broker_log_search search;
     struct broker_proposal proposal;
-    uint32_t decided, unclean; /* the rows of the command, and those that accept a loss */
-    struct catalog_elect rows[ROWS_MAX];
+    uint32_t decided, unclean; /* the entries of the command, and those that accept a loss */
+    struct catalog_elect entries[ENTRIES_MAX];
 };
 
 static void election_free(struct election *election)
@@ -326,7 +347,7 @@ static void election_done(struct broker_proposal *proposal, int status, const st
     election_free(election);
 }
 
-/* Propose an election for the partitions whose required replicas have all answered. */
+/* Propose an election for the partitions whose required replicas have all responded. */
 static void search_done(struct broker_log_search *search, int status, const struct sti_err *err)
 {
     struct election *election = STI_CONTAINER_OF(search, struct election, search);
@@ -337,17 +358,17 @@ static void search_done(struct broker_log_search *search, int status, const stru
     (void)err;
 
     for (uint32_t i = 0; i < search->count; i++) {
-        if (election->rows[i].leader >= 0) {
-            election->unclean += election->rows[i].accept_loss;
-            election->rows[election->decided++] = election->rows[i];
+        if (election->entries[i].leader >= 0) {
+            election->unclean += election->entries[i].accept_loss;
+            election->entries[election->decided++] = election->entries[i];
         }
     }
 
     uint32_t *skip = &broker->cluster->recovery.skip;
-    *skip = search->count == ROWS_MAX ? *skip + search->count - election->decided : 0;
+    *skip = search->count == ENTRIES_MAX ? *skip + search->count - election->decided : 0;
 
     if (election->decided > 0 && broker_is_controller(broker, &term)) {
-        uint8_t *command = catalog_encode_elect(election->rows, election->decided, term, &len);
+        uint8_t *command = catalog_encode_elect(election->entries, election->decided, term, &len);
         broker_propose(broker, &election->proposal, 0, command, len);
     } else {
         election_free(election);
@@ -369,19 +390,20 @@ static bool is_decidable(const struct catalog_image *image, const struct catalog
                      (p->may_lack_records & ~up) == 0;
 }
 
-/* Fill `rows` with the partitions that is_decidable accepts, omitting the first `skip` of them.
- * Returns the number of rows. */
+/* Fill `entries` with the partitions that is_decidable accepts, omitting the first `skip` of them.
+ * Returns the number of entries. */
 static uint32_t find_decidable(const struct catalog_image *image, uint32_t skip,
-                               struct catalog_elect rows[ROWS_MAX])
+                               struct catalog_elect entries[ENTRIES_MAX])
 {
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
-    uint32_t count = 0, seen = 0;
+    uint32_t count = 0;
+    uint32_t seen = 0;
     while ((topic = catalog_next(image, &at)) != NULL) {
-        for (int32_t i = 0; i < topic->partition_count && count < ROWS_MAX; i++) {
+        for (int32_t i = 0; i < topic->partition_count && count < ENTRIES_MAX; i++) {
             const struct catalog_partition *p = &topic->partitions[i];
             if (p->leader < 0 && is_decidable(image, topic, p) && seen++ >= skip) {
-                rows[count++] = (struct catalog_elect){
+                entries[count++] = (struct catalog_elect){
                     .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = -1};
             }
         }
@@ -404,18 +426,20 @@ uint64_t broker_unclean_recovery_run(void *ctx)
     struct election *election = any ? xcalloc(1, sizeof *election) : NULL;
     uint32_t skip = broker->cluster->recovery.skip;
 
-    uint32_t count = election == NULL ? 0 : find_decidable(image, skip, election->rows);
+    uint32_t count = election == NULL ? 0 : find_decidable(image, skip, election->entries);
     if (count == 0) {
         free(election);
         catalog_unref(image);
         broker->cluster->recovery.skip = 0;
+
+        /* The partitions that were skipped may still be undecided, so start over. */
         return skip > 0 ? sti_now_us(broker->host) + RETRY_US : BROKER_NEVER;
     }
 
     election->proposal.broker = broker;
     election->proposal.done = election_done;
     election->search = (struct broker_log_search){
-        .image = image, .partitions = election->rows, .count = count, .done = search_done};
+        .image = image, .partitions = election->entries, .count = count, .done = search_done};
     atomic_store(&broker->cluster->recovery.in_progress, true);
     broker_find_longest_logs(broker, &election->search);
     return BROKER_NEVER;

@@ -41,14 +41,23 @@ static void report_disk(struct broker *broker, const struct broker_progress_repo
 {
     const struct sti_host *host = broker->host;
     struct broker_watchdog *w = &broker->cluster->watchdog;
-    bool hangs = found->hung > 0, refuses = found->replicated && !not_fenced;
+    bool hangs = found->hung > 0;
+    bool refuses = found->replicated && !not_fenced;
     bool changed = atomic_exchange(&w->disk_hangs, hangs) != hangs;
-    const char *text = !hangs ? "the disk responds again"
-                       : not_fenced
-                           ? "a write or sync does not return, and no healthier node can take over"
-                           : "a write or sync does not return: healthier replicas, if there are "
-                             "any, take over the partitions of this node";
-    int level = !hangs ? STI_HEALTH_OK : not_fenced ? STI_HEALTH_DEGRADED : STI_HEALTH_NOT_READY;
+
+    const char *text;
+    int level;
+    if (!hangs) {
+        text = "the disk responds again";
+        level = STI_HEALTH_OK;
+    } else if (not_fenced) {
+        text = "a write or sync does not return, and no healthier node can take over";
+        level = STI_HEALTH_DEGRADED;
+    } else {
+        text = "a write or sync does not return: healthier replicas, if there are "
+               "any, take over the partitions of this node";
+        level = STI_HEALTH_NOT_READY;
+    }
 
     atomic_store(&w->stalled, found->replicated);
     if (changed) {
@@ -84,15 +93,19 @@ uint64_t broker_watchdog_run(void *ctx)
 {
     struct broker *broker = ctx;
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
-    uint64_t now = sti_now_us(broker->host), term;
+    uint64_t now = sti_now_us(broker->host);
+    uint64_t term;
     struct broker_surroundings around = broker_surroundings_get(broker, now);
     struct broker_progress_report found = broker_progress_check(broker, !around.broker_hangs);
 
     report_disk(broker, &found, around.not_fenced);
     report_followers(broker, &found, around.reached_by_all, now);
 
-    if (found.replicated && around.other_healthy && broker_is_controller(broker, &term) &&
-        STI_IFACE_HAS(metadata, resign) &&
+    /* A controller whose disk hangs makes way for a healthy node. The backoff keeps it from
+     * resigning at every check. */
+    bool should_resign =
+        found.replicated && around.other_healthy && broker_is_controller(broker, &term);
+    if (should_resign && STI_IFACE_HAS(metadata, resign) &&
         backoff_start(&broker->cluster->watchdog.resign, broker_session_us(broker), now)) {
         metadata->resign(broker->metadata.self);
     }
