@@ -7,6 +7,16 @@ repos:
         entry: clang-format --dry-run -Werror
         language: system
         types_or: [c]
+      - id: black
+        name: black
+        entry: black --config tools/black.toml --check
+        language: system
+        files: \.py$
+      - id: pyflakes
+        name: pyflakes
+        entry: pyflakes3
+        language: system
+        files: \.py$
       - id: layers
         name: layers
         entry: /usr/bin/python3 tools/check_layers.py

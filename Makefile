@@ -113,8 +113,9 @@ lint: build-all deps-lint ## check format, layers, scripts, spelling; clang-tidy
 analyze: build-all deps-lint ## run the static analyzer on changed files (LINT=all: on all)
 	@tools/lint.sh $(BUILD) analyze
 
-format: deps-lint ## format the C files
+format: deps-lint ## format the C and Python files
 	@git ls-files -z '*.c' '*.h' | xargs -0 clang-format -i
+	@git ls-files -z '*.py' | xargs -0 black --config tools/black.toml --quiet
 
 install: build ## install to PREFIX (/usr/local), below DESTDIR
 	@DESTDIR='$(DESTDIR)' cmake --install $(BUILD) --prefix '$(PREFIX)'

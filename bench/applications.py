@@ -31,15 +31,15 @@ import time
 if __name__ == "__main__" and len(sys.argv) > 1 and not sys.argv[1].startswith("-"):
     os.environ["STREAMIT_BUILD"] = sys.argv.pop(1)  # what is imported below looks for the programs there
 
-import measure  # noqa: E402
-import page  # noqa: E402
-import peers  # noqa: E402
-import run  # noqa: E402
-import table  # noqa: E402
-from measure import Failure, Skipped, harness  # noqa: E402
+import measure
+import page
+import peers
+import run
+import table
+from measure import Failure, Skipped, harness
 
-import certificates  # noqa: E402  (in the path since measure was imported)
-import packages  # noqa: E402
+import certificates  # in the path since measure was imported
+import packages
 
 CLIENT = "github.com/twmb/franz-go@v1.22.4"
 RATE, SIZE = 5000, 200

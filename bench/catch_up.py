@@ -25,7 +25,7 @@ import confluent_kafka
 if __name__ == "__main__" and len(sys.argv) > 1 and not sys.argv[1].startswith("-"):
     os.environ["STREAMIT_BUILD"] = os.path.abspath(sys.argv.pop(1))  # the harness looks for the programs there
 
-from measure import harness  # noqa: E402
+from measure import harness
 
 PARTITIONS, RECORDS, SIZE = 16, 400, 15000  # records in each partition; each is a batch
 ROUNDS, ALONE_S, PAUSE_S, WAIT_S = 3, 4, 0.004, 30

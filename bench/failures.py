@@ -110,7 +110,7 @@ class Failures:
 
     def held(self, leads, begin, end):
         node, partition = self.victim(False, leads)
-        play = lambda: (begin(node), time.sleep(HOLD_S), end(node))  # noqa: E731
+        play = lambda: (begin(node), time.sleep(HOLD_S), end(node))
         return self.probed(partition, HOLD_S + 1, play)
 
     def leader_killed(self):

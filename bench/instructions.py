@@ -21,8 +21,8 @@ import time
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
-import grpc_client  # noqa: E402  (needs the path above)
-import record_batch  # noqa: E402
+import grpc_client  # needs the path above
+import record_batch
 
 COUNT, RECORDS = 2000, 10
 BATCH = record_batch.encode([record_batch.Record(value=b"x" * 100, timestamp=int(time.time() * 1000))] * RECORDS)

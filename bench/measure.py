@@ -14,9 +14,8 @@ import time
 HERE = os.path.dirname(os.path.abspath(__file__))
 ROOT = os.path.dirname(HERE)
 sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
-import harness  # noqa: E402  (needs the path above, and STREAMIT_BUILD)
-import kafka_java  # noqa: E402,F401
-import table  # noqa: E402
+import harness  # needs the path above, and STREAMIT_BUILD
+import table
 
 MIB = 1 << 20
 TICKS = os.sysconf("SC_CLK_TCK")

@@ -4,6 +4,7 @@ import html
 import os
 
 import measure
+import kafka_java  # in the path since measure was imported
 import table
 
 PLAYERS = {
@@ -278,7 +279,7 @@ def text(results):
     return PAGE.format(
         table=table.markdown(lines, ["", *PLAYERS.values()]),
         facts=where,
-        kafka=measure.kafka_java.VERSION,
+        kafka=kafka_java.VERSION,
         applications=APPLICATIONS_TEXT.format(**results[APPLICATIONS]["facts"]) if APPLICATIONS in results else "",
         lasting=lasting_text(**results[LASTING]) if LASTING in results else "",
         queues=queues_text(**results[QUEUES]) if QUEUES in results else "",

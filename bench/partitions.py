@@ -28,10 +28,10 @@ import urllib.request
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
-import harness  # noqa: E402  (needs the path above)
-import measure  # noqa: E402
-import table  # noqa: E402
-from cluster import Cluster  # noqa: E402
+import harness  # needs the path above
+import measure
+import table
+from cluster import Cluster
 
 LIMIT_S = 300
 BEGIN, END = "<!-- partitions: written by bench/partitions.py -->", "<!-- end of partitions -->"

@@ -19,9 +19,10 @@ import time
 import unittest
 
 import measure
-from measure import Skipped, harness, kafka_java
+from measure import Skipped, harness
 
-import kafka_wire  # in the path since measure was imported
+import kafka_java  # in the path since measure was imported
+import kafka_wire
 from cluster import Cluster
 
 # The heap and the collector of kafka-server-start.sh. The last option keeps compiler threads alive, so that their time

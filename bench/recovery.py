@@ -28,9 +28,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
-import harness  # noqa: E402  (needs the path above)
-import record_batch  # noqa: E402
-from grpc_client import Client, pb  # noqa: E402
+import harness  # needs the path above
+import record_batch
+from grpc_client import Client, pb
 
 TOUCHES = 300
 SETTLE_S = 120

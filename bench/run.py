@@ -28,14 +28,14 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 if __name__ == "__main__" and len(sys.argv) > 1 and not sys.argv[1].startswith("-"):
     os.environ["STREAMIT_BUILD"] = sys.argv.pop(1)  # what is imported below looks for the programs there
 
-import figures  # noqa: E402
-import loads  # noqa: E402
-import measure  # noqa: E402
-import page  # noqa: E402
-import rows  # noqa: E402
-import table  # noqa: E402
-import transactions  # noqa: E402
-from measure import Failure, Skipped, harness  # noqa: E402
+import figures
+import loads
+import measure
+import page
+import rows
+import table
+import transactions
+from measure import Failure, Skipped, harness
 
 GROUPS = (*figures.GROUPS, *rows.GROUPS, *transactions.GROUPS)
 SETS = {"figures": figures.GROUPS, "more": rows.GROUPS, "transactions": transactions.GROUPS}

@@ -13,8 +13,8 @@ import sys
 import tempfile
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "tests", "lib"))
-import cluster  # noqa: E402  (needs the path above)
-import harness  # noqa: E402
+import cluster  # needs the path above
+import harness
 
 BATCHES = 12800
 

@@ -24,13 +24,14 @@ import time
 if __name__ == "__main__" and len(sys.argv) > 1 and not sys.argv[1].startswith("-"):
     os.environ["STREAMIT_BUILD"] = sys.argv.pop(1)  # what is imported below looks for the programs there
 
-import measure  # noqa: E402
-import peers  # noqa: E402
-from measure import Failure, harness, kafka_java  # noqa: E402
+import measure
+import peers
+from measure import Failure, harness
 
-import kafka_queue  # noqa: E402
-import kafka_wire  # noqa: E402
-import packages  # noqa: E402
+import kafka_java
+import kafka_queue
+import kafka_wire
+import packages
 
 NODES, PARTITIONS, RATIO_MAX = 3, 6, 1.1
 SETTLE_S = 3  # three heartbeats, so that each worker has its final partitions

@@ -13,9 +13,9 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "tests", "lib"))
 
-import harness  # noqa: E402
-from browser import Browser  # noqa: E402
-from cluster import Cluster  # noqa: E402
+import harness
+from browser import Browser
+from cluster import Cluster
 
 # name, partitions, records per second, and the group that reads it
 TOPICS = (("orders", 6, 300, "billing"), ("payments", 3, 100, "fraud-check"), ("page-views", 12, 600, "analytics"))

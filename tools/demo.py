@@ -21,8 +21,8 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "tests", "lib"))
 
-import harness  # noqa: E402
-from cluster import Cluster  # noqa: E402
+import harness
+from cluster import Cluster
 
 TOPIC, PARTITIONS, CONSUMERS, RECORD = "orders", 6, 4, 1000
 GROUP = "g1"

@@ -98,6 +98,16 @@ shell()
     { files '*.sh' && echo .ci/run programs/cli/streamit-certificates; } | xargs shellcheck
 }
 
+python_format()
+{
+    files '*.py' | BLACK_CACHE_DIR=$build/lint/black xargs black --config tools/black.toml --check --diff --quiet
+}
+
+python_names()
+{
+    files '*.py' | xargs pyflakes3
+}
+
 spelling()
 {
     files '*.md' '*.c' '*.h' '*.py' '*.sh' '*.proto' '*.cfg' '*.yml' Makefile '*.cmake' '*CMakeLists.txt' |
@@ -127,6 +137,8 @@ else
     check "house rules" /usr/bin/python3 tools/check_tidy.py "$build"
     check "known bugs of the simulation" /usr/bin/python3 tests/sim/mutants.py --check
     check "headers stand alone" self_contained
+    check "black" python_format
+    check "pyflakes" python_names
     check "shellcheck" shell
     check "codespell" spelling
     check "clang-tidy" tidy '-clang-analyzer-*' '^$'

@@ -11,7 +11,7 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "tests", "lib"))
 
-import harness  # noqa: E402
+import harness
 
 
 def percentile(histogram, q):

@@ -21,14 +21,14 @@ from unittest import mock
 BENCH = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 sys.path.insert(0, BENCH)
 
-import figures  # noqa: E402
-import loads  # noqa: E402
-import measure  # noqa: E402
-import page  # noqa: E402
-import peers  # noqa: E402
-import run  # noqa: E402
-import storage  # noqa: E402
-import table  # noqa: E402
+import figures
+import loads
+import measure
+import page
+import peers
+import run
+import storage
+import table
 
 MIB = 1 << 20
 FACTS = [("machine", "any")]

@@ -14,8 +14,8 @@ ROOT = Path(__file__).resolve().parents[2]
 sys.dont_write_bytecode = True
 sys.path[:0] = [str(ROOT / "tests/lib"), str(ROOT / "tools")]
 
-import abi  # noqa: E402
-import harness  # noqa: E402
+import abi
+import harness
 
 SDK = ROOT / "sdk"
 LAST_SLOT = "    const char *(*location)(void *self);\n"

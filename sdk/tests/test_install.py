@@ -3,7 +3,6 @@
 staging folder, and a plugin for each interface is made, built, checked and loaded into a node that passes a record
 on."""
 
-import json
 import os
 import socket
 import subprocess
@@ -11,7 +10,7 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "tests", "lib"))
 
-import harness  # noqa: E402
+import harness
 
 INTERFACES = [
     "storage",

@@ -17,9 +17,9 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import record_batch  # noqa: E402
+import grpc_client
+import harness
+import record_batch
 
 pb = grpc_client.pb
 RpcError = grpc_client.grpc.RpcError

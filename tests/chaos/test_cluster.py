@@ -19,11 +19,11 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import faults  # noqa: E402
-import harness  # noqa: E402
-import mixed_load  # noqa: E402
-from cluster_load import Load, LoadCase  # noqa: E402
-from kafka_load import KafkaLoad  # noqa: E402
+import faults
+import harness
+import mixed_load
+from cluster_load import Load, LoadCase
+from kafka_load import KafkaLoad
 
 SEEDS = int(os.environ.get("STREAMIT_SEEDS") or (20 if harness.FULL else 2))
 FIRST = int(os.environ.get("STREAMIT_FIRST_SEED") or 1)

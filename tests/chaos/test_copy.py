@@ -8,8 +8,8 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
+import harness
+from cluster import ClusterCase
 
 RECORDS = 1_000_000 if harness.FULL else 20_000
 PARTITIONS = 4

@@ -13,10 +13,10 @@ ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
 sys.path.insert(0, os.path.join(ROOT, "tools"))
 
-import fault_points  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-from grpc_client import pb  # noqa: E402
+import fault_points
+import grpc_client
+import harness
+from grpc_client import pb
 
 TOPICS = {"first": 2, "second": 1}
 # Parts of the way: what is kept, that it was made, and the deaths in between.

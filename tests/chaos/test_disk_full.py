@@ -17,7 +17,7 @@ import time
 import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-import harness  # noqa: E402
+import harness
 
 ROUNDS = 100 if harness.FULL else 8
 ROUNDS_EXT4 = 100 if harness.FULL else 2

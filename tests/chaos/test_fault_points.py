@@ -11,8 +11,8 @@ ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
 sys.path.insert(0, os.path.join(ROOT, "tools"))
 
-import fault_points  # noqa: E402
-import harness  # noqa: E402
+import fault_points
+import harness
 
 POINT = re.compile(r'\bSTI_(?:FAULT|CRASH_POINT)\(\s*"([^"]*)"\s*\)')
 ANY_USE = re.compile(r"\bSTI_(?:FAULT|CRASH_POINT)\(\s*(?!\s*point\s*\))(.{0,60})")

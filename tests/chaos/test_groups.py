@@ -17,12 +17,12 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import harness  # noqa: E402
-import kafka_load  # noqa: E402
-import kafka_member  # noqa: E402
-import kafka_queue  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
-from group_member import Worker, wait_settled, wrong  # noqa: E402
+import harness
+import kafka_load
+import kafka_member
+import kafka_queue
+from cluster import ClusterCase
+from group_member import Worker, wait_settled, wrong
 
 SEEDS = int(os.environ.get("STREAMIT_SEEDS") or (20 if harness.FULL else 1))
 FIRST = int(os.environ.get("STREAMIT_FIRST_SEED") or 1)

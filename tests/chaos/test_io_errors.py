@@ -23,11 +23,11 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import faultfs  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import http2  # noqa: E402
-import record_batch  # noqa: E402
+import faultfs
+import grpc_client
+import harness
+import http2
+import record_batch
 
 pb = grpc_client.pb
 RpcError = grpc_client.grpc.RpcError

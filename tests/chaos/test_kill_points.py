@@ -25,10 +25,10 @@ sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
 sys.path.insert(0, os.path.join(ROOT, "tools"))
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
-import fault_points  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-from kill_history import Partition, RpcError, Topics, pb, split  # noqa: E402
+import fault_points
+import grpc_client
+import harness
+from kill_history import Partition, RpcError, Topics, pb, split
 
 DEATHS = 1000 if harness.FULL else 100
 REACH_S = 20 if harness.SANITIZED else 6  # a point that is not met for so long is tried again, for twice as long

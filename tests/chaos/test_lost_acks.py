@@ -15,8 +15,8 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import harness  # noqa: E402
-from client_driver import Driver  # noqa: E402
+import harness
+from client_driver import Driver
 
 ROUNDS = 100 if harness.FULL else 4
 PARTITIONS, RECORDS, LOOPS = 3, 400, 12

@@ -10,11 +10,11 @@ import sys
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 sys.path[:0] = [os.path.join(ROOT, "tests", "lib"), os.path.join(ROOT, "tools")]
 
-import fault_points  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import moves  # noqa: E402
-from machine import Machine  # noqa: E402
+import fault_points
+import grpc_client
+import harness
+import moves
+from machine import Machine
 
 START = 25  # the log starts in the middle of a batch
 # A move writes its note three times, and syncs its copy at least twice: the last time with the log held.

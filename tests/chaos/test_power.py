@@ -26,10 +26,10 @@ import uuid
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import faultfs  # noqa: E402
-import harness  # noqa: E402
-import powerloss  # noqa: E402
-from power_history import Checker, Clients, History, load, now, split  # noqa: E402
+import faultfs
+import harness
+import powerloss
+from power_history import Checker, Clients, History, load, now, split
 
 SEEDS = int(os.environ.get("STREAMIT_SEEDS") or (200 if harness.FULL else 15))
 LIVES = 3

@@ -11,12 +11,12 @@ import uuid
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import faultfs  # noqa: E402
-import harness  # noqa: E402
-import powerloss  # noqa: E402
-import test_disk_full  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
-from grpc_client import OWN_CONNECTION, Client, grpc, pb, status_error  # noqa: E402
+import faultfs
+import harness
+import powerloss
+import test_disk_full
+from cluster import ClusterCase
+from grpc_client import OWN_CONNECTION, Client, grpc, pb, status_error
 
 CUTS = 200 if harness.FULL else 12
 

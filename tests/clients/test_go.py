@@ -13,10 +13,10 @@ import subprocess
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "security"))
-from test_authorization import PASSWORD, Case  # noqa: E402  (it sets the path for the next one)
+from test_authorization import PASSWORD, Case  # it sets the path for the next one
 
-import guides  # noqa: E402
-import harness  # noqa: E402
+import guides
+import harness
 
 PLUGINS = ("transport_grpc.so", "transport_grpc_core.so")
 GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.8.9"

@@ -7,8 +7,8 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import written  # noqa: E402
+import harness
+import written
 
 try:
     from kafka.record import MemoryRecords

@@ -10,9 +10,9 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import kafka_java  # noqa: E402
-import written  # noqa: E402
+import harness
+import kafka_java
+import written
 
 
 class KafkaTool(harness.TestCase):

@@ -6,9 +6,9 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import guides  # noqa: E402
-import harness  # noqa: E402
-from packages import install  # noqa: E402
+import guides
+import harness
+from packages import install
 
 PACKAGES = ["@grpc/grpc-js@1.13.4", "@grpc/proto-loader@0.7.15"]
 

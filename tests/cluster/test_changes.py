@@ -7,10 +7,10 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import faultfs  # noqa: E402
-import harness  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
-from grpc_client import Client, pb  # noqa: E402
+import faultfs
+import harness
+from cluster import ClusterCase
+from grpc_client import Client, pb
 
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")

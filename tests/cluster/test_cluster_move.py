@@ -7,11 +7,11 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import moves  # noqa: E402
-from cluster_load import LoadCase  # noqa: E402
-from grpc_client import pb  # noqa: E402
+import grpc_client
+import harness
+import moves
+from cluster_load import LoadCase
+from grpc_client import pb
 
 
 def log_of(node, partition):

@@ -7,10 +7,10 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
+import grpc_client
+import harness
+import record_batch
+from cluster import ClusterCase
 
 SETTINGS = ["cleanup.policy=compact", "segment.bytes=16384", "min.cleanable.dirty.ratio=0.01", "delete.retention.ms=1"]
 KEYS = [b"key-%d" % i for i in range(50)]

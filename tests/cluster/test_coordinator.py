@@ -8,11 +8,11 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
-from grpc_client import pb  # noqa: E402
-from group_member import SESSION_MS, Caller, Member, Once, Refused, Worker, wait_settled, wrong  # noqa: E402
+import grpc_client
+import harness
+from cluster import ClusterCase
+from grpc_client import pb
+from group_member import SESSION_MS, Caller, Member, Once, Refused, Worker, wait_settled, wrong
 
 ROUNDS = 100 if harness.FULL else 5
 PARTITIONS = 12

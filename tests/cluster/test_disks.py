@@ -9,10 +9,10 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import faultfs  # noqa: E402
-import harness  # noqa: E402
-import moves  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
+import faultfs
+import harness
+import moves
+from cluster import ClusterCase
 
 FOREVER_US = 3600 * 10**6
 

@@ -8,8 +8,8 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import harness  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
+import harness
+from cluster import ClusterCase
 
 
 class Formation(ClusterCase):

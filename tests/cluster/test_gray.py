@@ -8,9 +8,9 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import faultfs  # noqa: E402
-import harness  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
+import faultfs
+import harness
+from cluster import ClusterCase
 
 
 class Gray(ClusterCase):

@@ -11,10 +11,10 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import faultfs  # noqa: E402
-import faults  # noqa: E402
-import harness  # noqa: E402
-from cluster_load import LoadCase  # noqa: E402
+import faultfs
+import faults
+import harness
+from cluster_load import LoadCase
 
 SESSION_S = 3  # and a little more
 POWER = unittest.skipUnless(faultfs.available(), "no fault layer in this build")

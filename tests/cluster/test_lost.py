@@ -7,12 +7,12 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from client_driver import Driver  # noqa: E402
-from grpc_client import pb  # noqa: E402
-from group_member import SESSION_MS, Caller, Member  # noqa: E402
+import grpc_client
+import harness
+import record_batch
+from client_driver import Driver
+from grpc_client import pb
+from group_member import SESSION_MS, Caller, Member
 
 
 class Lost(harness.TestCase):

@@ -10,9 +10,9 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from cluster_load import LoadCase  # noqa: E402
+import harness
+import record_batch
+from cluster_load import LoadCase
 
 SEGMENT_BYTES = 128 * 1024
 SETS = (

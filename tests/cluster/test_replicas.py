@@ -8,8 +8,8 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import harness  # noqa: E402
-from cluster_load import LoadCase  # noqa: E402
+import harness
+from cluster_load import LoadCase
 
 
 class Replicas(LoadCase):

@@ -13,11 +13,11 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import http_proxy  # noqa: E402
-import s3  # noqa: E402
-from cluster_load import LoadCase  # noqa: E402
-from kafka_load import KafkaLoad, idempotent_producer  # noqa: E402
+import harness
+import http_proxy
+import s3
+from cluster_load import LoadCase
+from kafka_load import KafkaLoad, idempotent_producer
 
 SETTINGS = ("remote.storage.enable=true", "segment.bytes=64k", "local.retention.bytes=1")
 STEPS = ("object", "index", "manifest", "commit", "remove")

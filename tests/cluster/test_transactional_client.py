@@ -6,9 +6,9 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-from client_driver import Driver  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
+import harness
+from client_driver import Driver
+from cluster import ClusterCase
 
 HOUR_MS = 3600000
 

@@ -11,10 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import cluster  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import kafka_wire  # noqa: E402
+import cluster
+import grpc_client
+import harness
+import kafka_wire
 
 ROUNDS, IN_FLIGHT, INVALID_RECORD, TOPIC_ALREADY_EXISTS = 5, 30, 87, 36
 

@@ -10,9 +10,9 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import faultfs  # noqa: E402
-import harness  # noqa: E402
-from cluster import PATIENT_VOTERS, ClusterCase  # noqa: E402
+import faultfs
+import harness
+from cluster import PATIENT_VOTERS, ClusterCase
 
 
 class Visible(ClusterCase):

@@ -11,14 +11,14 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import yaml  # noqa: E402
+import yaml
 
-import certificates  # noqa: E402
-import cluster  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import prometheus  # noqa: E402
-import queue_states  # noqa: E402
+import certificates
+import cluster
+import grpc_client
+import harness
+import prometheus
+import queue_states
 
 RULES = os.path.join(harness.ROOT, "deploy", "prometheus", "alerts.yml")
 TESTS = os.path.join(harness.ROOT, "tests", "deploy", "alerts.yml")

@@ -10,8 +10,8 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import containers  # noqa: E402
-import harness  # noqa: E402
+import containers
+import harness
 
 GLIBC = re.compile(r"lib(c|m|dl|pthread|resolv|rt)\.so")
 # {node}, {cluster} and {show} are the commands of the archive's README.

@@ -16,8 +16,8 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import containers  # noqa: E402
-import harness  # noqa: E402
+import containers
+import harness
 
 TOOLS = ("aarch64-linux-gnu-gcc", "aarch64-linux-gnu-g++", "qemu-aarch64", "mmdebstrap")
 BUILD = harness.BUILD + "-arm64"

@@ -15,12 +15,12 @@ import urllib.parse
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import yaml  # noqa: E402
+import yaml
 
-import containers  # noqa: E402
-import harness  # noqa: E402
-import kafka_wire  # noqa: E402
-import prometheus  # noqa: E402
+import containers
+import harness
+import kafka_wire
+import prometheus
 
 FILE = os.path.join(harness.ROOT, "docker-compose.yml")
 BROKERS = ["broker1", "broker2", "broker3"]

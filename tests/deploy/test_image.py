@@ -11,8 +11,8 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import containers  # noqa: E402
-import harness  # noqa: E402
+import containers
+import harness
 
 SIZE_MAX_MB = 54
 BASE = "docker.io/library/debian:trixie-slim"

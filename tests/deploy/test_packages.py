@@ -13,8 +13,8 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import containers  # noqa: E402
-import harness  # noqa: E402
+import containers
+import harness
 
 TOOLS = ("debootstrap", "systemd-nspawn", "dh", "chrpath")
 BOOT_S = 600

@@ -16,12 +16,12 @@ import sys
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.insert(0, os.path.join(HERE, "..", "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import kafka_transactions  # noqa: E402
-import kafka_wire  # noqa: E402
-import oidc  # noqa: E402
-import record_batch  # noqa: E402
+import grpc_client
+import harness
+import kafka_transactions
+import kafka_wire
+import oidc
+import record_batch
 
 pb = grpc_client.pb
 

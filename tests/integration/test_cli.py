@@ -13,9 +13,9 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-from fake_server import FakeCluster  # noqa: E402
-from grpc_client import pb  # noqa: E402
+import harness
+from fake_server import FakeCluster
+from grpc_client import pb
 
 SUMMARY = {"records", "bytes", "seconds", "records_per_s", "mb_per_s", "errors", "latency_ms"}
 COMMANDS = ["create-topic", "describe-topic", "list-topics", "delete-topic", "produce", "consume"]
@@ -269,7 +269,7 @@ class WithServer(harness.TestCase):
             ":",
             data=b"".join(b"k%d:v%d\n" % (i, i) for i in range(10)),
         )
-        read = lambda *a, **k: self.cli(self.host, "consume", "--topic", "t", *a, **k).out  # noqa: E731
+        read = lambda *a, **k: self.cli(self.host, "consume", "--topic", "t", *a, **k).out
         self.assertEqual(read("--from", "beginning", "--count", "2"), "v0\nv1\n")
         self.assertEqual(read("--from", "8", "--until-end"), "v8\nv9\n")
         self.assertEqual(read("--from", "8", "--count", "1", "--format", "%t %p %o %k %v"), "t 0 8 k8 v8\n")
@@ -310,7 +310,7 @@ class WithServer(harness.TestCase):
                 partition,
                 data=b"".join(b"%d%d\n" % (partition, i) for i in range(5)),
             )
-        read = lambda *a: self.cli(self.host, "consume", "t", "--until-end", *a).out  # noqa: E731
+        read = lambda *a: self.cli(self.host, "consume", "t", "--until-end", *a).out
         self.assertEqual(sorted(read("--last", "2").split()), ["03", "04", "13", "14"])
         self.assertEqual(len(read("--last", "99").split()), 10)
         self.assertEqual(read("--last", "0"), "")
@@ -325,7 +325,7 @@ class WithServer(harness.TestCase):
         begin = int(time.time() * 1000)
         for i in range(4):
             self.cli(self.host, "produce", "t", "--partition", "0", data=b"%d\n" % i)
-        read = lambda: self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end").out  # noqa: E731
+        read = lambda: self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end").out
         out = self.cli(self.host, "delete-records", "t", "--partition", "0", "--before", "2", options=["--json"]).json
         self.assertEqual(out, {"topic": "t", "partitions": [{"partition": 0, "log_start": 2}]})
         self.assertEqual(read(), "2\n3\n")

@@ -18,8 +18,8 @@ import termios
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-from fake_server import FakeServer  # noqa: E402
+import harness
+from fake_server import FakeServer
 
 NOBODY = "127.0.0.1:1"
 

@@ -9,8 +9,8 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
+import harness
+from cluster import ClusterCase
 
 
 def numbers(first, behind):
@@ -40,7 +40,7 @@ class Groups(harness.TestCase):
 
     def start(self, *args):
         """A member that reads on."""
-        out = open(self.path(f"out{len(os.listdir(self.folder))}"), "w+b")  # noqa: SIM115
+        out = open(self.path(f"out{len(os.listdir(self.folder))}"), "w+b")
         self.addCleanup(out.close)
         command = [harness.CLI, "--server", self.server.server, "consume", "--topic", "t", "--group", "g", *args]
         return harness.spawn(command, stdout=out, stderr=subprocess.PIPE, stdin=subprocess.DEVNULL), out.name

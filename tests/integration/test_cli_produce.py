@@ -9,9 +9,9 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-from grpc_client import Client  # noqa: E402
-from record_batch import Record  # noqa: E402
+import harness
+from grpc_client import Client
+from record_batch import Record
 
 
 class Produce(harness.TestCase):

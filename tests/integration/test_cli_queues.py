@@ -6,13 +6,13 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import kafka_queue  # noqa: E402
-import kafka_wire  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
-from grpc_client import pb  # noqa: E402
-from queue_states import DEAD_LETTER_TOPIC, half_done, wait_for  # noqa: E402
+import grpc_client
+import harness
+import kafka_queue
+import kafka_wire
+from cluster import ClusterCase
+from grpc_client import pb
+from queue_states import DEAD_LETTER_TOPIC, half_done, wait_for
 
 LOCK = "share.record.lock.duration.ms"
 

@@ -11,9 +11,9 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-from fake_server import FakeServer  # noqa: E402
-from grpc_client import grpc, pb  # noqa: E402
+import harness
+from fake_server import FakeServer
+from grpc_client import grpc, pb
 
 LINES = [f"record {i} " + "x" * 1000 for i in range(200)]
 COMMANDS = ("upload", "list-remote", "verify-remote", "restore-topic")

@@ -10,7 +10,7 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
+import harness
 
 COPY = ["copy", "--topic", "t", "--to-topic", "u", "--group", "g", "--until-end", "--keep-partitions"]
 

@@ -11,11 +11,11 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from client_driver import Driver  # noqa: E402
-from fake_server import FakeServer  # noqa: E402
-from grpc_client import Client, grpc, pb  # noqa: E402
+import harness
+import record_batch
+from client_driver import Driver
+from fake_server import FakeServer
+from grpc_client import Client, grpc, pb
 
 INDEFINITE = 8
 THROTTLED = (pb.THROTTLED, {"retriable": True, "retry_after_ms": 1, "message": "slow down"})

@@ -10,11 +10,11 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-from client_driver import Driver  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
-from fake_server import FakeCluster  # noqa: E402
-from grpc_client import pb  # noqa: E402
+import harness
+from client_driver import Driver
+from cluster import ClusterCase
+from fake_server import FakeCluster
+from grpc_client import pb
 
 
 def refuse(code, **fields):

@@ -7,11 +7,11 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-from client_driver import Driver  # noqa: E402
-from fake_server import FakeServer  # noqa: E402
-from grpc_client import grpc, pb  # noqa: E402
+import grpc_client
+import harness
+from client_driver import Driver
+from fake_server import FakeServer
+from grpc_client import grpc, pb
 
 HOUR_MS = 3600000
 FAST = {"backoff_min_ms": 1, "backoff_max_ms": 20}

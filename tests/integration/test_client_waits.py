@@ -9,10 +9,10 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-from fake_server import FakeServer  # noqa: E402
-from grpc_client import pb  # noqa: E402
-from test_client import INDEFINITE, NOT_LEADER, Case  # noqa: E402
+import harness
+from fake_server import FakeServer
+from grpc_client import pb
+from test_client import INDEFINITE, NOT_LEADER, Case
 
 EXPIRY_S = harness.EXPIRY_MS / 1000
 

@@ -7,13 +7,13 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import cluster  # noqa: E402
-import confluent_kafka  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import kafka_wire  # noqa: E402
-from grpc_client import grpc, pb  # noqa: E402
-from record_batch import Record  # noqa: E402
+import cluster
+import confluent_kafka
+import grpc_client
+import harness
+import kafka_wire
+from grpc_client import grpc, pb
+from record_batch import Record
 
 HEADER = "streamit-expected-offset"
 INVALID_RECORD = 87

@@ -13,11 +13,11 @@ import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import browser  # noqa: E402
-import harness  # noqa: E402
-import queue_states  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
-from grpc_client import Client, pb  # noqa: E402
+import browser
+import harness
+import queue_states
+from cluster import ClusterCase
+from grpc_client import Client, pb
 
 AUTH = os.path.join(harness.BUILD, "tests", "plugins", "auth_list.so")
 LIST = """plugins: {

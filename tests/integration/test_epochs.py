@@ -14,11 +14,11 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import client_driver  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from grpc_client import pb  # noqa: E402
+import client_driver
+import grpc_client
+import harness
+import record_batch
+from grpc_client import pb
 
 KEPT, READ, END = 400, 500, 620  # offsets: what is kept, what was read before, the end afterwards
 OLD = [b"old %d" % i for i in range(READ)]

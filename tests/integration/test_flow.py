@@ -12,11 +12,11 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import http2  # noqa: E402
-import record_batch  # noqa: E402
-from grpc_client import Client, grpc, pb, status_error  # noqa: E402
-from group_member import Caller  # noqa: E402
+import harness
+import http2
+import record_batch
+from grpc_client import Client, grpc, pb, status_error
+from group_member import Caller
 
 AUTH = os.path.join(harness.BUILD, "tests", "plugins", "auth_list.so")
 LIST = """

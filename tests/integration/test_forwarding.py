@@ -10,13 +10,13 @@ import threading
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import cluster  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from balancer import Balancer  # noqa: E402
-from grpc_client import grpc, pb  # noqa: E402
-from harness import WAIT_S  # noqa: E402
+import cluster
+import grpc_client
+import harness
+import record_batch
+from balancer import Balancer
+from grpc_client import grpc, pb
+from harness import WAIT_S
 
 DIRECT = [("x-routing", "client")]
 CORE = "plugins.transport_grpc.file=transport_grpc_core.so"

@@ -8,9 +8,9 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from grpc_client import Client, grpc, health, pb, reflection, status_error  # noqa: E402
+import harness
+import record_batch
+from grpc_client import Client, grpc, health, pb, reflection, status_error
 
 
 class Api(harness.TestCase):

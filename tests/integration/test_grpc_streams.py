@@ -13,9 +13,9 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from grpc_client import Client, grpc, pb, status_error  # noqa: E402
+import harness
+import record_batch
+from grpc_client import Client, grpc, pb, status_error
 
 
 class Sender:
@@ -256,9 +256,7 @@ class Decoded(Streams):
         self.addCleanup(self.client.close)
         ask = lambda offset: self.client.api.Fetch(
             fetch_request([("t", 0, offset)], decode=True), timeout=harness.WAIT_S
-        ).partitions[
-            0
-        ]  # noqa: E731
+        ).partitions[0]
         row = ask(0)
         self.assertEqual(([r.value for r in row.records], row.next_offset), ([b"before"], 1))
         row = ask(1)

@@ -8,8 +8,8 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-from guides import block, check_capitals, check_producer_and_members  # noqa: E402
+import harness
+from guides import block, check_capitals, check_producer_and_members
 
 
 class Guides(harness.TestCase):

@@ -12,10 +12,10 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import http2  # noqa: E402
-import kafka_wire  # noqa: E402
-from grpc_client import Client, grpc, pb  # noqa: E402
+import harness
+import http2
+import kafka_wire
+from grpc_client import Client, grpc, pb
 
 SERVICE = "/streamit.v1.StreamIt/"
 # What may stay behind: gRPC keeps some threads and buffers, and the heap the holes between them.
@@ -83,7 +83,7 @@ class Hostile(harness.TestCase):
                 began = time.monotonic()
                 try:
                     self.round()
-                except Exception as error:  # noqa: BLE001 - told by the test's own thread
+                except Exception as error:  # told by the test's own thread
                     failures.append(error)
                     return
                 slowest.append(time.monotonic() - began)

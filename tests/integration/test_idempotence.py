@@ -7,10 +7,10 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from grpc_client import pb  # noqa: E402
+import grpc_client
+import harness
+import record_batch
+from grpc_client import pb
 
 LAST = 5  # batches that the broker remembers of a producer
 

@@ -8,9 +8,9 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from grpc_client import Client, grpc, pb, status_error  # noqa: E402
+import harness
+import record_batch
+from grpc_client import Client, grpc, pb, status_error
 
 
 def config_of(client, topic):
@@ -77,7 +77,7 @@ class Settings(harness.TestCase):
 
     def test_alteration(self):
         self.client.create("t", config={"max.message.bytes": "2000"})
-        alter = lambda **entry: self.client.api.AlterTopic(  # noqa: E731
+        alter = lambda **entry: self.client.api.AlterTopic(
             pb.AlterTopicRequest(name="t", config=[pb.ConfigEntry(key="max.message.bytes", **entry)])
         )
         self.assertTrue(self.client.produce("t", 0, [b"x" * 3000]).HasField("error"))

@@ -20,12 +20,12 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import certificates  # noqa: E402
-import faultfs  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import kafka_wire  # noqa: E402
-from group_member import Caller  # noqa: E402
+import certificates
+import faultfs
+import grpc_client
+import harness
+import kafka_wire
+from group_member import Caller
 
 DOC = os.path.join(harness.ROOT, "docs", "reference", "METRICS.md")
 BEGIN, END = "<!-- table of metrics: begin -->\n", "<!-- table of metrics: end -->\n"

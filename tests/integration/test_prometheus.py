@@ -10,8 +10,8 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import prometheus  # noqa: E402
+import harness
+import prometheus
 
 
 @unittest.skipUnless(prometheus.INSTALLED, prometheus.MISSING)

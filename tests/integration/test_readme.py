@@ -16,7 +16,7 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
+import harness
 
 
 # kafka-python gives up after 2 s if it cannot ask for the broker's version, which a busy machine can cause.

@@ -9,10 +9,10 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from grpc_client import OWN_CONNECTION, Client, pb  # noqa: E402
-from record_batch import Record, put_varint  # noqa: E402
+import harness
+import record_batch
+from grpc_client import OWN_CONNECTION, Client, pb
+from record_batch import Record, put_varint
 
 CODECS = range(5)
 NOW_MS = int(time.time() * 1000)

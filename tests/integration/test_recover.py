@@ -8,8 +8,8 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import cluster  # noqa: E402
-import harness  # noqa: E402
+import cluster
+import harness
 
 
 class Recover(cluster.ClusterCase):

@@ -11,9 +11,9 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from grpc_client import Client, pb  # noqa: E402
+import harness
+import record_batch
+from grpc_client import Client, pb
 
 TOPICS = 1000 if harness.FULL else 40 if harness.SANITIZED else 200
 PARTITIONS = 10

@@ -15,12 +15,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import kafka_wire  # noqa: E402
-from both_wires import Applications  # noqa: E402
-from client_driver import Driver  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
-from grpc_client import Client, pb  # noqa: E402
+import harness
+import kafka_wire
+from both_wires import Applications
+from client_driver import Driver
+from cluster import ClusterCase
+from grpc_client import Client, pb
 
 FULL = os.environ.get("STREAMIT_TEST_FULL") == "1"
 PLUGINS = os.path.join(harness.BUILD, "lib", "streamit")

@@ -9,9 +9,9 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from grpc_client import Client, pb  # noqa: E402
+import harness
+import record_batch
+from grpc_client import Client, pb
 
 EARLY = "a client sends timestamps in seconds"
 JUMPED = "the system clock jumped"

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
+import harness
 
 PAGES = ["/ready", "/console/topics", "/console/topic?name=t", "/console/groups", "/console/node", "/console/cluster"]
 ROUNDS, PARTITIONS = 10, 32

@@ -7,9 +7,9 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import faultfs  # noqa: E402
-import harness  # noqa: E402
-from grpc_client import Client, pb  # noqa: E402
+import faultfs
+import harness
+from grpc_client import Client, pb
 
 PARTITIONS = 100
 

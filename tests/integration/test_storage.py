@@ -7,9 +7,9 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-from grpc_client import pb  # noqa: E402
+import grpc_client
+import harness
+from grpc_client import pb
 
 
 def config(case, name, plugins, broker=""):

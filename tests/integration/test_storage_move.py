@@ -9,14 +9,14 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import kafka_queue  # noqa: E402
-import kafka_transactions  # noqa: E402
-import kafka_wire  # noqa: E402
-import moves  # noqa: E402
-from moves import BATCH, add_disk, copies, value_of  # noqa: E402
-from record_batch import Record  # noqa: E402
+import grpc_client
+import harness
+import kafka_queue
+import kafka_transactions
+import kafka_wire
+import moves
+from moves import BATCH, add_disk, copies, value_of
+from record_batch import Record
 
 SOON = ("broker.retention_check_interval_ms=50", "broker.compaction_interval_ms=20", "broker.reopen_min_ms=20")
 

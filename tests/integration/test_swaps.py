@@ -12,10 +12,10 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import kafka_wire  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
-from kafka_transactions import codes, settled  # noqa: E402
+import harness
+import kafka_wire
+from cluster import ClusterCase
+from kafka_transactions import codes, settled
 
 STANDALONE = harness.read(harness.CONFIG).decode()
 PLUGINS = os.path.join(harness.BUILD, "lib", "streamit")

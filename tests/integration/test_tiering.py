@@ -14,13 +14,13 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import kafka_transactions  # noqa: E402
-import kafka_wire  # noqa: E402
-import record_batch  # noqa: E402
-from grpc_client import pb  # noqa: E402
-from record_batch import Record  # noqa: E402
+import grpc_client
+import harness
+import kafka_transactions
+import kafka_wire
+import record_batch
+from grpc_client import pb
+from record_batch import Record
 
 BATCH = 10  # records
 SMALL = ("segment.bytes=64k", "local.retention.bytes=1")

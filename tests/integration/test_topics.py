@@ -10,9 +10,9 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import record_batch  # noqa: E402
-from grpc_client import Client, grpc, pb, status_error  # noqa: E402
+import harness
+import record_batch
+from grpc_client import Client, grpc, pb, status_error
 
 
 def settings(client, topic):

@@ -10,14 +10,14 @@ from pathlib import Path
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import certificates  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import kafka_wire  # noqa: E402
-from client_driver import Driver  # noqa: E402
-from grpc_client import pb  # noqa: E402
-from record_batch import ZSTD, Record  # noqa: E402
-from schema_registry import Registry, framed  # noqa: E402
+import certificates
+import grpc_client
+import harness
+import kafka_wire
+from client_driver import Driver
+from grpc_client import pb
+from record_batch import ZSTD, Record
+from schema_registry import Registry, framed
 
 MESSAGE_TOO_LARGE, INVALID_RECORD = 10, 87
 JSON = 'file = "validator_json.so";'

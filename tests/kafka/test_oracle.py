@@ -18,13 +18,14 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import kafka_java  # noqa: E402
-import kafka_wire  # noqa: E402
-from oracle import admin, groups, queues, records, security, transactions  # noqa: E402, F401
-from oracle.accepted import ACCEPTED  # noqa: E402
-from oracle.peer import PASSWORDS, SCENARIOS, Peer  # noqa: E402
+import harness
+import kafka_java
+import kafka_wire
+from oracle import admin, groups, queues, records, security, transactions
+from oracle.accepted import ACCEPTED
+from oracle.peer import PASSWORDS, SCENARIOS, Peer
 
+SUBJECTS = admin, groups, queues, records, security, transactions  # importing one adds its SCENARIOS
 ONLY = os.environ.get("STREAMIT_ORACLE_APIS")
 
 

@@ -10,8 +10,8 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import compatibility  # noqa: E402
-import harness  # noqa: E402
+import compatibility
+import harness
 
 RSYSLOGD = "/usr/sbin/rsyslogd"
 CONFIG = """module(load="imuxsock" SysSock.Use="off")

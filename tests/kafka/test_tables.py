@@ -10,8 +10,8 @@ import zipfile
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import kafka_java  # noqa: E402
-import kafka_wire  # noqa: E402
+import kafka_java
+import kafka_wire
 
 
 def has(versions, version):

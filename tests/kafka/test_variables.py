@@ -6,8 +6,8 @@ import sys
 from unittest import mock
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-import harness  # noqa: E402
-import kafka_wire  # noqa: E402
+import harness
+import kafka_wire
 
 DEV, CLUSTER = (os.path.join(harness.ROOT, "deploy/docker", name) for name in ("dev.cfg", "streamit.cfg"))
 SECRET = "correct-horse-battery"

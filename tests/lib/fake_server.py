@@ -331,7 +331,7 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
                             state["done"] += 1
                             out.append(pb.ProduceStreamResult(id=request.id + self.shift, partitions=results))
                             waiting.notify_all()
-            except Exception:  # noqa: BLE001: the client went away, or the stream ended
+            except Exception:  # the client went away, or the stream ended
                 pass
             finally:
                 with waiting:

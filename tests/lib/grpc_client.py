@@ -41,13 +41,15 @@ _generate()
 # Programs are started beside gRPC's threads, and only to exec: its own handling of forks stays out of the way.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
-import grpc  # noqa: E402
-import health_pb2 as health  # noqa: E402
-import health_pb2_grpc  # noqa: E402
-import reflection_pb2 as reflection  # noqa: E402
-import reflection_pb2_grpc  # noqa: E402
-from streamit.v1 import streamit_pb2 as pb  # noqa: E402
-from streamit.v1 import streamit_pb2_grpc  # noqa: E402
+import grpc
+import health_pb2
+import health_pb2_grpc
+import reflection_pb2
+import reflection_pb2_grpc
+from streamit.v1 import streamit_pb2 as pb
+from streamit.v1 import streamit_pb2_grpc
+
+health, reflection = health_pb2, reflection_pb2  # for the tests, like pb
 
 UNLIMITED = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
 OWN_CONNECTION = [("grpc.use_local_subchannel_pool", 1)]  # else the clients of a program share one

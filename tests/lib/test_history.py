@@ -7,7 +7,7 @@ import unittest
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
-from history import INDEFINITE, History, TransactionHistory  # noqa: E402
+from history import INDEFINITE, History, TransactionHistory
 
 COUNT = 20
 

@@ -7,7 +7,7 @@ import unittest
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
-import record_batch as rb  # noqa: E402
+import record_batch as rb
 
 # One record (key k1, value hello, header h1=v1), as librdkafka puts it on the wire.
 GOLDEN = bytes.fromhex(

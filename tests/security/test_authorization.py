@@ -16,11 +16,11 @@ import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import certificates  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import http2  # noqa: E402
-from grpc_client import grpc, pb  # noqa: E402
+import certificates
+import grpc_client
+import harness
+import http2
+from grpc_client import grpc, pb
 
 PASSWORD = "a secret password"
 SERVICE = pb.DESCRIPTOR.services_by_name["StreamIt"]

@@ -11,10 +11,10 @@ import time
 from unittest import mock
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-import certificates  # noqa: E402
-import harness  # noqa: E402
-from client_driver import Driver  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
+import certificates
+import harness
+from client_driver import Driver
+from cluster import ClusterCase
 
 PASSWORD = "correct-horse-battery"  # of all users
 EXPIRING = "plugins.auth_acl.token_lifetime_ms=1s"

@@ -7,10 +7,10 @@ import threading
 import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-import harness  # noqa: E402
-from client_driver import Driver  # noqa: E402
-from fake_server import FakeServer  # noqa: E402
-from grpc_client import grpc, pb  # noqa: E402
+import harness
+from client_driver import Driver
+from fake_server import FakeServer
+from grpc_client import grpc, pb
 
 ALLOW_PLAINTEXT = 2
 LOGIN = {"user": "alice", "password": "wonderland", "flags": ALLOW_PLAINTEXT}

@@ -10,10 +10,10 @@ import time
 from concurrent import futures
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-import certificates  # noqa: E402
-import harness  # noqa: E402
-from client_driver import Driver  # noqa: E402
-from grpc_client import grpc  # noqa: E402
+import certificates
+import harness
+from client_driver import Driver
+from grpc_client import grpc
 
 
 def presenting(pair):

@@ -21,14 +21,14 @@ import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import flood  # noqa: E402
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import http2  # noqa: E402
-import record_batch  # noqa: E402
-from google.protobuf import descriptor_pb2  # noqa: E402
-from grpc_client import grpc, pb  # noqa: E402
-from test_authorization import DENIED, PASSWORD, Caller, Case, rule  # noqa: E402
+import flood
+import grpc_client
+import harness
+import http2
+import record_batch
+from google.protobuf import descriptor_pb2
+from grpc_client import grpc, pb
+from test_authorization import DENIED, PASSWORD, Caller, Case, rule
 
 MEASURE = os.environ.get("STREAMIT_FLOOD_MEASURE") == "1"
 ONLY = os.environ.get("STREAMIT_FLOOD_ONLY", "")

@@ -13,7 +13,6 @@ from test_authorization import PASSWORD, Case, rule  # first: it sets the path
 
 import cluster
 import flood
-import grpc_client
 import harness
 import record_batch
 from grpc_client import pb

@@ -11,13 +11,13 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
-import harness  # noqa: E402
-import kafka_flood  # noqa: E402
-import kafka_queue  # noqa: E402
-import kafka_transactions  # noqa: E402
-import kafka_wire  # noqa: E402
-import test_flood  # noqa: E402
-from test_authorization import PASSWORD  # noqa: E402
+import harness
+import kafka_flood
+import kafka_queue
+import kafka_transactions
+import kafka_wire
+import test_flood
+from test_authorization import PASSWORD
 from test_flood import (
     LARGE_BATCH,
     MB,
@@ -25,9 +25,9 @@ from test_flood import (
     SMALL_BATCH,
     Flood,
     Plan,
-    setUpModule,
-    tearDownModule,
-)  # noqa: E402, F401
+)
+
+setUpModule, tearDownModule = test_flood.setUpModule, test_flood.tearDownModule
 
 INVALID, DENIED = {42}, {29, 30, 31, 53}  # error codes
 SESSION_LIMIT = 133

@@ -7,7 +7,7 @@ import sys
 from unittest import mock
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-import harness  # noqa: E402
+import harness
 
 SECRET = "correct-horse-battery"
 

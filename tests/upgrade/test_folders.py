@@ -17,13 +17,13 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import grpc_client  # noqa: E402
-import harness  # noqa: E402
-import kafka_queue  # noqa: E402
-import queue_states  # noqa: E402
-import record_batch  # noqa: E402
-from cluster import ClusterCase  # noqa: E402
-from grpc_client import pb  # noqa: E402
+import grpc_client
+import harness
+import kafka_queue
+import queue_states
+import record_batch
+from cluster import ClusterCase
+from grpc_client import pb
 
 FOLDERS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "folders")
 # An archive becomes older than any of these times. Producers are forgotten by the time since the start.

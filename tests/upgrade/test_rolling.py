@@ -13,12 +13,12 @@ from unittest import mock
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
-import cluster  # noqa: E402
-import harness  # noqa: E402
-import kafka_queue  # noqa: E402
-import kafka_wire  # noqa: E402
-import queue_states  # noqa: E402
-from cluster_load import LoadCase  # noqa: E402
+import cluster
+import harness
+import kafka_queue
+import kafka_wire
+import queue_states
+from cluster_load import LoadCase
 
 OLD_DAEMON = os.path.join(os.path.abspath(os.environ.get("STREAMIT_OLD_BUILD") or harness.BUILD), "bin", "streamitd")
 OLD_ETC = os.path.join(

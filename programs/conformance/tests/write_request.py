@@ -6,8 +6,8 @@ import os
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "..", "tests", "lib"))
-import http2  # noqa: E402
-import kafka_wire  # noqa: E402
+import http2
+import kafka_wire
 
 BATCH = kafka_wire.batch([b"hello"])
 

@@ -50,11 +50,11 @@ def generate(folder):
 
 TEMP = tempfile.TemporaryDirectory()
 generate(TEMP.name)
-from grpcproto.health.v1 import health_pb2, health_pb2_grpc  # noqa: E402
-from grpcproto.reflection.v1 import reflection_pb2, reflection_pb2_grpc  # noqa: E402
-from grpcproto.reflection.v1alpha import reflection_pb2 as alpha_pb2  # noqa: E402
-from grpcproto.reflection.v1alpha import reflection_pb2_grpc as alpha_pb2_grpc  # noqa: E402
-from streamit.v1 import streamit_pb2 as pb, streamit_pb2_grpc  # noqa: E402
+from grpcproto.health.v1 import health_pb2, health_pb2_grpc
+from grpcproto.reflection.v1 import reflection_pb2, reflection_pb2_grpc
+from grpcproto.reflection.v1alpha import reflection_pb2 as alpha_pb2
+from grpcproto.reflection.v1alpha import reflection_pb2_grpc as alpha_pb2_grpc
+from streamit.v1 import streamit_pb2 as pb, streamit_pb2_grpc
 
 
 class Server(unittest.TestCase):
@@ -143,7 +143,7 @@ class Records(Server):
 
     def test_who_asks(self):
         find = pb.FindLeaderRequest(topic="throttled")
-        bearer = lambda text: [("authorization", text)]  # noqa: E731
+        bearer = lambda text: [("authorization", text)]
         for header, principal in [(None, "User:anonymous"), ("Bearer alice", "User:alice"), ("bearer bob", "User:bob")]:
             failure, error = self.failure(self.api.FindLeader, find, metadata=header and bearer(header))
             self.assertEqual(failure.details(), "THROTTLED: %s is over its quota" % principal)
