@@ -77,25 +77,27 @@ static void sync_run(struct sti_task *task)
     }
 }
 
-/* Start a sync, unless one is in progress or storage syncs by itself. If memory has run out, the
- * next batch or retry starts it. @locks part->mu held */
+/* Start a sync, unless one is in progress or storage syncs by itself. @locks part->mu held */
 static void sync_start(struct broker_partition *part)
 {
     bool needed =
         !part->acks.syncing && part->log != NULL && !atomic_load(&part->live.acks_need_sync);
 
-    struct sync *sync = needed ? malloc(sizeof *sync) : NULL;
-    if (sync != NULL) {
-        /* An owner has separate turns on each disk, because one of them may be slow. */
-        uint64_t owner = strand_client_key(&part->strand) + (uintptr_t)part->storage.self;
-        *sync = (struct sync){.turn = {.task.run = sync_run, .client_key = owner},
-                              .op = {.struct_size = sizeof sync->op, .done = sync_done},
-                              .log = broker_log_ref(part->log),
-                              .generation = part->offsets.generation};
-        part->acks.syncing = true;
-        broker_partition_ref(part);
-        fair_queue_enter(&part->broker->partitions->syncing, &sync->turn);
+    if (!needed) {
+        return;
     }
+
+    /* A client has a separate subqueue for each disk, because one of them may be slow. */
+    uint64_t client_key = strand_client_key(&part->strand) + (uintptr_t)part->storage.self;
+    struct sync *sync = xmalloc(sizeof *sync);
+    *sync = (struct sync){.turn = {.task.run = sync_run, .client_key = client_key},
+                          .op = {.struct_size = sizeof sync->op, .done = sync_done},
+                          .log = broker_log_ref(part->log),
+                          .generation = part->offsets.generation};
+
+    part->acks.syncing = true;
+    broker_partition_ref(part);
+    fair_queue_enter(&part->broker->partitions->syncing, &sync->turn);
 }
 
 /* True if the batch has reached the acks level of its request. @locks part->mu held */

@@ -205,7 +205,7 @@ static void entries_free(struct broker_partition *part)
 }
 
 /* Assign offsets to the batches of the append, and remove duplicates and refused batches.
- * @return STI_OK; STI_E_NO_MEMORY, STI_E_WOULD_BLOCK: nothing was assigned
+ * @return STI_OK; STI_E_WOULD_BLOCK: nothing was assigned
  * @thread strand */
 static int append_assign_offsets(struct broker_partition *part, struct sti_err *err)
 {
@@ -223,11 +223,7 @@ static int append_assign_offsets(struct broker_partition *part, struct sti_err *
                                                      .flags = append_hints(part)};
 
     if (part->appending.count > BROKER_APPEND_FEW) {
-        entries = malloc(part->appending.count * sizeof(*entries));
-        if (entries == NULL) {
-            return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic,
-                               part->index);
-        }
+        entries = xmalloc(part->appending.count * sizeof(*entries));
         part->appending.op.batches = entries;
     }
 

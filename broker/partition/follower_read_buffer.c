@@ -74,12 +74,12 @@ bool broker_follower_read_buffered(struct broker_partition *part, struct sti_rep
 
     pthread_mutex_lock(&part->mu);
     uint32_t count = find_batches(part, op, entries);
-    struct heads *heads = count > 0 ? malloc(sizeof *heads) : NULL;
-    if (heads == NULL) {
+    if (count == 0) {
         pthread_mutex_unlock(&part->mu);
         return false;
     }
 
+    struct heads *heads = xmalloc(sizeof *heads);
     sti_shared_init(&heads->shared, heads_free);
     for (uint32_t i = 0; i < count; i++) {
         memcpy(heads->bytes[i], entries[i]->head, STI_BATCH_PATCH_LEN);

@@ -3,6 +3,7 @@
 #define STREAMIT_BROKER_PARTITION_INTERNAL_H
 
 #include "broker/partition/remote/remote.h"
+#include "lib/base/xalloc.h"
 
 /* Post a task to the strand of a partition. */
 static inline void broker_strand_post(struct broker_partition *part, struct sti_task *task)

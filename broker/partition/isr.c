@@ -99,10 +99,7 @@ static void changes_done(struct broker *broker, struct list *changes, int status
 
 static uint8_t *changes_encode(struct list *changes, uint32_t count, size_t *len)
 {
-    struct catalog_isr *rows = calloc(count, sizeof *rows), *row = rows;
-    if (rows == NULL) {
-        return NULL;
-    }
+    struct catalog_isr *rows = xcalloc(count, sizeof *rows), *row = rows;
 
     LIST_FOR_EACH (c, changes, struct broker_isr_change, node) {
         *row++ = (struct catalog_isr){.id = c->part->topic_id,
@@ -127,9 +124,9 @@ const struct broker_proposal_kind broker_isr_proposals = {
 int broker_isr_change(void *ctx, struct sti_isr_change *op)
 {
     struct broker_partition *part = ctx;
-    struct broker_isr_change *change = calloc(1, sizeof *change);
+    struct broker_isr_change *change = xcalloc(1, sizeof *change);
 
-    int rc = change == NULL ? STI_E_NO_MEMORY : change_begin(part, op, &change->leader_epoch);
+    int rc = change_begin(part, op, &change->leader_epoch);
     if (rc != STI_OK) {
         free(change);
         return rc;

@@ -416,13 +416,13 @@ void broker_table_hide(struct broker_topic *topic, struct broker_partition *part
 
 /* ---- the life of a partition ----------------------------------------------------------------- */
 
-/* Copy a role from the cluster state. Returns NULL if memory has run out. */
+/* Copy a role from the cluster state. Never returns NULL. */
 struct broker_role *broker_role_new(const struct catalog_partition *from);
 /* Take or drop a reference; the last one frees the partition. */
 void broker_partition_ref(struct broker_partition *part);
 void broker_partition_unref(struct broker_partition *part);
 /* Apply a new role on the strand. A role that is not newer is ignored.
- * @param role  given; NULL (out of memory) ends the process */
+ * @param role  given */
 void broker_partition_update_role(struct broker_partition *part, struct broker_role *role);
 
 /* ---- reading the state ----------------------------------------------------------------------- */

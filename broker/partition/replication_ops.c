@@ -354,14 +354,10 @@ struct held_task {
 };
 
 /* Copy a change, and run it on the strand with appends paused.
- * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the partition is closing) */
+ * @return STI_OK, STI_E_UNAVAILABLE (the partition is closing) */
 static int held_task_post(const struct held_task *held_task)
 {
-    struct held_task *held = malloc(sizeof *held);
-    if (held == NULL) {
-        return STI_E_NO_MEMORY;
-    }
-
+    struct held_task *held = xmalloc(sizeof *held);
     *held = *held_task;
     broker_partition_ref(held_task->part);
 
@@ -579,7 +575,7 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
     if (behind && tiered) {
         part->broker->partitions->callbacks->remote_changed(part, false);
     } else if (behind) {
-        /* If memory has run out, the leader's next response causes a retry. */
+        /* This fails only if the partition is closing. */
         (void)held_task_post(&(struct held_task){
             .task.run = reset_run, .part = part, .start = offset, .generation = generation});
     } else if (trims) {

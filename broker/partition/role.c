@@ -20,22 +20,21 @@
 struct broker_role *broker_role_new(const struct catalog_partition *from)
 {
     size_t count = from->replica_count;
-    struct broker_role *role = calloc(1, sizeof *role + count * 2 * sizeof(int32_t));
-    if (role != NULL) {
-        role->leader = from->leader;
-        role->leader_epoch = from->leader_epoch;
-        role->partition_epoch = from->epoch;
-        role->loss_epoch = from->loss_epoch;
-        role->min_insync = (int32_t)from->min_insync;
-        role->complete = from->isr | from->eligible;
-        role->replica_count = from->replica_count;
-        role->isr = role->replicas + count;
+    struct broker_role *role = xcalloc(1, sizeof *role + count * 2 * sizeof(int32_t));
 
-        for (size_t i = 0; i < count; i++) {
-            role->replicas[i] = from->replicas[i];
-            if ((from->isr >> i & 1u) != 0) {
-                role->replicas[count + role->isr_count++] = from->replicas[i];
-            }
+    role->leader = from->leader;
+    role->leader_epoch = from->leader_epoch;
+    role->partition_epoch = from->epoch;
+    role->loss_epoch = from->loss_epoch;
+    role->min_insync = (int32_t)from->min_insync;
+    role->complete = from->isr | from->eligible;
+    role->replica_count = from->replica_count;
+    role->isr = role->replicas + count;
+
+    for (size_t i = 0; i < count; i++) {
+        role->replicas[i] = from->replicas[i];
+        if ((from->isr >> i & 1u) != 0) {
+            role->replicas[count + role->isr_count++] = from->replicas[i];
         }
     }
 
@@ -160,10 +159,6 @@ void broker_role_run(struct sti_task *task)
 
 void broker_partition_update_role(struct broker_partition *part, struct broker_role *role)
 {
-    if (role == NULL) {
-        broker_fatal(part->broker, "out of memory while applying a committed role");
-    }
-
     pthread_mutex_lock(&part->mu);
     const struct broker_role *latest = part->next_role != NULL ? part->next_role : part->role;
     bool is_newer = !broker_is_closing(part) && (role->leader_epoch > latest->leader_epoch ||

@@ -266,7 +266,7 @@ MUTANTS = [
         "delivery->rows[i].written || MUTANT(72) ? TXN_MARKER_WRITTEN",
     ),
     # A marker must name the number of the open transaction.
-    (73, VERIFICATION, "if (is_open && (entry == NULL ||", "if (is_open && !MUTANT(73) && (entry == NULL ||"),
+    (73, VERIFICATION, "if (is_open && entry->number", "if (is_open && !MUTANT(73) && entry->number"),
     # With several replicas, each answer follows a write to the journal.
     (74, SHARD, "if (replicated ||", "if ((replicated && !MUTANT(74)) ||"),
     # A marker cancels the question of its producer.

@@ -48,12 +48,12 @@ static bool is_volatile(struct broker *broker, const struct catalog_topic *topic
 const uint8_t **broker_volatile_topics(struct broker *broker, const struct catalog_image *image,
                                        uint32_t *count)
 {
-    const uint8_t **ids = calloc(image->topic_count + 1u, sizeof *ids);
+    const uint8_t **ids = xcalloc(image->topic_count, sizeof *ids);
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
 
     *count = 0;
-    while (ids != NULL && (topic = catalog_next(image, &at)) != NULL) {
+    while ((topic = catalog_next(image, &at)) != NULL) {
         if (is_volatile(broker, topic)) {
             ids[(*count)++] = topic->id;
         }
@@ -107,7 +107,7 @@ static uint8_t *start_command(struct broker *broker, uint32_t *topics, size_t *l
     const uint8_t **ids =
         broker->partitions->epoch_bump.all ? NULL : broker_volatile_topics(broker, image, &count);
 
-    /* Raise all epochs if the list could not be allocated, or is too long for a command. */
+    /* Raise all epochs after an unclean shutdown, or if the list is too long for a command. */
     bool all = ids == NULL || count > IDS_MAX;
     *topics = all ? image->topic_count : count;
     if (*topics > 0) {

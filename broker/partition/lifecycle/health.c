@@ -25,8 +25,7 @@ void broker_partition_set_offline_reason(struct broker_partition *part,
 
     part->offline_code = reason->code;
     if (part->health.offline_reason == NULL && reason->code != STI_OK) {
-        /* If this allocation fails, only the code is kept. */
-        part->health.offline_reason = malloc(sizeof *part->health.offline_reason);
+        part->health.offline_reason = xmalloc(sizeof *part->health.offline_reason);
     }
     if (part->health.offline_reason != NULL) {
         *part->health.offline_reason = *reason;
@@ -40,9 +39,6 @@ void broker_partition_offline_reason(const struct broker_partition *part, struct
     sti_err_clear(out);
     if (part->health.offline_reason != NULL) {
         *out = *part->health.offline_reason;
-    } else if (part->offline_code != STI_OK) {
-        sti_err_set(out, part->offline_code, "%s-%d is offline: %s", part->topic, part->index,
-                    sti_status_text(part->offline_code));
     }
 }
 

@@ -59,15 +59,10 @@ struct broker_partition *broker_partition_new(struct broker_topic *parent, int32
                                               const struct topic_config *values, bool create)
 {
     struct broker *broker = parent->broker;
-    struct broker_partition *part =
-        role == NULL ? NULL : calloc(1, sizeof *part + broker->partitions->extension_bytes);
-    if (part == NULL || (part->topic = strdup(parent->name)) == NULL) {
-        free(role);
-        free(part);
-        return NULL;
-    }
+    struct broker_partition *part = xcalloc(1, sizeof *part + broker->partitions->extension_bytes);
 
     atomic_init(&part->refs, 1);
+    part->topic = xstrdup(parent->name);
     part->broker = broker;
     part->parent = parent;
     memcpy(part->topic_id, parent->id, sizeof part->topic_id);
@@ -151,10 +146,7 @@ void broker_partition_update_config(struct broker_partition *part,
 {
     pthread_mutex_lock(&part->mu);
     if (part->config.next == NULL) {
-        part->config.next = malloc(sizeof *part->config.next);
-        if (part->config.next == NULL) {
-            broker_fatal(part->broker, "out of memory while applying committed settings");
-        }
+        part->config.next = xmalloc(sizeof *part->config.next);
     }
 
     *part->config.next = *values;

@@ -193,8 +193,8 @@ void broker_epoch_bump_start(struct broker *broker);
 /* Return the error of the startup epoch bump, or STI_OK. With `durable`, a bump that concerns only
  * volatile topics is ignored. */
 int broker_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err);
-/* Return the IDs of the topics whose storage on this node is not durable, or NULL if memory has run
- * out. The caller frees the array; the IDs point into the image. */
+/* Return the IDs of the topics whose storage on this node is not durable; never NULL.
+ * The caller frees the array; the IDs point into the image. */
 const uint8_t **broker_volatile_topics(struct broker *broker, const struct catalog_image *image,
                                        uint32_t *count);
 /* Retry the startup epoch bump if it has failed. Returns true if it had failed. */
@@ -222,7 +222,7 @@ void broker_reopen_free(struct broker_reopen *attempt);
  * @thread strand */
 void broker_partition_fail_all(struct broker_partition *part, bool closed);
 /* Create an empty log for a move. The caller closes *out unless it is NULL.
- * @return STI_E_NO_MEMORY, or as storage's `open` */
+ * @return as storage's `open` */
 int broker_log_create_copy(struct broker_partition *part, const struct sti_binding *storage,
                            const struct sti_storage_settings *settings, struct broker_log **out,
                            struct sti_err *err);
@@ -239,7 +239,7 @@ bool broker_reopen_if_due(struct broker_partition *part, bool epochs_bumped);
 
 /* ---- lifecycle.c ----------------------------------------------------------------------------- */
 
-/* Create a partition with one reference. Returns NULL if memory has run out, or if `role` is NULL.
+/* Create a partition with one reference. Never returns NULL.
  * @param role  given */
 struct broker_partition *broker_partition_new(struct broker_topic *parent, int32_t index,
                                               struct broker_role *role,
@@ -248,7 +248,7 @@ struct broker_partition *broker_partition_new(struct broker_topic *parent, int32
 void broker_partition_open(struct broker_partition *part, bool urgent);
 /* Take the references that the close drops, for a partition that is closed without an open. */
 void broker_partition_adopt(struct broker_partition *part);
-/* Apply a new topic configuration. Ends the process if memory has run out. */
+/* Apply a new topic configuration. */
 void broker_partition_update_config(struct broker_partition *part,
                                     const struct topic_config *values);
 /* Take a partition offline if it was never written to, because its topic is about to be deleted. If

@@ -33,13 +33,11 @@ static void offline_add(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     struct broker_partitions *parts = part->broker->partitions;
-    struct broker_offline *entry = part->health.listed = calloc(1, sizeof *entry);
+    struct broker_offline *entry = xcalloc(1, sizeof *entry);
     struct sti_err reason;
 
     atomic_fetch_add(&parts->offline, 1);
-    if (entry == NULL) {
-        return; /* the partition is counted, but its reason is not shown */
-    }
+    part->health.listed = entry;
 
     broker_partition_offline_reason(part, &reason);
     snprintf(entry->text, sizeof entry->text, "%.143s", reason.msg);
@@ -54,13 +52,12 @@ static void offline_remove(struct broker_partition *part)
 {
     struct broker_partitions *parts = part->broker->partitions;
 
-    if (part->health.listed != NULL) {
-        pthread_mutex_lock(&parts->offline_mu);
-        list_remove(&part->health.listed->node);
-        pthread_mutex_unlock(&parts->offline_mu);
-        free(part->health.listed);
-        part->health.listed = NULL;
-    }
+    pthread_mutex_lock(&parts->offline_mu);
+    list_remove(&part->health.listed->node);
+    pthread_mutex_unlock(&parts->offline_mu);
+
+    free(part->health.listed);
+    part->health.listed = NULL;
     atomic_fetch_sub(&parts->offline, 1);
 }
 
@@ -248,14 +245,12 @@ static int32_t epoch_limit(const struct broker_partition *part)
                                                         : part->role->leader_epoch + ahead;
 }
 
-/* Return a log with one reference that is not open yet, or NULL. */
+/* Return a log with one reference that is not open yet. */
 static struct broker_log *log_new(struct broker_partition *part, bool is_copy)
 {
-    struct broker_log *log = malloc(sizeof *log);
-    if (log != NULL) {
-        *log = (struct broker_log){
-            .part = part, .refs = 1, .is_copy = is_copy, .lowest_end = INT64_MAX};
-    }
+    struct broker_log *log = xmalloc(sizeof *log);
+    *log =
+        (struct broker_log){.part = part, .refs = 1, .is_copy = is_copy, .lowest_end = INT64_MAX};
     return log;
 }
 
@@ -302,9 +297,6 @@ int broker_log_create_copy(struct broker_partition *part, const struct sti_bindi
     struct sti_storage_state state = {.struct_size = sizeof state};
 
     struct broker_log *log = *out = log_new(part, true);
-    if (log == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
 
     struct sti_storage_open args = {.struct_size = sizeof args,
                                     .id = &id,
@@ -568,9 +560,6 @@ static int open_all(struct broker_partition *part, struct sti_storage_state *sta
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct broker_log *log = log_new(part, false);
-    if (log == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic, part->index);
-    }
 
     int rc = open_storage(part, log, state, err);
     if (log->store == NULL) {
@@ -733,14 +722,10 @@ static void bump_begin(struct broker_reopen *attempt)
     broker_propose(part->broker, &attempt->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
-/* Raise the leader epoch above health.lost_epoch, and then finish the open.
- * @return STI_OK, STI_E_NO_MEMORY (the caller must finish the open) */
-static int open_bump_epoch(struct broker_partition *part, struct sti_err *err)
+/* Raise the leader epoch above health.lost_epoch, and then finish the open. */
+static void open_bump_epoch(struct broker_partition *part)
 {
-    struct broker_reopen *attempt = calloc(1, sizeof *attempt);
-    if (attempt == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic, part->index);
-    }
+    struct broker_reopen *attempt = xcalloc(1, sizeof *attempt);
 
     attempt->part = part;
     broker_partition_ref(part);
@@ -752,7 +737,6 @@ static int open_bump_epoch(struct broker_partition *part, struct sti_err *err)
     /* The periodic task retries if the command fails. */
     part->broker->partitions->callbacks->schedule_recovery(part->broker);
     bump_begin(attempt);
-    return STI_OK;
 }
 
 void broker_open_again(struct broker_reopen *attempt)
@@ -795,11 +779,11 @@ void broker_open_run(struct sti_task *task)
 
     bool bumping = rc == STI_OK && metadata_is_outdated(part, broker->partitions->epoch_bump.all);
     if (bumping) {
-        rc = open_bump_epoch(part, &err);
+        open_bump_epoch(part);
     }
 
     log_open_result(part, rc, &state, &err);
-    if (!bumping || rc != STI_OK) {
+    if (!bumping) {
         open_finish(part, rc == STI_OK ? BROKER_PART_ONLINE : BROKER_PART_OFFLINE, &err);
     }
 

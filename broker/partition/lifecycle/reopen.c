@@ -103,8 +103,8 @@ bool broker_reopen_if_due(struct broker_partition *part, bool epochs_bumped)
     bool due = reopen && useful && !part->health.reopen_posted &&
                sti_now_us(part->broker->host) >= part->health.retry_us;
 
-    struct broker_reopen *attempt = due ? calloc(1, sizeof *attempt) : NULL;
-    if (attempt != NULL) {
+    if (due) {
+        struct broker_reopen *attempt = xcalloc(1, sizeof *attempt);
         attempt->task.run = reopen_run;
         attempt->part = part;
         part->health.reopen_posted = true;

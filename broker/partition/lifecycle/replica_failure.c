@@ -175,12 +175,7 @@ void broker_failure_report(struct broker_partition *part)
         return;
     }
 
-    struct report *report = calloc(1, sizeof *report);
-    if (report == NULL) {
-        part->broker->partitions->callbacks->schedule_recovery(part->broker);
-        return;
-    }
-
+    struct report *report = xcalloc(1, sizeof *report);
     part->health.report_posted = true;
     report->task.run = report_run;
     report->part = part;
@@ -252,11 +247,11 @@ static struct report *disk_report_new(struct broker_partition *part, bool failed
     }
 
     bool due = failed ? electable : in_sync && role->isr_count > 1;
-    struct report *report = due ? malloc(sizeof *report) : NULL;
-    if (report == NULL) {
+    if (!due) {
         return NULL;
     }
 
+    struct report *report = xmalloc(sizeof *report);
     *report = (struct report){.part = part,
                               .epoch = role->partition_epoch,
                               .state = failed ? CATALOG_UNWRITABLE : CATALOG_BEHIND,

@@ -286,10 +286,8 @@ void broker_epochs_save(struct broker_partition *part, struct broker_log *log)
     pthread_mutex_lock(&part->mu);
     if (part->epochs.table != NULL) { /* NULL if a new epoch has just started */
         size_t size = ((size_t)part->epochs.table->count + 1) * EPOCHS_LINE_MAX;
-        text = malloc(size);
-        len = text == NULL ? 0
-                           : sti_epochs_format(text, size, part->epochs.table->entries,
-                                               part->epochs.table->count);
+        text = xmalloc(size);
+        len = sti_epochs_format(text, size, part->epochs.table->entries, part->epochs.table->count);
         part->epochs.unsaved = false;
     }
     pthread_mutex_unlock(&part->mu);

@@ -283,7 +283,7 @@ bool broker_location_get(struct broker *broker, const uint8_t topic_id[16], int3
                          struct broker_location *out);
 /* Record that the copy in `storage` counts, and that `other` may have one too, unless it is "".
  * broker_locations_save makes that durable.
- * @return STI_OK; STI_E_NO_MEMORY, only if the replica has no row yet */
+ * @return always STI_OK */
 int broker_location_set(const struct broker_partition *part, const struct sti_binding *storage,
                         const char *other, struct sti_err *err);
 /* Drop the loaded rows of replicas that this node no longer has. */

@@ -48,7 +48,7 @@ static int compare_keys(const void *a, const void *b)
     return memcmp(a, b, sizeof(struct key));
 }
 
-/* @return the row; NULL if there is none and `add` is false, or if memory has run out */
+/* @return the row; NULL if there is none and `add` is false */
 static struct row *row_find(struct broker_locations *locations, const uint8_t topic_id[16],
                             int32_t partition, bool add)
 {
@@ -57,17 +57,16 @@ static struct row *row_find(struct broker_locations *locations, const uint8_t to
 
     memcpy(key.topic_id, topic_id, sizeof key.topic_id);
     struct row **found = (struct row **)tfind(&key, &locations->tree, compare_keys);
-    struct row *row = found == NULL && add ? calloc(1, sizeof *row) : NULL;
-    if (row == NULL) {
-        return found != NULL ? *found : NULL;
+    if (found != NULL) {
+        return *found;
     }
-
-    row->key = key;
-    if (tsearch(row, &locations->tree, compare_keys) == NULL) {
-        free(row);
+    if (!add) {
         return NULL;
     }
 
+    struct row *row = xcalloc(1, sizeof *row);
+    row->key = key;
+    (void)xcheck(tsearch(row, &locations->tree, compare_keys));
     list_push_back(&locations->entries, &row->node);
     return row;
 }
@@ -126,6 +125,7 @@ int broker_location_set(const struct broker_partition *part, const struct sti_bi
 {
     struct broker_locations *locations = locations_of(part->broker);
     bool needed = other[0] != '\0' || !broker_is_durable(storage);
+    (void)err;
 
     pthread_mutex_lock(&locations->mu);
     struct row *row = row_find(locations, part->topic_id, part->index, needed);
@@ -142,7 +142,7 @@ int broker_location_set(const struct broker_partition *part, const struct sti_bi
     if (changes) {
         part->broker->partitions->callbacks->schedule_moves(part->broker, SAVE_DELAY_US);
     }
-    return row != NULL || !needed ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    return STI_OK;
 }
 
 void broker_locations_prune(struct broker *broker)
@@ -194,15 +194,11 @@ int broker_locations_load(struct broker *broker, struct sti_err *err)
     pthread_mutex_lock(&locations->mu);
     for (size_t i = 0; rc == STI_OK && i < note->n_rows; i++) {
         const Streamit__Internal__Place *from = note->rows[i];
-        struct row *row = NULL;
-
         if (from->topic_id.len != 16 || from->partition < 0 ||
             strcmp(from->storage, from->other) == 0) {
             rc = STI_E_DATA_LOSS;
-        } else if ((row = row_find(locations, from->topic_id.data, from->partition, true)) ==
-                   NULL) {
-            rc = STI_E_NO_MEMORY;
         } else {
+            struct row *row = row_find(locations, from->topic_id.data, from->partition, true);
             row_set(row, from->storage, from->other);
             /* The last process may have died before the note was synced: write it again. */
             locations->version += from->other[0] != '\0';

@@ -104,15 +104,20 @@ static int checkpoint_write(struct broker *broker, struct sti_err *err)
     size_t len = 0;
 
     broker_table_visit(broker, mark_add, &marks);
+    if (marks.failed) {
+        free(marks.data);
+        return broker_note_save(broker, note_name, NULL, 0, err); /* reports the lack of memory */
+    }
+
     size_t count = marks.len / sizeof(struct mark);
-    note.rows = marks.failed ? NULL : calloc(count + 1, sizeof(void *));
-    for (; note.rows != NULL && note.n_rows < count; note.n_rows++) {
+    note.rows = xcalloc(count, sizeof(void *));
+    for (; note.n_rows < count; note.n_rows++) {
         struct mark *mark = (struct mark *)(void *)marks.data + note.n_rows;
         mark->row.topic_id = (ProtobufCBinaryData){.len = sizeof mark->id, .data = mark->id};
         note.rows[note.n_rows] = &mark->row;
     }
 
-    uint8_t *data = note.rows == NULL ? NULL : catalog_pack(&note.base, &len);
+    uint8_t *data = catalog_pack(&note.base, &len);
     free(note.rows);
     free(marks.data);
     return broker_note_save(broker, note_name, data, len, err);

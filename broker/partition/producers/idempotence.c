@@ -469,9 +469,8 @@ void broker_producers_save(struct broker_partition *part)
         atomic_load(&part->broker->partitions->snapshot_bytes) >= UNWRITTEN_MAX) {
         return;
     }
-    struct snapshot_write *s = malloc(sizeof *s);
-    if (s == NULL || !part->producers.complete || !make_snapshot(part, part->log, &snapshot)) {
-        free(s);
+
+    if (!part->producers.complete || !make_snapshot(part, part->log, &snapshot)) {
         part->producers.behind = 0; /* do not retry at every append */
         return;
     }
@@ -479,6 +478,7 @@ void broker_producers_save(struct broker_partition *part)
     /* A separate disk counts as one client, so that it keeps only half of the slots if it hangs. */
     const char *disk = strand_disk(&part->strand);
     uint64_t key = disk != NULL ? (uintptr_t)disk : strand_client_key(&part->strand);
+    struct snapshot_write *s = xmalloc(sizeof *s);
     *s = snapshot;
     s->turn = (struct fair_task){.task.run = snapshot_run, .client_key = key};
 

@@ -15,10 +15,10 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "broker/partition/producers/producers.h"
 #include "lib/base/buffer.h"
 #include "lib/base/cursor.h"
 #include "lib/base/encoding.h"
+#include "lib/base/xalloc.h"
 
 struct producer {
     struct producer *next; /* the next producer in the bucket */
@@ -199,7 +199,7 @@ static void table_free(struct producer_table *t)
     free(t);
 }
 
-/* Find or add the table for an ID. Returns NULL if memory has run out. */
+/* Find or add the table for an ID. */
 static struct producer_table *table_get(struct producers *producers, struct resource_pool *pool,
                                         int64_t id)
 {
@@ -209,25 +209,16 @@ static struct producer_table *table_get(struct producers *producers, struct reso
     }
 
     const size_t slot = sizeof(struct producer_table *);
-    void *tables = realloc((void *)producers->tables, (producers->table_count + 1u) * slot);
-    if (tables == NULL) {
-        return NULL;
-    }
-
+    void *tables = xrealloc((void *)producers->tables, (producers->table_count + 1u) * slot);
     producers->tables = (struct producer_table **)tables;
-    t = calloc(1, sizeof *t);
-    if (t == NULL) {
-        return NULL;
-    }
+    t = xcalloc(1, sizeof *t);
 
     char name[CLIENT_NAME_SIZE];
     t->tag = producer_id_tag(id);
     (void)snprintf(name, sizeof name, "producer IDs 0x%" PRIx32 "*", t->tag);
 
-    if (pool != NULL &&
-        (t->account = pool_open(pool, t->tag == 0 ? STI_PRINCIPAL_ANONYMOUS : name)) == NULL) {
-        free(t);
-        return NULL;
+    if (pool != NULL) {
+        t->account = xcheck(pool_open(pool, t->tag == 0 ? STI_PRINCIPAL_ANONYMOUS : name));
     }
 
     uint32_t at = table_index(producers, t->tag);
@@ -309,12 +300,9 @@ static void make_newest(struct producer_table *t, struct producer *p)
     }
 }
 
-static bool rehash(struct producer_table *t, uint32_t count)
+static void rehash(struct producer_table *t, uint32_t count)
 {
-    struct producer **buckets = (struct producer **)calloc(count, sizeof(struct producer *));
-    if (buckets == NULL) {
-        return false;
-    }
+    struct producer **buckets = (struct producer **)xcalloc(count, sizeof(struct producer *));
 
     free((void *)t->buckets);
     t->buckets = buckets;
@@ -325,24 +313,21 @@ static bool rehash(struct producer_table *t, uint32_t count)
         p->next = *bucket;
         *bucket = p;
     }
-    return true;
 }
 
 static struct producer *add(struct producer_table *t, int64_t id)
 {
-    if (t->count >= t->bucket_count && !rehash(t, MAX(BUCKETS_MIN, t->bucket_count * 2))) {
-        return NULL;
+    if (t->count >= t->bucket_count) {
+        rehash(t, MAX(BUCKETS_MIN, t->bucket_count * 2));
     }
 
-    struct producer *p = calloc(1, sizeof *p);
-    if (p != NULL) {
-        struct producer **bucket = bucket_of(t, id);
-        p->id = id;
-        p->next = *bucket;
-        *bucket = p;
-        list_push_back(&t->by_age, &p->age);
-        t->count++;
-    }
+    struct producer *p = xcalloc(1, sizeof *p);
+    struct producer **bucket = bucket_of(t, id);
+    p->id = id;
+    p->next = *bucket;
+    *bucket = p;
+    list_push_back(&t->by_age, &p->age);
+    t->count++;
     return p;
 }
 
@@ -394,7 +379,7 @@ static void tombstones_keep(struct producer_table *t, uint32_t kept)
     }
 }
 
-/* Move the tombstones to the first slots, and change the capacity unless memory has run out. */
+/* Move the tombstones to the first slots, and change the capacity. */
 static void tombstones_pack(struct producer_table *t, uint32_t capacity)
 {
     uint32_t count = 0;
@@ -404,15 +389,8 @@ static void tombstones_pack(struct producer_table *t, uint32_t capacity)
         }
     }
 
-    struct producer_tombstone *slots = realloc(t->tombstones, tombstone_bytes(capacity));
-    if (slots != NULL) {
-        t->tombstones = slots;
-        t->tombstone_capacity = capacity;
-    }
-
-    if (t->tombstones == NULL) {
-        return;
-    }
+    t->tombstones = xrealloc(t->tombstones, tombstone_bytes(capacity));
+    t->tombstone_capacity = capacity;
 
     memset(t->tombstones + slots_for(t->tombstone_capacity), 0,
            t->tombstone_capacity * sizeof(uint16_t));
@@ -478,7 +456,7 @@ static void shrink(struct producer_table *t)
     }
 
     if (buckets < t->bucket_count) {
-        (void)rehash(t, buckets);
+        rehash(t, buckets);
     }
     if (capacity < t->tombstone_capacity) {
         tombstones_pack(t, capacity);
@@ -614,9 +592,6 @@ int producers_reserve(struct producers *producers, const struct producers_limits
     }
 
     struct producer_table *t = table_get(producers, limits->pool, producer_id);
-    if (t == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
 
     bool large = producer_id_is_transactional(producer_id) && is_too_large_for(t, owner);
     if (large && oldest(t) != NULL) { /* replace a producer, so that the table does not grow */
@@ -733,24 +708,20 @@ bool producers_needs(const struct producers *producers, int64_t producer_id, int
 }
 
 /* Add a producer, and evict others of its table as needed.
- * @param out  the producer; NULL if the node has no room to remember it */
-static int note_new(struct producers *producers, const struct producers_limits *limits, int64_t id,
-                    uint32_t now_s, struct producer **out)
+ * @return the producer; NULL if the node has no room to remember it */
+static struct producer *note_new(struct producers *producers, const struct producers_limits *limits,
+                                 int64_t id, uint32_t now_s)
 {
     struct producer_table *t = table_get(producers, limits->pool, id);
-
-    *out = NULL;
-    if (t == NULL) {
-        return STI_E_NO_MEMORY;
-    }
 
     uint32_t room = room_of(t, limits);
     if (room <= t->count && room < limits->max) {
         mark_forgotten(producers, forgot_bits(id), now_s);
     }
 
-    *out = room == 0 ? NULL : add(t, id);
-    if (*out != NULL) {
+    struct producer *p = NULL;
+    if (room > 0) {
+        p = add(t, id);
         producers->count++;
         struct producer_tombstone *tombstone = tombstone_find(t, id);
         if (tombstone != NULL) {
@@ -758,14 +729,14 @@ static int note_new(struct producers *producers, const struct producers_limits *
         }
 
         /* More than one producer is evicted if the limit was lowered. */
-        while (t->count > room && oldest(t) != *out) {
+        while (t->count > room && oldest(t) != p) {
             producers->evicted += now_s - oldest(t)->used_s <= limits->idle_max_s;
             evict_oldest(producers, t, limits->max, now_s);
         }
     }
 
     table_put(producers, t);
-    return *out == NULL && room > 0 ? STI_E_NO_MEMORY : STI_OK;
+    return p;
 }
 
 int producers_note(struct producers *producers, const struct producers_limits *limits,
@@ -786,9 +757,9 @@ int producers_note(struct producers *producers, const struct producers_limits *l
     }
 
     if (p == NULL) {
-        int rc = note_new(producers, limits, header->producer_id, now_s, &p);
+        p = note_new(producers, limits, header->producer_id, now_s);
         if (p == NULL) {
-            return rc;
+            return STI_OK;
         }
     } else {
         make_newest(t, p);
@@ -911,10 +882,6 @@ static int load_row(struct producers *producers, const struct producers_limits *
 
     if (last_offset < 0 && header.producer_id >= 0) {
         struct producer_table *t = table_get(producers, limits->pool, header.producer_id);
-        if (t == NULL) {
-            return STI_E_NO_MEMORY;
-        }
-
         tombstone_add(t,
                       &(struct producer_tombstone){.id = header.producer_id,
                                                    .since_s = now_s,

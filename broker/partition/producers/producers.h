@@ -178,7 +178,7 @@ bool producers_needs(const struct producers *producers, int64_t producer_id, int
 /* Record a batch that is in the log or is about to be appended. Ignores batches without a producer.
  * @param offset  the base offset of the batch
  * @param now_s   monotonic time
- * @return STI_OK, STI_E_NO_MEMORY (nothing has changed) */
+ * @return always STI_OK */
 int producers_note(struct producers *producers, const struct producers_limits *limits,
                    const struct sti_batch_header *header, int64_t offset, uint32_t now_s);
 
@@ -198,7 +198,7 @@ void producers_clear(struct producers *producers);
 uint8_t *producers_save(const struct producers *producers, const struct producers_end *end,
                         size_t *len);
 /* Load a snapshot into an empty state. After an error the state is empty again.
- * @return STI_OK, STI_E_DATA_LOSS (corrupted, or an unknown version), STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_DATA_LOSS (corrupted, or an unknown version) */
 int producers_load(struct producers *producers, const struct producers_limits *limits,
                    const uint8_t *data, size_t len, uint32_t now_s, struct producers_end *end);
 

@@ -26,9 +26,8 @@ void broker_remote_update(struct broker_partition *part, const struct catalog_to
         topic->remotes != NULL ? &topic->remotes[part->index] : &none;
 
     pthread_mutex_lock(&part->mu);
-    if (part->remote == NULL && topic->remotes != NULL &&
-        (part->remote = calloc(1, sizeof *part->remote)) == NULL) {
-        broker_fatal(part->broker, "out of memory while applying a committed remote log");
+    if (part->remote == NULL && topic->remotes != NULL) {
+        part->remote = xcalloc(1, sizeof *part->remote);
     }
 
     struct broker_remote *remote = part->remote;

@@ -157,7 +157,7 @@ bool broker_remote_state_is_valid(const Streamit__Internal__RemoteState *state);
 
 /* ---- remote.c: these take part->mu ----------------------------------------------------------- */
 
-/* Take the partition's row from a new image. Ends the process if memory has run out. */
+/* Take the partition's row from a new image. */
 void broker_remote_update(struct broker_partition *part, const struct catalog_topic *topic);
 /* Read a partition that was reported by the callback remote_changed.
  * @param detach  if the result is false, report the partition again when it is tiered again
@@ -203,7 +203,7 @@ void broker_remote_snapshot_load(struct broker_partition *part, struct broker_lo
 void broker_remote_snapshot_check(struct broker_partition *part, struct broker_log *log,
                                   struct sti_storage_state *state);
 /* Load the producers of the remote snapshot, if there is one, and raise *end to its offset.
- * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the remote snapshot is missing) */
+ * @return STI_OK, STI_E_UNAVAILABLE (the remote snapshot is missing) */
 int broker_remote_snapshot_producers(struct broker_partition *part, struct producers *producers,
                                      const struct producers_limits *limits, uint32_t now_s,
                                      int64_t *end, struct sti_err *err);

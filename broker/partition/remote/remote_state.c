@@ -218,9 +218,10 @@ int broker_remote_snapshot_producers(struct broker_partition *part, struct produ
     bool missing = broker_remote_snapshot_is_missing(part);
     pthread_mutex_unlock(&part->mu);
 
-    return missing                 ? broker_remote_snapshot_missing_error(part, err)
-           : rc == STI_E_NO_MEMORY ? rc
-                                   : STI_OK;
+    if (missing) {
+        return broker_remote_snapshot_missing_error(part, err);
+    }
+    return STI_OK;
 }
 
 bool broker_awaits_remote_end(const struct broker_partition *part)

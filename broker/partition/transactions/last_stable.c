@@ -382,14 +382,12 @@ void broker_transactions_evict(struct broker_partition *part, int64_t before, ui
 
     const struct txnindex_span *spans = (const void *)old.data;
     for (size_t i = 0; !old.failed && i < old.len / sizeof *spans; i++) {
-        struct broker_verification *verification = malloc(sizeof *verification);
-        if (verification != NULL) {
-            *verification = (struct broker_verification){.kind = BROKER_ASK_EVICT,
-                                                         .producer_id = spans[i].producer_id,
-                                                         .epoch = (int32_t)spans[i].epoch,
-                                                         .done = evicted};
-            part->broker->partitions->callbacks->ask(part->broker, verification);
-        }
+        struct broker_verification *verification = xmalloc(sizeof *verification);
+        *verification = (struct broker_verification){.kind = BROKER_ASK_EVICT,
+                                                     .producer_id = spans[i].producer_id,
+                                                     .epoch = (int32_t)spans[i].epoch,
+                                                     .done = evicted};
+        part->broker->partitions->callbacks->ask(part->broker, verification);
     }
 
     free(old.data);

@@ -65,19 +65,19 @@ static struct txn_entry *entry_find(const struct broker_partition *part, int64_t
     return found == NULL ? NULL : STI_CONTAINER_OF(*found, struct txn_entry, producer_id);
 }
 
-/* Find or add an entry. Returns NULL if memory has run out. */
+/* Find or add an entry. */
 static struct txn_entry *entry_get(struct broker_partition *part, int64_t producer_id)
 {
     struct txn_entry *entry = entry_find(part, producer_id);
-    if (entry == NULL && (entry = calloc(1, sizeof *entry)) != NULL) {
-        entry->producer_id = producer_id;
-        if (tsearch(&entry->producer_id, &part->transactions.entries_by_id, compare_ids) == NULL) {
-            free(entry);
-            return NULL;
-        }
-        list_push_back(&part->transactions.entries, &entry->node);
-        part->transactions.entry_count++;
+    if (entry != NULL) {
+        return entry;
     }
+
+    entry = xcalloc(1, sizeof *entry);
+    entry->producer_id = producer_id;
+    (void)xcheck(tsearch(&entry->producer_id, &part->transactions.entries_by_id, compare_ids));
+    list_push_back(&part->transactions.entries, &entry->node);
+    part->transactions.entry_count++;
     return entry;
 }
 
@@ -251,16 +251,12 @@ static void marker_free(struct broker_marker *marker, int status)
 static void end_locally(struct broker_partition *part, struct txn_entry *entry, int32_t epoch,
                         int outcome)
 {
-    struct broker_marker *marker = calloc(1, sizeof *marker);
+    struct broker_marker *marker = xcalloc(1, sizeof *marker);
     struct broker_batch_queue queue = {NULL, NULL};
 
     entry->confirmed = false;
     entry->number = NUMBER_LOCAL;
     entry_schedule(part, entry, RETRY_US);
-
-    if (marker == NULL) {
-        return;
-    }
 
     if (outcome == STI_OUTCOME_NONE) {
         sti_metric_add(part->broker->metrics.transactions_unknown, 1);
@@ -395,12 +391,9 @@ static bool is_volatile(struct broker_partition *part)
 static void ask(struct broker_partition *part, struct txn_entry *entry, bool urgent)
 {
     const struct txnindex_span *open = open_of(part, entry->producer_id);
-    struct broker_verification *q = entry->pending = calloc(1, sizeof *q);
-    if (q == NULL) {
-        entry_schedule(part, entry, RETRY_US);
-        return;
-    }
+    struct broker_verification *q = xcalloc(1, sizeof *q);
 
+    entry->pending = q;
     *q = (struct broker_verification){
         .kind = BROKER_ASK_CHECK,
         .producer_id = entry->producer_id,
@@ -484,9 +477,7 @@ static void ask_due(struct broker_partition *part, int64_t evicted_end)
 
     for (uint32_t i = 0; i < open->count; i++) {
         struct txn_entry *entry = entry_get(part, open->spans[i].producer_id);
-        if (entry == NULL) {
-            due = now + RETRY_US;
-        } else if (open->spans[i].first < evicted_end) {
+        if (open->spans[i].first < evicted_end) {
             entry->due_us = now;
         }
     }
@@ -627,8 +618,8 @@ static int check_marker(struct broker_partition *part, const struct broker_marke
 
     struct txn_entry *entry =
         is_open ? entry_get(part, producer_id) : entry_find(part, producer_id);
-    if (is_open && (entry == NULL || entry->number != marker->number)) {
-        if (entry != NULL && entry->pending == NULL) {
+    if (is_open && entry->number != marker->number) {
+        if (entry->pending == NULL) {
             ask(part, entry, false);
         }
         return sti_err_set(err, STI_E_UNAVAILABLE, "the marker may belong to another transaction");
@@ -708,10 +699,7 @@ int broker_verification_check(struct broker_partition *part, struct broker_batch
             return STI_E_THROTTLED;
         }
 
-        if ((entry = entry_get(part, header->producer_id)) == NULL) {
-            return sti_err_set(err, STI_E_NO_MEMORY, "%.80s-%d: out of memory", part->topic,
-                               part->index);
-        }
+        entry = entry_get(part, header->producer_id);
         entry->owner = client_key_of(batch->request);
     }
 
