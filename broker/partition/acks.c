@@ -20,14 +20,19 @@ static bool awaits_sync(const struct broker_partition *part, const struct broker
     bool is_requested =
         batch->data != NULL && (batch->data->flags & BROKER_PRODUCE_SYNC_IF_ALONE) != 0;
 
-    return (is_transactional || is_requested) && !batch->replicated && part->isr_count_min == 1 &&
-           (part->storage.vtable->caps & STI_STORAGE_DURABLE) != 0 &&
+    if (!(is_transactional || is_requested) || batch->replicated) {
+        return false;
+    }
+
+    /* Without a second in-sync replica, only a sync protects the batch from a power failure. */
+    return part->isr_count_min == 1 && broker_is_durable(&part->storage) &&
            atomic_load(&part->offsets.synced_end) <= batch->entry.last_offset;
 }
 
-/* A sync in progress. It holds a turn, and references to the log and its partition. */
+/* A sync in progress. It has a slot of the fair queue, and references to the log and its
+ * partition. */
 struct sync {
-    struct fair_task turn;
+    struct fair_task fair_task;
     struct sti_storage_sync op;
     struct broker_log *log;
     uint32_t generation;
@@ -40,11 +45,12 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     struct broker_log *log = sync->log;
     (void)err;
 
-    fair_queue_leave(&part->broker->partitions->syncing, sync->turn.client_key);
+    fair_queue_leave(&part->broker->partitions->syncing, sync->fair_task.client_key);
 
     pthread_mutex_lock(&part->mu);
     part->acks.syncing = false;
 
+    /* After a truncation, the synced offset may stand for other records. */
     bool moved = status == STI_OK && sync->generation == part->offsets.generation &&
                  op->synced_end > atomic_load(&part->offsets.synced_end);
     if (moved) { /* the event `synced` has not come yet */
@@ -70,7 +76,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
 
 static void sync_run(struct sti_task *task)
 {
-    struct sync *sync = STI_CONTAINER_OF(task, struct sync, turn.task);
+    struct sync *sync = STI_CONTAINER_OF(task, struct sync, fair_task.task);
     int rc = sync->log->vt->sync(sync->log->store, &sync->op);
     if (rc != STI_OK) {
         sync_done(&sync->op, rc, NULL);
@@ -90,14 +96,14 @@ static void sync_start(struct broker_partition *part)
     /* A client has a separate subqueue for each disk, because one of them may be slow. */
     uint64_t client_key = strand_client_key(&part->strand) + (uintptr_t)part->storage.self;
     struct sync *sync = xmalloc(sizeof *sync);
-    *sync = (struct sync){.turn = {.task.run = sync_run, .client_key = client_key},
+    *sync = (struct sync){.fair_task = {.task.run = sync_run, .client_key = client_key},
                           .op = {.struct_size = sizeof sync->op, .done = sync_done},
                           .log = broker_log_ref(part->log),
                           .generation = part->offsets.generation};
 
     part->acks.syncing = true;
     broker_partition_ref(part);
-    fair_queue_enter(&part->broker->partitions->syncing, &sync->turn);
+    fair_queue_enter(&part->broker->partitions->syncing, &sync->fair_task);
 }
 
 /* True if the batch has reached the acks level of its request. @locks part->mu held */
@@ -106,6 +112,7 @@ static bool is_acknowledged(const struct broker_partition *part, const struct br
     STI_ASSERT_LOCKED(&part->mu);
     int64_t end = batch->entry.last_offset + 1;
     int acks = batch->acks;
+
     if (acks != STI_ACKS_NONE && atomic_load(&part->live.acks_need_sync) &&
         atomic_load(&part->offsets.synced_end) < end) {
         return false; /* the watermark may have moved under an earlier flush policy */
@@ -130,7 +137,7 @@ static int check_min_replicas(struct broker_batch *batch, struct sti_err *err)
     return STI_OK;
 }
 
-/* Write the result of a batch into its row of the request. @locks part->mu held */
+/* Write the result of a batch into its request. @locks part->mu held */
 static void fill_result(struct broker_partition *part, struct broker_batch *batch)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -150,8 +157,16 @@ static void fill_result(struct broker_partition *part, struct broker_batch *batc
 
     bool append_time = (batch->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
     batch->data->append_time_ms = append_time ? batch->entry.max_timestamp : -1;
-    batch->data->replicas = quorum ? MAX(part->acks.replicas, 1) : 1;
-    batch->data->replicas_synced = synced ? (quorum ? MAX(part->acks.replicas_synced, 1) : 1) : 0;
+
+    /* Above the high watermark, only the copy of this node is certain. */
+    int32_t replicas = 1;
+    int32_t replicas_synced = 1;
+    if (quorum) {
+        replicas = MAX(part->acks.replicas, 1);
+        replicas_synced = MAX(part->acks.replicas_synced, 1);
+    }
+    batch->data->replicas = replicas;
+    batch->data->replicas_synced = synced ? replicas_synced : 0;
 }
 
 /* Return the time, reading the clock only if *now is still 0. */
@@ -168,8 +183,11 @@ static void stamp_synced(const struct broker_partition *part, struct broker_batc
                          uint64_t *now)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (batch->stamps.synced == 0 && batch->acks != STI_ACKS_NONE &&
-        atomic_load(&part->live.acks_need_sync) &&
+    if (batch->stamps.synced != 0 || batch->acks == STI_ACKS_NONE) {
+        return;
+    }
+
+    if (atomic_load(&part->live.acks_need_sync) &&
         atomic_load(&part->offsets.synced_end) > batch->entry.last_offset) {
         batch->stamps.synced = broker_stamp(batch->started_us, cached_now_us(part, now));
     }
@@ -179,8 +197,11 @@ void broker_acks_add(struct broker_partition *part, struct broker_batch *batches
 {
     STI_ASSERT_LOCKED(&part->mu);
 
-    *(part->acks.queue.tail != NULL ? &part->acks.queue.tail->next : &part->acks.queue.head) =
-        batches;
+    if (part->acks.queue.tail != NULL) {
+        part->acks.queue.tail->next = batches;
+    } else {
+        part->acks.queue.head = batches;
+    }
 
     for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         batch->state = BROKER_BATCH_WAITING;
@@ -192,15 +213,41 @@ void broker_acks_add(struct broker_partition *part, struct broker_batch *batches
     }
 }
 
+/* Return the result of a batch that has left the acknowledgement queue. */
+static int final_status(struct broker_batch *batch, struct sti_err *err)
+{
+    if (batch->timed_out) {
+        return sti_err_set(err, STI_E_TIMED_OUT,
+                           "%s-%d: written too late to wait for acknowledgements; "
+                           "the records may be stored",
+                           batch->part->topic, batch->part->index);
+    }
+    if (batch->conflicts) {
+        return broker_conflict_error(batch, err);
+    }
+
+    /* A duplicate counts as a success, so it too needs the requested replicas. */
+    int rc = check_min_replicas(batch, err);
+    if (rc == STI_OK && batch->duplicate) {
+        return sti_err_set(err, STI_E_IDEMPOTENT_REPLAY, "%s-%d: already appended at offset %lld",
+                           batch->part->topic, batch->part->index,
+                           (long long)batch->entry.base_offset);
+    }
+    return rc;
+}
+
 void broker_acks_resolve(struct broker_partition *part)
 {
-    struct broker_batch *ready = NULL, **ready_tail = &ready;
+    struct broker_batch *ready = NULL;
+    struct broker_batch **ready_tail = &ready;
     uint64_t now = 0;
 
     pthread_mutex_lock(&part->mu);
     struct broker_batch **at = &part->acks.queue.head;
     part->acks.queue.tail = NULL;
 
+    /* Batches have different acks levels, so one may be ready behind others that still wait. The
+     * loop visits all, and rebuilds `prev` and the tail for those that stay. */
     while (*at != NULL) {
         struct broker_batch *batch = *at;
         stamp_synced(part, batch, &now);
@@ -213,8 +260,9 @@ void broker_acks_resolve(struct broker_partition *part)
         }
 
         if (acknowledged || batch->timed_out) {
-            batch->timed_out = !acknowledged;
+            batch->timed_out = !acknowledged; /* a late success is still a success */
             batch->stamps.acked = broker_stamp(batch->started_us, cached_now_us(part, &now));
+
             *at = batch->next;
             batch->next = NULL;
             batch->state = BROKER_BATCH_DONE;
@@ -229,24 +277,14 @@ void broker_acks_resolve(struct broker_partition *part)
     }
     pthread_mutex_unlock(&part->mu);
 
+    /* The callbacks run without the lock, and may free their batches. */
     while (ready != NULL) {
         struct broker_batch *batch = ready;
         struct sti_err err;
         ready = batch->next;
         sti_metric_sub(part->broker->metrics.acks_waiting, 1);
 
-        int rc = batch->timed_out
-                     ? sti_err_set(&err, STI_E_TIMED_OUT,
-                                   "%s-%d: written too late to wait for acknowledgements; "
-                                   "the records may be stored",
-                                   batch->part->topic, batch->part->index)
-                 : batch->conflicts ? broker_conflict_error(batch, &err)
-                                    : check_min_replicas(batch, &err);
-        if (rc == STI_OK && batch->duplicate) {
-            rc = sti_err_set(&err, STI_E_IDEMPOTENT_REPLAY,
-                             "%s-%d: already appended at offset %lld", batch->part->topic,
-                             batch->part->index, (long long)batch->entry.base_offset);
-        }
+        int rc = final_status(batch, &err);
         batch->done(batch, rc, rc == STI_OK ? NULL : &err);
     }
 }
@@ -262,10 +300,12 @@ void broker_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, i
         return;
     }
 
+    /* An offset from before a truncation or an election says nothing about the present log. */
     pthread_mutex_lock(&part->mu);
     bool current = generation == part->offsets.generation;
     bool moved = current && offset > broker_high_watermark(part);
 
+    /* Even an unchanged offset confirms the watermark of a new leader. */
     if (current) {
         atomic_store(&part->offsets.high_known, true);
     }
@@ -307,6 +347,7 @@ void broker_partition_fail_acks(struct broker_partition *part, int status, const
     pthread_mutex_lock(&part->mu);
     struct broker_batch *batches = broker_batches_take(&part->acks.queue);
     pthread_mutex_unlock(&part->mu);
+
     sti_metric_sub(part->broker->metrics.acks_waiting, broker_batches_count(batches));
     broker_batches_fail(part, batches, status, reason);
 }
@@ -340,6 +381,7 @@ struct sti_replication_role broker_replication_role(struct broker_partition *par
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct broker_role *role = part->role;
 
+    /* A follower that must not fetch is described as having no leader. */
     pthread_mutex_lock(&part->mu);
     bool idle = !part->leads && !may_replicate(part);
     struct sti_replication_role out = {.struct_size = sizeof out,

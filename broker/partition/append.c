@@ -34,13 +34,15 @@ enum {
 static struct broker_batch *queue_take(struct broker_partition *part, uint32_t *count)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    struct broker_batch *first = part->append.queue.head, *last = NULL;
+    struct broker_batch *first = part->append.queue.head;
+    struct broker_batch *last = NULL;
     uint64_t bytes = 0;
 
     *count = 0;
     for (struct broker_batch *batch = first; batch != NULL; batch = batch->next) {
-        if (*count > 0 &&
-            (*count == APPEND_BATCHES_MAX || bytes + batch->entry.len > APPEND_BYTES_MAX)) {
+        /* The first batch is always taken, or one above the byte limit would block the queue. */
+        bool is_full = *count == APPEND_BATCHES_MAX || bytes + batch->entry.len > APPEND_BYTES_MAX;
+        if (*count > 0 && is_full) {
             break;
         }
 
@@ -71,7 +73,8 @@ static void append_failed(struct broker_partition *part, struct broker_batch *ba
  * from the local one if its epoch is known to have ended earlier in this log. */
 static bool log_contains(struct broker_partition *part, const struct sti_append_batch *entry)
 {
-    int32_t epoch = entry->leader_epoch, found = epoch;
+    int32_t epoch = entry->leader_epoch;
+    int32_t found = epoch;
 
     pthread_mutex_lock(&part->mu);
     bool ended = broker_epochs_known(part, epoch) &&
@@ -85,6 +88,7 @@ void broker_gap_shorten(struct broker_batch *batch, int64_t from, int64_t last)
     struct sti_append_batch *entry = &batch->entry;
     uint8_t gap[STI_BATCH_HEADER_LEN];
 
+    /* Such a batch is only a header, so `stamp` can replace all of its received bytes. */
     sti_batch_gap(gap, from, last, entry->leader_epoch);
     memcpy(batch->stamp, gap + STI_BATCH_PATCH_LEN, sizeof batch->stamp);
     batch->slices[0] = sti_slice_borrow(batch->stamp, sizeof batch->stamp);
@@ -106,10 +110,13 @@ static int batch_admit(struct broker_partition *part, struct broker_batch *batch
         if (entry->last_offset < offset && log_contains(part, entry)) {
             return STI_E_IDEMPOTENT_REPLAY;
         }
+
+        /* Compaction on the leader leaves empty batches, and one may span the end of this log. */
         if (entry->base_offset < offset && offset <= entry->last_offset &&
             batch->header.total_len == STI_BATCH_HEADER_LEN) {
             broker_gap_shorten(batch, offset, entry->last_offset);
         }
+
         if (entry->base_offset != offset || entry->leader_epoch > epoch) {
             return sti_err_set(
                 err, STI_E_PRECONDITION,
@@ -119,11 +126,11 @@ static int batch_admit(struct broker_partition *part, struct broker_batch *batch
                 (long long)offset, part->offsets.last_epoch);
         }
     } else {
-        int rc = (batch->header.attributes & STI_BATCH_TRANSACTIONAL) == 0
-                     ? STI_OK
-                     : broker_verification_check(part, batch, err);
-        if (rc != STI_OK) {
-            return rc;
+        if ((batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0) {
+            int rc = broker_verification_check(part, batch, err);
+            if (rc != STI_OK) {
+                return rc;
+            }
         }
 
         entry->base_offset = offset;
@@ -132,6 +139,7 @@ static int batch_admit(struct broker_partition *part, struct broker_batch *batch
         broker_timestamp_append(part, batch);
     }
 
+    /* The CRC covers neither the offset nor the epoch, so it stays valid. */
     sti_batch_patch(entry->head, entry->base_offset, entry->len, entry->leader_epoch);
     return broker_sequence_check(part, batch, err);
 }
@@ -149,6 +157,8 @@ static void duplicates_wait(struct broker_partition *part, struct broker_batch *
     pthread_mutex_unlock(&part->mu);
 
     sti_metric_add(part->broker->metrics.acks_waiting, count);
+
+    /* A poisoned log completes no further sync, so they could wait forever. */
     if (poisoned) {
         broker_partition_fail_poisoned(part);
     }
@@ -183,15 +193,17 @@ static void skip_batch(struct broker_partition *part, struct broker_batch *batch
 static uint32_t append_hints(const struct broker_partition *part)
 {
     const struct broker_batch *first = part->appending.batches;
-    bool unread = first != NULL && first->replicated && !atomic_load(&part->live.compacts) &&
+    bool follows = first != NULL && first->replicated;
+    bool unread = follows && !atomic_load(&part->live.compacts) &&
                   !broker_readers_use_follower(&part->readers, part->append.started_us);
     uint32_t hints = unread ? STI_APPEND_NO_READERS : 0;
 
+    /* Older versions cannot read the shared journal, so it needs its feature level. */
     if (atomic_load(&part->live.acks_need_sync)) {
         const struct catalog_image *image = catalog_get(part->broker->catalog);
-        hints |= catalog_level_finalized(image, CATALOG_LEVEL_SHARED_JOURNAL)
-                     ? STI_APPEND_MAY_JOURNAL
-                     : 0;
+        if (catalog_level_finalized(image, CATALOG_LEVEL_SHARED_JOURNAL)) {
+            hints |= STI_APPEND_MAY_JOURNAL;
+        }
         catalog_unref(image);
     }
     return hints;
@@ -237,6 +249,7 @@ static int append_assign_offsets(struct broker_partition *part, struct sti_err *
             return rc;
         }
 
+        /* A batch that is left out uses no offsets, so the log gets no gap. */
         if (rc != STI_OK) {
             *at = batch->next;
             skip_batch(part, batch, rc, err);
@@ -257,7 +270,8 @@ static int append_assign_offsets(struct broker_partition *part, struct sti_err *
  * a marker too, and may use half of the space for them. */
 static bool may_use_reserve(const struct broker_partition *part)
 {
-    uint32_t all = UINT32_MAX, any = 0;
+    uint32_t all = UINT32_MAX;
+    uint32_t any = 0;
     for (const struct broker_batch *batch = part->appending.batches; batch != NULL;
          batch = batch->next) {
         all &= batch->header.attributes;
@@ -272,9 +286,14 @@ static bool may_use_reserve(const struct broker_partition *part)
         return broker_disk_has_reserve(part->disk, part->appending.bytes);
     }
 
-    return (any & STI_BATCH_TRANSACTIONAL) != 0 && part->appending.batches->replicated &&
-           broker_disk_has_reserve(part->disk, part->appending.bytes +
-                                                   atomic_load(&part->disk->refuse_below) / 2);
+    bool follows_transaction =
+        (any & STI_BATCH_TRANSACTIONAL) != 0 && part->appending.batches->replicated;
+    if (!follows_transaction) {
+        return false;
+    }
+
+    uint64_t kept_bytes = atomic_load(&part->disk->refuse_below) / 2;
+    return broker_disk_has_reserve(part->disk, part->appending.bytes + kept_bytes);
 }
 
 /* Check that the disk has space for the active append. */
@@ -295,42 +314,55 @@ static void append_start(struct broker_partition *part)
     struct sti_err err;
 
     sti_err_clear(&err);
+
+    /* This comes first: assigning offsets adds unwritten batches to the producer state. */
     if (broker_producers_snapshot_is_due(part)) {
         broker_producers_save(part);
     }
 
-    int rc = part->appending.assigned ? STI_OK : append_assign_offsets(part, &err);
+    /* A deferred inline append may have its offsets. A second check would find duplicates. */
+    int rc = STI_OK;
+    if (!part->appending.assigned) {
+        rc = append_assign_offsets(part, &err);
+    }
     part->appending.assigned = false;
     part->appending.op.flags &= ~STI_APPEND_NO_WAIT;
 
     if (part->appending.batches == NULL) {
-        append_finish(part, false);
+        append_finish(part, /* appended */ false);
         return;
     }
 
-    if (rc == STI_OK && (rc = check_disk(part, &err)) != STI_OK) {
-        (void)sti_err_wrap(&err, rc, "%.80s-%d", part->topic, part->index);
-    }
-
-    if (rc == STI_OK) {
-        broker_compacted_note_copies(part, part->appending.batches);
-        rc = part->log->vt->append(part->log->store, &part->appending.op);
-        if (rc != STI_OK) {
-            sti_err_set(&err, rc, "%s-%d: the append failed: %s", part->topic, part->index,
-                        sti_status_text(rc));
-        }
-    }
-
     if (rc != STI_OK) {
-        append_done(&part->appending.op, rc, &err);
+        goto failed;
     }
+
+    rc = check_disk(part, &err);
+    if (rc != STI_OK) {
+        (void)sti_err_wrap(&err, rc, "%.80s-%d", part->topic, part->index);
+        goto failed;
+    }
+
+    broker_compacted_note_copies(part, part->appending.batches);
+    rc = part->log->vt->append(part->log->store, &part->appending.op);
+    if (rc != STI_OK) {
+        sti_err_set(&err, rc, "%s-%d: the append failed: %s", part->topic, part->index,
+                    sti_status_text(rc));
+        goto failed;
+    }
+    return;
+
+failed:
+    /* Storage calls append_done only for an append that it has accepted. */
+    append_done(&part->appending.op, rc, &err);
 }
 
 /* Advance the log end offset, and move the written batches to the acknowledgement queue. */
 static void append_succeeded(struct broker_partition *part, struct broker_batch *batches)
 {
     struct broker_metrics *m = &part->broker->metrics;
-    uint64_t now = sti_now_us(part->broker->host), records = 0;
+    uint64_t now = sti_now_us(part->broker->host);
+    uint64_t records = 0;
     uint32_t count = 0;
     int32_t epoch = -1;
     bool replicated = false; /* copied here, because an acknowledged batch is freed */
@@ -358,6 +390,8 @@ static void append_succeeded(struct broker_partition *part, struct broker_batch 
     }
 
     broker_producers_on_append(&part->producers, part->appending.bytes, count);
+
+    /* Only the active append writes these counters, so they need no atomic addition. */
     __atomic_store_n(&part->counts.records, part->counts.records + records, __ATOMIC_RELAXED);
     __atomic_store_n(&part->counts.bytes, part->counts.bytes + part->appending.bytes,
                      __ATOMIC_RELAXED);
@@ -370,6 +404,7 @@ static void append_succeeded(struct broker_partition *part, struct broker_batch 
     bool poisoned = part->poisoned;
     pthread_mutex_unlock(&part->mu);
 
+    /* Only the leader counts, or a sum over the cluster would include every copy. */
     if (!replicated) {
         sti_metric_add(m->produce_batches, count);
         sti_metric_add(m->produce_records, records);
@@ -384,7 +419,7 @@ static void append_succeeded(struct broker_partition *part, struct broker_batch 
     }
 }
 
-/* Find out why storage answered STI_E_POISONED. Corruption is reported as such, even if its event
+/* Find out why storage returned STI_E_POISONED. Corruption is reported as such, even if its event
  * has not arrived yet. The active append keeps `log` open.
  * @return the offline reason or STI_E_DATA_LOSS if the log is corrupted, else STI_E_POISONED */
 static int refusal_reason(struct broker_partition *part, struct sti_err *err)
@@ -415,12 +450,12 @@ static int refusal_reason(struct broker_partition *part, struct sti_err *err)
 static void append_failed(struct broker_partition *part, struct broker_batch *batches, int status,
                           const struct sti_err *err)
 {
-    struct sti_err damage;
+    struct sti_err corruption;
 
     if (status == STI_E_POISONED) {
-        status = refusal_reason(part, &damage);
+        status = refusal_reason(part, &corruption);
         if (status != STI_E_POISONED) {
-            err = &damage;
+            err = &corruption;
         }
     }
 
@@ -443,7 +478,11 @@ static bool append_end(struct broker_partition *part)
     STI_ASSERT(part->append.active);
     bool wake = part->append.wake_pending;
     broker_activity_progress(part);
-    part->append.active = part->append.is_inline = part->append.wake_pending = false;
+    part->append.active = false;
+    part->append.is_inline = false;
+    part->append.wake_pending = false;
+
+    /* Tasks that pause appends go first, so that a busy producer cannot starve them. */
     broker_pauses_post(part);
     broker_append_post(part);
     pthread_mutex_unlock(&part->mu);
@@ -488,8 +527,8 @@ static void inline_done(struct broker_partition *part, uint64_t took_us)
     bool slow = took_us > BROKER_INLINE_SLOW_US;
     bool waited = slow && part->appending.waits >= 0 && thread_waits() != part->appending.waits;
     if (slow) { /* after a pause, the first appends are counted too */
-        counts_waits_until_us =
-            part->append.started_us + took_us + (uint64_t)BROKER_INLINE_PAUSE_US * (waited ? 2 : 1);
+        uint64_t pause_us = (uint64_t)BROKER_INLINE_PAUSE_US * (waited ? 2 : 1);
+        counts_waits_until_us = part->append.started_us + took_us + pause_us;
     }
 
     sti_metric_add(part->broker->metrics.appends_inline, 1);
@@ -501,11 +540,12 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
 {
     struct broker_partition *part = STI_CONTAINER_OF(op, struct broker_partition, appending.op);
     struct broker_metrics *m = &part->broker->metrics;
-    struct broker_batch *batches = part->appending.batches,
-                        *duplicates = part->appending.duplicates;
+    struct broker_batch *batches = part->appending.batches;
+    struct broker_batch *duplicates = part->appending.duplicates;
     uint64_t took_us = sti_now_us(part->broker->host) - part->append.started_us;
 
-    part->appending.batches = part->appending.duplicates = NULL;
+    part->appending.batches = NULL;
+    part->appending.duplicates = NULL;
     sti_metric_add(m->appends, 1);
 
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
@@ -523,6 +563,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     }
 
     if (status == STI_OK) {
+        /* Queue the duplicates first, so that they are acknowledged with their originals. */
         if (duplicates != NULL) {
             duplicates_wait(part, duplicates);
         }
@@ -537,6 +578,9 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
 
         broker_metrics_failed_and_log(part->broker, BROKER_CALL_PRODUCE, part->topic, part->index,
                                       status, &reason);
+
+        /* The sequences were noted before the write. Undo that, or a retry would be taken for a
+         * duplicate of a batch that is not stored. */
         broker_sequence_failed(part, batches);
         broker_sequence_failed(part, duplicates);
         append_failed(part, batches, status, &reason);
@@ -552,13 +596,15 @@ void broker_append_run(struct sti_task *task)
 
     pthread_mutex_lock(&part->mu);
     bool start = part->appending.deferred;
-    part->append.posted = part->appending.deferred = false;
+    part->append.posted = false;
+    part->appending.deferred = false;
 
     /* A reopen may have begun or failed. The end of a reopen posts this task again. */
-    if (!part->append.active && !broker_appends_are_paused(&part->append_pauses) &&
-        part->state != BROKER_PART_OPENING && part->log != NULL) {
+    bool is_open = part->state != BROKER_PART_OPENING && part->log != NULL;
+    if (is_open && !part->append.active && !broker_appends_are_paused(&part->append_pauses)) {
         part->appending.batches = queue_take(part, &part->appending.count);
-        part->append.active = start = part->appending.batches != NULL;
+        start = part->appending.batches != NULL;
+        part->append.active = start;
     }
     pthread_mutex_unlock(&part->mu);
 
@@ -574,8 +620,10 @@ static void append_defer(struct broker_partition *part)
 
     /* If another thread has moved the watermark, its fetches must not wait for this append. */
     bool wake = part->append.wake_pending;
-    part->append.is_inline = part->append.wake_pending = false;
-    part->appending.deferred = part->append.posted = true;
+    part->append.is_inline = false;
+    part->append.wake_pending = false;
+    part->appending.deferred = true;
+    part->append.posted = true;
     broker_strand_post(part, &part->append.task);
     pthread_mutex_unlock(&part->mu);
 
@@ -598,14 +646,23 @@ void broker_inline_run(struct sti_task *task)
         bytes += batch->entry.len;
     }
 
-    if ((vt->iface.caps & STI_STORAGE_NO_WAIT) == 0 || !broker_disk_may_inline(part->disk, bytes) ||
-        broker_producers_snapshot_is_due(part) || append_assign_offsets(part, &err) != STI_OK) {
+    /* This thread serves other connections too, so it must not wait for the disk. */
+    bool may_block = (vt->iface.caps & STI_STORAGE_NO_WAIT) == 0 ||
+                     !broker_disk_may_inline(part->disk, bytes) ||
+                     broker_producers_snapshot_is_due(part);
+    if (may_block) {
+        append_defer(part);
+        return;
+    }
+
+    /* This fails if the producer state, or the original of a duplicate, must be read first. */
+    if (append_assign_offsets(part, &err) != STI_OK) {
         append_defer(part);
         return;
     }
 
     if (part->appending.batches == NULL) {
-        append_finish(part, false);
+        append_finish(part, /* appended */ false);
         return;
     }
 
@@ -627,8 +684,10 @@ void broker_inline_run(struct sti_task *task)
 static bool can_inline(const struct broker_partition *part, const struct broker_batch *batches)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    return part->append.queue.head == batches && !part->append.posted && !part->append.active &&
-           !broker_appends_are_paused(&part->append_pauses) &&
+    bool is_next =
+        part->append.queue.head == batches && !part->append.posted && !part->append.active;
+
+    return is_next && !broker_appends_are_paused(&part->append_pauses) &&
            !atomic_load_explicit(&part->live.acks_need_sync, memory_order_relaxed);
 }
 
@@ -640,8 +699,11 @@ static bool queue_add(struct broker_partition *part, struct broker_batch *batche
 {
     STI_ASSERT_LOCKED(&part->mu);
 
-    *(part->append.queue.tail != NULL ? &part->append.queue.tail->next : &part->append.queue.head) =
-        batches;
+    if (part->append.queue.tail != NULL) {
+        part->append.queue.tail->next = batches;
+    } else {
+        part->append.queue.head = batches;
+    }
 
     for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         batch->state = BROKER_BATCH_QUEUED;
@@ -659,7 +721,8 @@ static bool queue_add(struct broker_partition *part, struct broker_batch *batche
     bool run_inline = (mode & BROKER_APPEND_INLINE) != 0 && can_inline(part, batches);
     if (run_inline) {
         part->appending.batches = queue_take(part, &part->appending.count);
-        part->append.active = part->append.is_inline = true;
+        part->append.active = true;
+        part->append.is_inline = true;
     } else {
         broker_append_post(part);
     }
@@ -681,6 +744,7 @@ static int check_role_and_isr(const struct broker_partition *part,
 
     int rc = broker_role_check_serving(part, -1, err);
     if (rc != STI_OK) {
+        /* With the hint, the client finds the leader without a metadata request. */
         if (batches->data != NULL && !part->leads) {
             batches->data->leader_hint = part->role->leader;
             batches->data->leader_epoch = part->role->leader_epoch;
@@ -688,6 +752,7 @@ static int check_role_and_isr(const struct broker_partition *part,
         return rc;
     }
 
+    /* As in Kafka, min.insync.replicas binds only producers that wait for all replicas. */
     if (batches->acks == STI_ACKS_QUORUM && part->isr_count_min < min) {
         return sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
                            "%s-%d: %u replicas are in sync, min.insync.replicas is %lld",
@@ -722,6 +787,7 @@ int broker_log_append(struct broker_partition *part, struct broker_batch *batche
     }
     pthread_mutex_unlock(&part->mu);
 
+    /* The strand may be busy with another task. The append then waits behind it. */
     if (run_inline && !host->strand_try_run(host->ctx, &part->strand, &part->append.inline_task)) {
         append_defer(part);
     }
@@ -750,6 +816,7 @@ bool broker_batch_cancel(struct broker_partition *part, struct broker_batch *bat
     bool out = batch->state == BROKER_BATCH_QUEUED || batch->state == BROKER_BATCH_WAITING;
 
     if (batch->state == BROKER_BATCH_APPENDING) {
+        /* Storage uses its memory, so it can complete only after the write. */
         batch->timed_out = true;
     } else if (batch->state == BROKER_BATCH_QUEUED && batch->delayed != NULL) {
         queue_remove(&batch->delayed->queue, batch);

@@ -80,16 +80,16 @@ struct broker_replicated_set {
  * slice_count + 1 slices. */
 void broker_batch_set_payload(struct broker_batch *batch, const struct sti_slice *slices,
                               uint32_t slice_count);
-/* Refuse the batch of a row because of a rule of its topic. The caller still appends it. It then
+/* Refuse a client's batch because of a rule of its topic. The caller still appends it. It then
  * fails with STI_E_INVALID_ARGUMENT, unless it is the retry of a batch that an earlier rule has
  * accepted.
  * @param record  the index of the record at fault, or -1 */
 STI_PRINTF(3, 4)
 void broker_batch_refuse(struct broker_batch *batch, int32_t record, const char *reason, ...);
-/* False for the row of a transport that was built for broker interface 0.20. */
-static inline bool broker_produce_has_conditions(const struct sti_produce_row *row)
+/* False for a request from a transport that was built for broker interface 0.20. */
+static inline bool broker_produce_has_conditions(const struct sti_produce_row *data)
 {
-    return row->struct_size > offsetof(struct sti_produce_row, refused_record);
+    return data->struct_size > offsetof(struct sti_produce_row, refused_record);
 }
 /* Limit a batch without records to the offsets `from` to `last`. Compaction on the leader creates
  * such batches, and one may span the end of this log or of a segment. */

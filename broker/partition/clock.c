@@ -30,10 +30,12 @@ bool broker_clock_read(struct broker *broker, int64_t *now_ms)
     pthread_mutex_lock(&clock->mu);
     uint64_t now_us = sti_now_us(host);
     *now_ms = sti_now_ms(host);
+
     int64_t passed_ms = (int64_t)((now_us - clock->monotonic_us) / 1000u);
     int64_t wall_passed_ms = *now_ms - clock->wall_ms;
     bool jumped = llabs(wall_passed_ms - passed_ms) > DRIFT_MS + passed_ms / DRIFT_DIVISOR;
 
+    /* After the pause, the new time counts as the right one. */
     if (now_us >= clock->settled_us) {
         clock->behind_ms = 0;
     }
@@ -48,7 +50,9 @@ bool broker_clock_read(struct broker *broker, int64_t *now_ms)
         clock->wall_ms = *now_ms;
     }
 
-    bool was_paused = clock->paused, paused = now_us < clock->settled_us;
+    /* Report under the lock, so that two threads cannot report in the wrong order. */
+    bool was_paused = clock->paused;
+    bool paused = now_us < clock->settled_us;
     clock->paused = paused;
     if (paused != was_paused) {
         host->health(host->ctx, "clock_jumped", paused ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
@@ -76,6 +80,7 @@ int64_t broker_clock_stamp(struct broker *broker)
     struct broker_clock *clock = &broker->partitions->clock;
     int64_t now_ms;
 
+    /* A time that is too early would expire at once when the clock is corrected. */
     if (!broker_clock_read(broker, &now_ms)) {
         pthread_mutex_lock(&clock->mu);
         now_ms += MAX(clock->behind_ms, 0);

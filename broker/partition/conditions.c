@@ -4,14 +4,15 @@
  * rules of the topic may have changed. So a request only notes its condition or refusal in the
  * batch, and the strand applies it when it has found that the batch is new.
  *
- * A conflict is answered when the log before it is acknowledged. Until then a failover can remove
+ * A conflict is reported when the log before it is acknowledged. Until then a failover can remove
  * the winner's records, and a delayed attempt of the loser could still be stored.
  */
 #include "broker/partition/internal.h"
 
 void broker_batch_refuse(struct broker_batch *batch, int32_t record, const char *reason, ...)
 {
-    struct sti_err *err = &batch->data->err; /* it keeps the reason until the row has its result */
+    /* The request keeps the reason until the batch has its result. */
+    struct sti_err *err = &batch->data->err;
     va_list args;
 
     sti_err_clear(err);
@@ -33,8 +34,9 @@ void broker_batch_refuse(struct broker_batch *batch, int32_t record, const char 
  * which a mirror or a conditional writer needs. */
 static bool is_needless_marker(struct broker_partition *part, const struct broker_batch *batch)
 {
-    return (batch->header.attributes & STI_BATCH_CONTROL) != 0 && !batch->replicated &&
-           atomic_load(&part->live.append_mode) != TOPIC_APPEND_ANY &&
+    bool is_new_marker = (batch->header.attributes & STI_BATCH_CONTROL) != 0 && !batch->replicated;
+
+    return is_new_marker && atomic_load(&part->live.append_mode) != TOPIC_APPEND_ANY &&
            txnindex_open(broker_transaction_index(&part->transactions),
                          batch->header.producer_id) == NULL;
 }
@@ -71,6 +73,7 @@ int broker_conditions_check(struct broker_partition *part, struct broker_batch *
         return STI_OK;
     }
 
+    /* acks.c waits for last_offset, which now names the last record before this batch. */
     batch->entry.last_offset = batch->entry.base_offset - 1;
     batch->entry.base_offset = -1;
     return BROKER_UNWRITTEN;
@@ -78,16 +81,17 @@ int broker_conditions_check(struct broker_partition *part, struct broker_batch *
 
 int broker_conflict_error(const struct broker_batch *batch, struct sti_err *err)
 {
-    struct sti_produce_row *row = batch->data;
-    bool by_header = (row->flags & STI_PRODUCE_CONDITIONAL) == 0;
+    struct sti_produce_row *data = batch->data;
+    bool by_header = (data->flags & STI_PRODUCE_CONDITIONAL) == 0;
     int64_t end = batch->entry.last_offset + 1;
 
-    row->append_time_ms = -1;
-    row->replicas = row->replicas_synced = 0;
+    data->append_time_ms = -1;
+    data->replicas = 0;
+    data->replicas_synced = 0;
 
-    if (broker_produce_has_conditions(row)) {
-        row->log_end = end;
-        row->refused_record = by_header ? 0 : -1;
+    if (broker_produce_has_conditions(data)) {
+        data->log_end = end;
+        data->refused_record = by_header ? 0 : -1;
     }
 
     return sti_err_set(err, by_header ? STI_E_INVALID_ARGUMENT : STI_E_PRECONDITION,

@@ -34,7 +34,7 @@ static bool is_forwardable(const struct sti_append_batch *entry)
            entry->slices[0].owner != NULL;
 }
 
-/* Find the waiting batches that answer a read. A much shorter answer than that of storage would
+/* Find the waiting batches that can serve a read. A much shorter result than that of storage would
  * cost the follower a round trip, so it does not count.
  * @return their number @locks part->mu held */
 static uint32_t find_batches(const struct broker_partition *part, const struct sti_replica_read *op,
@@ -43,7 +43,10 @@ static uint32_t find_batches(const struct broker_partition *part, const struct s
     STI_ASSERT_LOCKED(&part->mu);
     const struct sti_storage_read *read = op->read;
     const struct broker_batch *batch = part->acks.queue.head;
-    uint32_t count = 0, count_max = MIN(read->slice_max / 2, (uint32_t)FORWARD_BATCHES_MAX);
+
+    /* Each batch takes two slices: its patched head, and the received bytes. */
+    uint32_t count_max = MIN(read->slice_max / 2, (uint32_t)FORWARD_BATCHES_MAX);
+    uint32_t count = 0;
     int64_t next = read->offset;
     uint64_t bytes = 0;
 
@@ -52,9 +55,10 @@ static uint32_t find_batches(const struct broker_partition *part, const struct s
         if (batch->duplicate || entry->base_offset != next) {
             continue;
         }
-        if (count == count_max || next >= read->end_offset || !is_forwardable(entry) ||
-            entry->leader_epoch != op->leader_epoch ||
-            (count > 0 && bytes + entry->len > read->max_bytes)) {
+
+        bool is_full = count == count_max || next >= read->end_offset ||
+                       (count > 0 && bytes + entry->len > read->max_bytes);
+        if (is_full || !is_forwardable(entry) || entry->leader_epoch != op->leader_epoch) {
             break;
         }
 
@@ -79,6 +83,8 @@ bool broker_follower_read_buffered(struct broker_partition *part, struct sti_rep
         return false;
     }
 
+    /* After the unlock, a batch can be acknowledged and freed. So copy its head and take a
+     * reference to its bytes now. */
     struct heads *heads = xmalloc(sizeof *heads);
     sti_shared_init(&heads->shared, heads_free);
     for (uint32_t i = 0; i < count; i++) {

@@ -3,7 +3,7 @@
  * When another node fails or returns, all partitions that it shares with this node change at once.
  * So only one command is in flight, and the changes that arrive meanwhile form the next command.
  *
- * A command returns only one status. The result of each row is derived from the cluster state. If
+ * A command returns only one status. The result of each change follows from the cluster state. If
  * the partition epoch has advanced, this change or another one was applied, and the new role shows
  * which. Otherwise the change was refused, or its outcome is unknown.
  */
@@ -30,11 +30,14 @@ static int change_begin(struct broker_partition *part, const struct sti_isr_chan
     uint32_t isr =
         catalog_isr_bits(role->replicas, role->replica_count, role->leader, op->isr, op->isr_count);
 
-    int rc = op->partition_epoch != role->partition_epoch ? STI_E_STALE_EPOCH
-             : !part->leads                               ? STI_E_NOT_LEADER
-             : isr == 0                                   ? STI_E_INVALID_ARGUMENT
-                                                          : STI_OK;
-    if (rc == STI_OK && op->isr_count < part->isr_count_min) {
+    int rc = STI_OK;
+    if (op->partition_epoch != role->partition_epoch) {
+        rc = STI_E_STALE_EPOCH;
+    } else if (!part->leads) {
+        rc = STI_E_NOT_LEADER;
+    } else if (isr == 0) {
+        rc = STI_E_INVALID_ARGUMENT;
+    } else if (op->isr_count < part->isr_count_min) {
         part->isr_count_min = op->isr_count;
     }
 
@@ -43,7 +46,7 @@ static int change_begin(struct broker_partition *part, const struct sti_isr_chan
     return rc;
 }
 
-/* Return the status of one row of a command that has failed with `status`. */
+/* Return the status of one change of a command that has failed with `status`. */
 static int change_status(const struct catalog_image *image, const struct broker_isr_change *change,
                          int status)
 {
@@ -55,9 +58,11 @@ static int change_status(const struct catalog_image *image, const struct broker_
         return STI_E_STALE_EPOCH;
     }
 
-    /* These two errors belong to another row. */
-    return status == STI_E_STALE_EPOCH || status == STI_E_UNKNOWN_TOPIC ? STI_E_PRECONDITION
-                                                                        : status;
+    /* These two errors belong to another change. */
+    if (status == STI_E_STALE_EPOCH || status == STI_E_UNKNOWN_TOPIC) {
+        return STI_E_PRECONDITION;
+    }
+    return status;
 }
 
 /* Reset isr_count_min after a change was refused. */
@@ -78,13 +83,18 @@ static void changes_done(struct broker *broker, struct list *changes, int status
 
     LIST_FOR_EACH_SAFE (change, changes, struct broker_isr_change, node) {
         struct sti_err reason = *err;
-        int rc = status == STI_OK || single ? status : change_status(image, change, status);
+        int rc = status;
+        if (status != STI_OK && !single) {
+            rc = change_status(image, change, status);
+        }
         list_remove(&change->node);
 
         if (rc != status) {
             sti_err_set(&reason, rc, "the in-sync replicas were not changed: %s",
                         sti_status_text(rc));
         }
+
+        /* Only these are certain refusals. After a timeout, the smaller ISR may still apply. */
         if (rc == STI_E_PRECONDITION || rc == STI_E_INVALID_ARGUMENT) {
             change_refused(change->part, change->op->partition_epoch);
         }
@@ -99,22 +109,23 @@ static void changes_done(struct broker *broker, struct list *changes, int status
 
 static uint8_t *changes_encode(struct list *changes, uint32_t count, size_t *len)
 {
-    struct catalog_isr *rows = xcalloc(count, sizeof *rows), *row = rows;
+    struct catalog_isr *entries = xcalloc(count, sizeof *entries);
+    struct catalog_isr *entry = entries;
 
     LIST_FOR_EACH (c, changes, struct broker_isr_change, node) {
-        *row++ = (struct catalog_isr){.id = c->part->topic_id,
-                                      .partition = c->part->index,
-                                      .partition_epoch = c->op->partition_epoch,
-                                      .leader_epoch = c->leader_epoch,
-                                      .nodes = c->op->isr,
-                                      .incarnations = c->op->incarnations,
-                                      .count = c->op->isr_count,
-                                      .lost = c->op->lost,
-                                      .lost_count = c->op->lost_count};
+        *entry++ = (struct catalog_isr){.id = c->part->topic_id,
+                                        .partition = c->part->index,
+                                        .partition_epoch = c->op->partition_epoch,
+                                        .leader_epoch = c->leader_epoch,
+                                        .nodes = c->op->isr,
+                                        .incarnations = c->op->incarnations,
+                                        .count = c->op->isr_count,
+                                        .lost = c->op->lost,
+                                        .lost_count = c->op->lost_count};
     }
 
-    uint8_t *command = catalog_encode_isr(rows, count, len);
-    free(rows);
+    uint8_t *command = catalog_encode_isr(entries, count, len);
+    free(entries);
     return command;
 }
 
@@ -135,6 +146,7 @@ int broker_isr_change(void *ctx, struct sti_isr_change *op)
     change->op = op;
     change->part = part;
     broker_partition_ref(part);
-    (void)broker_proposals_add(&part->broker->partitions->isr, &change->node, false);
+
+    (void)broker_proposals_add(&part->broker->partitions->isr, &change->node, /* urgent */ false);
     return STI_OK;
 }

@@ -38,10 +38,11 @@ void broker_partition_unref(struct broker_partition *part)
 
 static int not_leader(const char *topic, int32_t partition, int32_t leader, struct sti_err *err)
 {
-    return leader < 0
-               ? sti_err_set(err, STI_E_NOT_LEADER, "%s-%d has no leader now", topic, partition)
-               : sti_err_set(err, STI_E_NOT_LEADER, "%s-%d: node %d leads it, not this one", topic,
-                             partition, leader);
+    if (leader < 0) {
+        return sti_err_set(err, STI_E_NOT_LEADER, "%s-%d has no leader now", topic, partition);
+    }
+    return sti_err_set(err, STI_E_NOT_LEADER, "%s-%d: node %d leads it, not this one", topic,
+                       partition, leader);
 }
 
 int broker_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
@@ -50,7 +51,8 @@ int broker_not_leader_error(struct broker *broker, const char *topic, int32_t pa
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *catalog = catalog_find(image, topic);
 
-    *leader = *epoch = -1;
+    *leader = -1;
+    *epoch = -1;
     if (catalog != NULL && partition < catalog->partition_count) {
         *leader = catalog->partitions[partition].leader;
         *epoch = catalog->partitions[partition].leader_epoch;
@@ -76,6 +78,8 @@ int broker_role_check_leader(const struct broker_partition *part, int32_t known_
         return STI_OK;
     }
 
+    /* Either the client or this node has old metadata. The code tells the client which
+     * (KIP-320). */
     return sti_err_set(err, known_epoch < epoch ? STI_E_STALE_EPOCH : STI_E_UNKNOWN_EPOCH,
                        "%s-%d: the request has leader epoch %d, the current one is %d", part->topic,
                        part->index, known_epoch, epoch);
@@ -105,28 +109,37 @@ int broker_role_check_serving(const struct broker_partition *part, int32_t known
     const struct broker *broker = part->broker;
 
     int rc = broker_role_check_leader(part, known_epoch, err);
-    if (rc != STI_OK || !broker->clustered || part->role->replica_count == 1) {
+    if (rc != STI_OK) {
         return rc;
     }
 
+    /* The remaining checks matter only if another replica could take over. */
+    if (!broker->clustered || part->role->replica_count == 1) {
+        return STI_OK;
+    }
     if (part->records_lost) {
-        rc = broker_records_lost_error(part, err);
-    } else if (atomic_load_explicit(&broker->stalled, memory_order_relaxed) ||
-               broker_is_given_up(part)) {
+        return broker_records_lost_error(part, err);
+    }
+
+    if (atomic_load_explicit(&broker->stalled, memory_order_relaxed) || broker_is_given_up(part)) {
         /* The role may be outdated, because a new one waits for the end of the active append. */
-        rc = sti_err_set(
+        return sti_err_set(
             err, STI_E_UNAVAILABLE,
             "%s-%d: the disk of this node does not respond, and another node takes over",
             part->topic, part->index);
-    } else if (broker_is_cut_off(broker, sti_now_us(broker->host)) &&
-               !is_sole_possible_leader(part)) {
-        rc = sti_err_set(err, STI_E_UNAVAILABLE,
-                         "%s-%d: this node has lost contact to the cluster, and another one may be "
-                         "the leader now",
-                         part->topic, part->index);
     }
 
-    return rc;
+    /* A leader that was replaced without knowing it would accept records that are truncated
+     * later. */
+    if (broker_is_cut_off(broker, sti_now_us(broker->host)) && !is_sole_possible_leader(part)) {
+        return sti_err_set(
+            err, STI_E_UNAVAILABLE,
+            "%s-%d: this node has lost contact to the cluster, and another one may be "
+            "the leader now",
+            part->topic, part->index);
+    }
+
+    return STI_OK;
 }
 
 int broker_role_check_follower(const struct broker_partition *part, int32_t epoch,
@@ -172,6 +185,7 @@ static void snapshot_fill(const struct broker_partition *part,
         .unreadable = broker_unreadable_count(&part->health),
         .electable = part->electable,
         .storage = part->storage};
+
     out->compacted = broker_compacted_get(&part->compaction, &out->unchecked);
     STI_ASSERT(role->replica_count <= CATALOG_REPLICATION_MAX);
     memcpy(out->replicas, role->replicas, role->replica_count * sizeof role->replicas[0]);
@@ -213,7 +227,9 @@ struct broker_activity broker_partition_activity(struct broker_partition *part)
         .partition_epoch = part->role->partition_epoch,
         .disk_syncs = part->disk == NULL ? 0 : atomic_load(&part->disk->syncs),
         .synced_end = synced_end};
-    part->progressed = part->follower_read = false;
+
+    part->progressed = false;
+    part->follower_read = false;
     pthread_mutex_unlock(&part->mu);
     return activity;
 }
@@ -237,7 +253,9 @@ void broker_append_post(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
 
-    if (part->append.queue.head != NULL && !part->append.posted && !part->append.active &&
+    /* The end of the active append and the end of a pause both call this again. */
+    bool is_busy = part->append.posted || part->append.active;
+    if (part->append.queue.head != NULL && !is_busy &&
         !broker_appends_are_paused(&part->append_pauses)) {
         part->append.posted = true;
         broker_strand_post(part, &part->append.task);
@@ -251,7 +269,8 @@ struct broker_batch *broker_batches_take(struct broker_batch_queue *queue)
         batch->state = BROKER_BATCH_DONE;
     }
 
-    queue->head = queue->tail = NULL;
+    queue->head = NULL;
+    queue->tail = NULL;
     return first;
 }
 
@@ -261,6 +280,8 @@ void broker_batch_set_payload(struct broker_batch *batch, const struct sti_slice
     struct sti_slice *out = batch->slices + 1; /* slice 0 is reserved for a new header */
     uint64_t skip = STI_BATCH_PATCH_LEN;
     uint32_t count = 0;
+
+    /* Leave out the offset, length and epoch: storage takes them from entry.head. */
     for (uint32_t i = 0; i < slice_count; i++) {
         if (slices[i].len <= skip) {
             skip -= slices[i].len;
@@ -312,6 +333,8 @@ void broker_batches_fail(struct broker_partition *part, struct broker_batch *bat
 void broker_watermarks_schedule(struct broker *broker)
 {
     struct broker_watermarks *all = &broker->partitions->checkpoint;
+
+    /* Every move of a watermark comes here. The load avoids a write to a shared cache line. */
     if (!atomic_load_explicit(&all->scheduled, memory_order_relaxed) &&
         !atomic_exchange(&all->scheduled, true)) {
         broker_periodic_task_schedule(

@@ -460,7 +460,7 @@ static inline struct broker_disk *broker_partition_disk(const struct broker_part
     return part->disk;
 }
 
-/* See `owner` in struct broker_topic. */
+/* See `client_key` in struct broker_topic. */
 static inline uint64_t broker_partition_client_key(const struct broker_partition *part)
 {
     return strand_client_key(&part->strand);

@@ -2,7 +2,7 @@
  *
  * The thread that moves a high watermark also replicates other topics, so it checks only
  * BROKER_FETCH_CHECKS_MAX readers. If there are more, they move to the list `unchecked`, and come
- * back in turns of that size.
+ * back in groups of that size.
  *
  * A follower serves the consumers of its rack (decisions/replication.md#follower-reads). It never
  * judges a position: whatever it cannot serve gets NOT_LEADER, and the leader then reports a wrong
@@ -23,22 +23,36 @@ static bool allows_follower_reads(const struct broker_partition *part, uint64_t 
     STI_ASSERT_LOCKED(&part->mu);
     const struct sti_replication *replication = broker_replication(part->broker);
 
-    return STI_IFACE_HAS(replication, can_redirect) && STI_IFACE_HAS(replication, serve_until) &&
-           part->repl != NULL && part->state == BROKER_PART_ONLINE && !part->records_lost &&
-           !part->disk_down && atomic_load(&part->offsets.high_known) &&
-           !broker_start_is_unknown(part) && !sti_topic_is_internal(part->topic) &&
+    bool is_supported =
+        STI_IFACE_HAS(replication, can_redirect) && STI_IFACE_HAS(replication, serve_until);
+    if (!is_supported || part->repl == NULL) {
+        return false;
+    }
+
+    bool is_healthy = part->state == BROKER_PART_ONLINE && !part->records_lost && !part->disk_down;
+    if (!is_healthy) {
+        return false;
+    }
+
+    bool offsets_known = atomic_load(&part->offsets.high_known) && !broker_start_is_unknown(part);
+    return offsets_known && !sti_topic_is_internal(part->topic) &&
            !broker_is_cut_off(part->broker, now_us);
 }
 
 /* True if this replica is in the ISR. A hung append delays the next role, so that one counts. */
 static bool is_in_sync(const struct broker_partition *part)
 {
-    const struct broker_role *role = part->next_role != NULL ? part->next_role : part->role;
-    bool found = false;
-    for (uint32_t i = 0; i < role->isr_count; i++) {
-        found = found || role->isr[i] == part->broker->host->node->node_id;
+    const struct broker_role *role = broker_role_latest(part);
+    if (role->leader_epoch != part->role->leader_epoch) {
+        return false;
     }
-    return found && role->leader_epoch == part->role->leader_epoch;
+
+    for (uint32_t i = 0; i < role->isr_count; i++) {
+        if (role->isr[i] == part->broker->host->node->node_id) {
+            return true;
+        }
+    }
+    return false;
 }
 
 /* As broker_serves_until, on a follower. */
@@ -60,9 +74,12 @@ uint64_t broker_serves_until(struct broker_partition *part, bool in_rack)
     struct sti_err err;
 
     pthread_mutex_lock(&part->mu);
-    uint64_t until_us = in_rack && !part->leads ? follower_serves_until(part)
-                        : broker_role_check_serving(part, -1, &err) == STI_OK ? BROKER_NEVER
-                                                                              : 0;
+    uint64_t until_us = 0;
+    if (in_rack && !part->leads) {
+        until_us = follower_serves_until(part);
+    } else if (broker_role_check_serving(part, -1, &err) == STI_OK) {
+        until_us = BROKER_NEVER;
+    }
     pthread_mutex_unlock(&part->mu);
     return until_us;
 }
@@ -80,8 +97,10 @@ uint32_t broker_serving_followers(struct broker_partition *part, int64_t offset,
     const struct broker_role *role = part->role;
 
     /* Each replica trims a tiered log by itself, but none does above the remote end. */
+    bool all_have_offset = !broker_has_remote(part) || offset >= broker_remote_committed(part)->end;
     bool allowed = part->leads && allows_follower_reads(part, sti_now_us(part->broker->host)) &&
-                   (!broker_has_remote(part) || offset >= broker_remote_committed(part)->end);
+                   all_have_offset;
+
     for (uint32_t i = 0; allowed && i < role->isr_count; i++) {
         if (role->isr[i] != role->leader &&
             broker_replication(part->broker)->can_redirect(part->repl, role->isr[i], offset)) {
@@ -93,7 +112,7 @@ uint32_t broker_serving_followers(struct broker_partition *part, int64_t offset,
 }
 
 int broker_readable_range(struct broker_partition *part, struct broker_reader *reader,
-                          struct sti_fetch_row *row, struct broker_range *range,
+                          struct sti_fetch_row *data, struct broker_range *range,
                           struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
@@ -102,37 +121,50 @@ int broker_readable_range(struct broker_partition *part, struct broker_reader *r
     range->high_known = atomic_load(&part->offsets.high_known);
     range->stable = part->isolated ? broker_stable_offset(part) : range->high_watermark;
     range->written_end = broker_log_end(part);
-    range->empty_end =
-        range->drops_empty && part->log != NULL ? broker_compacted_empty_end(part) : 0;
+    range->empty_end = 0;
+    if (range->drops_empty && part->log != NULL) {
+        range->empty_end = broker_compacted_empty_end(part);
+    }
     range->version = broker_transactions_version(part);
+
+    /* change_of compares with these later, so nothing is missed before the reader is linked. */
     reader->committed = range->committed && part->isolated;
     reader->end = readable_end(part, reader);
     reader->counted = part->readers.readable_bytes;
     reader->changes = part->readers.changes;
     reader->loads = part->readers.loads;
-    row->current_leader_epoch = part->role->leader_epoch;
+    data->current_leader_epoch = part->role->leader_epoch;
 
-    bool may_follow = range->in_rack && !part->leads &&
-                      (row->leader_epoch < 0 || row->leader_epoch == part->role->leader_epoch);
-    range->until_us = may_follow ? follower_serves_until(part) : 0;
+    /* Only the leader reports a wrong epoch, so a follower does not serve such a fetch. */
+    bool epoch_fits = data->leader_epoch < 0 || data->leader_epoch == part->role->leader_epoch;
+    bool may_follow = range->in_rack && !part->leads && epoch_fits;
+    range->until_us = 0;
+    if (may_follow) {
+        range->until_us = follower_serves_until(part);
+    }
     reader->follows = range->until_us != 0;
 
-    int rc = reader->follows ? STI_OK : broker_role_check_serving(part, row->leader_epoch, err);
+    int rc = STI_OK;
+    if (!reader->follows) {
+        rc = broker_role_check_serving(part, data->leader_epoch, err);
+    }
     reader->opening = rc == STI_OK && part->state == BROKER_PART_OPENING;
 
     if (rc == STI_E_NOT_LEADER) {
-        row->leader_hint = part->role->leader;
+        data->leader_hint = part->role->leader;
     }
 
+    /* After a reassignment, the error of the role is the better one: it names the new leader. */
     if (broker_is_closing(part) && (rc == STI_OK || !broker_is_reassigned(&part->close))) {
         rc = broker_partition_closed_error(part, err);
     } else if (rc == STI_OK && (!broker_can_read(part) || reader->opening)) {
         broker_partition_offline_reason(part, err);
         rc = err->code;
     } else if (rc == STI_OK) {
-        range->needs_epochs = row->last_epoch >= 0 && !broker_epochs_known(part, row->last_epoch);
+        /* Loading the epochs reads the disk, so the caller does that without the lock. */
+        range->needs_epochs = data->last_epoch >= 0 && !broker_epochs_known(part, data->last_epoch);
         range->diverges = !range->needs_epochs &&
-                          broker_epochs_diverge(part, row->offset, row->last_epoch,
+                          broker_epochs_diverge(part, data->offset, data->last_epoch,
                                                 &range->diverging_offset, &range->diverging_epoch);
     }
     pthread_mutex_unlock(&part->mu);
@@ -151,6 +183,7 @@ bool broker_readers_advance(struct broker_partition *part, int64_t high)
         part->readers.mark_bytes = part->counts.bytes;
     }
 
+    /* The watermark may have reached the new mark too, as it does without followers. */
     if (high >= part->readers.mark) {
         part->readers.readable_bytes = part->readers.mark_bytes;
     }
@@ -174,6 +207,7 @@ static enum broker_reader_change change_of(const struct broker_partition *part,
         return BROKER_CHANGED_STATE;
     }
 
+    /* New records do not help a reader that waits for old ones from the object store. */
     if (reader->loading) {
         return reader->loads != part->readers.loads ? BROKER_CHANGED_STATE : BROKER_CHANGED_NONE;
     }
@@ -187,7 +221,7 @@ static enum broker_reader_change change_of(const struct broker_partition *part,
     }
 
     if (reader->committed && reader->end < reader->data->high_watermark) {
-        /* records that were held back are readable; their bytes are not known */
+        /* A transaction has ended. The size of the records that waited for it is not known. */
         return BROKER_CHANGED_STATE;
     }
 
@@ -202,24 +236,26 @@ static struct sti_task *notify(struct broker_partition *part, struct broker_read
 {
     int64_t grown;
     enum broker_reader_change change = change_of(part, reader, &grown);
-    return change == BROKER_CHANGED_NONE ? NULL
-                                         : part->broker->partitions->callbacks->reader_changed(
-                                               reader, change, grown, may_inline);
+    if (change == BROKER_CHANGED_NONE) {
+        return NULL;
+    }
+
+    return part->broker->partitions->callbacks->reader_changed(reader, change, grown, may_inline);
 }
 
 void broker_reader_link(struct broker_partition *part, struct broker_reader *reader,
-                        const struct sti_fetch_row *row, uint64_t owner, bool check)
+                        const struct sti_fetch_row *data, uint64_t client_key, bool check)
 {
-    int64_t end = row == NULL || row->high_watermark < 0 ? -1 : reader->end;
+    int64_t end = data == NULL || data->high_watermark < 0 ? -1 : reader->end;
 
     pthread_mutex_lock(&part->mu);
-    reader->data = row;
-    reader->client_key = owner;
-    reader->seen = row == NULL ? end : MAX(row->offset, end); /* all below the end was read */
+    reader->data = data;
+    reader->client_key = client_key;
+    reader->seen = data == NULL ? end : MAX(data->offset, end); /* all below the end was read */
     list_push_front(&part->readers.waiters, &reader->node);
 
     if (check) {
-        (void)notify(part, reader, false);
+        (void)notify(part, reader, /* may_inline */ false);
     }
     pthread_mutex_unlock(&part->mu);
 }
@@ -237,15 +273,17 @@ enum broker_reader_change broker_reader_poll(struct broker_partition *part,
     *grown = 0;
 
     pthread_mutex_lock(&part->mu);
-    enum broker_reader_change change =
-        list_is_linked(&reader->node) ? change_of(part, reader, grown) : BROKER_CHANGED_NONE;
+    enum broker_reader_change change = BROKER_CHANGED_NONE;
+    if (list_is_linked(&reader->node)) {
+        change = change_of(part, reader, grown);
+    }
     pthread_mutex_unlock(&part->mu);
     return change;
 }
 
-static void check_turn_run(struct sti_task *task);
+static void check_run(struct sti_task *task);
 
-/* Ask for a turn for the unchecked readers, if there are any. The client of the first one pays.
+/* Queue a task for the unchecked readers, if there are any. The client of the first one pays.
  * @locks part->mu held */
 static void check_later(struct broker_partition *part)
 {
@@ -255,32 +293,33 @@ static void check_later(struct broker_partition *part)
         part->readers.checking = true;
         broker_partition_ref(part);
         broker_fetch_task_enter(part->broker, &part->broker->fair_queues.cpu,
-                                &part->readers.fair_task, reader->client_key, check_turn_run);
+                                &part->readers.fair_task, reader->client_key, check_run);
     }
 }
 
-static void check_turn_run(struct sti_task *task)
+static void check_run(struct sti_task *task)
 {
     struct broker_partition *part =
         STI_CONTAINER_OF(task, struct broker_partition, readers.fair_task.task);
     struct broker *broker = part->broker;
 
     pthread_mutex_lock(&part->mu);
-    uint64_t owner = part->readers.fair_task.client_key;
+    uint64_t client_key = part->readers.fair_task.client_key;
 
     for (int i = 0; i < BROKER_FETCH_CHECKS_MAX && !list_is_empty(&part->readers.unchecked); i++) {
         struct broker_reader *reader =
             STI_CONTAINER_OF(list_pop_front(&part->readers.unchecked), struct broker_reader, node);
         list_push_back(&part->readers.waiters, &reader->node);
-        (void)notify(part, reader, false);
+        (void)notify(part, reader, /* may_inline */ false);
     }
 
+    /* Queue again for the rest, so that other clients get the CPU in between. */
     part->readers.checking = false;
     check_later(part);
     pthread_mutex_unlock(&part->mu);
 
     broker_partition_unref(part);
-    broker_fetch_task_leave(broker, &broker->fair_queues.cpu, owner);
+    broker_fetch_task_leave(broker, &broker->fair_queues.cpu, client_key);
 }
 
 void broker_wake_fetches(struct broker_partition *part, enum broker_wake reason)
@@ -290,6 +329,8 @@ void broker_wake_fetches(struct broker_partition *part, enum broker_wake reason)
 
     /* A claimed fetch stays in the list until its owner unlinks it. */
     pthread_mutex_lock(&part->mu);
+
+    /* A change of state concerns every reader at once, so the limit does not apply. */
     if (reason == BROKER_WAKE_ALL) {
         list_move_all(&part->readers.waiters, &part->readers.unchecked);
         part->readers.changes++;
@@ -303,12 +344,15 @@ void broker_wake_fetches(struct broker_partition *part, enum broker_wake reason)
             break;
         }
 
-        struct sti_task *task =
-            notify(part, reader, reason == BROKER_WAKE_INLINE && inline_fetch == NULL);
-        inline_fetch = task != NULL ? task : inline_fetch;
+        bool may_inline = reason == BROKER_WAKE_INLINE && inline_fetch == NULL;
+        struct sti_task *task = notify(part, reader, may_inline);
+        if (task != NULL) {
+            inline_fetch = task;
+        }
     }
     pthread_mutex_unlock(&part->mu);
 
+    /* The fetch takes part->mu itself. */
     if (inline_fetch != NULL) {
         inline_fetch->run(inline_fetch);
     }

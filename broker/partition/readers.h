@@ -22,7 +22,7 @@ enum broker_reader_change {
     BROKER_CHANGED_STATE
 };
 
-/* What one row of a fetch has seen of its partition. While it is linked, part->mu protects it. */
+/* What a fetch has seen of one partition. While it is linked, part->mu protects it. */
 struct broker_reader {
     struct list_node node;
     const struct sti_fetch_row *data; /* the result of the last read; NULL: each wake is a change */
@@ -58,30 +58,30 @@ struct broker_readers {
     struct list waiters;   /* each linked broker_reader */
     struct list unchecked; /* more of them, which `fair_task` will check for new records */
     struct fair_task fair_task;
-    bool checking;           /* `fair_task` is in use, and holds a reference */
-    uint16_t loads;          /* counts the ends of loads from the object store */
-    uint32_t changes;        /* counts BROKER_WAKE_ALL, for rows that were not linked then */
-    uint64_t readable_bytes; /* the part of counts.bytes below the high watermark */
-    int64_t mark;            /* an earlier log end offset */
-    uint64_t mark_bytes;     /* the part of counts.bytes below `mark` */
+    bool checking;                    /* `fair_task` is in use, and holds a reference */
+    uint16_t loads;                   /* counts the ends of loads from the object store */
+    uint32_t changes;                 /* counts BROKER_WAKE_ALL, for readers that were not linked */
+    uint64_t readable_bytes;          /* the part of counts.bytes below the high watermark */
+    int64_t mark;                     /* an earlier log end offset */
+    uint64_t mark_bytes;              /* the part of counts.bytes below `mark` */
     _Atomic uint64_t served_until_us; /* on a follower: the last result of broker_serves_until */
 };
 
-/* A turn ends after its fetch has responded, so the broker's stop must wait for it. */
-static inline void broker_fetch_task_enter(struct broker *broker, struct fair_queue *turns,
-                                           struct fair_task *turn, uint64_t owner,
+/* A fair task ends after its fetch has responded, so the broker's stop must wait for it. */
+static inline void broker_fetch_task_enter(struct broker *broker, struct fair_queue *queue,
+                                           struct fair_task *task, uint64_t client_key,
                                            void (*run)(struct sti_task *))
 {
-    turn->task.run = run;
-    turn->client_key = owner;
+    task->task.run = run;
+    task->client_key = client_key;
     sti_work_begin(broker->pending);
-    fair_queue_enter(turns, turn);
+    fair_queue_enter(queue, task);
 }
 
-static inline void broker_fetch_task_leave(struct broker *broker, struct fair_queue *turns,
-                                           uint64_t owner)
+static inline void broker_fetch_task_leave(struct broker *broker, struct fair_queue *queue,
+                                           uint64_t client_key)
 {
-    fair_queue_leave(turns, owner);
+    fair_queue_leave(queue, client_key);
     sti_work_end(broker->pending);
 }
 
@@ -90,12 +90,12 @@ bool broker_follower_has_consumers(const struct broker_partition *part, uint64_t
 
 /* ---- these take part->mu --------------------------------------------------------------------- */
 
-/* Find what an unlinked reader may read, and set the current epoch and the leader hint of its row.
+/* Find what an unlinked reader may read, and set the current epoch and the leader hint in `data`.
  * If reader->opening is set afterwards, the result and the offsets mean nothing.
  * @return STI_OK, an error of broker_role_check_serving or broker_partition_closed_error, or the
  *         offline reason */
 int broker_readable_range(struct broker_partition *part, struct broker_reader *reader,
-                          struct sti_fetch_row *row, struct broker_range *range,
+                          struct sti_fetch_row *data, struct broker_range *range,
                           struct sti_err *err);
 /* Return the time (monotonic) at which the caller must check again whether this replica serves a
  * consumer: 0 if it does not serve now, and BROKER_NEVER on a leader that does.
@@ -106,7 +106,7 @@ uint64_t broker_serves_until(struct broker_partition *part, bool in_rack);
 uint32_t broker_serving_followers(struct broker_partition *part, int64_t offset, int32_t *nodes);
 /* Let a reader wait at its partition. With `check`, it gets the changes since its read at once. */
 void broker_reader_link(struct broker_partition *part, struct broker_reader *reader,
-                        const struct sti_fetch_row *row, uint64_t owner, bool check);
+                        const struct sti_fetch_row *data, uint64_t client_key, bool check);
 /* End that wait, if the reader is linked. */
 void broker_reader_unlink(struct broker_partition *part, struct broker_reader *reader);
 /* Return the changes of a reader; none if it is not linked.

@@ -47,8 +47,33 @@ static bool divergence_is_certain(const struct broker_partition *part,
                                   const struct sti_replica_read *op)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    bool damaged = part->corrupt || broker_is_corrupt(part);
-    return part->next_role == NULL && (!damaged || op->diverging_epoch == op->last_epoch);
+    bool corrupt = part->corrupt || broker_is_corrupt(part);
+    return part->next_role == NULL && (!corrupt || op->diverging_epoch == op->last_epoch);
+}
+
+/* True if the log of a follower differs from this one. `op` then has the divergence point.
+ * @locks part->mu held */
+static bool follower_diverges(const struct broker_partition *part, struct sti_replica_read *op)
+{
+    /* An empty log has no epoch. After a loss of records it can begin above this log's end. */
+    if (op->last_epoch < 0) {
+        op->diverging_offset = broker_log_end(part);
+        return op->read->offset > op->diverging_offset;
+    }
+
+    bool diverges = broker_epochs_diverge(part, op->read->offset, op->last_epoch,
+                                          &op->diverging_offset, &op->diverging_epoch);
+
+    if (broker_has_remote(part) && op->read->offset == broker_log_start(part)) {
+        /* A log with other records before this offset would not continue the remote log. */
+        const struct catalog_remote *remote = broker_remote_committed(part);
+        op->diverging_offset = broker_epochs_end(part, op->last_epoch, &op->diverging_epoch);
+        diverges = remote->end == op->read->offset && remote->last_epoch != op->last_epoch;
+    }
+
+    /* The logs also diverge if this log lacks the follower's last epoch. Only the follower knows
+     * where that epoch starts. */
+    return diverges || (op->diverging_offset >= 0 && op->diverging_epoch != op->last_epoch);
 }
 
 /* Check the role, and fill in the offsets and the divergence point of a follower's read.
@@ -61,6 +86,8 @@ static int read_prepare(struct broker_partition *part, struct sti_replica_read *
 
     pthread_mutex_lock(&part->mu);
     int rc = broker_role_check_leader(part, op->leader_epoch, &err);
+
+    /* Even a refused read shows hung_disk.c that followers reach this node. */
     part->follower_read = true;
 
     if (atomic_load(&part->broker->partitions->checks_without_read) != 0) {
@@ -71,37 +98,26 @@ static int read_prepare(struct broker_partition *part, struct sti_replica_read *
 
     /* After a deletion, the start of a remote log is the higher one until the next trim. */
     op->log_start = MAX(broker_local_start(part), broker_log_start(part));
-    op->diverging_offset = op->diverging_epoch = -1;
+    op->diverging_offset = -1;
+    op->diverging_epoch = -1;
 
     /* A follower must not start a new log without a remote snapshot. */
     bool waits = broker_start_is_unknown(part) && op->read->offset < op->log_start;
-    if (rc == STI_OK && (part->records_lost || waits || broker_is_given_up(part))) {
-        rc = STI_E_UNAVAILABLE;
-    } else if (rc == STI_OK && op->last_epoch >= 0 && !broker_epochs_known(part, op->last_epoch)) {
-        rc = STI_E_WOULD_BLOCK;
-    } else if (rc == STI_OK && op->last_epoch < 0) {
-        /* An empty log has no epoch. After a loss of records it can begin above this log's end. */
-        op->diverging_offset = broker_log_end(part);
-        diverges = op->read->offset > op->diverging_offset;
-    } else if (rc == STI_OK) {
-        /* The logs also diverge if this log lacks the follower's last epoch. Only the follower
-         * knows where that epoch starts. */
-        diverges = broker_epochs_diverge(part, op->read->offset, op->last_epoch,
-                                         &op->diverging_offset, &op->diverging_epoch);
-
-        if (broker_has_remote(part) && op->read->offset == broker_log_start(part)) {
-            /* A log with other records before this offset would not continue the remote log. */
-            const struct catalog_remote *row = broker_remote_committed(part);
-            op->diverging_offset = broker_epochs_end(part, op->last_epoch, &op->diverging_epoch);
-            diverges = row->end == op->read->offset && row->last_epoch != op->last_epoch;
+    if (rc == STI_OK) {
+        if (part->records_lost || waits || broker_is_given_up(part)) {
+            rc = STI_E_UNAVAILABLE;
+        } else if (op->last_epoch >= 0 && !broker_epochs_known(part, op->last_epoch)) {
+            rc = STI_E_WOULD_BLOCK;
+        } else {
+            diverges = follower_diverges(part, op);
         }
-        diverges = diverges || (op->diverging_offset >= 0 && op->diverging_epoch != op->last_epoch);
     }
 
     if (!diverges && broker_start_is_unknown(part)) {
         op->log_start = 0; /* a follower would take the local start for a deletion */
     }
 
+    /* A truncation cannot be undone, so in doubt the follower must try again later. */
     if (diverges && !divergence_is_certain(part, op)) {
         diverges = false;
         rc = STI_E_UNAVAILABLE;
@@ -109,7 +125,8 @@ static int read_prepare(struct broker_partition *part, struct sti_replica_read *
     pthread_mutex_unlock(&part->mu);
 
     if (!diverges) {
-        op->diverging_offset = op->diverging_epoch = -1;
+        op->diverging_offset = -1;
+        op->diverging_epoch = -1;
     }
     return rc;
 }
@@ -125,12 +142,14 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
     }
 
     int rc = read_prepare(part, op);
-    if (rc == STI_E_WOULD_BLOCK && (op->read->flags & STI_READ_NO_WAIT) == 0 &&
-        (rc = broker_epochs_load(part, log, &err)) == STI_OK) {
-        rc = read_prepare(part, op);
+    if (rc == STI_E_WOULD_BLOCK && (op->read->flags & STI_READ_NO_WAIT) == 0) {
+        rc = broker_epochs_load(part, log, &err);
+        if (rc == STI_OK) {
+            rc = read_prepare(part, op);
+        }
     }
 
-    op->state = log;
+    op->state = log; /* read_done drops the reference */
     if (op->read->end_offset <= 0) {
         op->read->end_offset = INT64_MAX;
     }
@@ -140,16 +159,24 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
     op->read->slice_count = 0;
     op->read->bytes = 0;
 
-    /* Repairs and comparisons of replicas do not set the flag, and read the log. */
-    if (rc == STI_OK &&
-        (op->diverging_offset >= 0 || (may_wait(op) && broker_follower_read_buffered(part, op)))) {
+    if (rc != STI_OK) {
+        broker_log_put(log);
+        return rc;
+    }
+
+    /* A follower that diverges gets no records: it must truncate first. */
+    if (op->diverging_offset >= 0) {
         read_done(op->read, STI_OK, NULL);
         return STI_OK;
     }
 
-    if (rc == STI_OK) {
-        rc = log->vt->read(log->store, op->read);
+    /* Repairs and comparisons of replicas do not set the flag, and read the log. */
+    if (may_wait(op) && broker_follower_read_buffered(part, op)) {
+        read_done(op->read, STI_OK, NULL);
+        return STI_OK;
     }
+
+    rc = log->vt->read(log->store, op->read);
     if (rc != STI_OK) {
         broker_log_put(log);
     }
@@ -165,10 +192,13 @@ static uint64_t batch_len(struct cursor c)
     uint8_t head[STI_BATCH_HEADER_LEN];
     struct sti_batch_header header;
 
-    return cursor_copy(&c, head, sizeof head) &&
-                   sti_batch_header_decode(head, sizeof head, &header, NULL) == STI_OK
-               ? header.total_len
-               : 0;
+    if (!cursor_copy(&c, head, sizeof head)) {
+        return 0;
+    }
+    if (sti_batch_header_decode(head, sizeof head, &header, NULL) != STI_OK) {
+        return 0;
+    }
+    return header.total_len;
 }
 
 /* Free a set whose batches have ended. The caller still has the set's reference to the
@@ -197,6 +227,7 @@ static void replicated_done(struct broker_batch *batch, int status, const struct
         set->err.code = status; /* storage may leave `err` empty */
     }
 
+    /* The last batch completes the operation for all. */
     if (atomic_fetch_sub(&set->pending, 1) > 1) {
         return;
     }
@@ -220,11 +251,13 @@ static int replicated_init(struct broker_replicated_batch *copy, struct cursor *
     struct sti_slice *slices = *free_slices;
     struct broker_batch *batch = &copy->batch;
     uint64_t len = batch_len(*c);
-    size_t count = cursor_get_slices(c, len, false, slices + 1, SIZE_MAX);
+    size_t count = cursor_get_slices(c, len, /* ref */ false, slices + 1, SIZE_MAX);
     struct sti_err err;
 
     *free_slices += count + 1;
     int rc = sti_batch_check(slices + 1, count, STI_CHECK_CRC, len, &batch->header, &err);
+
+    /* It waits for no acknowledgement: the watermark moves only after this follower reports it. */
     batch->done = replicated_done;
     batch->acks = STI_ACKS_NONE;
     batch->slices = slices;
@@ -239,12 +272,15 @@ static int replicated_init(struct broker_replicated_batch *copy, struct cursor *
  * or more whole batches. */
 static bool count_batches(struct cursor c, uint32_t *count, size_t *slices)
 {
-    uint64_t len;
-
     *count = 0;
     *slices = 0;
 
-    while (c.left > 0 && (len = batch_len(c)) > 0 && len <= c.left) {
+    while (c.left > 0) {
+        uint64_t len = batch_len(c);
+        if (len == 0 || len > c.left) {
+            break;
+        }
+
         *slices += cursor_count_slices(&c, len) + 1; /* slice 0 of a batch is reserved */
         (void)cursor_copy(&c, NULL, len);
         (*count)++;
@@ -264,14 +300,15 @@ int broker_replicated_set_parse(const struct sti_slice *from, uint32_t from_coun
         return STI_E_CORRUPT_BATCH;
     }
 
-    size_t rows_len = count * sizeof(struct broker_replicated_batch);
+    /* The peer chooses this size, so a failure must not end the node. */
+    size_t batches_len = count * sizeof(struct broker_replicated_batch);
     struct broker_replicated_set *set =
-        calloc(1, sizeof *set + rows_len + slice_count * sizeof(struct sti_slice));
+        calloc(1, sizeof *set + batches_len + slice_count * sizeof(struct sti_slice));
     if (set == NULL) {
         return STI_E_NO_MEMORY;
     }
 
-    struct sti_slice *slices = (struct sti_slice *)(void *)((char *)set->batches + rows_len);
+    struct sti_slice *slices = (struct sti_slice *)(void *)((char *)set->batches + batches_len);
     int rc = STI_OK;
     set->count = count;
     for (uint32_t i = 0; i < count && rc == STI_OK; i++) {
@@ -294,8 +331,11 @@ int broker_replicated_set_parse(const struct sti_slice *from, uint32_t from_coun
 static bool log_starts_within(const struct broker_partition *part, const struct broker_batch *first)
 {
     int64_t end = broker_log_end(part);
-    return broker_local_start(part) == end && first->entry.base_offset < end &&
-           end <= first->entry.last_offset && first->header.total_len > STI_BATCH_HEADER_LEN;
+    bool spans_end = first->entry.base_offset < end && end <= first->entry.last_offset;
+
+    /* A batch without records is shortened instead: see broker_gap_shorten. */
+    bool has_records = first->header.total_len > STI_BATCH_HEADER_LEN;
+    return broker_local_start(part) == end && spans_end && has_records;
 }
 
 static int lower_start(struct broker_partition *part, struct broker_replicated_set *set);
@@ -320,18 +360,22 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
     for (uint32_t i = 0; i < set->count; i++) {
         set->batches[i].batch.part = part;
         set->batches[i].batch.replicated_epoch = op->leader_epoch;
-        small =
-            small && set->batches[i].batch.header.record_count > 0; /* an empty one writes a file */
+
+        /* An empty batch causes a write of the cleaner checkpoint, which would block. */
+        if (set->batches[i].batch.header.record_count <= 0) {
+            small = false;
+        }
     }
 
     broker_partition_ref(part);
     if (log_starts_within(part, &set->batches[0].batch)) {
         rc = lower_start(part, set);
     } else {
-        rc = broker_log_append(part, &set->batches[0].batch,
-                               small ? BROKER_APPEND_REPLICATED | BROKER_APPEND_INLINE
-                                     : BROKER_APPEND_REPLICATED,
-                               &err);
+        enum broker_append_mode mode = BROKER_APPEND_REPLICATED;
+        if (small) {
+            mode |= BROKER_APPEND_INLINE;
+        }
+        rc = broker_log_append(part, &set->batches[0].batch, mode, &err);
     }
 
     if (rc != STI_OK) {
@@ -344,7 +388,7 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
 /* ---- truncation and reset -------------------------------------------------------------------- */
 
 /* A change of a follower's log that must not overlap an append. */
-struct held_task {
+struct exclusive_task {
     struct sti_task task;              /* must be first */
     struct broker_partition *part;     /* holds a reference */
     struct sti_replica_truncate *op;   /* for truncate_run */
@@ -355,18 +399,18 @@ struct held_task {
 
 /* Copy a change, and run it on the strand with appends paused.
  * @return STI_OK, STI_E_UNAVAILABLE (the partition is closing) */
-static int held_task_post(const struct held_task *held_task)
+static int exclusive_post(const struct exclusive_task *from)
 {
-    struct held_task *held = xmalloc(sizeof *held);
-    *held = *held_task;
-    broker_partition_ref(held_task->part);
+    struct exclusive_task *exclusive = xmalloc(sizeof *exclusive);
+    *exclusive = *from;
+    broker_partition_ref(from->part);
 
-    if (broker_log_try_pause_appends(held_task->part, &held->task, BROKER_PAUSE_TASK)) {
+    if (broker_log_try_pause_appends(from->part, &exclusive->task, BROKER_PAUSE_TASK)) {
         return STI_OK;
     }
 
-    broker_partition_unref(held_task->part);
-    free(held);
+    broker_partition_unref(from->part);
+    free(exclusive);
     return STI_E_UNAVAILABLE;
 }
 
@@ -396,6 +440,7 @@ static int find_truncation_offset(struct broker_partition *part,
         return rc;
     }
 
+    /* The logs can agree only up to where the epoch ends in the shorter one (KIP-279). */
     pthread_mutex_lock(&part->mu);
     *end = broker_epochs_end(part, op->diverging_epoch, &epoch);
     *end = MIN(*end, op->diverging_offset);
@@ -423,25 +468,31 @@ static bool keeps_nothing(const struct broker_partition *part,
 {
     int64_t start = broker_local_start(part);
     bool loss = part->role->loss_epoch > part->offsets.last_epoch;
-    return (end > 0 && end == op->log_start) || (loss && start > 0 && end <= start) ||
-           (broker_has_remote(part) && end < start);
+    bool at_leader_start = end > 0 && end == op->log_start;
+    bool all_lost = loss && start > 0 && end <= start;
+
+    return at_leader_start || all_lost || (broker_has_remote(part) && end < start);
 }
 
 static void truncate_run(struct sti_task *task)
 {
-    struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
-    struct sti_replica_truncate *op = held->op;
-    struct broker_partition *part = held->part;
+    struct exclusive_task *exclusive = STI_CONTAINER_OF(task, struct exclusive_task, task);
+    struct sti_replica_truncate *op = exclusive->op;
+    struct broker_partition *part = exclusive->part;
     struct sti_err err;
     struct broker_log_change change = {.reason = BROKER_CHANGE_LEADER};
 
-    free(held);
+    free(exclusive);
     int rc = find_truncation_offset(part, op, &change.valid_end, &err);
     if (rc == STI_OK) {
         bool restarts = keeps_nothing(part, op, change.valid_end);
-        change.kind = restarts ? BROKER_RESET : BROKER_TRUNCATE;
-        change.offset =
-            restarts ? broker_remote_restart_offset(part, op->log_start) : change.valid_end;
+        if (restarts) {
+            change.kind = BROKER_RESET;
+            change.offset = broker_remote_restart_offset(part, op->log_start);
+        } else {
+            change.kind = BROKER_TRUNCATE;
+            change.offset = change.valid_end;
+        }
         rc = broker_log_change(part, &change, &err);
     }
 
@@ -452,28 +503,34 @@ static void truncate_run(struct sti_task *task)
 
 static int replica_truncate(void *ctx, struct sti_replica_truncate *op)
 {
-    return held_task_post(&(struct held_task){.task.run = truncate_run, .part = ctx, .op = op});
+    return exclusive_post(
+        &(struct exclusive_task){.task.run = truncate_run, .part = ctx, .op = op});
 }
 
 /* Start an empty log at the leader's log start offset, because the leader has deleted the records
  * that this follower needs next. */
 static void reset_run(struct sti_task *task)
 {
-    struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
-    struct broker_partition *part = held->part;
+    struct exclusive_task *exclusive = STI_CONTAINER_OF(task, struct exclusive_task, task);
+    struct broker_partition *part = exclusive->part;
     struct sti_err err;
 
+    /* The role and the log may have changed while this task waited. */
     pthread_mutex_lock(&part->mu);
-    int64_t start = held->start, end = broker_log_end(part);
-    bool needed = held->generation == part->offsets.generation && !part->leads && start > end &&
-                  !broker_has_remote(part) && broker_can_change(part);
+    int64_t start = exclusive->start;
+    int64_t end = broker_log_end(part);
+    bool current = exclusive->generation == part->offsets.generation && !part->leads;
+    bool needed = current && start > end && !broker_has_remote(part) && broker_can_change(part);
     pthread_mutex_unlock(&part->mu);
 
-    free(held);
+    free(exclusive);
     const struct broker_log_change change = {
         .kind = BROKER_RESET, .reason = BROKER_CHANGE_LEADER, .offset = start, .valid_end = end};
 
-    int rc = needed ? broker_log_change(part, &change, &err) : STI_OK;
+    int rc = STI_OK;
+    if (needed) {
+        rc = broker_log_change(part, &change, &err);
+    }
     if (rc != STI_OK) { /* the leader's next response causes a retry */
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
@@ -490,12 +547,12 @@ static void reset_run(struct sti_task *task)
  * is still empty and ends below the published offsets, so it is restarted at these. */
 static void raise_start_run(struct sti_task *task)
 {
-    struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
-    struct broker_partition *part = held->part;
+    struct exclusive_task *exclusive = STI_CONTAINER_OF(task, struct exclusive_task, task);
+    struct broker_partition *part = exclusive->part;
     int64_t end = broker_log_end(part);
     struct sti_err err;
 
-    free(held);
+    free(exclusive);
     if (part->log != NULL && part->append.next_offset < end) {
         /* If this fails too, the lower offsets are published, as after a restart of the node. */
         const struct broker_log_change change = {
@@ -513,9 +570,9 @@ static void raise_start_run(struct sti_task *task)
  * task and its reference then pass to the set, for raise_start_run. */
 static void lower_start_run(struct sti_task *task)
 {
-    struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
-    struct broker_partition *part = held->part;
-    struct broker_replicated_set *set = held->set;
+    struct exclusive_task *exclusive = STI_CONTAINER_OF(task, struct exclusive_task, task);
+    struct broker_partition *part = exclusive->part;
+    struct broker_replicated_set *set = exclusive->set;
     struct broker_batch *first = &set->batches[0].batch;
     struct sti_replica_append *op = set->op;
     struct sti_err err;
@@ -536,6 +593,7 @@ static void lower_start_run(struct sti_task *task)
         rc = broker_log_change(part, &change, &err);
     }
 
+    /* This only queues the batches. They are written when appends resume. */
     if (rc == STI_OK) {
         rc = broker_log_append(part, first, BROKER_APPEND_REPLICATED, &err);
     }
@@ -550,8 +608,8 @@ static void lower_start_run(struct sti_task *task)
 
 static int lower_start(struct broker_partition *part, struct broker_replicated_set *set)
 {
-    return held_task_post(
-        &(struct held_task){.task.run = lower_start_run, .part = part, .set = set});
+    return exclusive_post(
+        &(struct exclusive_task){.task.run = lower_start_run, .part = part, .set = set});
 }
 
 /* ---- the interface --------------------------------------------------------------------------- */
@@ -562,7 +620,8 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
 
     pthread_mutex_lock(&part->mu);
     bool current = generation == part->offsets.generation && !part->leads;
-    int64_t high = broker_high_watermark(part), start = MIN(offset, high);
+    int64_t high = broker_high_watermark(part);
+    int64_t start = MIN(offset, high);
     bool behind = current && offset > broker_log_end(part);
     bool tiered = broker_has_remote(part); /* each replica then trims by itself */
     bool trims = current && !tiered && start > broker_local_start(part);
@@ -573,10 +632,11 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
     pthread_mutex_unlock(&part->mu);
 
     if (behind && tiered) {
-        part->broker->partitions->callbacks->remote_changed(part, false);
+        /* The new log starts when broker/tiering has fetched the remote snapshot. */
+        part->broker->partitions->callbacks->remote_changed(part, /* attach */ false);
     } else if (behind) {
         /* This fails only if the partition is closing. */
-        (void)held_task_post(&(struct held_task){
+        (void)exclusive_post(&(struct exclusive_task){
             .task.run = reset_run, .part = part, .start = offset, .generation = generation});
     } else if (trims) {
         broker_retention_post(part);
@@ -627,8 +687,10 @@ int broker_fetch_from_leader(struct broker_log *log,
                              struct sti_replica_part *op)
 {
     const struct broker_partition *part = log->part;
-    return part->repl == NULL
-               ? STI_E_UNAVAILABLE
-               : broker_replication(part->broker)
-                     ->fetch_part(part->repl, snapshot->leader, snapshot->leader_epoch, op);
+    if (part->repl == NULL) {
+        return STI_E_UNAVAILABLE;
+    }
+
+    return broker_replication(part->broker)
+        ->fetch_part(part->repl, snapshot->leader, snapshot->leader_epoch, op);
 }

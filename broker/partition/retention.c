@@ -21,6 +21,8 @@
 /* A step of a deletion on request ends when it has reached one of these. */
 enum { STEP_SEGMENTS = 32, STEP_BYTES = 256 << 20 };
 
+enum { LOCAL_AS_TOTAL = -2 }; /* as local.retention.bytes: use retention.bytes */
+
 /* ---- one partition ------------------------------------------------------------------------- */
 
 /* True if the oldest segment must be deleted. *end receives its end offset.
@@ -32,7 +34,8 @@ static bool oldest_is_expired(struct broker_partition *part, struct broker_log *
                               int64_t keep_bytes, int64_t *end)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    int64_t newest_ms, now_ms;
+    int64_t newest_ms;
+    int64_t now_ms;
     uint64_t bytes;
     int rc = log->vt->segment(log->store, 0, end, &bytes, &newest_ms);
     bool is_active = rc != STI_OK; /* the log has only one segment */
@@ -45,13 +48,22 @@ static bool oldest_is_expired(struct broker_partition *part, struct broker_log *
     if (state->bytes == 0) {
         return false;
     }
+
+    /* As in Kafka, a segment goes only if the rest of the log still reaches the limit. */
     if (!is_active && keep_bytes >= 0 && state->bytes - bytes >= (uint64_t)keep_bytes) {
         return true;
     }
 
     /* Storage plugins before 0.4 may return an implausible timestamp. Keep such a segment. */
-    return keep_ms >= 0 && newest_ms >= STI_TIMESTAMP_MS_MIN &&
-           broker_clock_read(part->broker, &now_ms) && now_ms - newest_ms > keep_ms;
+    if (keep_ms < 0 || newest_ms < STI_TIMESTAMP_MS_MIN) {
+        return false;
+    }
+
+    /* A clock that has jumped forward would expire everything. */
+    if (!broker_clock_read(part->broker, &now_ms)) {
+        return false;
+    }
+    return now_ms - newest_ms > keep_ms;
 }
 
 /* Move the log start offset forward to `start`. @thread strand */
@@ -64,16 +76,18 @@ static int move_start(struct broker_partition *part, struct broker_log *log, int
         atomic_store(&part->disk->trim_failed, true); /* retention tries again soon */
     }
 
-    if (rc == STI_OK) {
-        pthread_mutex_lock(&part->mu);
-        broker_activity_progress(part); /* appends may wait behind many trims */
-        pthread_mutex_unlock(&part->mu);
-        atomic_store(&part->offsets.local_start, broker_log_state(log).log_start);
-        broker_replication_notify(part); /* followers of an idle partition need the new start too */
-        broker_wake_fetches(part, BROKER_WAKE_RECORDS); /* and so do watches */
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc;
+    pthread_mutex_lock(&part->mu);
+    broker_activity_progress(part); /* appends may wait behind many trims */
+    pthread_mutex_unlock(&part->mu);
+
+    atomic_store(&part->offsets.local_start, broker_log_state(log).log_start);
+    broker_replication_notify(part); /* followers of an idle partition need the new start too */
+    broker_wake_fetches(part, BROKER_WAKE_RECORDS); /* and so do watches */
+    return STI_OK;
 }
 
 /* Return the next log start offset on the way to `start`, or -1 if it stays. It moves by one
@@ -81,28 +95,40 @@ static int move_start(struct broker_partition *part, struct broker_log *log, int
 static int64_t step_towards(struct broker_partition *part, struct broker_log *log,
                             const struct sti_storage_state *state, int64_t start)
 {
-    int64_t high = broker_high_watermark(part), newest_ms, end;
+    int64_t high = broker_high_watermark(part);
+    int64_t newest_ms;
+    int64_t end;
     uint64_t bytes;
 
     start = MIN(start, high);
     start = MIN(start, state->written_end); /* the log may be restarting below the watermark */
     int rc = log->vt->segment(log->store, 0, &end, &bytes, &newest_ms);
-    return start <= state->log_start ? -1 : rc == STI_OK ? MIN(end, start) : start;
+    if (start <= state->log_start) {
+        return -1;
+    }
+
+    /* The call fails if only the active segment is left. */
+    return rc == STI_OK ? MIN(end, start) : start;
 }
 
 /* Return the end of the last segment of the first corrupted range, or -1 if none is known. */
 static int64_t corruption_end(struct broker_log *log, const struct sti_storage_state *state)
 {
     const struct sti_storage *vt = log->vt;
-    int64_t from, to, end, newest_ms;
+    int64_t from;
+    int64_t to;
+    int64_t end;
+    int64_t newest_ms;
     uint64_t bytes;
 
     if (!STI_IFACE_HAS(vt, damage) || vt->damage(log->store, &from, &to) != STI_OK) {
         return -1;
     }
 
-    return vt->segment(log->store, to - 1, &end, &bytes, &newest_ms) == STI_OK ? end
-                                                                               : state->written_end;
+    if (vt->segment(log->store, to - 1, &end, &bytes, &newest_ms) != STI_OK) {
+        return state->written_end; /* the range ends in the active segment */
+    }
+    return end;
 }
 
 /* Delete the corrupted part of a log, if it ends at or below `limit`. @thread strand */
@@ -110,18 +136,23 @@ static void drop_corruption(struct broker_partition *part, struct broker_log *lo
                             const struct sti_storage_state *state, int64_t limit)
 {
     int64_t end = corruption_end(log, state);
-    if (end > state->log_start && end <= limit && move_start(part, log, end, NULL) == STI_OK) {
-        sti_log(part->broker->host, STI_LOG_WARN, "damage_trimmed",
-                "deleted corrupted segments, whose records the object store has",
-                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("log_start", end));
-
-        pthread_mutex_lock(&part->mu);
-        if (broker_is_corrupt(part)) {
-            broker_corruption_ended(part);
-        }
-        pthread_mutex_unlock(&part->mu);
+    if (end <= state->log_start || end > limit) {
+        return;
     }
+    if (move_start(part, log, end, NULL) != STI_OK) {
+        return;
+    }
+
+    sti_log(part->broker->host, STI_LOG_WARN, "damage_trimmed",
+            "deleted corrupted segments, whose records the object store has",
+            STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+            STI_F_INT("log_start", end));
+
+    pthread_mutex_lock(&part->mu);
+    if (broker_is_corrupt(part)) {
+        broker_corruption_ended(part);
+    }
+    pthread_mutex_unlock(&part->mu);
 }
 
 /* Return the next local start offset of a replica that may delete the records below `limit`, or -1
@@ -131,10 +162,15 @@ static int64_t tiered_start(struct broker_partition *part, struct broker_log *lo
 {
     const struct topic_config *values = &part->config.values;
     int64_t end = step_towards(part, log, state, MIN(broker_log_start(part), limit));
-    int64_t bytes = broker_disk_is_tight(part->disk)      ? 0
-                    : values->local_retention_bytes == -2 ? values->retention_bytes
-                                                          : values->local_retention_bytes;
 
+    int64_t bytes = values->local_retention_bytes;
+    if (broker_disk_is_tight(part->disk)) {
+        bytes = 0; /* keep no closed segment that the object store has */
+    } else if (bytes == LOCAL_AS_TOTAL) {
+        bytes = values->retention_bytes;
+    }
+
+    /* Records below the log start are deleted whatever the local settings say. */
     if (end >= 0) {
         return end;
     }
@@ -159,8 +195,12 @@ static void expire_without_upload(struct broker_partition *part, struct broker_l
     int64_t keep_ms = broker_remote_committed(part)->bytes == 0 ? values->retention_ms : -1;
     pthread_mutex_unlock(&part->mu);
 
-    if (stopped && oldest_is_expired(part, log, state, keep_ms, values->retention_bytes, &end) &&
-        end <= broker_deletable_end(part)) {
+    if (!stopped) {
+        return;
+    }
+
+    bool expired = oldest_is_expired(part, log, state, keep_ms, values->retention_bytes, &end);
+    if (expired && end <= broker_deletable_end(part)) {
         (void)broker_wait_offset_set(part, BROKER_WAIT_DELETE, &end, &err);
     }
 }
@@ -181,14 +221,17 @@ static struct trim_limit trim_limit(struct broker_partition *part)
 
     if (broker_has_remote(part) || (part->leads && broker_is_tiered(part))) {
         limit.by = BY_UPLOAD;
-        limit.offset = snapshot != NULL && snapshot->end <= broker_remote_committed(part)->end
-                           ? snapshot->end
-                           : -1;
+
+        /* The snapshot has the epochs and producers of the records below its end. */
+        if (snapshot != NULL && snapshot->end <= broker_remote_committed(part)->end) {
+            limit.offset = snapshot->end;
+        }
     } else if (!part->leads) {
         limit = (struct trim_limit){BY_LEADER, part->offsets.leader_start};
     }
     pthread_mutex_unlock(&part->mu);
 
+    /* broker_deletable_end takes the lock itself. */
     if (limit.by == BY_TRANSACTIONS && topic_config_deletes(&part->config.values)) {
         limit.offset = broker_deletable_end(part);
     }
@@ -215,8 +258,12 @@ static int64_t next_start(struct broker_partition *part, struct broker_log *log,
         return tiered_start(part, log, state, limit.offset);
     }
 
-    bool expired = limit.offset >= 0 && oldest_is_expired(part, log, state, values->retention_ms,
-                                                          values->retention_bytes, &end);
+    if (limit.offset < 0) {
+        return -1;
+    }
+
+    bool expired =
+        oldest_is_expired(part, log, state, values->retention_ms, values->retention_bytes, &end);
     return expired && end <= limit.offset ? end : -1;
 }
 
@@ -260,9 +307,14 @@ static void roll_if_idle(struct broker_partition *part, struct broker_log *log)
     struct sti_err err;
     const struct topic_config *values = &part->config.values;
 
+    /* Only closed segments can be compacted, or deleted by size. */
     bool rolls =
         topic_config_compacts(values) || (values->tiered != 0 && broker_disk_is_tight(part->disk));
-    if (rolls && STI_IFACE_HAS(vt, roll) && vt->roll(log->store, &err) != STI_OK) {
+    if (!rolls || !STI_IFACE_HAS(vt, roll)) {
+        return;
+    }
+
+    if (vt->roll(log->store, &err) != STI_OK) {
         sti_log(part->broker->host, STI_LOG_ERROR, "retention_failed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     }
@@ -292,17 +344,20 @@ static void retention_run(struct sti_task *task)
     if (log != NULL) {
         broker_epochs_save(part, log);
         broker_remote_snapshot_save(part);
-    }
 
-    struct sti_storage_settings settings;
-    if (log != NULL && broker_storage_settings(part, &settings)) {
-        (void)log->vt->configure(log->store, &settings, NULL);
-    }
-    if (log != NULL && !appending) {
-        roll_if_idle(part, log);
-    }
-    if (log != NULL && drop_oldest(part, log)) {
-        broker_retention_post(part);
+        /* The segment settings of a tiered log depend on the free space. */
+        struct sti_storage_settings settings;
+        if (broker_storage_settings(part, &settings)) {
+            (void)log->vt->configure(log->store, &settings, NULL);
+        }
+        if (!appending) {
+            roll_if_idle(part, log);
+        }
+
+        /* Delete one segment in each run, so that appends can run in between. */
+        if (drop_oldest(part, log)) {
+            broker_retention_post(part);
+        }
     }
 
     broker_activity_task_ended(part);
@@ -315,8 +370,11 @@ static void retention_run(struct sti_task *task)
 static bool start_is_replicated(struct broker_partition *part, int64_t start)
 {
     const struct sti_replication *replication = broker_replication(part->broker);
-    return start == 0 || !STI_IFACE_HAS(replication, replicated_start) ||
-           (part->repl != NULL && replication->replicated_start(part->repl) >= start);
+    if (start == 0 || !STI_IFACE_HAS(replication, replicated_start)) {
+        return true;
+    }
+
+    return part->repl != NULL && replication->replicated_start(part->repl) >= start;
 }
 
 /* Return the log start offset after the next step of a deletion from `start` up to `before`.
@@ -324,12 +382,14 @@ static bool start_is_replicated(struct broker_partition *part, int64_t start)
 static int64_t step_end(struct broker_partition *part, int64_t start, int64_t before)
 {
     const struct sti_storage *vt = part->log->vt;
-    uint64_t sum = 0, bytes;
-    int64_t end, newest_ms;
+    uint64_t sum = 0;
+    uint64_t bytes;
+    int64_t end;
+    int64_t newest_ms;
 
     for (int i = 0; i < STEP_SEGMENTS && sum < STEP_BYTES && start < before; i++) {
-        if (vt->segment(part->log->store, start, &end, &bytes, &newest_ms) != STI_OK ||
-            end <= start) {
+        int rc = vt->segment(part->log->store, start, &end, &bytes, &newest_ms);
+        if (rc != STI_OK || end <= start) {
             return before;
         }
         start = end;
@@ -347,9 +407,10 @@ static int check_open(const struct broker_partition *part, struct sti_err *err)
     }
 
     broker_partition_offline_reason(part, err);
-    return err->code != STI_OK
-               ? err->code
-               : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
+    if (err->code != STI_OK) {
+        return err->code;
+    }
+    return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
 }
 
 /* Check that the records below *offset may be deleted or uploaded, and resolve STI_OFFSET_LATEST.
@@ -357,45 +418,50 @@ static int check_open(const struct broker_partition *part, struct sti_err *err)
 static int check_range(struct broker_partition *part, int64_t *offset, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    int64_t stable = broker_deletable_end(part),
-            before = *offset == STI_OFFSET_LATEST ? stable : *offset;
+    int64_t stable = broker_deletable_end(part);
+    int64_t before = *offset == STI_OFFSET_LATEST ? stable : *offset;
     int64_t high = broker_high_watermark(part);
 
-    int rc = broker_role_check_leader(part, -1, err);
-    if (rc == STI_OK && stable < 0) {
-        rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is loading its transactions; try again",
-                         part->topic, part->index);
-    }
-
-    if (rc == STI_OK && !topic_config_deletes(&part->config.values)) {
-        rc =
-            sti_err_set(err, STI_E_PRECONDITION,
-                        "topic %s is compacted and keeps the last record of each key: delete a key "
-                        "with a null value, or set cleanup.policy=compact,delete",
-                        part->topic);
-    }
-    if (rc == STI_OK && (before < 0 || before > high)) {
-        rc = sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
-                         "%s-%d: offset %lld is outside the log, which ends at %lld", part->topic,
-                         part->index, (long long)before, (long long)high);
-    }
-
-    if (rc == STI_OK && before > stable) {
-        rc = sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
-                         "%.80s-%d: a transaction is open from offset %lld on: delete only the "
-                         "records before it, or wait for its end",
-                         part->topic, part->index, (long long)stable);
-    }
-
     *offset = before;
-    return rc;
+
+    int rc = broker_role_check_leader(part, -1, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (stable < 0) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is loading its transactions; try again",
+                           part->topic, part->index);
+    }
+
+    if (!topic_config_deletes(&part->config.values)) {
+        return sti_err_set(
+            err, STI_E_PRECONDITION,
+            "topic %s is compacted and keeps the last record of each key: delete a key "
+            "with a null value, or set cleanup.policy=compact,delete",
+            part->topic);
+    }
+    if (before < 0 || before > high) {
+        return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
+                           "%s-%d: offset %lld is outside the log, which ends at %lld", part->topic,
+                           part->index, (long long)before, (long long)high);
+    }
+
+    if (before > stable) {
+        return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
+                           "%.80s-%d: a transaction is open from offset %lld on: delete only the "
+                           "records before it, or wait for its end",
+                           part->topic, part->index, (long long)stable);
+    }
+
+    return STI_OK;
 }
 
 /* Delete the records below *offset from a partition that is not tiered.
  * @return STI_E_WOULD_BLOCK if another step must follow @thread strand */
 static int records_delete(struct broker_partition *part, int64_t *offset, struct sti_err *err)
 {
-    int64_t start = broker_local_start(part), before = *offset;
+    int64_t start = broker_local_start(part);
+    int64_t before = *offset;
     int rc = STI_OK;
 
     if (before > start) {
@@ -411,6 +477,7 @@ static int records_delete(struct broker_partition *part, int64_t *offset, struct
         }
     }
 
+    /* Followers learn the new start with their next fetch. Until then a failover can undo it. */
     *offset = broker_local_start(part);
     if (rc == STI_OK && !start_is_replicated(part, *offset)) {
         rc = sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
@@ -435,19 +502,32 @@ static void deletion_run(struct sti_task *task)
     bool tiered = broker_is_tiered(part);
     pthread_mutex_unlock(&part->mu);
 
-    if (rc == STI_OK && deletion->uploads && !tiered) {
+    if (rc != STI_OK) {
+        goto done;
+    }
+    if (deletion->uploads && !tiered) {
         rc = sti_err_set(&err, STI_E_PRECONDITION,
                          "topic %.150s is not tiered: set remote.storage.enable=true", part->topic);
+        goto done;
     }
 
-    if (rc == STI_OK && (rc = check_range(part, &deletion->offset, &err)) == STI_OK) {
-        enum broker_wait_kind wait_kind =
-            deletion->uploads ? BROKER_WAIT_UPLOAD : BROKER_WAIT_DELETE;
-        rc = tiered ? broker_wait_offset_set(part, wait_kind, &deletion->offset, &err)
-                    : records_delete(part, &deletion->offset, &err);
+    rc = check_range(part, &deletion->offset, &err);
+    if (rc != STI_OK) {
+        goto done;
     }
 
+    /* The log start of a tiered partition is in the cluster state, so broker/tiering moves it. */
+    if (deletion->uploads) {
+        rc = broker_wait_offset_set(part, BROKER_WAIT_UPLOAD, &deletion->offset, &err);
+    } else if (tiered) {
+        rc = broker_wait_offset_set(part, BROKER_WAIT_DELETE, &deletion->offset, &err);
+    } else {
+        rc = records_delete(part, &deletion->offset, &err);
+    }
+
+done:
     if (rc == STI_E_WOULD_BLOCK) {
+        /* The next step goes behind the appends that have waited, and keeps the reference. */
         broker_records_delete(part, deletion);
         return;
     }

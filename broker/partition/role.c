@@ -29,8 +29,9 @@ struct broker_role *broker_role_new(const struct catalog_partition *from)
     role->min_insync = (int32_t)from->min_insync;
     role->complete = from->isr | from->eligible;
     role->replica_count = from->replica_count;
-    role->isr = role->replicas + count;
 
+    /* The cluster state has the ISR as a bit set, but replication needs a list of node IDs. */
+    role->isr = role->replicas + count;
     for (size_t i = 0; i < count; i++) {
         role->replicas[i] = from->replicas[i];
         if ((from->isr >> i & 1u) != 0) {
@@ -50,11 +51,12 @@ void broker_role_set(struct broker_partition *part, struct broker_role *role)
     atomic_store(&part->min_insync, role->min_insync); /* elections assume the same value */
     part->leads = role->leader == self;
     broker_compacted_on_role(&part->compaction, part->leads);
-    part->electable = false;
 
+    part->electable = false;
     for (uint32_t i = 0; i < role->replica_count; i++) {
-        part->electable =
-            part->electable || (role->replicas[i] == self && (role->complete >> i & 1u) != 0);
+        if (role->replicas[i] == self && (role->complete >> i & 1u) != 0) {
+            part->electable = true;
+        }
     }
 }
 
@@ -82,6 +84,7 @@ static void fail_pending(struct broker_partition *part, bool was_leader,
     struct sti_err err;
 
     if (was_leader) {
+        /* The check fails now, and its message names the new leader. */
         (void)broker_role_check_leader(part, -1, &err);
     } else {
         sti_err_set(&err, STI_E_STALE_EPOCH, "%s-%d: a new leader epoch has begun", part->topic,
@@ -89,9 +92,12 @@ static void fail_pending(struct broker_partition *part, bool was_leader,
     }
 
     fail_with_leader_hint(queued, role, &err);
+
+    /* The new leader may have fetched the written batches, so their outcome is unknown. */
     (void)sti_err_wrap(&err, STI_E_NOT_LEADER, "not acknowledged, the records may be stored");
     err.traits |= STI_TRAIT_INDEFINITE;
     fail_with_leader_hint(written, role, &err);
+
     broker_wake_fetches(part, BROKER_WAKE_ALL);
 }
 
@@ -99,20 +105,25 @@ void broker_role_run(struct sti_task *task)
 {
     struct broker_partition *part = STI_CONTAINER_OF(task, struct broker_partition, role_task);
     STI_ASSERT_ON_STRAND(&part->strand);
-    struct broker_batch *queued = NULL, *written = NULL;
+    struct broker_batch *queued = NULL;
+    struct broker_batch *written = NULL;
 
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(broker_appends_are_paused(&part->append_pauses) && !part->append.active);
+
+    /* This may release the lock, so next_role is read only afterwards. */
     broker_remote_before_leading(part);
     struct broker_role *old = part->role;
     bool was_leader = part->leads;
     broker_role_set(part, part->next_role);
     part->next_role = NULL;
 
+    /* A leader that is elected again keeps its log, so its batches can go on waiting. */
     bool new_epoch = part->role->leader_epoch != old->leader_epoch;
     bool must_fail = new_epoch && (!was_leader || !part->leads);
 
     if (new_epoch) {
+        /* Late results of replication from the old epoch must not move the watermark. */
         part->offsets.generation++;
         part->offsets.leader_start = 0; /* the new leader will send its own */
         broker_verification_resume(part);
@@ -121,6 +132,8 @@ void broker_role_run(struct sti_task *task)
     if (new_epoch && part->remote != NULL) { /* their offsets may get other records */
         broker_wait_offsets_clear(part->remote);
     }
+
+    /* The old leader may have shown consumers a higher watermark than this replica has. */
     if (new_epoch && part->role->replica_count > 1) {
         atomic_store(&part->offsets.high_known, false);
     }
@@ -144,6 +157,7 @@ void broker_role_run(struct sti_task *task)
         fail_pending(part, was_leader, queued, written);
     }
 
+    /* A failure report counts for one partition epoch, and a verification for one leader epoch. */
     pthread_mutex_lock(&part->mu);
     if (broker_failure_is_unreported(part)) {
         broker_failure_report(part);
@@ -160,11 +174,12 @@ void broker_role_run(struct sti_task *task)
 void broker_partition_update_role(struct broker_partition *part, struct broker_role *role)
 {
     pthread_mutex_lock(&part->mu);
-    const struct broker_role *latest = part->next_role != NULL ? part->next_role : part->role;
+    const struct broker_role *latest = broker_role_latest(part);
     bool is_newer = !broker_is_closing(part) && (role->leader_epoch > latest->leader_epoch ||
                                                  role->partition_epoch > latest->partition_epoch);
     bool post = is_newer && part->next_role == NULL;
 
+    /* Only the newest role is applied. If another one waits, its task is already posted. */
     if (is_newer) {
         struct broker_role *superseded = part->next_role;
         part->next_role = role;

@@ -36,6 +36,8 @@ struct broker_table_shard *broker_shard_of(struct broker *broker, const char *na
 static struct broker_topic **shard_find(struct broker_table_shard *shard, const char *name)
 {
     size_t count = sizeof shard->slots / sizeof(struct broker_topic *);
+
+    /* Clients choose the names. A keyed hash keeps them from filling one slot. */
     struct broker_topic **at = &shard->slots[siphash_slot(0, name, strlen(name)) % count];
     while (*at != NULL && strcmp((*at)->name, name) != 0) {
         at = &(*at)->slot_next;
@@ -60,6 +62,7 @@ int broker_lookup(struct broker *broker, const char *name, const uint8_t topic_i
         }
     }
 
+    /* A reassigned replica keeps its slot while it is removed, but clients must go elsewhere. */
     if (*out != NULL && (*out)->leaving) {
         *out = NULL;
     } else if (*out != NULL) {
@@ -74,10 +77,11 @@ int broker_lookup(struct broker *broker, const char *name, const uint8_t topic_i
         return sti_err_set(err, STI_E_NOT_LEADER, "%s-%d: this node has no replica", name,
                            partition);
     }
-    if (count < 0) {
-        return sti_err_set(err, STI_E_UNKNOWN_TOPIC,
-                           topic == NULL ? "topic %s does not exist"
-                                         : "topic %s was deleted and created again",
+    if (topic == NULL) {
+        return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", name);
+    }
+    if (count < 0) { /* the name matches, but the ID does not */
+        return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s was deleted and created again",
                            name);
     }
 
@@ -132,17 +136,22 @@ void broker_table_put(struct broker_topic *topic, int32_t partition, struct brok
 
 void broker_topic_unref(struct broker_topic *topic)
 {
-    if (topic != NULL && atomic_fetch_sub_explicit(&topic->refs, 1, memory_order_acq_rel) == 1) {
-        for (int32_t i = 0; i < topic->partition_count; i++) {
-            if (topic->partitions[i] != NULL) {
-                broker_partition_unref(topic->partitions[i]);
-            }
-        }
-
-        free(topic->partitions);
-        free(topic->name);
-        free(topic);
+    if (topic == NULL) {
+        return;
     }
+    if (atomic_fetch_sub_explicit(&topic->refs, 1, memory_order_acq_rel) != 1) {
+        return;
+    }
+
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        if (topic->partitions[i] != NULL) {
+            broker_partition_unref(topic->partitions[i]);
+        }
+    }
+
+    free(topic->partitions);
+    free(topic->name);
+    free(topic);
 }
 
 void broker_table_add(struct broker *broker, struct broker_topic *topic)
@@ -195,7 +204,9 @@ int64_t broker_table_all(struct broker *broker, struct broker_topic ***out)
         pthread_rwlock_rdlock(&shard->lock);
         for (struct broker_topic *topic = shard->topics; topic != NULL; topic = topic->next) {
             buffer_put(&all, (void *)&topic, sizeof(struct broker_topic *));
-            atomic_fetch_add_explicit(&topic->refs, all.failed ? 0 : 1, memory_order_relaxed);
+            if (!all.failed) {
+                atomic_fetch_add_explicit(&topic->refs, 1, memory_order_relaxed);
+            }
         }
         pthread_rwlock_unlock(&shard->lock);
     }

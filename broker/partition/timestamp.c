@@ -29,9 +29,15 @@ static void warn_early_timestamp(struct broker_partition *part, const struct sti
                                  int64_t timestamp_ms)
 {
     struct broker *broker = part->broker;
-    const char *principal = request == NULL ? "" : request->principal;
-    const char *client_id = request == NULL ? "" : request->client_id;
-    const char *peer = request == NULL ? "" : request->peer;
+    const char *principal = "";
+    const char *client_id = "";
+    const char *peer = "";
+    if (request != NULL) {
+        principal = request->principal;
+        client_id = request->client_id;
+        peer = request->peer;
+    }
+
     const char *port = strrchr(peer, ':'); /* the port differs for each connection */
     uint64_t hash = hash_field(HASH64_INIT, part->topic, strlen(part->topic));
 
@@ -40,8 +46,8 @@ static void warn_early_timestamp(struct broker_partition *part, const struct sti
     hash = hash_field(hash, peer, port == NULL ? strlen(peer) : (size_t)(port - peer));
     sti_metric_add(broker->metrics.early_timestamps, 1);
 
-    if (atomic_exchange(&broker->partitions->warned_clients[hash % BROKER_WARNED_CLIENTS], hash) !=
-        hash) {
+    _Atomic uint64_t *slot = &broker->partitions->warned_clients[hash % BROKER_WARNED_CLIENTS];
+    if (atomic_exchange(slot, hash) != hash) {
         sti_log(broker->host, STI_LOG_WARN, "timestamp_too_early",
                 "a client sends timestamps before 1973, probably in seconds instead of "
                 "milliseconds: retention counts from the arrival of the records",
@@ -70,7 +76,8 @@ int broker_timestamp_check(struct broker_batch *batch, int64_t oldest, struct st
     }
 
     int64_t now = sti_now_ms(part->broker->host);
-    int64_t newest = header->max_timestamp, first = header->base_timestamp;
+    int64_t newest = header->max_timestamp;
+    int64_t first = header->base_timestamp;
 
     if (oldest < INT64_MAX) {
         first = oldest;
@@ -78,6 +85,7 @@ int broker_timestamp_check(struct broker_batch *batch, int64_t oldest, struct st
         first = newest;
     }
 
+    /* A client can send any timestamp, so a signed difference could overflow. */
     bool late = newest > now && (uint64_t)newest - (uint64_t)now > (uint64_t)after;
     bool early = first != -1 && first < now && (uint64_t)now - (uint64_t)first > (uint64_t)before;
     if (!late && !early) {
@@ -88,13 +96,19 @@ int broker_timestamp_check(struct broker_batch *batch, int64_t oldest, struct st
     }
 
     sti_metric_add(part->broker->metrics.refused_timestamps, 1);
-    uint64_t distance = late ? (uint64_t)newest - (uint64_t)now : (uint64_t)now - (uint64_t)first;
+    if (late) {
+        return sti_err_set(err, STI_E_INVALID_TIMESTAMP,
+                           "%s-%d: timestamp %lld is %llu ms ahead of this node's clock, "
+                           "message.timestamp.after.max.ms is %lld",
+                           part->topic, part->index, (long long)newest,
+                           (unsigned long long)((uint64_t)newest - (uint64_t)now),
+                           (long long)after);
+    }
     return sti_err_set(err, STI_E_INVALID_TIMESTAMP,
-                       "%s-%d: timestamp %lld is %llu ms %s this node's clock, "
-                       "message.timestamp.%s.max.ms is %lld",
-                       part->topic, part->index, (long long)(late ? newest : first),
-                       (unsigned long long)distance, late ? "ahead of" : "behind",
-                       late ? "after" : "before", (long long)(late ? after : before));
+                       "%s-%d: timestamp %lld is %llu ms behind this node's clock, "
+                       "message.timestamp.before.max.ms is %lld",
+                       part->topic, part->index, (long long)first,
+                       (unsigned long long)((uint64_t)now - (uint64_t)first), (long long)before);
 }
 
 /* Move header bytes 16-60 from the front of the slices to `out`.
@@ -109,7 +123,9 @@ static uint32_t take_header(struct sti_slice *slices, uint8_t out[BROKER_STAMP_L
         got += n;
         slices[i].data += n;
         slices[i].len -= n;
-        i += slices[i].len == 0 ? 1u : 0u;
+        if (slices[i].len == 0) {
+            i++;
+        }
     }
     return i;
 }
@@ -133,6 +149,7 @@ void broker_timestamp_append(struct broker_partition *part, struct broker_batch 
         sti_batch_restamp(batch->stamp, batch->entry.len, batch->entry.max_timestamp);
     }
 
+    /* The new header takes the slot just before the first slice that still has bytes. */
     slices[at] = sti_slice_borrow(batch->stamp, sizeof batch->stamp);
     batch->entry.slices = slices + at;
     batch->entry.slice_count -= at; /* remove the slices that became empty */

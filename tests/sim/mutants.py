@@ -143,8 +143,8 @@ MUTANTS = [
     (
         14,
         SEQUENCES,
-        "if (rc == STI_OK && !batch->replicated &&",
-        "if (rc == STI_OK && !batch->replicated && !MUTANT(14) &&",
+        "if (has_sequence && !batch->replicated",
+        "if (has_sequence && !batch->replicated && !MUTANT(14)",
     ),
     # A leader that is replaced does not acknowledge what it has written.
     (
@@ -211,7 +211,7 @@ MUTANTS = [
     # The following need --deletions. A call times out only when nothing arrives.
     (33, PEER, "uint64_t arriving_us = c->phase == UP ?", "uint64_t arriving_us = c->phase == UP && !MUTANT(33) ?"),
     # A deletion is confirmed when the in-sync replicas have it.
-    (34, RETENTION, "return start == 0 ||", "return MUTANT(34) || start == 0 ||"),
+    (34, RETENTION, "if (start == 0 ||", "if (MUTANT(34) || start == 0 ||"),
     # And not while replicas outside the ISR are eligible.
     (35, ISR, "(int64_t)members >= part->min_insync;", "(MUTANT(35) || (int64_t)members >= part->min_insync);"),
     # A log that diverges below the leader's start begins again there.
@@ -280,8 +280,8 @@ MUTANTS = [
     (
         76,
         VERIFICATION,
-        "if (entry->pending == NULL && entry->due_us <= now &&",
-        "if (MUTANT(76)) { return; } if (entry->pending == NULL && entry->due_us <= now &&",
+        "if (is_due &&",
+        "if (MUTANT(76)) { return; } if (is_due &&",
     ),
     # While the ISR has one member, batches are synced. So are markers.
     (
@@ -294,8 +294,8 @@ MUTANTS = [
     (
         79,
         SPANS,
-        "int64_t first = at < index->ended.count ?",
-        "int64_t first = at < index->ended.count && !MUTANT(79) ?",
+        "if (at < index->ended.count) {",
+        "if (at < index->ended.count && !MUTANT(79)) {",
     ),
     # A producer with an open transaction is not evicted.
     (80, PRODUCERS, "age)->pinned) {", "age)->pinned && !MUTANT(80)) {"),

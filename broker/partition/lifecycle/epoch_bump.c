@@ -37,12 +37,17 @@ static bool is_volatile(struct broker *broker, const struct catalog_topic *topic
     struct broker_location location;
 
     topic_config_of(broker->defaults, topic, &values);
-    bool found = instance_is_volatile(broker, values.storage);
-    for (int32_t i = 0; !found && i < topic->partition_count; i++) {
-        found = broker_location_get(broker, topic->id, i, &location) &&
-                instance_is_volatile(broker, location.storage);
+    if (instance_is_volatile(broker, values.storage)) {
+        return true;
     }
-    return found;
+
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        bool has_location = broker_location_get(broker, topic->id, i, &location);
+        if (has_location && instance_is_volatile(broker, location.storage)) {
+            return true;
+        }
+    }
+    return false;
 }
 
 const uint8_t **broker_volatile_topics(struct broker *broker, const struct catalog_image *image,
@@ -75,20 +80,22 @@ static void start_done(struct broker_proposal *proposal, int status, const struc
     bump->err = *err;
     pthread_mutex_unlock(&bump->mu);
 
-    if (status == STI_OK) {
-        sti_log(
-            broker->host, STI_LOG_INFO, "epochs_raised",
-            bump->all
-                ? "the node was killed, the machine restarted or the data folder copied: leader "
-                  "epochs were raised, so that consumers notice if records were lost"
-                : "topics on storage that is not durable are empty: their leader epochs were "
-                  "raised",
-            STI_F_UINT("topics", topics));
+    if (status == STI_OK && bump->all) {
+        sti_log(broker->host, STI_LOG_INFO, "epochs_raised",
+                "the node was killed, the machine restarted or the data folder copied: leader "
+                "epochs were raised, so that consumers notice if records were lost",
+                STI_F_UINT("topics", topics));
+    } else if (status == STI_OK) {
+        sti_log(broker->host, STI_LOG_INFO, "epochs_raised",
+                "topics on storage that is not durable are empty: their leader epochs were "
+                "raised",
+                STI_F_UINT("topics", topics));
     } else if (!logged) {
         sti_log(broker->host, STI_LOG_ERROR, "epochs_not_raised", err->msg,
                 STI_F_UINT("topics", topics), STI_F_STR("code", sti_status_name(status)));
     }
 
+    /* Partitions are opened even after a failure, because they can still serve reads. */
     if (first) {
         broker_open_queue_resume(broker);
     }
@@ -104,8 +111,11 @@ static uint8_t *start_command(struct broker *broker, uint32_t *topics, size_t *l
     uint32_t count = 0;
     uint8_t *command = NULL;
     const struct catalog_image *image = catalog_get(broker->catalog);
-    const uint8_t **ids =
-        broker->partitions->epoch_bump.all ? NULL : broker_volatile_topics(broker, image, &count);
+
+    const uint8_t **ids = NULL;
+    if (!broker->partitions->epoch_bump.all) {
+        ids = broker_volatile_topics(broker, image, &count);
+    }
 
     /* Raise all epochs after an unclean shutdown, or if the list is too long for a command. */
     bool all = ids == NULL || count > IDS_MAX;
@@ -146,6 +156,8 @@ static bool start_propose(struct broker *broker)
 void broker_epoch_bump_start(struct broker *broker)
 {
     broker->partitions->epoch_bump.all = broker->host->node->last_end != STI_END_ORDERLY;
+
+    /* Pause first: start_done resumes the queue, and may run before start_propose returns. */
     broker_open_queue_pause(broker);
     if (!start_propose(broker)) {
         broker_open_queue_resume(broker);
@@ -157,7 +169,8 @@ bool broker_epoch_bump_retry(struct broker *broker)
     struct broker_epoch_bump *bump = &broker->partitions->epoch_bump;
 
     pthread_mutex_lock(&bump->mu);
-    bool failed = bump->err.code != STI_OK, running = bump->running;
+    bool failed = bump->err.code != STI_OK;
+    bool running = bump->running;
     pthread_mutex_unlock(&bump->mu);
 
     if (failed && !running) {

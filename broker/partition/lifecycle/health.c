@@ -9,13 +9,16 @@ int broker_partition_closed_error(const struct broker_partition *part, struct st
 {
     STI_ASSERT_LOCKED(&part->mu);
 
-    return part->close.moved
-               ? sti_err_set(err, part->leads ? STI_E_NOT_LEADER : STI_E_UNAVAILABLE,
-                             "%s-%d was moved to other nodes", part->topic, part->index)
-           : part->close.remove
-               ? sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s is being deleted", part->topic)
-               : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is closed: this node is stopping",
-                             part->topic, part->index);
+    /* A reassignment sets `remove` too, but its topic still exists. */
+    if (part->close.moved) {
+        return sti_err_set(err, part->leads ? STI_E_NOT_LEADER : STI_E_UNAVAILABLE,
+                           "%s-%d was moved to other nodes", part->topic, part->index);
+    }
+    if (part->close.remove) {
+        return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s is being deleted", part->topic);
+    }
+    return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is closed: this node is stopping",
+                       part->topic, part->index);
 }
 
 void broker_partition_set_offline_reason(struct broker_partition *part,
@@ -24,6 +27,8 @@ void broker_partition_set_offline_reason(struct broker_partition *part,
     STI_ASSERT_LOCKED(&part->mu);
 
     part->offline_code = reason->code;
+
+    /* Few partitions ever go offline, so the others do not pay for the message. */
     if (part->health.offline_reason == NULL && reason->code != STI_OK) {
         part->health.offline_reason = xmalloc(sizeof *part->health.offline_reason);
     }
@@ -59,6 +64,7 @@ void broker_corruption_ended(struct broker_partition *part)
     STI_ASSERT_LOCKED(&part->mu);
     struct sti_err reason;
 
+    /* reopen.c leaves a partition with DATA_LOSS alone, but retries this code. */
     sti_err_set(&reason, STI_E_UNAVAILABLE, "%s-%d was repaired, and is opened again", part->topic,
                 part->index);
     part->corrupt = false;
@@ -70,10 +76,13 @@ void broker_corruption_ended(struct broker_partition *part)
 struct broker_log *broker_repair_begin(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool due = broker_is_corrupt(part) && broker_can_change(part) && !part->health.repairing &&
-               sti_now_us(part->broker->host) >= part->health.retry_us;
-    struct broker_log *log = due ? broker_log_ref(part->log) : NULL;
-    part->health.repairing |= due;
+    struct broker_log *log = NULL;
+    bool needs_repair =
+        broker_is_corrupt(part) && broker_can_change(part) && !part->health.repairing;
+    if (needs_repair && sti_now_us(part->broker->host) >= part->health.retry_us) {
+        log = broker_log_ref(part->log);
+        part->health.repairing = true;
+    }
     pthread_mutex_unlock(&part->mu);
     return log;
 }
@@ -96,9 +105,10 @@ int broker_partition_not_open_error(struct broker_partition *part, struct sti_er
     broker_partition_offline_reason(part, err);
     pthread_mutex_unlock(&part->mu);
 
-    return err->code != STI_OK
-               ? err->code
-               : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
+    if (err->code != STI_OK) {
+        return err->code;
+    }
+    return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
 }
 
 bool broker_partition_is_new(const struct broker_partition *part)

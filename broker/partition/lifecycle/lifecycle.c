@@ -35,8 +35,9 @@ void broker_partition_abandon_acks(struct broker_partition *part)
 
 static void fail_run(struct sti_task *task)
 {
-    broker_partition_fail_all(STI_CONTAINER_OF(task, struct broker_partition, close.fail_task),
-                              false);
+    struct broker_partition *part =
+        STI_CONTAINER_OF(task, struct broker_partition, close.fail_task);
+    broker_partition_fail_all(part, /* closed */ false);
 }
 
 /* Copy the settings that any thread may read. */
@@ -67,12 +68,16 @@ struct broker_partition *broker_partition_new(struct broker_topic *parent, int32
     part->parent = parent;
     memcpy(part->topic_id, parent->id, sizeof part->topic_id);
     part->index = index;
+
     atomic_init(&part->offsets.remote_start, -1);
     broker_role_set(part, role);
-    part->health.lost_epoch = part->health.reported_epoch = -1;
+    part->health.lost_epoch = -1;
+    part->health.reported_epoch = -1;
+
     part->config.values = *values;
     publish_config(part, values);
     atomic_init(&part->live.acks_need_sync, values->flush_policy == STI_FLUSH_COMMIT);
+
     part->open.create = create;
     part->open.task.run = broker_open_run;
     part->append.task.run = broker_append_run;
@@ -83,9 +88,12 @@ struct broker_partition *broker_partition_new(struct broker_topic *parent, int32
     part->config.task.run = broker_settings_run;
     part->close.fail_task.run = fail_run;
     part->close.task.run = broker_close_run;
+
     pthread_mutex_init(&part->mu, NULL);
     broker->host->strand_init(broker->host->ctx, &part->strand);
     strand_set_client_key(&part->strand, parent->client_key);
+
+    /* The open corrects this if it finds the log in another storage instance. */
     broker_partition_set_disk(part, broker_disk_find(broker, values->storage));
     return part;
 }
@@ -107,6 +115,8 @@ void broker_partition_close(struct broker_partition *part, bool remove)
     pthread_mutex_lock(&part->mu);
     part->close.remove = remove;
     broker_partition_set_state(part, BROKER_PART_CLOSED, NULL);
+
+    /* The close must be the last task of the strand, so a queued open cannot wait any longer. */
     broker_open_queue_post_now(part);
 
     if (!part->close.moved) {
@@ -114,7 +124,7 @@ void broker_partition_close(struct broker_partition *part, bool remove)
         broker_strand_post(part, &part->close.fail_task);
     }
 
-    broker_log_pause_appends(part, &part->close.task, BROKER_PAUSE_TASK); /* never released */
+    broker_log_pause_appends(part, &part->close.task, BROKER_PAUSE_TASK); /* never resumed */
     pthread_mutex_unlock(&part->mu);
 }
 
@@ -126,7 +136,7 @@ void broker_partition_leave(struct broker_partition *part, struct broker_role *r
     pthread_mutex_lock(&part->mu);
     part->close.moved = true;
     pthread_mutex_unlock(&part->mu);
-    broker_partition_close(part, true);
+    broker_partition_close(part, /* remove */ true);
 }
 
 bool broker_partition_suspend_if_empty(struct broker_partition *part, const struct sti_err *reason)
@@ -170,6 +180,7 @@ void broker_partition_restore(struct broker_partition *part,
                               const struct broker_watermarks_entry *stored)
 {
     if (part->open.create) {
+        /* This watermark must not prevent a truncation: see former_high. */
         part->offsets.former_high = stored->high_watermark;
     } else {
         atomic_store(&part->offsets.high_watermark, stored->high_watermark);
@@ -183,7 +194,9 @@ uint32_t broker_topic_count_unclosed(struct broker_topic *topic, const struct br
     struct broker_partition *part;
 
     for (int32_t at = 0; (part = broker_partition_next(topic, &at)) != NULL;) {
-        count += part->disk == disk && !part->close.done;
+        if (part->disk == disk && !part->close.done) {
+            count++;
+        }
         broker_partition_unref(part);
     }
     return count;

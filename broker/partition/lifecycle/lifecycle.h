@@ -9,9 +9,8 @@
 struct broker_role;
 struct broker_topic;
 
-enum {
-    BROKER_OPEN_SUBQUEUES = 256
-}; /* slots for the owners of partitions that wait to be opened */
+/* Slots for the clients whose partitions wait to be opened. */
+enum { BROKER_OPEN_SUBQUEUES = 256 };
 
 enum broker_open_state {
     BROKER_OPEN_NONE = 0,
@@ -23,7 +22,7 @@ enum broker_open_state {
 /* Partitions that wait to be opened: open_queue.c. */
 struct broker_open_queue {
     pthread_mutex_t mu;
-    _Atomic uint64_t owners[BROKER_OPEN_SUBQUEUES];        /* of `urgent`: see client_key_slot */
+    _Atomic uint64_t client_keys[BROKER_OPEN_SUBQUEUES];   /* of `urgent`: see client_key_slot */
     struct list urgent[BROKER_OPEN_SUBQUEUES], background; /* @locks mu */
     struct list posted;                                    /* the opens in progress. @locks mu */
     uint32_t subqueue;       /* the index in `urgent` that was served last. @locks mu */

@@ -87,8 +87,8 @@ void broker_partition_set_state(struct broker_partition *part, int state,
                                 const struct sti_err *reason)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    bool was_offline = part->state == BROKER_PART_OFFLINE,
-         is_offline = state == BROKER_PART_OFFLINE;
+    bool was_offline = part->state == BROKER_PART_OFFLINE;
+    bool is_offline = state == BROKER_PART_OFFLINE;
 
     part->state = state;
     if (reason != NULL) {
@@ -128,14 +128,18 @@ static void on_synced(void *ctx, int64_t synced_end)
     broker_activity_synced(part);
     uint32_t generation;
 
+    /* Storage is called without the lock, so repeat if the log was truncated meanwhile. */
     do {
         bool is_open = log->store != NULL; /* not yet during storage's `open` */
         generation = part->offsets.generation;
         pthread_mutex_unlock(&part->mu);
-        synced_end = is_open ? broker_log_state(log).synced_end : synced_end;
+        if (is_open) {
+            synced_end = broker_log_state(log).synced_end;
+        }
         pthread_mutex_lock(&part->mu);
     } while (generation != part->offsets.generation);
 
+    /* A move may also have replaced this log meanwhile. */
     if (!atomic_load(&log->is_copy) && synced_end > atomic_load(&part->offsets.synced_end)) {
         atomic_store(&part->offsets.synced_end, synced_end);
         moved = part->repl != NULL;
@@ -161,8 +165,10 @@ static void on_failed(void *ctx, const struct sti_err *err)
     sti_err_set(&reason, STI_E_POISONED, "%s-%d takes no appends until it is reopened: %.150s",
                 part->topic, part->index, err->msg);
 
+    /* After a failed write or sync, the content of the files is unknown until a reopen. */
     pthread_mutex_lock(&part->mu);
-    part->poisoned = part->health.unsaved = true;
+    part->poisoned = true;
+    part->health.unsaved = true;
 
     if (part->state == BROKER_PART_ONLINE) {
         broker_partition_set_state(part, BROKER_PART_OFFLINE, &reason);
@@ -241,8 +247,10 @@ static const struct sti_storage_events events = {
 static int32_t epoch_limit(const struct broker_partition *part)
 {
     int32_t ahead = part->broker->clustered ? 1 : CATALOG_RECOVERED_EPOCHS;
-    return part->role->leader_epoch > INT32_MAX - ahead ? INT32_MAX
-                                                        : part->role->leader_epoch + ahead;
+    if (part->role->leader_epoch > INT32_MAX - ahead) {
+        return INT32_MAX;
+    }
+    return part->role->leader_epoch + ahead;
 }
 
 /* Return a log with one reference that is not open yet. */
@@ -265,6 +273,7 @@ static int log_open(struct broker_log *log, struct sti_storage_open *args, bool 
     sti_err_clear(err);
     int rc = log->vt->open(log->storage.self, args, &store, state, err);
 
+    /* on_synced may already read this field on another thread. */
     pthread_mutex_lock(&log->part->mu);
     log->store = store;
     pthread_mutex_unlock(&log->part->mu);
@@ -296,7 +305,8 @@ int broker_log_create_copy(struct broker_partition *part, const struct sti_bindi
     struct sti_partition_id id = broker_partition_id(part);
     struct sti_storage_state state = {.struct_size = sizeof state};
 
-    struct broker_log *log = *out = log_new(part, true);
+    struct broker_log *log = log_new(part, /* is_copy */ true);
+    *out = log;
 
     struct sti_storage_open args = {.struct_size = sizeof args,
                                     .id = &id,
@@ -306,7 +316,7 @@ int broker_log_create_copy(struct broker_partition *part, const struct sti_bindi
     log->storage = *storage;
     log->disk = broker_disk_find(part->broker, storage->name);
 
-    int rc = log_open(log, &args, true, &state, err);
+    int rc = log_open(log, &args, /* create */ true, &state, err);
     if (log->store == NULL) {
         free(log);
         *out = NULL;
@@ -360,19 +370,20 @@ static int bind_storage(struct broker_partition *part, const struct sti_storage_
 {
     struct sti_binding storage;
     int rc = broker_location_find(part, args, &storage, err);
-
-    struct broker_disk *disk = rc == STI_OK ? broker_disk_find(part->broker, storage.name) : NULL;
-    if (rc == STI_OK && disk == NULL) {
-        rc = sti_err_set(err, STI_E_NOT_FOUND, "a reload is adding storage %s", storage.name);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    if (rc == STI_OK) {
-        broker_partition_set_disk(part, disk);
-        pthread_mutex_lock(&part->mu);
-        part->storage = storage;
-        pthread_mutex_unlock(&part->mu);
+    struct broker_disk *disk = broker_disk_find(part->broker, storage.name);
+    if (disk == NULL) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "a reload is adding storage %s", storage.name);
     }
-    return rc;
+    broker_partition_set_disk(part, disk);
+
+    pthread_mutex_lock(&part->mu);
+    part->storage = storage;
+    pthread_mutex_unlock(&part->mu);
+    return STI_OK;
 }
 
 static int open_storage(struct broker_partition *part, struct broker_log *log,
@@ -388,9 +399,11 @@ static int open_storage(struct broker_partition *part, struct broker_log *log,
                                     .epoch_end = epoch_limit(part)};
 
     int rc = bind_storage(part, &args, err);
-    if (rc == STI_OK) {
-        rc = broker_disk_check_usable(part->disk, err);
+    if (rc != STI_OK) {
+        return rc;
     }
+
+    rc = broker_disk_check_usable(part->disk, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -399,14 +412,20 @@ static int open_storage(struct broker_partition *part, struct broker_log *log,
     log->storage = part->storage;
     log->disk = part->disk;
 
-    if (part->open.create && (rc = take_disk_space(part, err)) == STI_OK &&
-        (rc = log_open(log, &args, true, state, err)) != STI_E_ALREADY_EXISTS) {
-        return rc;
+    if (part->open.create) {
+        rc = take_disk_space(part, err);
+        if (rc == STI_OK) {
+            rc = log_open(log, &args, /* create */ true, state, err);
+            if (rc != STI_E_ALREADY_EXISTS) {
+                return rc;
+            }
+        }
     }
 
+    /* Even with open.create, the log may exist from before a restart. It then needs no space. */
     int refusal = rc;
     struct sti_err reason = *err;
-    rc = log_open(log, &args, false, state, err);
+    rc = log_open(log, &args, /* create */ false, state, err);
     if (rc != STI_E_NOT_FOUND) {
         return rc;
     }
@@ -416,16 +435,20 @@ static int open_storage(struct broker_partition *part, struct broker_log *log,
         return refusal;
     }
 
+    /* Such storage is empty after every restart. Elsewhere, a new log would hide the loss. */
     if (!broker_is_durable(&log->storage)) {
-        return log_open(log, &args, true, state, err);
+        return log_open(log, &args, /* create */ true, state, err);
+    }
+
+    const char *advice = "restore the folder, or delete the topic";
+    if (part->role->replica_count > 1) {
+        advice = "it is copied when another replica leads";
     }
 
     reason = *err;
     return sti_err_set(err, STI_E_DATA_LOSS, "%s-%d: its data is missing on storage %s%s%.100s; %s",
                        part->topic, part->index, part->storage.name,
-                       reason.msg[0] != '\0' ? ": " : "", reason.msg,
-                       part->role->replica_count > 1 ? "it is copied when another replica leads"
-                                                     : "restore the folder, or delete the topic");
+                       reason.msg[0] != '\0' ? ": " : "", reason.msg, advice);
 }
 
 /* Return the number of offsets from the first corruption to the end of a log whose last batch is
@@ -435,11 +458,16 @@ static int64_t count_unreadable(struct broker_log *log, const struct sti_storage
     const struct sti_storage *vt = log->vt;
     struct sti_batch_header header;
     struct sti_err err;
-    int64_t from, to;
-    bool corrupted =
-        STI_IFACE_HAS(vt, damage) && vt->damage(log->store, &from, &to) == STI_OK &&
-        broker_read_header(log, state->written_end - 1, &header, &err) == STI_E_DATA_LOSS;
-    return corrupted ? state->written_end - from : 0;
+    int64_t from;
+    int64_t to;
+
+    if (!STI_IFACE_HAS(vt, damage) || vt->damage(log->store, &from, &to) != STI_OK) {
+        return 0;
+    }
+    if (broker_read_header(log, state->written_end - 1, &header, &err) != STI_E_DATA_LOSS) {
+        return 0;
+    }
+    return state->written_end - from;
 }
 
 /* A log that is missing, or whose end is corrupted, has lost its newest records and their epoch. So
@@ -447,12 +475,15 @@ static int64_t count_unreadable(struct broker_log *log, const struct sti_storage
 static void check_log_end(struct broker_partition *part, int rc, struct broker_log *log,
                           const struct sti_storage_state *state)
 {
-    bool damaged = rc == STI_E_DATA_LOSS && part->role->replica_count > 1;
-    int64_t unreadable = damaged && log != NULL ? count_unreadable(log, state) : 0;
+    bool corrupt = rc == STI_E_DATA_LOSS && part->role->replica_count > 1;
+    int64_t unreadable = 0;
+    if (corrupt && log != NULL) {
+        unreadable = count_unreadable(log, state);
+    }
 
     pthread_mutex_lock(&part->mu);
     part->health.unreadable = unreadable;
-    if (damaged && (log == NULL || unreadable > 0)) {
+    if (corrupt && (log == NULL || unreadable > 0)) {
         part->records_lost = true;
     }
     pthread_mutex_unlock(&part->mu);
@@ -476,10 +507,16 @@ static void load_offsets(struct broker_partition *part, struct broker_log *log,
     /* The old watermark is invalid if the log has passed an accepted data loss since then. */
     bool loss_applied = state->last_epoch >= loss && part->offsets.last_epoch < loss;
     int64_t high = loss_applied ? 0 : broker_high_watermark(part);
-    bool shorter = state->written_end < high || state->written_end < broker_log_end(part);
-    shorter |= (state->flags & STORAGE_STATE_MAYBE_SHORT) != 0 && part->role->replica_count > 1;
-    part->records_lost = part->records_lost || (shorter && part->broker->clustered);
 
+    /* The cluster relies on what this replica has confirmed, so it must learn of a shorter log. */
+    bool shorter = state->written_end < high || state->written_end < broker_log_end(part);
+    bool may_be_shorter =
+        (state->flags & STORAGE_STATE_MAYBE_SHORT) != 0 && part->role->replica_count > 1;
+    if ((shorter || may_be_shorter) && part->broker->clustered) {
+        part->records_lost = true;
+    }
+
+    /* Consumers may have read the lost records. Only a new epoch lets them notice that. */
     if (high > state->written_end) {
         part->health.lost_epoch = part->role->leader_epoch;
         high = state->written_end;
@@ -490,6 +527,7 @@ static void load_offsets(struct broker_partition *part, struct broker_log *log,
     atomic_store(&part->offsets.local_start, state->log_start);
     atomic_store(&part->offsets.written_end, state->written_end);
 
+    /* on_synced may already have stored a later offset. */
     if (state->synced_end > atomic_load(&part->offsets.synced_end)) {
         atomic_store(&part->offsets.synced_end, state->synced_end);
     }
@@ -498,6 +536,8 @@ static void load_offsets(struct broker_partition *part, struct broker_log *log,
     atomic_store(&part->offsets.high_known, part->role->replica_count == 1);
     broker_readers_rewind(&part->readers);
     part->append.next_offset = state->written_end;
+
+    /* With -1, the open does not count as a change that the epoch checkpoint lacks. */
     part->offsets.last_epoch = -1;
     broker_epochs_changed(part, state->last_epoch);
     pthread_mutex_unlock(&part->mu);
@@ -559,7 +599,7 @@ static int open_all(struct broker_partition *part, struct sti_storage_state *sta
                     struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    struct broker_log *log = log_new(part, false);
+    struct broker_log *log = log_new(part, /* is_copy */ false);
 
     int rc = open_storage(part, log, state, err);
     if (log->store == NULL) {
@@ -567,25 +607,34 @@ static int open_all(struct broker_partition *part, struct sti_storage_state *sta
         log = NULL;
     }
 
+    /* A corrupted log is open in spite of the error, so that it can be read and repaired. */
     check_log_end(part, rc, log, state);
     if (log != NULL) {
         struct sti_err later; /* only the first error is reported */
         int later_rc = broker_remote_open(part, log, state, rc == STI_OK ? err : &later);
-        rc = rc == STI_OK ? later_rc : rc;
+        if (rc == STI_OK) {
+            rc = later_rc;
+        }
+
         load_offsets(part, log, state);
         later_rc = broker_replication_open(part, rc == STI_OK ? err : &later);
-        rc = rc == STI_OK ? later_rc : rc;
+        if (rc == STI_OK) {
+            rc = later_rc;
+        }
+
         part->open.create = false; /* from now on a missing log means data loss */
     }
 
-    if (rc == STI_OK) {
-        bool durable = broker_is_durable(&part->storage);
-        rc = broker_epoch_bump_check(part->broker, durable, err);
-        if (rc != STI_OK) {
-            (void)sti_err_wrap(err, rc, "%s-%d takes no appends", part->topic, part->index);
-        }
+    if (rc != STI_OK) {
+        return rc;
     }
 
+    /* Without the new epochs, appends could reuse the offsets of lost records unnoticed. */
+    bool durable = broker_is_durable(&part->storage);
+    rc = broker_epoch_bump_check(part->broker, durable, err);
+    if (rc != STI_OK) {
+        (void)sti_err_wrap(err, rc, "%s-%d takes no appends", part->topic, part->index);
+    }
     return rc;
 }
 
@@ -597,6 +646,7 @@ static void open_finish(struct broker_partition *part, int state, const struct s
     struct sti_err lost;
     bool poisoned = false;
 
+    /* A close may have come in the meantime, and that state is final. */
     pthread_mutex_lock(&part->mu);
     if (part->state == BROKER_PART_OPENING) {
         struct sti_err found;
@@ -618,6 +668,7 @@ static void open_finish(struct broker_partition *part, int state, const struct s
             /* Storage failed during the open. The append reports that to the queued batches. */
             broker_partition_set_state(part, BROKER_PART_OFFLINE, &found);
         }
+
         if (part->records_lost) {
             broker_failure_report(part);
         }
@@ -630,16 +681,19 @@ static void open_finish(struct broker_partition *part, int state, const struct s
     bool moves = broker_must_move(part);
     pthread_mutex_unlock(&part->mu);
 
+    /* An interrupted move may have left a second copy, which must be removed. */
     struct broker_location location;
-    if (moves || (broker_location_get(part->broker, part->topic_id, part->index, &location) &&
-                  location.other[0] != '\0')) {
+    if (!moves && broker_location_get(part->broker, part->topic_id, part->index, &location)) {
+        moves = location.other[0] != '\0';
+    }
+    if (moves) {
         part->broker->partitions->callbacks->schedule_moves(part->broker, 0);
     }
     if (poisoned) {
         part->broker->partitions->callbacks->schedule_recovery(part->broker);
     }
     if (needs_snapshot) {
-        part->broker->partitions->callbacks->remote_changed(part, false);
+        part->broker->partitions->callbacks->remote_changed(part, /* attach */ false);
     }
 
     broker_batches_complete(failed, reason->code, reason);
@@ -713,10 +767,14 @@ static void bump_begin(struct broker_reopen *attempt)
     struct broker_partition *part = attempt->part;
     int32_t by = part->health.lost_epoch - part->role->leader_epoch + 1;
     size_t len = 0;
-    uint8_t *command = part->broker->clustered
-                           ? broker_failure_encode(part, part->role->partition_epoch,
-                                                   CATALOG_MAY_LACK_RECORDS, &len)
-                           : catalog_encode_recovery_bump(part->topic_id, by, &len);
+    uint8_t *command;
+
+    if (part->broker->clustered) {
+        command = broker_failure_encode(part, part->role->partition_epoch, CATALOG_MAY_LACK_RECORDS,
+                                        &len);
+    } else {
+        command = catalog_encode_recovery_bump(part->topic_id, by, &len);
+    }
 
     attempt->proposal.done = bump_done;
     broker_propose(part->broker, &attempt->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
@@ -748,12 +806,19 @@ void broker_open_again(struct broker_reopen *attempt)
     sti_err_clear(&err);
     int rc = open_all(part, &state, &err);
     if (rc == STI_OK) {
-        (void)metadata_is_outdated(part, false);
+        (void)metadata_is_outdated(part, /* unused */ false);
     }
 
     log_open_result(part, rc, &state, &err);
-    bool lost = part->broker->clustered ? part->records_lost && part->leads
-                                        : part->health.lost_epoch >= part->role->leader_epoch;
+
+    /* A leader needs the new epoch before its next append. A follower reports in open_finish. */
+    bool lost;
+    if (part->broker->clustered) {
+        lost = part->records_lost && part->leads;
+    } else {
+        lost = part->health.lost_epoch >= part->role->leader_epoch;
+    }
+
     if (rc == STI_OK && lost) {
         bump_begin(attempt);
     } else {
@@ -783,17 +848,18 @@ void broker_open_run(struct sti_task *task)
     }
 
     log_open_result(part, rc, &state, &err);
-    if (!bumping) {
+    if (!bumping) { /* otherwise bump_done finishes the open */
         open_finish(part, rc == STI_OK ? BROKER_PART_ONLINE : BROKER_PART_OFFLINE, &err);
     }
 
-    if (rc != STI_OK && rc != STI_E_CANCELLED) {
+    bool failed = rc != STI_OK && rc != STI_E_CANCELLED;
+    if (failed) {
         broker->partitions->callbacks->schedule_recovery(broker);
         broker_offline_report(broker); /* first, so that /ready always lists the partition */
     }
 
-    broker_open_queue_finish(part, rc != STI_OK && rc != STI_E_CANCELLED, state.truncated_bytes);
-    broker->partitions->callbacks->settled(part->parent, part, false, rc, &err);
+    broker_open_queue_finish(part, failed, state.truncated_bytes);
+    broker->partitions->callbacks->settled(part->parent, part, /* closed */ false, rc, &err);
 }
 
 /* ---- closing ------------------------------------------------------------------------------- */
@@ -807,34 +873,41 @@ static bool retire_log(struct broker_partition *part)
     part->log = NULL;
     pthread_mutex_unlock(&part->mu);
 
-    if (log != NULL) {
-        part->close.log = log;
+    /* It was never open, or this is the second run of the close, after the last user. */
+    if (log == NULL) {
+        return true;
     }
-    return log == NULL || broker_log_retire(log, &part->close.task);
+
+    part->close.log = log;
+    return broker_log_retire(log, &part->close.task);
 }
 
 void broker_partition_fail_all(struct broker_partition *part, bool closed)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
 
+    /* Batches that wait for their coordinator return to the queue, and fail with it. */
     pthread_mutex_lock(&part->mu);
     broker_verification_resume(part);
     struct broker_batch *queued = broker_batches_take(&part->append.queue);
-    bool moved = part->close.moved, remove = part->close.remove && !moved;
+    bool moved = part->close.moved;
+    bool remove = part->close.remove && !moved;
     pthread_mutex_unlock(&part->mu);
 
-    if (closed || remove) { /* after a reassignment, the role change has failed them */
-        broker_partition_fail_acks(part, remove ? STI_E_UNKNOWN_TOPIC : STI_E_TIMED_OUT,
-                                   remove
-                                       ? "is being deleted"
-                                       : "was closed before the acknowledgement, since this node "
-                                         "is stopping; the records may be stored");
+    if (remove) {
+        broker_partition_fail_acks(part, STI_E_UNKNOWN_TOPIC, "is being deleted");
+        broker_batches_fail(part, queued, STI_E_UNKNOWN_TOPIC, "is being deleted");
+    } else {
+        if (closed) { /* after a reassignment, the role change has failed them */
+            broker_partition_fail_acks(part, STI_E_TIMED_OUT,
+                                       "was closed before the acknowledgement, since this node "
+                                       "is stopping; the records may be stored");
+        }
+
+        const char *why = moved ? "was moved to other nodes" : "is closed: this node is stopping";
+        broker_batches_fail(part, queued, STI_E_UNAVAILABLE, why);
     }
 
-    broker_batches_fail(part, queued, remove ? STI_E_UNKNOWN_TOPIC : STI_E_UNAVAILABLE,
-                        remove  ? "is being deleted"
-                        : moved ? "was moved to other nodes"
-                                : "is closed: this node is stopping");
     broker_wake_fetches(part, BROKER_WAKE_ALL);
 }
 
@@ -881,6 +954,7 @@ void broker_close_run(struct sti_task *task)
     part->broker->partitions->callbacks->forget_move(part);
     broker_activity_progress(part);
 
+    /* Records may be lost, so this shutdown must not count as a clean one. */
     if (!part->close.remove && (rc != STI_OK || part->health.unsaved)) {
         atomic_store(&part->broker->partitions->unsaved, true);
     }
@@ -890,7 +964,9 @@ void broker_close_run(struct sti_task *task)
         broker_replication(part->broker)->close(repl);
     }
 
-    broker_partition_fail_all(part, true); /* fail the batches that still wait for acks */
+    /* No acknowledgement can come any more. */
+    broker_partition_fail_all(part, /* closed */ true);
+
     if (part->close.remove) {
         /* An error of the close does not matter, because the log is deleted. */
         sti_err_clear(&err);
@@ -899,7 +975,7 @@ void broker_close_run(struct sti_task *task)
     }
 
     /* The broker may be freed after this call. */
-    part->broker->partitions->callbacks->settled(part->parent, part, true, rc, &err);
+    part->broker->partitions->callbacks->settled(part->parent, part, /* closed */ true, rc, &err);
     part->parent = NULL;
     host->strand_fini(host->ctx, &part->strand);
     broker_partition_unref(part); /* the strand's reference */
@@ -950,8 +1026,9 @@ void broker_settings_run(struct sti_task *task)
     pthread_mutex_lock(&part->mu);
 
     /* Keep `durable` set if a newer change has requested it in the meantime. */
-    durable = durable ||
-              (part->config.next != NULL && part->config.next->flush_policy == STI_FLUSH_COMMIT);
+    if (part->config.next != NULL && part->config.next->flush_policy == STI_FLUSH_COMMIT) {
+        durable = true;
+    }
     atomic_store(&part->live.acks_need_sync, durable);
     pthread_mutex_unlock(&part->mu);
     broker_replication_notify(part); /* batches may no longer need to wait for a sync */

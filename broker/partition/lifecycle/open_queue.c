@@ -10,7 +10,7 @@
  *     BACKGROUND --request--> URGENT --free slot--> POSTED to the strand --> online or offline
  *
  * At most `parallel` partitions are opened at a time. That limits the memory and the executor
- * threads that recovery uses. After a crash, each open can take long. So if one owner has all
+ * threads that recovery uses. After a crash, each open can take long. So if one client has all
  * slots, the others share one more. A new log needs little CPU and waits for four syncs, which the
  * disk can combine with those of others. So new logs have additional slots, up to CREATIONS_MAX in
  * all. An open on a separate disk that is down has no slot, because it may never return.
@@ -74,7 +74,7 @@ static void start_open(struct broker_open_queue *queue, struct broker_partition 
 static struct list *urgent_subqueue(struct broker_open_queue *queue,
                                     const struct broker_partition *part)
 {
-    return &queue->urgent[client_key_slot(queue->owners, BROKER_OPEN_SUBQUEUES,
+    return &queue->urgent[client_key_slot(queue->client_keys, BROKER_OPEN_SUBQUEUES,
                                           strand_client_key(&part->strand))];
 }
 
@@ -103,18 +103,19 @@ static bool has_slot(struct broker_open_queue *queue, const struct broker_partit
         return queue->running < queue->parallel;
     }
 
-    uint64_t owner = strand_client_key(
+    /* All slots are in use. If one client has them all, another client gets one more. */
+    uint64_t client_key = strand_client_key(
         &STI_CONTAINER_OF(list_first(&queue->posted), struct broker_partition, open.node)->strand);
 
     LIST_FOR_EACH (other, &queue->posted, struct broker_partition, open.node) {
-        if (strand_client_key(&other->strand) != owner) {
+        if (strand_client_key(&other->strand) != client_key) {
             return false;
         }
     }
-    return strand_client_key(&part->strand) != owner;
+    return strand_client_key(&part->strand) != client_key;
 }
 
-/* Return the first urgent partition of the next owner that may start, or NULL.
+/* Return the first urgent partition of the next client that may start, or NULL.
  * @locks queue->mu held */
 static struct broker_partition *next_urgent(struct broker_open_queue *queue)
 {
@@ -135,16 +136,21 @@ static struct broker_partition *next_urgent(struct broker_open_queue *queue)
 static void start_next(struct broker_open_queue *queue)
 {
     STI_ASSERT_LOCKED(&queue->mu);
-    uint32_t background = queue->parallel > 1 ? queue->parallel - 1 : 1;
-    struct broker_partition *part;
+    if (queue->pauses > 0) {
+        return;
+    }
 
-    while (queue->pauses == 0 && (queue->running <= queue->parallel || queue->creation_slots > 0) &&
-           (part = next_urgent(queue)) != NULL) {
+    while (queue->running <= queue->parallel || queue->creation_slots > 0) {
+        struct broker_partition *part = next_urgent(queue);
+        if (part == NULL) {
+            break;
+        }
         start_open(queue, part);
     }
 
-    while (queue->pauses == 0 && queue->running < background &&
-           !list_is_empty(&queue->background)) {
+    /* Leave one slot free, so that a request never waits behind a long recovery. */
+    uint32_t background = queue->parallel > 1 ? queue->parallel - 1 : 1;
+    while (queue->running < background && !list_is_empty(&queue->background)) {
         start_open(queue,
                    LIST_OBJECT(list_first(&queue->background), struct broker_partition, open.node));
     }
@@ -195,7 +201,8 @@ static void health_report(struct broker *broker)
 static void progress_report(struct broker *broker)
 {
     struct broker_open_queue *queue = &broker->partitions->open_queue;
-    uint32_t total = atomic_load(&queue->total), pending = atomic_load(&queue->pending);
+    uint32_t total = atomic_load(&queue->total);
+    uint32_t pending = atomic_load(&queue->pending);
     sti_log(broker->host, STI_LOG_INFO, "recovery_progress", "opening partitions",
             STI_F_UINT("partitions", total - pending), STI_F_UINT("of", total),
             STI_F_UINT("bytes", atomic_load(&queue->bytes)));
@@ -244,17 +251,13 @@ void broker_open_queue_add(struct broker_partition *part, bool urgent)
     struct broker_open_queue *queue = &part->broker->partitions->open_queue;
 
     pthread_mutex_lock(&queue->mu);
-    part->open.queue_state = urgent ? BROKER_OPEN_URGENT : BROKER_OPEN_BACKGROUND;
     part->open.at_startup = !urgent;
-
-    if (!urgent) {
+    if (urgent) {
+        push_urgent(queue, part, /* promoted */ false);
+    } else {
+        part->open.queue_state = BROKER_OPEN_BACKGROUND;
         atomic_fetch_add(&queue->total, 1);
         atomic_fetch_add(&queue->pending, 1);
-    }
-
-    if (urgent) {
-        push_urgent(queue, part, false);
-    } else {
         list_push_back(&queue->background, &part->open.node);
     }
 
@@ -267,8 +270,8 @@ static void make_urgent(struct broker_partition *part, bool requested)
     struct broker_open_queue *queue = &part->broker->partitions->open_queue;
 
     pthread_mutex_lock(&queue->mu);
-    if (part->open.queue_state == BROKER_OPEN_BACKGROUND ||
-        (part->open.queue_state == BROKER_OPEN_URGENT && part->open.promoted && requested)) {
+    bool only_promoted = part->open.queue_state == BROKER_OPEN_URGENT && part->open.promoted;
+    if (part->open.queue_state == BROKER_OPEN_BACKGROUND || (only_promoted && requested)) {
         list_remove(&part->open.node);
         push_urgent(queue, part, !requested);
         start_next(queue);
@@ -278,12 +281,12 @@ static void make_urgent(struct broker_partition *part, bool requested)
 
 void broker_open_queue_prioritize(struct broker_partition *part)
 {
-    make_urgent(part, true);
+    make_urgent(part, /* requested */ true);
 }
 
 void broker_open_queue_promote(struct broker_partition *part)
 {
-    make_urgent(part, false);
+    make_urgent(part, /* requested */ false);
 }
 
 void broker_open_queue_post_now(struct broker_partition *part)
@@ -299,6 +302,7 @@ void broker_open_queue_post_now(struct broker_partition *part)
         start_open(queue, part);
     }
 
+    /* An open on a disk that is down may never return. */
     if (part->open.queue_state == BROKER_OPEN_POSTED &&
         broker_disk_check_usable(part->disk, NULL) != STI_OK) {
         release_slot(queue, part);
@@ -322,7 +326,7 @@ void broker_open_queue_finish(struct broker_partition *part, bool failed, uint64
 {
     struct broker *broker = part->broker;
     struct broker_open_queue *queue = &broker->partitions->open_queue;
-    bool at_startup = part->open.at_startup, last = false;
+    bool at_startup = part->open.at_startup;
 
     pthread_mutex_lock(&queue->mu);
     STI_ASSERT(part->open.queue_state == BROKER_OPEN_POSTED);
@@ -334,9 +338,12 @@ void broker_open_queue_finish(struct broker_partition *part, bool failed, uint64
         return;
     }
 
-    atomic_fetch_add(&queue->failed, failed ? 1 : 0);
+    /* Count before `pending` falls, so that the last open reports complete sums. */
+    if (failed) {
+        atomic_fetch_add(&queue->failed, 1);
+    }
     atomic_fetch_add(&queue->cut_bytes, cut_bytes);
-    last = atomic_fetch_sub(&queue->pending, 1) == 1;
+    bool last = atomic_fetch_sub(&queue->pending, 1) == 1;
 
     uint64_t now = sti_now_us(broker->host);
     if (last || is_due(&queue->health_us, now, HEALTH_US)) {

@@ -13,8 +13,12 @@
 static bool can_reopen(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (part->state != BROKER_PART_OFFLINE || part->health.repairing ||
-        (part->corrupt && !part->poisoned)) {
+    if (part->state != BROKER_PART_OFFLINE || part->health.repairing) {
+        return false;
+    }
+
+    /* A reopen would find the same corruption. But a poisoned log needs one before its repair. */
+    if (part->corrupt && !part->poisoned) {
         return false;
     }
 
@@ -45,6 +49,8 @@ static bool can_reopen(const struct broker_partition *part)
 static bool reopen_begin(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
+
+    /* The partition's own reference must be the only one, because the log is freed next. */
     bool started = can_reopen(part) && !part->append.active &&
                    (part->log == NULL || atomic_load(&part->log->refs) == 1);
     if (started) {
@@ -63,14 +69,16 @@ static void close_handles(struct broker_partition *part)
 
     if (part->close.log != NULL) {
         /* Storage may still send events during the close. An error is expected, and ignored. */
-        (void)broker_log_close(part->close.log, false, &err);
+        (void)broker_log_close(part->close.log, /* discard */ false, &err);
         part->close.log = NULL;
     }
 
+    /* Replication closes second, because storage events call into it. */
     pthread_mutex_lock(&part->mu);
     struct sti_replication_partition *repl = part->repl;
     part->repl = NULL;
-    part->poisoned = part->corrupt = false;
+    part->poisoned = false;
+    part->corrupt = false;
     atomic_store(&part->offsets.synced_end, 0);
     pthread_mutex_unlock(&part->mu);
 

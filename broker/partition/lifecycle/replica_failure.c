@@ -7,7 +7,7 @@
  * retention and uploads, which free space, need a leader that stays. If another replica is in sync,
  * a full disk is reported as "behind": the log is intact, so the replica stays eligible.
  *
- * A replica is doubtful if its log is missing, or if complete records at its end are missing or
+ * A replica may lack records if its log is missing, or if its last complete records are missing or
  * corrupted. It serves neither clients nor followers until it has reported that, and it leads again
  * only after the logs of the replicas were compared (cluster/unclean_recovery.c).
  *
@@ -65,10 +65,10 @@ static void report_free(struct report *report)
     broker_partition_unref(part);
 }
 
-static void report_done(struct broker *broker, struct list *rows, int status,
+static void report_done(struct broker *broker, struct list *reports, int status,
                         const struct sti_err *err)
 {
-    struct report *report = STI_CONTAINER_OF(list_pop_front(rows), struct report, node);
+    struct report *report = STI_CONTAINER_OF(list_pop_front(reports), struct report, node);
     struct broker_partition *part = report->part;
 
     pthread_mutex_lock(&part->mu);
@@ -81,20 +81,23 @@ static void report_done(struct broker *broker, struct list *rows, int status,
     bool newer = part->next_role != NULL || part->role->partition_epoch != report->epoch;
     if (status == STI_OK) {
         part->health.reported_epoch = report->epoch;
-        part->records_lost = part->records_lost && report->state != CATALOG_MAY_LACK_RECORDS;
+        if (report->state == CATALOG_MAY_LACK_RECORDS) {
+            part->records_lost = false;
+        }
     } else if (newer && !report->of_disk) {
         broker_failure_report(part); /* check again with the new role */
     }
     pthread_mutex_unlock(&part->mu);
 
-    if (status == STI_OK) {
-        sti_log(
-            broker->host, STI_LOG_WARN, "replica_reported",
-            report->state == CATALOG_MAY_LACK_RECORDS
-                ? "records are missing at the end of this replica: it becomes leader only if no "
-                  "other replica can"
-                : "this replica takes no appends: it becomes leader only if no other replica can",
-            STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+    if (status == STI_OK && report->state == CATALOG_MAY_LACK_RECORDS) {
+        sti_log(broker->host, STI_LOG_WARN, "replica_reported",
+                "records are missing at the end of this replica: it becomes leader only if no "
+                "other replica can",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+    } else if (status == STI_OK) {
+        sti_log(broker->host, STI_LOG_WARN, "replica_reported",
+                "this replica takes no appends: it becomes leader only if no other replica can",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     } else if (!newer) {
         sti_log(broker->host, STI_LOG_WARN, "replica_not_reported", err->msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
@@ -107,10 +110,10 @@ static void report_done(struct broker *broker, struct list *rows, int status,
 }
 
 /* Encode a report, or drop it if its partition has been closed. */
-static uint8_t *report_encode(struct list *rows, uint32_t count, size_t *len)
+static uint8_t *report_encode(struct list *reports, uint32_t count, size_t *len)
 {
     STI_ASSERT(count == 1);
-    struct report *report = STI_CONTAINER_OF(list_first(rows), struct report, node);
+    struct report *report = STI_CONTAINER_OF(list_first(reports), struct report, node);
     if (broker_partition_snapshot(report->part).closing) {
         list_remove(&report->node);
         report_free(report);
@@ -136,14 +139,19 @@ static void report_run(struct sti_task *task)
 
     /* A loss matters only if this replica can be elected. */
     part->records_lost = part->records_lost && part->electable;
+
     bool only_full = part->state == BROKER_PART_ONLINE && part->role->isr_count > 1;
-    report->state = part->records_lost ? CATALOG_MAY_LACK_RECORDS
-                    : only_full        ? CATALOG_BEHIND
-                                       : CATALOG_UNWRITABLE;
+    if (part->records_lost) {
+        report->state = CATALOG_MAY_LACK_RECORDS;
+    } else if (only_full) {
+        report->state = CATALOG_BEHIND; /* the log is intact, so the replica stays eligible */
+    } else {
+        report->state = CATALOG_UNWRITABLE;
+    }
     part->health.disk_full = false;
 
-    bool send = part->records_lost ||
-                (unwritable && part->health.reported_epoch != report->epoch && part->electable);
+    bool is_new_failure = unwritable && part->health.reported_epoch != report->epoch;
+    bool send = part->records_lost || (is_new_failure && part->electable);
     if (unwritable && !send) { /* the failure is already reported, or does not matter */
         part->health.reported_epoch = report->epoch;
     }
@@ -151,14 +159,16 @@ static void report_run(struct sti_task *task)
     part->health.report_posted = send;
     pthread_mutex_unlock(&part->mu);
 
+    /* An offline follower must stop fetching, with or without a report. */
     broker_replication_notify(part);
     if (!send) {
         report_free(report);
         return;
     }
 
-    (void)broker_proposals_add(&part->broker->partitions->reports, &report->node,
-                               !part->open.create);
+    /* One new topic on a full disk causes thousands of reports, which must not delay others. */
+    bool urgent = !part->open.create;
+    (void)broker_proposals_add(&part->broker->partitions->reports, &report->node, urgent);
 }
 
 bool broker_failure_is_unreported(const struct broker_partition *part)
@@ -189,13 +199,21 @@ void broker_replica_report_disk_full(struct broker_partition *part)
 
     pthread_mutex_lock(&part->mu);
     uint64_t since_us = now_us - part->health.full_us;
-    bool is_first = part->health.full_us == 0 || since_us > (uint64_t)FULL_PAUSE_US
-                                                                << (FULL_DOUBLINGS + 1);
-    if (part->leads && part->health.reported_epoch != part->role->partition_epoch &&
-        (is_first || since_us >= (uint64_t)FULL_PAUSE_US << part->health.full_reports)) {
+
+    /* If all disks are full, each report only passes leadership on. So the pause doubles, and
+     * starts again after a long time without a report. */
+    uint64_t forget_us = (uint64_t)FULL_PAUSE_US << (FULL_DOUBLINGS + 1);
+    uint64_t pause_us = (uint64_t)FULL_PAUSE_US << part->health.full_reports;
+    bool is_first = part->health.full_us == 0 || since_us > forget_us;
+    bool is_due = is_first || since_us >= pause_us;
+
+    if (part->leads && part->health.reported_epoch != part->role->partition_epoch && is_due) {
         part->health.full_us = now_us;
-        part->health.full_reports =
-            is_first ? 0 : (uint8_t)MIN(part->health.full_reports + 1, FULL_DOUBLINGS);
+        if (is_first) {
+            part->health.full_reports = 0;
+        } else if (part->health.full_reports < FULL_DOUBLINGS) {
+            part->health.full_reports++;
+        }
         part->health.disk_full = true;
         broker_failure_report(part);
     }
@@ -207,11 +225,12 @@ bool broker_replica_report_read_error(struct broker_partition *part)
     struct sti_err reason;
     sti_err_set(&reason, STI_E_IO, "%s-%d cannot be read from the disk", part->topic, part->index);
 
+    /* The last in-sync replica stays online, because no other one could take over. */
     pthread_mutex_lock(&part->mu);
     bool has_others = part->role->isr_count > 1;
     bool goes_offline = has_others && part->state == BROKER_PART_ONLINE;
     if (goes_offline) {
-        broker_retry_backoff(part, true);
+        broker_retry_backoff(part, /* failed */ true);
         broker_partition_set_state(part, BROKER_PART_OFFLINE, &reason);
     }
     pthread_mutex_unlock(&part->mu);
@@ -242,8 +261,12 @@ static struct report *disk_report_new(struct broker_partition *part, bool failed
     bool electable = false;
     bool in_sync = false;
     for (uint32_t i = 0; i < role->replica_count; i++) {
-        electable |= role->replicas[i] == self && (role->complete >> i & 1u) != 0;
-        in_sync |= i < role->isr_count && role->isr[i] == self;
+        if (role->replicas[i] == self && (role->complete >> i & 1u) != 0) {
+            electable = true;
+        }
+        if (i < role->isr_count && role->isr[i] == self) {
+            in_sync = true;
+        }
     }
 
     bool due = failed ? electable : in_sync && role->isr_count > 1;
@@ -299,15 +322,23 @@ bool broker_replica_check_disk(struct broker_partition *part)
 
     /* A former leader must apply its new role before it serves again. */
     bool paused = down || (part->disk_down && part->next_role != NULL);
-    part->health.disk_changed |= paused != part->disk_down;
+    if (paused != part->disk_down) {
+        part->health.disk_changed = true;
+    }
     part->disk_down = paused;
     bool changed = part->health.disk_changed;
 
+    /* The strand may hang, so the waiting producers get their errors from here. */
     bool given_up = broker_is_given_up(part);
-    struct broker_batch *queued = given_up ? broker_batches_take(&part->append.queue) : NULL;
-    struct report *report = down && broker_role_latest(part)->replica_count > 1
-                                ? disk_report_new(part, disk->failed)
-                                : NULL;
+    struct broker_batch *queued = NULL;
+    if (given_up) {
+        queued = broker_batches_take(&part->append.queue);
+    }
+
+    struct report *report = NULL;
+    if (down && broker_role_latest(part)->replica_count > 1) {
+        report = disk_report_new(part, disk->failed);
+    }
     pthread_mutex_unlock(&part->mu);
 
     /* All threads of the disk may hang, so use this one. A strand that is busy or has ended
@@ -317,7 +348,8 @@ bool broker_replica_check_disk(struct broker_partition *part)
         (void)host->strand_try_run(host->ctx, &part->strand, &change.task);
     }
     if (report != NULL) {
-        (void)broker_proposals_add(&part->broker->partitions->reports, &report->node, true);
+        (void)broker_proposals_add(&part->broker->partitions->reports, &report->node,
+                                   /* urgent */ true);
     }
 
     if (given_up) {

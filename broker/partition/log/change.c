@@ -35,13 +35,29 @@ static const struct steps {
     [BROKER_CHANGE_RAISE_START] = {false, NEVER, IF_NEEDED, NULL},
 };
 
+/* True if the records from `offset` to `end` are known to span no more time than a failover. */
+static bool spans_only_failover(struct broker_log *log, int64_t offset, int64_t end)
+{
+    struct sti_batch_header first;
+    struct sti_batch_header last;
+    struct sti_err err;
+
+    if (broker_read_header(log, offset, &first, &err) != STI_OK) {
+        return false;
+    }
+    if (broker_read_header(log, end - 1, &last, &err) != STI_OK) {
+        return false;
+    }
+
+    /* Clients choose the timestamps, so a difference of integers could overflow. */
+    return (double)last.max_timestamp - (double)first.max_timestamp <= FAILOVER_MS;
+}
+
 /* Log the records from `offset` on, unless they are only the last moments of a failed leader, which
  * nobody has seen. Any others may have been acknowledged. */
 static void report_discarded(struct broker_partition *part, int64_t offset)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    struct sti_batch_header first, last;
-    struct sti_err err;
     int64_t start = broker_local_start(part);
     int64_t end = broker_log_end(part);
 
@@ -52,10 +68,10 @@ static void report_discarded(struct broker_partition *part, int64_t offset)
     bool committed = offset < part->offsets.former_high;
     pthread_mutex_unlock(&part->mu);
 
-    if (offset >= end ||
-        (!loss && !committed && broker_read_header(part->log, offset, &first, &err) == STI_OK &&
-         broker_read_header(part->log, end - 1, &last, &err) == STI_OK &&
-         (double)last.max_timestamp - (double)first.max_timestamp <= FAILOVER_MS)) {
+    if (offset >= end) {
+        return;
+    }
+    if (!loss && !committed && spans_only_failover(part->log, offset, end)) {
         return;
     }
 
@@ -82,12 +98,16 @@ static int lower_checkpoints(struct broker_partition *part, const struct broker_
     }
 
     /* After a restart, the watermark can be below what was compacted. */
-    if (when == NEVER ||
-        (when == IF_NEEDED && *offset >= MAX(snapshot.high_watermark, snapshot.compacted.end))) {
+    bool reaches_committed = *offset < MAX(snapshot.high_watermark, snapshot.compacted.end);
+    if (when == NEVER || (when == IF_NEEDED && !reaches_committed)) {
         return STI_OK;
     }
 
-    return rc == STI_OK || rc == STI_E_DATA_LOSS ? broker_committed_change(part, *offset, err) : rc;
+    /* A corrupt header must not prevent the truncation that removes it. */
+    if (rc != STI_OK && rc != STI_E_DATA_LOSS) {
+        return rc;
+    }
+    return broker_committed_change(part, *offset, err);
 }
 
 /* Read the offsets from storage, and start a new generation. */
@@ -112,6 +132,7 @@ static void publish_offsets(struct broker_partition *part)
         atomic_store(&part->offsets.remote_start, -1);
     }
 
+    /* The watermark must stay within the log, whose start or end may have passed it. */
     int64_t high = broker_high_watermark(part);
     high = MAX(high, state.log_start);
     atomic_store(&part->offsets.high_watermark, MIN(high, state.written_end));
@@ -119,6 +140,7 @@ static void publish_offsets(struct broker_partition *part)
     broker_epochs_changed(part, state.last_epoch);
     pthread_mutex_unlock(&part->mu);
 
+    /* The producer state may describe batches that are gone. */
     broker_producers_invalidate(part);
     broker_replication_notify(part);
 }
@@ -129,23 +151,28 @@ int broker_log_change(struct broker_partition *part, const struct broker_log_cha
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct steps *todo = &steps[change->reason];
     struct broker_log *log = part->log;
-    int64_t offset = change->offset, end = broker_log_end(part);
+    int64_t offset = change->offset;
+    int64_t end = broker_log_end(part);
 
     if (todo->reports) {
         report_discarded(part, change->valid_end);
     }
 
+    /* The checkpoints go first, so that after a crash they never claim more than the log has. */
     int rc = lower_checkpoints(part, change, &offset, err);
-    if (rc == STI_OK && change->kind == BROKER_TRUNCATE) {
+    if (rc != STI_OK) {
+        if (change->staged != NULL) {
+            (void)log->vt->close(change->staged, NULL);
+        }
+    } else if (change->kind == BROKER_TRUNCATE) {
         rc = log->vt->truncate(log->store, offset, err);
-    } else if (rc == STI_OK && change->kind == BROKER_RESET) {
+    } else if (change->kind == BROKER_RESET) {
         rc = log->vt->reset(log->store, offset, err);
-    } else if (rc == STI_OK) {
+    } else {
+        /* Between the two calls, readers do not trust what they find in the batch headers. */
         broker_transactions_on_replace(part);
         rc = log->vt->replace(log->store, change->staged, err);
         broker_transactions_on_replace(part);
-    } else if (change->staged != NULL) {
-        (void)log->vt->close(change->staged, NULL);
     }
 
     if (rc == STI_OK && change->kind == BROKER_RESET && todo->reset_message != NULL) {
@@ -154,9 +181,10 @@ int broker_log_change(struct broker_partition *part, const struct broker_log_cha
                 STI_F_INT("log_end", end), STI_F_INT("log_start", offset));
     }
 
+    /* Storage may have removed some records before it failed. */
     struct sti_storage_state state = broker_log_state(log);
-    if (todo->publishes == ALWAYS ||
-        (todo->publishes == IF_NEEDED && (rc == STI_OK || state.written_end != end))) {
+    bool has_changed = rc == STI_OK || state.written_end != end;
+    if (todo->publishes == ALWAYS || (todo->publishes == IF_NEEDED && has_changed)) {
         publish_offsets(part);
     } else if (change->reason == BROKER_CHANGE_LOWER_START) { /* only the next append sees it */
         pthread_mutex_lock(&part->mu);
@@ -198,6 +226,7 @@ void broker_replica_check_purged(struct broker_partition *part, int64_t purged_e
     bool behind =
         purged_end > MAX(part->compaction.opened_end, part->compaction.progress.purged_end);
 
+    /* An empty log cannot have a key whose tombstone the leader has removed. */
     bool stale = behind && part->compaction.opened_end > 0;
     if (usable && stale && part->electable) { /* the cluster must first stop relying on this log */
         part->records_lost = true;
@@ -210,9 +239,14 @@ void broker_replica_check_purged(struct broker_partition *part, int64_t purged_e
         return;
     }
 
-    int rc = stale    ? stale_log_reset(part, purged_end, &err)
-             : behind ? broker_compacted_truncate(part, INT64_MAX, &err)
-                      : STI_OK;
+    int rc = STI_OK;
+    if (stale) {
+        rc = stale_log_reset(part, purged_end, &err);
+    } else if (behind) {
+        /* This lowers nothing. It loads the checkpoint, and cancels a running compaction. */
+        rc = broker_compacted_truncate(part, INT64_MAX, &err);
+    }
+
     if (rc == STI_OK && behind) { /* the copy lacks the same tombstones as the leader's log */
         struct broker_compacted progress = broker_partition_snapshot(part).compacted;
         progress.purged_end = purged_end;

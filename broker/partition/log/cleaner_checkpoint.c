@@ -33,7 +33,7 @@ static bool parse(const char *text, struct broker_compacted *out)
                                      .horizon_ms = numbers[3],
                                      .purged_end = numbers[4],
                                      .known = true};
-    return numbers[0] == 0;
+    return numbers[0] == 0; /* the version of the format */
 }
 
 void broker_compacted_load(struct broker_log *log)
@@ -59,10 +59,13 @@ void broker_compacted_load(struct broker_log *log)
     if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
         return; /* the next call tries again */
     }
+
+    /* Without a valid checkpoint, the log is compacted again from its start. */
     if (!parse(text, &found)) {
         found = (struct broker_compacted){.known = true};
     }
 
+    /* Another thread may have loaded and advanced the checkpoint meanwhile. */
     pthread_mutex_lock(&part->mu);
     if (!part->compaction.progress.known) {
         found.truncations = part->compaction.progress.truncations;
@@ -75,9 +78,11 @@ int64_t broker_compacted_empty_end(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     const struct broker_compacted *progress = &part->compaction.progress;
-    return progress->known || !broker_has_blobs(part)
-               ? MAX(progress->changed_end, part->compaction.copied_end)
-               : -1;
+
+    if (!progress->known && broker_has_blobs(part)) {
+        return -1;
+    }
+    return MAX(progress->changed_end, part->compaction.copied_end);
 }
 
 int broker_compacted_save(struct broker_partition *part, const struct broker_compacted *progress,
@@ -88,19 +93,19 @@ int broker_compacted_save(struct broker_partition *part, const struct broker_com
     int len =
         snprintf(text, sizeof text, "0\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n",
                  progress->end, progress->changed_end, progress->horizon_ms, progress->purged_end);
-    int rc = STI_OK;
 
     if (broker_has_blobs(part)) {
-        rc = part->log->vt->blob_put(part->log->store, file, text, (size_t)len, err);
+        int rc = part->log->vt->blob_put(part->log->store, file, text, (size_t)len, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
 
-    if (rc == STI_OK) {
-        pthread_mutex_lock(&part->mu);
-        part->compaction.progress = *progress;
-        pthread_mutex_unlock(&part->mu);
-    }
-
-    return rc;
+    /* Other replicas rely on the checkpoint, so it is shown only after it is stored. */
+    pthread_mutex_lock(&part->mu);
+    part->compaction.progress = *progress;
+    pthread_mutex_unlock(&part->mu);
+    return STI_OK;
 }
 
 int broker_compacted_truncate(struct broker_partition *part, int64_t offset, struct sti_err *err)
@@ -114,6 +119,7 @@ int broker_compacted_truncate(struct broker_partition *part, int64_t offset, str
     struct broker_compacted progress = part->compaction.progress;
     pthread_mutex_unlock(&part->mu);
 
+    /* The stored checkpoint may lie above `offset`, and would stay there. */
     if (!progress.known && broker_has_blobs(part)) {
         return sti_err_set(err, STI_E_IO, "%.80s-%d: cannot read the checkpoint %s", part->topic,
                            part->index, file);
@@ -130,7 +136,9 @@ void broker_compacted_note_copies(struct broker_partition *part, const struct br
 {
     int64_t end = 0;
     for (const struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
-        end = batch->header.record_count == 0 ? batch->entry.last_offset + 1 : end;
+        if (batch->header.record_count == 0) {
+            end = batch->entry.last_offset + 1;
+        }
     }
 
     if (end == 0) {
@@ -149,6 +157,8 @@ void broker_compacted_on_open(struct broker_partition *part, const struct sti_st
                               bool compacted)
 {
     bool empty = state->written_end == state->log_start;
+
+    /* While this follower was away, the leader may have removed tombstones that it has not seen. */
     part->compaction.unchecked = compacted && !part->leads && !(empty && part->electable);
     part->compaction.copied_end = compacted ? state->written_end : 0;
     part->compaction.opened_end = empty ? 0 : state->written_end;

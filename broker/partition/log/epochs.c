@@ -21,13 +21,17 @@
 
 enum {
     EPOCHS_LINE_MAX = 32, /* the longest line of the checkpoint file */
+    HEADER_FOUND = 1,     /* stops storage's `headers`, which then returns it */
     TRIES = 10            /* searches, if the log changes during each */
 };
 
 void broker_epochs_changed(struct broker_partition *part, int32_t last_epoch)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    part->epochs.unsaved = part->epochs.unsaved || part->offsets.last_epoch >= 0;
+
+    if (part->offsets.last_epoch >= 0) {
+        part->epochs.unsaved = true;
+    }
     part->offsets.last_epoch = last_epoch;
     free(part->epochs.table);
     part->epochs.table = NULL;
@@ -53,18 +57,24 @@ int64_t broker_epochs_end(const struct broker_partition *part, int32_t epoch, in
     const struct broker_epochs *epochs = part->epochs.table;
     uint32_t i = 0;
 
+    /* The usual case needs no table. */
     if (epoch >= part->offsets.last_epoch) {
         *found = part->offsets.last_epoch;
         return broker_log_end(part);
     }
 
-    while (epochs->entries[i].epoch <= epoch) { /* the last row is above `epoch` */
+    while (epochs->entries[i].epoch <= epoch) { /* the last entry is above `epoch` */
         i++;
     }
 
-    *found = i == 0 ? -1 : epochs->entries[i - 1].epoch;
-    int64_t end = epochs->entries[i].start_offset;
-    return i == 0 ? log_start : MAX(end, log_start);
+    if (i == 0) {
+        *found = -1;
+        return log_start;
+    }
+
+    /* An epoch ends where the next one starts. Retention may have passed that since the load. */
+    *found = epochs->entries[i - 1].epoch;
+    return MAX(epochs->entries[i].start_offset, log_start);
 }
 
 bool broker_epochs_diverge(const struct broker_partition *part, int64_t offset, int32_t last_epoch,
@@ -95,7 +105,7 @@ struct search {
 static int search_visit(void *arg, const struct sti_batch_header *header)
 {
     ((struct search *)arg)->found = *header;
-    return 1;
+    return HEADER_FOUND;
 }
 
 /* Read the header of the batch that contains an offset into s->found. A corrupted batch counts as
@@ -108,7 +118,10 @@ static int search_read(struct search *s, int64_t offset, struct sti_err *err)
         s->found = (struct sti_batch_header){.base_offset = offset, .leader_epoch = epoch};
         return STI_OK;
     }
-    return rc == 1 ? STI_OK : rc == STI_OK ? STI_E_OFFSET_OUT_OF_RANGE : rc;
+    if (rc == STI_OK) { /* no batch has the offset: the log has changed during the search */
+        return STI_E_OFFSET_OUT_OF_RANGE;
+    }
+    return rc == HEADER_FOUND ? STI_OK : rc;
 }
 
 /* Add the epoch that starts with s->found to the table. */
@@ -141,10 +154,17 @@ static int search_all(struct search *s, const struct sti_storage_state *state, s
         rc = search_read(s, state->log_start, err);
     }
 
-    while (rc == STI_OK && (rc = search_add(s, err)) == STI_OK &&
-           s->found.leader_epoch < state->last_epoch) {
+    /* s->found is the first batch of an epoch. */
+    while (rc == STI_OK) {
+        rc = search_add(s, err);
+        if (rc != STI_OK || s->found.leader_epoch >= state->last_epoch) {
+            break;
+        }
+
+        /* Epochs never decrease, so a binary search finds the first batch of the next one. */
         int32_t epoch = s->found.leader_epoch;
-        int64_t low = sti_batch_last_offset(&s->found) + 1, high = state->written_end;
+        int64_t low = sti_batch_last_offset(&s->found) + 1;
+        int64_t high = state->written_end;
         struct sti_batch_header first = end; /* the earliest known batch of a later epoch */
         while (rc == STI_OK && low < high) {
             rc = search_read(s, low + (high - low) / 2, err);
@@ -167,18 +187,21 @@ static int search_add_remote(struct search *s, struct sti_err *err)
 {
     const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(s->part);
     if (snapshot == NULL) {
-        return broker_remote_snapshot_is_missing(s->part)
-                   ? broker_remote_snapshot_missing_error(s->part, err)
-                   : STI_OK;
+        if (broker_remote_snapshot_is_missing(s->part)) {
+            return broker_remote_snapshot_missing_error(s->part, err);
+        }
+        return STI_OK;
     }
 
     struct broker_epochs *local = s->epochs;
     int rc = STI_OK;
     s->epochs = NULL;
 
-    for (size_t i = 0; rc == STI_OK && i < snapshot->n_epochs &&
-                       snapshot->epoch_starts[i] < local->entries[0].start_offset;
-         i++) {
+    for (size_t i = 0; rc == STI_OK && i < snapshot->n_epochs; i++) {
+        if (snapshot->epoch_starts[i] >= local->entries[0].start_offset) {
+            break;
+        }
+
         s->found.leader_epoch = snapshot->epochs[i];
         s->found.base_offset = snapshot->epoch_starts[i];
         rc = search_add(s, err);
@@ -187,6 +210,8 @@ static int search_add_remote(struct search *s, struct sti_err *err)
     for (uint32_t i = 0; rc == STI_OK && i < local->count; i++) {
         s->found.leader_epoch = local->entries[i].epoch;
         s->found.base_offset = local->entries[i].start_offset;
+
+        /* The first local epoch may have begun in the remote log, and is then listed already. */
         if (s->epochs == NULL ||
             s->found.leader_epoch > s->epochs->entries[s->epochs->count - 1].epoch) {
             rc = search_add(s, err);
@@ -217,7 +242,9 @@ int broker_epochs_load(struct broker_partition *part, struct broker_log *log, st
             state.last_epoch = last_epoch;
         }
 
+        /* The search reads the disk, so it runs without the lock and is validated afterwards. */
         rc = search_all(&s, &state, err);
+
         pthread_mutex_lock(&part->mu);
         if (rc == STI_OK && s.epochs != NULL) {
             rc = search_add_remote(&s, err);
@@ -238,10 +265,11 @@ int broker_epochs_load(struct broker_partition *part, struct broker_log *log, st
         free(s.epochs);
     }
 
-    return rc == STI_E_OFFSET_OUT_OF_RANGE
-               ? sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: its log is being changed; try again",
-                             part->topic, part->index)
-               : rc;
+    if (rc == STI_E_OFFSET_OUT_OF_RANGE) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: its log is being changed; try again",
+                           part->topic, part->index);
+    }
+    return rc;
 }
 
 int broker_epochs_find_end(struct broker_partition *part, struct broker_log *log, int32_t epoch,
@@ -249,8 +277,10 @@ int broker_epochs_find_end(struct broker_partition *part, struct broker_log *log
 {
     int rc = STI_OK;
 
-    *end = *found = -1;
+    *end = -1;
+    *found = -1;
 
+    /* A new epoch can drop the table between the load and the lock. */
     pthread_mutex_lock(&part->mu);
     while (rc == STI_OK && epoch >= 0 && !broker_epochs_known(part, epoch)) {
         pthread_mutex_unlock(&part->mu);
@@ -288,12 +318,17 @@ void broker_epochs_save(struct broker_partition *part, struct broker_log *log)
         size_t size = ((size_t)part->epochs.table->count + 1) * EPOCHS_LINE_MAX;
         text = xmalloc(size);
         len = sti_epochs_format(text, size, part->epochs.table->entries, part->epochs.table->count);
+
+        /* Cleared before the write, so that a change during the write sets it again. */
         part->epochs.unsaved = false;
     }
     pthread_mutex_unlock(&part->mu);
 
-    if (len <= 0 ||
-        log->vt->blob_put(log->store, STI_FILE_EPOCHS, text, (size_t)len, &err) != STI_OK) {
+    bool saved = false;
+    if (len > 0) {
+        saved = log->vt->blob_put(log->store, STI_FILE_EPOCHS, text, (size_t)len, &err) == STI_OK;
+    }
+    if (!saved) {
         pthread_mutex_lock(&part->mu);
         part->epochs.unsaved = true;
         pthread_mutex_unlock(&part->mu);

@@ -51,9 +51,13 @@ static bool may_continue(struct broker_job *job)
 
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(job->part);
     sti_err_clear(&job->err);
-    int rc = snapshot.closing     ? STI_E_CANCELLED
-             : job->check != NULL ? job->check(job, &snapshot)
-                                  : STI_OK;
+
+    int rc = STI_OK;
+    if (snapshot.closing) {
+        rc = STI_E_CANCELLED; /* the close waits for the job's reference to the log */
+    } else if (job->check != NULL) {
+        rc = job->check(job, &snapshot);
+    }
     return broker_job_ok(job, rc, &job->err);
 }
 
@@ -75,7 +79,8 @@ static void step_run(struct sti_task *task)
 void broker_job_next(struct broker_job *job, broker_job_step *step, uint64_t delay_us)
 {
     const struct sti_host *host = job->part->broker->host;
-    uint64_t now_us = sti_now_us(host), due_us = MAX(job->due_us, now_us + delay_us);
+    uint64_t now_us = sti_now_us(host);
+    uint64_t due_us = MAX(job->due_us, now_us + delay_us);
 
     job->step = step;
     job->timer.task.run = step_run;
@@ -100,10 +105,15 @@ static void exclusive_run(struct sti_task *task)
     struct broker_job *job = STI_CONTAINER_OF(task, struct broker_job, timer.task);
     struct broker_partition *part = job->part; /* the strand keeps it alive if the job ends */
 
-    (void)broker_job_ok(job, job->log == part->log ? STI_OK : STI_E_CANCELLED, NULL); /* moved */
+    /* A move may have replaced the log while this task waited. */
+    if (job->log != part->log) {
+        (void)broker_job_ok(job, STI_E_CANCELLED, NULL);
+    }
+
     if (may_continue(job)) {
         job->step(job);
     } else {
+        /* `end` runs as an ordinary step, so that appends do not wait for it. */
         broker_job_next(job, NULL, 0);
     }
     broker_log_resume_appends(part, BROKER_PAUSE_TASK);
@@ -127,14 +137,17 @@ static void io_done(struct broker_job *job, int status, const struct sti_err *er
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
     struct broker_job *job = STI_CONTAINER_OF(op, struct broker_job, read);
-    io_done(job, status == STI_E_OFFSET_OUT_OF_RANGE && job->skips_deleted ? STI_OK : status, err);
+
+    /* Retention may delete segments while a job reads the log. */
+    if (status == STI_E_OFFSET_OUT_OF_RANGE && job->skips_deleted) {
+        status = STI_OK;
+    }
+    io_done(job, status, err);
 }
 
 void broker_job_read(struct broker_job *job, int64_t from, int64_t to, uint64_t max_bytes,
                      broker_job_step *step)
 {
-    int rc = STI_OK;
-
     release_slice(job);
     job->step = step;
 
@@ -146,7 +159,13 @@ void broker_job_read(struct broker_job *job, int64_t from, int64_t to, uint64_t 
                                           .slices = &job->slice,
                                           .slice_max = 1,
                                           .done = read_done};
-    if (from >= to || (rc = job->log->vt->read(job->log->store, &job->read)) != STI_OK) {
+    if (from >= to) {
+        read_done(&job->read, STI_OK, NULL);
+        return;
+    }
+
+    int rc = job->log->vt->read(job->log->store, &job->read);
+    if (rc != STI_OK) {
         read_done(&job->read, rc, NULL);
     }
 }
@@ -166,8 +185,12 @@ void broker_job_append(struct broker_job *job, struct broker_log *log,
     job->append.struct_size = sizeof job->append;
     job->append.done = append_done;
 
-    int rc = log != NULL ? log->vt->append(log->store, &job->append)
-                         : job->log->vt->append(job->staged, &job->append);
+    int rc;
+    if (log != NULL) {
+        rc = log->vt->append(log->store, &job->append);
+    } else {
+        rc = job->log->vt->append(job->staged, &job->append);
+    }
     if (rc != STI_OK) {
         io_done(job, rc, NULL);
     }
@@ -183,8 +206,12 @@ void broker_job_sync(struct broker_job *job, struct broker_log *log, broker_job_
     job->step = step;
     job->sync = (struct sti_storage_sync){.struct_size = sizeof job->sync, .done = sync_done};
 
-    int rc = log != NULL ? log->vt->sync(log->store, &job->sync)
-                         : job->log->vt->sync(job->staged, &job->sync);
+    int rc;
+    if (log != NULL) {
+        rc = log->vt->sync(log->store, &job->sync);
+    } else {
+        rc = job->log->vt->sync(job->staged, &job->sync);
+    }
     if (rc != STI_OK) {
         io_done(job, rc, NULL);
     }

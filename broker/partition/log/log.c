@@ -10,7 +10,10 @@
 struct broker_log *broker_log_get(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    struct broker_log *log = part->log == NULL ? NULL : broker_log_ref(part->log);
+    struct broker_log *log = part->log;
+    if (log != NULL) {
+        (void)broker_log_ref(log);
+    }
     pthread_mutex_unlock(&part->mu);
     return log;
 }
@@ -28,14 +31,21 @@ void broker_log_put(struct broker_log *log)
 
 bool broker_log_retire(struct broker_log *log, struct sti_task *task)
 {
-    log->unused = task;
+    log->unused = task; /* first, because another thread may then drop the last reference */
     return atomic_fetch_sub(&log->refs, 1) == 1;
 }
 
 int broker_log_close(struct broker_log *log, bool discard, struct sti_err *err)
 {
     const struct sti_storage *vt = log->vt;
-    int rc = (discard && STI_IFACE_HAS(vt, discard) ? vt->discard : vt->close)(log->store, err);
+    int rc;
+
+    if (discard && STI_IFACE_HAS(vt, discard)) {
+        rc = vt->discard(log->store, err);
+    } else {
+        rc = vt->close(log->store, err);
+    }
+
     free(log); /* only now have its events ended */
     return rc;
 }
@@ -76,15 +86,21 @@ int broker_read_header(struct broker_log *log, int64_t offset, struct sti_batch_
 void broker_corruption_report(struct broker_log *log, int64_t offset)
 {
     const struct sti_storage *vt = log->vt;
-    struct sti_storage_sync sync = {.struct_size = sizeof sync};
-    if (STI_IFACE_HAS(vt, inspect) &&
-        ((vt->iface.caps & STI_STORAGE_DURABLE) == 0 ||
-         sti_storage_sync_wait(vt->sync, log->store, &sync, NULL) == STI_OK)) {
-        vt->inspect(log->store, offset);
+    if (!STI_IFACE_HAS(vt, inspect)) {
+        return;
     }
+
+    if ((vt->iface.caps & STI_STORAGE_DURABLE) != 0) {
+        struct sti_storage_sync sync = {.struct_size = sizeof sync};
+        if (sti_storage_sync_wait(vt->sync, log->store, &sync, NULL) != STI_OK) {
+            return;
+        }
+    }
+
+    vt->inspect(log->store, offset);
 }
 
-/* ---- holds ----------------------------------------------------------------------------------- */
+/* ---- pauses ---------------------------------------------------------------------------------- */
 
 void broker_pauses_post(struct broker_partition *part)
 {
@@ -104,6 +120,8 @@ void broker_log_pause_appends(struct broker_partition *part, struct sti_task *ta
     part->append_pauses.total++;
     part->append_pauses.counts[reason]++;
 
+    /* Storage may complete an append after its task has returned, so the strand alone does not keep
+     * `task` from overlapping it. */
     if (part->append.active) {
         STI_ASSERT(task != NULL);
         while (*at != NULL) {
@@ -132,11 +150,13 @@ bool broker_log_convert_pause(struct broker_partition *part, enum broker_pause_r
                               enum broker_pause_reason to)
 {
     pthread_mutex_lock(&part->mu);
-    bool held = part->append_pauses.counts[from] > 0;
-    part->append_pauses.counts[from] -= held;
-    part->append_pauses.counts[to] += held;
+    bool paused = part->append_pauses.counts[from] > 0;
+    if (paused) {
+        part->append_pauses.counts[from]--;
+        part->append_pauses.counts[to]++;
+    }
     pthread_mutex_unlock(&part->mu);
-    return held;
+    return paused;
 }
 
 void broker_log_resume_appends(struct broker_partition *part, enum broker_pause_reason reason)

@@ -103,7 +103,7 @@ struct broker_digest {
 struct broker_epochs {
     uint32_t count;
     bool has_remote;                  /* it was loaded while the partition had a remote log */
-    struct sti_epoch_entry entries[]; /* ascending; the last row is the epoch of the last batch */
+    struct sti_epoch_entry entries[]; /* ascending; the last entry is the epoch of the last batch */
 };
 
 /* How far the log of a replica was compacted: cleaner_checkpoint.c. */
@@ -143,7 +143,7 @@ struct broker_locations {
     pthread_mutex_t write_mu; /* held while the note is written; taken before `mu` */
     pthread_mutex_t mu;       /* a leaf; protects the fields below */
     struct list entries;
-    void *tree;              /* the same rows, in a tree of tsearch */
+    void *tree;              /* the same entries, in a tree of tsearch */
     uint64_t version, saved; /* counts the changes; the last one that is durable */
 };
 
@@ -275,10 +275,10 @@ void broker_job_sync(struct broker_job *job, struct broker_log *log, broker_job_
 /* Load the note, before any partition is opened.
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
 int broker_locations_load(struct broker *broker, struct sti_err *err);
-/* Initialize and destroy the rows. */
+/* Initialize and destroy the entries. */
 void broker_locations_init(struct broker_locations *locations);
 void broker_locations_fini(struct broker_locations *locations);
-/* Get the row of a replica. Returns false if there is none. Any thread, like the next five. */
+/* Get the entry of a replica. Returns false if there is none. Any thread, like the next five. */
 bool broker_location_get(struct broker *broker, const uint8_t topic_id[16], int32_t partition,
                          struct broker_location *out);
 /* Record that the copy in `storage` counts, and that `other` may have one too, unless it is "".
@@ -286,9 +286,9 @@ bool broker_location_get(struct broker *broker, const uint8_t topic_id[16], int3
  * @return always STI_OK */
 int broker_location_set(const struct broker_partition *part, const struct sti_binding *storage,
                         const char *other, struct sti_err *err);
-/* Drop the loaded rows of replicas that this node no longer has. */
+/* Drop the loaded entries of replicas that this node no longer has. */
 void broker_locations_prune(struct broker *broker);
-/* True if a row names this instance. */
+/* True if an entry names this instance. */
 bool broker_locations_use(struct broker *broker, const char *storage);
 /* Write the note if it has changed. Blocks. After an error, a restart finds the old or the new
  * note.

@@ -24,11 +24,16 @@ static const char note_name[] = "watermarks";
 
 static bool is_valid(const Streamit__Internal__Marks *marks)
 {
-    bool valid = marks != NULL;
-    for (size_t i = 0; valid && i < marks->n_rows; i++) {
-        valid = marks->rows[i]->topic_id.len == 16;
+    if (marks == NULL) {
+        return false;
     }
-    return valid;
+
+    for (size_t i = 0; i < marks->n_rows; i++) {
+        if (marks->rows[i]->topic_id.len != 16) {
+            return false;
+        }
+    }
+    return true;
 }
 
 void broker_watermarks_load(struct broker *broker)
@@ -42,8 +47,9 @@ void broker_watermarks_load(struct broker *broker)
 
     all->enabled = true;
     atomic_store(&all->scheduled, false);
-    int rc;
 
+    /* A stored watermark is only a lower bound, so the node can start without the note. */
+    int rc;
     Streamit__Internal__Marks *marks =
         broker_note_load(broker, note_name, &streamit__internal__marks__descriptor, &rc, &err);
     if (!is_valid(marks)) {
@@ -62,14 +68,20 @@ bool broker_watermarks_find(const struct broker *broker, const uint8_t id[16], i
                             struct broker_watermarks_entry *out)
 {
     const Streamit__Internal__Marks *marks = broker->partitions->checkpoint.loaded;
-    const Streamit__Internal__Mark *found =
-        marks == NULL ? NULL : broker_note_find(marks->rows, marks->n_rows, id, partition);
-    if (found != NULL) {
-        *out = (struct broker_watermarks_entry){.high_watermark = found->high_watermark,
-                                                .partition_epoch = found->partition_epoch,
-                                                .last_epoch = found->last_epoch};
+    if (marks == NULL) {
+        return false;
     }
-    return found != NULL;
+
+    const Streamit__Internal__Mark *found =
+        broker_note_find(marks->rows, marks->n_rows, id, partition);
+    if (found == NULL) {
+        return false;
+    }
+
+    *out = (struct broker_watermarks_entry){.high_watermark = found->high_watermark,
+                                            .partition_epoch = found->partition_epoch,
+                                            .last_epoch = found->last_epoch};
+    return true;
 }
 
 void broker_watermarks_unload(struct broker *broker)
@@ -79,7 +91,7 @@ void broker_watermarks_unload(struct broker *broker)
 }
 
 struct mark {
-    Streamit__Internal__Mark row;
+    Streamit__Internal__Mark message;
     uint8_t id[16];
 };
 
@@ -87,13 +99,13 @@ struct mark {
 static void mark_add(struct broker_partition *part, void *marks)
 {
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
-    struct mark mark = {.row = STREAMIT__INTERNAL__MARK__INIT};
+    struct mark mark = {.message = STREAMIT__INTERNAL__MARK__INIT};
 
     memcpy(mark.id, part->topic_id, sizeof mark.id);
-    mark.row.partition = part->index;
-    mark.row.high_watermark = snapshot.high_watermark;
-    mark.row.partition_epoch = snapshot.partition_epoch;
-    mark.row.last_epoch = snapshot.last_epoch;
+    mark.message.partition = part->index;
+    mark.message.high_watermark = snapshot.high_watermark;
+    mark.message.partition_epoch = snapshot.partition_epoch;
+    mark.message.last_epoch = snapshot.last_epoch;
     buffer_put(marks, &mark, sizeof mark);
 }
 
@@ -109,12 +121,13 @@ static int checkpoint_write(struct broker *broker, struct sti_err *err)
         return broker_note_save(broker, note_name, NULL, 0, err); /* reports the lack of memory */
     }
 
+    /* The buffer moves while it grows, so the pointers into it are set only now. */
     size_t count = marks.len / sizeof(struct mark);
     note.rows = xcalloc(count, sizeof(void *));
     for (; note.n_rows < count; note.n_rows++) {
         struct mark *mark = (struct mark *)(void *)marks.data + note.n_rows;
-        mark->row.topic_id = (ProtobufCBinaryData){.len = sizeof mark->id, .data = mark->id};
-        note.rows[note.n_rows] = &mark->row;
+        mark->message.topic_id = (ProtobufCBinaryData){.len = sizeof mark->id, .data = mark->id};
+        note.rows[note.n_rows] = &mark->message;
     }
 
     uint8_t *data = catalog_pack(&note.base, &len);

@@ -1,7 +1,7 @@
 /* idempotence.c -- detects duplicate batches and gaps in sequences.
  *
  * There are two kinds of sequence numbers: those of an idempotent producer (producers.h), and
- * those of the rows in a stream of requests (struct sti_produce_order). The strand checks both when
+ * those of batches in a stream of requests (struct sti_produce_order). The strand checks both when
  * it assigns offsets to a batch.
  *
  * The producer state is derived from the log. Any change of the log other than an append
@@ -84,7 +84,7 @@ void broker_producers_invalidate(struct broker_partition *part)
     uint32_t before = part->producers.known.count;
     producers_clear(&part->producers.known);
     part->producers.complete = false;
-    broker_transactions_publish(part, NULL, false);
+    broker_transactions_publish(part, NULL, /* corrupt */ false);
     update_metrics(part, before);
 }
 
@@ -93,11 +93,14 @@ void broker_producers_opened(struct broker_partition *part, const struct sti_sto
     STI_ASSERT_ON_STRAND(&part->strand);
 
     broker_producers_invalidate(part);
-    part->producers.complete =
-        state->written_end == state->log_start && !broker_start_is_unknown(part) &&
-        (!broker_has_remote(part) || state->log_start <= broker_log_start(part));
+
+    /* An empty log has no producers, unless the object store has earlier records. */
+    bool is_empty = state->written_end == state->log_start;
+    bool has_earlier = broker_start_is_unknown(part) ||
+                       (broker_has_remote(part) && state->log_start > broker_log_start(part));
+    part->producers.complete = is_empty && !has_earlier;
     if (part->producers.complete) {
-        broker_transactions_publish(part, &(struct txnindex){.account = NULL}, false);
+        broker_transactions_publish(part, &(struct txnindex){.account = NULL}, /* corrupt */ false);
     }
 
     part->producers.saved_end = -1;
@@ -120,23 +123,27 @@ void broker_producers_compacted(struct broker_partition *part, int64_t end)
 int broker_committed_change(struct broker_partition *part, int64_t offset, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    int rc = STI_OK;
 
     /* The other replica may have aborted batches that compaction had removed here. A snapshot would
      * still match the log, but not list them. */
     if (broker_has_transactions(part->broker)) {
         broker_producers_invalidate(part);
+
+        /* A write in progress could bring back a snapshot after it was emptied below. */
         if (atomic_load(&part->producers.saving)) {
             return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: a snapshot is being written",
                                part->topic, part->index);
         }
 
-        for (int i = 0; i < 2 && rc == STI_OK && broker_has_blobs(part); i++) {
-            rc = part->log->vt->blob_put(part->log->store, files[i], "", 0, err);
+        for (size_t i = 0; i < sizeof files / sizeof *files && broker_has_blobs(part); i++) {
+            int rc = part->log->vt->blob_put(part->log->store, files[i], "", 0, err);
+            if (rc != STI_OK) {
+                return rc;
+            }
         }
     }
 
-    return rc == STI_OK ? broker_compacted_truncate(part, offset, err) : rc;
+    return broker_compacted_truncate(part, offset, err);
 }
 
 void broker_producers_expire(struct broker_partition *part)
@@ -189,10 +196,11 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
         txnindex_note(&load->index, &load->index_limits, header, header->base_offset);
     }
 
-    return header->base_offset < load->producers_end
-               ? STI_OK
-               : producers_note(load->producers, &load->limits, header, header->base_offset,
-                                load->now_s);
+    /* The remote snapshot already includes these batches. */
+    if (header->base_offset < load->producers_end) {
+        return STI_OK;
+    }
+    return producers_note(load->producers, &load->limits, header, header->base_offset, load->now_s);
 }
 
 /* Drop what compaction has removed since a snapshot that ends at `end`.
@@ -205,6 +213,23 @@ static bool follow_compaction(struct broker_partition *part, struct txnindex *in
     return compacted.known && (index->open.count == 0 || end >= compacted.end);
 }
 
+/* True if the log still has the batch with which a snapshot ends. After a truncation or a power
+ * failure, that offset may be missing or belong to another batch. */
+static bool log_matches(struct broker_partition *part, const struct producers_end *end)
+{
+    struct sti_batch_header last;
+
+    if (end->offset > part->append.next_offset) {
+        return false;
+    }
+    if (broker_read_header(part->log, end->offset - 1, &last, NULL) != STI_OK) {
+        return false;
+    }
+
+    return sti_batch_last_offset(&last) == end->offset - 1 &&
+           last.leader_epoch == end->leader_epoch && last.crc == end->crc;
+}
+
 /* Load a snapshot if it matches the log and ends after *end, and advance *end. Errors are ignored,
  * because the state can also be rebuilt from the log. */
 static void load_snapshot(struct load *load, int file, int64_t *end)
@@ -212,33 +237,46 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
     struct broker_partition *part = load->part;
     struct producers found = {.tables = NULL};
     struct producers_end to;
-    struct sti_batch_header last;
     struct txnindex index = {.account = NULL};
     void *data = NULL;
-    size_t len = 0, used = 0;
+    size_t len = 0;
+    size_t used = 0;
 
     int rc = part->log->vt->blob_get(part->log->store, files[file], &data, &len, NULL);
-    if (rc == STI_OK) {
-        rc = txnindex_load(&index, &load->index_limits, data, len, &used);
-    }
-    if (rc == STI_OK) {
-        rc = producers_load(&found, &load->limits, (uint8_t *)data + used, len - used, load->now_s,
-                            &to);
+    if (rc != STI_OK) {
+        goto done;
     }
 
+    /* The file has the transactions, if there are any, and then the producers. */
+    rc = txnindex_load(&index, &load->index_limits, data, len, &used);
+    if (rc != STI_OK) {
+        goto done;
+    }
+    rc =
+        producers_load(&found, &load->limits, (uint8_t *)data + used, len - used, load->now_s, &to);
+    if (rc != STI_OK) {
+        goto done;
+    }
+
+    if (to.offset <= *end || !log_matches(part, &to)) {
+        goto done;
+    }
+    if (used > 0 && !follow_compaction(part, &index, to.offset)) {
+        goto done;
+    }
+
+    /* Swap the transactions, so that the cleanup frees those of an older snapshot. */
+    producers_move(load->producers, &found);
+    struct txnindex older = load->index;
+    load->index = index;
+    index = older;
+
+    *end = to.offset;
+    part->producers.saved_end = to.offset;
+    part->producers.file = (uint8_t)file;
+
+done:
     free(data);
-    if (rc == STI_OK && to.offset > *end && to.offset <= part->append.next_offset &&
-        broker_read_header(part->log, to.offset - 1, &last, NULL) == STI_OK &&
-        sti_batch_last_offset(&last) == to.offset - 1 && last.leader_epoch == to.leader_epoch &&
-        last.crc == to.crc && (used == 0 || follow_compaction(part, &index, to.offset))) {
-        producers_move(load->producers, &found);
-        struct txnindex older = load->index;
-        load->index = index;
-        index = older;
-        *end = part->producers.saved_end = to.offset;
-        part->producers.file = (uint8_t)file;
-    }
-
     producers_clear(&found);
     txnindex_clear(&index);
 }
@@ -257,11 +295,13 @@ static int load_state(struct broker_partition *part, struct sti_err *err)
     producers_clear(producers);
     part->producers.saved_end = -1;
 
+    /* Either file can be the newer one, and the newer one may not match the log. */
     if (broker_has_blobs(part)) {
         load_snapshot(&load, 0, &end);
         load_snapshot(&load, 1, &end);
     }
 
+    /* Without a snapshot, the local log alone would miss producers of uploaded records. */
     int rc = STI_OK;
     if (part->producers.saved_end < 0 &&
         (broker_has_remote(part) || broker_start_is_unknown(part))) {
@@ -286,6 +326,7 @@ static int load_state(struct broker_partition *part, struct sti_err *err)
     update_metrics(part, before);
     broker_transactions_publish(part, rc == STI_OK ? &load.index : NULL, rc == STI_E_DATA_LOSS);
 
+    /* Readers of committed records wait for the last stable offset, or for a final error. */
     if ((rc == STI_OK || rc == STI_E_DATA_LOSS) && broker_has_transactions(part->broker)) {
         broker_wake_fetches(part, BROKER_WAKE_ALL);
     }
@@ -298,9 +339,15 @@ static int load_state(struct broker_partition *part, struct sti_err *err)
 
 int broker_producers_load(struct broker_partition *part, struct sti_err *err)
 {
-    return part->producers.complete ? STI_OK
-           : part->append.is_inline ? STI_E_WOULD_BLOCK
-                                    : load_state(part, err);
+    if (part->producers.complete) {
+        return STI_OK;
+    }
+
+    /* A load reads the disk, which the thread of a request must not do. */
+    if (part->append.is_inline) {
+        return STI_E_WOULD_BLOCK;
+    }
+    return load_state(part, err);
 }
 
 int broker_producers_pause_appends(struct broker_partition *part, struct sti_task *task,
@@ -308,20 +355,19 @@ int broker_producers_pause_appends(struct broker_partition *part, struct sti_tas
 {
     pthread_mutex_lock(&part->mu);
     uint32_t max = part->append.queue.head == NULL ? DESCRIPTIONS_MAX : 1;
-    int rc = broker_is_closing(part) ? STI_E_UNAVAILABLE
-             : broker_pause_count(&part->append_pauses, BROKER_PAUSE_DESCRIBE) >= max
-                 ? STI_E_THROTTLED
-                 : STI_OK;
-    if (rc == STI_OK) {
+    int rc = STI_OK;
+    if (broker_is_closing(part)) {
+        rc = sti_err_set(err, STI_E_UNAVAILABLE, "%.80s-%d is not open", part->topic, part->index);
+    } else if (broker_pause_count(&part->append_pauses, BROKER_PAUSE_DESCRIBE) >= max) {
+        rc = sti_err_set(err, STI_E_THROTTLED,
+                         "%.80s-%d has too many requests for its producers; try again", part->topic,
+                         part->index);
+    } else {
         broker_log_pause_appends(part, task, BROKER_PAUSE_DESCRIBE);
     }
     pthread_mutex_unlock(&part->mu);
 
-    return rc == STI_OK ? rc
-                        : sti_err_set(err, rc, "%.80s-%d %s", part->topic, part->index,
-                                      rc == STI_E_THROTTLED
-                                          ? "has too many requests for its producers; try again"
-                                          : "is not open");
+    return rc;
 }
 
 struct description {
@@ -334,6 +380,8 @@ static void describe_producer(void *arg, const struct producer_view *producer)
     const struct description *to = arg;
     const struct txnindex_span *open =
         txnindex_open(broker_transaction_index(&to->part->transactions), producer->id);
+
+    /* The state keeps monotonic time, but the client expects the wall clock. */
     int64_t idle_ms = (int64_t)(now_s(to->part) - producer->used_s) * 1000;
     const struct sti_producer_info info = {
         .struct_size = sizeof info,
@@ -351,17 +399,20 @@ int broker_producers_describe(struct broker_partition *part, struct sti_transact
     STI_ASSERT_ON_STRAND(&part->strand);
     struct description to = {.part = part, .call = call};
 
-    int rc = part->log != NULL ? broker_producers_load(part, err)
-                               : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open",
-                                             part->topic, part->index);
+    if (part->log == NULL) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
+    }
+
+    int rc = broker_producers_load(part, err);
     if (rc != STI_OK) {
         return rc;
     }
 
     producers_visit(&part->producers.known, describe_producer, &to);
-    for (uint32_t i = 0; i < broker_transaction_index(&part->transactions)->open.count; i++) {
-        const struct txnindex_span *open =
-            &broker_transaction_index(&part->transactions)->open.spans[i];
+
+    const struct txnindex *index = broker_transaction_index(&part->transactions);
+    for (uint32_t i = 0; i < index->open.count; i++) {
+        const struct txnindex_span *open = &index->open.spans[i];
 
         /* The batches of committed offsets have no sequence, so they leave no producer state. */
         if (!producers_has(&part->producers.known, open->producer_id)) {
@@ -380,7 +431,7 @@ int broker_producers_describe(struct broker_partition *part, struct sti_transact
  * partitions, on every replica. So the owners of the topics take turns. A snapshot is larger than
  * its state, so UNWRITTEN_MAX limits the waiting snapshots of the node. */
 struct snapshot_write {
-    struct fair_task turn;
+    struct fair_task fair_task;
     struct broker_partition *part;
     struct broker_log *log;
     const char *file;
@@ -403,13 +454,13 @@ static void write_snapshot(const struct snapshot_write *s)
 
 static void snapshot_run(struct sti_task *task)
 {
-    struct snapshot_write *s = STI_CONTAINER_OF(task, struct snapshot_write, turn.task);
+    struct snapshot_write *s = STI_CONTAINER_OF(task, struct snapshot_write, fair_task.task);
     struct broker_partition *part = s->part;
     struct broker_log *log = s->log;
 
     write_snapshot(s);
     atomic_fetch_sub(&part->broker->partitions->snapshot_bytes, s->len);
-    fair_queue_leave(&part->broker->fair_queues.syncs, s->turn.client_key);
+    fair_queue_leave(&part->broker->fair_queues.syncs, s->fair_task.client_key);
     free(s);
     atomic_store(&part->producers.saving, false);
     broker_log_put(log); /* the broker may be freed after this */
@@ -422,24 +473,28 @@ static bool make_snapshot(struct broker_partition *part, struct broker_log *log,
 {
     struct producers_end end = {.offset = part->append.next_offset};
     struct sti_batch_header last;
-    int64_t synced = atomic_load(&part->offsets.synced_end), high = broker_high_watermark(part);
+    int64_t synced = atomic_load(&part->offsets.synced_end);
+    int64_t high = broker_high_watermark(part);
 
+    /* The last batch ties the snapshot to this log: see log_matches. */
     if (broker_read_header(log, end.offset - 1, &last, NULL) != STI_OK) {
         return false;
     }
 
     end.leader_epoch = last.leader_epoch;
     end.crc = last.crc;
+
     *out = (struct snapshot_write){.part = part, .log = log};
     out->data = producers_save(&part->producers.known, &end, &out->len);
-
     out->data = txnindex_save(broker_transaction_index(&part->transactions), out->data, &out->len);
     if (out->data == NULL) {
         return false;
     }
-    if (part->producers.saved_end >= 0 && part->producers.saved_end <= synced &&
-        part->producers.saved_end <= high) {
-        part->producers.file ^= 1; /* the previous snapshot is synced and committed: keep it */
+
+    /* Keep the previous snapshot if it survives both a power failure and a truncation. */
+    int64_t previous = part->producers.saved_end;
+    if (previous >= 0 && previous <= synced && previous <= high) {
+        part->producers.file ^= 1;
     }
 
     out->file = files[part->producers.file];
@@ -459,13 +514,19 @@ void broker_producers_save(struct broker_partition *part)
     STI_ASSERT_ON_STRAND(&part->strand);
     struct snapshot_write snapshot;
     struct sti_err err;
+
     if (!broker_has_blobs(part)) {
         part->producers.behind = 0;
     } else if (!part->producers.complete) {
         sti_err_clear(&err);
         (void)load_state(part, &err); /* this may find a recent snapshot */
     }
-    if (!broker_producers_snapshot_is_due(part) || atomic_load(&part->producers.saving) ||
+    if (!broker_producers_snapshot_is_due(part)) {
+        return;
+    }
+
+    /* The snapshot stays due, so a later append tries again. */
+    if (atomic_load(&part->producers.saving) ||
         atomic_load(&part->broker->partitions->snapshot_bytes) >= UNWRITTEN_MAX) {
         return;
     }
@@ -480,13 +541,13 @@ void broker_producers_save(struct broker_partition *part)
     uint64_t key = disk != NULL ? (uintptr_t)disk : strand_client_key(&part->strand);
     struct snapshot_write *s = xmalloc(sizeof *s);
     *s = snapshot;
-    s->turn = (struct fair_task){.task.run = snapshot_run, .client_key = key};
+    s->fair_task = (struct fair_task){.task.run = snapshot_run, .client_key = key};
 
     atomic_store(&part->producers.saving, true);
     atomic_fetch_add(&part->broker->partitions->snapshot_bytes, s->len);
     broker_partition_ref(part);
     (void)broker_log_ref(s->log);
-    fair_queue_enter(&part->broker->fair_queues.syncs, &s->turn);
+    fair_queue_enter(&part->broker->fair_queues.syncs, &s->fair_task);
 }
 
 void broker_producers_close(struct broker_partition *part, struct broker_log *log)
@@ -494,10 +555,10 @@ void broker_producers_close(struct broker_partition *part, struct broker_log *lo
     STI_ASSERT_ON_STRAND(&part->strand);
     struct snapshot_write snapshot;
 
-    if (log != NULL && part->producers.complete &&
-        (part->producers.known.count > 0 || broker_has_transactions(part->broker)) &&
-        part->producers.behind >= SAVE_AT_CLOSE && broker_has_blobs(part) &&
-        make_snapshot(part, log, &snapshot)) {
+    bool can_save = log != NULL && part->producers.complete && broker_has_blobs(part);
+    bool has_state = part->producers.known.count > 0 || broker_has_transactions(part->broker);
+    bool is_worth_it = has_state && part->producers.behind >= SAVE_AT_CLOSE;
+    if (can_save && is_worth_it && make_snapshot(part, log, &snapshot)) {
         write_snapshot(&snapshot);
     }
     broker_producers_invalidate(part);
@@ -536,11 +597,14 @@ static int sequence_error(const struct broker_partition *part, const struct brok
                           int rc, struct sti_err *err)
 {
     const struct sti_batch_header *h = &batch->header;
-    const char *reason = rc == STI_E_FENCED ? "a newer epoch of this producer has written already"
-                         : rc == STI_E_UNKNOWN_PRODUCER
-                             ? "unknown producer: it was idle for too long, there were too many "
-                               "others, or its records were deleted"
-                             : "the sequence has a gap, or the batch was appended too long ago";
+    const char *reason = "the sequence has a gap, or the batch was appended too long ago";
+
+    if (rc == STI_E_FENCED) {
+        reason = "a newer epoch of this producer has written already";
+    } else if (rc == STI_E_UNKNOWN_PRODUCER) {
+        reason = "unknown producer: it was idle for too long, there were too many "
+                 "others, or its records were deleted";
+    }
 
     return sti_err_set(err, rc, "%.80s-%d: producer %lld, epoch %d, sequence %d: %s", part->topic,
                        part->index, (long long)h->producer_id, h->producer_epoch, h->base_sequence,
@@ -567,6 +631,7 @@ static int check_owner(struct broker_partition *part, const struct broker_batch 
     catalog_unref(image);
 
     if (owns) {
+        /* Later batches of this principal then need no keyed hash. */
         producers_claim(&part->producers.known, id, principal);
         return STI_OK;
     }
@@ -602,7 +667,10 @@ static int reserve_producer(struct broker_partition *part, struct broker_batch *
     if (rc == STI_E_THROTTLED && batch->data != NULL) {
         batch->data->retry_after_ms = FULL_RETRY_AFTER_MS;
     }
-    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%.80s-%d", part->topic, part->index);
+    if (rc != STI_OK) {
+        return sti_err_wrap(err, rc, "%.80s-%d", part->topic, part->index);
+    }
+    return STI_OK;
 }
 
 /* True if a transactional batch has a sequence number that was used before the open transaction.
@@ -630,12 +698,15 @@ static int check_client(struct broker_partition *part, struct broker_batch *batc
     const struct sti_transaction *transaction = batch->transaction;
     int64_t first = -1;
 
-    int rc = producer_id_tag(header->producer_id) != 0 ? check_owner(part, batch, err) : STI_OK;
-    if (rc != STI_OK) {
-        return rc;
+    /* This comes first, so that nobody can probe or fence the producer of another principal. */
+    if (producer_id_tag(header->producer_id) != 0) {
+        int refusal = check_owner(part, batch, err);
+        if (refusal != STI_OK) {
+            return refusal;
+        }
     }
 
-    rc = producers_check(producers, header, &first);
+    int rc = producers_check(producers, header, &first);
     if (transaction != NULL && reuses_sequence(part, header, rc, first)) {
         return sti_err_set(err, STI_E_MUST_ABORT,
                            "%.80s-%d: producer %lld has used sequence %d before, and this is no "
@@ -644,8 +715,8 @@ static int check_client(struct broker_partition *part, struct broker_batch *batc
                            header->base_sequence);
     }
 
-    if (rc != STI_OK && batch->data != NULL && (batch->data->flags & STI_PRODUCE_GAPS) != 0 &&
-        producers_skips(producers, header, rc)) {
+    bool allows_gaps = batch->data != NULL && (batch->data->flags & STI_PRODUCE_GAPS) != 0;
+    if (rc != STI_OK && allows_gaps && producers_skips(producers, header, rc)) {
         rc = STI_OK;
     } else if (rc == STI_E_UNKNOWN_PRODUCER && transaction != NULL) {
         /* It has no open transaction here, so this is no retry. The coordinator has confirmed
@@ -664,46 +735,52 @@ static int check_client(struct broker_partition *part, struct broker_batch *batc
         return sequence_error(part, batch, rc, err);
     }
 
+    /* Only now is the batch known to be new. A retry must not fail a condition that its original
+     * has met. */
     rc = broker_conditions_check(part, batch, err);
-    return rc != STI_OK || producers_has(producers, header->producer_id)
-               ? rc
-               : reserve_producer(part, batch, err);
+    if (rc != STI_OK || producers_has(producers, header->producer_id)) {
+        return rc;
+    }
+    return reserve_producer(part, batch, err);
 }
 
-static int note_producer(struct broker_partition *part, const struct broker_batch *batch)
+static void note_producer(struct broker_partition *part, const struct broker_batch *batch)
 {
     const struct producers_limits limits = limits_of(part);
     uint32_t before = part->producers.known.count;
-    int rc =
-        producers_note(&part->producers.known, &limits, &batch->header, batch->entry.base_offset,
-                       (uint32_t)(part->append.started_us / US_PER_S));
+
+    (void)producers_note(&part->producers.known, &limits, &batch->header, batch->entry.base_offset,
+                         (uint32_t)(part->append.started_us / US_PER_S));
 
     update_metrics(part, before);
-    return rc;
 }
 
 /* Readers know of a transaction and of its abort before the batch or marker is written. */
 static int note_transactional(struct broker_partition *part, const struct broker_batch *batch)
 {
     const struct txnindex_limits limits = txnindex_limits_of(part);
-    if (batch->replicated &&
-        !broker_has_transactions(part->broker)) { /* it came before the metadata */
+
+    /* A follower can get the batch before the metadata that announces transactions. */
+    if (batch->replicated && !broker_has_transactions(part->broker)) {
         atomic_store(&part->broker->partitions->has_transactions, true);
     }
 
+    /* Reserve first, so that a failure leaves both the producer and the index unchanged. */
     pthread_mutex_lock(&part->mu);
     bool room = txnindex_reserve(broker_transaction_index(&part->transactions), &limits);
     pthread_mutex_unlock(&part->mu);
 
-    int rc = room ? note_producer(part, batch) : STI_E_NO_MEMORY;
-    if (rc == STI_OK) {
-        pthread_mutex_lock(&part->mu);
-        txnindex_note(broker_transaction_index(&part->transactions), &limits, &batch->header,
-                      batch->entry.base_offset);
-        pthread_mutex_unlock(&part->mu);
+    if (!room) {
+        return STI_E_NO_MEMORY;
     }
 
-    return rc;
+    note_producer(part, batch);
+
+    pthread_mutex_lock(&part->mu);
+    txnindex_note(broker_transaction_index(&part->transactions), &limits, &batch->header,
+                  batch->entry.base_offset);
+    pthread_mutex_unlock(&part->mu);
+    return STI_OK;
 }
 
 static int check_producer(struct broker_partition *part, struct broker_batch *batch,
@@ -711,12 +788,16 @@ static int check_producer(struct broker_partition *part, struct broker_batch *ba
 {
     const struct sti_batch_header *header = &batch->header;
     int rc = broker_producers_load(part, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
 
-    /* Markers and the transactional batches of a coordinator have no sequence. */
-    if (rc == STI_OK && !batch->replicated && header->base_sequence >= 0 &&
-        (header->attributes & STI_BATCH_CONTROL) == 0) {
+    /* Markers and the transactional batches of a coordinator have no sequence. A follower stores
+     * what the leader has accepted, and only keeps its state ready for an election. */
+    bool has_sequence = header->base_sequence >= 0 && (header->attributes & STI_BATCH_CONTROL) == 0;
+    if (has_sequence && !batch->replicated) {
         rc = check_client(part, batch, err);
-    } else if (rc == STI_OK) {
+    } else {
         rc = broker_conditions_check(part, batch, err);
     }
 
@@ -724,13 +805,20 @@ static int check_producer(struct broker_partition *part, struct broker_batch *ba
         return rc;
     }
 
-    rc = (header->attributes & STI_BATCH_TRANSACTIONAL) != 0 ? note_transactional(part, batch)
-                                                             : note_producer(part, batch);
-    return rc == STI_OK ? rc
-                        : sti_err_set(err, rc, "%.80s-%d: out of memory", part->topic, part->index);
+    /* Note the batch before its write: the same append may have the producer's next one. */
+    if ((header->attributes & STI_BATCH_TRANSACTIONAL) == 0) {
+        note_producer(part, batch);
+        return STI_OK;
+    }
+
+    rc = note_transactional(part, batch);
+    if (rc != STI_OK) {
+        return sti_err_set(err, rc, "%.80s-%d: out of memory", part->topic, part->index);
+    }
+    return STI_OK;
 }
 
-/* ---- rows of a stream ------------------------------------------------------------------------ */
+/* ---- batches of a stream --------------------------------------------------------------------- */
 
 /* Return the order of the stream to which the batch belongs, or NULL if there is none. */
 static struct sti_produce_order *order_of(const struct broker_batch *batch)
@@ -742,10 +830,10 @@ int broker_sequence_check(struct broker_partition *part, struct broker_batch *ba
                           struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    const struct sti_produce_row *row = batch->data;
+    const struct sti_produce_row *data = batch->data;
     struct sti_produce_order *order = order_of(batch);
-    bool follows = order == NULL || producers_follows(order->epoch, order->next, row->order_epoch,
-                                                      row->order_sequence) == STI_OK;
+    bool follows = order == NULL || producers_follows(order->epoch, order->next, data->order_epoch,
+                                                      data->order_sequence) == STI_OK;
     int rc = STI_OK;
 
     if (batch->header.producer_id >= 0) { /* the producer's sequence takes precedence */
@@ -759,9 +847,10 @@ int broker_sequence_check(struct broker_partition *part, struct broker_batch *ba
         rc = broker_conditions_check(part, batch, err);
     }
 
-    if (order != NULL && follows && (rc == STI_OK || rc == STI_E_IDEMPOTENT_REPLAY)) {
-        order->epoch = row->order_epoch;
-        order->next = producers_sequence(row->order_sequence, 1);
+    bool accepted = rc == STI_OK || rc == STI_E_IDEMPOTENT_REPLAY;
+    if (order != NULL && follows && accepted) {
+        order->epoch = data->order_epoch;
+        order->next = producers_sequence(data->order_sequence, 1);
     }
     return rc;
 }
@@ -777,17 +866,24 @@ void broker_sequence_failed(struct broker_partition *part, const struct broker_b
     bool has_producer = false;
     for (const struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         struct sti_produce_order *order = order_of(batch);
-        has_producer = has_producer || batch->header.producer_id >= 0;
+        if (batch->header.producer_id >= 0) {
+            has_producer = true;
+        }
         if (order != NULL && order->epoch == batch->data->order_epoch &&
             is_counted(order, batch->data->order_sequence)) {
-            order->next = batch->data->order_sequence; /* this makes the later rows fail too */
+            order->next = batch->data->order_sequence; /* this makes the later batches fail too */
         }
     }
 
-    if (has_producer) {
-        broker_producers_invalidate(part);
+    if (!has_producer) {
+        return;
     }
-    if (has_producer && broker_has_transactions(part->broker)) {
+
+    /* A noted batch cannot be taken back, so the state must be rebuilt from the log. */
+    broker_producers_invalidate(part);
+
+    /* Readers need the last stable offset again, even if no further batch causes that load. */
+    if (broker_has_transactions(part->broker)) {
         broker_verification_schedule(part, sti_now_us(part->broker->host) + RELOAD_US);
     }
 }

@@ -28,7 +28,8 @@ uint32_t producer_id_tag_of(const uint64_t key[2], const char *principal)
 static uint64_t scramble(const uint64_t key[2], uint32_t tag, uint64_t value, unsigned bits)
 {
     const uint32_t mask = (UINT32_C(1) << bits / 2) - 1;
-    uint32_t left = (uint32_t)(value >> bits / 2) & mask, right = (uint32_t)value & mask;
+    uint32_t left = (uint32_t)(value >> bits / 2) & mask;
+    uint32_t right = (uint32_t)value & mask;
 
     for (unsigned round = 0; round < ROUNDS; round++) {
         uint8_t input[10] = {0, (uint8_t)round}; /* no principal begins with a zero byte */
@@ -46,8 +47,11 @@ static uint64_t scramble(const uint64_t key[2], uint32_t tag, uint64_t value, un
 
 int64_t producer_id_make(const uint64_t key[2], uint32_t tag, int64_t serial)
 {
-    uint64_t high =
-        tag == 0 ? UINT64_C(1) << ANONYMOUS_BIT : (uint64_t)tag << PRODUCER_ID_TAG_SHIFT;
-    unsigned bits = tag == 0 ? ANONYMOUS_SERIAL_BITS : PRODUCER_ID_TAG_SHIFT;
-    return (int64_t)(high | scramble(key, tag, (uint64_t)serial, bits));
+    if (tag == 0) {
+        uint64_t low = scramble(key, tag, (uint64_t)serial, ANONYMOUS_SERIAL_BITS);
+        return (int64_t)(UINT64_C(1) << ANONYMOUS_BIT | low);
+    }
+
+    uint64_t low = scramble(key, tag, (uint64_t)serial, PRODUCER_ID_TAG_SHIFT);
+    return (int64_t)((uint64_t)tag << PRODUCER_ID_TAG_SHIFT | low);
 }

@@ -123,14 +123,22 @@ static int transfer(struct producer_table *t, const char *owner, uint64_t more, 
     }
 
     uint64_t bytes = table_bytes(t) + more;
-    enum pool_verdict verdict = to == t->account ? charge(t, more) : pool_take(to, bytes);
-    int rc = verdict == POOL_OK ? STI_OK : pool_refusal(to, verdict, STI_E_THROTTLED, err);
-    if (rc == STI_OK && to != t->account) {
+    enum pool_verdict verdict;
+    if (to == t->account) {
+        verdict = charge(t, more);
+    } else {
+        verdict = pool_take(to, bytes);
+    }
+
+    int rc = STI_OK;
+    if (verdict != POOL_OK) {
+        rc = pool_refusal(to, verdict, STI_E_THROTTLED, err);
+    } else if (to != t->account) {
         struct pool_account *from = t->account;
         pool_give(from, t->charged);
         t->account = to;
         t->charged = bytes;
-        to = from;
+        to = from; /* the table keeps the new account, so the old one is closed */
     }
 
     pool_close(to);
@@ -141,7 +149,12 @@ static int transfer(struct producer_table *t, const char *owner, uint64_t more, 
 static uint64_t forgot_bits(int64_t id)
 {
     uint32_t tag = producer_id_tag(id);
-    return tag == 0 ? 0 : UINT64_C(1) << tag % 64 | UINT64_C(1) << tag / 64 % 64;
+    if (tag == 0) {
+        return 0;
+    }
+
+    /* The tag is a hash already, so two parts of it serve as the hashes of the Bloom filter. */
+    return UINT64_C(1) << (tag % 64) | UINT64_C(1) << (tag / 64 % 64);
 }
 
 /* True if producers of this ID's owner may have been forgotten for lack of memory. */
@@ -178,9 +191,13 @@ static uint32_t table_index(const struct producers *producers, uint32_t tag)
 
 static struct producer_table *table_find(const struct producers *producers, int64_t id)
 {
-    uint32_t tag = producer_id_tag(id), at = table_index(producers, tag);
-    return at < producers->table_count && producers->tables[at]->tag == tag ? producers->tables[at]
-                                                                            : NULL;
+    uint32_t tag = producer_id_tag(id);
+    uint32_t at = table_index(producers, tag);
+
+    if (at >= producers->table_count || producers->tables[at]->tag != tag) {
+        return NULL;
+    }
+    return producers->tables[at];
 }
 
 static void table_free(struct producer_table *t)
@@ -213,6 +230,7 @@ static struct producer_table *table_get(struct producers *producers, struct reso
     producers->tables = (struct producer_table **)tables;
     t = xcalloc(1, sizeof *t);
 
+    /* The log does not name the principal, so the tag pays until producers_claim. */
     char name[CLIENT_NAME_SIZE];
     t->tag = producer_id_tag(id);
     (void)snprintf(name, sizeof name, "producer IDs 0x%" PRIx32 "*", t->tag);
@@ -223,7 +241,8 @@ static struct producer_table *table_get(struct producers *producers, struct reso
 
     uint32_t at = table_index(producers, t->tag);
     memmove((void *)(producers->tables + at + 1), (void *)(producers->tables + at),
-            (producers->table_count++ - at) * slot);
+            (producers->table_count - at) * slot);
+    producers->table_count++;
     producers->tables[at] = t;
     return t;
 }
@@ -268,7 +287,11 @@ static struct producer **bucket_of(const struct producer_table *t, int64_t id)
 /* `t` may be NULL. */
 static struct producer *find(const struct producer_table *t, int64_t id)
 {
-    struct producer *p = t == NULL || t->count == 0 ? NULL : *bucket_of(t, id);
+    if (t == NULL || t->count == 0) {
+        return NULL;
+    }
+
+    struct producer *p = *bucket_of(t, id);
     while (p != NULL && p->id != id) {
         p = p->next;
     }
@@ -278,8 +301,12 @@ static struct producer *find(const struct producer_table *t, int64_t id)
 /* Return the oldest producer that may be removed, or NULL. */
 static struct producer *oldest(struct producer_table *t)
 {
-    struct list_node *node =
-        t->skipped == NULL ? list_first(&t->by_age) : list_next(&t->by_age, t->skipped);
+    /* Start behind `skipped`, so that an eviction does not visit all open transactions again. */
+    struct list_node *node = list_first(&t->by_age);
+    if (t->skipped != NULL) {
+        node = list_next(&t->by_age, t->skipped);
+    }
+
     while (node != NULL && STI_CONTAINER_OF(node, struct producer, age)->pinned) {
         t->skipped = node;
         node = list_next(&t->by_age, node);
@@ -343,7 +370,11 @@ static uint16_t *tombstone_bucket(const struct producer_table *t, int64_t id)
 /* Return the tombstone of a producer, or NULL. `t` may be NULL. */
 static struct producer_tombstone *tombstone_find(const struct producer_table *t, int64_t id)
 {
-    uint16_t at = t == NULL || t->tombstone_count == 0 ? 0 : *tombstone_bucket(t, id);
+    if (t == NULL || t->tombstone_count == 0) {
+        return NULL;
+    }
+
+    uint16_t at = *tombstone_bucket(t, id);
     while (at != 0 && t->tombstones[at - 1].id != id) {
         at = t->tombstones[at - 1].next;
     }
@@ -392,9 +423,11 @@ static void tombstones_pack(struct producer_table *t, uint32_t capacity)
     t->tombstones = xrealloc(t->tombstones, tombstone_bytes(capacity));
     t->tombstone_capacity = capacity;
 
+    /* The buckets refer to slots by number, so they must be built again. */
     memset(t->tombstones + slots_for(t->tombstone_capacity), 0,
            t->tombstone_capacity * sizeof(uint16_t));
-    t->tombstone_first = t->tombstone_end = 0;
+    t->tombstone_first = 0;
+    t->tombstone_end = 0;
 
     for (uint32_t i = 0; i < count; i++) {
         tombstone_append(t, t->tombstones[i]);
@@ -407,8 +440,10 @@ static void tombstone_add(struct producer_table *t, const struct producer_tombst
 {
     uint32_t capacity = t->tombstone_capacity;
     max = MIN(max, TOMBSTONES_MAX);
-    if (t->tombstone_count == capacity && capacity < max &&
-        (capacity == 0 || charge(t, tombstone_bytes(capacity)) == POOL_OK)) {
+
+    /* Every table gets its first slots. More need room in the pool. */
+    bool wants_more = t->tombstone_count == capacity && capacity < max;
+    if (wants_more && (capacity == 0 || charge(t, tombstone_bytes(capacity)) == POOL_OK)) {
         tombstones_pack(t, MAX(TOMBSTONES_MIN, capacity * 2));
     }
 
@@ -418,6 +453,8 @@ static void tombstone_add(struct producer_table *t, const struct producer_tombst
     }
 
     tombstones_keep(t, max - 1);
+
+    /* Removed tombstones keep their slots until they are packed. */
     if (t->tombstone_end == slots_for(t->tombstone_capacity)) {
         tombstones_pack(t, t->tombstone_capacity);
     }
@@ -429,7 +466,8 @@ static void tombstone_add(struct producer_table *t, const struct producer_tombst
 static void evict_oldest(struct producers *producers, struct producer_table *t, uint32_t max,
                          uint32_t now_s)
 {
-    struct producer *p = oldest(t), **at = bucket_of(t, p->id);
+    struct producer *p = oldest(t);
+    struct producer **at = bucket_of(t, p->id);
     while (*at != p) {
         at = &(*at)->next;
     }
@@ -438,6 +476,8 @@ static void evict_oldest(struct producers *producers, struct producer_table *t, 
     list_remove(&p->age);
     t->count--;
     producers->count--;
+
+    /* Without a tombstone, a retry of its first batch would be appended again. */
     tombstone_add(t, &(struct producer_tombstone){.id = p->id, .since_s = now_s, .epoch = p->epoch},
                   max);
     free(p);
@@ -446,7 +486,10 @@ static void evict_oldest(struct producers *producers, struct producer_table *t, 
 /* Free the parts of the arrays that are mostly unused. */
 static void shrink(struct producer_table *t)
 {
-    uint32_t buckets = t->bucket_count, capacity = t->tombstone_capacity;
+    uint32_t buckets = t->bucket_count;
+    uint32_t capacity = t->tombstone_capacity;
+
+    /* Halve only below a quarter, so that a few additions do not grow the arrays again. */
     while (buckets > BUCKETS_MIN && buckets / 4 > t->count) {
         buckets /= 2;
     }
@@ -477,7 +520,10 @@ static void expire_table(struct producers *producers, struct producer_table *t,
     }
 
     while (oldest(t) != NULL && now_s - oldest(t)->used_s > idle_max_s) {
-        producers->evicted += now_s - oldest(t)->used_s <= limits->idle_max_s;
+        /* An early expiry in a crowded account counts as an eviction. */
+        if (now_s - oldest(t)->used_s <= limits->idle_max_s) {
+            producers->evicted++;
+        }
         evict_oldest(producers, t, limits->max, now_s);
     }
 
@@ -492,6 +538,7 @@ void producers_expire(struct producers *producers, const struct producers_limits
         producers->forgot = 0;
     }
 
+    /* Go backwards, because a table that becomes empty leaves the array. */
     for (uint32_t i = producers->table_count; i > 0 && producers->tables != NULL; i--) {
         expire_table(producers, producers->tables[i - 1], limits, now_s);
     }
@@ -565,7 +612,7 @@ void producers_claim(struct producers *producers, int64_t producer_id, const cha
 }
 
 /* Transactional producers are in the table of IDs without an owner, which any writer can fill. So a
- * large table does not move to such a client if it would then hold over a quarter of its share. */
+ * large table does not move to such a client if it would then hold over a quarter of its limit. */
 static bool is_too_large_for(const struct producer_table *t, const char *owner)
 {
     if (t->account == NULL || table_bytes(t) <= SMALL_TABLE_BYTES) {
@@ -573,9 +620,9 @@ static bool is_too_large_for(const struct producer_table *t, const char *owner)
     }
 
     struct pool_account *to = pool_open(t->account->pool, owner);
-    uint64_t share = t->account->pool->limits.per_client;
-    bool large =
-        to != NULL && to != t->account && share != 0 && pool_held(to) + table_bytes(t) > share / 4;
+    uint64_t per_client = t->account->pool->limits.per_client;
+    bool would_move = to != NULL && to != t->account;
+    bool large = would_move && per_client != 0 && pool_held(to) + table_bytes(t) > per_client / 4;
     pool_close(to);
     return large;
 }
@@ -583,6 +630,7 @@ static bool is_too_large_for(const struct producer_table *t, const char *owner)
 int producers_reserve(struct producers *producers, const struct producers_limits *limits,
                       int64_t producer_id, const char *owner, struct sti_err *err)
 {
+    /* The batch may be the retry of a forgotten producer, and would then be stored twice. */
     if (may_be_forgotten(producers, producer_id)) {
         return sti_err_set(err, STI_E_THROTTLED,
                            "new producers of %.40s must wait: no room "
@@ -606,8 +654,13 @@ int producers_reserve(struct producers *producers, const struct producers_limits
         shrink(t);
     }
 
+    if (t->account == NULL) {
+        return STI_OK;
+    }
+
+    /* In a full table, the new producer takes the memory of the oldest. */
     uint64_t more = t->count < limits->max ? PRODUCER_BYTES : 0;
-    int rc = t->account == NULL ? STI_OK : transfer(t, owner, more, err);
+    int rc = transfer(t, owner, more, err);
     if (rc != STI_OK) {
         table_put(producers, t);
     }
@@ -619,17 +672,28 @@ int producers_reserve(struct producers *producers, const struct producers_limits
  * grow at all, because clients of an open node can invent any number of tags. */
 static uint32_t room_of(struct producer_table *t, const struct producers_limits *limits)
 {
-    enum pool_verdict verdict = t->count < limits->max ? charge(t, PRODUCER_BYTES) : POOL_OK;
+    if (t->count >= limits->max) {
+        return limits->max;
+    }
+
+    enum pool_verdict verdict = charge(t, PRODUCER_BYTES);
     if (verdict == POOL_OK) {
         return limits->max;
     }
 
-    return verdict == POOL_OVER_TOTAL && t->tag != 0
-               ? t->count
-               : MIN(limits->max, MAX(t->count, PRODUCERS_MIN));
+    if (verdict == POOL_OVER_TOTAL && t->tag != 0) {
+        return t->count;
+    }
+    return MIN(limits->max, MAX(t->count, PRODUCERS_MIN));
 }
 
 /* ---- batches ------------------------------------------------------------------------------- */
+
+/* Return the array index of a remembered batch. The newest one has the age 0. */
+static uint32_t batch_slot(const struct producer *p, uint32_t age)
+{
+    return (p->last + PRODUCERS_BATCHES - age) % PRODUCERS_BATCHES;
+}
 
 int32_t producers_sequence(int32_t sequence, int64_t records)
 {
@@ -641,13 +705,15 @@ int producers_follows(int32_t epoch, int32_t next, int32_t batch_epoch, int32_t 
     if (batch_epoch < epoch) {
         return STI_E_FENCED;
     }
-    return batch_sequence == (batch_epoch == epoch ? next : 0) ? STI_OK
-                                                               : STI_E_OUT_OF_ORDER_SEQUENCE;
+
+    int32_t expected = batch_epoch == epoch ? next : 0;
+    return batch_sequence == expected ? STI_OK : STI_E_OUT_OF_ORDER_SEQUENCE;
 }
 
 /* producers_check for a producer that is not in the table. */
 static int check_unknown(const struct producer_table *t, const struct sti_batch_header *header)
 {
+    /* In an epoch that has written before, even sequence 0 may be a retry. */
     const struct producer_tombstone *tombstone = tombstone_find(t, header->producer_id);
     if (tombstone != NULL && header->producer_epoch <= tombstone->epoch) {
         return header->producer_epoch < tombstone->epoch ? STI_E_FENCED : STI_E_UNKNOWN_PRODUCER;
@@ -670,9 +736,11 @@ int producers_check(const struct producers *producers, const struct sti_batch_he
         return rc;
     }
 
+    /* It may be a retry. Walk back through the remembered batches; as in Kafka, both the first
+     * sequence and the number of records must match. */
     int32_t sequence = p->next_sequence;
     for (uint32_t i = 0; i < p->batches; i++) {
-        uint32_t at = (p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES;
+        uint32_t at = batch_slot(p, i);
         sequence = producers_sequence(sequence, -(int64_t)p->records[at]);
         if (sequence == header->base_sequence && p->records[at] == header->last_offset_delta + 1) {
             *first_offset = p->offsets[at];
@@ -690,6 +758,7 @@ bool producers_skips(const struct producers *producers, const struct sti_batch_h
         return status == STI_E_UNKNOWN_PRODUCER;
     }
 
+    /* Sequences wrap around, so "ahead" means by less than half of their range. */
     const struct producer *p =
         find(table_find(producers, header->producer_id), header->producer_id);
     return header->producer_epoch > p->epoch ||
@@ -699,12 +768,16 @@ bool producers_skips(const struct producers *producers, const struct sti_batch_h
 bool producers_needs(const struct producers *producers, int64_t producer_id, int64_t offset)
 {
     const struct producer *p = find(table_find(producers, producer_id), producer_id);
-    for (uint32_t i = 0; p != NULL && i < p->batches; i++) {
-        if (p->offsets[(p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES] == offset) {
+    if (p == NULL) {
+        return may_be_forgotten(producers, producer_id);
+    }
+
+    for (uint32_t i = 0; i < p->batches; i++) {
+        if (p->offsets[batch_slot(p, i)] == offset) {
             return true;
         }
     }
-    return p == NULL && may_be_forgotten(producers, producer_id);
+    return false;
 }
 
 /* Add a producer, and evict others of its table as needed.
@@ -714,6 +787,7 @@ static struct producer *note_new(struct producers *producers, const struct produ
 {
     struct producer_table *t = table_get(producers, limits->pool, id);
 
+    /* Replicas with more memory keep a producer that this one is about to drop. */
     uint32_t room = room_of(t, limits);
     if (room <= t->count && room < limits->max) {
         mark_forgotten(producers, forgot_bits(id), now_s);
@@ -730,7 +804,9 @@ static struct producer *note_new(struct producers *producers, const struct produ
 
         /* More than one producer is evicted if the limit was lowered. */
         while (t->count > room && oldest(t) != p) {
-            producers->evicted += now_s - oldest(t)->used_s <= limits->idle_max_s;
+            if (now_s - oldest(t)->used_s <= limits->idle_max_s) {
+                producers->evicted++;
+            }
             evict_oldest(producers, t, limits->max, now_s);
         }
     }
@@ -751,7 +827,7 @@ int producers_note(struct producers *producers, const struct producers_limits *l
     if ((header->attributes & STI_BATCH_CONTROL) != 0) { /* the coordinator fences old epochs */
         if (p != NULL && p->pinned) {
             p->pinned = false;
-            t->skipped = NULL;
+            t->skipped = NULL; /* it may lie before `skipped`, where all must be pinned */
         }
         return STI_OK;
     }
@@ -772,6 +848,8 @@ int producers_note(struct producers *producers, const struct producers_limits *l
     p->used_s = now_s;
     p->epoch = (int16_t)header->producer_epoch;
     p->pinned = (header->attributes & STI_BATCH_TRANSACTIONAL) != 0;
+
+    /* The mask only shows the compiler that the index fits its bit field. */
     p->last = (p->last + 1u) % PRODUCERS_BATCHES & 7u;
     p->batches = (uint8_t)MIN(p->batches + 1, PRODUCERS_BATCHES);
     p->records[p->last] = header->last_offset_delta + 1;
@@ -783,19 +861,22 @@ int producers_note(struct producers *producers, const struct producers_limits *l
 
 /* ---- snapshots ----------------------------------------------------------------------------- */
 
-/* FORMAT.md describes the layout. There is one row for each batch, so a snapshot is loaded by
- * passing its rows to producers_note. */
-enum { SNAP_VERSION = 1, SNAP_HEAD = 10, SNAP_CRC_FROM = 6, SNAP_ROW = 46, SNAP_TAIL = 16 };
-enum { SNAP_FORGOT = -2 }; /* the last offset of the row that has producers->forgot as its ID */
+/* FORMAT.md describes the layout. There is one entry for each batch, so a snapshot is loaded by
+ * passing its entries to producers_note. */
+enum { SNAP_VERSION = 1, SNAP_HEAD = 10, SNAP_CRC_FROM = 6, SNAP_ENTRY = 46, SNAP_TAIL = 16 };
+enum { SNAP_FORGOT = -2 }; /* the last offset of the entry that has producers->forgot as its ID */
 
-static void put_row(struct buffer *buf, int64_t id, int32_t epoch, int32_t last_sequence,
-                    int64_t last_offset, int32_t offset_delta, bool pinned)
+static void put_entry(struct buffer *buf, int64_t id, int32_t epoch, int32_t last_sequence,
+                      int64_t last_offset, int32_t offset_delta, bool pinned)
 {
     buffer_put64(buf, (uint64_t)id);
     buffer_put16(buf, (uint16_t)epoch);
     buffer_put32(buf, (uint32_t)last_sequence);
     buffer_put64(buf, (uint64_t)last_offset);
     buffer_put32(buf, (uint32_t)offset_delta);
+
+    /* Kafka's timestamp and coordinator epoch are not used. Of its first offset of the open
+     * transaction, only the presence counts. */
     buffer_put64(buf, UINT64_MAX);
     buffer_put32(buf, UINT32_MAX);
     buffer_put64(buf, pinned ? 0 : UINT64_MAX);
@@ -803,18 +884,18 @@ static void put_row(struct buffer *buf, int64_t id, int32_t epoch, int32_t last_
 
 static void put_batches(struct buffer *buf, const struct producer *p)
 {
+    /* A load replays the batches from the oldest, so first go back to its sequence. */
     int32_t next = p->next_sequence;
     for (uint32_t i = 0; i < p->batches; i++) {
-        next = producers_sequence(
-            next, -(int64_t)p->records[(p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES]);
+        next = producers_sequence(next, -(int64_t)p->records[batch_slot(p, i)]);
     }
 
     for (uint32_t i = p->batches; i-- > 0;) {
-        uint32_t from = (p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES;
+        uint32_t from = batch_slot(p, i);
         int32_t delta = p->records[from] - 1;
         next = producers_sequence(next, p->records[from]);
-        put_row(buf, p->id, p->epoch, producers_sequence(next, -1), p->offsets[from] + delta, delta,
-                p->pinned);
+        put_entry(buf, p->id, p->epoch, producers_sequence(next, -1), p->offsets[from] + delta,
+                  delta, p->pinned);
     }
 }
 
@@ -822,7 +903,8 @@ static void put_table(struct buffer *buf, const struct producer_table *t)
 {
     for (uint32_t i = t->tombstone_first; i < t->tombstone_end; i++) {
         if (t->tombstones[i].id != REMOVED) {
-            put_row(buf, t->tombstones[i].id, t->tombstones[i].epoch, -1, -1, 0, false);
+            put_entry(buf, t->tombstones[i].id, t->tombstones[i].epoch, -1, -1, 0,
+                      /* pinned */ false);
         }
     }
 
@@ -838,14 +920,14 @@ uint8_t *producers_save(const struct producers *producers, const struct producer
 
     buffer_put16(&buf, SNAP_VERSION);
     buffer_put32(&buf, 0); /* the checksum */
-    buffer_put32(&buf, 0); /* the number of rows */
+    buffer_put32(&buf, 0); /* the number of entries */
 
     for (uint32_t i = 0; i < producers->table_count; i++) {
         put_table(&buf, producers->tables[i]);
     }
 
     if (producers->forgot != 0) {
-        put_row(&buf, (int64_t)producers->forgot, -1, -1, SNAP_FORGOT, 0, false);
+        put_entry(&buf, (int64_t)producers->forgot, -1, -1, SNAP_FORGOT, 0, /* pinned */ false);
     }
 
     buffer_put64(&buf, (uint64_t)end->offset);
@@ -857,14 +939,15 @@ uint8_t *producers_save(const struct producers *producers, const struct producer
         return NULL;
     }
 
-    store_be32(buf.data + SNAP_CRC_FROM, (uint32_t)((buf.len - SNAP_HEAD - SNAP_TAIL) / SNAP_ROW));
+    store_be32(buf.data + SNAP_CRC_FROM,
+               (uint32_t)((buf.len - SNAP_HEAD - SNAP_TAIL) / SNAP_ENTRY));
     store_be32(buf.data + 2, sti_crc32c(0, buf.data + SNAP_CRC_FROM, buf.len - SNAP_CRC_FROM));
     *len = buf.len;
     return buf.data;
 }
 
-static int load_row(struct producers *producers, const struct producers_limits *limits,
-                    struct cursor cur, uint32_t now_s)
+static int load_entry(struct producers *producers, const struct producers_limits *limits,
+                      struct cursor cur, uint32_t now_s)
 {
     struct sti_batch_header header = {.producer_id = (int64_t)cursor_get64(&cur)};
 
@@ -872,7 +955,7 @@ static int load_row(struct producers *producers, const struct producers_limits *
     int32_t last_sequence = (int32_t)cursor_get32(&cur);
     int64_t last_offset = (int64_t)cursor_get64(&cur);
     header.last_offset_delta = (int32_t)cursor_get32(&cur);
-    (void)cursor_copy(&cur, NULL, 12);
+    (void)cursor_copy(&cur, NULL, sizeof(uint64_t) + sizeof(uint32_t)); /* unused fields */
     header.attributes = cursor_get64(&cur) == 0 ? STI_BATCH_TRANSACTIONAL : 0;
 
     if (last_offset == SNAP_FORGOT) {
@@ -880,6 +963,7 @@ static int load_row(struct producers *producers, const struct producers_limits *
         return STI_OK;
     }
 
+    /* A tombstone is stored as a batch without offsets. */
     if (last_offset < 0 && header.producer_id >= 0) {
         struct producer_table *t = table_get(producers, limits->pool, header.producer_id);
         tombstone_add(t,
@@ -891,8 +975,10 @@ static int load_row(struct producers *producers, const struct producers_limits *
         return STI_OK;
     }
 
-    if (last_sequence < 0 || header.last_offset_delta < 0 ||
-        header.last_offset_delta == INT32_MAX || header.last_offset_delta > last_offset) {
+    /* producers_note adds 1 to the delta, which must not overflow. */
+    int32_t delta = header.last_offset_delta;
+    bool delta_is_valid = delta >= 0 && delta < INT32_MAX && delta <= last_offset;
+    if (last_sequence < 0 || !delta_is_valid) {
         return STI_E_DATA_LOSS;
     }
 
@@ -905,20 +991,26 @@ int producers_load(struct producers *producers, const struct producers_limits *l
                    const uint8_t *data, size_t len, uint32_t now_s, struct producers_end *end)
 {
     struct cursor cur = cursor_of_bytes(data, len);
-    if (len < SNAP_HEAD + SNAP_TAIL || cursor_get16(&cur) != SNAP_VERSION ||
-        cursor_get32(&cur) != sti_crc32c(0, data + SNAP_CRC_FROM, len - SNAP_CRC_FROM) ||
-        (uint64_t)cursor_get32(&cur) * SNAP_ROW != len - SNAP_HEAD - SNAP_TAIL) {
+    if (len < SNAP_HEAD + SNAP_TAIL || cursor_get16(&cur) != SNAP_VERSION) {
         return STI_E_DATA_LOSS;
     }
 
-    int rc = STI_OK;
-    while (rc == STI_OK && cur.left > SNAP_TAIL) {
-        rc = load_row(producers, limits, cursor_split(&cur, SNAP_ROW), now_s);
+    uint32_t crc = cursor_get32(&cur);
+    if (crc != sti_crc32c(0, data + SNAP_CRC_FROM, len - SNAP_CRC_FROM)) {
+        return STI_E_DATA_LOSS;
     }
 
-    if (rc != STI_OK) {
-        producers_clear(producers);
-        return rc;
+    uint64_t count = cursor_get32(&cur);
+    if (count * SNAP_ENTRY != len - SNAP_HEAD - SNAP_TAIL) {
+        return STI_E_DATA_LOSS;
+    }
+
+    while (cur.left > SNAP_TAIL) {
+        int rc = load_entry(producers, limits, cursor_split(&cur, SNAP_ENTRY), now_s);
+        if (rc != STI_OK) {
+            producers_clear(producers);
+            return rc;
+        }
     }
 
     end->offset = (int64_t)cursor_get64(&cur);

@@ -221,9 +221,9 @@ static inline void broker_producers_on_append(struct broker_partition_producers 
 
 /* ---- refused_sequences.c --------------------------------------------------------------------- */
 
-/* Remember the sequence of a row that has failed, if it has STI_PRODUCE_ANY_SEQUENCE. */
+/* Remember the sequence of a batch that has failed, if it has STI_PRODUCE_ANY_SEQUENCE. */
 void broker_refusal_note(struct broker *broker, const struct sti_request *request,
-                         const struct sti_produce_row *row);
+                         const struct sti_produce_row *data);
 /* True if a batch of an unknown producer may be appended whatever its sequence is:
  * refused_sequences.c. */
 bool broker_may_continue_unknown(struct broker *broker, const struct broker_batch *batch);
@@ -258,8 +258,7 @@ void broker_sequence_failed(struct broker_partition *part, const struct broker_b
 void broker_producers_opened(struct broker_partition *part, const struct sti_storage_state *state);
 /* Load the producer state, unless it is loaded.
  * @return STI_OK, STI_E_WOULD_BLOCK (in an inline append), STI_E_NO_MEMORY, or an error of
- *         storage's
- * `headers` */
+ *         storage's `headers` */
 int broker_producers_load(struct broker_partition *part, struct sti_err *err);
 /* Drop the producer state. The next batch of an idempotent producer loads it again. */
 void broker_producers_invalidate(struct broker_partition *part);

@@ -13,29 +13,35 @@
 #include "lib/base/hash.h"
 #include "lib/limits/resource_pool.h"
 
-enum { REMEMBER_US = 30000000, SET_SLOTS = 16, OWNER_SHIFT = 40 };
+enum { REMEMBER_US = 30000000, SET_SLOTS = 16, CLIENT_SHIFT = 40 };
 
 /* Return a hash of the connection, the partition, and the producer with its epoch. The bits
- * from OWNER_SHIFT on depend only on the client. */
-static uint64_t key_of(const struct sti_request *request, const struct sti_produce_row *row,
+ * from CLIENT_SHIFT on depend only on the client. */
+static uint64_t key_of(const struct sti_request *request, const struct sti_produce_row *data,
                        const struct sti_batch_header *header)
 {
-    const int64_t numbers[] = {request == NULL ? 0 : (int64_t)request->connection, row->partition,
+    const int64_t numbers[] = {request == NULL ? 0 : (int64_t)request->connection, data->partition,
                                header->producer_id, header->producer_epoch};
     uint64_t key = hash64_bytes(HASH64_INIT, numbers, sizeof numbers);
 
-    key = broker_id_is_zero(row->topic_id) ? hash64_text(key, row->topic)
-                                           : hash64_bytes(key, row->topic_id, sizeof row->topic_id);
-    return client_key_of(request) >> OWNER_SHIFT << OWNER_SHIFT |
-           ((key ^ key >> 32) & ((UINT64_C(1) << OWNER_SHIFT) - 1));
+    if (broker_id_is_zero(data->topic_id)) {
+        key = hash64_text(key, data->topic);
+    } else {
+        key = hash64_bytes(key, data->topic_id, sizeof data->topic_id);
+    }
+
+    const uint64_t low_bits = (UINT64_C(1) << CLIENT_SHIFT) - 1;
+    return (client_key_of(request) & ~low_bits) | ((key ^ key >> 32) & low_bits);
 }
 
 /* Return the number of slots of a set that belong to the client of `key`. */
-static unsigned owned_count(const struct broker_refusal *set, uint64_t key)
+static unsigned client_slot_count(const struct broker_refusal *set, uint64_t key)
 {
     unsigned count = 0;
     for (unsigned i = 0; i < SET_SLOTS; i++) {
-        count += set[i].key >> OWNER_SHIFT == key >> OWNER_SHIFT ? 1 : 0;
+        if (set[i].key >> CLIENT_SHIFT == key >> CLIENT_SHIFT) {
+            count++;
+        }
     }
     return count;
 }
@@ -52,7 +58,11 @@ static struct broker_refusal *slot_of(struct broker_refusals *refusals, uint64_t
             return slot;
         }
 
-        unsigned count = now_us >= slot->until_us ? SET_SLOTS + 1 : owned_count(set, slot->key);
+        /* An expired slot goes first, then the oldest one of the client that has the most. */
+        unsigned count = SET_SLOTS + 1;
+        if (now_us < slot->until_us) {
+            count = client_slot_count(set, slot->key);
+        }
         if (count > most || (count == most && slot->until_us < victim->until_us)) {
             most = count;
             victim = slot;
@@ -68,28 +78,34 @@ static bool is_lower(const struct broker_refusal *slot, uint64_t key, int32_t se
                      uint64_t now_us)
 {
     int32_t distance = producers_sequence(sequence, -(int64_t)slot->sequence);
-    return slot->key == key && now_us < slot->until_us && distance > 0 && distance < INT32_MAX / 2;
+    bool is_ahead = distance > 0 && distance < INT32_MAX / 2;
+
+    return slot->key == key && now_us < slot->until_us && is_ahead;
 }
 
 /* Decode the header of a batch that may not have been checked. Returns false if it is invalid. */
-static bool header_of(const struct sti_produce_row *row, struct sti_batch_header *out)
+static bool header_of(const struct sti_produce_row *data, struct sti_batch_header *out)
 {
-    return sti_batch_check(row->slices, row->slice_count, 0, UINT64_MAX, out, NULL) == STI_OK;
+    return sti_batch_check(data->slices, data->slice_count, 0, UINT64_MAX, out, NULL) == STI_OK;
 }
 
 void broker_refusal_note(struct broker *broker, const struct sti_request *request,
-                         const struct sti_produce_row *row)
+                         const struct sti_produce_row *data)
 {
     struct broker_refusals *refusals = &broker->partitions->refusals;
     struct sti_batch_header header;
 
-    if ((row->flags & STI_PRODUCE_ANY_SEQUENCE) == 0 || !header_of(row, &header) ||
-        header.producer_id < 0) {
+    if ((data->flags & STI_PRODUCE_ANY_SEQUENCE) == 0) {
+        return;
+    }
+    if (!header_of(data, &header) || header.producer_id < 0) {
         return;
     }
 
-    uint64_t key = key_of(request, row, &header), now = sti_now_us(broker->host);
+    uint64_t key = key_of(request, data, &header);
+    uint64_t now = sti_now_us(broker->host);
 
+    /* Keep the lowest refused sequence, because the client's retries begin there. */
     pthread_mutex_lock(&refusals->mu);
     struct broker_refusal *slot = slot_of(refusals, key, now);
     if (!is_lower(slot, key, header.base_sequence, now)) {

@@ -14,48 +14,52 @@
 
 #include "broker/partition/internal.h"
 
-/* A segment takes a small share of its disk. On a low disk it is also closed soon. */
+/* A segment takes a small part of its disk. On a low disk it is also closed soon. */
 enum { DISK_SEGMENTS = 128, SEGMENT_BYTES_MIN = 1 << 20, SHORT_SEGMENT_MS = 30000 };
 
 void broker_remote_update(struct broker_partition *part, const struct catalog_topic *topic)
 {
-    uint32_t settings_crc = topic->remotes != NULL ? catalog_settings_crc(topic) : 0;
+    bool tiered = topic->remotes != NULL;
+    uint32_t settings_crc = tiered ? catalog_settings_crc(topic) : 0;
     const char *stopped = catalog_setting(topic, CATALOG_COPY_DISABLE, NULL);
     const struct catalog_remote none = {0};
-    const struct catalog_remote *row =
-        topic->remotes != NULL ? &topic->remotes[part->index] : &none;
+    const struct catalog_remote *committed = tiered ? &topic->remotes[part->index] : &none;
 
     pthread_mutex_lock(&part->mu);
-    if (part->remote == NULL && topic->remotes != NULL) {
+    if (part->remote == NULL && tiered) {
         part->remote = xcalloc(1, sizeof *part->remote);
     }
 
     struct broker_remote *remote = part->remote;
-    bool changed = remote != NULL && (remote->enabled != (topic->remotes != NULL) ||
-                                      remote->generation != topic->remote_generation ||
-                                      remote->committed.version != row->version);
+    if (remote == NULL) { /* it was never tiered */
+        pthread_mutex_unlock(&part->mu);
+        return;
+    }
 
-    if (remote != NULL && topic->remotes != NULL) {
+    if (tiered) {
         remote->settings_crc = settings_crc;
         remote->stopped = stopped != NULL && strcmp(stopped, "true") == 0;
     }
 
-    bool attach = changed && topic->remotes != NULL && !remote->attached;
+    bool changed = remote->enabled != tiered || remote->generation != topic->remote_generation ||
+                   remote->committed.version != committed->version;
+    bool attach = changed && tiered && !remote->attached;
     if (changed) {
         if (remote->generation != topic->remote_generation) {
             broker_wait_offsets_clear(remote);
         }
 
-        remote->enabled = topic->remotes != NULL;
+        remote->enabled = tiered;
         remote->attached |= attach;
         remote->unannounced = true;
         remote->manifest_missing = false;
         remote->generation = topic->remote_generation;
-        remote->committed = *row;
-        atomic_store(&part->offsets.remote_start, row->version > 0 ? row->start : -1);
+        remote->committed = *committed;
+        atomic_store(&part->offsets.remote_start, committed->version > 0 ? committed->start : -1);
     }
     pthread_mutex_unlock(&part->mu);
 
+    /* The retention task passes the change on to replication and to waiting fetches. */
     if (changed) {
         part->broker->partitions->callbacks->remote_changed(part, attach);
         broker_retention_post(part);
@@ -66,18 +70,28 @@ void broker_remote_update(struct broker_partition *part, const struct catalog_to
 static bool cannot_catch_up(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    return broker_awaits_remote_end(part) || broker_remote_snapshot_is_missing(part) ||
-           broker_is_corrupt(part) || broker_log_end(part) < part->offsets.leader_start ||
-           broker_disk_is_tight(part->disk);
+    if (broker_awaits_remote_end(part) || broker_remote_snapshot_is_missing(part)) {
+        return true;
+    }
+
+    bool leader_has_deleted = broker_log_end(part) < part->offsets.leader_start;
+    return leader_has_deleted || broker_is_corrupt(part) || broker_disk_is_tight(part->disk);
 }
 
 static bool wants_snapshot(const struct broker_partition *part)
 {
     const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
-    const struct catalog_remote *row = &part->remote->committed;
-    return broker_has_remote(part) && broker_can_change(part) &&
-           (snapshot == NULL || snapshot->nonce != row->nonce) &&
-           (broker_log_end(part) >= row->end || cannot_catch_up(part));
+    const struct catalog_remote *committed = &part->remote->committed;
+
+    if (!broker_has_remote(part) || !broker_can_change(part)) {
+        return false;
+    }
+    if (snapshot != NULL && snapshot->nonce == committed->nonce) {
+        return false;
+    }
+
+    /* A follower that is still catching up could not compare its log with the snapshot yet. */
+    return broker_log_end(part) >= committed->end || cannot_catch_up(part);
 }
 
 /* True if a restore would find other settings than the topic has now. */
@@ -90,9 +104,17 @@ static bool is_outdated(const struct broker_partition *part)
 
 static int64_t upload_ms(const struct topic_config *values)
 {
-    int64_t ms = values->remote_upload_ms, local_ms = topic_config_local_ms(values);
-    ms = local_ms >= 0 ? MIN(ms, local_ms) : ms;
-    return values->retention_ms >= 0 ? MIN(ms, values->retention_ms) : ms;
+    int64_t ms = values->remote_upload_ms;
+    int64_t local_ms = topic_config_local_ms(values);
+
+    /* Records are deleted only after their upload, so it must not be later than their expiry. */
+    if (local_ms >= 0) {
+        ms = MIN(ms, local_ms);
+    }
+    if (values->retention_ms >= 0) {
+        ms = MIN(ms, values->retention_ms);
+    }
+    return ms;
 }
 
 bool broker_remote_view(struct broker_partition *part, bool detach, struct broker_remote_view *out)
@@ -104,7 +126,10 @@ bool broker_remote_view(struct broker_partition *part, bool detach, struct broke
     const struct topic_config *values =
         part->config.next != NULL ? part->config.next : &part->config.values;
     bool tiered = remote->enabled && !broker_is_closing(part);
-    remote->attached = remote->attached && (tiered || !detach);
+    if (detach && !tiered) {
+        remote->attached = false;
+    }
+
     *out = (struct broker_remote_view){.online = broker_can_append(part),
                                        .leads = part->leads && !part->records_lost,
                                        .stopped = remote->stopped,
@@ -171,7 +196,9 @@ bool broker_storage_settings(struct broker_partition *part, struct sti_storage_s
             MIN(out->segment_bytes, MAX(disk_bytes / DISK_SEGMENTS, SEGMENT_BYTES_MIN));
     }
 
-    out->segment_ms = short_segments ? MIN(out->segment_ms, SHORT_SEGMENT_MS) : out->segment_ms;
+    if (short_segments) {
+        out->segment_ms = MIN(out->segment_ms, SHORT_SEGMENT_MS);
+    }
     return changed;
 }
 
@@ -187,24 +214,30 @@ static int64_t leader_restart_offset(struct broker_partition *part, struct broke
     const struct sti_storage *vt = log->vt;
 
     pthread_mutex_lock(&part->mu);
-    struct catalog_remote row =
-        broker_has_remote(part) ? part->remote->committed : (struct catalog_remote){0};
+    struct catalog_remote committed = {0};
+    if (broker_has_remote(part)) {
+        committed = part->remote->committed;
+    }
     const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
-    bool has_snapshot = snapshot != NULL && snapshot->nonce == row.nonce;
+    bool has_snapshot = snapshot != NULL && snapshot->nonce == committed.nonce;
     pthread_mutex_unlock(&part->mu);
 
-    enum broker_match match =
-        row.version == 0 ? BROKER_CONTINUES : broker_log_match(log, row.end, row.last_epoch);
+    enum broker_match match = BROKER_CONTINUES;
+    if (committed.version != 0) {
+        match = broker_log_match(log, committed.end, committed.last_epoch);
+    }
+
     struct sti_storage_state state = broker_log_state(log);
-    if (match == BROKER_DIFFERS && state.written_end > row.end &&
-        (has_snapshot || state.last_epoch >= row.epoch)) {
+    bool known_to_continue =
+        state.written_end > committed.end && (has_snapshot || state.last_epoch >= committed.epoch);
+    if (match == BROKER_DIFFERS && known_to_continue) {
         if (STI_IFACE_HAS(vt, inspect)) {
-            vt->inspect(log->store, row.end - 1);
+            vt->inspect(log->store, committed.end - 1);
         }
         return -1;
     }
 
-    return match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS ? row.end : -1;
+    return match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS ? committed.end : -1;
 }
 
 int broker_remote_open(struct broker_partition *part, struct broker_log *log,
@@ -214,13 +247,21 @@ int broker_remote_open(struct broker_partition *part, struct broker_log *log,
     int rc = STI_OK;
 
     broker_remote_snapshot_load(part, log);
-    bool leads = part->leads && (state->flags & STI_STORAGE_STATE_DAMAGED) == 0;
-    int64_t start = leads ? leader_restart_offset(part, log) : -1;
-    if (start >= 0 && (rc = vt->reset(log->store, start, err)) == STI_OK) {
-        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", BROKER_RESET_AT_REMOTE_END,
-                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("log_end", state->written_end), STI_F_INT("log_start", start));
-        *state = broker_log_state(log);
+
+    int64_t start = -1;
+    if (part->leads && (state->flags & STI_STORAGE_STATE_DAMAGED) == 0) {
+        start = leader_restart_offset(part, log);
+    }
+
+    /* The log is not published yet, so the reset does not go through broker_log_change. */
+    if (start >= 0) {
+        rc = vt->reset(log->store, start, err);
+        if (rc == STI_OK) {
+            sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", BROKER_RESET_AT_REMOTE_END,
+                    STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                    STI_F_INT("log_end", state->written_end), STI_F_INT("log_start", start));
+            *state = broker_log_state(log);
+        }
     }
 
     broker_remote_snapshot_check(part, log, state);
@@ -228,7 +269,7 @@ int broker_remote_open(struct broker_partition *part, struct broker_log *log,
 }
 
 /* Start a new log at the remote end `end`. @thread strand, with appends paused */
-static bool renew(struct broker_partition *part, int64_t end)
+static bool reset_log(struct broker_partition *part, int64_t end)
 {
     struct sti_err err;
     const struct broker_log_change change = {
@@ -245,18 +286,28 @@ static bool renew(struct broker_partition *part, int64_t end)
 void broker_remote_before_leading(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    int32_t self = part->broker->host->node->node_id, checked = part->role->leader_epoch;
+    int32_t self = part->broker->host->node->node_id;
+    int32_t checked = part->role->leader_epoch;
 
     /* Another role may arrive while the lock is released. A reopen makes its own check. */
-    while (broker_has_remote(part) && part->next_role->leader == self &&
-           part->next_role->leader_epoch != checked && part->log != NULL &&
-           part->state != BROKER_PART_OFFLINE) {
+    while (broker_has_remote(part) && part->log != NULL && part->state != BROKER_PART_OFFLINE) {
+        if (part->next_role->leader != self || part->next_role->leader_epoch == checked) {
+            break;
+        }
         checked = part->next_role->leader_epoch;
         pthread_mutex_unlock(&part->mu);
+
+        bool continues = true;
         int64_t start = leader_restart_offset(part, part->log);
-        bool failed = start >= 0 && !renew(part, start);
+        if (start >= 0) {
+            continues = reset_log(part, start);
+        }
+
+        /* As a leader, this log would give uploaded offsets to new records. */
         pthread_mutex_lock(&part->mu);
-        part->records_lost = part->records_lost || failed;
+        if (!continues) {
+            part->records_lost = true;
+        }
     }
 }
 
@@ -275,11 +326,16 @@ static bool must_reset(const struct broker_partition *part, enum broker_match ma
     }
 
     /* A repair cannot fetch what the leader has deleted. */
-    bool is_beyond_repair = match == BROKER_UNREADABLE && broker_is_corrupt(part) &&
-                            !part->electable && part->role->leader >= 0 &&
-                            part->offsets.leader_start > broker_local_start(part);
-    return (match == BROKER_ENDS_EARLIER || is_beyond_repair) &&
-           end >= part->offsets.leader_start && cannot_catch_up(part);
+    bool needs_repair = match == BROKER_UNREADABLE && broker_is_corrupt(part) && !part->electable;
+    bool leader_has_deleted =
+        part->role->leader >= 0 && part->offsets.leader_start > broker_local_start(part);
+    bool is_beyond_repair = needs_repair && leader_has_deleted;
+    if (match != BROKER_ENDS_EARLIER && !is_beyond_repair) {
+        return false;
+    }
+
+    /* A new log helps only if the leader still has the records that follow `end`. */
+    return end >= part->offsets.leader_start && cannot_catch_up(part);
 }
 
 /* @return true if the state is the remote snapshot now. @thread strand, with appends paused */
@@ -289,22 +345,29 @@ static bool snapshot_take(struct broker_partition *part,
     enum broker_match match = broker_log_match(part->log, state->end, broker_state_epoch(state));
 
     pthread_mutex_lock(&part->mu);
-    bool renews = must_reset(part, match, state->end),
-         was_missing = broker_remote_snapshot_is_missing(part);
+    bool resets = must_reset(part, match, state->end);
+    bool was_missing = broker_remote_snapshot_is_missing(part);
     pthread_mutex_unlock(&part->mu);
 
-    if ((match != BROKER_CONTINUES && !renews) || !broker_remote_snapshot_set(part, state)) {
+    if (match != BROKER_CONTINUES && !resets) {
         return false;
     }
-    if (renews && !renew(part, state->end)) {
+
+    /* The snapshot comes first, because the new empty log takes its last epoch from it. */
+    if (!broker_remote_snapshot_set(part, state)) {
         return false;
     }
+    if (resets && !reset_log(part, state->end)) {
+        return false;
+    }
+
+    /* The next load of the producers can begin with those of the snapshot. */
     if (was_missing) {
         broker_producers_invalidate(part);
     }
 
     pthread_mutex_lock(&part->mu);
-    if (renews && broker_is_corrupt(part)) {
+    if (resets && broker_is_corrupt(part)) {
         broker_corruption_ended(part);
     }
     if (was_missing) {
@@ -325,9 +388,13 @@ static void offer_run(struct sti_task *task)
                   part->remote->generation == offer->state->generation;
     pthread_mutex_unlock(&part->mu);
 
-    bool taken = usable && snapshot_take(part, offer->state);
+    bool taken = false;
+    if (usable) {
+        taken = snapshot_take(part, offer->state);
+    }
     broker_log_resume_appends(part, BROKER_PAUSE_TASK);
 
+    /* Local records below the new snapshot may be deleted now. */
     if (taken) {
         broker_retention_post(part);
     }
@@ -345,10 +412,16 @@ int64_t broker_remote_restart_offset(struct broker_partition *part, int64_t lead
     pthread_mutex_lock(&part->mu);
     const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
     int64_t end = broker_has_remote(part) ? part->remote->committed.end : -1;
-    int64_t start = end < 0 ? leader_start
-                    : snapshot != NULL && snapshot->end >= leader_start && snapshot->end <= end
-                        ? snapshot->end
-                        : MIN(broker_local_start(part), end);
+
+    int64_t start;
+    if (end < 0) {
+        start = leader_start;
+    } else if (snapshot != NULL && snapshot->end >= leader_start && snapshot->end <= end) {
+        /* The snapshot has the state at its end, and the leader has the records from there on. */
+        start = snapshot->end;
+    } else {
+        start = MIN(broker_local_start(part), end);
+    }
     pthread_mutex_unlock(&part->mu);
     return start;
 }
@@ -361,7 +434,9 @@ void broker_waits_fail(struct broker_partition *part, uint32_t waits, const stru
     pthread_mutex_lock(&part->mu);
     struct broker_remote *remote = part->remote;
     for (int i = 0; i < BROKER_WAIT_KINDS; i++) {
-        remote->wait_offsets[i] = (waits >> i & 1u) != 0 ? 0 : remote->wait_offsets[i];
+        if ((waits >> i & 1u) != 0) {
+            remote->wait_offsets[i] = 0;
+        }
     }
 
     remote->failed_waits = waits;
@@ -377,16 +452,19 @@ int broker_wait_offset_set(struct broker_partition *part, enum broker_wait_kind 
 
     pthread_mutex_lock(&part->mu);
     struct broker_remote *remote = part->remote;
-    int64_t reached = wait_kind == BROKER_WAIT_UPLOAD && broker_has_remote(part)
-                          ? remote->committed.end
-                          : broker_log_start(part);
+    bool uploads = wait_kind == BROKER_WAIT_UPLOAD;
+    int64_t reached = broker_log_start(part);
+    if (uploads && broker_has_remote(part)) {
+        reached = remote->committed.end;
+    }
     bool is_new = false;
 
     if (broker_start_is_unknown(part)) {
         rc = broker_start_unknown_error(part, err);
-    } else if (reached >= *offset && (wait_kind != BROKER_WAIT_UPLOAD || !is_outdated(part))) {
+    } else if (reached >= *offset && (!uploads || !is_outdated(part))) {
+        /* An upload is complete only if a restore would also find the current settings. */
         *offset = reached;
-    } else if (wait_kind == BROKER_WAIT_UPLOAD && remote->stopped && reached < *offset) {
+    } else if (uploads && remote->stopped && reached < *offset) {
         rc = sti_err_set(err, STI_E_PRECONDITION,
                          "the uploads of topic %.150s are stopped: set " CATALOG_COPY_DISABLE
                          "=false",
@@ -396,18 +474,19 @@ int broker_wait_offset_set(struct broker_partition *part, enum broker_wait_kind 
         *err = remote->failure;
         rc = err->code;
     } else {
+        /* Only the highest offset is kept, because each caller repeats its call until it is
+         * reached. */
         is_new = *offset > remote->wait_offsets[wait_kind];
         remote->wait_offsets[wait_kind] = MAX(remote->wait_offsets[wait_kind], *offset);
         rc = sti_err_set(err, STI_E_TIMED_OUT,
                          "%.80s-%d: the %s up to offset %lld is still in progress; it is at %lld",
-                         part->topic, part->index,
-                         wait_kind == BROKER_WAIT_UPLOAD ? "upload" : "deletion",
+                         part->topic, part->index, uploads ? "upload" : "deletion",
                          (long long)*offset, (long long)reached);
     }
     pthread_mutex_unlock(&part->mu);
 
     if (is_new) {
-        part->broker->partitions->callbacks->remote_changed(part, false);
+        part->broker->partitions->callbacks->remote_changed(part, /* attach */ false);
     }
     return rc;
 }

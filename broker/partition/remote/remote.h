@@ -157,7 +157,7 @@ bool broker_remote_state_is_valid(const Streamit__Internal__RemoteState *state);
 
 /* ---- remote.c: these take part->mu ----------------------------------------------------------- */
 
-/* Take the partition's row from a new image. */
+/* Take the partition's remote log from a new image. */
 void broker_remote_update(struct broker_partition *part, const struct catalog_topic *topic);
 /* Read a partition that was reported by the callback remote_changed.
  * @param detach  if the result is false, report the partition again when it is tiered again

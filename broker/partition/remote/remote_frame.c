@@ -23,11 +23,13 @@ uint8_t *broker_frame_pack(const ProtobufCMessage *message, size_t *len)
 {
     *len = FRAME_HEAD + protobuf_c_message_get_packed_size(message);
     uint8_t *data = malloc(*len);
-    if (data != NULL) {
-        (void)protobuf_c_message_pack(message, data + FRAME_HEAD);
-        store_be16(data, FRAME_VERSION);
-        store_be32(data + FRAME_CRC_POS, sti_crc32c(0, data + FRAME_HEAD, *len - FRAME_HEAD));
+    if (data == NULL) {
+        return NULL;
     }
+
+    (void)protobuf_c_message_pack(message, data + FRAME_HEAD);
+    store_be16(data, FRAME_VERSION);
+    store_be32(data + FRAME_CRC_POS, sti_crc32c(0, data + FRAME_HEAD, *len - FRAME_HEAD));
     return data;
 }
 
@@ -51,25 +53,37 @@ static void limited_free(void *arg, void *data)
 
 void *broker_frame_unpack(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len)
 {
-    bool intact =
-        len > FRAME_HEAD && load_be16(data) == FRAME_VERSION &&
-        load_be32(data + FRAME_CRC_POS) == sti_crc32c(0, data + FRAME_HEAD, len - FRAME_HEAD);
+    if (len <= FRAME_HEAD || load_be16(data) != FRAME_VERSION) {
+        return NULL;
+    }
+    if (load_be32(data + FRAME_CRC_POS) != sti_crc32c(0, data + FRAME_HEAD, len - FRAME_HEAD)) {
+        return NULL;
+    }
+
+    /* A correct checksum does not make the sender trusted, so the decoder's memory is limited. */
     size_t left = MIN(DECODED_MIN + DECODED_RATIO * len, DECODED_MAX + len);
     ProtobufCAllocator limited = {
         .alloc = limited_alloc, .free = limited_free, .allocator_data = &left};
 
-    return intact ? protobuf_c_message_unpack(type, &limited, len - FRAME_HEAD, data + FRAME_HEAD)
-                  : NULL;
+    return protobuf_c_message_unpack(type, &limited, len - FRAME_HEAD, data + FRAME_HEAD);
 }
 
 bool broker_remote_state_is_valid(const Streamit__Internal__RemoteState *state)
 {
-    bool valid = state != NULL && state->n_epochs > 0 && state->n_epochs == state->n_epoch_starts;
-    for (size_t i = 0; valid && i < state->n_epochs; i++) {
-        valid = state->epochs[i] >= 0 && state->epoch_starts[i] >= 0 &&
-                state->epoch_starts[i] < state->end &&
-                (i == 0 || (state->epochs[i - 1] < state->epochs[i] &&
-                            state->epoch_starts[i - 1] < state->epoch_starts[i]));
+    if (state == NULL || state->n_epochs == 0 || state->n_epochs != state->n_epoch_starts) {
+        return false;
     }
-    return valid;
+
+    /* The epochs and their starts must both ascend, from 0 or above. */
+    int32_t epoch = -1;
+    int64_t start = -1;
+    for (size_t i = 0; i < state->n_epochs; i++) {
+        if (state->epochs[i] <= epoch || state->epoch_starts[i] <= start) {
+            return false;
+        }
+        epoch = state->epochs[i];
+        start = state->epoch_starts[i];
+    }
+
+    return start < state->end;
 }

@@ -14,12 +14,15 @@ enum broker_match broker_log_match(struct broker_log *log, int64_t end, int32_t 
 {
     struct sti_batch_header header = {.leader_epoch = -1};
     struct sti_storage_state state = broker_log_state(log);
+
     if (state.log_start >= end) {
         return state.log_start == end ? BROKER_CONTINUES : BROKER_BEGINS_LATER;
     }
     if (state.written_end < end) {
         return BROKER_ENDS_EARLIER;
     }
+
+    /* An epoch has one leader, so logs with the same epoch at an offset agree up to there. */
     if (broker_read_header(log, end - 1, &header, NULL) != STI_OK || header.leader_epoch < 0) {
         return BROKER_UNREADABLE;
     }
@@ -40,10 +43,16 @@ const Streamit__Internal__RemoteState *broker_remote_snapshot(const struct broke
 bool broker_remote_snapshot_is_missing(const struct broker_partition *part)
 {
     int64_t start = broker_local_start(part);
+    if (!broker_has_remote(part) || broker_remote_snapshot(part) != NULL) {
+        return false;
+    }
+
     /* No remote snapshot fits a leader whose log begins above the remote end. It must upload
      * without one. */
-    return broker_has_remote(part) && broker_remote_snapshot(part) == NULL &&
-           start > broker_log_start(part) && !(part->leads && start > part->remote->committed.end);
+    if (part->leads && start > part->remote->committed.end) {
+        return false;
+    }
+    return start > broker_log_start(part);
 }
 
 int broker_remote_snapshot_missing_error(const struct broker_partition *part, struct sti_err *err)
@@ -68,11 +77,16 @@ static Streamit__Internal__RemoteState *state_unpack(const uint8_t *data, size_t
 static Streamit__Internal__RemoteState *blob_read(struct broker_partition *part,
                                                   struct broker_log *log)
 {
+    if (!broker_has_blobs(part)) {
+        return NULL;
+    }
+
+    Streamit__Internal__RemoteState *state = NULL;
     void *data = NULL;
     size_t len = 0;
-    bool found = broker_has_blobs(part) &&
-                 log->vt->blob_get(log->store, BROKER_BLOB_REMOTE, &data, &len, NULL) == STI_OK;
-    Streamit__Internal__RemoteState *state = found ? state_unpack(data, len) : NULL;
+    if (log->vt->blob_get(log->store, BROKER_BLOB_REMOTE, &data, &len, NULL) == STI_OK) {
+        state = state_unpack(data, len);
+    }
 
     free(data);
     return state;
@@ -84,7 +98,7 @@ static void snapshot_replace(struct broker_partition *part, Streamit__Internal__
 {
     STI_ASSERT_ON_STRAND(&part->strand);
 
-    if (state != NULL && saved) { /* they can be large, and are seldom needed */
+    if (state != NULL && saved) { /* the producers can be large, and are seldom needed */
         free(state->producers.data);
         state->producers = (ProtobufCBinaryData){.len = 0};
     }
@@ -102,17 +116,27 @@ bool broker_remote_snapshot_set(struct broker_partition *part,
 {
     size_t len;
     uint8_t *data = broker_frame_pack(&state->base, &len);
-
-    Streamit__Internal__RemoteState *copy = data == NULL ? NULL : state_unpack(data, len);
-    if (copy != NULL) { /* a full disk must not keep the replica from deleting records */
-        bool saved =
-            broker_has_blobs(part) && part->log->vt->blob_put(part->log->store, BROKER_BLOB_REMOTE,
-                                                              data, len, NULL) == STI_OK;
-        snapshot_replace(part, copy, saved);
+    if (data == NULL) {
+        return false;
     }
 
+    /* Decoding the bytes of the blob gives a deep copy. */
+    Streamit__Internal__RemoteState *copy = state_unpack(data, len);
+    if (copy == NULL) {
+        free(data);
+        return false;
+    }
+
+    /* A failed write is no error: a full disk must not keep the replica from deleting records. */
+    bool saved = false;
+    if (broker_has_blobs(part)) {
+        int rc = part->log->vt->blob_put(part->log->store, BROKER_BLOB_REMOTE, data, len, NULL);
+        saved = rc == STI_OK;
+    }
+
+    snapshot_replace(part, copy, saved);
     free(data);
-    return copy != NULL;
+    return true;
 }
 
 /* The remote snapshot for the strand, which alone replaces it. */
@@ -141,14 +165,20 @@ void broker_remote_snapshot_load(struct broker_partition *part, struct broker_lo
 {
     bool saved;
     if (broker_has_remote(part) && snapshot_get(part, &saved) == NULL) {
-        snapshot_replace(part, blob_read(part, log), true);
+        snapshot_replace(part, blob_read(part, log), /* saved */ true);
     }
 
     pthread_mutex_lock(&part->mu);
     bool unused = part->remote != NULL && part->remote->enabled && !broker_has_remote(part);
     pthread_mutex_unlock(&part->mu);
 
-    Streamit__Internal__RemoteState *stored = unused ? blob_read(part, log) : NULL;
+    if (!unused) {
+        return;
+    }
+
+    /* The cluster state has no remote log. A stored snapshot that fits this log shows that the
+     * state is old, and that the object store may have earlier records. */
+    Streamit__Internal__RemoteState *stored = blob_read(part, log);
     if (stored != NULL &&
         broker_log_match(log, stored->end, broker_state_epoch(stored)) == BROKER_CONTINUES) {
         pthread_mutex_lock(&part->mu);
@@ -169,18 +199,24 @@ void broker_remote_snapshot_check(struct broker_partition *part, struct broker_l
     if (snapshot != NULL) {
         enum broker_match match =
             broker_log_match(log, snapshot->end, broker_state_epoch(snapshot));
+
+        /* Corruption does not prove a difference, and retention needs the snapshot to delete it. */
         if (match != BROKER_CONTINUES && match != BROKER_UNREADABLE) {
-            snapshot_replace(part, NULL, false);
+            snapshot_replace(part, NULL, /* saved */ false);
             snapshot = NULL;
         }
     }
 
     pthread_mutex_lock(&part->mu);
     if (broker_has_remote(part) && state->log_start == state->written_end) {
-        const struct catalog_remote *row = &part->remote->committed;
-        state->last_epoch = snapshot != NULL                 ? broker_state_epoch(snapshot)
-                            : row->end == state->written_end ? row->last_epoch
-                                                             : -1;
+        const struct catalog_remote *committed = &part->remote->committed;
+        if (snapshot != NULL) {
+            state->last_epoch = broker_state_epoch(snapshot);
+        } else if (committed->end == state->written_end) {
+            state->last_epoch = committed->last_epoch;
+        } else {
+            state->last_epoch = -1;
+        }
     }
     pthread_mutex_unlock(&part->mu);
 }
@@ -190,17 +226,20 @@ int broker_remote_snapshot_producers(struct broker_partition *part, struct produ
                                      int64_t *end, struct sti_err *err)
 {
     bool saved;
-    const Streamit__Internal__RemoteState *snapshot = snapshot_get(part, &saved), *full = snapshot;
+    const Streamit__Internal__RemoteState *snapshot = snapshot_get(part, &saved);
 
-    saved = saved || broker_start_is_unknown(part); /* then only the blob has the remote snapshot */
-    Streamit__Internal__RemoteState *stored = saved ? blob_read(part, part->log) : NULL;
+    /* Only the blob has the producers of a saved snapshot. While the log start is unknown, only the
+     * blob has the snapshot at all. */
+    const Streamit__Internal__RemoteState *full = snapshot;
+    Streamit__Internal__RemoteState *stored = NULL;
+    if (saved || broker_start_is_unknown(part)) {
+        stored = blob_read(part, part->log);
+        bool matches = stored != NULL && (snapshot == NULL || stored->nonce == snapshot->nonce);
+        full = matches ? stored : NULL;
+    }
+
     struct producers_end to;
     int rc = STI_OK;
-
-    if (saved) {
-        full = stored != NULL && (snapshot == NULL || stored->nonce == snapshot->nonce) ? stored
-                                                                                        : NULL;
-    }
     if (full != NULL && full->producers.len > 0) {
         rc = producers_load(producers, limits, full->producers.data, full->producers.len, now_s,
                             &to);
@@ -211,7 +250,7 @@ int broker_remote_snapshot_producers(struct broker_partition *part, struct produ
 
     streamit__internal__remote_state__free_unpacked(stored, NULL);
     if (snapshot != NULL && full == NULL) { /* broker/tiering fetches it again */
-        snapshot_replace(part, NULL, false);
+        snapshot_replace(part, NULL, /* saved */ false);
     }
 
     pthread_mutex_lock(&part->mu);
@@ -227,6 +266,9 @@ int broker_remote_snapshot_producers(struct broker_partition *part, struct produ
 bool broker_awaits_remote_end(const struct broker_partition *part)
 {
     int64_t end = broker_log_end(part);
-    return broker_has_remote(part) && broker_remote_snapshot(part) == NULL &&
-           end == broker_local_start(part) && end < part->remote->committed.end;
+    if (!broker_has_remote(part) || broker_remote_snapshot(part) != NULL) {
+        return false;
+    }
+
+    return end == broker_local_start(part) && end < part->remote->committed.end;
 }

@@ -5,11 +5,14 @@
 
 #include "broker/partition/internal.h"
 
+enum { VERSION_STEP = 2 }; /* keeps the parity: an odd version means that segments are replaced */
+
 int64_t broker_stable_offset(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     int64_t high = broker_high_watermark(part);
 
+    /* A cluster without transactions need not load the producer state for its readers. */
     if (!broker_has_transactions(part->broker)) {
         return high;
     }
@@ -17,6 +20,7 @@ int64_t broker_stable_offset(const struct broker_partition *part)
         return -1;
     }
 
+    /* The first batches of an open transaction may be deleted, but the result stays in the log. */
     int64_t stable = txnindex_stable(&part->transactions.index, high);
     int64_t start = broker_log_start(part);
     return MAX(stable, MIN(start, high));
@@ -52,15 +56,16 @@ struct broker_open_transaction broker_oldest_transaction(struct broker_partition
 int broker_stable_check(struct broker_partition *part, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
-    bool damaged = part->transactions.corrupt;
+    bool corrupt = part->transactions.corrupt;
     pthread_mutex_unlock(&part->mu);
 
-    return !damaged
-               ? STI_OK
-               : sti_err_set(err, STI_E_DATA_LOSS,
-                             "%.80s-%d is corrupted, so the outcomes of its transactions are not "
-                             "known: read it with the isolation level uncommitted",
-                             part->topic, part->index);
+    if (!corrupt) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_DATA_LOSS,
+                       "%.80s-%d is corrupted, so the outcomes of its transactions are not "
+                       "known: read it with the isolation level uncommitted",
+                       part->topic, part->index);
 }
 
 /* Return the offset below which all records are replicated, and their transactions are decided.
@@ -101,7 +106,12 @@ int64_t broker_deletable_end(struct broker_partition *part)
 
     /* No transaction ends in a corrupted log. */
     bool corrupted = part->transactions.corrupt || broker_is_corrupt(part);
-    int64_t end = corrupted ? broker_high_watermark(part) : decided_end(part);
+    int64_t end;
+    if (corrupted) {
+        end = broker_high_watermark(part);
+    } else {
+        end = decided_end(part);
+    }
     pthread_mutex_unlock(&part->mu);
     return end;
 }
@@ -112,11 +122,17 @@ void broker_verification_post(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
 
-    if (broker_has_transactions(part->broker) && !part->transactions.posted &&
-        !broker_is_closing(part) && part->state != BROKER_PART_OPENING) {
-        part->transactions.posted = true;
-        broker_log_pause_appends(part, &part->transactions.task, BROKER_PAUSE_TASK);
+    if (!broker_has_transactions(part->broker) || part->transactions.posted) {
+        return;
     }
+
+    /* No task may follow the close. On a leader, the end of the open calls this again. */
+    if (broker_is_closing(part) || part->state == BROKER_PART_OPENING) {
+        return;
+    }
+
+    part->transactions.posted = true;
+    broker_log_pause_appends(part, &part->transactions.task, BROKER_PAUSE_TASK);
 }
 
 static void on_timeout(struct broker_timeout *timeout)
@@ -137,18 +153,22 @@ void broker_verification_schedule(struct broker_partition *part, uint64_t due_us
     struct broker_timeout *timeout = &part->transactions.timeout;
 
     pthread_mutex_lock(&part->mu);
-    bool armed = part->transactions.due_us != 0;
-
-    /* If the timeout has just expired, the task runs anyway, and schedules its next run. */
-    if (!broker_is_closing(part) && (!armed || (due_us < part->transactions.due_us &&
-                                                broker_timeout_cancel(timeouts, timeout)))) {
-        if (!armed) {
-            broker_partition_ref(part);
-        }
-        part->transactions.due_us = due_us;
-        timeout->expire = on_timeout;
-        broker_timeout_start(timeouts, timeout, due_us);
+    if (broker_is_closing(part)) {
+        goto unlock;
     }
+
+    if (part->transactions.due_us == 0) {
+        broker_partition_ref(part); /* on_timeout drops it */
+    } else if (due_us >= part->transactions.due_us || !broker_timeout_cancel(timeouts, timeout)) {
+        /* The timeout is early enough, or has just expired. The task schedules its next run. */
+        goto unlock;
+    }
+
+    part->transactions.due_us = due_us;
+    timeout->expire = on_timeout;
+    broker_timeout_start(timeouts, timeout, due_us);
+
+unlock:
     pthread_mutex_unlock(&part->mu);
 }
 
@@ -158,7 +178,7 @@ void broker_aborted_forget(struct broker_partition *part, int64_t offset)
 {
     pthread_mutex_lock(&part->mu);
     if (txnindex_search(&part->transactions.index.aborted, offset) > 0) {
-        atomic_fetch_add(&part->transactions.version, 2);
+        atomic_fetch_add(&part->transactions.version, VERSION_STEP);
         txnindex_trim(&part->transactions.index, offset);
     }
     pthread_mutex_unlock(&part->mu);
@@ -172,13 +192,22 @@ static int64_t collect(const struct txnindex_spans *spans, int64_t from, int64_t
 {
     size_t before = out->len;
     int64_t end = -1;
-    for (uint32_t i = txnindex_search(spans, from); i < spans->count && spans->spans[i].stable < to;
-         i++) {
+
+    for (uint32_t i = txnindex_search(spans, from); i < spans->count; i++) {
         const struct txnindex_span *span = &spans->spans[i];
-        if (span->first < to && span->producer_id == TXNINDEX_MERGED) {
+
+        /* Spans are sorted by their markers, but no later one begins below `stable`. */
+        if (span->stable >= to) {
+            break;
+        }
+        if (span->first >= to) {
+            continue;
+        }
+
+        if (span->producer_id == TXNINDEX_MERGED) {
             out->len = before;
             end = span->last + 1;
-        } else if (span->first < to) {
+        } else {
             const struct sti_aborted aborted = {span->producer_id, span->first, span->last};
             buffer_put(out, &aborted, sizeof aborted);
         }
@@ -204,7 +233,9 @@ static int scan_header(void *arg, const struct sti_batch_header *header)
         return STI_E_END;
     }
 
-    if ((header->attributes & (inside ? STI_BATCH_TRANSACTIONAL : STI_BATCH_CONTROL)) != 0) {
+    /* Beyond the range only markers matter, so that no further transaction is opened. */
+    uint32_t wanted = inside ? STI_BATCH_TRANSACTIONAL : STI_BATCH_CONTROL;
+    if ((header->attributes & wanted) != 0) {
         if (!txnindex_reserve(&scan->index, &limits)) {
             return STI_E_NO_MEMORY;
         }
@@ -216,8 +247,34 @@ static int scan_header(void *arg, const struct sti_batch_header *header)
 
 static int by_first_offset(const void *a, const void *b)
 {
-    const struct sti_aborted *one = a, *other = b;
+    const struct sti_aborted *one = a;
+    const struct sti_aborted *other = b;
     return (one->first_offset > other->first_offset) - (one->first_offset < other->first_offset);
+}
+
+/* Append the aborted transactions of a range by reading the batch headers, up to `end` at most. */
+static int scan_aborted(struct broker_partition *part, struct broker_log *log, int64_t from,
+                        int64_t to, int64_t end, struct buffer *out)
+{
+    if (log == NULL) {
+        return STI_E_WOULD_BLOCK;
+    }
+
+    struct scan scan = {.to = to};
+    struct sti_err err;
+    int rc = log->vt->headers(log->store, from, end, scan_header, &scan, &err);
+    if (rc == STI_E_END) {
+        rc = STI_OK;
+    }
+
+    /* While compaction replaces segments, the scan may have seen both old and new ones. */
+    if (rc == STI_OK && atomic_load(&part->transactions.version) % VERSION_STEP != 0) {
+        rc = STI_E_UNAVAILABLE;
+    }
+
+    (void)collect(&scan.index.aborted, from, to, out);
+    txnindex_clear(&scan.index);
+    return rc;
 }
 
 /* As broker_aborted_find, but transactions with a marker below `since` may be left out. */
@@ -227,34 +284,32 @@ static int find_since(struct broker_partition *part, struct broker_log *log, int
     size_t before = out->len;
 
     pthread_mutex_lock(&part->mu);
-    int rc = broker_stable_offset(part) >= 0 ? STI_OK : STI_E_UNAVAILABLE;
+    bool known = broker_stable_offset(part) >= 0;
     int64_t end = collect(&part->transactions.index.aborted, MAX(from, since), to, out);
     pthread_mutex_unlock(&part->mu);
 
-    if (rc == STI_OK && end >= 0) {
-        struct scan scan = {.to = to};
-        struct sti_err err;
-        rc = log == NULL ? STI_E_WOULD_BLOCK
-                         : log->vt->headers(log->store, from, end, scan_header, &scan, &err);
+    if (!known) {
+        return STI_E_UNAVAILABLE;
+    }
 
-        rc = rc == STI_E_END ? STI_OK : rc;
-        if (rc == STI_OK && atomic_load(&part->transactions.version) % 2 != 0) {
-            rc = STI_E_UNAVAILABLE;
+    /* A merged span has lost its producers, so only the log can name them. */
+    if (end >= 0) {
+        int rc = scan_aborted(part, log, from, to, end, out);
+        if (rc != STI_OK) {
+            return rc;
         }
-
-        (void)collect(&scan.index.aborted, from, to, out);
-        txnindex_clear(&scan.index);
+    }
+    if (out->failed) {
+        return STI_E_NO_MEMORY;
     }
 
-    if (rc == STI_OK && out->failed) {
-        rc = STI_E_NO_MEMORY;
-    }
-    if (rc == STI_OK && out->len > before) {
+    /* They were collected in the order of their markers. */
+    if (out->len > before) {
         qsort(out->data + before, (out->len - before) / sizeof(struct sti_aborted),
               sizeof(struct sti_aborted), by_first_offset);
     }
 
-    return rc;
+    return STI_OK;
 }
 
 int broker_aborted_find(struct broker_partition *part, struct broker_log *log, int64_t from,
@@ -289,16 +344,19 @@ int broker_transaction_outcome(struct broker_partition *part, struct broker_log 
     }
     pthread_mutex_unlock(&part->mu);
 
-    if (!known || pending) {
-        return known ? STI_OK : STI_E_UNAVAILABLE;
+    if (!known) {
+        return STI_E_UNAVAILABLE;
+    }
+    if (pending) {
+        return STI_OK;
     }
 
+    /* Commits are not listed: a transaction that has ended is committed unless it is aborted. */
     int rc = find_since(part, log, offset, offset + 1, since == NULL ? offset : *since, &found);
     if (rc == STI_OK) {
-        *outcome = sti_batch_is_visible(&header, (const struct sti_aborted *)(void *)found.data,
-                                        found.len / sizeof(struct sti_aborted))
-                       ? STI_OUTCOME_COMMIT
-                       : STI_OUTCOME_ABORT;
+        const struct sti_aborted *aborted = (const void *)found.data;
+        bool visible = sti_batch_is_visible(&header, aborted, found.len / sizeof *aborted);
+        *outcome = visible ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
     }
 
     free(found.data);
@@ -308,10 +366,16 @@ int broker_transaction_outcome(struct broker_partition *part, struct broker_log 
     if (*outcome == STI_OUTCOME_COMMIT &&
         offset < broker_partition_snapshot(part).compacted.changed_end) {
         struct sti_batch_header now = {.record_count = 0};
-        rc = log == NULL ? STI_E_WOULD_BLOCK : broker_read_header(log, offset, &now, NULL);
-        *outcome = rc != STI_OK           ? STI_OUTCOME_NONE
-                   : now.record_count > 0 ? STI_OUTCOME_COMMIT
-                                          : STI_OUTCOME_ABORT;
+        rc = STI_E_WOULD_BLOCK;
+        if (log != NULL) {
+            rc = broker_read_header(log, offset, &now, NULL);
+        }
+
+        if (rc != STI_OK) {
+            *outcome = STI_OUTCOME_NONE;
+        } else if (now.record_count <= 0) {
+            *outcome = STI_OUTCOME_ABORT;
+        }
     }
 
     return rc;
@@ -323,28 +387,36 @@ int64_t broker_log_far_end(struct broker_partition *part, uint64_t bytes_max)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct broker_log *log = broker_log_get(part);
-    int64_t end = 0, start = broker_local_start(part), newest_ms;
+    int64_t end = 0;
+    int64_t start = broker_local_start(part);
+    int64_t newest_ms;
 
     if (log == NULL) {
         return 0;
     }
 
+    /* If storage cannot compact, the size stays 0, and so does the result. */
     const struct sti_storage *vt = log->vt;
     if (STI_IFACE_HAS(vt, replace)) {
         state = broker_log_state(log);
     }
 
-    for (uint64_t left = state.bytes, bytes; left > bytes_max; left -= MIN(bytes, left)) {
+    uint64_t left = state.bytes;
+    while (left > bytes_max) {
+        uint64_t bytes;
         if (vt->segment(log->store, MAX(start, end), &end, &bytes, &newest_ms) != STI_OK) {
             end = INT64_MAX; /* the active segment */
             break;
         }
+        left -= MIN(bytes, left);
     }
 
     if (end > 0) { /* a compaction may have replaced segments meanwhile */
         uint64_t before = state.bytes;
         state = broker_log_state(log);
-        end = state.bytes < before ? 0 : end;
+        if (state.bytes < before) {
+            end = 0;
+        }
     }
 
     broker_log_put(log);
@@ -366,6 +438,7 @@ void broker_transactions_evict(struct broker_partition *part, int64_t before, ui
     int64_t end = broker_log_far_end(part, bytes_max);
     struct buffer old = {0};
 
+    /* Copy the transactions, because the callback `ask` must run without the lock. */
     pthread_mutex_lock(&part->mu);
     const struct txnindex_spans *open = &part->transactions.index.open;
     for (uint32_t i = 0; part->transactions.known && i < open->count; i++) {
@@ -394,14 +467,14 @@ void broker_transactions_evict(struct broker_partition *part, int64_t before, ui
 }
 
 void broker_transactions_publish(struct broker_partition *part, const struct txnindex *index,
-                                 bool damaged)
+                                 bool corrupt)
 {
     pthread_mutex_lock(&part->mu);
     struct txnindex old = part->transactions.index;
     part->transactions.index = index != NULL ? *index : (struct txnindex){.account = NULL};
     part->transactions.known = index != NULL;
-    part->transactions.corrupt = damaged;
-    atomic_fetch_add(&part->transactions.version, 2);
+    part->transactions.corrupt = corrupt;
+    atomic_fetch_add(&part->transactions.version, VERSION_STEP);
     pthread_mutex_unlock(&part->mu);
     txnindex_clear(&old);
 }

@@ -13,6 +13,9 @@
 
 enum { SPANS_MIN = 8, SNAP_VERSION = 2, SNAP_CRC_FROM = 6, SNAP_HEAD = 18, SNAP_SPAN = 32 };
 
+/* The lists of a snapshot, in their stored order. */
+enum { SNAP_OPEN, SNAP_ENDED, SNAP_ABORTED, SNAP_LISTS };
+
 static void remove_spans(struct txnindex_spans *spans, uint32_t at, uint32_t count)
 {
     if (count > 0) {
@@ -25,14 +28,14 @@ static void remove_spans(struct txnindex_spans *spans, uint32_t at, uint32_t cou
 /* @return false if memory has run out */
 static bool open_accounts(struct txnindex *index, const struct txnindex_limits *limits)
 {
-    char owner[CLIENT_NAME_SIZE];
+    char client[CLIENT_NAME_SIZE];
 
-    if (index->share == NULL) {
-        (void)snprintf(owner, sizeof owner, "%" PRIx64, limits->client_key);
-        index->share = pool_open(limits->shares, owner);
+    if (index->client_account == NULL) {
+        (void)snprintf(client, sizeof client, "%" PRIx64, limits->client_key);
+        index->client_account = pool_open(limits->shares, client);
     }
 
-    if (index->share != NULL && index->account == NULL) {
+    if (index->client_account != NULL && index->account == NULL) {
         index->account = pool_open(limits->pool, "transactions of partitions");
     }
     return index->account != NULL;
@@ -42,12 +45,12 @@ static bool open_accounts(struct txnindex *index, const struct txnindex_limits *
 static bool charge(struct txnindex *index, uint64_t bytes, bool force)
 {
     if (force) {
-        pool_force(index->share, bytes);
+        pool_force(index->client_account, bytes);
         pool_force(index->account, bytes);
-    } else if (pool_take(index->share, bytes) != POOL_OK) {
+    } else if (pool_take(index->client_account, bytes) != POOL_OK) {
         return false;
     } else if (pool_take(index->account, bytes) != POOL_OK) {
-        pool_give(index->share, bytes);
+        pool_give(index->client_account, bytes);
         return false;
     }
 
@@ -58,7 +61,7 @@ static bool charge(struct txnindex *index, uint64_t bytes, bool force)
 static void uncharge(struct txnindex *index, uint64_t bytes)
 {
     if (index->account != NULL) {
-        pool_give(index->share, bytes);
+        pool_give(index->client_account, bytes);
         pool_give(index->account, bytes);
         index->charged -= bytes;
     }
@@ -68,11 +71,14 @@ static void uncharge(struct txnindex *index, uint64_t bytes)
 static void shrink(struct txnindex *index, struct txnindex_spans *spans)
 {
     uint32_t capacity = MAX(SPANS_MIN, spans->count * 2);
-    struct txnindex_span *rows =
-        capacity > spans->capacity / 2 ? NULL : realloc(spans->spans, capacity * sizeof *rows);
-    if (rows != NULL) {
-        uncharge(index, (spans->capacity - capacity) * sizeof *rows);
-        spans->spans = rows;
+    if (capacity > spans->capacity / 2) {
+        return;
+    }
+
+    struct txnindex_span *items = realloc(spans->spans, capacity * sizeof *items);
+    if (items != NULL) {
+        uncharge(index, (spans->capacity - capacity) * sizeof *items);
+        spans->spans = items;
         spans->capacity = capacity;
     }
 }
@@ -90,52 +96,63 @@ static bool grow(struct txnindex *index, struct txnindex_spans *spans,
     }
 
     uint32_t capacity = MIN(max, MAX(SPANS_MIN, spans->capacity * 2));
-    if (index->account != NULL &&
-        !charge(index, (capacity - spans->capacity) * sizeof *spans->spans,
-                spans->capacity == 0 || max == UINT32_MAX)) {
-        return true;
+    uint64_t more_bytes = (capacity - spans->capacity) * sizeof *spans->spans;
+
+    /* Open transactions cannot be merged, and an empty list has nothing to merge. */
+    bool force = spans->capacity == 0 || max == UINT32_MAX;
+    if (index->account != NULL && !charge(index, more_bytes, force)) {
+        return true; /* push merges two spans instead */
     }
 
-    struct txnindex_span *rows = realloc(spans->spans, capacity * sizeof *rows);
-    if (rows != NULL) {
-        spans->spans = rows;
-        spans->capacity = capacity;
+    struct txnindex_span *items = realloc(spans->spans, capacity * sizeof *items);
+    if (items == NULL) {
+        return false;
     }
 
-    return rows != NULL;
+    spans->spans = items;
+    spans->capacity = capacity;
+    return true;
 }
 
 /* Append a span. Without room, first merge the two neighbours that cover the fewest offsets. The
  * newer half stays exact, because most readers are there. */
 static void push(struct txnindex_spans *spans, struct txnindex_span span)
 {
-    struct txnindex_span *rows = spans->spans;
+    struct txnindex_span *items = spans->spans;
 
     if (spans->count == spans->capacity) {
         uint32_t best = 0;
         int64_t shortest = INT64_MAX;
         for (uint32_t i = 0; i < spans->count / 2; i++) {
-            int64_t len = rows[i + 1].last - MIN(rows[i].first, rows[i + 1].first);
-            best = len < shortest ? i : best;
-            shortest = MIN(shortest, len);
+            int64_t len = items[i + 1].last - MIN(items[i].first, items[i + 1].first);
+            if (len < shortest) {
+                best = i;
+                shortest = len;
+            }
         }
 
-        rows[best].producer_id = TXNINDEX_MERGED;
-        rows[best].last = rows[best + 1].last;
-        rows[best].first = rows[best].last - shortest;
+        items[best].producer_id = TXNINDEX_MERGED;
+        items[best].last = items[best + 1].last;
+        items[best].first = items[best].last - shortest;
         remove_spans(spans, best + 1, 1);
     }
 
-    rows[spans->count++] = span;
+    items[spans->count++] = span;
 }
 
 bool txnindex_reserve(struct txnindex *index, const struct txnindex_limits *limits)
 {
+    /* A marker below the high watermark no longer keeps the last stable offset back. */
     remove_spans(&index->ended, 0, txnindex_search(&index->ended, limits->high_watermark));
     shrink(index, &index->ended);
-    return grow(index, &index->open, limits, UINT32_MAX) &&
-           grow(index, &index->ended, limits, limits->spans_max) &&
-           grow(index, &index->aborted, limits, limits->spans_max);
+
+    if (!grow(index, &index->open, limits, UINT32_MAX)) {
+        return false;
+    }
+    if (!grow(index, &index->ended, limits, limits->spans_max)) {
+        return false;
+    }
+    return grow(index, &index->aborted, limits, limits->spans_max);
 }
 
 void txnindex_note(struct txnindex *index, const struct txnindex_limits *limits,
@@ -143,6 +160,8 @@ void txnindex_note(struct txnindex *index, const struct txnindex_limits *limits,
 {
     const struct txnindex_span *open = txnindex_open(index, header->producer_id);
     bool is_marker = (header->attributes & STI_BATCH_CONTROL) != 0;
+
+    /* Only the first batch and the first marker of a transaction change the index. */
     if (!is_marker && open == NULL) {
         index->open.spans[index->open.count++] =
             (struct txnindex_span){.producer_id = header->producer_id,
@@ -161,6 +180,8 @@ void txnindex_note(struct txnindex *index, const struct txnindex_limits *limits,
         if (offset >= limits->high_watermark) { /* the marker can still be lost */
             push(&index->ended, span);
         }
+
+        /* A marker repeats its type in the sequence field, so its record need not be read. */
         if (header->base_sequence == 0) {
             push(&index->aborted, span);
         }
@@ -180,7 +201,7 @@ void txnindex_clear(struct txnindex *index)
     free(index->aborted.spans);
     uncharge(index, index->charged);
     pool_close(index->account);
-    pool_close(index->share);
+    pool_close(index->client_account);
     *index = (struct txnindex){.account = NULL};
 }
 
@@ -213,9 +234,14 @@ uint32_t txnindex_search(const struct txnindex_spans *spans, int64_t offset)
 int64_t txnindex_stable(const struct txnindex *index, int64_t high_watermark)
 {
     uint32_t at = txnindex_search(&index->ended, high_watermark);
-    int64_t first = at < index->ended.count ? index->ended.spans[at].stable
-                    : index->open.count > 0 ? index->open.spans[0].first
-                                            : high_watermark;
+    int64_t first = high_watermark;
+
+    /* For readers, a transaction stays open until its marker is below the high watermark. */
+    if (at < index->ended.count) {
+        first = index->ended.spans[at].stable;
+    } else if (index->open.count > 0) {
+        first = index->open.spans[0].first;
+    }
     return MIN(first, high_watermark);
 }
 
@@ -223,14 +249,21 @@ bool txnindex_is_pending(const struct txnindex *index, int64_t producer_id, int6
                          int64_t high_watermark)
 {
     const struct txnindex_span *span = txnindex_open(index, producer_id);
-    bool pending = span != NULL && span->first <= offset;
-    for (uint32_t i = txnindex_search(&index->ended, MAX(high_watermark, offset));
-         !pending && i < index->ended.count; i++) {
-        span = &index->ended.spans[i];
-        pending = span->first <= offset &&
-                  (span->producer_id == producer_id || span->producer_id == TXNINDEX_MERGED);
+    if (span != NULL && span->first <= offset) {
+        return true;
     }
-    return pending;
+
+    uint32_t from = txnindex_search(&index->ended, MAX(high_watermark, offset));
+    for (uint32_t i = from; i < index->ended.count; i++) {
+        span = &index->ended.spans[i];
+
+        /* A merged span may stand for any producer. */
+        bool may_match = span->producer_id == producer_id || span->producer_id == TXNINDEX_MERGED;
+        if (may_match && span->first <= offset) {
+            return true;
+        }
+    }
+    return false;
 }
 
 /* ---- snapshots ------------------------------------------------------------------------------- */
@@ -240,23 +273,26 @@ uint8_t *txnindex_save(const struct txnindex *index, uint8_t *producers, size_t 
     const struct txnindex_spans *const lists[] = {&index->open, &index->ended, &index->aborted};
     struct buffer buf = {0};
 
-    if (producers == NULL || (index->open.count | index->ended.count | index->aborted.count) == 0) {
+    bool is_empty = index->open.count == 0 && index->ended.count == 0 && index->aborted.count == 0;
+    if (producers == NULL || is_empty) {
         return producers;
     }
 
     buffer_put16(&buf, SNAP_VERSION);
     buffer_put32(&buf, 0); /* the checksum */
 
-    for (int i = 0; i < 3; i++) {
+    for (int i = 0; i < SNAP_LISTS; i++) {
         buffer_put32(&buf, lists[i]->count);
     }
 
-    for (int i = 0; i < 3; i++) {
+    for (int i = 0; i < SNAP_LISTS; i++) {
         for (uint32_t k = 0; k < lists[i]->count; k++) {
             buffer_put64(&buf, (uint64_t)lists[i]->spans[k].producer_id);
             buffer_put64(&buf, (uint64_t)lists[i]->spans[k].first);
             buffer_put64(&buf, (uint64_t)lists[i]->spans[k].last);
-            buffer_put64(&buf, i == 0 ? 0 : (uint64_t)lists[i]->spans[k].stable);
+
+            /* An open span has since_us here, which means nothing to another process. */
+            buffer_put64(&buf, i == SNAP_OPEN ? 0 : (uint64_t)lists[i]->spans[k].stable);
         }
     }
 
@@ -278,7 +314,7 @@ int txnindex_load(struct txnindex *index, const struct txnindex_limits *limits, 
 {
     struct txnindex_spans *const lists[] = {&index->open, &index->ended, &index->aborted};
     struct cursor cur = cursor_of_bytes(data, len);
-    uint64_t counts[3];
+    uint64_t counts[SNAP_LISTS];
 
     *used = 0;
     if (len < SNAP_HEAD || cursor_get16(&cur) != SNAP_VERSION) {
@@ -286,29 +322,32 @@ int txnindex_load(struct txnindex *index, const struct txnindex_limits *limits, 
     }
 
     uint32_t crc = cursor_get32(&cur);
-    for (int i = 0; i < 3; i++) {
+    for (int i = 0; i < SNAP_LISTS; i++) {
         counts[i] = cursor_get32(&cur);
     }
 
+    uint64_t total = counts[SNAP_OPEN] + counts[SNAP_ENDED] + counts[SNAP_ABORTED];
     if (crc != sti_crc32c(0, data + SNAP_CRC_FROM, len - SNAP_CRC_FROM) ||
-        (counts[0] + counts[1] + counts[2]) * SNAP_SPAN > cur.left) {
+        total * SNAP_SPAN > cur.left) {
         return STI_E_DATA_LOSS;
     }
 
-    for (int i = 0; i < 3; i++) {
+    for (int i = 0; i < SNAP_LISTS; i++) {
         for (uint64_t k = 0; k < counts[i]; k++) {
             struct txnindex_span span = {.producer_id = (int64_t)cursor_get64(&cur)};
             span.first = (int64_t)cursor_get64(&cur);
             span.last = (int64_t)cursor_get64(&cur);
-
             span.stable = (int64_t)cursor_get64(&cur);
             if (span.first < 0 || span.last < 0 || span.stable < 0) {
                 return STI_E_DATA_LOSS;
             }
-            if (!grow(index, lists[i], limits, i == 0 ? UINT32_MAX : limits->spans_max)) {
+
+            /* The limits may be lower than when the snapshot was written. push then merges
+             * spans. */
+            if (!grow(index, lists[i], limits, i == SNAP_OPEN ? UINT32_MAX : limits->spans_max)) {
                 return STI_E_NO_MEMORY;
             }
-            if (i == 0) {
+            if (i == SNAP_OPEN) {
                 span.since_us = limits->now_us;
             }
             push(lists[i], span);

@@ -121,8 +121,8 @@ struct txnindex_spans {
 struct txnindex {
     struct txnindex_spans open;  /* sorted by `first` */
     struct txnindex_spans ended; /* those whose marker may not be below the watermark; by `last` */
-    struct txnindex_spans aborted;        /* by `last` */
-    struct pool_account *account, *share; /* both pay for `charged` bytes; or NULL */
+    struct txnindex_spans aborted;                 /* by `last` */
+    struct pool_account *account, *client_account; /* both pay for `charged` bytes; or NULL */
     uint64_t charged;
 };
 
@@ -185,7 +185,7 @@ struct broker_partition_transactions {
     void *entries_by_id; /* the same entries, in a tree of tsearch */
     uint32_t entry_count;
     uint64_t retry_us;        /* `task` loads nothing before this time. @thread strand */
-    _Atomic uint32_t markers; /* from coordinators, not answered yet */
+    _Atomic uint32_t markers; /* from coordinators, not completed yet */
 };
 
 /* For the active append and tasks that pause appends. They take part->mu only to change it. */
@@ -250,7 +250,7 @@ void broker_verification_schedule(struct broker_partition *part, uint64_t due_us
 /* Show readers these transactions, which are given. NULL: they are not known.
  * @locks takes part->mu */
 void broker_transactions_publish(struct broker_partition *part, const struct txnindex *index,
-                                 bool damaged);
+                                 bool corrupt);
 /* Return a number that changes when the aborted transactions of batches that were read may
  * change. */
 uint32_t broker_transactions_version(const struct broker_partition *part);
@@ -292,7 +292,7 @@ void broker_verification_init(struct broker_partition *part);
 /* Count a marker from a coordinator. Returns false if the node has `max`, and the partition has
  * one. */
 bool broker_marker_admit(struct broker_partition *part, uint32_t max);
-/* Undo broker_marker_admit when the marker is answered. Any thread may call both. */
+/* Undo broker_marker_admit when the marker has completed. Any thread may call both. */
 void broker_marker_release(struct broker_partition *part);
 
 #endif /* STREAMIT_BROKER_PARTITION_TRANSACTIONS_TRANSACTIONS_H */

@@ -25,11 +25,11 @@ enum {
     RETRY_US = 100000, /* after a verification that has failed */
     LOAD_RETRY_US = 1000000,
     CHECKS_MAX = 4, /* verifications that ask_due has in flight */
-    URGENT_MAX =
-        96, /* further ones in the node: see is_urgent. A subqueue of peer_window.c carries more */
+    /* Further ones in the node: see is_urgent. A subqueue of peer_window.c carries more. */
+    URGENT_MAX = 96,
     URGENT_RETRY_US = 500000,
-    RETRIED_MAX =
-        64, /* batches of a client that are checked again after its verification has failed */
+    /* Batches of a client that are checked again after its verification has failed. */
+    RETRIED_MAX = 64,
     GRACE_US = 500000 /* after its timeout, the coordinator normally ends a transaction itself */
 };
 
@@ -38,7 +38,7 @@ enum {
 struct txn_entry {
     struct list_node node;
     int64_t producer_id;
-    uint64_t owner;                      /* client_key_of of its client; 0: not known yet */
+    uint64_t client_key;                 /* the key of its client; 0: not known yet */
     uint64_t number;                     /* of the transaction; 0: not known */
     uint64_t due_us;                     /* when to ask again */
     struct broker_verification *pending; /* in flight, or NULL */
@@ -53,7 +53,8 @@ struct txn_entry {
 
 static int compare_ids(const void *a, const void *b)
 {
-    int64_t left = *(const int64_t *)a, right = *(const int64_t *)b;
+    int64_t left = *(const int64_t *)a;
+    int64_t right = *(const int64_t *)b;
     return (left > right) - (left < right);
 }
 
@@ -117,31 +118,40 @@ static void queue_push(struct broker_batch_queue *queue, struct broker_batch *ba
 {
     batch->next = NULL;
     batch->prev = queue->tail;
-    *(queue->tail != NULL ? &queue->tail->next : &queue->head) = batch;
+    if (queue->tail != NULL) {
+        queue->tail->next = batch;
+    } else {
+        queue->head = batch;
+    }
     queue->tail = batch;
 }
 
 /* Move the batches of `from` to the front of the append queue. @locks part->mu held */
 static void queue_prepend(struct broker_partition *part, struct broker_batch_queue *from)
 {
-    if (from->head != NULL) {
-        from->tail->next = part->append.queue.head;
-        if (part->append.queue.head != NULL) {
-            part->append.queue.head->prev = from->tail;
-        } else {
-            part->append.queue.tail = from->tail;
-        }
-
-        part->append.queue.head = from->head;
-        from->head = from->tail = NULL;
+    if (from->head == NULL) {
+        return;
     }
+
+    from->tail->next = part->append.queue.head;
+    if (part->append.queue.head != NULL) {
+        part->append.queue.head->prev = from->tail;
+    } else {
+        part->append.queue.tail = from->tail;
+    }
+
+    part->append.queue.head = from->head;
+    from->head = NULL;
+    from->tail = NULL;
 }
 
 void broker_verification_resume(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
 
-    for (struct list_node *node; (node = list_last(&part->transactions.delayed)) != NULL;) {
+    /* Each queue goes to the front, so starting with the last one keeps their order. */
+    while (!list_is_empty(&part->transactions.delayed)) {
+        struct list_node *node = list_last(&part->transactions.delayed);
         struct broker_batch_queue *queue =
             &STI_CONTAINER_OF(node, struct broker_unverified, node)->queue;
         list_remove(node);
@@ -157,37 +167,47 @@ void broker_verification_resume(struct broker_partition *part)
  * another one. So it goes last, and keeps only some batches: each can cause a new verification.
  * Appends are paused. */
 static void delayed_release(struct broker_partition *part, struct txn_entry *entry,
-                            const struct broker_verification *q)
+                            const struct broker_verification *verification)
 {
-    struct broker_batch_queue again = {NULL, NULL}, last = {NULL, NULL}, refused = {NULL, NULL};
+    struct broker_batch_queue again = {NULL, NULL};
+    struct broker_batch_queue last = {NULL, NULL};
+    struct broker_batch_queue refused = {NULL, NULL};
     struct broker_batch_queue excess = {NULL, NULL};
     uint32_t retried = 0;
-    const struct sti_request asker = broker_verification_request(q);
-    uint64_t owner = client_key_of(&asker);
+    const struct sti_request asker = broker_verification_request(verification);
+    uint64_t client_key = client_key_of(&asker);
 
     pthread_mutex_lock(&part->mu);
-    struct broker_batch *batch = entry->delayed.queue.head, *next;
-    entry->delayed.queue = again;
+    struct broker_batch *batch = entry->delayed.queue.head;
+    struct broker_batch *next;
+    entry->delayed.queue = (struct broker_batch_queue){NULL, NULL};
     list_remove(&entry->delayed.node);
 
     for (; batch != NULL; batch = next) {
         next = batch->next;
         batch->delayed = NULL;
-        bool foreign = q->status == STI_E_UNKNOWN_PRODUCER;
-        bool named = (foreign || batch->header.producer_epoch == q->epoch) &&
-                     strcmp(batch->transaction->id, q->id) == 0;
 
-        bool meant = q->status != STI_OK && (q->kind != BROKER_ASK_ADD || named);
-        if (meant && q->status == STI_E_THROTTLED && batch->data != NULL) {
+        /* A refused ADD concerns only batches with its transactional id and epoch. If the producer
+         * ID belongs to another transactional id, the epoch does not matter. */
+        bool foreign = verification->status == STI_E_UNKNOWN_PRODUCER;
+        bool named = (foreign || batch->header.producer_epoch == verification->epoch) &&
+                     strcmp(batch->transaction->id, verification->id) == 0;
+
+        bool meant =
+            verification->status != STI_OK && (verification->kind != BROKER_ASK_ADD || named);
+        if (meant && verification->status == STI_E_THROTTLED && batch->data != NULL) {
             batch->data->retry_after_ms = RETRY_US / 1000;
         }
 
         if (meant || !broker_can_append(part)) {
             queue_push(&refused, batch);
-        } else if (q->status == STI_OK || client_key_of(batch->request) != owner) {
+        } else if (verification->status == STI_OK || client_key_of(batch->request) != client_key) {
             queue_push(&again, batch);
+        } else if (retried < RETRIED_MAX) {
+            queue_push(&last, batch);
+            retried++;
         } else {
-            queue_push(retried++ < RETRIED_MAX ? &last : &excess, batch);
+            queue_push(&excess, batch);
         }
     }
 
@@ -197,8 +217,8 @@ static void delayed_release(struct broker_partition *part, struct txn_entry *ent
     struct broker_batch *dropped = broker_batches_take(&excess);
     pthread_mutex_unlock(&part->mu);
 
-    if (q->status != STI_OK) {
-        broker_batches_complete(failed, q->status, &q->err);
+    if (verification->status != STI_OK) {
+        broker_batches_complete(failed, verification->status, &verification->err);
     } else {
         broker_batches_fail(part, failed, STI_E_UNAVAILABLE, "is not online");
     }
@@ -254,6 +274,7 @@ static void end_locally(struct broker_partition *part, struct txn_entry *entry, 
     struct broker_marker *marker = xcalloc(1, sizeof *marker);
     struct broker_batch_queue queue = {NULL, NULL};
 
+    /* From now on check_marker accepts only this marker. The retry covers a failed append. */
     entry->confirmed = false;
     entry->number = NUMBER_LOCAL;
     entry_schedule(part, entry, RETRY_US);
@@ -305,74 +326,98 @@ static int check_loss(struct broker_partition *part, int64_t producer_id, bool *
 }
 
 static void apply_response(struct broker_partition *part, struct txn_entry *entry,
-                           const struct broker_verification *q, bool lost)
+                           const struct broker_verification *verification, bool lost)
 {
-    const struct txnindex_span *open = open_of(part, q->producer_id);
-    bool is_open = q->status == STI_OK && q->outcome == STI_OUTCOME_NONE && q->number != 0;
+    const struct txnindex_span *open = open_of(part, verification->producer_id);
+    bool is_open = verification->status == STI_OK && verification->outcome == STI_OUTCOME_NONE &&
+                   verification->number != 0;
 
     /* A new transaction can follow an open one only after a loss of its marker. */
-    bool replaces = is_open && open != NULL &&
-                    (open->epoch != q->epoch || (entry->number != 0 && entry->number != q->number));
-    if (open != NULL && q->status == STI_OK && (!is_open || replaces || lost)) {
-        end_locally(part, entry, (int32_t)open->epoch, lost ? STI_OUTCOME_NONE : q->outcome);
-    } else if (is_open) {
-        entry->number = q->number;
-        entry->owner = q->client_key;
-        entry->reported = q->participant.is_volatile;
-        entry_schedule(part, entry, q->left_ms * UINT64_C(1000) + GRACE_US);
+    bool other_number = entry->number != 0 && entry->number != verification->number;
+    bool replaces = open != NULL && (open->epoch != verification->epoch || other_number);
+    bool is_over = verification->status == STI_OK && (!is_open || replaces || lost);
 
-        if (q->kind == BROKER_ASK_ADD) {
+    if (open != NULL && is_over) {
+        /* Without a marker, the transaction would block the last stable offset forever. */
+        end_locally(part, entry, (int32_t)open->epoch,
+                    lost ? STI_OUTCOME_NONE : verification->outcome);
+    } else if (is_open) {
+        entry->number = verification->number;
+        entry->client_key = verification->client_key;
+        entry->reported = verification->participant.is_volatile;
+        entry_schedule(part, entry, verification->left_ms * UINT64_C(1000) + GRACE_US);
+
+        if (verification->kind == BROKER_ASK_ADD) {
             entry->confirmed = true;
-            entry->epoch = q->epoch;
-            memcpy(entry->id, q->id, sizeof entry->id);
+            entry->epoch = verification->epoch;
+            memcpy(entry->id, verification->id, sizeof entry->id);
         }
-    } else if (open == NULL && (q->status == STI_OK || !entry->confirmed)) {
+    } else if (open == NULL && (verification->status == STI_OK || !entry->confirmed)) {
+        /* The log has nothing of this transaction, so there is nothing to end. */
         entry_free(part, entry);
     } else {
         entry_schedule(part, entry, RETRY_US);
     }
 }
 
-static void verification_free(struct broker_verification *q)
+static void verification_free(struct broker_verification *verification)
 {
-    if (q->urgent) {
-        atomic_fetch_sub(&q->part->broker->partitions->urgent_checks, 1);
+    if (verification->urgent) {
+        atomic_fetch_sub(&verification->part->broker->partitions->urgent_checks, 1);
     }
-    broker_partition_unref(q->part);
-    free(q);
+    broker_partition_unref(verification->part);
+    free(verification);
+}
+
+/* Read what apply_response needs from the log. Returns false if that is not possible now. */
+static bool prepare_response(struct broker_partition *part,
+                             struct broker_verification *verification, bool *lost)
+{
+    if (broker_partition_snapshot(part).state != BROKER_PART_ONLINE) {
+        return false;
+    }
+
+    /* A failed append may have dropped the state while the request was in flight. */
+    if (broker_producers_load(part, &verification->err) != STI_OK) {
+        return false;
+    }
+    return check_loss(part, verification->producer_id, lost) == STI_OK;
 }
 
 static void respond_run(struct sti_task *task)
 {
-    struct broker_verification *q = STI_CONTAINER_OF(task, struct broker_verification, task);
-    struct broker_partition *part = q->part;
+    struct broker_verification *verification =
+        STI_CONTAINER_OF(task, struct broker_verification, task);
+    struct broker_partition *part = verification->part;
 
-    struct txn_entry *entry = entry_find(part, q->producer_id);
-    if (entry != NULL && entry->pending == q) {
+    /* A marker or a new leader epoch may have cancelled this verification. */
+    struct txn_entry *entry = entry_find(part, verification->producer_id);
+    if (entry != NULL && entry->pending == verification) {
         bool lost = false;
         entry->pending = NULL;
-        entry->urgent_us =
-            q->status == STI_OK ? 0 : sti_now_us(part->broker->host) + URGENT_RETRY_US;
-
-        if (broker_partition_snapshot(part).state != BROKER_PART_ONLINE ||
-            broker_producers_load(part, &q->err) != STI_OK ||
-            check_loss(part, q->producer_id, &lost) != STI_OK) {
-            q->status = sti_err_set(&q->err, STI_E_UNAVAILABLE, "%s-%d is not online", part->topic,
-                                    part->index);
+        entry->urgent_us = 0;
+        if (verification->status != STI_OK) {
+            entry->urgent_us = sti_now_us(part->broker->host) + URGENT_RETRY_US;
         }
 
-        delayed_release(part, entry, q);
-        apply_response(part, entry, q, lost);
+        if (!prepare_response(part, verification, &lost)) {
+            verification->status = sti_err_set(&verification->err, STI_E_UNAVAILABLE,
+                                               "%s-%d is not online", part->topic, part->index);
+        }
+
+        /* In this order: apply_response may free the entry, or put a marker before the batches. */
+        delayed_release(part, entry, verification);
+        apply_response(part, entry, verification, lost);
     }
 
     broker_log_resume_appends(part, BROKER_PAUSE_TASK);
-    verification_free(q);
+    verification_free(verification);
 }
 
-static void responded(struct broker_verification *q)
+static void responded(struct broker_verification *verification)
 {
-    if (!broker_log_try_pause_appends(q->part, &q->task, BROKER_PAUSE_TASK)) {
-        verification_free(q); /* the close fails the delayed batches */
+    if (!broker_log_try_pause_appends(verification->part, &verification->task, BROKER_PAUSE_TASK)) {
+        verification_free(verification); /* the close fails the delayed batches */
     }
 }
 
@@ -391,10 +436,10 @@ static bool is_volatile(struct broker_partition *part)
 static void ask(struct broker_partition *part, struct txn_entry *entry, bool urgent)
 {
     const struct txnindex_span *open = open_of(part, entry->producer_id);
-    struct broker_verification *q = xcalloc(1, sizeof *q);
+    struct broker_verification *verification = xcalloc(1, sizeof *verification);
 
-    entry->pending = q;
-    *q = (struct broker_verification){
+    entry->pending = verification;
+    *verification = (struct broker_verification){
         .kind = BROKER_ASK_CHECK,
         .producer_id = entry->producer_id,
         .epoch = open != NULL ? (int32_t)open->epoch : entry->epoch,
@@ -403,33 +448,42 @@ static void ask(struct broker_partition *part, struct txn_entry *entry, bool urg
         .done = responded,
         .part = part,
         .task.run = respond_run};
-    memcpy(q->participant.topic_id, part->topic_id, sizeof part->topic_id);
+    memcpy(verification->participant.topic_id, part->topic_id, sizeof part->topic_id);
 
+    /* A timeout can cancel the delayed batch, so its strings are copied under the lock. */
     pthread_mutex_lock(&part->mu);
-    q->participant.is_volatile = is_volatile(part);
+    verification->participant.is_volatile = is_volatile(part);
 
-    const struct broker_batch *batch =
-        open != NULL && entry->number == 0 ? NULL : entry->delayed.queue.head;
+    bool needs_number = open != NULL && entry->number == 0;
+    const struct broker_batch *batch = needs_number ? NULL : entry->delayed.queue.head;
     if (batch != NULL) {
-        q->kind = BROKER_ASK_ADD;
-        q->epoch = batch->header.producer_epoch;
-        q->must_be_added = (batch->transaction->flags & STI_TRANSACTION_EXPLICIT) != 0;
-        (void)snprintf(q->id, sizeof q->id, "%s", batch->transaction->id);
+        verification->kind = BROKER_ASK_ADD;
+        verification->epoch = batch->header.producer_epoch;
+        verification->must_be_added = (batch->transaction->flags & STI_TRANSACTION_EXPLICIT) != 0;
+        (void)snprintf(verification->id, sizeof verification->id, "%s", batch->transaction->id);
     }
 
     if (batch != NULL && batch->request != NULL) {
-        (void)snprintf(q->principal, sizeof q->principal, "%s", batch->request->principal);
-        (void)snprintf(q->client_id, sizeof q->client_id, "%s", batch->request->client_id);
-        (void)snprintf(q->peer, sizeof q->peer, "%s", batch->request->peer);
+        (void)snprintf(verification->principal, sizeof verification->principal, "%s",
+                       batch->request->principal);
+        (void)snprintf(verification->client_id, sizeof verification->client_id, "%s",
+                       batch->request->client_id);
+        (void)snprintf(verification->peer, sizeof verification->peer, "%s", batch->request->peer);
     }
     pthread_mutex_unlock(&part->mu);
 
-    entry->is_check = q->kind == BROKER_ASK_CHECK;
+    entry->is_check = verification->kind == BROKER_ASK_CHECK;
+
+    /* If no batch can be appended before the response, the coordinator gets the flag in time. */
+    bool before_first_batch = open == NULL && !entry->confirmed;
     entry->reported =
-        q->participant.is_volatile && (entry->reported || (open == NULL && !entry->confirmed));
-    atomic_fetch_add(&part->broker->partitions->urgent_checks, urgent);
+        verification->participant.is_volatile && (entry->reported || before_first_batch);
+
+    if (urgent) {
+        atomic_fetch_add(&part->broker->partitions->urgent_checks, 1);
+    }
     broker_partition_ref(part);
-    part->broker->partitions->callbacks->ask(part->broker, q);
+    part->broker->partitions->callbacks->ask(part->broker, verification);
 }
 
 /* After a loss, do not wait for the coordinator. A follower may have compacted the transaction with
@@ -453,12 +507,16 @@ static bool is_nearly_full(const struct broker_partition *part)
     return part->transactions.entry_count >= max - max / POOL_RESERVE_PART;
 }
 
-/* An entry whose owner is unknown counts for every client. So it must not wait long for its
+/* An entry whose client is unknown counts for every client. So it must not wait long for its
  * verification in a nearly full partition. */
 static bool is_urgent(const struct broker_partition *part, const struct txn_entry *entry,
                       uint64_t now)
 {
-    return entry->owner == 0 && entry->urgent_us <= now && is_nearly_full(part) &&
+    if (entry->client_key != 0 || now < entry->urgent_us) {
+        return false;
+    }
+
+    return is_nearly_full(part) &&
            atomic_load(&part->broker->partitions->urgent_checks) < URGENT_MAX;
 }
 
@@ -471,10 +529,13 @@ static bool is_urgent(const struct broker_partition *part, const struct txn_entr
 static void ask_due(struct broker_partition *part, int64_t evicted_end)
 {
     const struct txnindex_spans *open = &part->transactions.index.open;
-    struct list *entries = &part->transactions.entries, asked = {0};
-    uint64_t now = sti_now_us(part->broker->host), due = BROKER_NEVER;
+    struct list *entries = &part->transactions.entries;
+    struct list asked = {0};
+    uint64_t now = sti_now_us(part->broker->host);
+    uint64_t due = BROKER_NEVER;
     uint32_t checks = 0;
 
+    /* A transaction from an earlier leader has no entry yet. A new entry is due at once. */
     for (uint32_t i = 0; i < open->count; i++) {
         struct txn_entry *entry = entry_get(part, open->spans[i].producer_id);
         if (open->spans[i].first < evicted_end) {
@@ -483,22 +544,30 @@ static void ask_due(struct broker_partition *part, int64_t evicted_end)
     }
 
     LIST_FOR_EACH (entry, entries, struct txn_entry, node) {
-        checks += entry->pending != NULL && entry->is_check;
+        if (entry->pending != NULL && entry->is_check) {
+            checks++;
+        }
     }
 
     LIST_FOR_EACH_SAFE (entry, entries, struct txn_entry, node) {
-        if (entry->pending == NULL && entry->due_us <= now && !end_if_lost(part, entry) &&
-            (checks < CHECKS_MAX || is_urgent(part, entry, now))) {
-            ask(part, entry, checks++ >= CHECKS_MAX);
-            list_remove(&entry->node);
-            list_push_back(&asked, &entry->node);
+        bool is_due = entry->pending == NULL && entry->due_us <= now;
+        if (is_due && !end_if_lost(part, entry)) {
+            bool over_limit = checks >= CHECKS_MAX;
+            if (!over_limit || is_urgent(part, entry, now)) {
+                ask(part, entry, over_limit);
+                checks++;
+                list_remove(&entry->node);
+                list_push_back(&asked, &entry->node);
+            }
         }
 
         if (entry->pending == NULL) {
-            due = MIN(due, entry->due_us > now ? entry->due_us : now + RETRY_US);
+            uint64_t next_us = entry->due_us > now ? entry->due_us : now + RETRY_US;
+            due = MIN(due, next_us);
         }
     }
 
+    /* These go last, so that verifications that keep failing cannot starve the others. */
     list_move_all(entries, &asked);
     if (due != BROKER_NEVER) {
         broker_verification_schedule(part, due);
@@ -524,8 +593,9 @@ static void verification_run(struct sti_task *task)
     bool serves = part->leads && broker_can_append(part);
     pthread_mutex_unlock(&part->mu);
 
-    if (readable && now >= part->transactions.retry_us &&
-        broker_producers_load(part, &err) != STI_OK) {
+    /* Every reader posts this task, so retry_us keeps a failing load from running all the time. */
+    bool may_load = readable && now >= part->transactions.retry_us;
+    if (may_load && broker_producers_load(part, &err) != STI_OK) {
         part->transactions.retry_us = now + LOAD_RETRY_US;
         sti_log(part->broker->host, STI_LOG_WARN, "last_stable_unknown", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
@@ -548,9 +618,11 @@ bool broker_verification_report_volatile(struct broker_partition *part)
 
     const struct txnindex_spans *open = &part->transactions.index.open;
     uint64_t now = sti_now_us(part->broker->host);
+
+    /* The coordinator of a transaction without an entry has not been contacted yet. */
     bool all = part->transactions.known;
-    for (uint32_t i = 0; i < open->count; i++) {
-        all = all && entry_find(part, open->spans[i].producer_id) != NULL;
+    for (uint32_t i = 0; all && i < open->count; i++) {
+        all = entry_find(part, open->spans[i].producer_id) != NULL;
     }
 
     LIST_FOR_EACH (entry, &part->transactions.entries, struct txn_entry, node) {
@@ -576,6 +648,7 @@ void broker_verification_clear(struct broker_partition *part)
         entry_free(part, entry);
     }
 
+    /* If the timeout has already expired, its callback drops the reference. */
     if (broker_timeout_cancel(&part->broker->timeouts, &part->transactions.timeout)) {
         pthread_mutex_lock(&part->mu);
         part->transactions.due_us = 0;
@@ -586,28 +659,47 @@ void broker_verification_clear(struct broker_partition *part)
 
 /* ---- batches --------------------------------------------------------------------------------- */
 
-int broker_transaction_check(const struct broker_batch *batch, struct sti_err *err)
+/* Return the rule of transactions that a batch breaks, or NULL. */
+static const char *broken_rule(const struct broker_batch *batch)
 {
     const struct sti_transaction *t = batch->transaction;
     const struct sti_batch_header *h = &batch->header;
     bool marked = (h->attributes & STI_BATCH_TRANSACTIONAL) != 0;
-    const char *wrong =
-        marked != (t != NULL)
-            ? "a batch is transactional if and only if its request has a transactional id"
-        : marked != producer_id_is_transactional(h->producer_id)
-            ? "a batch is transactional if and only if its producer id was given to a "
-              "transactional id"
-        : !marked                                  ? NULL
-        : batch->acks != STI_ACKS_QUORUM           ? "a transaction needs acks=quorum"
-        : strlen(t->id) > STI_TRANSACTIONAL_ID_MAX ? "the transactional id is too long"
-        : t->producer_id != -1 &&
-                (t->producer_id != h->producer_id || t->epoch != h->producer_epoch)
-            ? "the batch has another producer id or epoch than its request"
-            : NULL;
 
-    return wrong == NULL ? STI_OK
-                         : sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s-%d: %s",
-                                       batch->part->topic, batch->part->index, wrong);
+    if (marked != (t != NULL)) {
+        return "a batch is transactional if and only if its request has a transactional id";
+    }
+    if (marked != producer_id_is_transactional(h->producer_id)) {
+        return "a batch is transactional if and only if its producer id was given to a "
+               "transactional id";
+    }
+    if (!marked) {
+        return NULL;
+    }
+
+    /* With fewer acknowledgements, a failover could lose a part of a committed transaction. */
+    if (batch->acks != STI_ACKS_QUORUM) {
+        return "a transaction needs acks=quorum";
+    }
+    if (strlen(t->id) > STI_TRANSACTIONAL_ID_MAX) {
+        return "the transactional id is too long";
+    }
+
+    bool names_producer = t->producer_id != -1;
+    if (names_producer && (t->producer_id != h->producer_id || t->epoch != h->producer_epoch)) {
+        return "the batch has another producer id or epoch than its request";
+    }
+    return NULL;
+}
+
+int broker_transaction_check(const struct broker_batch *batch, struct sti_err *err)
+{
+    const char *rule = broken_rule(batch);
+    if (rule != NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s-%d: %s", batch->part->topic,
+                           batch->part->index, rule);
+    }
+    return STI_OK;
 }
 
 static int check_marker(struct broker_partition *part, const struct broker_marker *marker,
@@ -616,11 +708,17 @@ static int check_marker(struct broker_partition *part, const struct broker_marke
     int64_t producer_id = marker->batch.header.producer_id;
     bool is_open = open_of(part, producer_id) != NULL;
 
-    struct txn_entry *entry =
-        is_open ? entry_get(part, producer_id) : entry_find(part, producer_id);
+    struct txn_entry *entry;
+    if (is_open) {
+        entry = entry_get(part, producer_id);
+    } else {
+        entry = entry_find(part, producer_id);
+    }
+
+    /* A late marker of an earlier transaction must not end the open one. */
     if (is_open && entry->number != marker->number) {
         if (entry->pending == NULL) {
-            ask(part, entry, false);
+            ask(part, entry, /* urgent */ false);
         }
         return sti_err_set(err, STI_E_UNAVAILABLE, "the marker may belong to another transaction");
     }
@@ -637,7 +735,8 @@ static int check_marker(struct broker_partition *part, const struct broker_marke
 
     /* This cancels the verification: its response could open the transaction again. */
     if (has_delayed(part, entry)) {
-        ask(part, entry, false); /* with the number still set, this asks for the batch */
+        /* With the number still set, this asks for the batch. */
+        ask(part, entry, /* urgent */ false);
         entry->confirmed = false;
         entry->number = 0;
     } else {
@@ -647,12 +746,17 @@ static int check_marker(struct broker_partition *part, const struct broker_marke
     return STI_OK;
 }
 
-/* True if a client may have more than `limit` entries. After a load, some owners are not known
+/* True if a client may have more than `limit` entries. After a load, some clients are not known
  * yet. */
-static bool has_more(const struct broker_partition *part, uint64_t owner, int64_t limit)
+static bool has_more(const struct broker_partition *part, uint64_t client_key, int64_t limit)
 {
     LIST_FOR_EACH (entry, &part->transactions.entries, struct txn_entry, node) {
-        if ((entry->owner == owner || entry->owner == 0) && limit-- == 0) {
+        if (entry->client_key != client_key && entry->client_key != 0) {
+            continue;
+        }
+
+        limit--;
+        if (limit < 0) {
             return true;
         }
     }
@@ -663,10 +767,16 @@ static bool has_more(const struct broker_partition *part, uint64_t owner, int64_
 static int check_room(const struct broker_partition *part, const struct sti_request *request,
                       struct sti_err *err)
 {
-    uint64_t owner = client_key_of(request);
+    uint64_t client_key = client_key_of(request);
     int64_t max = part->broker->partitions->conf->transactions_open_max;
     int64_t count = part->transactions.entry_count;
-    if (!is_nearly_full(part) || (count < max && !has_more(part, owner, max / POOL_SMALL_PART))) {
+
+    if (!is_nearly_full(part)) {
+        return STI_OK;
+    }
+
+    /* The last entries are for clients that have few, so that one cannot lock out all others. */
+    if (count < max && !has_more(part, client_key, max / POOL_SMALL_PART)) {
         return STI_OK;
     }
 
@@ -683,16 +793,18 @@ int broker_verification_check(struct broker_partition *part, struct broker_batch
 {
     const struct sti_batch_header *header = &batch->header;
     int rc = broker_producers_load(part, err);
-    if (rc != STI_OK || (header->attributes & STI_BATCH_CONTROL) != 0) {
-        return rc != STI_OK
-                   ? rc
-                   : check_marker(part, STI_CONTAINER_OF(batch, struct broker_marker, batch), err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if ((header->attributes & STI_BATCH_CONTROL) != 0) {
+        return check_marker(part, STI_CONTAINER_OF(batch, struct broker_marker, batch), err);
     }
 
     struct txn_entry *entry = entry_find(part, header->producer_id);
     if (entry == NULL) {
-        if (open_of(part, header->producer_id) == NULL &&
-            check_room(part, batch->request, err) != STI_OK) {
+        /* The limit does not apply to a transaction that is already open in the log. */
+        bool is_new = open_of(part, header->producer_id) == NULL;
+        if (is_new && check_room(part, batch->request, err) != STI_OK) {
             if (batch->data != NULL) {
                 batch->data->retry_after_ms = RETRY_US / 1000;
             }
@@ -700,7 +812,7 @@ int broker_verification_check(struct broker_partition *part, struct broker_batch
         }
 
         entry = entry_get(part, header->producer_id);
-        entry->owner = client_key_of(batch->request);
+        entry->client_key = client_key_of(batch->request);
     }
 
     if (entry->confirmed && strcmp(entry->id, batch->transaction->id) != 0) {
@@ -709,6 +821,7 @@ int broker_verification_check(struct broker_partition *part, struct broker_batch
                            (long long)header->producer_id);
     }
 
+    /* Even a verified batch must not overtake delayed ones, or its sequence would have a gap. */
     bool verified = entry->confirmed && entry->epoch == header->producer_epoch;
     return verified && !has_delayed(part, entry) ? STI_OK : BROKER_MUST_DELAY;
 }
@@ -717,6 +830,7 @@ void broker_verification_delay(struct broker_partition *part, struct broker_batc
 {
     struct txn_entry *entry = entry_find(part, batch->header.producer_id);
 
+    /* A timeout during the append could not cancel the batch, and does not come again. */
     pthread_mutex_lock(&part->mu);
     bool late = batch->timed_out;
     batch->state = late ? BROKER_BATCH_DONE : BROKER_BATCH_QUEUED;
@@ -738,11 +852,11 @@ void broker_verification_delay(struct broker_partition *part, struct broker_batc
     }
 
     /* Without a batch, the verification would be charged to nobody. */
-    if (late && !entry->confirmed && open_of(part, entry->producer_id) == NULL &&
-        !has_delayed(part, entry)) {
+    bool is_unused = late && !entry->confirmed && open_of(part, entry->producer_id) == NULL;
+    if (is_unused && !has_delayed(part, entry)) {
         entry_free(part, entry);
     } else {
-        ask(part, entry, false);
+        ask(part, entry, /* urgent */ false);
     }
 }
 
@@ -778,6 +892,8 @@ void broker_verification_init(struct broker_partition *part)
 bool broker_marker_admit(struct broker_partition *part, uint32_t max)
 {
     _Atomic uint32_t *all = &part->broker->partitions->markers;
+
+    /* Each partition may have one, so that stalled partitions cannot block the others. */
     if (atomic_load(all) >= max && atomic_load(&part->transactions.markers) > 0) {
         return false;
     }
