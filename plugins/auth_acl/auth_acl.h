@@ -119,7 +119,7 @@ struct acl_job {
 
 /* ---- state.c ---- */
 
-/* Replace all users and rules. @return STI_OK, STI_E_NO_MEMORY, STI_E_DATA_LOSS (a bad entry) */
+/* Replace all users and rules. @return STI_OK, STI_E_DATA_LOSS (a bad entry) */
 int acl_load(void *self, uint64_t version, const char *const *entries, uint32_t count,
              struct sti_err *err);
 /* Lock a shard for a short read of shard->state. The caller unlocks shard->mu. */

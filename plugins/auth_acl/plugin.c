@@ -3,6 +3,7 @@
 
 #include "auth_acl.h"
 #include "lib/base/option_row.h"
+#include "lib/base/xalloc.h"
 #include "streamit/metrics.h"
 
 struct search {
@@ -53,13 +54,9 @@ static void destroy(void *self)
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     uint8_t key[ACL_KEY_LEN];
-    struct acl *acl = calloc(1, sizeof *acl);
+    struct acl *acl = xcalloc(1, sizeof *acl);
 
     *self = NULL;
-    if (acl == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
-    }
-
     acl->host = host;
     acl->conf = conf;
     acl->offers = STI_OFFERS_TLS | STI_OFFERS_CERTIFICATES; /* assumed until `reachable` runs */

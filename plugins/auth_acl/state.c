@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "auth_acl.h"
+#include "lib/base/xalloc.h"
 
 enum { FIELDS_MAX = 7, SALT_FIELDS = 2 };
 
@@ -17,15 +18,11 @@ static void state_free(struct sti_shared *shared)
     free(state);
 }
 
-/* Allocate a state that can hold these entries. @return NULL if memory has run out */
+/* Allocate a state that can hold these entries. */
 static struct acl_state *state_new(const char *const *entries, uint32_t count)
 {
-    struct acl_state *state = calloc(1, sizeof *state);
+    struct acl_state *state = xcalloc(1, sizeof *state);
     size_t len = 0, users = 0;
-
-    if (state == NULL) {
-        return NULL;
-    }
 
     for (uint32_t i = 0; i < count; i++) {
         len += strlen(entries[i]) + 1;
@@ -37,16 +34,10 @@ static struct acl_state *state_new(const char *const *entries, uint32_t count)
     }
 
     sti_shared_init(&state->shared, state_free);
-    state->text = malloc(len + 1);
-    state->users = calloc(users + 1, sizeof *state->users);
-    state->rules = calloc(count - users + 1, sizeof *state->rules);
-
-    state->buckets = calloc(state->bucket_mask + 1u, sizeof(void *));
-    if (state->text == NULL || state->users == NULL || state->rules == NULL ||
-        state->buckets == NULL) {
-        state_free(&state->shared);
-        return NULL;
-    }
+    state->text = xmalloc(len + 1);
+    state->users = xcalloc(users + 1, sizeof *state->users);
+    state->rules = xcalloc(count - users + 1, sizeof *state->rules);
+    state->buckets = xcalloc(state->bucket_mask + 1u, sizeof(void *));
 
     return state;
 }
@@ -77,9 +68,6 @@ int acl_load(void *self, uint64_t version, const char *const *entries, uint32_t 
 {
     struct acl *acl = self;
     struct acl_state *state = state_new(entries, count), *old = acl->shards[0].state;
-    if (state == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %u users and rules", count);
-    }
 
     state->version = version;
     for (size_t i = 0, at = 0; i < count; i++) {

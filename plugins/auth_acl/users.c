@@ -10,6 +10,7 @@
 #include <nettle/memops.h>
 
 #include "auth_acl.h"
+#include "lib/base/xalloc.h"
 
 enum {
     SIGNATURE_LEN = 32 /* hex digits: half of the HMAC (RFC 2104 section 5) */
@@ -72,19 +73,15 @@ void acl_verified_free(struct acl *acl)
 }
 
 /* Give each user of `state` its own entry in the cache, so that no user can evict another one.
- * Users that still exist keep theirs. @return false if memory has run out */
-static bool verified_update(struct acl *acl, struct acl_state *state)
+ * Users that still exist keep theirs. */
+static void verified_update(struct acl *acl, struct acl_state *state)
 {
     const struct acl_state *old = acl->verified_state;
     if (old == state) {
-        return true;
+        return;
     }
 
-    uint8_t(*entries)[ACL_KEY_LEN] = calloc(state->user_count + 1u, sizeof *entries);
-    if (entries == NULL) {
-        return false;
-    }
-
+    uint8_t(*entries)[ACL_KEY_LEN] = xcalloc(state->user_count + 1u, sizeof *entries);
     for (uint32_t i = 0; old != NULL && i < old->user_count; i++) {
         const struct acl_user *user = acl_user_find(state, old->users[i].name);
         if (user != NULL) {
@@ -96,7 +93,6 @@ static bool verified_update(struct acl *acl, struct acl_state *state)
     sti_shared_ref(&state->shared);
     acl->verified_state = state;
     acl->verified = entries;
-    return true;
 }
 
 /* Check a password. Browsers and Prometheus send it with each request, so correct passwords are
@@ -177,9 +173,9 @@ int acl_login(void *self, const struct sti_credentials *from, struct sti_token *
     struct acl_state *state = acl_get(acl);
     const struct acl_user *user = acl_user_find(state, from->identity);
     uint8_t uncached[ACL_KEY_LEN] = {0};
-    bool cached = verified_update(acl, state) && user != NULL;
 
-    uint8_t *entry = cached ? acl->verified[user - state->users] : uncached;
+    verified_update(acl, state);
+    uint8_t *entry = user != NULL ? acl->verified[user - state->users] : uncached;
     if (from->secret_len > 0 && from->secret_len <= ACL_PASSWORD_MAX &&
         password_matches(acl, user == NULL ? &unknown : &user->verifiers[0], from, entry) &&
         user != NULL) {

@@ -125,7 +125,7 @@ unsigned oidc_algorithm_of(const json_t *value);
 /* Import the usable keys of a key set (RFC 7517), and skip the others. `set` may be NULL.
  * @param out  has one reference; NULL after an error
  * @return STI_OK, STI_E_NOT_FOUND (no usable key), STI_E_INVALID_ARGUMENT (not a key set, or too
- * many keys), STI_E_NO_MEMORY */
+ * many keys) */
 int oidc_keys_parse(const json_t *set, struct oidc_keys **out, struct sti_err *err);
 /* Drop a reference. NULL is allowed. */
 void oidc_keys_unref(struct oidc_keys *keys);

@@ -9,6 +9,7 @@
 
 #include "auth_oidc.h"
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 /* Lengths in base64url digits. The upper limits bound the time of a verification. */
 enum {
@@ -144,11 +145,7 @@ int oidc_keys_parse(const json_t *set, struct oidc_keys **out, struct sti_err *e
                            "expected a JSON Web Key Set with at most %d keys", OIDC_KEYS_MAX);
     }
 
-    struct oidc_keys *keys = calloc(1, sizeof *keys);
-    if (keys == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-
+    struct oidc_keys *keys = xcalloc(1, sizeof *keys);
     sti_shared_init(&keys->shared, keys_free);
     for (size_t i = 0; i < json_array_size(list); i++) {
         key_add(keys, json_array_get(list, i));

@@ -8,6 +8,7 @@
 
 #include "auth_oidc.h"
 #include "lib/base/option_row.h"
+#include "lib/base/xalloc.h"
 
 #define INNER_CAPS (STI_AUTH_MANAGED | STI_AUTH_SCRAM | STI_AUTH_CONFIGS)
 /* Kafka clients convert the lifetime to nanoseconds, so a distant `exp` would overflow there. */
@@ -193,11 +194,7 @@ static int create(const struct sti_host *host, const void *given, void **self, s
         return rc;
     }
 
-    struct oidc *oidc = calloc(1, sizeof *oidc);
-    if (oidc == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-
+    struct oidc *oidc = xcalloc(1, sizeof *oidc);
     oidc->host = host;
     oidc->conf = conf;
     host->random(host->ctx, oidc->session_secret, sizeof oidc->session_secret);

@@ -6,6 +6,7 @@
 #include "connection.h"
 #include "lib/base/address.h"
 #include "lib/base/cores.h"
+#include "lib/base/xalloc.h"
 #include "lib/tls/options.h"
 #include "streamit/transport.h"
 
@@ -60,24 +61,18 @@ static int create(const struct sti_host *host, const void *options, void **self,
                            conf->advertised_host);
     }
 
-    struct kafka_listener *listener = calloc(1, sizeof *listener);
-    if (listener == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
-    }
-
+    struct kafka_listener *listener = xcalloc(1, sizeof *listener);
     listener->host = host;
     listener->conf = conf;
     fair_queue_init_cpu(&listener->fair_queue, host);
     net_unread_init(&listener->unread, host, (uint64_t)conf->unread_bytes_per_client_max);
     net_memory_init(&listener->memory, host, conf->memory_bytes_max);
     fetch_sessions_init(listener);
-    listener->work = sti_work_new();
+    listener->work = xcheck(sti_work_new());
     listener->loops = cores_poller_threads(conf->poller_threads);
-    listener->read_areas = malloc((size_t)listener->loops * KAFKA_READ_BYTES);
+    listener->read_areas = xmalloc((size_t)listener->loops * KAFKA_READ_BYTES);
 
-    int rc = listener->work != NULL && listener->read_areas != NULL
-                 ? tls_new(host, &conf->tls, TLS_PORT_KAFKA, &listener->tls, err)
-                 : sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
+    int rc = tls_new(host, &conf->tls, TLS_PORT_KAFKA, &listener->tls, err);
     if (rc != STI_OK) {
         destroy(listener);
         return rc;

@@ -11,6 +11,7 @@
 #include "connection.h"
 #include "lib/base/encoding.h"
 #include "lib/base/escape.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 
 enum {
@@ -766,17 +767,12 @@ static const struct kafka_served *admit(struct kafka_conn *conn, struct net_buff
     return api;
 }
 
-/* @return NULL if memory has run out */
 static struct kafka_request *request_new(struct kafka_conn *conn, const struct kafka_header *header)
 {
     struct kafka_session *session = &conn->session;
     size_t client_id_size = MIN(header->client_id.len, (size_t)CLIENT_ID_MAX) + 1;
 
-    struct kafka_request *request = calloc(1, sizeof *request + client_id_size);
-    if (request == NULL) {
-        return NULL;
-    }
-
+    struct kafka_request *request = xcalloc(1, sizeof *request + client_id_size);
     char *client_id = (char *)(request + 1);
     net_listener_copy_text(client_id, client_id_size, header->client_id.data,
                            header->client_id.len);
@@ -808,14 +804,12 @@ void kafka_request_begin(struct kafka_conn *conn, struct net_buffer *frame)
 {
     struct kafka_header header;
     const struct kafka_served *api = admit(conn, frame, &header);
-
-    struct kafka_request *request = api != NULL ? request_new(conn, &header) : NULL;
-    if (request == NULL) {
-        kafka_conn_fail(conn, KAFKA_CLOSE_FAILED, no_memory); /* unless it has failed already */
+    if (api == NULL) {
         net_buffer_free(frame);
         return;
     }
 
+    struct kafka_request *request = request_new(conn, &header);
     request->api = api;
     request->frame = frame;
     request->arena.message_bytes = frame->len;

@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "connection.h"
+#include "lib/base/xalloc.h"
 #include "request.h"
 
 static const char *mechanisms[] = {"PLAIN", STI_SCRAM_SHA_256, STI_SCRAM_SHA_512, STI_OAUTHBEARER};
@@ -72,12 +73,7 @@ void kafka_handle_sasl_handshake(struct kafka_request *request)
         return;
     }
 
-    struct sasl *sasl = calloc(1, sizeof *sasl);
-    if (sasl == NULL) {
-        kafka_disconnect(request, "out of memory");
-        return;
-    }
-
+    struct sasl *sasl = xcalloc(1, sizeof *sasl);
     sasl->mechanism = mechanism;
     sasl->exchange.struct_size = sizeof sasl->exchange;
     session->sasl = sasl;

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
+#include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 #include "schema_id.h"
 
@@ -45,15 +46,13 @@ static struct schema_entry *entry_find(const struct schema_cache *cache, const c
     return NULL;
 }
 
-/* Returns NULL if memory has run out. */
 static struct schema_entry *entry_add(struct schema_cache *cache, const char *subject, uint32_t id,
                                       uint64_t hash)
 {
     size_t size = strlen(subject) + 1;
-    struct schema_entry *entry = calloc(1, sizeof *entry + size);
-    if (entry == NULL || !hash_table_add(&cache->table, &entry->by_key, hash)) {
-        free(entry);
-        return NULL;
+    struct schema_entry *entry = xcalloc(1, sizeof *entry + size);
+    if (!hash_table_add(&cache->table, &entry->by_key, hash)) {
+        xalloc_fail();
     }
 
     entry->id = id;
@@ -117,9 +116,10 @@ enum schema_result schema_cache_check(struct schema_cache *cache,
             result = SCHEMA_LIMITED;
         } else if (client->lookups == SCHEMA_CLIENT_LOOKUPS_MAX) {
             result = SCHEMA_WAITS;
-        } else if (entry == NULL && (entry = entry_add(cache, subject, id, hash)) == NULL) {
-            result = SCHEMA_FAILED;
         } else {
+            if (entry == NULL) {
+                entry = entry_add(cache, subject, id, hash);
+            }
             lookup_queue(cache, entry, client);
             *queued = true;
         }

@@ -11,6 +11,7 @@
 
 #include "lib/base/encoding.h"
 #include "lib/base/option_row.h"
+#include "lib/base/xalloc.h"
 #include "lib/https/https.h"
 #include "schema_id.h"
 
@@ -224,11 +225,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
         return sti_err_set(err, STI_E_CONFIG, "ca_file: %s: %s", conf->ca_file, strerror(errno));
     }
 
-    struct validator *v = *self = calloc(1, sizeof *v);
-    if (v == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-
+    struct validator *v = *self = xcalloc(1, sizeof *v);
     v->host = host;
     v->conf = conf;
     schema_cache_init(&v->cache, conf->limits);

@@ -20,7 +20,7 @@ enum schema_result {
     SCHEMA_ACCEPTED, /* the subject has the id */
     SCHEMA_UNKNOWN,  /* it does not */
     SCHEMA_UNSURE,   /* the registry does not list it, but may still be loading its schemas */
-    SCHEMA_FAILED    /* the registry has not responded, or memory has run out */
+    SCHEMA_FAILED    /* the registry has not responded */
 };
 
 /* ---- parse.c */

@@ -7,6 +7,7 @@
 
 #include "lib/base/hash_table.h"
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 enum {
     /* session epochs of a request that names all its partitions */
@@ -101,11 +102,9 @@ static struct entry *entry_add(struct fetch_session *session, const struct topic
         return NULL;
     }
 
-    struct entry *entry = calloc(1, sizeof *entry + len + 1);
-    if (entry == NULL ||
-        !hash_table_add(&session->entries, &entry->node, hash_of(topic, partition))) {
-        free(entry);
-        return NULL;
+    struct entry *entry = xcalloc(1, sizeof *entry + len + 1);
+    if (!hash_table_add(&session->entries, &entry->node, hash_of(topic, partition))) {
+        xalloc_fail();
     }
 
     memcpy(entry->topic, topic->name, len);
@@ -192,12 +191,8 @@ static void session_end(struct kafka_request *request)
 static struct fetch_session *session_begin(struct kafka_request *request, size_t count)
 {
     struct kafka_listener *listener = request->listener;
-    struct fetch_session *session = calloc(1, sizeof *session);
+    struct fetch_session *session = xcalloc(1, sizeof *session);
     uint32_t random;
-
-    if (session == NULL) {
-        return NULL;
-    }
 
     listener->host->random(listener->host->ctx, &random, sizeof random);
     session->id = (int32_t)(random % INT32_MAX) + 1;
