@@ -146,10 +146,19 @@ static int verifier_change(const struct acl_job *job, bool set, struct sti_err *
     }
 
     int rc = acl_user_check(job->command->user, err);
-    if (rc == STI_OK) {
-        rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc != STI_OK ? rc : (set ? verifier_set : verifier_delete)(job, mechanism, err);
+
+    rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (set) {
+        return verifier_set(job, mechanism, err);
+    }
+    return verifier_delete(job, mechanism, err);
 }
 
 static void verifiers_list(const struct acl_job *job)
@@ -157,10 +166,11 @@ static void verifiers_list(const struct acl_job *job)
     for (uint32_t i = 0; i < job->state->user_count; i++) {
         const struct acl_user *user = &job->state->users[i];
         for (size_t v = 0; v < ACL_MECHANISMS && user->verifiers[v].mechanism != NULL; v++) {
-            const struct sti_verifier row = {.struct_size = sizeof row,
-                                             .iterations = (int32_t)user->verifiers[v].iterations,
-                                             .mechanism = user->verifiers[v].mechanism->name};
-            job->command->visit_verifier(job->command->arg, user->name, &row);
+            const struct sti_verifier listed = {.struct_size = sizeof listed,
+                                                .iterations =
+                                                    (int32_t)user->verifiers[v].iterations,
+                                                .mechanism = user->verifiers[v].mechanism->name};
+            job->command->visit_verifier(job->command->arg, user->name, &listed);
         }
     }
 }
@@ -170,8 +180,11 @@ static void verifiers_list(const struct acl_job *job)
 static bool gets_mark(const struct acl_job *job, const struct sti_acl *rule)
 {
     const struct acl_rule *stored = acl_rule_find(job->state, rule);
-    return (job->command->flags & STI_ACCESS_FROM_KAFKA) != 0 && acl_rule_needs_mark(rule) &&
-           (rule->deny || stored == NULL || !stored->own);
+
+    if ((job->command->flags & STI_ACCESS_FROM_KAFKA) == 0 || !acl_rule_needs_mark(rule)) {
+        return false;
+    }
+    return rule->deny || stored == NULL || !stored->own;
 }
 
 static int rules_change(const struct acl_job *job, bool add, struct sti_err *err)
@@ -183,20 +196,28 @@ static int rules_change(const struct acl_job *job, bool add, struct sti_err *err
         char entry[ACL_ENTRY_SIZE];
 
         int rc = acl_rule_check(rule, err);
-        if (rc == STI_OK && add && acl_rule_is_new(rule)) {
-            rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
-        }
-
-        bool marked = rc == STI_OK && add && gets_mark(job, rule);
-        if (rc == STI_OK && add &&
-            (marked || acl_is_subject(rule->principal) || acl_is(rule->principal, ACL_OIDC))) {
-            rc = check_level(job, STI_ACCESS_KAFKA_RULES, err);
-        }
         if (rc != STI_OK) {
             return rc;
         }
 
-        const char *user = rule->principal + ACL_KIND_LEN;
+        /* Every node loads the entries, and fails on one that it cannot read. So a newer kind of
+         * rule needs its feature level. */
+        if (add && acl_rule_is_new(rule)) {
+            rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
+            if (rc != STI_OK) {
+                return rc;
+            }
+        }
+
+        bool marked = add && gets_mark(job, rule);
+        if (add &&
+            (marked || acl_is_subject(rule->principal) || acl_is(rule->principal, ACL_OIDC))) {
+            rc = check_level(job, STI_ACCESS_KAFKA_RULES, err);
+            if (rc != STI_OK) {
+                return rc;
+            }
+        }
+
         bool exists = acl_rule_find(job->state, rule) != NULL;
         if (!add && !exists) {
             return sti_err_set(err, STI_E_NOT_FOUND, "no rule %s %.60s to %s %s %.100s",
@@ -204,17 +225,28 @@ static int rules_change(const struct acl_job *job, bool add, struct sti_err *err
                                sti_operation_name(rule->operation),
                                sti_resource_name(rule->resource), rule->name);
         }
-        if (needs_user && acl_is(rule->principal, ACL_USER) &&
-            acl_user_check(user, NULL) == STI_OK && acl_user_find(job->state, user) == NULL) {
+
+        /* A wildcard or a subject is no valid user name, and needs no user. */
+        const char *user = rule->principal + ACL_KIND_LEN;
+        bool must_exist =
+            needs_user && acl_is(rule->principal, ACL_USER) && acl_user_check(user, NULL) == STI_OK;
+        if (must_exist && acl_user_find(job->state, user) == NULL) {
             return sti_err_set(err, STI_E_NOT_FOUND,
                                "user %s does not exist: create it first, or write Cert:NAME for a "
                                "client certificate or Oidc:NAME for a JWT",
                                user);
         }
 
-        more += !exists;
+        if (!exists) {
+            more++;
+        }
+
         acl_rule_entry(rule, marked, entry);
-        (add ? job->change->add : job->change->remove)(job->change, entry);
+        if (add) {
+            job->change->add(job->change, entry);
+        } else {
+            job->change->remove(job->change, entry);
+        }
     }
 
     return check_entry_limit(job, more, err);

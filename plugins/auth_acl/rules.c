@@ -152,27 +152,36 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
                            "a rule needs a resource: topic, group, transactional id or cluster");
     }
 
+    /* The range comes first, because a shift by 32 or more is undefined. */
+    uint32_t valid = operations[rule->resource] | BIT(DESCRIBE) | CONFIGS | BIT(ALL);
     if ((uint32_t)rule->operation > STI_OP_IDEMPOTENT_WRITE ||
-        ((operations[rule->resource] | BIT(DESCRIBE) | CONFIGS | BIT(ALL)) >> rule->operation &
-         1u) == 0) {
+        (valid >> rule->operation & 1u) == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a %s has no operation \"%s\"",
                            sti_resource_name(rule->resource), sti_operation_word(rule->operation));
     }
+
     if (acl_is_subject(rule->principal)) {
-        return is_printable(rule->principal)
-                   ? name_check(rule, err)
-                   : sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                                 "the subject of a certificate must have at most %u printable "
-                                 "ASCII characters, and no *: use Cert:NAME instead",
-                                 STI_PRINCIPAL_MAX - ACL_KIND_LEN);
+        if (is_printable(rule->principal)) {
+            return name_check(rule, err);
+        }
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "the subject of a certificate must have at most %u printable "
+                           "ASCII characters, and no *: use Cert:NAME instead",
+                           STI_PRINCIPAL_MAX - ACL_KIND_LEN);
     }
 
     bool wildcard = strcmp(rule->principal, ACL_USER "*") == 0 ||
                     strcmp(rule->principal, ACL_CERT "*") == 0 ||
                     strcmp(rule->principal, ACL_OIDC "*") == 0 ||
                     strcmp(rule->principal, STI_PRINCIPAL_ANONYMOUS) == 0;
-    int rc = wildcard ? STI_OK : acl_principal_check(rule->principal, err);
-    return rc == STI_OK ? name_check(rule, err) : rc;
+    if (!wildcard) {
+        int rc = acl_principal_check(rule->principal, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
+
+    return name_check(rule, err);
 }
 
 bool acl_rule_is_new(const struct sti_acl *rule)
@@ -182,9 +191,12 @@ bool acl_rule_is_new(const struct sti_acl *rule)
     bool reserved_prefix = rule->resource == STI_RESOURCE_TOPIC && !rule->deny &&
                            strncmp(rule->name, "__", 2) == 0 && strchr(rule->name, '*') != NULL;
 
-    return reserved_prefix || rule->resource == STI_RESOURCE_TRANSACTIONAL_ID ||
-           rule->operation > STI_OP_ALL || rule->operation == STI_OP_CLUSTER_ACTION ||
-           (rule->operation == STI_OP_CREATE && rule->resource == STI_RESOURCE_CLUSTER);
+    bool new_operation = rule->operation > STI_OP_ALL || rule->operation == STI_OP_CLUSTER_ACTION;
+    bool creates_on_cluster =
+        rule->operation == STI_OP_CREATE && rule->resource == STI_RESOURCE_CLUSTER;
+
+    return reserved_prefix || rule->resource == STI_RESOURCE_TRANSACTIONAL_ID || new_operation ||
+           creates_on_cluster;
 }
 
 void acl_rule_entry(const struct sti_acl *rule, bool marked, char entry[ACL_ENTRY_SIZE])
@@ -375,10 +387,10 @@ static struct verdict verdict_of(const struct acl_state *state, const struct cli
 /* The bit of an operation. 0: no rule can allow it. */
 static uint32_t bit_of(int operation)
 {
-    return (operation >= STI_OP_READ && operation <= STI_OP_DESCRIBE) ||
-                   operation == STI_OP_DESCRIBE_CONFIGS || operation == STI_OP_ALTER_CONFIGS
-               ? 1u << operation
-               : 0;
+    bool is_basic = operation >= STI_OP_READ && operation <= STI_OP_DESCRIBE;
+    bool is_config = operation == STI_OP_DESCRIBE_CONFIGS || operation == STI_OP_ALTER_CONFIGS;
+
+    return is_basic || is_config ? 1u << operation : 0;
 }
 
 int acl_authorize(void *self, const struct sti_request *request, int operation, int resource,
@@ -386,44 +398,60 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
 {
     struct acl *acl = self;
     const struct acl_conf *conf = atomic_load(&acl->conf);
-    char buffer[STI_PRINCIPAL_MAX + 1], named[ACL_KIND_LEN + STI_PRINCIPAL_MAX + 1];
+
+    char buffer[STI_PRINCIPAL_MAX + 1];
     const char *principal = principal_without_subject(request->principal, buffer);
     const char *subject = principal_subject(request->principal);
     bool anonymous = strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0;
-    bool is_user = acl_is(principal, ACL_USER), is_cert = acl_is(principal, ACL_CERT);
+    bool is_user = acl_is(principal, ACL_USER);
+    bool is_cert = acl_is(principal, ACL_CERT);
     bool is_oidc = acl_is(principal, ACL_OIDC);
-    struct verdict verdict = {0};
 
+    /* Superusers come before the rules, so no deny rule can lock them out. */
     if ((is_user || is_cert || is_oidc) && acl_is_superuser(conf, principal)) {
         return STI_OK;
     }
-    if (resource < STI_RESOURCE_CLUSTER ||
-        (resource > STI_RESOURCE_TOPIC_PREFIX && resource != STI_RESOURCE_TRANSACTIONAL_ID) ||
-        bit_of(operation) == 0) {
+
+    bool has_rules =
+        resource >= STI_RESOURCE_CLUSTER &&
+        (resource <= STI_RESOURCE_TOPIC_PREFIX || resource == STI_RESOURCE_TRANSACTIONAL_ID);
+    if (!has_rules || bit_of(operation) == 0) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "only superusers may do this");
     }
     if (anonymous && conf->anonymous == ACL_ANONYMOUS_ALLOW) {
         return STI_OK;
     }
 
+    struct client client = {
+        .principal = principal, .anonymous = anonymous, .has_password = is_user && !anonymous};
+
+    /* Kafka's rules name a certificate as "User:" with its subject. */
+    char named[ACL_KIND_LEN + STI_PRINCIPAL_MAX + 1];
     if (subject != NULL) {
         (void)snprintf(named, sizeof named, ACL_USER "%.255s", subject);
+        if (acl_is_subject(named)) {
+            client.subject = named;
+        }
     }
 
-    const struct client client = {.principal = principal,
-                                  .all = anonymous ? NULL
-                                         : is_cert ? ACL_CERT "*"
-                                         : is_oidc ? ACL_OIDC "*"
-                                                   : ACL_USER "*",
-                                  .subject =
-                                      subject != NULL && acl_is_subject(named) ? named : NULL,
-                                  .anonymous = anonymous,
-                                  .has_password = is_user && !anonymous};
+    if (is_cert) {
+        client.all = ACL_CERT "*";
+    } else if (is_oidc) {
+        client.all = ACL_OIDC "*";
+    } else if (!anonymous) {
+        client.all = ACL_USER "*";
+    }
 
+    /* A deleted user loses its permissions at once, even if its connection is still open. */
+    bool needs_no_user =
+        is_cert || is_oidc || (anonymous && conf->anonymous == ACL_ANONYMOUS_RULES);
+    struct verdict verdict = {0};
     struct acl_shard *shard = acl_lock(acl);
-    if (is_cert || is_oidc || (anonymous && conf->anonymous == ACL_ANONYMOUS_RULES) ||
+    if (needs_no_user ||
         (is_user && acl_user_find(shard->state, principal + ACL_KIND_LEN) != NULL)) {
         verdict = verdict_of(shard->state, &client, resource, name);
+
+        /* As in Kafka, CREATE on the cluster also allows a client to create topics. */
         if (operation == STI_OP_CREATE && resource == STI_RESOURCE_TOPIC &&
             !is_internal(resource, name)) {
             struct verdict cluster = verdict_of(shard->state, &client, STI_RESOURCE_CLUSTER, "");
@@ -435,8 +463,8 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
     if ((verdict.denied & bit_of(operation)) != 0) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "a rule denies it");
     }
-
-    return (verdict.allowed & bit_of(operation)) != 0
-               ? STI_OK
-               : sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule allows it");
+    if ((verdict.allowed & bit_of(operation)) == 0) {
+        return sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule allows it");
+    }
+    return STI_OK;
 }

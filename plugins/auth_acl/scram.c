@@ -58,8 +58,10 @@ static bool message_copy(const struct sti_credentials *from, char *out, size_t l
 static char *attribute(char **rest, char name)
 {
     char *field = strsep(rest, ",");
-    return field != NULL && field[0] == name && field[1] == '=' && field[2] != '\0' ? field + 2
-                                                                                    : NULL;
+    if (field == NULL || field[0] != name || field[1] != '=') {
+        return NULL;
+    }
+    return field[2] != '\0' ? field + 2 : NULL;
 }
 
 /* Write bytes as a string in base64. @return its end */
@@ -78,9 +80,15 @@ static bool base64_take(const char *text, uint8_t out[ACL_DIGEST_MAX + 4], size_
     size_t done = 0;
 
     base64_decode_init(&ctx);
-    return strlen(text) == BASE64_ENCODE_RAW_LENGTH(len) &&
-           base64_decode_update(&ctx, &done, out, strlen(text), text) &&
-           base64_decode_final(&ctx) && done == len;
+
+    /* The decoder does not know the size of `out`, so the length is checked first. */
+    if (strlen(text) != BASE64_ENCODE_RAW_LENGTH(len)) {
+        return false;
+    }
+    if (!base64_decode_update(&ctx, &done, out, strlen(text), text)) {
+        return false;
+    }
+    return base64_decode_final(&ctx) && done == len;
 }
 
 /* Write the server's first message. */
@@ -117,16 +125,26 @@ static int step_first(struct acl *acl, const struct acl_state *state,
                       struct sti_err *err)
 {
     struct scram *scram = scram_of(exchange);
-    char message[FIRST_MAX + 1], *rest = message;
+    char message[FIRST_MAX + 1];
 
     if (!message_copy(from, message, FIRST_MAX)) {
         return malformed(err);
     }
 
+    /* The proof signs this message too, so keep it before the parser cuts it up. */
     char *at = stpcpy(stpcpy(scram->text, message), ",");
-    const char *binding = strsep(&rest, ","), *acting_as = strsep(&rest, ",");
-    const char *name = attribute(&rest, 'n'), *nonce = attribute(&rest, 'r');
-    if (name == NULL || nonce == NULL || (strcmp(binding, "n") != 0 && strcmp(binding, "y") != 0)) {
+
+    char *rest = message;
+    const char *binding = strsep(&rest, ",");
+    const char *acting_as = strsep(&rest, ",");
+    const char *name = attribute(&rest, 'n');
+    const char *nonce = attribute(&rest, 'r');
+    if (name == NULL || nonce == NULL) {
+        return malformed(err);
+    }
+
+    /* Both flags mean that the exchange has no channel binding (RFC 5802). */
+    if (strcmp(binding, "n") != 0 && strcmp(binding, "y") != 0) {
         return malformed(err);
     }
 
@@ -153,12 +171,19 @@ static int step_first(struct acl *acl, const struct acl_state *state,
 static bool continues(const struct scram *scram, char *message)
 {
     char header[BASE64_ENCODE_RAW_LENGTH(FIRST_MAX) + 1];
-    const char *binding = attribute(&message, 'c'), *nonce = attribute(&message, 'r');
+    const char *binding = attribute(&message, 'c');
+    const char *nonce = attribute(&message, 'r');
 
     (void)base64_put(header, scram->text, scram->header_len);
-    return binding != NULL && nonce != NULL && strcmp(binding, header) == 0 &&
-           strlen(nonce) >= scram->nonce_len &&
-           memcmp(nonce + strlen(nonce) - scram->nonce_len, scram->text + scram->nonce_at,
+    if (binding == NULL || nonce == NULL || strcmp(binding, header) != 0) {
+        return false;
+    }
+
+    size_t len = strlen(nonce);
+    if (len < scram->nonce_len) {
+        return false;
+    }
+    return memcmp(nonce + len - scram->nonce_len, scram->text + scram->nonce_at,
                   scram->nonce_len) == 0;
 }
 
@@ -172,12 +197,17 @@ static int step_final(struct acl *acl, const struct acl_state *state,
     char message[FINAL_MAX + 1], signed_text[sizeof scram->text + FINAL_MAX];
     uint8_t key[ACL_DIGEST_MAX + 4], signature[ACL_DIGEST_MAX];
 
-    char *proof = message_copy(from, message, FINAL_MAX) ? strrchr(message, ',') : NULL;
+    if (!message_copy(from, message, FINAL_MAX)) {
+        return malformed(err);
+    }
+
+    char *proof = strrchr(message, ',');
     if (proof == NULL || strncmp(proof, ",p=", 3) != 0 ||
         !base64_take(proof + 3, key, mechanism->len)) {
         return malformed(err);
     }
 
+    /* The client has signed all three messages, without the header and the proof (RFC 5802). */
     *proof = '\0';
     size_t len = (size_t)(stpcpy(stpcpy(signed_text, scram->text + scram->header_len), message) -
                           signed_text);
@@ -186,11 +216,13 @@ static int step_final(struct acl *acl, const struct acl_state *state,
         return malformed(err);
     }
 
+    /* An unknown user costs the same work, so that the time does not reveal which users exist. */
     const struct acl_user *user = acl_user_find(state, exchange->identity);
     const struct acl_verifier *verifier = acl_verifier_find(user, mechanism);
     const uint8_t *stored_key = (verifier == NULL ? &unknown : verifier)->stored_key;
     acl_hmac(mechanism, stored_key, signed_text, len, signature);
 
+    /* The proof is ClientKey XOR the signature, and StoredKey is the hash of ClientKey. */
     for (size_t i = 0; i < mechanism->len; i++) {
         key[i] ^= signature[i];
     }
@@ -200,6 +232,7 @@ static int step_final(struct acl *acl, const struct acl_state *state,
         return sti_err_set(err, STI_E_UNAUTHENTICATED, ACL_WRONG_PASSWORD);
     }
 
+    /* This signature proves to the client that the node has its verifier. */
     acl_hmac(mechanism, verifier->server_key, signed_text, len, signature);
     char *reply = (char *)exchange->reply;
     exchange->reply_len =

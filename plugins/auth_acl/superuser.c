@@ -35,8 +35,10 @@ static const char *first_user(const struct acl_conf *conf, const struct acl_stat
 {
     for (size_t i = 0; i < conf->superusers.count; i++) {
         const char *name = short_name(conf->superusers.items[i]);
-        if (!acl_is(name, ACL_CERT) && !acl_is(name, ACL_OIDC) &&
-            (state == NULL || acl_user_find(state, name) != NULL)) {
+        if (acl_is(name, ACL_CERT) || acl_is(name, ACL_OIDC)) {
+            continue;
+        }
+        if (state == NULL || acl_user_find(state, name) != NULL) {
             return name;
         }
     }
@@ -92,7 +94,8 @@ static int line_read(const char *path, char *out, size_t size)
 static int from_password_file(const struct acl_conf *conf, const struct acl_job *job,
                               struct sti_err *err)
 {
-    const char *path = conf->superuser_password_file, *name = first_user(conf, NULL);
+    const char *path = conf->superuser_password_file;
+    const char *name = first_user(conf, NULL);
     char password[ACL_PASSWORD_MAX + 4];
 
     if (path == NULL || name == NULL) {
@@ -102,8 +105,13 @@ static int from_password_file(const struct acl_conf *conf, const struct acl_job 
     }
 
     int error = line_read(path, password, sizeof password);
-    int rc = error != 0 ? sti_err_set(err, STI_E_CONFIG, "%s", strerror(error))
-                        : acl_password_check(password, err);
+    int rc;
+    if (error != 0) {
+        rc = sti_err_set(err, STI_E_CONFIG, "%s", strerror(error));
+    } else {
+        rc = acl_password_check(password, err);
+    }
+
     if (rc == STI_OK && job != NULL) {
         const struct acl_user *user = acl_user_find(job->state, name);
         if (user == NULL) {
@@ -114,13 +122,15 @@ static int from_password_file(const struct acl_conf *conf, const struct acl_job 
     }
 
     explicit_bzero(password, sizeof password);
+    if (rc == STI_OK) {
+        return STI_OK;
+    }
 
     /* The message omits the path: the option may hold the password itself by mistake. */
-    return rc == STI_OK ? rc
-                        : sti_err_wrap(err, STI_E_CONFIG,
-                                       "superuser %.60s needs a password at the first start of a "
-                                       "node: superuser_password_file",
-                                       name);
+    return sti_err_wrap(err, STI_E_CONFIG,
+                        "superuser %.60s needs a password at the first start of a "
+                        "node: superuser_password_file",
+                        name);
 }
 
 static bool has_marker(const struct acl *acl, const struct acl_conf *conf)
@@ -234,12 +244,13 @@ int acl_bootstrap(const struct acl_job *job, struct sti_err *err)
     }
 
     /* A new cluster may create its superuser before it has reached its feature level. */
-    if (existing != NULL && existing == first_user(conf, NULL) &&
-        (job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0 &&
+    bool first_exists = existing != NULL && existing == first_user(conf, NULL);
+    if (first_exists && (job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0 &&
         acl_user_find(job->state, existing)->has_old_form) {
         (void)from_password_file(conf, job, NULL);
     }
 
-    return existing != NULL || has_kind(conf, ACL_CERT) || has_kind(conf, ACL_OIDC) ? STI_OK
-                                                                                    : STI_E_CONFIG;
+    /* A superuser with a certificate or a JWT needs no stored user. */
+    bool has_superuser = existing != NULL || has_kind(conf, ACL_CERT) || has_kind(conf, ACL_OIDC);
+    return has_superuser ? STI_OK : STI_E_CONFIG;
 }

@@ -176,9 +176,11 @@ int acl_login(void *self, const struct sti_credentials *from, struct sti_token *
 
     verified_update(acl, state);
     uint8_t *entry = user != NULL ? acl->verified[user - state->users] : uncached;
-    if (from->secret_len > 0 && from->secret_len <= ACL_PASSWORD_MAX &&
-        password_matches(acl, user == NULL ? &unknown : &user->verifiers[0], from, entry) &&
-        user != NULL) {
+    const struct acl_verifier *verifier = user != NULL ? &user->verifiers[0] : &unknown;
+
+    /* The user is tested last, so that the time does not reveal whether it exists. */
+    bool has_valid_len = from->secret_len > 0 && from->secret_len <= ACL_PASSWORD_MAX;
+    if (has_valid_len && password_matches(acl, verifier, from, entry) && user != NULL) {
         acl_token_issue(acl, user, out);
     } else {
         rc = sti_err_set(err, STI_E_UNAUTHENTICATED, ACL_WRONG_PASSWORD);
@@ -195,15 +197,20 @@ static int token_check(struct acl *acl, const struct sti_credentials *from, bool
 {
     static const struct acl_user unknown;
     const char *token = from->secret;
-    size_t len = from->secret_len > SIGNATURE_LEN && from->secret_len <= STI_TOKEN_MAX
-                     ? from->secret_len - SIGNATURE_LEN
-                     : 0;
+
+    size_t len = 0; /* of the part that is signed */
+    if (from->secret_len > SIGNATURE_LEN && from->secret_len <= STI_TOKEN_MAX) {
+        len = from->secret_len - SIGNATURE_LEN;
+    }
+
     const char *end = len == 0 ? NULL : memchr(token, '~', len);
     bool valid = end != NULL && end - token <= ACL_USER_MAX;
 
     if (valid) {
         char signature[SIGNATURE_LEN];
         *(char *)mempcpy(name, token, (size_t)(end - token)) = '\0';
+
+        /* Sign for an unknown user too, so that the time does not reveal which users exist. */
         struct acl_shard *shard = acl_lock(acl);
         const struct acl_user *user = acl_user_find(shard->state, name);
         token_sign(user == NULL ? &unknown : user, token, len, signature);
@@ -215,15 +222,17 @@ static int token_check(struct acl *acl, const struct sti_credentials *from, bool
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token is not valid: log in again");
     }
 
+    /* The signature proves that a node wrote these digits, so they need no check. */
     uint64_t expires_ms = 0;
     while (++end < token + len - 1) {
         expires_ms = expires_ms * 10 + (uint64_t)(*end - '0');
     }
 
-    return !expires || (uint64_t)sti_now_ms(acl->host) < expires_ms
-               ? STI_OK
-               : sti_err_set(err, STI_E_UNAUTHENTICATED,
-                             "the token of %s has expired: log in again", name);
+    if (expires && (uint64_t)sti_now_ms(acl->host) >= expires_ms) {
+        return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token of %s has expired: log in again",
+                           name);
+    }
+    return STI_OK;
 }
 
 /* Format a principal. A long name is an error: a truncated one could match another client. */
@@ -294,25 +303,32 @@ int acl_authenticate(void *self, const struct sti_credentials *from, char *princ
         char name[ACL_USER_MAX + 1];
         name[0] = '\0';
         int rc = acl_plaintext_check(acl, from, err);
-        if (rc == STI_OK) {
-            rc = token_check(acl, from, bearer, name, err);
+        if (rc != STI_OK) {
+            return rc;
         }
-        return rc == STI_OK ? principal_set(principal, principal_max, ACL_USER, name, err) : rc;
+
+        rc = token_check(acl, from, bearer, name, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+        return principal_set(principal, principal_max, ACL_USER, name, err);
     }
 
     if (strcmp(from->mechanism, "oidc") == 0) { /* auth_oidc has checked the token and the name */
         int rc = acl_plaintext_check(acl, from, err);
-        return rc == STI_OK ? principal_set(principal, principal_max, ACL_OIDC, from->identity, err)
-                            : rc;
+        if (rc != STI_OK) {
+            return rc;
+        }
+        return principal_set(principal, principal_max, ACL_OIDC, from->identity, err);
     }
 
     if (strcmp(from->mechanism, "x509") == 0) {
-        bool ok =
-            principal_set(principal, principal_max, ACL_CERT, from->identity, NULL) == STI_OK &&
-            acl_principal_check(principal, NULL) == STI_OK;
-        return ok ? subject_add(acl, from, principal, principal_max, err)
-                  : sti_err_set(err, STI_E_UNAUTHENTICATED,
-                                "the name in the client certificate is too long or has a *");
+        int rc = principal_set(principal, principal_max, ACL_CERT, from->identity, NULL);
+        if (rc != STI_OK || acl_principal_check(principal, NULL) != STI_OK) {
+            return sti_err_set(err, STI_E_UNAUTHENTICATED,
+                               "the name in the client certificate is too long or has a *");
+        }
+        return subject_add(acl, from, principal, principal_max, err);
     }
 
     if (strcmp(from->mechanism, "none") == 0 && admits_anonymous(conf, from->listener)) {

@@ -16,9 +16,13 @@ static const struct acl_mechanism sha512 = {STI_SCRAM_SHA_512, SHA512_DIGEST_SIZ
 
 const struct acl_mechanism *acl_mechanism(const char *name)
 {
-    return strcmp(name, sha256.name) == 0   ? &sha256
-           : strcmp(name, sha512.name) == 0 ? &sha512
-                                            : NULL;
+    if (strcmp(name, sha256.name) == 0) {
+        return &sha256;
+    }
+    if (strcmp(name, sha512.name) == 0) {
+        return &sha512;
+    }
+    return NULL;
 }
 
 /* ---- keys ---------------------------------------------------------------------------------- */
@@ -197,10 +201,13 @@ void acl_password_store(const struct acl_job *job, const char *name, const char 
 static bool has_verifier(const struct acl_user *user, const struct acl_verifier *given)
 {
     const struct acl_verifier *stored = acl_verifier_find(user, given->mechanism);
-    return stored != NULL && stored->iterations == given->iterations &&
-           stored->salt_len == given->salt_len &&
-           memcmp(stored->salt, given->salt, given->salt_len) == 0 &&
-           memeql_sec(stored->stored_key, given->stored_key, given->mechanism->len);
+    if (stored == NULL || stored->iterations != given->iterations) {
+        return false;
+    }
+
+    bool same_salt = stored->salt_len == given->salt_len &&
+                     memcmp(stored->salt, given->salt, given->salt_len) == 0;
+    return same_salt && memeql_sec(stored->stored_key, given->stored_key, given->mechanism->len);
 }
 
 static void store_again(const struct acl_job *job, const struct acl_user *user)
@@ -277,11 +284,20 @@ static bool verifier_parse(const struct acl_mechanism *mechanism, char *const *f
                                  .iterations = (uint32_t)iterations,
                                  .salt = (const uint8_t *)fields[1],
                                  .salt_len = (uint32_t)salt_len};
-    return mechanism != NULL && iterations > 0 && iterations <= ACL_ITERATIONS_MAX &&
-           salt_len > 0 && salt_len <= STI_SALT_MAX &&
-           hex_parse(fields[1], (uint8_t *)fields[1], salt_len) &&
-           hex_parse(fields[2], out->stored_key, mechanism->len) &&
-           hex_parse(fields[3], out->server_key, mechanism->len);
+
+    bool valid_iterations = iterations > 0 && iterations <= ACL_ITERATIONS_MAX;
+    bool valid_salt = salt_len > 0 && salt_len <= STI_SALT_MAX;
+    if (mechanism == NULL || !valid_iterations || !valid_salt) {
+        return false;
+    }
+
+    if (!hex_parse(fields[1], (uint8_t *)fields[1], salt_len)) {
+        return false;
+    }
+    if (!hex_parse(fields[2], out->stored_key, mechanism->len)) {
+        return false;
+    }
+    return hex_parse(fields[3], out->server_key, mechanism->len);
 }
 
 bool acl_user_parse(char *const *fields, int count, struct acl_user *out)
@@ -295,21 +311,36 @@ bool acl_user_parse(char *const *fields, int count, struct acl_user *out)
     if (count == OLD_FIELDS) {
         out->has_old_form = true;
         out->token_key = fields[5];
-        return verifier_parse(&sha256, fields + 1, &out->verifiers[0]) &&
-               acl_key_parse(fields[5], &out->signer);
+        if (!verifier_parse(&sha256, fields + 1, &out->verifiers[0])) {
+            return false;
+        }
+        return acl_key_parse(fields[5], &out->signer);
     }
 
-    bool ok = count > 2 && count <= 2 + ACL_MECHANISMS && acl_key_parse(fields[1], &out->signer);
-    out->token_key = ok ? fields[1] : NULL;
+    /* The name and the key for tokens are followed by one field for each verifier. */
+    out->token_key = NULL;
+    if (count <= 2 || count > 2 + ACL_MECHANISMS) {
+        return false;
+    }
+    if (!acl_key_parse(fields[1], &out->signer)) {
+        return false;
+    }
+    out->token_key = fields[1];
 
-    for (int i = 2; ok && i < count; i++) {
-        char *parts[PARTS], *rest = fields[i];
+    for (int i = 2; i < count; i++) {
+        char *parts[PARTS];
+        char *rest = fields[i];
         for (int part = 0; part < PARTS; part++) {
             parts[part] = strsep(&rest, ":");
         }
-        ok = parts[PARTS - 1] != NULL && rest == NULL &&
-             verifier_parse(acl_mechanism(parts[0]), parts + 1, &out->verifiers[i - 2]);
+
+        if (parts[PARTS - 1] == NULL || rest != NULL) {
+            return false;
+        }
+        if (!verifier_parse(acl_mechanism(parts[0]), parts + 1, &out->verifiers[i - 2])) {
+            return false;
+        }
     }
 
-    return ok;
+    return true;
 }

@@ -219,8 +219,10 @@ void oidc_session_write(const struct oidc *oidc, const struct oidc_grant *grant,
 
 bool oidc_is_session(const struct sti_credentials *from)
 {
-    return from->secret_len > PREFIX_LEN && from->secret_len <= PREFIX_LEN + SESSION_DIGITS_MAX &&
-           strcmp(from->mechanism, "session") == 0 &&
+    if (from->secret_len <= PREFIX_LEN || from->secret_len > PREFIX_LEN + SESSION_DIGITS_MAX) {
+        return false;
+    }
+    return strcmp(from->mechanism, "session") == 0 &&
            memcmp(from->secret, SESSION_PREFIX, PREFIX_LEN) == 0;
 }
 

@@ -51,10 +51,16 @@ bool oidc_json_has(const json_t *value, const char *text)
 
 unsigned oidc_algorithm_of(const json_t *value)
 {
-    return oidc_json_is(value, "RS256")   ? OIDC_RS256
-           : oidc_json_is(value, "PS256") ? OIDC_PS256
-           : oidc_json_is(value, "ES256") ? OIDC_ES256
-                                          : 0;
+    if (oidc_json_is(value, "RS256")) {
+        return OIDC_RS256;
+    }
+    if (oidc_json_is(value, "PS256")) {
+        return OIDC_PS256;
+    }
+    if (oidc_json_is(value, "ES256")) {
+        return OIDC_ES256;
+    }
+    return 0;
 }
 
 /* A number of a key without its padding, as a new JSON string. NULL if it is not valid. */
@@ -65,10 +71,17 @@ static json_t *number_of(const json_t *key, const char *name, size_t len_min, si
         return NULL;
     }
 
+    /* One digit of base64 has only 6 bits, so no encoding ends with a group of one. */
     size_t len = oidc_base64url_span(text, strlen(text));
-    bool is_valid = len >= len_min && len <= len_max && len % 4 != 1 &&
-                    text[len + strspn(text + len, "=")] == '\0';
-    return is_valid ? json_stringn(text, len) : NULL;
+    if (len < len_min || len > len_max || len % 4 == 1) {
+        return NULL;
+    }
+
+    bool rest_is_padding = text[len + strspn(text + len, "=")] == '\0';
+    if (!rest_is_padding) {
+        return NULL;
+    }
+    return json_stringn(text, len);
 }
 
 /* The public part of a key as a new object, and the algorithms of its type. NULL: unusable. */
@@ -94,33 +107,46 @@ static json_t *public_part(const json_t *key, unsigned *algorithms)
 
 static bool is_for_signatures(const json_t *key)
 {
-    const json_t *use = json_object_get(key, "use"), *operations = json_object_get(key, "key_ops");
-    return (use == NULL || oidc_json_is(use, "sig")) &&
-           (operations == NULL || oidc_json_has(operations, "verify"));
+    const json_t *use = json_object_get(key, "use");
+    const json_t *operations = json_object_get(key, "key_ops");
+
+    /* Both members are optional (RFC 7517). */
+    if (use != NULL && !oidc_json_is(use, "sig")) {
+        return false;
+    }
+    return operations == NULL || oidc_json_has(operations, "verify");
 }
 
 /* Append a key if it is usable. */
 static void key_add(struct oidc_keys *keys, const json_t *key)
 {
-    const json_t *kid = json_object_get(key, "kid"), *algorithm = json_object_get(key, "alg");
-    struct oidc_key row = {0};
+    const json_t *kid = json_object_get(key, "kid");
+    const json_t *algorithm = json_object_get(key, "alg");
+    struct oidc_key parsed = {0};
 
     if (!is_for_signatures(key) || json_string_length(kid) > OIDC_KID_MAX) {
         return;
     }
 
-    json_t *part = public_part(key, &row.algorithms);
+    json_t *part = public_part(key, &parsed.algorithms);
     char *text = part == NULL ? NULL : json_dumps(part, JSON_COMPACT);
-    row.algorithms &= algorithm == NULL ? ~0u : oidc_algorithm_of(algorithm);
 
-    if (text != NULL && row.algorithms != 0 &&
-        (row.jwk = cjose_jwk_import(text, strlen(text), &(cjose_err){0})) != NULL) {
-        (void)snprintf(row.kid, sizeof row.kid, "%s",
-                       json_is_string(kid) ? json_string_value(kid) : "");
-        keys->fingerprints[keys->count] = siphash_slot(0, text, strlen(text));
-        keys->keys[keys->count++] = row;
+    /* A key that names its algorithm must not verify tokens with another one. */
+    if (algorithm != NULL) {
+        parsed.algorithms &= oidc_algorithm_of(algorithm);
     }
 
+    if (text != NULL && parsed.algorithms != 0) {
+        parsed.jwk = cjose_jwk_import(text, strlen(text), &(cjose_err){0});
+    }
+    if (parsed.jwk != NULL) {
+        (void)snprintf(parsed.kid, sizeof parsed.kid, "%s",
+                       json_is_string(kid) ? json_string_value(kid) : "");
+        keys->fingerprints[keys->count] = siphash_slot(0, text, strlen(text));
+        keys->keys[keys->count++] = parsed;
+    }
+
+    /* A failed import leaves errors in OpenSSL's queue of this thread. */
     ERR_clear_error();
     free(text);
     json_decref(part);

@@ -50,7 +50,11 @@ static int authenticate(void *self, const struct sti_credentials *from, char *pr
     } else {
         return sti_auth_of(inner)->authenticate(inner->self, from, principal, principal_max, err);
     }
-    return rc == STI_OK ? principal_of(inner, from, &grant, principal, principal_max, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return principal_of(inner, from, &grant, principal, principal_max, err);
 }
 
 static int oauthbearer(struct oidc *oidc, const struct sti_credentials *from,

@@ -93,7 +93,11 @@ static int get_json(struct oidc *oidc, const char *url, json_t **out, struct sti
 
     *out = body.len > 0 ? json_loadb((const char *)body.data, body.len, 0, NULL) : NULL;
     free(body.data);
-    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%.120s", url);
+
+    if (rc != STI_OK) {
+        return sti_err_wrap(err, rc, "%.120s", url);
+    }
+    return STI_OK;
 }
 
 static bool is_https(const char *url)
@@ -141,12 +145,15 @@ int oidc_source_check(const struct oidc_conf *conf, struct sti_err *err)
         return sti_err_set(err, STI_E_CONFIG, "ca_file: cannot read %.150s: %s", conf->ca_file,
                            strerror(errno));
     }
+
+    /* Whoever can replace the keys on their way can forge any token. */
     if (conf->jwks_file == NULL) {
-        return https_url_is_secure(has_url ? conf->jwks_url : conf->issuer)
-                   ? STI_OK
-                   : sti_err_set(err, STI_E_CONFIG,
-                                 "%s must be an https:// URL, or http:// with localhost",
-                                 has_url ? "jwks_url" : "issuer");
+        if (https_url_is_secure(has_url ? conf->jwks_url : conf->issuer)) {
+            return STI_OK;
+        }
+        return sti_err_set(err, STI_E_CONFIG,
+                           "%s must be an https:// URL, or http:// with localhost",
+                           has_url ? "jwks_url" : "issuer");
     }
 
     if (has_url) {
@@ -162,7 +169,11 @@ int oidc_source_check(const struct oidc_conf *conf, struct sti_err *err)
 
     oidc_keys_unref(keys);
     json_decref(set);
-    return rc == STI_OK ? rc : sti_err_wrap(err, STI_E_CONFIG, "jwks_file");
+
+    if (rc != STI_OK) {
+        return sti_err_wrap(err, STI_E_CONFIG, "jwks_file");
+    }
+    return STI_OK;
 }
 
 /* ---- stored keys ---------------------------------------------------------------------------- */
@@ -221,13 +232,20 @@ static int fetch(struct oidc *oidc, const struct oidc_conf *conf, struct sti_err
     json_t *set = NULL;
 
     oidc->fetches++;
-    int rc = conf->jwks_file != NULL  ? read_json(conf->jwks_file, &set, err)
-             : conf->jwks_url != NULL ? get_json(oidc, conf->jwks_url, &set, err)
-                                      : discover(oidc, conf->issuer, &set, err);
+
+    int rc;
+    if (conf->jwks_file != NULL) {
+        rc = read_json(conf->jwks_file, &set, err);
+    } else if (conf->jwks_url != NULL) {
+        rc = get_json(oidc, conf->jwks_url, &set, err);
+    } else {
+        rc = discover(oidc, conf->issuer, &set, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
 
+    /* A set without a usable key is stored too, or a restart would bring withdrawn keys back. */
     rc = use_key_set(oidc, set, sti_now_ms(oidc->host), err);
     if ((rc == STI_OK || rc == STI_E_NOT_FOUND) && conf->jwks_file == NULL) {
         store(oidc, conf->issuer, set);

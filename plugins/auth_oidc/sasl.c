@@ -54,14 +54,32 @@ bool oidc_sasl_parse(struct oidc_text message, struct oidc_sasl *out)
     struct oidc_text field;
 
     *out = (struct oidc_sasl){0};
-    if (!(skip(&message, "n,") || skip(&message, "y,")) || !take(&message, ',', &field) ||
-        !skip(&message, "\1") || memchr(field.data, '\0', field.len) != NULL) {
+
+    /* The header (RFC 7628): a flag for no channel binding, and an optional authorization id. */
+    if (!skip(&message, "n,") && !skip(&message, "y,")) {
         return false;
     }
-    if (field.len > 0 && !(skip(&field, "a=") && name_decode(field, out->authorization_id))) {
+    if (!take(&message, ',', &field)) {
+        return false;
+    }
+    if (!skip(&message, "\1")) {
         return false;
     }
 
+    /* The id becomes a C string, which a zero byte would cut short. */
+    if (memchr(field.data, '\0', field.len) != NULL) {
+        return false;
+    }
+    if (field.len > 0) {
+        if (!skip(&field, "a=")) {
+            return false;
+        }
+        if (!name_decode(field, out->authorization_id)) {
+            return false;
+        }
+    }
+
+    /* An empty field ends the message. Other keys than auth are ignored. */
     while (take(&message, '\1', &field)) {
         if (field.len == 0) {
             return message.len == 0 && out->token.len > 0;

@@ -17,8 +17,8 @@
 #include "lib/base/encoding.h"
 
 enum {
-    READS_PER_TURN = 4,
-    FRAMES_PER_TURN = 64,
+    READS_PER_PASS = 4,
+    FRAMES_PER_PASS = 64,
     SHORT_READ_BYTES = 1024, /* read ahead before a login, and after a large frame */
     /* Smaller frames do not queue behind the large ones of a client that is short of memory. */
     SMALL_FRAME_BYTES = 16 << 10,
@@ -76,11 +76,25 @@ static bool must_wait(const struct kafka_conn *conn)
 {
     int64_t active_max = conn->listener->conf->requests_per_connection_max;
 
-    return conn->holder != NULL || conn->ending || conn->throttled_us != 0 ||
-           conn->active >= (conn->session.authenticated ? active_max : 1) ||
-           produce_window_is_full(&conn->window, WINDOW_BASE_BYTES) ||
-           conn->unsent_bytes > UNSENT_BYTES_MAX || net_waiter_is_queued(&conn->waiter) ||
-           (conn->running > 0 && has_complete_frame(conn) && !kafka_frame_overlaps(conn->frame));
+    if (conn->holder != NULL || conn->ending || conn->throttled_us != 0) {
+        return true;
+    }
+
+    /* Before a login, the memory of requests is not checked, so only one may be active. */
+    if (conn->active >= (conn->session.authenticated ? active_max : 1)) {
+        return true;
+    }
+    if (produce_window_is_full(&conn->window, WINDOW_BASE_BYTES)) {
+        return true;
+    }
+
+    /* The client does not read its responses, or the next frame has no memory yet. */
+    if (conn->unsent_bytes > UNSENT_BYTES_MAX || net_waiter_is_queued(&conn->waiter)) {
+        return true;
+    }
+
+    /* As in Kafka, a request must see the effects of the earlier ones on its connection. */
+    return conn->running > 0 && has_complete_frame(conn) && !kafka_frame_overlaps(conn->frame);
 }
 
 static bool is_paused_by_query(const struct kafka_conn *conn)
@@ -120,9 +134,14 @@ void kafka_conn_update(struct kafka_conn *conn)
 static uint64_t stall_us(const struct kafka_conn *conn)
 {
     uint64_t timeout_us = (uint64_t)conn->listener->conf->stall_timeout_ms * 1000;
-    bool arriving = (conn->frame != NULL || conn->have > 0) && !conn->paused && !conn->ending;
-    return arriving && timeout_us > 0 ? MAX(conn->base.read_us, conn->resumed_us) + timeout_us
-                                      : UINT64_MAX;
+    bool has_begun = conn->frame != NULL || conn->have > 0;
+    bool arriving = has_begun && !conn->paused && !conn->ending;
+    if (!arriving || timeout_us == 0) {
+        return UINT64_MAX;
+    }
+
+    /* The time in which the node did not read does not count against the client. */
+    return MAX(conn->base.read_us, conn->resumed_us) + timeout_us;
 }
 
 /* When to check the credentials of a connection that holds memory of its client, or the age of its
@@ -135,7 +154,7 @@ static uint64_t recheck_us(const struct kafka_conn *conn)
                : UINT64_MAX;
 }
 
-/* End a connection whose credentials were revoked. It could otherwise keep the shares of its user
+/* End a connection whose credentials were revoked. It could otherwise use up the limits of its user
  * for ever, by sending or reading slowly. */
 static void recheck(struct kafka_conn *conn)
 {
@@ -246,13 +265,16 @@ static void frame_begin(struct kafka_conn *conn)
         kafka_conn_fail(conn, KAFKA_CLOSE_TOO_LARGE, why_too_large(conn));
         return;
     }
+
     uint64_t part = kafka_request_part(conn->listener);
     if (part > 0 && len > part) {
         kafka_conn_fail(conn, KAFKA_CLOSE_TOO_LARGE,
                         "a request exceeds a quarter of memory_bytes_max");
         return;
     }
-    if (len > KAFKA_PUBLIC_BYTES_MAX && (!session->authenticated || session->exchanging) &&
+
+    bool before_login = !session->authenticated || session->exchanging;
+    if (len > KAFKA_PUBLIC_BYTES_MAX && before_login &&
         kafka_session_check(session, "request", NULL) != STI_OK) {
         kafka_conn_fail(conn, KAFKA_CLOSE_TOO_LARGE,
                         "a request before authentication exceeds 64 KiB");
@@ -266,13 +288,17 @@ static void frame_begin(struct kafka_conn *conn)
     }
 
     bool skips_queue = login || len <= SMALL_FRAME_BYTES;
-    conn->frame = skips_queue ? buffer_new(conn, len, login ? ~0u : 0)
-                              : net_buffer_new(&conn->base, session->account, len, 0);
+    if (skips_queue) {
+        conn->frame = buffer_new(conn, len, login ? ~0u : 0);
+    } else {
+        conn->frame = net_buffer_new(&conn->base, session->account, len, 0);
+    }
     if (conn->frame == NULL) {
         kafka_conn_fail(conn, KAFKA_CLOSE_FAILED, "out of memory");
-    } else {
-        (void)net_buffer_fund(conn->frame, &conn->waiter, on_funded);
+        return;
     }
+
+    (void)net_buffer_fund(conn->frame, &conn->waiter, on_funded);
 }
 
 /* Move input into frames, and start their requests while *frames_left allows it. */
@@ -339,6 +365,9 @@ static int read_once(struct kafka_conn *conn, unsigned *frames_left)
     size_t missing = frame != NULL ? frame->len - conn->have : 0;
     bool reads_ahead = conn->session.authenticated && !pool_is_tight(conn->session.account) &&
                        (frame == NULL || frame->len <= KAFKA_READ_BYTES);
+
+    /* The rest of a frame goes straight into its buffer. What follows goes to an area that all
+     * connections of the loop use, so it must be consumed or copied before returning. */
     uint8_t *area = conn->listener->read_areas + (size_t)conn->base.loop_index * KAFKA_READ_BYTES;
     struct iovec iov[2] = {{frame != NULL ? frame->data + conn->have : NULL, missing},
                            {area, reads_ahead ? KAFKA_READ_BYTES : SHORT_READ_BYTES}};
@@ -366,11 +395,11 @@ static bool has_input(const struct kafka_conn *conn)
     return conn->rest != NULL || has_complete_frame(conn) || net_read_pending(&conn->base);
 }
 
-/* A turn that continues with earlier input does not read from the socket. */
+/* A pass that continues with earlier input does not read from the socket. */
 static bool on_read(struct net_conn *base)
 {
     struct kafka_conn *conn = conn_of(base);
-    unsigned frames_left = FRAMES_PER_TURN;
+    unsigned frames_left = FRAMES_PER_PASS;
     bool waited = must_wait(conn);
     int more = has_input(conn) ? 0 : 1;
 
@@ -381,9 +410,12 @@ static bool on_read(struct net_conn *base)
         consume(conn, &(struct input){NULL, 0}, &frames_left);
     }
 
-    for (int i = 0; i < READS_PER_TURN && more >= 0 && (more > 0 || net_read_pending(base)) &&
-                    frames_left > 0 && !must_wait(conn);
-         i++) {
+    /* Reads and frames are limited, so that one connection cannot delay the others of its loop. */
+    for (int i = 0; i < READS_PER_PASS && more >= 0; i++) {
+        bool may_have_input = more > 0 || net_read_pending(base);
+        if (!may_have_input || frames_left == 0 || must_wait(conn)) {
+            break;
+        }
         more = read_once(conn, &frames_left);
     }
 
@@ -394,7 +426,7 @@ static bool on_read(struct net_conn *base)
 
     if (waited || has_input(conn) || net_waiter_is_queued(&conn->waiter)) {
         pause_reading(conn);
-        kafka_conn_update(conn); /* resumes at once if only the turn is over */
+        kafka_conn_update(conn); /* resumes at once if only the pass is over */
     }
 
     net_check_at(base, MIN(stall_us(conn), recheck_us(conn)));

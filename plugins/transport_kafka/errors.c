@@ -33,12 +33,12 @@ enum {
     ANY = ((1 << KAFKA_CONTEXTS) - 1) & ~WORKER
 };
 
-/* The first row that matches applies. A status without one is transient. */
+/* The first mapping that matches applies. A status without one is transient. */
 static const struct {
     int status;
     unsigned contexts;
     int16_t code;
-} rows[] = {
+} mappings[] = {
     {STI_OK, ANY | WORKER, KAFKA_NONE},
     {STI_E_UNKNOWN_TOPIC, WORKER, KAFKA_UNKNOWN_TOPIC_ID},
     {STI_E_UNKNOWN_PARTITION, WORKER, KAFKA_UNKNOWN_TOPIC_OR_PARTITION},
@@ -167,9 +167,9 @@ static const struct {
 
 int16_t kafka_error(int status, enum kafka_context context)
 {
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        if (rows[i].status == status && (rows[i].contexts & 1u << context) != 0) {
-            return rows[i].code;
+    for (size_t i = 0; i < sizeof mappings / sizeof *mappings; i++) {
+        if (mappings[i].status == status && (mappings[i].contexts & 1u << context) != 0) {
+            return mappings[i].code;
         }
     }
     return transient[context];

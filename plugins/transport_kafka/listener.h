@@ -16,7 +16,7 @@ enum {
     KAFKA_API_KEYS = 128   /* above the key of every API that is served */
 };
 
-/* The options; plugin.c has their rows. */
+/* The options; plugin.c has their table. */
 struct kafka_conf {
     const char *host, *advertised_host;
     int64_t port, advertised_port;

@@ -28,10 +28,14 @@ static void destroy(void *self)
 /* False for what Kafka's advertised.listeners has besides a host, and for "all addresses". */
 static bool is_reachable(const char *host)
 {
+    /* Several colons are an IPv6 address, whose port would follow a bracket. */
     const char *colon = strchr(host, ':');
     bool has_port = (colon != NULL && colon == strrchr(host, ':')) || strstr(host, "]:") != NULL;
-    return !has_port && strpbrk(host, "/, ") == NULL && strcmp(host, "0.0.0.0") != 0 &&
-           strcmp(host, "::") != 0 && strcmp(host, "[::]") != 0;
+    if (has_port || strpbrk(host, "/, ") != NULL) {
+        return false;
+    }
+
+    return strcmp(host, "0.0.0.0") != 0 && strcmp(host, "::") != 0 && strcmp(host, "[::]") != 0;
 }
 
 static void fetch_sessions_init(struct kafka_listener *listener)
@@ -126,7 +130,11 @@ static int listen_for_clients(struct kafka_listener *listener, int *port, struct
 
     net_listener_limit(listener->host, conf->connections_max, &net);
     int rc = net_new(listener->host, &net, &kafka_protocol, listener, &listener->net, err);
-    return rc == STI_OK ? net_listen(listener->net, conf->host, port, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return net_listen(listener->net, conf->host, port, err);
 }
 
 static int start(void *self, struct sti_err *err)
@@ -146,15 +154,23 @@ static int start(void *self, struct sti_err *err)
 
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
                         &listener->broker, err);
-    if (rc == STI_OK && listener->auth) {
-        rc = sti_broker_of(&listener->broker)->offer(listener->broker.self, offers(self), err);
-    }
-
-    rc = rc == STI_OK ? listen_for_clients(listener, &port, err) : rc;
     if (rc != STI_OK) {
         return rc;
     }
 
+    if (listener->auth) {
+        rc = sti_broker_of(&listener->broker)->offer(listener->broker.self, offers(self), err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
+
+    rc = listen_for_clients(listener, &port, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* With port 0, the real port is known only now. */
     int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
     atomic_store(&listener->advertised_port, advertised);
     kafka_metrics_publish(listener);
@@ -191,8 +207,14 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct kafka_listener *listener = self;
     tls_stop(listener->tls);
     kafka_metrics_unpublish(listener);
+
     int rc = net_stop(listener->net, deadline_ms, err);
-    return rc == STI_OK ? sti_work_wait(listener->work, deadline_ms, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* A request can outlive its connection. */
+    return sti_work_wait(listener->work, deadline_ms, err);
 }
 
 #define INT(name, ...) OPTION_INT(struct kafka_conf, #name, name, __VA_ARGS__)

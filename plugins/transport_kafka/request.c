@@ -16,15 +16,15 @@
 
 enum {
     CLIENT_ID_MAX = 255,
-    STEPS_PER_TURN = 32,
+    STEPS_PER_PASS = 32,
     /* A request that is too large to decode gets DECODE_FACTOR times the memory, up to the limit.
      * The limit also bounds the time for which it occupies the loop. */
     DECODE_BYTES_MIN = 8 << 10,
     DECODE_BYTES_MAX = 32 << 20,
     DECODE_FACTOR = 16,
-    /* A share does not limit a client's only request, and a few bytes can ask for a long answer. So
-     * a request gets a part of memory_bytes_max, within these bounds. With a whole share, that is
-     * three quarters of the total. */
+    /* The limit per client does not apply to its only request, and a few bytes can ask for a long
+     * response. So a request gets a part of memory_bytes_max, within these bounds. Together with
+     * the limit per client, that is three quarters of the total. */
     REQUEST_PART = 4,
     PART_BYTES_MIN = 4 << 20,
     ARENA_BYTES_MAX = 256 << 20,
@@ -76,8 +76,9 @@ static uint64_t arena_bytes_max(const struct kafka_request *request)
 static atomic_uint *orphans_of(const struct kafka_request *request)
 {
     struct kafka_listener *listener = request->listener;
-    uint64_t owner = client_key_of(&request->context);
-    return &listener->orphans[client_key_slot(listener->orphan_clients, KAFKA_ORPHAN_SLOTS, owner)];
+    uint64_t client = client_key_of(&request->context);
+    size_t slot = client_key_slot(listener->orphan_clients, KAFKA_ORPHAN_SLOTS, client);
+    return &listener->orphans[slot];
 }
 
 static void release_frame(struct kafka_request *request)
@@ -133,7 +134,7 @@ static void unhold(struct kafka_request *request)
 }
 
 /* Free the memory of a request that ends its connection without a response. It may be far over the
- * client's share, and the connection stays open until the earlier responses have been read. */
+ * client's limit, and the connection stays open until the earlier responses have been read. */
 static void discard(struct kafka_request *request)
 {
     if (request->release != NULL) {
@@ -157,6 +158,7 @@ static void finish(struct kafka_request *request)
     produce_window_leave(&conn->window, request->frame->len, now_us);
     release_frame(request);
 
+    /* The response may stay unsent for long, so give back what was reserved and not used. */
     if (request->arena.charged > request->arena.spent + UNUSED_BYTES_MAX) {
         net_arena_rewind(&request->arena, net_arena_mark(&request->arena));
         net_budget_wake(&conn->base);
@@ -167,8 +169,8 @@ static void finish(struct kafka_request *request)
     sti_metric_add(metrics_of(request)->sent_bytes, request->out_bytes);
     sti_histogram_record(metrics_of(request)->duration_us, now_us - request->context.received_us);
 
-    if (overlaps(request) && (conn->base.closed || conn->ending) &&
-        (has_work_left(request) || request->close_reason != NULL)) {
+    bool loses_connection = overlaps(request) && (conn->base.closed || conn->ending);
+    if (loses_connection && (has_work_left(request) || request->close_reason != NULL)) {
         kafka_conn_log_drop(conn, request->close_reason != NULL ? request->close_reason : closing);
     }
 
@@ -181,6 +183,7 @@ static void finish(struct kafka_request *request)
         net_conn_set_busy(&conn->base);
     }
 
+    /* Respond at once, but start no further request until the throttle time is over (KIP-219). */
     if (request->throttle_ms > 0) {
         conn->throttled_us =
             MAX(conn->throttled_us, now_us + (uint64_t)request->throttle_ms * 1000);
@@ -261,10 +264,13 @@ static void end_step(struct kafka_request *request, void (*step)(struct kafka_re
 /* True if the request counts for request_percentage. A login does not, as in Kafka. */
 static bool is_timed(const struct kafka_request *request)
 {
-    return sti_broker_limits_time(&request->listener->broker) &&
-           ((request->api->flags & KAFKA_API_PUBLIC) == 0 ||
-            (request->api->schema == &kafka_schema_api_versions &&
-             request->session->authenticated));
+    if (!sti_broker_limits_time(&request->listener->broker)) {
+        return false;
+    }
+    if ((request->api->flags & KAFKA_API_PUBLIC) == 0) {
+        return true;
+    }
+    return request->api->schema == &kafka_schema_api_versions && request->session->authenticated;
 }
 
 /* @return the throttle time of the client, in ms */
@@ -337,7 +343,7 @@ static void advance(struct kafka_request *request)
     for (unsigned steps = 0; request->step != NULL && (!conn->base.closed || request->orphaned);
          steps++) {
         conn->holder = conn->holder == NULL ? request : conn->holder;
-        if (steps == STEPS_PER_TURN || (steps > 0 && net_pass_is_long(&conn->base))) {
+        if (steps == STEPS_PER_PASS || (steps > 0 && net_pass_is_long(&conn->base))) {
             request->task.run = on_posted;
             net_defer(&conn->base, &request->task);
         } else if (!defer(request) && run_step(request)) {
@@ -380,8 +386,9 @@ void kafka_request_cancel(struct kafka_request *request)
     if (conn->base.closed && !overlaps(request)) { /* an append with acks=0 must complete */
         __atomic_store_n(&request->context.cancelled, 1, __ATOMIC_RELAXED);
     }
-    if (conn->base.closed && overlaps(request) && conn->holder == request && !conn->base.draining &&
-        orphan(request)) {
+
+    bool is_abandoned_append = conn->base.closed && overlaps(request) && conn->holder == request;
+    if (is_abandoned_append && !conn->base.draining && orphan(request)) {
         return;
     }
 
@@ -598,7 +605,7 @@ int kafka_node_find(struct kafka_request *request, int32_t node_id, const char *
     return STI_OK;
 }
 
-/* ---- shares ---------------------------------------------------------------------------------- */
+/* ---- limits ---------------------------------------------------------------------------------- */
 
 /* Try again later, at longer intervals. The wait is limited, because requests that hold their
  * frames could otherwise wait for each other forever. */
@@ -692,6 +699,7 @@ static void decode(struct kafka_request *request)
     int rc = decode_body(request);
     if (rc == STI_E_RESOURCE_EXHAUSTED && request->decode_bytes < DECODE_BYTES_MAX &&
         !request->arena.unchecked) {
+        /* The decoded size is not known in advance: start again with a higher limit. */
         net_arena_rewind(&request->arena, mark);
         request->decode_bytes *= DECODE_FACTOR;
         kafka_continue(request, 0, decode);
@@ -701,10 +709,14 @@ static void decode(struct kafka_request *request)
         reject(request, KAFKA_CLOSE_TOO_LARGE, "has more than 100000 items");
     } else if (rc == STI_E_INVALID_ARGUMENT) {
         reject(request, KAFKA_CLOSE_MALFORMED, "is malformed");
-    } else if (rc != STI_OK || (request->response = kafka_new(
-                                    &request->arena, request->api->schema->response, 1)) == NULL) {
+    } else if (rc != STI_OK) {
         kafka_disconnect(request, no_memory);
     } else {
+        request->response = kafka_new(&request->arena, request->api->schema->response, 1);
+        if (request->response == NULL) {
+            kafka_disconnect(request, no_memory);
+            return;
+        }
         request->api->handle(request);
     }
 }

@@ -73,7 +73,7 @@ struct kafka_request {
     struct sti_timer timer;
     struct fair_task fair_task;
     atomic_uint offload_refs; /* see offload_leave */
-    uint64_t starved_us;      /* when it first waited for a share; 0: never */
+    uint64_t starved_us;      /* when it first waited at a limit; 0: never */
     uint64_t decode_bytes;    /* the memory that the next attempt to decode it may use */
     struct {
         uint32_t next, count;
@@ -142,7 +142,7 @@ const char *kafka_shown(struct kafka_request *request, const char *text);
 
 /* Charge the client for `bytes` before allocating them. Call this for each size that the client
  * controls, and before the request has an effect.
- * @return false if the client has used up its share. The step has then ended: `again` is the next
+ * @return false if the client has reached its limit. The step has then ended: `again` is the next
  * one. The connection closes instead if the request has waited for stall_timeout_ms, or needs more
  * than 256 MiB or a quarter of memory_bytes_max in all */
 bool kafka_reserve(struct kafka_request *request, uint64_t bytes,
@@ -154,11 +154,11 @@ uint64_t kafka_room(const struct kafka_request *request);
 /* ---- ending the handler ---------------------------------------------------------------------- */
 
 /* Encode request->response now, so it may point to borrowed memory. Only its records must last
- * until `release`. A long response that is not reserved and exceeds the client's share closes the
+ * until `release`. A long response that is not reserved and exceeds the client's limit closes the
  * connection.
  *
  * A `done` of the broker may run on a thread that other clients wait for, such as a coordinator,
- * and no share limits that time. So a response that repeats the items of its request is encoded in
+ * and nothing limits that time. So a response that repeats the items of its request is encoded in
  * a later step. */
 void kafka_respond(struct kafka_request *request);
 
@@ -191,7 +191,7 @@ void kafka_warn(const struct kafka_request *request, const char *event, const ch
 void kafka_retry_after(struct kafka_request *request, uint32_t retry_after_ms,
                        void (*step)(struct kafka_request *request));
 
-/* Run `step` on the executor, where clients take turns. It is for work that would delay a loop,
+/* Run `step` on the executor, through the fair queue. It is for work that would delay a loop,
  * and its time counts for request_percentage. `cancel` is not called for such a step. */
 void kafka_offload(struct kafka_request *request, void (*step)(struct kafka_request *request));
 

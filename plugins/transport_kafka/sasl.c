@@ -39,7 +39,8 @@ void kafka_handle_sasl_handshake(struct kafka_request *request)
     const struct kafka_sasl_handshake_request *body = request->body;
     struct kafka_sasl_handshake_response *response = request->response;
     struct kafka_session *session = request->session;
-    uint32_t mechanism = 0, offered = request->listener->oauth ? MECHANISMS : OAUTHBEARER;
+    uint32_t mechanism = 0;
+    uint32_t offered = request->listener->oauth ? MECHANISMS : OAUTHBEARER;
 
     if (session->exchanging) {
         response->error_code = KAFKA_ILLEGAL_SASL_STATE;
@@ -53,8 +54,10 @@ void kafka_handle_sasl_handshake(struct kafka_request *request)
                 STI_F_STR("peer", session->credentials.peer));
     }
 
-    if (!request->listener->auth || (session->logged_in && !session->token_expires &&
-                                     request->listener->conf->reauthentication_ms == 0)) {
+    /* A client may log in again only if its session expires (KIP-368). */
+    bool is_permanent = session->logged_in && !session->token_expires &&
+                        request->listener->conf->reauthentication_ms == 0;
+    if (!request->listener->auth || is_permanent) {
         response->error_code = KAFKA_ILLEGAL_SASL_STATE;
         kafka_respond(request);
         return;
@@ -79,6 +82,8 @@ void kafka_handle_sasl_handshake(struct kafka_request *request)
     session->sasl = sasl;
     session->sasl_free = sasl_free;
     session->exchanging = true;
+
+    /* With version 0, the tokens arrive without the header of a request. */
     session->raw_tokens = request->version == 0;
     kafka_respond(request);
 }
@@ -123,20 +128,26 @@ static void checked(struct kafka_request *request)
         net_conn_set_client(conn, net_client_key(session->principal, conn->address_hash));
         session->sasl = NULL;
         session->raw_tokens = false;
-        session->expires_us =
-            lifetime_ms == 0 ? 0
-                             : sti_now_us(request->listener->host) + (uint64_t)lifetime_ms * 1000;
+        session->expires_us = 0;
+        if (lifetime_ms != 0) {
+            session->expires_us =
+                sti_now_us(request->listener->host) + (uint64_t)lifetime_ms * 1000;
+        }
         session->token_expires = sasl->mechanism == OAUTHBEARER;
 
+        /* The client logs in again before this lifetime ends (KIP-368). */
         int64_t token_ms = (int64_t)call->token.expires_in_ms;
         bool token_ends_first =
             session->token_expires && (lifetime_ms == 0 || token_ms < lifetime_ms);
         response->session_lifetime_ms = token_ends_first ? token_ms : lifetime_ms;
     }
 
+    /* The response points into `sasl`, which can be freed only after it has been encoded. */
     response->auth_bytes = (struct kafka_bytes){sasl->exchange.reply, sasl->exchange.reply_len};
     kafka_respond(request);
-    sasl_free(complete ? sasl : NULL);
+    if (complete) {
+        sasl_free(sasl);
+    }
 }
 
 static void on_login(struct sti_login *call)
@@ -147,7 +158,7 @@ static void on_login(struct sti_login *call)
 }
 
 /* With a `cancel`, the connection closes when its client does. The broker then sees
- * context.cancelled, so an abandoned login takes no turn. */
+ * context.cancelled, so an abandoned login is not computed. */
 static void on_cancel(struct kafka_request *request)
 {
     (void)request;

@@ -48,10 +48,13 @@ bool kafka_session_init(struct kafka_session *session, struct kafka_listener *li
                                  .listener = listener->host->instance,
                                  .connection = listener->connection_base + conn->id,
                                  .encrypted = conn->tls != NULL};
-    if (certificate != NULL &&
-        (session->login = login_new(&session->credentials, certificate, subject,
-                                    (uint32_t)strlen(subject))) == NULL) {
-        return false;
+
+    if (certificate != NULL) {
+        session->login =
+            login_new(&session->credentials, certificate, subject, (uint32_t)strlen(subject));
+        if (session->login == NULL) {
+            return false;
+        }
     }
 
     /* Without credentials the check waits for a request that needs it. Otherwise each client that
@@ -94,7 +97,7 @@ static int authenticate(struct kafka_session *session, const struct sti_credenti
                         bool may_change, struct sti_err *err)
 {
     struct kafka_listener *listener = session->listener;
-    char principal[sizeof session->principal], owner[CLIENT_NAME_SIZE];
+    char principal[sizeof session->principal];
 
     int rc =
         sti_broker_of(&listener->broker)
@@ -106,9 +109,13 @@ static int authenticate(struct kafka_session *session, const struct sti_credenti
         return other_principal(session, err);
     }
 
-    client_name_of(&(struct sti_request){.principal = principal, .peer = credentials->peer}, owner);
-    struct pool_account *account = net_memory_open(&listener->memory, owner);
-    struct pool_account *unread = account != NULL ? pool_open(&listener->unread.pool, owner) : NULL;
+    /* Open the new accounts first, so that a failure leaves the session unchanged. */
+    char client[CLIENT_NAME_SIZE];
+    client_name_of(&(struct sti_request){.principal = principal, .peer = credentials->peer},
+                   client);
+    struct pool_account *account = net_memory_open(&listener->memory, client);
+    struct pool_account *unread =
+        account != NULL ? pool_open(&listener->unread.pool, client) : NULL;
     if (unread == NULL) {
         pool_close(account);
         return no_memory(err);

@@ -1,8 +1,9 @@
 /* cache.c -- the results of lookups, their queue, and the limits of clients.
  *
- * An accepted id answers every batch, and is looked up again in the background when it is old. Any
- * other result answers only the batches that arrived before its lookup began, because a producer
- * may have registered its schema since then. All batches that wait for an id share its lookup.
+ * An accepted id applies to every batch, and is looked up again in the background when it is old.
+ * Any other result applies only to the batches that arrived before its lookup began, because a
+ * producer may have registered its schema since then. All batches that wait for an id share its
+ * lookup.
  */
 #include <stdlib.h>
 #include <sys/param.h>

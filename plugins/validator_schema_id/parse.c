@@ -30,7 +30,7 @@ int schema_rules_parse(const char *config, struct schema_rules *rules, struct st
 
 static enum schema_result result_of(const json_t *response, const char *subject)
 {
-    /* A proxy may answer 404 while the registry restarts, so the HTTP status is not enough. */
+    /* A proxy may send 404 while the registry restarts, so the HTTP status is not enough. */
     if (!json_is_array(response)) {
         json_int_t code = json_integer_value(json_object_get(response, "error_code"));
         return code == SCHEMA_NOT_FOUND ? SCHEMA_UNKNOWN : SCHEMA_FAILED;

@@ -1,12 +1,12 @@
-/* access_call.c -- runs the broker's `access` call, and collects the rows that it visits. */
+/* access_call.c -- runs the broker's `access` call, and collects the entries that it visits. */
 #include "access_call.h"
 
 #include <string.h>
 
-void *kafka_access_new(struct kafka_request *request, size_t size, uint64_t rows,
+void *kafka_access_new(struct kafka_request *request, size_t size, uint64_t entry_count,
                        void (*handler)(struct kafka_request *request))
 {
-    if (!kafka_reserve(request, size + rows * KAFKA_ACCESS_ENTRY_BYTES, handler)) {
+    if (!kafka_reserve(request, size + entry_count * KAFKA_ACCESS_ENTRY_BYTES, handler)) {
         return NULL;
     }
 
@@ -70,13 +70,13 @@ void *kafka_access_entry(struct kafka_access *access, size_t size)
 {
     if (access->count == access->capacity) {
         uint32_t capacity = access->capacity * 2 + 16;
-        void *rows = kafka_access_alloc(access, capacity, size);
-        if (rows == NULL) {
+        void *entries = kafka_access_alloc(access, capacity, size);
+        if (entries == NULL) {
             return NULL;
         }
 
         access->entries =
-            access->count == 0 ? rows : memcpy(rows, access->entries, access->count * size);
+            access->count == 0 ? entries : memcpy(entries, access->entries, access->count * size);
         access->capacity = capacity;
     }
     return (char *)access->entries + size * access->count++;

@@ -6,7 +6,7 @@
 
 enum {
     KAFKA_ACCESS_ENTRY_BYTES = 512
-}; /* to reserve for each row of a request, with its message */
+}; /* to reserve for each entry of a request, with its message */
 
 /* The start of request->state. It is also the `arg` of the command. */
 struct kafka_access {
@@ -19,10 +19,10 @@ struct kafka_access {
     bool no_memory;
 };
 
-/* Allocate request->state with `size` bytes, and reserve memory for the rows of the request.
- * @param handler  runs again if the client has used up its share
+/* Allocate request->state with `size` bytes, and reserve memory for the entries of the request.
+ * @param handler  runs again if the client has reached its limit
  * @return the state; NULL: the step has ended */
-void *kafka_access_new(struct kafka_request *request, size_t size, uint64_t rows,
+void *kafka_access_new(struct kafka_request *request, size_t size, uint64_t entry_count,
                        void (*handler)(struct kafka_request *request));
 
 /* Run access->command. `done` runs once, on any thread, and has to end the step. */
@@ -30,7 +30,7 @@ void kafka_access_run(struct kafka_access *access, int operation,
                       void (*done)(struct kafka_request *request));
 
 /* These allocate from the arena. They return NULL and set no_memory if memory has run out.
- * kafka_access_entry appends a zeroed row to `rows`, which may move. */
+ * kafka_access_entry appends a zeroed entry to `entries`, which may move. */
 void *kafka_access_alloc(struct kafka_access *access, size_t count, size_t size);
 void *kafka_access_entry(struct kafka_access *access, size_t size);
 const char *kafka_access_text(struct kafka_access *access, const char *prefix, const char *text,

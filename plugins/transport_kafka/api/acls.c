@@ -19,7 +19,7 @@ enum { MATCH = 2, LITERAL = 3, PREFIXED = 4 };
 enum { DENY = 2, ALLOW = 3 };
 enum { OPERATION_LAST = 15 };
 
-/* Each filter of DeleteAcls lists all rules that it selects. Rows beyond this are left out. */
+/* Each filter of DeleteAcls lists all rules that it selects. Rules beyond this are left out. */
 enum { FOUND_MAX = 250000 };
 
 /* Indexed by Kafka's numbers; 0: StreamIt has none. */
@@ -58,7 +58,7 @@ static int8_t number_of(const int32_t *table, int count, int32_t value)
  * are added one by one, so that each gets its own result. */
 struct creation {
     struct kafka_access access;
-    struct sti_acl *rules;        /* one for each row of the request */
+    struct sti_acl *rules;        /* one for each entry of the request */
     const struct sti_acl **valid; /* those that could be translated */
     uint32_t valid_count, next, single_end;
 };
@@ -74,9 +74,11 @@ static const char *rule_read(struct kafka_access *access,
     if (!is_between(from->resource_type, TOPIC, TRANSACTIONAL_ID)) {
         return "the resource must be a topic, a group, a transactional id or the cluster";
     }
+
+    bool known_operation =
+        is_between(from->operation, 0, OPERATION_LAST) && operations[from->operation] != 0;
     if (!is_between(from->resource_pattern_type, LITERAL, PREFIXED) ||
-        !is_between(from->permission_type, DENY, ALLOW) ||
-        !is_between(from->operation, 0, OPERATION_LAST) || operations[from->operation] == 0) {
+        !is_between(from->permission_type, DENY, ALLOW) || !known_operation) {
         return "the pattern type, the operation or the permission type is not supported";
     }
     if (strcmp(from->host, "*") != 0) {
@@ -86,16 +88,23 @@ static const char *rule_read(struct kafka_access *access,
     if (from->resource_type == CLUSTER && (prefixed || strcmp(name, CLUSTER_NAME) != 0)) {
         return "the cluster has the literal name " CLUSTER_NAME;
     }
-    if (name[0] == '\0' || (strchr(name, '*') != NULL && (prefixed || name[1] != '\0'))) {
+
+    /* The broker writes a prefix as "NAME*", so it cannot store a * that is part of a name. */
+    bool has_stray_star = strchr(name, '*') != NULL && (prefixed || name[1] != '\0');
+    if (name[0] == '\0' || has_stray_star) {
         return "a name must not be empty, and may have a * only as the literal name *";
+    }
+
+    if (from->resource_type == CLUSTER) {
+        name = "";
+    } else if (prefixed) {
+        name = kafka_access_text(access, "", name, "*");
     }
 
     *out = (struct sti_acl){.struct_size = sizeof *out,
                             .resource = resources[from->resource_type],
                             .principal = from->principal,
-                            .name = from->resource_type == CLUSTER ? ""
-                                    : prefixed ? kafka_access_text(access, "", name, "*")
-                                               : name,
+                            .name = name,
                             .operation = operations[from->operation],
                             .deny = from->permission_type == DENY};
     return NULL;
@@ -196,8 +205,10 @@ static bool filter_read(const struct kafka_delete_acls_request_filters *from,
         !is_between(from->permission_type, ANY, ALLOW)) {
         return false;
     }
-    if ((from->host_filter != NULL && strcmp(from->host_filter, "*") != 0) ||
-        (from->operation != ANY && operations[from->operation] == 0)) {
+
+    bool names_host = from->host_filter != NULL && strcmp(from->host_filter, "*") != 0;
+    bool unknown_operation = from->operation != ANY && operations[from->operation] == 0;
+    if (names_host || unknown_operation) {
         return true; /* no rule has such a host or operation */
     }
 
@@ -219,8 +230,9 @@ static bool filter_read(const struct kafka_delete_acls_request_filters *from,
 static void on_found(void *arg, uint32_t filter, const struct sti_acl *acl)
 {
     struct kafka_access *access = arg;
-    struct found *row = access->count < FOUND_MAX ? kafka_access_entry(access, sizeof *row) : NULL;
-    if (row == NULL) {
+    struct found *found =
+        access->count < FOUND_MAX ? kafka_access_entry(access, sizeof *found) : NULL;
+    if (found == NULL) {
         return;
     }
 
@@ -230,8 +242,8 @@ static void on_found(void *arg, uint32_t filter, const struct sti_acl *acl)
                            ? CLUSTER_NAME
                            : net_arena_strndup(&access->request->arena, acl->name, len - prefixed);
     access->no_memory |= name == NULL;
-    row->filter = filter;
-    row->acl = (struct kafka_delete_acls_response_matching_acls){
+    found->filter = filter;
+    found->acl = (struct kafka_delete_acls_response_matching_acls){
         .resource_type = number_of(resources, COUNT(resources), acl->resource),
         .resource_name = name,
         .pattern_type = prefixed ? PREFIXED : LITERAL,
@@ -253,9 +265,14 @@ static int by_resource(const void *first, const void *second)
 {
     const struct kafka_delete_acls_response_matching_acls *a = &((const struct found *)first)->acl;
     const struct kafka_delete_acls_response_matching_acls *b = &((const struct found *)second)->acl;
-    return a->resource_type != b->resource_type ? a->resource_type - b->resource_type
-           : a->pattern_type != b->pattern_type ? a->pattern_type - b->pattern_type
-                                                : strcmp(a->resource_name, b->resource_name);
+
+    if (a->resource_type != b->resource_type) {
+        return a->resource_type - b->resource_type;
+    }
+    if (a->pattern_type != b->pattern_type) {
+        return a->pattern_type - b->pattern_type;
+    }
+    return strcmp(a->resource_name, b->resource_name);
 }
 
 static void on_described(struct kafka_request *request)
@@ -264,19 +281,19 @@ static void on_described(struct kafka_request *request)
     struct kafka_describe_acls_response *response = request->response;
     struct kafka_describe_acls_response_acls *acls =
         kafka_access_alloc(access, access->count, sizeof *acls);
-    struct found *rows = access->entries;
+    struct found *found = access->entries;
 
     response->resources = kafka_access_alloc(access, access->count, sizeof *response->resources);
     response->error_code = kafka_access_error(access, &response->error_message);
 
     uint32_t count = access->no_memory ? 0 : access->count;
     if (count > 0) {
-        qsort(rows, count, sizeof *rows, by_resource);
+        qsort(found, count, sizeof *found, by_resource);
     }
 
     for (uint32_t i = 0; i < count; i++) {
-        const struct kafka_delete_acls_response_matching_acls *acl = &rows[i].acl;
-        if (i == 0 || by_resource(&rows[i - 1], &rows[i]) != 0) {
+        const struct kafka_delete_acls_response_matching_acls *acl = &found[i].acl;
+        if (i == 0 || by_resource(&found[i - 1], &found[i]) != 0) {
             response->resources[response->resources_count++] =
                 (struct kafka_describe_acls_response_resources){.resource_type = acl->resource_type,
                                                                 .resource_name = acl->resource_name,
@@ -335,7 +352,7 @@ static void on_deleted(struct kafka_request *request)
     struct kafka_delete_acls_response *response = request->response;
     struct kafka_delete_acls_response_matching_acls *acls =
         kafka_access_alloc(access, access->count, sizeof *acls);
-    const struct found *rows = access->entries;
+    const struct found *found = access->entries;
     const char *message;
 
     int16_t code = kafka_access_error(access, &message);
@@ -346,8 +363,8 @@ static void on_deleted(struct kafka_request *request)
 
     for (uint32_t i = 0; !access->no_memory && i < access->count; i++) {
         struct kafka_delete_acls_response_filter_results *result =
-            &response->filter_results[rows[i].filter];
-        acls[i] = rows[i].acl;
+            &response->filter_results[found[i].filter];
+        acls[i] = found[i].acl;
         if (result->matching_acls_count++ == 0) {
             result->matching_acls = &acls[i];
         }

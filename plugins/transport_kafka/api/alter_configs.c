@@ -12,7 +12,7 @@
 #include "topic_admin.h"
 
 enum { OPERATION_SET, OPERATION_DELETE, OPERATION_APPEND, OPERATION_SUBTRACT };
-enum { ROW_BYTES = 512 };
+enum { ENTRY_BYTES = 512 };
 
 struct alteration {
     struct kafka_change change;      /* first */
@@ -23,9 +23,15 @@ struct alteration {
 static bool is_alterable(struct kafka_change_key resource, const struct kafka_config_name *name)
 {
     bool is_rate = (name->flags & KAFKA_CONFIG_RATE) != 0;
-    return resource.type != KAFKA_CONFIG_OF_BROKER ? !is_rate
-           : resource.name[0] == '\0'              ? name->broker != NULL
-                                                   : is_rate;
+    if (resource.type != KAFKA_CONFIG_OF_BROKER) {
+        return !is_rate;
+    }
+
+    /* An empty name is Kafka's default broker, which stands for the whole cluster. */
+    if (resource.name[0] == '\0') {
+        return name->broker != NULL;
+    }
+    return is_rate;
 }
 
 static bool has_key(const struct kafka_change *change, const char *key)
@@ -70,11 +76,12 @@ static bool resource_begin(struct kafka_change *change, struct kafka_change_key 
 static bool entry_add(struct kafka_change *change, struct kafka_change_key resource,
                       const char *name, int operation, const char *value)
 {
-    const char *key = name, *refusal = NULL;
+    const char *key = name;
+    const char *refusal = NULL;
 
     if (resource.type == KAFKA_CONFIG_OF_BROKER) {
-        const struct kafka_config_name *row = kafka_config_by_broker_name(name);
-        key = row != NULL && is_alterable(resource, row) ? row->key : NULL;
+        const struct kafka_config_name *setting = kafka_config_by_broker_name(name);
+        key = setting != NULL && is_alterable(resource, setting) ? setting->key : NULL;
     }
 
     if (operation < OPERATION_SET || operation > OPERATION_SUBTRACT) {
@@ -97,10 +104,16 @@ static bool entry_add(struct kafka_change *change, struct kafka_change_key resou
         return false;
     }
 
-    kafka_change_add(change, key, operation == OPERATION_DELETE ? NULL : value,
-                     operation == OPERATION_APPEND     ? STI_CONFIG_APPEND
-                     : operation == OPERATION_SUBTRACT ? STI_CONFIG_SUBTRACT
-                                                       : STI_CONFIG_SET);
+    /* The broker has no operation to delete a setting: it is set to NULL. */
+    if (operation == OPERATION_DELETE) {
+        kafka_change_add(change, key, NULL, STI_CONFIG_SET);
+    } else if (operation == OPERATION_APPEND) {
+        kafka_change_add(change, key, value, STI_CONFIG_APPEND);
+    } else if (operation == OPERATION_SUBTRACT) {
+        kafka_change_add(change, key, value, STI_CONFIG_SUBTRACT);
+    } else {
+        kafka_change_add(change, key, value, STI_CONFIG_SET);
+    }
     return true;
 }
 
@@ -143,8 +156,10 @@ static int alter_group(void *broker, struct sti_topic_change *call, struct sti_e
         .user = alteration};
 
     int rc = kafka_check_queues(request, err);
-    return rc == STI_OK ? kafka_broker(request)->group_settings(broker, &alteration->group, err)
-                        : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return kafka_broker(request)->group_settings(broker, &alteration->group, err);
 }
 
 static void resource_submit(struct kafka_change *change, struct kafka_change_key resource)
@@ -189,9 +204,9 @@ static void replace_begin(struct kafka_change *change)
 
     const struct kafka_config_name *names =
         resource.type == KAFKA_CONFIG_OF_GROUP ? kafka_group_config_names : kafka_config_names;
-    for (const struct kafka_config_name *row = names; row->key != NULL; row++) {
-        if (is_alterable(resource, row) && !has_key(change, row->key)) {
-            kafka_change_add(change, row->key, NULL, STI_CONFIG_SET);
+    for (const struct kafka_config_name *setting = names; setting->key != NULL; setting++) {
+        if (is_alterable(resource, setting) && !has_key(change, setting->key)) {
+            kafka_change_add(change, setting->key, NULL, STI_CONFIG_SET);
         }
     }
 
@@ -213,7 +228,7 @@ static void replace_end(struct kafka_change *change, int16_t error_code, const c
 void kafka_handle_alter_configs(struct kafka_request *request)
 {
     static const struct kafka_change_kind kind = {.size = sizeof(struct alteration),
-                                                  .item_bytes = ROW_BYTES,
+                                                  .item_bytes = ENTRY_BYTES,
                                                   .responds_to_repeats = true,
                                                   .key = replace_key,
                                                   .allocate = replace_allocate,
@@ -276,7 +291,7 @@ static void update_end(struct kafka_change *change, int16_t error_code, const ch
 void kafka_handle_incremental_alter_configs(struct kafka_request *request)
 {
     static const struct kafka_change_kind kind = {.size = sizeof(struct alteration),
-                                                  .item_bytes = ROW_BYTES,
+                                                  .item_bytes = ENTRY_BYTES,
                                                   .responds_to_repeats = true,
                                                   .key = update_key,
                                                   .allocate = update_allocate,

@@ -107,8 +107,22 @@ static bool is_software_name(const char *text)
     static const char allowed[] =
         "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-.";
     size_t len = text != NULL ? strlen(text) : 0;
-    return len > 0 && strspn(text, allowed) == len && strchr("-.", text[0]) == NULL &&
-           strchr("-.", text[len - 1]) == NULL;
+    if (len == 0 || strspn(text, allowed) != len) {
+        return false;
+    }
+    return strchr("-.", text[0]) == NULL && strchr("-.", text[len - 1]) == NULL;
+}
+
+/* Check the fields that a request has from version 3 on. */
+static bool is_valid(const struct kafka_api_versions_request *body)
+{
+    if (!is_software_name(body->client_software_name) ||
+        !is_software_name(body->client_software_version)) {
+        return false;
+    }
+
+    /* A client names both the cluster and the node that it expects, or neither. */
+    return (body->cluster_id == NULL) == (body->node_id == -1);
 }
 
 /* Tools show metadata.version as the version of Kafka: 25 is 4.0. The other features announce the
@@ -166,9 +180,7 @@ void kafka_handle_api_versions(struct kafka_request *request)
         response->error_code = KAFKA_UNSUPPORTED_VERSION;
         apis = request->api;
         count = 1;
-    } else if (request->version >= 3 && !(is_software_name(body->client_software_name) &&
-                                          is_software_name(body->client_software_version) &&
-                                          (body->cluster_id == NULL) == (body->node_id == -1))) {
+    } else if (request->version >= 3 && !is_valid(body)) {
         response->error_code = KAFKA_INVALID_REQUEST;
         count = 0;
     } else if (is_misrouted(request)) {

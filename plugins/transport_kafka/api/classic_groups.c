@@ -258,7 +258,7 @@ void kafka_handle_heartbeat(struct kafka_request *request)
 
 /* ---- LeaveGroup ------------------------------------------------------------------------------ */
 
-/* An error about one member goes into its row, if the version has rows. Any other ends the
+/* An error about one member goes into its entry, if the version has entries. Any other ends the
  * request. */
 static void leave_respond(struct kafka_request *request, const struct sti_group_classic *call)
 {

@@ -69,13 +69,13 @@ const struct kafka_config_name kafka_group_config_names[] = {
     {NULL, NULL, 0, 0}};
 
 _Static_assert(sizeof kafka_config_names / sizeof *kafka_config_names <= KAFKA_CONFIGS_MAX,
-               "AlterConfigs adds an entry for each row");
+               "AlterConfigs adds an entry for each setting");
 
 static const struct kafka_config_name *find(const struct kafka_config_name *names, const char *key)
 {
-    for (const struct kafka_config_name *row = names; row->key != NULL; row++) {
-        if (strcmp(row->key, key) == 0) {
-            return row;
+    for (const struct kafka_config_name *setting = names; setting->key != NULL; setting++) {
+        if (strcmp(setting->key, key) == 0) {
+            return setting;
         }
     }
     return NULL;
@@ -93,9 +93,10 @@ const struct kafka_config_name *kafka_group_config_by_key(const char *key)
 
 const struct kafka_config_name *kafka_config_by_broker_name(const char *name)
 {
-    for (const struct kafka_config_name *row = kafka_config_names; row->key != NULL; row++) {
-        if (row->broker != NULL && strcmp(row->broker, name) == 0) {
-            return row;
+    for (const struct kafka_config_name *setting = kafka_config_names; setting->key != NULL;
+         setting++) {
+        if (setting->broker != NULL && strcmp(setting->broker, name) == 0) {
+            return setting;
         }
     }
     return NULL;
@@ -121,9 +122,12 @@ int kafka_config_shown_source(const struct sti_topic_config *config,
 
     /* Every topic stores its storage. Tools would list that as an override, and try to remove
      * it. */
-    int inherited = config->values[STI_CONFIG_CLUSTER] != NULL ? STI_CONFIG_CLUSTER
-                    : config->values[STI_CONFIG_NODE] != NULL  ? STI_CONFIG_NODE
-                                                               : STI_CONFIG_DEFAULT;
+    int inherited = STI_CONFIG_DEFAULT;
+    if (config->values[STI_CONFIG_CLUSTER] != NULL) {
+        inherited = STI_CONFIG_CLUSTER;
+    } else if (config->values[STI_CONFIG_NODE] != NULL) {
+        inherited = STI_CONFIG_NODE;
+    }
     return strcmp(config->value, config->values[inherited]) == 0 ? inherited : config->source;
 }
 

@@ -35,7 +35,7 @@ struct kafka_config_name {
     uint8_t flags;      /* KAFKA_CONFIG_* */
 };
 
-/* Those of topics, and of groups. Each ends with a row whose key is NULL. */
+/* Those of topics, and of groups. Each ends with a setting whose key is NULL. */
 extern const struct kafka_config_name kafka_config_names[], kafka_group_config_names[];
 
 /* These return NULL if there is no such setting. */

@@ -1,6 +1,6 @@
 /* credentials.c -- DescribeUserScramCredentials and AlterUserScramCredentials.
  *
- * Both answer once for each user, and refuse a user that is named twice. The names are sorted to
+ * Both respond once for each user, and refuse a user that is named twice. The names are sorted to
  * find those, on the executor.
  */
 #include <stdlib.h>
@@ -161,11 +161,16 @@ static void alter_one(struct kafka_request *request, uint32_t i)
     struct sti_verifier *verifier = &state->verifier;
 
     result->user = change->name;
-    if (change->repeated || (change->mechanism != SHA_256 && change->mechanism != SHA_512)) {
-        result->error_code =
-            change->repeated ? KAFKA_DUPLICATE_RESOURCE : KAFKA_UNSUPPORTED_SASL_MECHANISM;
-        result->error_message = change->repeated ? "a request can change a user only once"
-                                                 : "the SCRAM mechanism is unknown";
+    if (change->repeated) {
+        result->error_code = KAFKA_DUPLICATE_RESOURCE;
+        result->error_message = "a request can change a user only once";
+        kafka_each_next(request);
+        return;
+    }
+
+    if (change->mechanism != SHA_256 && change->mechanism != SHA_512) {
+        result->error_code = KAFKA_UNSUPPORTED_SASL_MECHANISM;
+        result->error_message = "the SCRAM mechanism is unknown";
         kafka_each_next(request);
         return;
     }

@@ -41,7 +41,7 @@ struct description {
     const struct kafka_describe_configs_request_resources *resource;
     bool out_of_memory;
     uint32_t count;
-    struct kafka_describe_configs_response_configs rows[KAFKA_CONFIGS_MAX];
+    struct kafka_describe_configs_response_configs settings[KAFKA_CONFIGS_MAX];
 };
 
 /* How Kafka presents a setting. */
@@ -83,7 +83,7 @@ static int8_t source_number(const struct description *d, int source)
 /* List the values of a setting at all its sources, in the order of their precedence. */
 static void synonyms_add(struct description *d, const struct sti_topic_config *config,
                          const struct presentation *as,
-                         struct kafka_describe_configs_response_configs *row)
+                         struct kafka_describe_configs_response_configs *setting)
 {
     static const int sources[] = {STI_CONFIG_TOPIC, STI_CONFIG_CLUSTER, STI_CONFIG_NODE,
                                   STI_CONFIG_DEFAULT};
@@ -91,10 +91,11 @@ static void synonyms_add(struct description *d, const struct sti_topic_config *c
     uint32_t count = 0;
 
     for (size_t i = 0; i < 4; i++) {
-        bool own = sources[i] == STI_CONFIG_TOPIC;
-        const char *name = !own                             ? as->inherited_name
-                           : as->source == STI_CONFIG_TOPIC ? as->name
-                                                            : NULL;
+        /* Kafka lists an inherited value under the name that the setting has at a broker. */
+        const char *name = as->inherited_name;
+        if (sources[i] == STI_CONFIG_TOPIC) {
+            name = as->source == STI_CONFIG_TOPIC ? as->name : NULL;
+        }
 
         if (name != NULL && config->values[sources[i]] != NULL) {
             found[count].name = name;
@@ -103,25 +104,25 @@ static void synonyms_add(struct description *d, const struct sti_topic_config *c
         }
     }
 
-    row->synonyms = KAFKA_NEW(d->request, kafka_describe_configs_response_synonyms, count);
-    d->out_of_memory |= row->synonyms == NULL;
+    setting->synonyms = KAFKA_NEW(d->request, kafka_describe_configs_response_synonyms, count);
+    d->out_of_memory |= setting->synonyms == NULL;
 
-    if (row->synonyms != NULL) {
-        memcpy(row->synonyms, found, count * sizeof *found);
-        row->synonyms_count = count;
+    if (setting->synonyms != NULL) {
+        memcpy(setting->synonyms, found, count * sizeof *found);
+        setting->synonyms_count = count;
     }
 }
 
-static void row_add(struct description *d, const struct sti_topic_config *config,
-                    struct presentation as)
+static void setting_add(struct description *d, const struct sti_topic_config *config,
+                        struct presentation as)
 {
     const struct kafka_describe_configs_request *body = d->request->body;
     if (as.source < 0 || d->count == KAFKA_CONFIGS_MAX || !is_wanted(d, as.name)) {
         return;
     }
 
-    struct kafka_describe_configs_response_configs *row = &d->rows[d->count++];
-    *row = (struct kafka_describe_configs_response_configs){
+    struct kafka_describe_configs_response_configs *setting = &d->settings[d->count++];
+    *setting = (struct kafka_describe_configs_response_configs){
         .name = as.name,
         .value = copy(d, config->value),
         .read_only = as.read_only,
@@ -130,7 +131,7 @@ static void row_add(struct description *d, const struct sti_topic_config *config
         .documentation = body->include_documentation ? config->help : NULL};
 
     if (body->include_synonyms) {
-        synonyms_add(d, config, &as, row);
+        synonyms_add(d, config, &as, setting);
     }
 }
 
@@ -147,7 +148,7 @@ static void visit_topic_setting(void *arg, const struct sti_topic_config *config
         as.type = config->value[strspn(config->value, "0123456789")] == '\0' ? KAFKA_CONFIG_LONG
                                                                              : KAFKA_CONFIG_STRING;
     }
-    row_add(arg, config, as);
+    setting_add(arg, config, as);
 }
 
 static void visit_group_setting(void *arg, const struct sti_topic_config *config)
@@ -158,7 +159,7 @@ static void visit_group_setting(void *arg, const struct sti_topic_config *config
     if (name != NULL) {
         as.type = name->type;
     }
-    row_add(arg, config, as);
+    setting_add(arg, config, as);
 }
 
 static void visit_default(void *arg, const struct sti_topic_config *config)
@@ -166,21 +167,30 @@ static void visit_default(void *arg, const struct sti_topic_config *config)
     struct description *d = arg;
     const struct kafka_config_name *name = kafka_config_by_key(config->key);
     bool of_node = d->resource->resource_name[0] != '\0';
-    if (name != NULL && name->broker != NULL && (of_node || config->source == STI_CONFIG_CLUSTER)) {
-        row_add(d, config,
-                (struct presentation){name->broker, name->broker, name->type,
-                                      of_node && (name->flags & KAFKA_CONFIG_RATE) == 0,
-                                      kafka_config_shown_source(config, name)});
+    if (name == NULL || name->broker == NULL) {
+        return;
     }
+
+    /* As in Kafka, the default broker lists only what was set for the whole cluster. */
+    if (!of_node && config->source != STI_CONFIG_CLUSTER) {
+        return;
+    }
+
+    struct presentation as = {.name = name->broker,
+                              .inherited_name = name->broker,
+                              .type = name->type,
+                              .read_only = of_node && (name->flags & KAFKA_CONFIG_RATE) == 0,
+                              .source = kafka_config_shown_source(config, name)};
+    setting_add(d, config, as);
 }
 
-/* Add a read-only row whose only value is the one in effect. */
+/* Add a read-only setting whose only value is the one in effect. */
 static void option_add(struct description *d, const char *name, int8_t type, const char *value,
                        int source, const char *help)
 {
     struct sti_topic_config config = {.value = value, .help = help};
     config.values[source] = value;
-    row_add(d, &config, (struct presentation){name, name, type, true, source});
+    setting_add(d, &config, (struct presentation){name, name, type, true, source});
 }
 
 static void visit_option(void *arg, const struct sti_topic_config *option)
@@ -234,7 +244,7 @@ static int broker_describe(struct description *d, struct sti_err *err)
                                                    visit_option, d, err);
 }
 
-/* Collect the rows of the current resource. @return a status; `error_code` is Kafka's for it */
+/* Collect the settings of the current resource. @return a status; `error_code` is Kafka's for it */
 static int resource_describe(struct description *d, int16_t *error_code, struct sti_err *err)
 {
     struct kafka_request *request = d->request;
@@ -281,7 +291,7 @@ static void describe_next(struct kafka_request *request)
         return;
     }
 
-    /* The rows point to documentation, which takes memory only when the response is encoded. */
+    /* The settings point to documentation, which takes memory only when the response is encoded. */
     uint64_t encoded_bytes =
         (uint64_t)response->results_count * (body->include_documentation ? 8192 : 2048);
     if (!kafka_reserve(request, RESOURCE_BYTES + encoded_bytes, describe_next)) {
@@ -311,7 +321,7 @@ static void describe_next(struct kafka_request *request)
         return;
     }
 
-    memcpy(result->configs, d.rows, result->configs_count * sizeof *d.rows);
+    memcpy(result->configs, d.settings, result->configs_count * sizeof *d.settings);
     response->results_count++;
     kafka_continue(request, 0, describe_next);
 }

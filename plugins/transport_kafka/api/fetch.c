@@ -5,8 +5,8 @@
  * thread that completes the call, which is the loop if the records are in the page cache.
  *
  * Without a session, a request names all its partitions, and the response has each of them once.
- * With one (fetch_session.h), the broker reads rows of the session. Those that must be reported are
- * then moved into the request, because the next Fetch may begin before this response is sent.
+ * With one (fetch_session.h), the broker reads entries of the session. Those that must be reported
+ * are then moved into the request, because the next Fetch may begin before this response is sent.
  */
 #include <string.h>
 #include <sys/param.h>
@@ -20,24 +20,25 @@ enum {
     EMPTY_END_VERSION = 5,
     HINT_VERSION = 12,
     ENDPOINTS_VERSION = 16,
-    BROKER_ROW_BYTES = 128 /* about what the broker allocates for a row */
+    BROKER_PARTITION_BYTES = 128 /* about what the broker allocates for a partition */
 };
 
-struct row {
+struct fetch_partition {
     struct sti_fetch_row base; /* first */
     struct kafka_fetch_response_partitions *out;
 };
 
 struct fetch {
     struct sti_fetch call;
-    struct row *rows;
+    struct fetch_partition *partitions;
     struct net_unread unread; /* has a reference to its account */
     uint32_t pause_ms;
 };
 
 /* The memory for one partition of a response. */
-#define ROW_BYTES                                                                                  \
-    (sizeof(struct row) + sizeof(struct kafka_fetch_response_partitions) + sizeof(void *))
+#define ENTRY_BYTES                                                                                \
+    (sizeof(struct fetch_partition) + sizeof(struct kafka_fetch_response_partitions) +             \
+     sizeof(void *))
 
 /* An array that is empty, but not null. */
 static struct kafka_fetch_response_aborted_transactions no_transactions[1];
@@ -57,29 +58,34 @@ static void add_endpoints(struct kafka_request *request, const struct kafka_lead
     }
 }
 
-static void row_failed(struct kafka_request *request, const struct row *row,
-                       struct kafka_leaders *leaders)
+static void partition_failed(struct kafka_request *request, const struct fetch_partition *partition,
+                             struct kafka_leaders *leaders)
 {
-    const struct sti_fetch_row *in = &row->base;
+    const struct sti_fetch_row *in = &partition->base;
 
     /* Without an error, a new leader does not know the high watermark yet. */
     int status = in->status == STI_OK ? STI_E_UNAVAILABLE : in->status;
-    int32_t leader = status == STI_E_NOT_LEADER    ? in->leader_hint
-                     : status == STI_E_STALE_EPOCH ? request->listener->host->node->node_id
-                                                   : -1;
 
-    row->out->error_code =
+    /* A client that is told the leader needs no Metadata request before it retries (KIP-951). */
+    int32_t leader = -1;
+    if (status == STI_E_NOT_LEADER) {
+        leader = in->leader_hint;
+    } else if (status == STI_E_STALE_EPOCH) {
+        leader = request->listener->host->node->node_id;
+    }
+
+    partition->out->error_code =
         kafka_partition_error(status, KAFKA_IN_FETCH, request->version >= KAFKA_FETCH_ID_VERSION);
-    row->out->high_watermark = -1;
+    partition->out->high_watermark = -1;
 
     /* Kafka sends null, unless the request failed before the partition was looked at. */
     bool is_early = status == STI_E_UNKNOWN_TOPIC || status == STI_E_UNKNOWN_PARTITION ||
                     status == STI_E_PERMISSION_DENIED;
-    row->out->aborted_transactions = is_early ? no_transactions : NULL;
+    partition->out->aborted_transactions = is_early ? no_transactions : NULL;
 
     if (leader >= 0 && request->version >= HINT_VERSION) {
-        row->out->current_leader.leader_id = leader;
-        row->out->current_leader.leader_epoch = in->current_leader_epoch;
+        partition->out->current_leader.leader_id = leader;
+        partition->out->current_leader.leader_epoch = in->current_leader_epoch;
     }
 
     if (leader >= 0 && request->version >= ENDPOINTS_VERSION) {
@@ -87,10 +93,10 @@ static void row_failed(struct kafka_request *request, const struct row *row,
     }
 }
 
-static void row_succeeded(const struct fetch *fetch, const struct row *row)
+static void partition_succeeded(const struct fetch *fetch, const struct fetch_partition *partition)
 {
-    const struct sti_fetch_row *in = &row->base;
-    struct kafka_fetch_response_partitions *out = row->out;
+    const struct sti_fetch_row *in = &partition->base;
+    struct kafka_fetch_response_partitions *out = partition->out;
 
     out->high_watermark = in->high_watermark;
     out->last_stable_offset = in->last_stable;
@@ -116,20 +122,21 @@ static void respond(struct kafka_request *request)
 
     leaders.count = 0;
     for (uint32_t i = 0; i < fetch->call.row_count; i++) {
-        struct row *row = &fetch->rows[i];
-        row->out->records.slices = row->base.slices; /* empty, never null */
-        row->out->preferred_read_replica = row->base.preferred_replica;
+        struct fetch_partition *partition = &fetch->partitions[i];
+        partition->out->records.slices = partition->base.slices; /* empty, never null */
+        partition->out->preferred_read_replica = partition->base.preferred_replica;
 
-        if (row->base.status != STI_OK || row->base.high_watermark < 0) {
-            row_failed(request, row, &leaders);
+        if (partition->base.status != STI_OK || partition->base.high_watermark < 0) {
+            partition_failed(request, partition, &leaders);
             continue;
         }
 
-        row_succeeded(fetch, row);
+        partition_succeeded(fetch, partition);
 
         /* Only the first batch of a response may exceed the limit of its partition. */
-        if (row->base.slice_count > 0 && (first || row->base.bytes <= row->base.max_bytes)) {
-            row->out->records.count = row->base.slice_count;
+        if (partition->base.slice_count > 0 &&
+            (first || partition->base.bytes <= partition->base.max_bytes)) {
+            partition->out->records.count = partition->base.slice_count;
             first = false;
         }
     }
@@ -161,29 +168,30 @@ static bool copy_aborted(struct kafka_request *request, const struct fetch *fetc
     }
 
     for (uint32_t i = 0; i < fetch->call.row_count; i++) {
-        struct row *row = &fetch->rows[i];
+        struct fetch_partition *partition = &fetch->partitions[i];
         size_t count;
-        const struct sti_aborted *aborted = sti_fetch_aborted(&row->base, &count);
+        const struct sti_aborted *aborted = sti_fetch_aborted(&partition->base, &count);
 
         if (count == 0) {
             continue;
         }
 
         struct kafka_fetch_response_aborted_transactions *copy =
-            used < room && row->base.slice_count > 0 ? kafka_alloc(request, count, sizeof *copy)
-                                                     : NULL;
+            used < room && partition->base.slice_count > 0
+                ? kafka_alloc(request, count, sizeof *copy)
+                : NULL;
         if (copy == NULL) {
-            kafka_drop_records(&row->base);
+            kafka_drop_records(&partition->base);
         } else {
             for (size_t k = 0; k < count; k++) {
                 copy[k].producer_id = aborted[k].producer_id;
                 copy[k].first_offset = aborted[k].first_offset;
             }
-            row->out->aborted_transactions = copy;
-            row->out->aborted_transactions_count = (uint32_t)count;
-            used += row->base.aborted.len;
+            partition->out->aborted_transactions = copy;
+            partition->out->aborted_transactions_count = (uint32_t)count;
+            used += partition->base.aborted.len;
         }
-        sti_fetch_release_aborted(&row->base);
+        sti_fetch_release_aborted(&partition->base);
     }
 
     return true;
@@ -213,27 +221,29 @@ static void respond_within_limits(struct kafka_request *request)
 }
 
 static bool same_topic(const struct kafka_fetch_response_responses *out,
-                       const struct sti_fetch_row *row)
+                       const struct sti_fetch_row *partition)
 {
-    return strcmp(out->topic, row->topic) == 0 &&
-           memcmp(out->topic_id, row->topic_id, sizeof out->topic_id) == 0;
+    return strcmp(out->topic, partition->topic) == 0 &&
+           memcmp(out->topic_id, partition->topic_id, sizeof out->topic_id) == 0;
 }
 
-/* Move the rows that the session must report into the request, with their slices. Neighbours of one
- * topic share an item of the response. Returns false without memory. */
-static bool take_session_rows(struct kafka_request *request)
+/* Move the partitions that the session must report into the request, with their slices. Neighbours
+ * of one topic share an item of the response. Returns false without memory. */
+static bool take_session_partitions(struct kafka_request *request)
 {
     struct fetch *fetch = request->state;
     struct kafka_fetch_response *response = request->response;
-    uint32_t read = fetch->call.row_count, count = 0;
+    uint32_t read = fetch->call.row_count;
+    uint32_t count = 0;
     struct sti_fetch_row **pointers = kafka_alloc(request, read, sizeof(struct sti_fetch_row *));
     struct kafka_fetch_response_partitions *outs =
         KAFKA_NEW(request, kafka_fetch_response_partitions, read);
     struct kafka_fetch_response_responses *topic = NULL;
 
-    fetch->rows = net_arena_alloc_raw(&request->arena, read * sizeof *fetch->rows);
+    fetch->partitions = net_arena_alloc_raw(&request->arena, read * sizeof *fetch->partitions);
     response->responses = KAFKA_NEW(request, kafka_fetch_response_responses, read);
-    if (pointers == NULL || outs == NULL || fetch->rows == NULL || response->responses == NULL) {
+    if (pointers == NULL || outs == NULL || fetch->partitions == NULL ||
+        response->responses == NULL) {
         return false;
     }
 
@@ -252,8 +262,10 @@ static bool take_session_rows(struct kafka_request *request)
 
         topic->partitions_count++;
         outs[count].partition_index = in->partition;
-        fetch->rows[count] = (struct row){.base = *in, .out = &outs[count]};
-        pointers[count] = &fetch->rows[count].base;
+        fetch->partitions[count] = (struct fetch_partition){.base = *in, .out = &outs[count]};
+        pointers[count] = &fetch->partitions[count].base;
+
+        /* The copy owns the slices now, so they must not be released through the session. */
         in->slice_count = 0;
         in->aborted.len = 0;
         count++;
@@ -272,12 +284,12 @@ static void session_read_later(struct kafka_request *request)
     session_read(request);
 }
 
-/* The broker has read rows of a session. Only now is their number known. */
+/* The broker has read partitions of a session. Only now is their number known. */
 static void session_read(struct kafka_request *request)
 {
     struct fetch *fetch = request->state;
     size_t bytes =
-        fetch->call.row_count * (ROW_BYTES + sizeof(struct kafka_fetch_response_responses));
+        fetch->call.row_count * (ENTRY_BYTES + sizeof(struct kafka_fetch_response_responses));
     if (bytes > kafka_room(request) || net_arena_reserve(&request->arena, bytes, NULL) != STI_OK) {
         sti_fetch_release(&fetch->call); /* nothing counts the files that the records keep open */
         if (!kafka_reserve(request, bytes, session_read_later)) {
@@ -285,7 +297,7 @@ static void session_read(struct kafka_request *request)
         }
     }
 
-    if (take_session_rows(request)) {
+    if (take_session_partitions(request)) {
         respond_within_limits(request);
     } else {
         kafka_disconnect(request, "out of memory");
@@ -342,7 +354,8 @@ static void submit(struct kafka_request *request)
         return;
     }
 
-    if (fetch->call.watch != NULL) { /* only a full response can have the error in every row */
+    /* Only a full response can have the error in every partition. */
+    if (fetch->call.watch != NULL) {
         release(request);
         request->release = NULL;
         kafka_fetch_session_abandon(request);
@@ -351,7 +364,7 @@ static void submit(struct kafka_request *request)
     }
 
     for (uint32_t i = 0; i < fetch->call.row_count; i++) {
-        fetch->rows[i].base.status = rc;
+        fetch->partitions[i].base.status = rc;
     }
     respond(request);
 }
@@ -377,13 +390,13 @@ static bool add_topic(struct kafka_request *request, const struct kafka_fetch_re
     kafka_seen_topic(seen, name, request->version >= KAFKA_FETCH_ID_VERSION ? in->topic_id : NULL);
     for (uint32_t i = 0; i < in->partitions_count; i++) {
         uint32_t at = kafka_seen_add(seen, in->partitions[i].partition, fetch->call.row_count);
-        struct row *row = &fetch->rows[at];
-        kafka_fetch_partition_fill(&row->base, in, name, &in->partitions[i]);
+        struct fetch_partition *partition = &fetch->partitions[at];
+        kafka_fetch_partition_fill(&partition->base, in, name, &in->partitions[i]);
 
         if (at == fetch->call.row_count) {
             fetch->call.row_count++;
-            row->out = &out->partitions[out->partitions_count++];
-            row->out->partition_index = row->base.partition;
+            partition->out = &out->partitions[out->partitions_count++];
+            partition->out->partition_index = partition->base.partition;
         }
     }
 
@@ -391,7 +404,7 @@ static bool add_topic(struct kafka_request *request, const struct kafka_fetch_re
     return true;
 }
 
-/* Build the call, without rows. Returns false without memory. */
+/* Build the call, without partitions. Returns false without memory. */
 static bool fetch_new(struct kafka_request *request, struct sti_watch *watch)
 {
     const struct kafka_fetch_request *body = request->body;
@@ -429,20 +442,27 @@ static bool add_topics(struct kafka_request *request, size_t count)
     struct kafka_seen seen;
     struct sti_fetch_row **pointers = kafka_alloc(request, count, sizeof(struct sti_fetch_row *));
 
-    fetch->rows = net_arena_alloc_raw(&request->arena, count * sizeof *fetch->rows);
+    fetch->call.rows = pointers;
+    fetch->partitions = net_arena_alloc_raw(&request->arena, count * sizeof *fetch->partitions);
     response->responses = KAFKA_NEW(request, kafka_fetch_response_responses, body->topics_count);
 
-    bool ok = pointers != NULL && fetch->rows != NULL && response->responses != NULL &&
-              kafka_seen_init(request, &seen, count);
-    for (size_t i = 0; ok && i < count; i++) {
-        pointers[i] = &fetch->rows[i].base;
+    if (pointers == NULL || fetch->partitions == NULL || response->responses == NULL) {
+        return false;
+    }
+    if (!kafka_seen_init(request, &seen, count)) {
+        return false;
     }
 
-    fetch->call.rows = pointers;
-    for (uint32_t i = 0; ok && i < body->topics_count; i++) {
-        ok = add_topic(request, &body->topics[i], &seen);
+    for (size_t i = 0; i < count; i++) {
+        pointers[i] = &fetch->partitions[i].base;
     }
-    return ok;
+
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        if (!add_topic(request, &body->topics[i], &seen)) {
+            return false;
+        }
+    }
+    return true;
 }
 
 static size_t count_partitions(const struct kafka_fetch_request *body)
@@ -463,7 +483,7 @@ static void fetch_without_session(struct kafka_request *request)
         return;
     }
 
-    size_t row_bytes = ROW_BYTES + KAFKA_SEEN_BYTES + BROKER_ROW_BYTES;
+    size_t row_bytes = ENTRY_BYTES + KAFKA_SEEN_BYTES + BROKER_PARTITION_BYTES;
     if (!kafka_reserve(request, count * row_bytes, fetch_without_session)) {
         return;
     }

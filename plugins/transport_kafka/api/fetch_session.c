@@ -17,7 +17,7 @@ enum {
 };
 
 struct entry {
-    struct sti_fetch_row row; /* first */
+    struct sti_fetch_row data; /* first */
     struct hash_node node;
     int64_t high_watermark, last_stable, log_start; /* as last reported; -1 at first */
     char topic[];                                   /* "" in a session by IDs */
@@ -85,8 +85,8 @@ static struct entry *entry_find(const struct fetch_session *session, const struc
                                 int32_t partition)
 {
     HASH_FOR_BUCKET (entry, &session->entries, hash_of(topic, partition), struct entry, node) {
-        if (entry->row.partition == partition && strcmp(entry->topic, topic->name) == 0 &&
-            memcmp(entry->row.topic_id, topic->id, KAFKA_UUID_LEN) == 0) {
+        if (entry->data.partition == partition && strcmp(entry->topic, topic->name) == 0 &&
+            memcmp(entry->data.topic_id, topic->id, KAFKA_UUID_LEN) == 0) {
             return entry;
         }
     }
@@ -116,7 +116,7 @@ static struct entry *entry_add(struct fetch_session *session, const struct topic
 static void entry_remove(struct fetch_session *session, struct entry *entry)
 {
     sti_broker_of(&session->broker)
-        ->watch_remove(session->broker.self, session->watch, &entry->row);
+        ->watch_remove(session->broker.self, session->watch, &entry->data);
     hash_table_remove(&session->entries, &entry->node);
     session->bytes -= entry_bytes(entry->topic);
     free(entry);
@@ -130,13 +130,16 @@ static bool update_topic(struct fetch_session *session, const struct kafka_fetch
     for (uint32_t i = 0; i < in->partitions_count; i++) {
         int32_t partition = in->partitions[i].partition;
         struct entry *entry = entry_find(session, &topic, partition);
-        if (entry == NULL && (entry = entry_add(session, &topic, partition)) == NULL) {
+        if (entry == NULL) {
+            entry = entry_add(session, &topic, partition);
+        }
+        if (entry == NULL) {
             return false;
         }
 
-        kafka_fetch_partition_fill(&entry->row, in, entry->topic, &in->partitions[i]);
+        kafka_fetch_partition_fill(&entry->data, in, entry->topic, &in->partitions[i]);
         if (sti_broker_of(&session->broker)
-                ->watch_update(session->broker.self, session->watch, &entry->row) != STI_OK) {
+                ->watch_update(session->broker.self, session->watch, &entry->data) != STI_OK) {
             return false;
         }
     }
@@ -200,8 +203,13 @@ static struct fetch_session *session_begin(struct kafka_request *request, size_t
     session->by_id = request->version >= KAFKA_FETCH_ID_VERSION;
 
     session->account = pool_open(&listener->fetch_sessions, request->session->account->owner);
-    if (session->account == NULL || !cover(session, count * entry_bytes("")) ||
-        (session->watch = kafka_broker(request)->watch_open(kafka_broker_self(request))) == NULL) {
+    if (session->account == NULL || !cover(session, count * entry_bytes(""))) {
+        session_free(session);
+        return NULL;
+    }
+
+    session->watch = kafka_broker(request)->watch_open(kafka_broker_self(request));
+    if (session->watch == NULL) {
         session_free(session);
         return NULL;
     }
@@ -277,16 +285,27 @@ void kafka_fetch_session_abandon(struct kafka_request *request)
     response->error_code = is_full(request->body) ? KAFKA_NONE : KAFKA_FETCH_SESSION_ID_NOT_FOUND;
 }
 
-bool kafka_fetch_session_report(struct sti_fetch_row *row)
+/* True if a result without records or an error still tells the client something. */
+static bool has_changed(const struct entry *entry)
 {
-    struct entry *entry = STI_CONTAINER_OF(row, struct entry, row);
-    bool failed = row->status != STI_OK || row->high_watermark < 0;
-    bool report = failed || row->slice_count > 0 || row->diverging_offset >= 0 ||
-                  row->preferred_replica >= 0 || row->high_watermark != entry->high_watermark ||
-                  row->last_stable != entry->last_stable || row->log_start != entry->log_start;
+    const struct sti_fetch_row *result = &entry->data;
 
-    entry->high_watermark = failed ? -1 : row->high_watermark;
-    entry->last_stable = row->last_stable;
-    entry->log_start = row->log_start;
+    if (result->diverging_offset >= 0 || result->preferred_replica >= 0) {
+        return true;
+    }
+    return result->high_watermark != entry->high_watermark ||
+           result->last_stable != entry->last_stable || result->log_start != entry->log_start;
+}
+
+bool kafka_fetch_session_report(struct sti_fetch_row *partition)
+{
+    struct entry *entry = STI_CONTAINER_OF(partition, struct entry, data);
+    bool failed = partition->status != STI_OK || partition->high_watermark < 0;
+    bool report = failed || partition->slice_count > 0 || has_changed(entry);
+
+    /* After an error, -1 makes the next good result count as a change. */
+    entry->high_watermark = failed ? -1 : partition->high_watermark;
+    entry->last_stable = partition->last_stable;
+    entry->log_start = partition->log_start;
     return report;
 }

@@ -5,7 +5,7 @@
  * can use or evict it, and it needs no lock: Fetch does not overlap with other requests. A client
  * that has connected again starts a new session, as it does when Kafka has evicted one.
  *
- * The rows are in a watch of the broker. Their memory is charged to the client, against
+ * The entries are in a watch of the broker. Their memory is charged to the client, against
  * fetch_session_bytes_max. A client without room is served without a session.
  */
 #ifndef STREAMIT_TRANSPORT_KAFKA_API_FETCH_SESSION_H
@@ -24,8 +24,8 @@ struct sti_watch *kafka_fetch_session_apply(struct kafka_request *request, size_
 /* End the session that the request has used. An incremental request then fails. */
 void kafka_fetch_session_abandon(struct kafka_request *request);
 
-/* True if the response must have this row of the watch, which the broker has just read. The row
- * then counts as reported. */
-bool kafka_fetch_session_report(struct sti_fetch_row *row);
+/* True if the response must have this partition of the watch, which the broker has just read. The
+ * partition then counts as reported. */
+bool kafka_fetch_session_report(struct sti_fetch_row *partition);
 
 #endif /* STREAMIT_TRANSPORT_KAFKA_API_FETCH_SESSION_H */

@@ -23,18 +23,24 @@ static bool is_missing(const struct sti_group_call *call)
 /* @param as_classic  use only the names of the classic protocol */
 static const char *state_name(const struct sti_group_info *group, bool as_classic)
 {
-    return group->state == STI_GROUP_EMPTY                         ? "Empty"
-           : group->state != STI_GROUP_REBALANCING                 ? "Stable"
-           : group->kind == STI_GROUP_SERVER_DRIVEN && !as_classic ? "Reconciling"
-           : group->joining                                        ? "PreparingRebalance"
-                                                                   : "CompletingRebalance";
+    if (group->state == STI_GROUP_EMPTY) {
+        return "Empty";
+    }
+    if (group->state != STI_GROUP_REBALANCING) {
+        return "Stable";
+    }
+    if (group->kind == STI_GROUP_SERVER_DRIVEN && !as_classic) {
+        return "Reconciling";
+    }
+    return group->joining ? "PreparingRebalance" : "CompletingRebalance";
 }
 
 static const char *group_type(const struct sti_group_info *group)
 {
-    return group->kind == STI_GROUP_CLASSIC ? "classic"
-           : group->kind == STI_GROUP_QUEUE ? SHARE
-                                            : CONSUMER;
+    if (group->kind == STI_GROUP_CLASSIC) {
+        return "classic";
+    }
+    return group->kind == STI_GROUP_QUEUE ? SHARE : CONSUMER;
 }
 
 static const char *protocol_type(const struct sti_group_info *group)
@@ -61,13 +67,13 @@ static void put_subscription(struct buffer *out, const struct sti_group_member *
     buffer_put32(out, UINT32_MAX); /* no user data */
 }
 
-/* @param rows  the partitions of one member, sorted by topic */
-static void put_assignment(struct buffer *out, const struct sti_group_row *const *rows,
+/* @param partitions  the partitions of one member, sorted by topic */
+static void put_assignment(struct buffer *out, const struct sti_group_row *const *partitions,
                            uint32_t count)
 {
     uint32_t topics = 0;
     for (uint32_t i = 0; i < count; i++) {
-        topics += i == 0 || strcmp(rows[i]->topic, rows[i - 1]->topic) != 0;
+        topics += i == 0 || strcmp(partitions[i]->topic, partitions[i - 1]->topic) != 0;
     }
 
     buffer_put16(out, 0);
@@ -75,50 +81,50 @@ static void put_assignment(struct buffer *out, const struct sti_group_row *const
 
     for (uint32_t i = 0, end = 0; i < count; i++) {
         if (i == end) {
-            while (end < count && strcmp(rows[end]->topic, rows[i]->topic) == 0) {
+            while (end < count && strcmp(partitions[end]->topic, partitions[i]->topic) == 0) {
                 end++;
             }
-            put_text(out, rows[i]->topic);
+            put_text(out, partitions[i]->topic);
             buffer_put32(out, end - i);
         }
-        buffer_put32(out, (uint32_t)rows[i]->partition);
+        buffer_put32(out, (uint32_t)partitions[i]->partition);
     }
 
     buffer_put32(out, UINT32_MAX); /* no user data */
 }
 
-static int compare_owner(const struct sti_group_row *row, const char *id)
+static int compare_member(const struct sti_group_row *partition, const char *id)
 {
-    return strcmp(row->member_id == NULL ? "" : row->member_id, id);
+    return strcmp(partition->member_id == NULL ? "" : partition->member_id, id);
 }
 
-static int by_client(const void *a, const void *b)
+static int by_member(const void *a, const void *b)
 {
     const struct sti_group_row *one = *(const struct sti_group_row *const *)a;
     const struct sti_group_row *other = *(const struct sti_group_row *const *)b;
-    int order = compare_owner(one, other->member_id == NULL ? "" : other->member_id);
+    int order = compare_member(one, other->member_id == NULL ? "" : other->member_id);
     order = order != 0 ? order : strcmp(one->topic, other->topic);
     return order != 0 ? order : one->partition - other->partition;
 }
 
-/* Write the partitions of a member. @param rows  those of the group, sorted with by_client */
-static void put_owned(struct buffer *out, const struct sti_group_row *const *rows, uint32_t count,
-                      const char *id)
+/* Write the partitions of a member. @param partitions  those of the group, sorted with by_member */
+static void put_owned(struct buffer *out, const struct sti_group_row *const *partitions,
+                      uint32_t count, const char *id)
 {
     uint32_t first = 0, end = count;
     while (first < end) {
         uint32_t middle = first + (end - first) / 2;
-        if (compare_owner(rows[middle], id) < 0) {
+        if (compare_member(partitions[middle], id) < 0) {
             first = middle + 1;
         } else {
             end = middle;
         }
     }
 
-    while (end < count && compare_owner(rows[end], id) == 0) {
+    while (end < count && compare_member(partitions[end], id) == 0) {
         end++;
     }
-    put_assignment(out, rows + first, end - first);
+    put_assignment(out, partitions + first, end - first);
 }
 
 /* ---- DescribeGroups -------------------------------------------------------------------------- */
@@ -143,22 +149,22 @@ static uint64_t description_len(const struct sti_group_info *group)
     return len;
 }
 
-/* Copy a member into the arena. @param rows  as for put_owned; NULL for a classic member
+/* Copy a member into the arena. @param partitions  as for put_owned; NULL for a classic member
  * @return false if memory has run out */
 static bool member_copy(struct kafka_request *request, const struct sti_group_member *member,
-                        const struct sti_group_row *const *rows, uint32_t row_count,
+                        const struct sti_group_row *const *partitions, uint32_t partition_count,
                         struct kafka_describe_groups_response_members *out)
 {
     struct buffer bytes = {.len = 0};
-    if (rows != NULL) {
+    if (partitions != NULL) {
         put_subscription(&bytes, member);
     }
 
     buffer_put(&bytes, member->metadata, member->metadata_len);
     uint32_t first_len = (uint32_t)bytes.len;
 
-    if (rows != NULL) {
-        put_owned(&bytes, rows, row_count, member->id);
+    if (partitions != NULL) {
+        put_owned(&bytes, partitions, partition_count, member->id);
     }
 
     buffer_put(&bytes, member->assignment, member->assignment_len);
@@ -176,36 +182,57 @@ static bool member_copy(struct kafka_request *request, const struct sti_group_me
     out->group_instance_id = is_static ? kafka_shown(request, member->instance_id) : NULL;
     out->client_id = kafka_shown(request, member->client_id);
     out->client_host = kafka_client_host(request, member->host);
-    return copy != NULL && out->member_id != NULL && out->client_id != NULL &&
-           out->client_host != NULL && is_static == (out->group_instance_id != NULL);
+
+    if (copy == NULL || (is_static && out->group_instance_id == NULL)) {
+        return false;
+    }
+    return out->member_id != NULL && out->client_id != NULL && out->client_host != NULL;
 }
 
 /* Copy a description into the arena. @return false if memory has run out */
 static bool group_copy(struct kafka_request *request, const struct sti_group_info *group,
                        struct kafka_describe_groups_response_groups *out)
 {
-    const struct sti_group_row **rows = NULL;
+    const struct sti_group_row **partitions = NULL;
     bool classic = group->kind == STI_GROUP_CLASSIC;
 
     out->group_state = state_name(group, true);
     out->protocol_type = kafka_shown(request, protocol_type(group));
-    out->protocol_data = kafka_shown(request, strcmp(out->group_state, "Stable") != 0 ? ""
-                                              : classic ? group->protocol
-                                                        : "server");
+
+    /* As in Kafka, only a stable group shows its protocol. */
+    const char *protocol = "";
+    if (strcmp(out->group_state, "Stable") == 0) {
+        protocol = classic ? group->protocol : "server";
+    }
+    out->protocol_data = kafka_shown(request, protocol);
+
     out->members = KAFKA_NEW(request, kafka_describe_groups_response_members, group->member_count);
     out->members_count = group->member_count;
 
-    bool ok = out->protocol_type != NULL && out->protocol_data != NULL && out->members != NULL &&
-              (classic || (rows = kafka_alloc(request, group->row_count, sizeof(void *))) != NULL);
-    if (rows != NULL && group->row_count > 0) {
-        memcpy((void *)rows, (const void *)group->rows, group->row_count * sizeof(void *));
-        qsort((void *)rows, group->row_count, sizeof(void *), by_client);
+    if (out->protocol_type == NULL || out->protocol_data == NULL || out->members == NULL) {
+        return false;
     }
 
-    for (uint32_t i = 0; ok && i < group->member_count; i++) {
-        ok = member_copy(request, group->members[i], rows, group->row_count, &out->members[i]);
+    /* Only a classic member has an encoded assignment. For the others it is built from the
+     * partitions of the group, sorted by member. */
+    if (!classic) {
+        partitions = kafka_alloc(request, group->row_count, sizeof(void *));
+        if (partitions == NULL) {
+            return false;
+        }
     }
-    return ok;
+    if (partitions != NULL && group->row_count > 0) {
+        memcpy((void *)partitions, (const void *)group->rows, group->row_count * sizeof(void *));
+        qsort((void *)partitions, group->row_count, sizeof(void *), by_member);
+    }
+
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        if (!member_copy(request, group->members[i], partitions, group->row_count,
+                         &out->members[i])) {
+            return false;
+        }
+    }
+    return true;
 }
 
 static void describe_respond(struct kafka_request *request)

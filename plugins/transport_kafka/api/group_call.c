@@ -1,7 +1,8 @@
 /* group_call.c -- runs sti_broker.group_call for a request, and translates parts of its result. */
 #include "group_call.h"
 
-/* @return the message of the first limit that has refused a call or a row of a commit, or NULL */
+/* @return the message of the first limit that has refused a call or a partition of a commit, or
+ * NULL */
 static const char *limit_of(const struct sti_group_call *call)
 {
     if (call->status == STI_E_RESOURCE_EXHAUSTED) {
@@ -62,14 +63,14 @@ struct kafka_group_call *kafka_group_call_new(struct kafka_request *request, int
 bool kafka_group_partitions_new(struct kafka_request *request, struct kafka_group_call *state,
                                 size_t count)
 {
-    struct sti_group_row *rows = kafka_alloc(request, count + 1, sizeof *rows);
+    struct sti_group_row *partitions = kafka_alloc(request, count + 1, sizeof *partitions);
     struct sti_group_row **pointers = kafka_alloc(request, count + 1, sizeof(*pointers));
-    if (state == NULL || rows == NULL || pointers == NULL) {
+    if (state == NULL || partitions == NULL || pointers == NULL) {
         return false;
     }
 
     for (size_t i = 0; i < count; i++) {
-        pointers[i] = &rows[i];
+        pointers[i] = &partitions[i];
     }
 
     state->call.rows = pointers;
@@ -79,14 +80,14 @@ bool kafka_group_partitions_new(struct kafka_request *request, struct kafka_grou
 struct sti_group_row *kafka_group_partition_add(struct sti_group_call *call, const char *topic,
                                                 int32_t partition)
 {
-    struct sti_group_row *row = call->rows[call->row_count++];
+    struct sti_group_row *entry = call->rows[call->row_count++];
 
-    *row = (struct sti_group_row){.struct_size = sizeof *row,
-                                  .topic = topic,
-                                  .partition = partition,
-                                  .offset = -1,
-                                  .last_epoch = -1};
-    return row;
+    *entry = (struct sti_group_row){.struct_size = sizeof *entry,
+                                    .topic = topic,
+                                    .partition = partition,
+                                    .offset = -1,
+                                    .last_epoch = -1};
+    return entry;
 }
 
 void kafka_group_call_run(struct kafka_request *request)

@@ -19,15 +19,16 @@ struct kafka_group_call {
 struct kafka_group_call *kafka_group_call_new(struct kafka_request *request, int operation,
                                               const char *group,
                                               void (*respond)(struct kafka_request *request));
-/* Give a call room for `count` rows. `state` may be NULL. @return false if memory has run out */
+/* Give a call room for `count` partitions. `state` may be NULL. @return false if memory has run
+ * out */
 bool kafka_group_partitions_new(struct kafka_request *request, struct kafka_group_call *state,
                                 size_t count);
-/* Add a row without an offset. `topic` is borrowed until the call is done. */
+/* Add a partition without an offset. `topic` is borrowed until the call is done. */
 struct sti_group_row *kafka_group_partition_add(struct sti_group_call *call, const char *topic,
                                                 int32_t partition);
 /* A step that makes the call. `respond` runs on any thread, also if the broker refuses the call. */
 void kafka_group_call_run(struct kafka_request *request);
-/* Prepare and make a call without rows, for the group at `index` of the request. */
+/* Prepare and make a call without partitions, for the group at `index` of the request. */
 void kafka_group_call_for(struct kafka_request *request, int operation, uint32_t index,
                           const char *group, void (*respond)(struct kafka_request *request));
 /* The error code for the call as a whole. */

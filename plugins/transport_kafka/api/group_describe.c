@@ -8,8 +8,8 @@
 #include "group_call.h"
 
 enum {
-    ROW_BYTES = 128,  /* for a partition: its part of the response, with the encoding */
-    ITEM_BYTES = 1024 /* likewise for a group or a member */
+    ENTRY_BYTES = 128, /* for a partition: its part of the response, with the encoding */
+    ITEM_BYTES = 1024  /* likewise for a group or a member */
 };
 
 static const char no_memory[] = "out of memory";
@@ -59,9 +59,9 @@ static void *grow(struct kafka_request *request, void *items, uint32_t count, si
     return more == NULL || count == 0 ? more : memcpy(more, items, count * size);
 }
 
-/* Add a partition to an assignment. Rows with the same `name` follow each other.
+/* Add a partition to an assignment. Entries with the same `name` follow each other.
  * @return false if memory has run out */
-static bool assignment_add(struct kafka_request *request, const struct sti_group_row *row,
+static bool assignment_add(struct kafka_request *request, const struct sti_group_row *partition,
                            const char *name,
                            struct kafka_consumer_group_describe_response_assignment *out)
 {
@@ -74,7 +74,8 @@ static bool assignment_add(struct kafka_request *request, const struct sti_group
         }
 
         out->topic_partitions[count].topic_name = name;
-        memcpy(out->topic_partitions[count].topic_id, row->topic_id, sizeof row->topic_id);
+        memcpy(out->topic_partitions[count].topic_id, partition->topic_id,
+               sizeof partition->topic_id);
         out->topic_partitions_count = ++count;
     }
 
@@ -83,7 +84,7 @@ static bool assignment_add(struct kafka_request *request, const struct sti_group
     topic->partitions =
         grow(request, topic->partitions, topic->partitions_count, sizeof *topic->partitions);
     if (topic->partitions != NULL) {
-        topic->partitions[topic->partitions_count++] = row->partition;
+        topic->partitions[topic->partitions_count++] = partition->partition;
     }
 
     return topic->partitions != NULL;
@@ -159,38 +160,63 @@ static bool workers_assign(struct kafka_request *request, const struct sti_group
 static bool group_fill(struct kafka_request *request, const struct sti_group_info *group,
                        struct kafka_consumer_group_describe_response_groups *out)
 {
-    const char *name = NULL;
     out->members =
         KAFKA_NEW(request, kafka_consumer_group_describe_response_members, group->member_count);
     out->members_count = group->member_count;
     bool ok = out->members != NULL;
-    out->group_state = group->state == STI_GROUP_EMPTY         ? "Empty"
-                       : group->state == STI_GROUP_REBALANCING ? "Reconciling"
-                                                               : "Stable";
-    out->group_epoch = out->assignment_epoch = group->epoch;
-    out->assignor_name =
-        group->kind == STI_GROUP_QUEUE ? "simple" : copy(request, group->assignor, &ok);
-    for (uint32_t i = 0; ok && i < group->member_count; i++) {
-        ok = member_fill(request, group->members[i], &out->members[i]);
+
+    if (group->state == STI_GROUP_EMPTY) {
+        out->group_state = "Empty";
+    } else if (group->state == STI_GROUP_REBALANCING) {
+        out->group_state = "Reconciling";
+    } else {
+        out->group_state = "Stable";
     }
-    if (ok && group->kind == STI_GROUP_QUEUE) {
+
+    out->group_epoch = out->assignment_epoch = group->epoch;
+    if (group->kind == STI_GROUP_QUEUE) {
+        out->assignor_name = "simple";
+    } else {
+        out->assignor_name = copy(request, group->assignor, &ok);
+    }
+    if (!ok) {
+        return false;
+    }
+
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        if (!member_fill(request, group->members[i], &out->members[i])) {
+            return false;
+        }
+    }
+
+    if (group->kind == STI_GROUP_QUEUE) {
         return workers_assign(request, group, out->members);
     }
 
-    for (uint32_t i = 0; ok && i < group->row_count; i++) {
-        const struct sti_group_row *row = group->rows[i];
-        if (i == 0 || row->topic != group->rows[i - 1]->topic) {
-            name = copy(request, row->topic, &ok);
+    const char *name = NULL;
+    for (uint32_t i = 0; i < group->row_count; i++) {
+        const struct sti_group_row *partition = group->rows[i];
+
+        /* The partitions of a topic follow each other, and share one copy of its name. */
+        if (i == 0 || partition->topic != group->rows[i - 1]->topic) {
+            name = copy(request, partition->topic, &ok);
+            if (!ok) {
+                return false;
+            }
         }
-        if (ok && row->member_index >= 0) {
-            ok = assignment_add(request, row, name, &out->members[row->member_index].assignment);
+
+        if (partition->member_index >= 0 &&
+            !assignment_add(request, partition, name,
+                            &out->members[partition->member_index].assignment)) {
+            return false;
         }
-        if (ok && row->target_index >= 0) {
-            ok = assignment_add(request, row, name,
-                                &out->members[row->target_index].target_assignment);
+        if (partition->target_index >= 0 &&
+            !assignment_add(request, partition, name,
+                            &out->members[partition->target_index].target_assignment)) {
+            return false;
         }
     }
-    return ok;
+    return true;
 }
 
 /* About the memory for the description of a group, and for its encoding. */
@@ -199,13 +225,13 @@ static uint64_t group_cost(const struct sti_group_info *group)
     uint64_t bytes = (uint64_t)group->member_count * ITEM_BYTES;
 
     for (uint32_t i = 0; i < group->row_count; i++) {
-        bytes += ROW_BYTES + 2 * strlen(group->rows[i]->topic);
+        bytes += ENTRY_BYTES + 2 * strlen(group->rows[i]->topic);
     }
 
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct sti_group_member *member = group->members[i];
         bytes += member->regex == NULL ? 0 : 2 * strlen(member->regex);
-        bytes += group->kind == STI_GROUP_QUEUE ? (uint64_t)member->topic_count * ROW_BYTES : 0;
+        bytes += group->kind == STI_GROUP_QUEUE ? (uint64_t)member->topic_count * ENTRY_BYTES : 0;
 
         if (group->kind == STI_GROUP_QUEUE && equal_worker(group, i) == i) {
             bytes +=
@@ -242,10 +268,13 @@ static void describe_respond(struct kafka_request *request)
         out->error_message = copy(request, state->call.err.msg, &ok);
     } else if (group->kind != kind_of(request)) { /* tools then send DescribeGroups */
         out->error_code = KAFKA_GROUP_ID_NOT_FOUND;
-        out->error_message = group->kind == STI_GROUP_CLASSIC
-                                 ? "the group uses the classic protocol"
-                             : group->kind == STI_GROUP_QUEUE ? "the group is a queue group"
-                                                              : "the group is a consumer group";
+        if (group->kind == STI_GROUP_CLASSIC) {
+            out->error_message = "the group uses the classic protocol";
+        } else if (group->kind == STI_GROUP_QUEUE) {
+            out->error_message = "the group is a queue group";
+        } else {
+            out->error_message = "the group is a consumer group";
+        }
     } else if (kafka_reserve(request, group_cost(group), kafka_group_call_run)) {
         ok = group_fill(request, group, out);
         if (body->include_authorized_operations) {

@@ -2,7 +2,7 @@
 #include "group_call.h"
 #include "share_session.h"
 
-enum { ROW_BYTES = sizeof(struct sti_group_row) + sizeof(void *) };
+enum { ENTRY_BYTES = sizeof(struct sti_group_row) + sizeof(void *) };
 
 static const char no_memory[] = "out of memory";
 
@@ -60,7 +60,7 @@ static int16_t heartbeat_error(const struct sti_group_poll *poll)
     }
 }
 
-/* The rows of a topic follow each other. @return false if memory has run out */
+/* The partitions of a topic follow each other. @return false if memory has run out */
 static bool assignment_fill(struct kafka_request *request, const struct sti_group_poll *poll,
                             struct kafka_consumer_group_heartbeat_response *response)
 {
@@ -191,20 +191,21 @@ static const char *consumer_problem(const struct kafka_request *request)
 static bool owned_fill(struct kafka_request *request, struct sti_group_poll *poll, size_t count)
 {
     const struct kafka_consumer_group_heartbeat_request *body = request->body;
-    struct sti_group_row *rows = kafka_alloc(request, count + 1, sizeof *rows);
+    struct sti_group_row *partitions = kafka_alloc(request, count + 1, sizeof *partitions);
 
     const struct sti_group_row **pointers = kafka_alloc(request, count + 1, sizeof(*pointers));
-    if (rows == NULL || pointers == NULL) {
+    if (partitions == NULL || pointers == NULL) {
         return false;
     }
 
     for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
         for (uint32_t i = 0; i < body->topic_partitions[t].partitions_count; i++) {
-            struct sti_group_row *row = &rows[poll->owned_count];
-            row->struct_size = sizeof *row;
-            row->partition = body->topic_partitions[t].partitions[i];
-            memcpy(row->topic_id, body->topic_partitions[t].topic_id, sizeof row->topic_id);
-            pointers[poll->owned_count++] = row;
+            struct sti_group_row *partition = &partitions[poll->owned_count];
+            partition->struct_size = sizeof *partition;
+            partition->partition = body->topic_partitions[t].partitions[i];
+            memcpy(partition->topic_id, body->topic_partitions[t].topic_id,
+                   sizeof partition->topic_id);
+            pointers[poll->owned_count++] = partition;
         }
     }
 
@@ -227,7 +228,7 @@ void kafka_handle_consumer_group_heartbeat(struct kafka_request *request)
         count += body->topic_partitions[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, count * ROW_BYTES, kafka_handle_consumer_group_heartbeat)) {
+    if (!kafka_reserve(request, count * ENTRY_BYTES, kafka_handle_consumer_group_heartbeat)) {
         return;
     }
 

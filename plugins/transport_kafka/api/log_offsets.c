@@ -1,7 +1,7 @@
 /* log_offsets.c -- ListOffsets, OffsetForLeaderEpoch and DeleteRecords.
  *
- * All three name partitions and get one offset for each, so they share the broker's rows. The
- * response is built first, and each row points to its place there.
+ * All three name partitions and get one offset for each, so they share the broker's entries. The
+ * response is built first, and each entry points to its place there.
  */
 #include <sys/param.h>
 
@@ -10,10 +10,10 @@
 enum {
     MAX_TIMESTAMP_VERSION = 7,
     DELETE_TIMEOUT_MIN_MS = 1000, /* Kafka deletes even with timeout 0, and the broker would not */
-    RESPONSE_ROW_BYTES = 64
+    RESPONSE_PARTITION_BYTES = 64
 };
 
-struct row {
+struct lookup_partition {
     struct sti_list_offsets_row base; /* first */
     void *out;                        /* the partition in the response */
     bool repeated;
@@ -22,9 +22,9 @@ struct row {
 struct lookup {
     struct sti_list_offsets call;
     struct sti_list_offsets_row **pointers;
-    void (*respond)(const struct kafka_request *request, const struct row *row);
+    void (*respond)(const struct kafka_request *request, const struct lookup_partition *partition);
     int (*submit)(void *self, struct sti_list_offsets *call, struct sti_err *err);
-    struct row rows[];
+    struct lookup_partition partitions[];
 };
 
 /* ---- the call -------------------------------------------------------------------------------- */
@@ -34,7 +34,7 @@ static void lookup_done(struct sti_list_offsets *call)
     struct kafka_request *request = call->user;
     const struct lookup *lookup = request->state;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        lookup->respond(request, &lookup->rows[i]);
+        lookup->respond(request, &lookup->partitions[i]);
     }
     kafka_respond(request);
 }
@@ -43,14 +43,18 @@ static bool reserve(struct kafka_request *request, size_t count,
                     void (*again)(struct kafka_request *))
 {
     return kafka_reserve(
-        request, count * (sizeof(struct row) + KAFKA_SEEN_BYTES + RESPONSE_ROW_BYTES), again);
+        request,
+        count * (sizeof(struct lookup_partition) + KAFKA_SEEN_BYTES + RESPONSE_PARTITION_BYTES),
+        again);
 }
 
-/* Make room for `count` rows. Returns false without memory. */
+/* Make room for `count` partitions. Returns false without memory. */
 static bool lookup_new(struct kafka_request *request, size_t count,
-                       void (*respond)(const struct kafka_request *request, const struct row *row))
+                       void (*respond)(const struct kafka_request *request,
+                                       const struct lookup_partition *partition))
 {
-    struct lookup *lookup = kafka_alloc(request, 1, sizeof *lookup + count * sizeof(struct row));
+    struct lookup *lookup =
+        kafka_alloc(request, 1, sizeof *lookup + count * sizeof(struct lookup_partition));
     struct sti_list_offsets_row **pointers =
         kafka_alloc(request, count + 1, sizeof(struct sti_list_offsets_row *));
     if (lookup == NULL || pointers == NULL) {
@@ -68,20 +72,20 @@ static bool lookup_new(struct kafka_request *request, size_t count,
     return true;
 }
 
-static struct sti_list_offsets_row *row_add(struct kafka_request *request, const char *topic,
-                                            int32_t partition, int32_t known_epoch, void *out)
+static struct sti_list_offsets_row *partition_add(struct kafka_request *request, const char *topic,
+                                                  int32_t partition, int32_t known_epoch, void *out)
 {
     struct lookup *lookup = request->state;
-    struct row *row = &lookup->rows[lookup->call.row_count];
+    struct lookup_partition *entry = &lookup->partitions[lookup->call.row_count];
 
-    lookup->pointers[lookup->call.row_count++] = &row->base;
-    row->out = out;
-    row->base.struct_size = sizeof row->base;
-    row->base.flags = STI_OFFSETS_EPOCHS;
-    row->base.topic = topic;
-    row->base.partition = partition;
-    row->base.known_epoch = known_epoch;
-    return &row->base;
+    lookup->pointers[lookup->call.row_count++] = &entry->base;
+    entry->out = out;
+    entry->base.struct_size = sizeof entry->base;
+    entry->base.flags = STI_OFFSETS_EPOCHS;
+    entry->base.topic = topic;
+    entry->base.partition = partition;
+    entry->base.known_epoch = known_epoch;
+    return &entry->base;
 }
 
 static void lookup_submit(struct kafka_request *request)
@@ -92,7 +96,7 @@ static void lookup_submit(struct kafka_request *request)
         kafka_retry_after(request, request->retry_after_ms, lookup_submit);
     } else if (rc != STI_OK) {
         for (uint32_t i = 0; i < lookup->call.row_count; i++) {
-            lookup->rows[i].base.status = rc;
+            lookup->partitions[i].base.status = rc;
         }
         lookup_done(&lookup->call);
     }
@@ -115,23 +119,25 @@ static void lookup_start(struct kafka_request *request, bool built,
 
 /* ---- ListOffsets ----------------------------------------------------------------------------- */
 
-static void respond_offset(const struct kafka_request *request, const struct row *row)
+static void respond_offset(const struct kafka_request *request,
+                           const struct lookup_partition *partition)
 {
-    struct kafka_list_offsets_response_partitions *out = row->out;
+    struct kafka_list_offsets_response_partitions *out = partition->out;
     int64_t oldest =
         request->version >= MAX_TIMESTAMP_VERSION ? STI_OFFSET_MAX_TIMESTAMP : STI_OFFSET_EARLIEST;
 
-    out->error_code = kafka_error_in_version(kafka_error(row->base.status, KAFKA_IN_LIST_OFFSETS),
-                                             &kafka_schema_list_offsets, request->version);
+    out->error_code =
+        kafka_error_in_version(kafka_error(partition->base.status, KAFKA_IN_LIST_OFFSETS),
+                               &kafka_schema_list_offsets, request->version);
 
-    if (row->repeated) {
+    if (partition->repeated) {
         out->error_code = KAFKA_INVALID_REQUEST;
-    } else if (row->base.timestamp_ms < oldest) {
+    } else if (partition->base.timestamp_ms < oldest) {
         out->error_code = KAFKA_UNSUPPORTED_VERSION;
     } else if (out->error_code == KAFKA_NONE) {
-        out->offset = row->base.offset;
-        out->timestamp = row->base.found_ms;
-        out->leader_epoch = row->base.leader_epoch;
+        out->offset = partition->base.offset;
+        out->timestamp = partition->base.found_ms;
+        out->leader_epoch = partition->base.leader_epoch;
     }
 }
 
@@ -154,13 +160,13 @@ static bool add_offsets(struct kafka_request *request,
                  first = kafka_seen_add(seen, part->partition_index, at);
 
         out->partitions[out->partitions_count++].partition_index = part->partition_index;
-        struct sti_list_offsets_row *row = row_add(request, name, part->partition_index,
-                                                   part->current_leader_epoch, &out->partitions[i]);
-        row->timestamp_ms = first == at ? part->timestamp : STI_OFFSET_LATEST;
-        row->flags |= body->isolation_level == 1 ? STI_OFFSETS_COMMITTED : 0;
+        struct sti_list_offsets_row *partition = partition_add(
+            request, name, part->partition_index, part->current_leader_epoch, &out->partitions[i]);
+        partition->timestamp_ms = first == at ? part->timestamp : STI_OFFSET_LATEST;
+        partition->flags |= body->isolation_level == 1 ? STI_OFFSETS_COMMITTED : 0;
 
         if (first != at) {
-            lookup->rows[first].repeated = lookup->rows[at].repeated = true;
+            lookup->partitions[first].repeated = lookup->partitions[at].repeated = true;
         }
     }
 
@@ -195,15 +201,16 @@ void kafka_handle_list_offsets(struct kafka_request *request)
 
 /* ---- OffsetForLeaderEpoch -------------------------------------------------------------------- */
 
-static void respond_epoch(const struct kafka_request *request, const struct row *row)
+static void respond_epoch(const struct kafka_request *request,
+                          const struct lookup_partition *partition)
 {
-    struct kafka_offset_for_leader_epoch_response_partitions *out = row->out;
+    struct kafka_offset_for_leader_epoch_response_partitions *out = partition->out;
     (void)request;
 
-    out->error_code = kafka_error(row->base.status, KAFKA_IN_FETCH);
+    out->error_code = kafka_error(partition->base.status, KAFKA_IN_FETCH);
     if (out->error_code == KAFKA_NONE) {
-        out->leader_epoch = row->base.leader_epoch;
-        out->end_offset = row->base.offset;
+        out->leader_epoch = partition->base.leader_epoch;
+        out->end_offset = partition->base.offset;
     }
 }
 
@@ -218,10 +225,10 @@ static bool add_epochs(struct kafka_request *request,
         KAFKA_NEW(request, kafka_offset_for_leader_epoch_response_partitions, in->partitions_count);
     for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
         const struct kafka_offset_for_leader_epoch_request_partitions *part = &in->partitions[i];
-        struct sti_list_offsets_row *row = row_add(request, name, part->partition,
-                                                   part->current_leader_epoch, &out->partitions[i]);
-        row->timestamp_ms = STI_OFFSET_EPOCH_END;
-        row->ended_epoch = part->leader_epoch;
+        struct sti_list_offsets_row *partition = partition_add(
+            request, name, part->partition, part->current_leader_epoch, &out->partitions[i]);
+        partition->timestamp_ms = STI_OFFSET_EPOCH_END;
+        partition->ended_epoch = part->leader_epoch;
         out->partitions[out->partitions_count++].partition = part->partition;
     }
     return out->partitions != NULL;
@@ -252,16 +259,18 @@ void kafka_handle_offset_for_leader_epoch(struct kafka_request *request)
 
 /* ---- DeleteRecords --------------------------------------------------------------------------- */
 
-static void respond_deletion(const struct kafka_request *request, const struct row *row)
+static void respond_deletion(const struct kafka_request *request,
+                             const struct lookup_partition *partition)
 {
-    struct kafka_delete_records_response_partitions *out = row->out;
+    struct kafka_delete_records_response_partitions *out = partition->out;
     (void)request;
 
-    out->error_code = kafka_error(row->base.status, KAFKA_IN_FETCH);
-    if (row->base.status == STI_E_INVALID_ARGUMENT && sti_topic_is_internal(row->base.topic)) {
+    out->error_code = kafka_error(partition->base.status, KAFKA_IN_FETCH);
+    if (partition->base.status == STI_E_INVALID_ARGUMENT &&
+        sti_topic_is_internal(partition->base.topic)) {
         out->error_code = KAFKA_INVALID_TOPIC_EXCEPTION;
     }
-    out->low_watermark = row->base.status == STI_OK ? row->base.offset : -1;
+    out->low_watermark = partition->base.status == STI_OK ? partition->base.offset : -1;
 }
 
 static bool add_deletions(struct kafka_request *request,
@@ -275,7 +284,7 @@ static bool add_deletions(struct kafka_request *request,
         KAFKA_NEW(request, kafka_delete_records_response_partitions, in->partitions_count);
     for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
         const struct kafka_delete_records_request_partitions *part = &in->partitions[i];
-        row_add(request, name, part->partition_index, -1, &out->partitions[i])->offset =
+        partition_add(request, name, part->partition_index, -1, &out->partitions[i])->offset =
             part->offset;
         out->partitions[out->partitions_count++].partition_index = part->partition_index;
     }

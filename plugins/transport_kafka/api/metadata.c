@@ -226,15 +226,24 @@ static bool page_partition(struct kafka_request *request, const struct sti_topol
     out->partition_index = from->partition;
     out->leader_id = from->leader;
     out->leader_epoch = from->leader_epoch;
-    return kafka_snapshot_nodes(request, from, UINT32_MAX, &out->replica_nodes,
-                                &out->replica_nodes_count) &&
-           kafka_snapshot_nodes(request, from, from->in_sync, &out->isr_nodes,
-                                &out->isr_nodes_count) &&
-           kafka_snapshot_nodes(request, from, from->eligible, &out->eligible_leader_replicas,
-                                &out->eligible_leader_replicas_count) &&
-           kafka_snapshot_nodes(request, from, from->doubtful, &out->last_known_elr,
-                                &out->last_known_elr_count) &&
-           kafka_snapshot_nodes(request, from, from->offline, &out->offline_replicas,
+
+    if (!kafka_snapshot_nodes(request, from, UINT32_MAX, &out->replica_nodes,
+                              &out->replica_nodes_count)) {
+        return false;
+    }
+    if (!kafka_snapshot_nodes(request, from, from->in_sync, &out->isr_nodes,
+                              &out->isr_nodes_count)) {
+        return false;
+    }
+    if (!kafka_snapshot_nodes(request, from, from->eligible, &out->eligible_leader_replicas,
+                              &out->eligible_leader_replicas_count)) {
+        return false;
+    }
+    if (!kafka_snapshot_nodes(request, from, from->doubtful, &out->last_known_elr,
+                              &out->last_known_elr_count)) {
+        return false;
+    }
+    return kafka_snapshot_nodes(request, from, from->offline, &out->offline_replicas,
                                 &out->offline_replicas_count);
 }
 

@@ -2,7 +2,7 @@
  * that describe the cluster.
  *
  * The client is charged for the copy and for the response before either is made. If that exceeds
- * its share, the request waits.
+ * its limit, the request waits.
  */
 #ifndef STREAMIT_KAFKA_METADATA_VIEW_H
 #define STREAMIT_KAFKA_METADATA_VIEW_H

@@ -13,8 +13,8 @@ enum {
      * clients pause for up to a second before they ask again. */
     FIND_RETRY_MS = 20,
     FIND_ATTEMPTS = 25,
-    ROW_BYTES = 256,  /* for a partition: its row, its part of the response, and the encoding */
-    ITEM_BYTES = 1024 /* likewise for a coordinator, a group or a topic */
+    ENTRY_BYTES = 256, /* for a partition: its entry, its part of the response, and the encoding */
+    ITEM_BYTES = 1024  /* likewise for a coordinator, a group or a topic */
 };
 
 static const char no_memory[] = "out of memory";
@@ -163,31 +163,32 @@ static int16_t commit_error(const struct sti_group_call *call)
     }
 }
 
-/* Respond with the results of the rows, which `topics` has in the same order. In a transaction, one
- * refused row cancels the others. They get its code, because clients know no code for that here. */
+/* Respond with the results of the partitions, which `topics` has in the same order. In a
+ * transaction, one refused partition cancels the others. They get its code, because clients know no
+ * code for that here. */
 static void commit_respond(struct kafka_request *request,
                            const struct kafka_offset_commit_response_topics *topics, uint32_t count)
 {
     const struct kafka_group_call *state = request->state;
-    struct sti_group_row *const *rows = state->call.rows;
+    struct sti_group_row *const *partitions = state->call.rows;
     int16_t whole = commit_error(&state->call);
     int cause = STI_E_CANCELLED;
 
     for (uint32_t i = 0; i < state->call.row_count && cause == STI_E_CANCELLED; i++) {
-        cause = rows[i]->status == STI_OK ? cause : rows[i]->status;
+        cause = partitions[i]->status == STI_OK ? cause : partitions[i]->status;
     }
 
     for (uint32_t t = 0; t < count; t++) {
         for (uint32_t i = 0; i < topics[t].partitions_count; i++) {
-            const struct sti_group_row *row = *rows++;
-            int status = row->status == STI_E_CANCELLED ? cause : row->status;
+            const struct sti_group_row *partition = *partitions++;
+            int status = partition->status == STI_E_CANCELLED ? cause : partition->status;
             int16_t code = whole;
 
             if (status != STI_OK && (status != STI_E_CANCELLED || whole == KAFKA_NONE)) {
                 code = kafka_error(status, KAFKA_IN_GROUP_PARTITION);
             }
 
-            topics[t].partitions[i].partition_index = row->partition;
+            topics[t].partitions[i].partition_index = partition->partition;
             topics[t].partitions[i].error_code =
                 kafka_error_in_version(code, request->api->schema, request->version);
         }
@@ -202,7 +203,7 @@ static void on_commit_result(struct kafka_request *request)
     commit_respond(request, response->topics, response->topics_count);
 }
 
-/* Add a topic to the response. @return its name for the rows; NULL if memory has run out */
+/* Add a topic to the response. @return its name for the partitions; NULL if memory has run out */
 static const char *commit_topic(struct kafka_request *request, const char *name, uint32_t count,
                                 struct kafka_offset_commit_response_topics *out)
 {
@@ -212,13 +213,13 @@ static const char *commit_topic(struct kafka_request *request, const char *name,
     return out->partitions == NULL ? NULL : kafka_partition_topic(request, name);
 }
 
-static void commit_row(struct sti_group_row *row, int64_t offset, int32_t leader_epoch,
-                       struct kafka_bytes metadata)
+static void commit_partition(struct sti_group_row *partition, int64_t offset, int32_t leader_epoch,
+                             struct kafka_bytes metadata)
 {
-    row->offset = offset;
-    row->last_epoch = leader_epoch < 0 ? -1 : leader_epoch;
-    row->metadata_len = metadata.len;
-    row->metadata = metadata.len == 0 ? NULL : (const char *)metadata.data;
+    partition->offset = offset;
+    partition->last_epoch = leader_epoch < 0 ? -1 : leader_epoch;
+    partition->metadata_len = metadata.len;
+    partition->metadata = metadata.len == 0 ? NULL : (const char *)metadata.data;
 }
 
 void kafka_handle_offset_commit(struct kafka_request *request)
@@ -230,7 +231,7 @@ void kafka_handle_offset_commit(struct kafka_request *request)
         count += body->topics[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, (count + body->topics_count) * ROW_BYTES,
+    if (!kafka_reserve(request, (count + body->topics_count) * ENTRY_BYTES,
                        kafka_handle_offset_commit)) {
         return;
     }
@@ -240,23 +241,27 @@ void kafka_handle_offset_commit(struct kafka_request *request)
     response->topics = KAFKA_NEW(request, kafka_offset_commit_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
 
-    bool ok = response->topics != NULL && kafka_group_partitions_new(request, state, count);
-    for (uint32_t t = 0; ok && t < body->topics_count; t++) {
+    if (response->topics == NULL || !kafka_group_partitions_new(request, state, count)) {
+        kafka_disconnect(request, no_memory);
+        return;
+    }
+
+    for (uint32_t t = 0; t < body->topics_count; t++) {
         const struct kafka_offset_commit_request_topics *topic = &body->topics[t];
         const char *name =
             commit_topic(request, topic->name, topic->partitions_count, &response->topics[t]);
 
-        ok = name != NULL;
+        if (name == NULL) {
+            kafka_disconnect(request, no_memory);
+            return;
+        }
+
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
             const struct kafka_offset_commit_request_partitions *in = &topic->partitions[i];
-            commit_row(kafka_group_partition_add(&state->call, name, in->partition_index),
-                       in->committed_offset, in->committed_leader_epoch, in->committed_metadata);
+            commit_partition(kafka_group_partition_add(&state->call, name, in->partition_index),
+                             in->committed_offset, in->committed_leader_epoch,
+                             in->committed_metadata);
         }
-    }
-
-    if (!ok) {
-        kafka_disconnect(request, no_memory);
-        return;
     }
 
     state->call.member_id = body->member_id;
@@ -280,7 +285,7 @@ void kafka_handle_txn_offset_commit(struct kafka_request *request)
         count += body->topics[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, (count + body->topics_count) * ROW_BYTES,
+    if (!kafka_reserve(request, (count + body->topics_count) * ENTRY_BYTES,
                        kafka_handle_txn_offset_commit)) {
         return;
     }
@@ -291,24 +296,28 @@ void kafka_handle_txn_offset_commit(struct kafka_request *request)
     response->topics = KAFKA_NEW(request, kafka_offset_commit_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
 
-    bool ok = transaction != NULL && response->topics != NULL &&
-              kafka_group_partitions_new(request, state, count);
-    for (uint32_t t = 0; ok && t < body->topics_count; t++) {
+    if (transaction == NULL || response->topics == NULL ||
+        !kafka_group_partitions_new(request, state, count)) {
+        kafka_disconnect(request, no_memory);
+        return;
+    }
+
+    for (uint32_t t = 0; t < body->topics_count; t++) {
         const struct kafka_txn_offset_commit_request_topics *topic = &body->topics[t];
         const char *name =
             commit_topic(request, topic->name, topic->partitions_count, &response->topics[t]);
 
-        ok = name != NULL;
+        if (name == NULL) {
+            kafka_disconnect(request, no_memory);
+            return;
+        }
+
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
             const struct kafka_txn_offset_commit_request_partitions *in = &topic->partitions[i];
-            commit_row(kafka_group_partition_add(&state->call, name, in->partition_index),
-                       in->committed_offset, in->committed_leader_epoch, in->committed_metadata);
+            commit_partition(kafka_group_partition_add(&state->call, name, in->partition_index),
+                             in->committed_offset, in->committed_leader_epoch,
+                             in->committed_metadata);
         }
-    }
-
-    if (!ok) {
-        kafka_disconnect(request, no_memory);
-        return;
     }
 
     *transaction = kafka_transaction_of(request, body->transactional_id, body->producer_id,
@@ -329,54 +338,57 @@ void kafka_handle_txn_offset_commit(struct kafka_request *request)
 
 /* A request before version 8 is converted to a list of one group, and its response back. */
 
-/* Rows of one topic follow each other, and have the same pointer to its name. */
-static uint32_t topic_end(const struct sti_group_row *const *rows, uint32_t count, uint32_t first)
+/* Partitions of one topic follow each other, and have the same pointer to its name. */
+static uint32_t topic_end(const struct sti_group_row *const *partitions, uint32_t count,
+                          uint32_t first)
 {
     uint32_t end = first + 1;
-    while (end < count && rows[end]->topic == rows[first]->topic) {
+    while (end < count && partitions[end]->topic == partitions[first]->topic) {
         end++;
     }
     return end;
 }
 
-/* Copy the rows of one topic into the response. `code` is the error of the whole group.
+/* Copy the partitions of one topic into the response. `code` is the error of the whole group.
  * @return false if memory has run out */
-static bool fetch_copy(struct kafka_request *request, const struct sti_group_row *const *rows,
+static bool fetch_copy(struct kafka_request *request, const struct sti_group_row *const *partitions,
                        uint32_t count, int16_t code,
                        struct kafka_offset_fetch_response_groups_topics *out)
 {
     const struct kafka_group_call *state = request->state;
     bool is_borrowed = state->call.rows == NULL; /* a name from the request may be long */
 
-    out->name = is_borrowed ? kafka_strdup(request, rows[0]->topic) : rows[0]->topic;
+    out->name = is_borrowed ? kafka_strdup(request, partitions[0]->topic) : partitions[0]->topic;
     out->partitions =
         KAFKA_NEW(request, kafka_offset_fetch_response_groups_topics_partitions, count);
     out->partitions_count = count;
 
     bool ok = out->name != NULL && out->partitions != NULL;
     for (uint32_t i = 0; ok && i < count; i++) {
-        const struct sti_group_row *row = rows[i];
+        const struct sti_group_row *partition = partitions[i];
         struct kafka_offset_fetch_response_groups_topics_partitions *to = &out->partitions[i];
-        uint8_t *copy = row->metadata_len == 0 ? NULL : kafka_alloc(request, row->metadata_len, 1);
+        uint8_t *copy =
+            partition->metadata_len == 0 ? NULL : kafka_alloc(request, partition->metadata_len, 1);
 
-        ok = row->metadata_len == 0 || copy != NULL;
-        to->partition_index = row->partition;
-        to->committed_offset = row->offset;
-        to->committed_leader_epoch = row->last_epoch;
-        to->metadata.data =
-            copy == NULL ? (const uint8_t *)"" : memcpy(copy, row->metadata, row->metadata_len);
-        to->metadata.len = row->metadata_len;
+        ok = partition->metadata_len == 0 || copy != NULL;
+        to->partition_index = partition->partition;
+        to->committed_offset = partition->offset;
+        to->committed_leader_epoch = partition->last_epoch;
+        to->metadata.data = copy == NULL
+                                ? (const uint8_t *)""
+                                : memcpy(copy, partition->metadata, partition->metadata_len);
+        to->metadata.len = partition->metadata_len;
         to->error_code = code;
 
         if (code == KAFKA_NONE) {
-            to->error_code = kafka_error(row->status, KAFKA_IN_GROUP_PARTITION);
+            to->error_code = kafka_error(partition->status, KAFKA_IN_GROUP_PARTITION);
         }
     }
 
     return ok;
 }
 
-/* Give the rows of a finished call the whole names of their topics again; see
+/* Give the entries of a finished call the whole names of their topics again; see
  * kafka_partition_topic. */
 static void fetch_restore_names(struct kafka_request *request)
 {
@@ -398,7 +410,7 @@ static void fetch_respond(struct kafka_request *request)
     const struct sti_group_call *call = &state->call;
     struct kafka_offset_fetch_response *response = request->response;
     struct kafka_offset_fetch_response_groups *out = &response->groups[state->index];
-    const struct sti_group_row *const *rows = (const struct sti_group_row *const *)call->rows;
+    const struct sti_group_row *const *partitions = (const struct sti_group_row *const *)call->rows;
 
     /* As in Kafka, a queue group has no offsets here. Monitoring tools ask for every listed
      * group. */
@@ -413,23 +425,23 @@ static void fetch_respond(struct kafka_request *request)
         out->error_code = (int16_t)(succeeds ? KAFKA_NONE : kafka_group_call_error(call));
     }
 
-    if (call->status == STI_OK && rows == NULL) {
-        rows = call->groups[0]->rows;
+    if (call->status == STI_OK && partitions == NULL) {
+        partitions = call->groups[0]->rows;
         count = call->groups[0]->row_count;
-        bytes = (uint64_t)count * ROW_BYTES;
+        bytes = (uint64_t)count * ENTRY_BYTES;
     }
 
     for (uint32_t i = 0; i < count; i++) {
         if (call->status != STI_OK) { /* an earlier attempt may have left a result */
             *call->rows[i] = (struct sti_group_row){.struct_size = sizeof(struct sti_group_row),
-                                                    .topic = rows[i]->topic,
-                                                    .partition = rows[i]->partition,
+                                                    .topic = partitions[i]->topic,
+                                                    .partition = partitions[i]->partition,
                                                     .offset = -1,
                                                     .last_epoch = -1};
         }
 
-        topics += i == 0 || rows[i]->topic != rows[i - 1]->topic;
-        bytes += 2 * (uint64_t)rows[i]->metadata_len;
+        topics += i == 0 || partitions[i]->topic != partitions[i - 1]->topic;
+        bytes += 2 * (uint64_t)partitions[i]->metadata_len;
     }
 
     if (!kafka_reserve(request, bytes + (uint64_t)topics * ITEM_BYTES, kafka_group_call_run)) {
@@ -441,8 +453,8 @@ static void fetch_respond(struct kafka_request *request)
 
     bool ok = out->topics != NULL;
     for (uint32_t first = 0, end = 0; ok && first < count; first = end) {
-        end = topic_end(rows, count, first);
-        ok = fetch_copy(request, rows + first, end - first, out->error_code,
+        end = topic_end(partitions, count, first);
+        ok = fetch_copy(request, partitions + first, end - first, out->error_code,
                         &out->topics[out->topics_count++]);
     }
 
@@ -453,7 +465,7 @@ static void fetch_respond(struct kafka_request *request)
     }
 }
 
-static size_t fetch_row_count(const struct kafka_offset_fetch_request_groups *group)
+static size_t fetch_partition_count(const struct kafka_offset_fetch_request_groups *group)
 {
     size_t count = 0;
     for (uint32_t t = 0; t < group->topics_count; t++) {
@@ -470,8 +482,9 @@ static void fetch_begin(struct kafka_request *request, uint32_t i)
 
     struct kafka_group_call *state =
         kafka_group_call_new(request, STI_GROUP_OFFSETS, group->group_id, fetch_respond);
-    if (state == NULL || (group->topics != NULL &&
-                          !kafka_group_partitions_new(request, state, fetch_row_count(group)))) {
+    if (state == NULL ||
+        (group->topics != NULL &&
+         !kafka_group_partitions_new(request, state, fetch_partition_count(group)))) {
         kafka_disconnect(request, no_memory);
         return;
     }
@@ -572,10 +585,10 @@ void kafka_handle_offset_fetch(struct kafka_request *request)
 
     uint64_t count = 0;
     for (uint32_t i = 0; i < body->groups_count; i++) {
-        count += fetch_row_count(&body->groups[i]) + 1;
+        count += fetch_partition_count(&body->groups[i]) + 1;
     }
 
-    if (!kafka_reserve(request, count * ROW_BYTES, kafka_handle_offset_fetch)) {
+    if (!kafka_reserve(request, count * ENTRY_BYTES, kafka_handle_offset_fetch)) {
         return;
     }
 
@@ -595,7 +608,7 @@ static void delete_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
     struct kafka_offset_delete_response *response = request->response;
-    struct sti_group_row *const *rows = state->call.rows;
+    struct sti_group_row *const *partitions = state->call.rows;
 
     response->error_code = kafka_group_call_error(&state->call);
     if (response->error_code != KAFKA_NONE) {
@@ -604,10 +617,11 @@ static void delete_respond(struct kafka_request *request)
 
     for (uint32_t t = 0; t < response->topics_count; t++) {
         for (uint32_t i = 0; i < response->topics[t].partitions_count; i++) {
-            const struct sti_group_row *row = *rows++;
-            response->topics[t].partitions[i].partition_index = row->partition;
-            response->topics[t].partitions[i].error_code = kafka_error(
-                row->status == STI_E_NOT_FOUND ? STI_OK : row->status, KAFKA_IN_GROUP_PARTITION);
+            const struct sti_group_row *partition = *partitions++;
+            response->topics[t].partitions[i].partition_index = partition->partition;
+            response->topics[t].partitions[i].error_code =
+                kafka_error(partition->status == STI_E_NOT_FOUND ? STI_OK : partition->status,
+                            KAFKA_IN_GROUP_PARTITION);
         }
     }
 
@@ -623,7 +637,7 @@ void kafka_handle_offset_delete(struct kafka_request *request)
         count += body->topics[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, (count + body->topics_count) * ROW_BYTES,
+    if (!kafka_reserve(request, (count + body->topics_count) * ENTRY_BYTES,
                        kafka_handle_offset_delete)) {
         return;
     }
@@ -633,8 +647,12 @@ void kafka_handle_offset_delete(struct kafka_request *request)
     response->topics = KAFKA_NEW(request, kafka_offset_delete_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
 
-    bool ok = response->topics != NULL && kafka_group_partitions_new(request, state, count);
-    for (uint32_t t = 0; ok && t < body->topics_count; t++) {
+    if (response->topics == NULL || !kafka_group_partitions_new(request, state, count)) {
+        kafka_disconnect(request, no_memory);
+        return;
+    }
+
+    for (uint32_t t = 0; t < body->topics_count; t++) {
         const struct kafka_offset_delete_request_topics *topic = &body->topics[t];
         struct kafka_offset_delete_response_topics *out = &response->topics[t];
         const char *name = kafka_partition_topic(request, topic->name);
@@ -643,7 +661,10 @@ void kafka_handle_offset_delete(struct kafka_request *request)
         out->partitions =
             KAFKA_NEW(request, kafka_offset_delete_response_partitions, topic->partitions_count);
         out->partitions_count = topic->partitions_count;
-        ok = out->partitions != NULL;
+        if (out->partitions == NULL) {
+            kafka_disconnect(request, no_memory);
+            return;
+        }
 
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
             (void)kafka_group_partition_add(&state->call, name,
@@ -651,9 +672,5 @@ void kafka_handle_offset_delete(struct kafka_request *request)
         }
     }
 
-    if (ok) {
-        kafka_group_call_run(request);
-    } else {
-        kafka_disconnect(request, no_memory);
-    }
+    kafka_group_call_run(request);
 }

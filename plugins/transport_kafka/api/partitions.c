@@ -6,7 +6,7 @@
 
 #include "lib/base/siphash.h"
 
-enum { PAUSE_MAX_MS = 64, ROWS_PER_MS = 64 };
+enum { PAUSE_MAX_MS = 64, PARTITIONS_PER_MS = 64 };
 
 const char *kafka_partition_topic(struct kafka_request *request, const char *name)
 {
@@ -54,40 +54,40 @@ static bool has_topic(const struct kafka_seen *seen, const struct kafka_seen_slo
                : slot->topic == seen->topic || strcmp(slot->topic, seen->topic) == 0;
 }
 
-uint32_t kafka_seen_add(struct kafka_seen *seen, int32_t partition, uint32_t row)
+uint32_t kafka_seen_add(struct kafka_seen *seen, int32_t partition, uint32_t entry)
 {
     if (seen->slots == NULL) {
-        return row;
+        return entry;
     }
 
     for (uint64_t at = siphash_slot(seen->topic_hash, &partition, sizeof partition);; at++) {
         struct kafka_seen_slot *slot = &seen->slots[at & seen->mask];
         if (slot->topic == NULL) {
-            *slot = (struct kafka_seen_slot){seen->topic, seen->topic_id, partition, row};
-            return row;
+            *slot = (struct kafka_seen_slot){seen->topic, seen->topic_id, partition, entry};
+            return entry;
         }
 
         if (slot->partition == partition && has_topic(seen, slot)) {
-            return slot->row;
+            return slot->entry;
         }
     }
 }
 
-void kafka_fetch_partition_fill(struct sti_fetch_row *row,
+void kafka_fetch_partition_fill(struct sti_fetch_row *partition,
                                 const struct kafka_fetch_request_topics *topic, const char *name,
                                 const struct kafka_fetch_request_partitions *in)
 {
-    row->struct_size = sizeof *row;
-    row->topic = name;
-    memcpy(row->topic_id, topic->topic_id, sizeof row->topic_id);
-    row->partition = in->partition;
-    row->offset = in->fetch_offset;
-    row->max_bytes = (uint32_t)MAX(in->partition_max_bytes, 0);
-    row->leader_epoch = in->current_leader_epoch;
-    row->last_epoch = in->last_fetched_epoch;
-    row->preferred_replica = -1;
-    row->slice_count = 0;
-    row->aborted.len = 0;
+    partition->struct_size = sizeof *partition;
+    partition->topic = name;
+    memcpy(partition->topic_id, topic->topic_id, sizeof partition->topic_id);
+    partition->partition = in->partition;
+    partition->offset = in->fetch_offset;
+    partition->max_bytes = (uint32_t)MAX(in->partition_max_bytes, 0);
+    partition->leader_epoch = in->current_leader_epoch;
+    partition->last_epoch = in->last_fetched_epoch;
+    partition->preferred_replica = -1;
+    partition->slice_count = 0;
+    partition->aborted.len = 0;
 }
 
 void kafka_leaders_add(struct kafka_request *request, struct kafka_leaders *leaders,
@@ -114,9 +114,9 @@ int16_t kafka_partition_error(int status, enum kafka_context context, bool by_id
     return kafka_error(status, context);
 }
 
-void kafka_retry(struct kafka_request *request, uint32_t *pause_ms, uint32_t rows,
+void kafka_retry(struct kafka_request *request, uint32_t *pause_ms, uint32_t count,
                  void (*step)(struct kafka_request *request))
 {
-    *pause_ms = MIN(MAX(2 * *pause_ms, 1 + rows / ROWS_PER_MS), PAUSE_MAX_MS);
+    *pause_ms = MIN(MAX(2 * *pause_ms, 1 + count / PARTITIONS_PER_MS), PAUSE_MAX_MS);
     kafka_continue(request, *pause_ms, step);
 }

@@ -22,7 +22,7 @@ struct kafka_seen_slot {
     const char *topic; /* NULL: the slot is free */
     const uint8_t *topic_id;
     int32_t partition;
-    uint32_t row;
+    uint32_t entry;
 };
 
 /* The most memory that struct kafka_seen needs for each partition. */
@@ -37,20 +37,20 @@ struct kafka_leaders {
     } nodes[KAFKA_LEADERS_MAX];
 };
 
-/* Return the name of a topic for its rows. The broker reads it once for each partition, so a name
- * that is far too long is cut. It stays invalid. The response must repeat the whole name. */
+/* Return the name of a topic for its entries. The broker reads it once for each partition, so a
+ * name that is far too long is cut. It stays invalid. The response must repeat the whole name. */
 const char *kafka_partition_topic(struct kafka_request *request, const char *name);
 
 /* Prepare for `count` partitions. @return false if memory has run out */
 bool kafka_seen_init(struct kafka_request *request, struct kafka_seen *seen, size_t count);
 /* Begin the partitions of a topic. Both arguments are borrowed; `topic_id` may be NULL. */
 void kafka_seen_topic(struct kafka_seen *seen, const char *topic, const uint8_t *topic_id);
-/* Add a partition of the current topic. @return the `row` with which it was first added */
-uint32_t kafka_seen_add(struct kafka_seen *seen, int32_t partition, uint32_t row);
+/* Add a partition of the current topic. @return the `entry` with which it was first added */
+uint32_t kafka_seen_add(struct kafka_seen *seen, int32_t partition, uint32_t entry);
 
-/* Set the inputs of a row of Fetch. It is not zeroed, because most of its kilobyte is for
+/* Set the inputs of a partition of Fetch. It is not zeroed, because most of its kilobyte is for
  * results. */
-void kafka_fetch_partition_fill(struct sti_fetch_row *row,
+void kafka_fetch_partition_fill(struct sti_fetch_row *partition,
                                 const struct kafka_fetch_request_topics *topic, const char *name,
                                 const struct kafka_fetch_request_partitions *in);
 
@@ -64,9 +64,9 @@ int16_t kafka_partition_error(int status, enum kafka_context context, bool by_id
 /* Repeat a call that the broker has refused because too many are in flight. The connection is not
  * read meanwhile.
  * @param pause_ms  0 at first; it doubles with each refusal
- * @param rows      how many rows the broker reads before it refuses. More rows mean longer
+ * @param count     how many partitions the broker reads before it refuses. More mean longer
  *                  pauses */
-void kafka_retry(struct kafka_request *request, uint32_t *pause_ms, uint32_t rows,
+void kafka_retry(struct kafka_request *request, uint32_t *pause_ms, uint32_t count,
                  void (*step)(struct kafka_request *request));
 
 #endif /* STREAMIT_TRANSPORT_KAFKA_API_PARTITIONS_H */

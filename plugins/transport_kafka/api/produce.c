@@ -1,11 +1,11 @@
 /* produce.c -- Produce.
  *
  * A batch goes to the broker as a slice of the frame, so it is not copied before it is written. The
- * response is built first, and each row points to its place there. A partition that breaks a rule
- * of this protocol gets no row. A short response without errors is encoded on the thread that
+ * response is built first, and each entry points to its place there. A partition that breaks a rule
+ * of this protocol gets no entry. A short response without errors is encoded on the thread that
  * completes the call.
  *
- * The broker keeps the order of a connection's calls, also while it waits for a throttled row
+ * The broker keeps the order of a connection's calls, also while it waits for a throttled entry
  * (STI_REQUEST_DELAY). If it refuses the whole call, no later request is read until it accepts.
  */
 #include <string.h>
@@ -22,7 +22,7 @@ enum {
     HINT_VERSION = 10,
     JOIN_VERSION = 12, /* the first batch adds its partition to the transaction */
     ID_VERSION = 13,
-    INLINE_BYTES_MAX = 64 << 10, /* of names and rows; a longer response is encoded on the loop */
+    INLINE_BYTES_MAX = 64 << 10, /* of names and partitions; more is encoded on the loop */
     /* positions in a batch header */
     LENGTH_POS = 8,
     LENGTH_END = 12,
@@ -31,7 +31,7 @@ enum {
     RECORD_COUNT_POS = 57
 };
 
-struct row {
+struct produce_partition {
     struct sti_produce_row base; /* first */
     struct kafka_produce_response_partition_responses *out;
     struct kafka_produce_response_record_errors record_error;
@@ -43,7 +43,7 @@ struct produce {
     uint32_t pause_ms;
     bool failed;  /* a partition has an error */
     bool refused; /* the broker has refused the whole call */
-    struct row rows[];
+    struct produce_partition partitions[];
 };
 
 /* ---- the response ---------------------------------------------------------------------------- */
@@ -76,37 +76,39 @@ static void add_endpoints(struct kafka_request *request, const struct kafka_lead
     }
 }
 
-static void row_failed(struct kafka_request *request, struct row *row,
-                       struct kafka_leaders *leaders)
+static void partition_failed(struct kafka_request *request, struct produce_partition *partition,
+                             struct kafka_leaders *leaders)
 {
     const struct produce *produce = request->state;
-    const struct sti_produce_row *in = &row->base;
+    const struct sti_produce_row *in = &partition->base;
 
-    row->out->error_code = kafka_error_in_version(
+    partition->out->error_code = kafka_error_in_version(
         kafka_partition_error(in->status, KAFKA_IN_PRODUCE, request->version >= ID_VERSION),
         &kafka_schema_produce, request->version);
-    if (produce->call.transaction != NULL &&
-        (in->status == STI_E_UNKNOWN_PRODUCER ||
-         (in->status == STI_E_PERMISSION_DENIED && produce->refused))) { /* about the id */
-        row->out->error_code = kafka_error(in->status, KAFKA_IN_TRANSACTION);
+
+    /* An error about the transactional id has other codes than one about the topic. */
+    bool is_about_id = in->status == STI_E_UNKNOWN_PRODUCER ||
+                       (in->status == STI_E_PERMISSION_DENIED && produce->refused);
+    if (produce->call.transaction != NULL && is_about_id) {
+        partition->out->error_code = kafka_error(in->status, KAFKA_IN_TRANSACTION);
     }
 
-    row->out->error_message = in->err.msg;
+    partition->out->error_message = in->err.msg;
     if (in->refused_record >= 0) {
-        row->record_error.batch_index = in->refused_record;
-        row->record_error.batch_index_error_message = in->err.msg;
-        row->out->record_errors = &row->record_error;
-        row->out->record_errors_count = 1;
+        partition->record_error.batch_index = in->refused_record;
+        partition->record_error.batch_index_error_message = in->err.msg;
+        partition->out->record_errors = &partition->record_error;
+        partition->out->record_errors_count = 1;
     }
 
     if (in->status == STI_E_INVALID_ARGUMENT && sti_topic_is_internal(in->topic)) {
-        row->out->error_code = KAFKA_INVALID_TOPIC_EXCEPTION;
+        partition->out->error_code = KAFKA_INVALID_TOPIC_EXCEPTION;
     }
 
     if (in->status == STI_E_NOT_LEADER && in->leader_hint >= 0 &&
         request->version >= HINT_VERSION) {
-        row->out->current_leader.leader_id = in->leader_hint;
-        row->out->current_leader.leader_epoch = in->leader_epoch;
+        partition->out->current_leader.leader_id = in->leader_hint;
+        partition->out->current_leader.leader_epoch = in->leader_epoch;
         kafka_leaders_add(request, leaders, in->leader_hint);
     }
 }
@@ -119,14 +121,14 @@ static void produce_done(struct sti_produce *call)
 
     leaders.count = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct row *row = &produce->rows[i];
-        if (row->base.status == STI_OK || row->base.status == STI_E_IDEMPOTENT_REPLAY) {
-            row->out->base_offset = row->base.base_offset;
-            row->out->log_append_time_ms = row->base.append_time_ms;
-            row->out->log_start_offset = row->base.log_start;
+        struct produce_partition *partition = &produce->partitions[i];
+        if (partition->base.status == STI_OK || partition->base.status == STI_E_IDEMPOTENT_REPLAY) {
+            partition->out->base_offset = partition->base.base_offset;
+            partition->out->log_append_time_ms = partition->base.append_time_ms;
+            partition->out->log_start_offset = partition->base.log_start;
         } else {
             produce->failed = true;
-            row_failed(request, row, &leaders);
+            partition_failed(request, partition, &leaders);
         }
     }
 
@@ -179,11 +181,13 @@ static int16_t check_batch(struct kafka_request *request, const struct kafka_rec
         return KAFKA_INVALID_REQUIRED_ACKS;
     }
 
+    /* The magic byte has the same position in all formats, and decides what the rest means. */
     if (len > MAGIC_POS && batch[MAGIC_POS] != STI_BATCH_MAGIC) {
         *message = "only message format 2 is supported";
         return KAFKA_UNSUPPORTED_FOR_MESSAGE_FORMAT;
     }
 
+    /* The length field counts only the bytes after it. */
     uint64_t first_len =
         len < LENGTH_END ? 0 : LENGTH_END + (uint64_t)load_be32(batch + LENGTH_POS);
     if (first_len == 0 || (first_len >= STI_BATCH_HEADER_LEN && first_len != len)) {
@@ -200,6 +204,7 @@ static int16_t check_batch(struct kafka_request *request, const struct kafka_rec
         return KAFKA_INVALID_RECORD;
     }
 
+    /* Kafka accepts zstd only from the version that introduced it (KIP-110). */
     uint32_t attributes = load_be16(batch + ATTRIBUTES_POS);
     uint32_t codec = attributes & STI_BATCH_CODEC_MASK;
     if (codec > STI_CODEC_ZSTD || (codec == STI_CODEC_ZSTD && request->version < ZSTD_VERSION)) {
@@ -242,16 +247,18 @@ static bool add_topic(struct kafka_request *request,
             continue;
         }
 
-        struct row *row = &produce->rows[produce->call.row_count++];
-        row->out = response;
-        row->base.struct_size = sizeof row->base;
-        row->base.flags = STI_PRODUCE_ANY_SEQUENCE | STI_PRODUCE_NO_CREATE;
-        row->base.partition = data->index;
-        row->base.refused_record = -1;
-        row->base.topic = name;
-        memcpy(row->base.topic_id, in->topic_id, sizeof row->base.topic_id);
-        row->base.slices = data->records.slices;
-        row->base.slice_count = data->records.count;
+        struct produce_partition *partition = &produce->partitions[produce->call.row_count++];
+        partition->out = response;
+        partition->base.struct_size = sizeof partition->base;
+        partition->base.flags = STI_PRODUCE_ANY_SEQUENCE | STI_PRODUCE_NO_CREATE;
+        partition->base.partition = data->index;
+        partition->base.refused_record = -1;
+        partition->base.topic = name;
+        memcpy(partition->base.topic_id, in->topic_id, sizeof partition->base.topic_id);
+        partition->base.slices = data->records.slices;
+        partition->base.slice_count = data->records.count;
+
+        /* The records stay in the frame, so that they need not be copied. */
         const struct sti_slice frame = net_buffer_slice(request->frame);
         net_arena_share(&request->arena, data->records.slices, &frame);
     }
@@ -275,8 +282,8 @@ static void submit(struct kafka_request *request)
     } else if (rc != STI_OK) {
         produce->refused = true;
         for (uint32_t i = 0; i < produce->call.row_count; i++) {
-            produce->rows[i].base.status = rc;
-            produce->rows[i].base.err = err;
+            produce->partitions[i].base.status = rc;
+            produce->partitions[i].base.err = err;
         }
         produce_done(&produce->call);
     }
@@ -295,38 +302,45 @@ void kafka_handle_produce(struct kafka_request *request)
         return;
     }
 
-    struct produce *produce = kafka_alloc(request, 1, sizeof *produce + count * sizeof(struct row));
-    struct sti_produce_row **rows =
+    struct produce *produce =
+        kafka_alloc(request, 1, sizeof *produce + count * sizeof(struct produce_partition));
+    struct sti_produce_row **partitions =
         kafka_alloc(request, count + 1, sizeof(struct sti_produce_row *));
     request->state = produce;
     response->responses =
         KAFKA_NEW(request, kafka_produce_response_responses, body->topic_data_count);
 
-    bool ok = produce != NULL && rows != NULL && response->responses != NULL;
-    for (uint32_t i = 0; ok && i < body->topic_data_count; i++) {
-        ok = add_topic(request, &body->topic_data[i],
-                       &response->responses[response->responses_count++]);
-    }
-
-    if (!ok) {
+    if (produce == NULL || partitions == NULL || response->responses == NULL) {
         kafka_disconnect(request, "out of memory");
         return;
     }
 
+    for (uint32_t i = 0; i < body->topic_data_count; i++) {
+        if (!add_topic(request, &body->topic_data[i],
+                       &response->responses[response->responses_count++])) {
+            kafka_disconnect(request, "out of memory");
+            return;
+        }
+    }
+
     struct sti_produce *call = &produce->call;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        rows[i] = &produce->rows[i].base;
+        partitions[i] = &produce->partitions[i].base;
     }
 
     call->struct_size = sizeof *call;
-    call->acks = body->acks < 0    ? STI_ACKS_QUORUM
-                 : body->acks == 0 ? STI_ACKS_NONE
-                                   : STI_ACKS_LEADER;
+    if (body->acks < 0) {
+        call->acks = STI_ACKS_QUORUM;
+    } else if (body->acks == 0) {
+        call->acks = STI_ACKS_NONE;
+    } else {
+        call->acks = STI_ACKS_LEADER;
+    }
 
     /* As in Kafka, the timeout limits only the wait for other replicas. */
     call->timeout_ms = body->acks < 0 && body->timeout_ms > 0 ? (uint32_t)body->timeout_ms : 0;
     call->request = &request->context;
-    call->rows = rows;
+    call->rows = partitions;
     call->done = produce_done;
     call->user = request;
 

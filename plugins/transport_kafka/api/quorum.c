@@ -2,7 +2,7 @@
  *
  * Each node responds from its own state. It does not know how far the logs of the members reach,
  * and reports -1 for that. Tools show a cluster as offline after any error but a missing
- * permission, so a node that cannot answer closes the connection, and the client asks another one.
+ * permission, so a node that cannot respond closes the connection, and the client asks another one.
  */
 #include <stdlib.h>
 
@@ -74,8 +74,10 @@ static void visit_cluster(void *arg, const struct sti_cluster_info *info)
 
 static bool names_the_quorum(const struct kafka_describe_quorum_request *body)
 {
-    return body->topics_count == 1 && strcmp(body->topics->topic_name, metadata_topic) == 0 &&
-           body->topics->partitions_count == 1 && body->topics->partitions->partition_index == 0;
+    if (body->topics_count != 1 || strcmp(body->topics->topic_name, metadata_topic) != 0) {
+        return false;
+    }
+    return body->topics->partitions_count == 1 && body->topics->partitions->partition_index == 0;
 }
 
 static void describe(struct kafka_request *request)

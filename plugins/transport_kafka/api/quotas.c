@@ -31,15 +31,20 @@ static int16_t filter_check(const struct kafka_describe_client_quotas_request *b
     unsigned seen = 0;
     for (uint32_t i = 0; i < body->components_count; i++) {
         const struct kafka_describe_client_quotas_request_components *part = &body->components[i];
-        unsigned type = strcmp(part->entity_type, USER) == 0        ? OF_USER
-                        : strcmp(part->entity_type, CLIENT_ID) == 0 ? OF_CLIENT_ID
-                        : strcmp(part->entity_type, "ip") == 0      ? OF_IP
-                                                                    : 0;
-        if (type == 0) {
+
+        unsigned type;
+        if (strcmp(part->entity_type, USER) == 0) {
+            type = OF_USER;
+        } else if (strcmp(part->entity_type, CLIENT_ID) == 0) {
+            type = OF_CLIENT_ID;
+        } else if (strcmp(part->entity_type, "ip") == 0) {
+            type = OF_IP;
+        } else {
             *message = "the entity type must be " USER ", " CLIENT_ID " or ip";
             return part->entity_type[0] == '\0' ? KAFKA_INVALID_REQUEST : KAFKA_UNSUPPORTED_VERSION;
         }
 
+        /* OF_IP is the highest bit, so a greater set has it together with another type. */
         if ((seen & type) != 0 || (seen | type) > OF_IP) {
             *message = "an entity type is repeated, or ip is combined with another one";
             return KAFKA_INVALID_REQUEST;
@@ -60,15 +65,22 @@ static int16_t filter_check(const struct kafka_describe_client_quotas_request *b
 static bool filter_matches(const struct kafka_describe_client_quotas_request *body,
                            const char *type, const char *name)
 {
+    /* A quota has exactly one entity, so no filter with several components matches it. */
     if (body->components_count != 1) {
         return body->components_count == 0 && !body->strict;
     }
 
     const struct kafka_describe_client_quotas_request_components *part = body->components;
-    return strcmp(part->entity_type, type) == 0 &&
-           (part->match_type == MATCH_ANY ||
-            (name == NULL ? part->match == NULL
-                          : part->match != NULL && strcmp(part->match, name) == 0));
+    if (strcmp(part->entity_type, type) != 0) {
+        return false;
+    }
+    if (part->match_type == MATCH_ANY) {
+        return true;
+    }
+    if (name == NULL) {
+        return part->match == NULL;
+    }
+    return part->match != NULL && strcmp(part->match, name) == 0;
 }
 
 static void value_add(struct kafka_describe_client_quotas_response_entries *entry, const char *key,
@@ -173,10 +185,14 @@ static const char *entity_read(struct kafka_access *access,
         return "the name must not be empty or *";
     }
 
-    out->name = name == NULL ? "*"
-                : out->of_client_id || starts_with(name, "Cert:") || starts_with(name, "Oidc:")
-                    ? name
-                    : kafka_access_text(access, USER_PREFIX, name, "");
+    /* Kafka names the default with null, and a user without the kind of its principal. */
+    if (name == NULL) {
+        out->name = "*";
+    } else if (out->of_client_id || starts_with(name, "Cert:") || starts_with(name, "Oidc:")) {
+        out->name = name;
+    } else {
+        out->name = kafka_access_text(access, USER_PREFIX, name, "");
+    }
     return NULL;
 }
 

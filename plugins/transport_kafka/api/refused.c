@@ -2,7 +2,7 @@
  * tokens. They are served because clients guess the version of Kafka from the list of APIs. */
 #include "../request.h"
 
-enum { ROW_BYTES = 64 }; /* of the response and its encoding */
+enum { ENTRY_BYTES = 64 }; /* of the response and its encoding */
 
 /* ---- AlterReplicaLogDirs --------------------------------------------------------------------- */
 
@@ -41,7 +41,7 @@ static void refuse_moves(struct kafka_request *request)
         }
     }
 
-    if (!kafka_reserve(request, (topic_count + partition_count) * ROW_BYTES,
+    if (!kafka_reserve(request, (topic_count + partition_count) * ENTRY_BYTES,
                        kafka_handle_alter_replica_log_dirs)) {
         return;
     }

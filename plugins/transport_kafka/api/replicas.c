@@ -1,6 +1,6 @@
 /* replicas.c -- ElectLeaders, AlterPartitionReassignments and ListPartitionReassignments.
  *
- * A change is one call of change_cluster, with a row for each partition in the order of the
+ * A change is one call of change_cluster, with an entry for each partition in the order of the
  * request. The list may be long, so it is built and checked on the executor.
  */
 #include <sys/param.h>
@@ -11,7 +11,7 @@
 enum {
     ELECTION_PREFERRED = 0,
     ELECTION_UNCLEAN = 1,
-    ROW_BYTES = 768 /* the row, the broker's plan for it, and the response */
+    ENTRY_BYTES = 768 /* the partition, the broker's plan for it, and the response */
 };
 
 static const char no_memory[] = "out of memory";
@@ -21,30 +21,30 @@ static const char no_memory[] = "out of memory";
 struct change {
     struct sti_cluster_change call;
     struct kafka_request *request;
-    struct sti_cluster_row *rows;
+    struct sti_cluster_row *partitions;
     bool of_all; /* the request has asked for an election of all partitions */
 };
 
-/* Allocate a call with `count` rows, for a request with `topic_count` topics.
+/* Allocate a call with `count` partitions, for a request with `topic_count` topics.
  * @return NULL if the step has ended; `again` may then be the next one */
 static struct change *change_new(struct kafka_request *request, uint64_t topic_count,
                                  uint64_t count, void (*again)(struct kafka_request *request))
 {
-    if (!kafka_reserve(request, MAX(count, topic_count) * ROW_BYTES, again)) {
+    if (!kafka_reserve(request, MAX(count, topic_count) * ENTRY_BYTES, again)) {
         return NULL;
     }
 
     struct change *change = kafka_alloc(request, 1, sizeof *change);
-    struct sti_cluster_row *rows = kafka_alloc(request, count, sizeof *rows);
+    struct sti_cluster_row *partitions = kafka_alloc(request, count, sizeof *partitions);
     struct sti_cluster_row **pointers = kafka_alloc(request, count, sizeof(void *));
-    if (change == NULL || rows == NULL || pointers == NULL) {
+    if (change == NULL || partitions == NULL || pointers == NULL) {
         kafka_disconnect(request, no_memory);
         return NULL;
     }
 
     for (uint64_t i = 0; i < count; i++) {
-        rows[i].struct_size = sizeof *rows;
-        pointers[i] = &rows[i];
+        partitions[i].struct_size = sizeof *partitions;
+        pointers[i] = &partitions[i];
     }
 
     change->call = (struct sti_cluster_change){.struct_size = sizeof change->call,
@@ -53,7 +53,7 @@ static struct change *change_new(struct kafka_request *request, uint64_t topic_c
                                                .rows = pointers,
                                                .user = change};
     change->request = request;
-    change->rows = rows;
+    change->partitions = partitions;
     change->of_all = request->state != NULL; /* the snapshot */
     request->state = change;
     return change;
@@ -62,10 +62,10 @@ static struct change *change_new(struct kafka_request *request, uint64_t topic_c
 static struct sti_cluster_row *change_add(struct change *change, const char *topic,
                                           int32_t partition)
 {
-    struct sti_cluster_row *row = &change->rows[change->call.row_count++];
-    row->topic = topic;
-    row->partition = partition;
-    return row;
+    struct sti_cluster_row *entry = &change->partitions[change->call.row_count++];
+    entry->topic = topic;
+    entry->partition = partition;
+    return entry;
 }
 
 static void change_start(struct kafka_request *request);
@@ -87,9 +87,9 @@ static void change_start(struct kafka_request *request)
     }
 }
 
-/* The result of a row. An error of the whole call applies to each. */
-static int16_t row_error(const struct sti_cluster_change *call, const struct sti_cluster_row *row,
-                         const char **message)
+/* The result of a partition. An error of the whole call applies to each. */
+static int16_t partition_error(const struct sti_cluster_change *call,
+                               const struct sti_cluster_row *partition, const char **message)
 {
     bool elects = call->operation == STI_CLUSTER_ELECT;
 
@@ -98,22 +98,23 @@ static int16_t row_error(const struct sti_cluster_change *call, const struct sti
         return kafka_error(call->status, KAFKA_IN_CLUSTER);
     }
 
-    *message = row->status == STI_OK ? NULL : row->err.msg;
-    if (row->status == STI_E_NOT_FOUND) {
+    *message = partition->status == STI_OK ? NULL : partition->err.msg;
+    if (partition->status == STI_E_NOT_FOUND) {
         return elects ? KAFKA_ELECTION_NOT_NEEDED : KAFKA_NO_REASSIGNMENT_IN_PROGRESS;
     }
-    if (row->status == STI_E_PRECONDITION && elects) {
+    if (partition->status == STI_E_PRECONDITION && elects) {
         return (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0 ? KAFKA_ELIGIBLE_LEADERS_NOT_AVAILABLE
                                                             : KAFKA_PREFERRED_LEADER_NOT_AVAILABLE;
     }
-    if (row->status == STI_E_PRECONDITION && (call->flags & STI_CLUSTER_KEEP_REPLICATION) != 0) {
+    if (partition->status == STI_E_PRECONDITION &&
+        (call->flags & STI_CLUSTER_KEEP_REPLICATION) != 0) {
         return KAFKA_INVALID_REPLICATION_FACTOR;
     }
 
-    if (row->status == STI_E_INVALID_ARGUMENT && !elects) {
+    if (partition->status == STI_E_INVALID_ARGUMENT && !elects) {
         return KAFKA_INVALID_REPLICA_ASSIGNMENT;
     }
-    return kafka_error(row->status, KAFKA_IN_CLUSTER);
+    return kafka_error(partition->status, KAFKA_IN_CLUSTER);
 }
 
 /* ---- ElectLeaders ---------------------------------------------------------------------------- */
@@ -124,7 +125,7 @@ static void on_elected(struct sti_cluster_change *call)
     struct kafka_request *request = change->request;
     const struct kafka_elect_leaders_request *body = request->body;
     struct kafka_elect_leaders_response *response = request->response;
-    const struct sti_cluster_row *row = change->rows;
+    const struct sti_cluster_row *partition = change->partitions;
     struct kafka_elect_leaders_response_replica_election_results *topics =
         KAFKA_NEW(request, kafka_elect_leaders_response_replica_election_results,
                   body->topic_partitions_count);
@@ -144,9 +145,11 @@ static void on_elected(struct sti_cluster_change *call)
         topics[t].topic = body->topic_partitions[t].topic;
         topics[t].partition_result = next;
 
-        for (uint32_t i = 0; i < body->topic_partitions[t].partitions_count; i++, row++) {
-            next->partition_id = row->partition;
-            next->error_code = row_error(call, row, &next->error_message);
+        for (uint32_t i = 0; i < body->topic_partitions[t].partitions_count; i++, partition++) {
+            next->partition_id = partition->partition;
+            next->error_code = partition_error(call, partition, &next->error_message);
+
+            /* As in Kafka, a request for all partitions omits those that needed no election. */
             if (!change->of_all || next->error_code != KAFKA_ELECTION_NOT_NEEDED) {
                 topics[t].partition_result_count++;
                 next++;
@@ -262,7 +265,7 @@ static void on_reassigned(struct sti_cluster_change *call)
     struct kafka_request *request = change->request;
     const struct kafka_alter_partition_reassignments_request *body = request->body;
     struct kafka_alter_partition_reassignments_response *response = request->response;
-    const struct sti_cluster_row *row = change->rows;
+    const struct sti_cluster_row *partition = change->partitions;
     struct kafka_alter_partition_reassignments_response_responses *topics = KAFKA_NEW(
         request, kafka_alter_partition_reassignments_response_responses, body->topics_count);
 
@@ -283,9 +286,9 @@ static void on_reassigned(struct sti_cluster_change *call)
         topics[t].name = body->topics[t].name;
         topics[t].partitions = next;
         topics[t].partitions_count = body->topics[t].partitions_count;
-        for (uint32_t i = 0; i < topics[t].partitions_count; i++, row++, next++) {
-            next->partition_index = row->partition;
-            next->error_code = row_error(call, row, &next->error_message);
+        for (uint32_t i = 0; i < topics[t].partitions_count; i++, partition++, next++) {
+            next->partition_index = partition->partition;
+            next->error_code = partition_error(call, partition, &next->error_message);
         }
     }
 
@@ -311,9 +314,9 @@ static void reassign(struct kafka_request *request)
         for (uint32_t i = 0; i < body->topics[t].partitions_count; i++) {
             const struct kafka_alter_partition_reassignments_request_partitions *from =
                 &body->topics[t].partitions[i];
-            struct sti_cluster_row *row = change_add(change, name, from->partition_index);
-            row->replicas = from->replicas;
-            row->replica_count = from->replicas_count;
+            struct sti_cluster_row *partition = change_add(change, name, from->partition_index);
+            partition->replicas = from->replicas;
+            partition->replica_count = from->replicas_count;
         }
     }
 
@@ -354,15 +357,16 @@ static bool add_moving(struct kafka_request *request, const struct kafka_snapsho
             return false;
         }
 
-        struct kafka_list_partition_reassignments_response_partitions *row =
+        struct kafka_list_partition_reassignments_response_partitions *partition =
             &out->partitions[out->partitions_count++];
-        row->partition_index = p->partition;
+        partition->partition_index = p->partition;
 
-        if (!kafka_snapshot_nodes(request, p, UINT32_MAX, &row->replicas, &row->replicas_count) ||
-            !kafka_snapshot_nodes(request, p, p->adding, &row->adding_replicas,
-                                  &row->adding_replicas_count) ||
-            !kafka_snapshot_nodes(request, p, p->removing, &row->removing_replicas,
-                                  &row->removing_replicas_count)) {
+        if (!kafka_snapshot_nodes(request, p, UINT32_MAX, &partition->replicas,
+                                  &partition->replicas_count) ||
+            !kafka_snapshot_nodes(request, p, p->adding, &partition->adding_replicas,
+                                  &partition->adding_replicas_count) ||
+            !kafka_snapshot_nodes(request, p, p->removing, &partition->removing_replicas,
+                                  &partition->removing_replicas_count)) {
             return false;
         }
     }

@@ -25,25 +25,25 @@ enum {
 };
 
 /* A partition of the request. */
-struct row {
+struct share_partition {
     struct sti_queue_row base;
     const char *problem; /* why its acknowledgements are refused, or NULL */
 };
 
-/* A row of the request, or a result of the call. The response merges those of one partition. */
+/* An entry of the request, or a result of the call. The response merges those of one partition. */
 struct item {
     const uint8_t *topic_id;
     int32_t partition;
-    uint32_t fetched; /* the index of the result, if `row` is NULL */
-    const struct row *row;
+    uint32_t fetched; /* the index of the result, if `requested` is NULL */
+    const struct share_partition *requested;
 };
 
 struct share {
     struct kafka_share_fetch_request body;
     struct kafka_share_fetch_response response;
     struct sti_queue_call call;
-    struct row *rows;
-    uint32_t listed_count; /* the later rows are only forgotten, and get no response */
+    struct share_partition *partitions;
+    uint32_t listed_count; /* the later entries are only forgotten, and get no response */
     uint32_t pause_ms;
     bool cancelled;   /* the connection ends, so the worker could not acknowledge new records */
     bool has_results; /* the records of the call are neither in the response nor returned */
@@ -179,20 +179,21 @@ static void set_leader(struct kafka_share_fetch_response_partitions *out, int st
     }
 }
 
-static void add_acknowledgement(const struct row *row,
+static void add_acknowledgement(const struct share_partition *partition,
                                 struct kafka_share_fetch_response_partitions *out)
 {
-    if (row->problem != NULL) {
+    if (partition->problem != NULL) {
         out->acknowledge_error_code = KAFKA_INVALID_REQUEST;
-        out->acknowledge_error_message = row->problem;
-    } else if (row->base.status != STI_OK) {
-        out->acknowledge_error_code = kafka_error(row->base.status, KAFKA_IN_ACKNOWLEDGEMENT);
-        out->acknowledge_error_message = row->base.err.msg;
-        set_leader(out, row->base.status, row->base.leader_hint, row->base.leader_epoch);
+        out->acknowledge_error_message = partition->problem;
+    } else if (partition->base.status != STI_OK) {
+        out->acknowledge_error_code = kafka_error(partition->base.status, KAFKA_IN_ACKNOWLEDGEMENT);
+        out->acknowledge_error_message = partition->base.err.msg;
+        set_leader(out, partition->base.status, partition->base.leader_hint,
+                   partition->base.leader_epoch);
     }
 }
 
-/* Move result `index` into the response. The session may reuse its row before that is sent. */
+/* Move result `index` into the response. The session may reuse it before the response is sent. */
 static void add_delivery(struct kafka_request *request, uint32_t index,
                          struct kafka_share_fetch_response_partitions *out)
 {
@@ -262,21 +263,23 @@ static bool build_response(struct kafka_request *request)
 {
     struct share *share = request->state;
     struct kafka_share_fetch_response *response = &share->response;
-    uint32_t count = share->listed_count + share->call.fetched_count, used = 0;
+    uint32_t count = share->listed_count + share->call.fetched_count;
+    uint32_t used = 0;
     size_t slice_count = 0;
     struct item *items = kafka_alloc(request, count, sizeof *items);
     struct kafka_share_fetch_response_partitions *outs = kafka_alloc(request, count, sizeof *outs);
     struct kafka_share_fetch_response_responses *topic = NULL;
 
     for (uint32_t i = 0; items != NULL && i < share->listed_count; i++) {
-        const struct row *row = &share->rows[i];
-        items[i] = (struct item){row->base.topic_id, row->base.partition, 0, row};
+        const struct share_partition *partition = &share->partitions[i];
+        items[i] = (struct item){partition->base.topic_id, partition->base.partition, 0, partition};
     }
 
     for (uint32_t i = 0; items != NULL && i < share->call.fetched_count; i++) {
-        const struct sti_fetch_row *row = share->call.fetched[i];
-        items[share->listed_count + i] = (struct item){row->topic_id, row->partition, i, NULL};
-        slice_count += row->slice_count;
+        const struct sti_fetch_row *partition = share->call.fetched[i];
+        items[share->listed_count + i] =
+            (struct item){partition->topic_id, partition->partition, i, NULL};
+        slice_count += partition->slice_count;
     }
 
     share->slices = kafka_alloc(request, slice_count, sizeof *share->slices);
@@ -285,6 +288,8 @@ static bool build_response(struct kafka_request *request)
         return false;
     }
 
+    /* A partition may have both an acknowledgement and records. Sorting makes them neighbours, so
+     * that the response lists it once. */
     qsort(items, count, sizeof *items, by_partition);
     for (const struct item *item = items; item < items + count; item++) {
         if (topic == NULL || memcmp(topic->topic_id, item->topic_id, KAFKA_UUID_LEN) != 0) {
@@ -298,8 +303,8 @@ static bool build_response(struct kafka_request *request)
             outs[used++].partition_index = item->partition;
         }
 
-        if (item->row != NULL) {
-            add_acknowledgement(item->row, &outs[used - 1]);
+        if (item->requested != NULL) {
+            add_acknowledgement(item->requested, &outs[used - 1]);
         } else {
             add_delivery(request, item->fetched, &outs[used - 1]);
         }
@@ -337,7 +342,7 @@ static int admit_results(struct kafka_request *request, struct sti_err *err)
 
 /* The step after the call. A client that is over a limit gets only the results of its
  * acknowledgements, after a pause. */
-static void answer(struct kafka_request *request)
+static void handle_results(struct kafka_request *request)
 {
     struct share *share = request->state;
     bool closes = share->body.share_session_epoch == KAFKA_SHARE_CLOSE;
@@ -352,6 +357,7 @@ static void answer(struct kafka_request *request)
         return;
     }
 
+    /* The locks end with the connection, so it does not count as idle while they last. */
     struct kafka_session *session = request->session;
     uint64_t locks_end_us =
         sti_now_us(request->listener->host) + share->call.lock_ms * UINT64_C(1000);
@@ -360,13 +366,17 @@ static void answer(struct kafka_request *request)
     if (share->cancelled || share->call.max_records == 0) {
         drop_results(request);
     }
+
+    /* Records that are refused do not fail the request: its acknowledgements have been applied. */
     int rc = share->call.fetched_count > 0 ? admit_results(request, &err) : STI_OK;
     if (rc != STI_OK) {
         drop_results(request);
     }
+
     if (closes) {
         kafka_share_session_close(request);
     }
+
     if (rc == STI_E_UNAUTHENTICATED) {
         kafka_disconnect(request, err.msg);
     } else if (!build_response(request)) {
@@ -385,7 +395,7 @@ static void call_done(struct sti_queue_call *call)
     struct kafka_request *request = call->user;
     struct share *share = request->state;
     share->has_results = call->status == STI_OK;
-    kafka_continue(request, 0, answer);
+    kafka_continue(request, 0, handle_results);
 }
 
 static void cancel(struct kafka_request *request)
@@ -473,40 +483,44 @@ static const char *add_batch(const struct kafka_share_fetch_request_acknowledgem
     return NULL;
 }
 
-/* Give a row its acknowledgements, or a `problem`. @return how many items of `acks` it uses */
-static uint32_t add_batches(struct row *row, const struct kafka_share_fetch_request_partitions *in,
-                            bool may_renew, struct sti_queue_ack *acks)
+/* Give a partition its acknowledgements, or a `problem`. @return how many items of `acks` it
+ * uses */
+static uint32_t add_batches(struct share_partition *partition,
+                            const struct kafka_share_fetch_request_partitions *in, bool may_renew,
+                            struct sti_queue_ack *acks)
 {
     uint32_t count = 0;
     if (in->acknowledgement_batches_count == 0) {
         return 0;
     }
-    if (row->base.ack_count > 0) {
-        row->problem = "the request has two lists of acknowledgements for this partition";
+    if (partition->base.ack_count > 0) {
+        partition->problem = "the request has two lists of acknowledgements for this partition";
     }
 
-    for (uint32_t i = 0; row->problem == NULL && i < in->acknowledgement_batches_count; i++) {
-        row->problem = add_batch(&in->acknowledgement_batches[i], may_renew, acks, &count);
+    for (uint32_t i = 0; partition->problem == NULL && i < in->acknowledgement_batches_count; i++) {
+        partition->problem = add_batch(&in->acknowledgement_batches[i], may_renew, acks, &count);
     }
 
-    row->base.acks = acks;
-    row->base.ack_count = row->problem == NULL ? count : 0;
+    partition->base.acks = acks;
+    partition->base.ack_count = partition->problem == NULL ? count : 0;
     return count;
 }
 
-/* Find or add the row for a partition of the current topic of `seen`, and set its flags. */
-static struct row *add_row(struct share *share, struct kafka_seen *seen, int32_t partition,
-                           uint32_t flags)
+/* Find or add the entry for a partition of the current topic of `seen`, and set its flags. */
+static struct share_partition *add_partition(struct share *share, struct kafka_seen *seen,
+                                             int32_t partition, uint32_t flags)
 {
     uint32_t at = kafka_seen_add(seen, partition, share->call.row_count);
-    struct row *row = &share->rows[at];
+    struct share_partition *entry = &share->partitions[at];
 
-    share->call.row_count += at == share->call.row_count;
-    row->base.struct_size = sizeof row->base;
-    row->base.partition = partition;
-    row->base.flags = flags;
-    memcpy(row->base.topic_id, seen->topic_id, KAFKA_UUID_LEN);
-    return row;
+    if (at == share->call.row_count) {
+        share->call.row_count++;
+    }
+    entry->base.struct_size = sizeof entry->base;
+    entry->base.partition = partition;
+    entry->base.flags = flags;
+    memcpy(entry->base.topic_id, seen->topic_id, KAFKA_UUID_LEN);
+    return entry;
 }
 
 /* What a request has, in all its topics. */
@@ -534,8 +548,8 @@ static struct counts count_items(const struct kafka_share_fetch_request *body)
     return counts;
 }
 
-/* Give the call one row for each partition. @return false if memory has run out */
-static bool add_rows(struct kafka_request *request, struct counts counts)
+/* Give the call one entry for each partition. @return false if memory has run out */
+static bool add_partitions(struct kafka_request *request, struct counts counts)
 {
     struct share *share = request->state;
     const struct kafka_share_fetch_request *body = &share->body;
@@ -544,9 +558,11 @@ static bool add_rows(struct kafka_request *request, struct counts counts)
     struct sti_queue_ack *acks = net_arena_alloc_raw(&request->arena, counts.types * sizeof *acks);
     struct kafka_seen seen;
 
-    share->rows = kafka_alloc(request, counts.partitions, sizeof *share->rows);
-    if (pointers == NULL || acks == NULL || share->rows == NULL ||
-        !kafka_seen_init(request, &seen, counts.partitions)) {
+    share->partitions = kafka_alloc(request, counts.partitions, sizeof *share->partitions);
+    if (pointers == NULL || acks == NULL || share->partitions == NULL) {
+        return false;
+    }
+    if (!kafka_seen_init(request, &seen, counts.partitions)) {
         return false;
     }
 
@@ -557,24 +573,25 @@ static bool add_rows(struct kafka_request *request, struct counts counts)
             if (!is_fetch(request) && in->acknowledgement_batches_count == 0) {
                 continue;
             }
-            struct row *row =
-                add_row(share, &seen, in->partition_index, adds ? STI_QUEUE_ROW_ADD : 0);
-            acks += add_batches(row, in, body->is_renew_ack, acks);
+            struct share_partition *partition =
+                add_partition(share, &seen, in->partition_index, adds ? STI_QUEUE_ROW_ADD : 0);
+            acks += add_batches(partition, in, body->is_renew_ack, acks);
         }
     }
 
+    /* Forgotten partitions come last, because the response leaves them out. */
     share->listed_count = share->call.row_count;
     for (uint32_t t = 0; t < body->forgotten_topics_data_count; t++) {
         const struct kafka_share_fetch_request_forgotten_topics_data *in =
             &body->forgotten_topics_data[t];
         kafka_seen_topic(&seen, "", in->topic_id);
         for (uint32_t i = 0; i < in->partitions_count; i++) {
-            (void)add_row(share, &seen, in->partitions[i], STI_QUEUE_ROW_FORGET);
+            (void)add_partition(share, &seen, in->partitions[i], STI_QUEUE_ROW_FORGET);
         }
     }
 
     for (uint32_t i = 0; i < share->call.row_count; i++) {
-        pointers[i] = &share->rows[i].base;
+        pointers[i] = &share->partitions[i].base;
     }
 
     share->call.rows = pointers;
@@ -591,8 +608,10 @@ static const char *request_problem(const struct kafka_share_fetch_request *body)
         body->share_acquire_mode != MODE_RECORD_LIMIT) {
         return "the acquire mode is unknown";
     }
-    if (body->is_renew_ack && (body->max_wait_ms != 0 || body->min_bytes != 0 ||
-                               body->max_bytes != 0 || body->max_records != 0)) {
+
+    bool asks_for_records = body->max_wait_ms != 0 || body->min_bytes != 0 ||
+                            body->max_bytes != 0 || body->max_records != 0;
+    if (body->is_renew_ack && asks_for_records) {
         return "with IsRenewAck, MaxWaitMs, MinBytes, MaxBytes and MaxRecords must be 0";
     }
     return kafka_share_member_problem(body->member_id);
@@ -601,9 +620,11 @@ static const char *request_problem(const struct kafka_share_fetch_request *body)
 static void start(struct kafka_request *request, const struct kafka_share_fetch_request *body)
 {
     struct counts counts = count_items(body);
-    size_t row_bytes = sizeof(struct row) + sizeof(void *) + KAFKA_SEEN_BYTES + ITEM_BYTES;
+    size_t partition_bytes =
+        sizeof(struct share_partition) + sizeof(void *) + KAFKA_SEEN_BYTES + ITEM_BYTES;
     if (!kafka_reserve(request,
-                       counts.partitions * row_bytes + counts.types * sizeof(struct sti_queue_ack),
+                       counts.partitions * partition_bytes +
+                           counts.types * sizeof(struct sti_queue_ack),
                        request->api->handle)) {
         return;
     }
@@ -623,9 +644,12 @@ static void start(struct kafka_request *request, const struct kafka_share_fetch_
     request->release = release;
 
     bool opens = is_fetch(request) && body->share_session_epoch == KAFKA_SHARE_OPEN;
-    const char *problem = opens && counts.batches > 0
-                              ? "the first request of a session cannot acknowledge records"
-                              : request_problem(body);
+    const char *problem;
+    if (opens && counts.batches > 0) {
+        problem = "the first request of a session cannot acknowledge records";
+    } else {
+        problem = request_problem(body);
+    }
 
     int16_t code = problem != NULL ? KAFKA_INVALID_REQUEST : KAFKA_NONE;
     if (code == KAFKA_NONE && !opens) {
@@ -635,7 +659,7 @@ static void start(struct kafka_request *request, const struct kafka_share_fetch_
 
     if (code != KAFKA_NONE) {
         refuse(request, code, problem, 0);
-    } else if (add_rows(request, counts)) {
+    } else if (add_partitions(request, counts)) {
         submit(request);
     } else {
         kafka_disconnect(request, no_memory);

@@ -7,8 +7,8 @@
 #include "partitions.h"
 
 enum {
-    ROW_BYTES = 256,  /* for a partition: its row, its part of the response, and the encoding */
-    ITEM_BYTES = 1024 /* likewise for a group or a topic */
+    ENTRY_BYTES = 256, /* for a partition: its entry, its part of the response, and the encoding */
+    ITEM_BYTES = 1024  /* likewise for a group or a topic */
 };
 
 static const char no_memory[] = "out of memory";
@@ -28,25 +28,25 @@ static bool offsets_copy(struct kafka_request *request, const struct sti_group_i
     out->topics = kafka_alloc(request, topic_count, sizeof *topic);
     bool ok = next != NULL && out->topics != NULL;
     for (uint32_t i = 0; ok && i < group->row_count; i++) {
-        const struct sti_group_row *row = group->rows[i];
-        if (row->offset < 0) {
+        const struct sti_group_row *partition = group->rows[i];
+        if (partition->offset < 0) {
             continue;
         }
 
-        if (topic == NULL || strcmp(topic->topic_name, row->topic) != 0) {
+        if (topic == NULL || strcmp(topic->topic_name, partition->topic) != 0) {
             topic = &out->topics[out->topics_count++];
-            topic->topic_name = kafka_strdup(request, row->topic);
+            topic->topic_name = kafka_strdup(request, partition->topic);
             topic->partitions = next;
-            memcpy(topic->topic_id, row->topic_id, KAFKA_UUID_LEN);
+            memcpy(topic->topic_id, partition->topic_id, KAFKA_UUID_LEN);
             ok = topic->topic_name != NULL;
         }
 
         topic->partitions_count++;
         *next++ = (struct kafka_describe_share_group_offsets_response_partitions){
-            .partition_index = row->partition,
-            .start_offset = row->offset,
-            .leader_epoch = MAX(row->last_epoch, 0),
-            .lag = sti_group_row_lag(row)};
+            .partition_index = partition->partition,
+            .start_offset = partition->offset,
+            .leader_epoch = MAX(partition->last_epoch, 0),
+            .lag = sti_group_row_lag(partition)};
     }
 
     return ok;
@@ -123,7 +123,7 @@ static void describe_select(struct kafka_request *request)
         count += in->topics[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, count * ROW_BYTES, describe_select_later)) {
+    if (!kafka_reserve(request, count * ENTRY_BYTES, describe_select_later)) {
         return;
     }
 
@@ -164,6 +164,7 @@ static void describe_respond(struct kafka_request *request)
     const struct sti_group_info *group = call->status == STI_OK ? call->groups[0] : &missing;
     uint32_t topic_count = 0;
 
+    /* A group that does not exist is no error: it has no offsets. */
     out->group_id = call->group;
     if (call->status != STI_OK && call->status != STI_E_NOT_FOUND) {
         out->error_code = kafka_group_call_error(call);
@@ -182,9 +183,9 @@ static void describe_respond(struct kafka_request *request)
         topic_count += i == 0 || group->rows[i]->topic != group->rows[i - 1]->topic;
     }
 
-    if (!kafka_reserve(request,
-                       (uint64_t)group->row_count * ROW_BYTES + (uint64_t)topic_count * ITEM_BYTES,
-                       kafka_group_call_run)) {
+    if (!kafka_reserve(
+            request, (uint64_t)group->row_count * ENTRY_BYTES + (uint64_t)topic_count * ITEM_BYTES,
+            kafka_group_call_run)) {
         return;
     }
 
@@ -230,7 +231,7 @@ static void alter_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
     struct kafka_alter_share_group_offsets_response *response = request->response;
-    struct sti_group_row *const *rows = state->call.rows;
+    struct sti_group_row *const *partitions = state->call.rows;
 
     if (state->call.status != STI_OK) {
         response->error_code = kafka_group_call_error(&state->call);
@@ -241,11 +242,12 @@ static void alter_respond(struct kafka_request *request)
     for (uint32_t t = 0; t < response->responses_count; t++) {
         struct kafka_alter_share_group_offsets_response_responses *out = &response->responses[t];
         for (uint32_t i = 0; i < out->partitions_count; i++) {
-            const struct sti_group_row *row = *rows++;
-            out->partitions[i].partition_index = row->partition;
-            out->partitions[i].error_code = kafka_error(row->status, KAFKA_IN_GROUP_PARTITION);
-            if (row->status == STI_OK) {
-                memcpy(out->topic_id, row->topic_id, KAFKA_UUID_LEN);
+            const struct sti_group_row *partition = *partitions++;
+            out->partitions[i].partition_index = partition->partition;
+            out->partitions[i].error_code =
+                kafka_error(partition->status, KAFKA_IN_GROUP_PARTITION);
+            if (partition->status == STI_OK) {
+                memcpy(out->topic_id, partition->topic_id, KAFKA_UUID_LEN);
             }
         }
     }
@@ -262,7 +264,7 @@ void kafka_handle_alter_share_group_offsets(struct kafka_request *request)
         count += body->topics[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, (count + body->topics_count) * ROW_BYTES, request->api->handle)) {
+    if (!kafka_reserve(request, (count + body->topics_count) * ENTRY_BYTES, request->api->handle)) {
         return;
     }
 
@@ -271,8 +273,12 @@ void kafka_handle_alter_share_group_offsets(struct kafka_request *request)
     response->responses = kafka_alloc(request, body->topics_count, sizeof *response->responses);
     response->responses_count = body->topics_count;
 
-    bool ok = response->responses != NULL && kafka_group_partitions_new(request, state, count);
-    for (uint32_t t = 0; ok && t < body->topics_count; t++) {
+    if (response->responses == NULL || !kafka_group_partitions_new(request, state, count)) {
+        kafka_disconnect(request, no_memory);
+        return;
+    }
+
+    for (uint32_t t = 0; t < body->topics_count; t++) {
         const struct kafka_alter_share_group_offsets_request_topics *in = &body->topics[t];
         struct kafka_alter_share_group_offsets_response_responses *out = &response->responses[t];
         const char *name = kafka_partition_topic(request, in->topic_name);
@@ -280,17 +286,15 @@ void kafka_handle_alter_share_group_offsets(struct kafka_request *request)
         out->topic_name = in->topic_name;
         out->partitions = kafka_alloc(request, in->partitions_count, sizeof *out->partitions);
         out->partitions_count = in->partitions_count;
-        ok = out->partitions != NULL;
+        if (out->partitions == NULL) {
+            kafka_disconnect(request, no_memory);
+            return;
+        }
 
         for (uint32_t i = 0; i < in->partitions_count; i++) {
             kafka_group_partition_add(&state->call, name, in->partitions[i].partition_index)
                 ->offset = in->partitions[i].start_offset;
         }
-    }
-
-    if (!ok) {
-        kafka_disconnect(request, no_memory);
-        return;
     }
 
     state->call.flags |= STI_GROUP_OF_QUEUE;
@@ -311,16 +315,16 @@ static void delete_respond(struct kafka_request *request)
     }
 
     for (uint32_t t = 0; t < response->responses_count; t++) {
-        const struct sti_group_row *row = state->call.rows[t];
+        const struct sti_group_row *partition = state->call.rows[t];
         struct kafka_delete_share_group_offsets_response_responses *out = &response->responses[t];
 
-        if (row->status == STI_OK) {
-            memcpy(out->topic_id, row->topic_id, KAFKA_UUID_LEN);
-        } else if (row->status == STI_E_NOT_FOUND) {
+        if (partition->status == STI_OK) {
+            memcpy(out->topic_id, partition->topic_id, KAFKA_UUID_LEN);
+        } else if (partition->status == STI_E_NOT_FOUND) {
             out->error_code = KAFKA_UNKNOWN_TOPIC_OR_PARTITION;
             out->error_message = "the group has no offsets in this topic";
         } else {
-            out->error_code = kafka_error(row->status, KAFKA_IN_GROUP_PARTITION);
+            out->error_code = kafka_error(partition->status, KAFKA_IN_GROUP_PARTITION);
         }
     }
 

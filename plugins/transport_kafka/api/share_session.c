@@ -69,9 +69,9 @@ int16_t kafka_share_session_continue(struct kafka_request *request, const char *
         return KAFKA_INVALID_SHARE_SESSION_EPOCH;
     }
 
-    if (session == NULL || strcmp(session->group, group) != 0 ||
-        strcmp(session->member_id, member_id) != 0 ||
-        session->logged_in != request->session->logged_in) {
+    bool same_member = session != NULL && strcmp(session->group, group) == 0 &&
+                       strcmp(session->member_id, member_id) == 0;
+    if (!same_member || session->logged_in != request->session->logged_in) {
         struct sti_err err;
         int rc = kafka_broker(request)->authorize(kafka_broker_self(request), &request->context,
                                                   STI_OP_READ, STI_RESOURCE_GROUP, group, &err);
@@ -83,6 +83,7 @@ int16_t kafka_share_session_continue(struct kafka_request *request, const char *
         return KAFKA_INVALID_SHARE_SESSION_EPOCH;
     }
 
+    /* The epoch wraps to 1, because 0 opens a session and -1 closes it. */
     session->epoch = session->epoch == INT32_MAX ? 1 : session->epoch + 1;
     *out = session->queue;
     return KAFKA_NONE;

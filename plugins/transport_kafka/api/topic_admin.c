@@ -34,10 +34,21 @@ struct sorted_key {
 
 static int key_compare(const struct kafka_change_key *a, const struct kafka_change_key *b)
 {
-    if (a->type != b->type || (a->name == NULL) != (b->name == NULL)) {
-        return a->type != b->type ? a->type - b->type : a->name == NULL ? -1 : 1;
+    if (a->type != b->type) {
+        return a->type - b->type;
     }
-    return a->name != NULL ? strcmp(a->name, b->name) : memcmp(a->id, b->id, 16);
+
+    /* A key without a name has a topic id. Those keys sort first. */
+    if (a->name == NULL && b->name == NULL) {
+        return memcmp(a->id, b->id, KAFKA_UUID_LEN);
+    }
+    if (a->name == NULL) {
+        return -1;
+    }
+    if (b->name == NULL) {
+        return 1;
+    }
+    return strcmp(a->name, b->name);
 }
 
 static int by_key_and_index(const void *left, const void *right)

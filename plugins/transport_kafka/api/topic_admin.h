@@ -31,13 +31,13 @@ struct kafka_change;
 struct kafka_change_kind {
     size_t size;              /* of the handler's struct, which begins with struct kafka_change */
     size_t item_bytes;        /* the memory for the response to one item, apart from its message */
-    bool responds_to_repeats; /* false: a repeated key gets only one row */
+    bool responds_to_repeats; /* false: a repeated key gets only one entry */
     struct kafka_change_key (*key)(const struct kafka_request *request, uint32_t i);
-    /* Allocate the rows of the response. @return false if out of memory */
+    /* Allocate the entries of the response. @return false if out of memory */
     bool (*allocate)(struct kafka_request *request, uint32_t count);
     /* Fill in `call` for item `at`, and submit or refuse it. @thread loop */
     void (*begin)(struct kafka_change *change);
-    /* Append the row for item `at` to the response. @thread loop */
+    /* Append the entry for item `at` to the response. @thread loop */
     void (*end)(struct kafka_change *change, int16_t error_code, const char *message);
 };
 

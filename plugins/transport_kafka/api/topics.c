@@ -1,12 +1,12 @@
 /* topics.c -- CreateTopics, DeleteTopics and CreatePartitions. topic_admin.h runs their items.
  *
- * timeout_ms is not used: an item is answered when its change is committed and this node serves it.
+ * timeout_ms is not used: an item completes when its change is committed and this node serves it.
  */
 #include "topic_admin.h"
 
 #include "streamit/broker_topology.h"
 
-enum { ROW_BYTES = 512 }; /* a row of a response, and the encoded name of its topic */
+enum { ENTRY_BYTES = 512 }; /* an entry of a response, and the encoded name of its topic */
 
 /* ---- replica lists --------------------------------------------------------------------------- */
 
@@ -163,36 +163,36 @@ static void creation_end(struct kafka_change *change, int16_t error_code, const 
 {
     const struct creation *creation = (const struct creation *)change;
     struct kafka_create_topics_response *response = change->request->response;
-    struct kafka_create_topics_response_topics *row = &response->topics[response->topics_count++];
+    struct kafka_create_topics_response_topics *entry = &response->topics[response->topics_count++];
 
-    row->name = creation_item(change)->name;
-    row->error_code = error_code;
-    row->error_message = message;
+    entry->name = creation_item(change)->name;
+    entry->error_code = error_code;
+    entry->error_message = message;
     uint32_t count = error_code == KAFKA_NONE ? creation->config_count : 0;
-    row->configs = KAFKA_NEW(change->request, kafka_create_topics_response_configs, count);
-    change->out_of_memory |= row->configs == NULL;
+    entry->configs = KAFKA_NEW(change->request, kafka_create_topics_response_configs, count);
+    change->out_of_memory |= entry->configs == NULL;
 
-    if (error_code != KAFKA_NONE || row->configs == NULL) {
+    if (error_code != KAFKA_NONE || entry->configs == NULL) {
         return;
     }
 
-    memcpy(row->topic_id, change->call.topic_id, sizeof row->topic_id);
+    memcpy(entry->topic_id, change->call.topic_id, sizeof entry->topic_id);
     if (count == 0) { /* the client may not describe the settings */
-        row->topic_config_error_code = KAFKA_TOPIC_AUTHORIZATION_FAILED;
+        entry->topic_config_error_code = KAFKA_TOPIC_AUTHORIZATION_FAILED;
         return;
     }
 
-    row->num_partitions = change->call.partition_count;
-    row->replication_factor = (int16_t)change->call.replication_factor;
-    memcpy(row->configs, creation->configs, count * sizeof *row->configs);
-    row->configs_count = count;
+    entry->num_partitions = change->call.partition_count;
+    entry->replication_factor = (int16_t)change->call.replication_factor;
+    memcpy(entry->configs, creation->configs, count * sizeof *entry->configs);
+    entry->configs_count = count;
 }
 
 void kafka_handle_create_topics(struct kafka_request *request)
 {
     enum { CONFIGS_BYTES = 4096 };
     static const struct kafka_change_kind kind = {.size = sizeof(struct creation),
-                                                  .item_bytes = ROW_BYTES + CONFIGS_BYTES,
+                                                  .item_bytes = ENTRY_BYTES + CONFIGS_BYTES,
                                                   .key = creation_key,
                                                   .allocate = creation_allocate,
                                                   .begin = creation_begin,
@@ -313,21 +313,21 @@ static void deletion_end(struct kafka_change *change, int16_t error_code, const 
 {
     struct kafka_change_key key = deletion_key(change->request, change->at);
     struct kafka_delete_topics_response *response = change->request->response;
-    struct kafka_delete_topics_response_responses *row =
+    struct kafka_delete_topics_response_responses *entry =
         &response->responses[response->responses_count++];
     bool unknown_id = key.name == NULL && error_code == KAFKA_UNKNOWN_TOPIC_OR_PARTITION;
 
-    row->name = key.name != NULL ? key.name : change->call.name;
-    memcpy(row->topic_id, error_code == KAFKA_NONE ? change->call.topic_id : key.id,
-           sizeof row->topic_id);
-    row->error_code = unknown_id ? KAFKA_UNKNOWN_TOPIC_ID : error_code;
-    row->error_message = message;
+    entry->name = key.name != NULL ? key.name : change->call.name;
+    memcpy(entry->topic_id, error_code == KAFKA_NONE ? change->call.topic_id : key.id,
+           sizeof entry->topic_id);
+    entry->error_code = unknown_id ? KAFKA_UNKNOWN_TOPIC_ID : error_code;
+    entry->error_message = message;
 }
 
 void kafka_handle_delete_topics(struct kafka_request *request)
 {
     static const struct kafka_change_kind kind = {.size = sizeof(struct deletion),
-                                                  .item_bytes = ROW_BYTES + STI_TOPIC_NAME_MAX,
+                                                  .item_bytes = ENTRY_BYTES + STI_TOPIC_NAME_MAX,
                                                   .key = deletion_key,
                                                   .allocate = deletion_allocate,
                                                   .begin = deletion_begin,
@@ -393,18 +393,18 @@ static void growth_begin(struct kafka_change *change)
 static void growth_end(struct kafka_change *change, int16_t error_code, const char *message)
 {
     struct kafka_create_partitions_response *response = change->request->response;
-    struct kafka_create_partitions_response_results *row =
+    struct kafka_create_partitions_response_results *entry =
         &response->results[response->results_count++];
 
-    row->name = growth_key(change->request, change->at).name;
-    row->error_code = error_code;
-    row->error_message = message;
+    entry->name = growth_key(change->request, change->at).name;
+    entry->error_code = error_code;
+    entry->error_message = message;
 }
 
 void kafka_handle_create_partitions(struct kafka_request *request)
 {
     static const struct kafka_change_kind kind = {.size = sizeof(struct kafka_change),
-                                                  .item_bytes = ROW_BYTES,
+                                                  .item_bytes = ENTRY_BYTES,
                                                   .key = growth_key,
                                                   .allocate = growth_allocate,
                                                   .begin = growth_begin,

@@ -18,12 +18,24 @@ static const char *const state_names[STATES] = {"Empty",        "Ongoing",      
 
 static int state_of(const struct sti_transaction_info *info)
 {
-    return info->state == STI_TRANSACTION_OPEN         ? ONGOING
-           : info->state == STI_TRANSACTION_COMMITTING ? PREPARE_COMMIT
-           : info->state == STI_TRANSACTION_ABORTING   ? PREPARE_ABORT
-           : info->outcome == STI_OUTCOME_COMMIT       ? COMPLETE_COMMIT
-           : info->outcome == STI_OUTCOME_ABORT        ? COMPLETE_ABORT
-                                                       : EMPTY;
+    if (info->state == STI_TRANSACTION_OPEN) {
+        return ONGOING;
+    }
+    if (info->state == STI_TRANSACTION_COMMITTING) {
+        return PREPARE_COMMIT;
+    }
+    if (info->state == STI_TRANSACTION_ABORTING) {
+        return PREPARE_ABORT;
+    }
+
+    /* Between transactions, Kafka's state tells how the last one ended. */
+    if (info->outcome == STI_OUTCOME_COMMIT) {
+        return COMPLETE_COMMIT;
+    }
+    if (info->outcome == STI_OUTCOME_ABORT) {
+        return COMPLETE_ABORT;
+    }
+    return EMPTY;
 }
 
 /* The memory for the copy of a text, and for its encoding. */
@@ -124,7 +136,7 @@ void kafka_handle_list_transactions(struct kafka_request *request)
 
 /* ---- DescribeTransactions -------------------------------------------------------------------- */
 
-/* The partitions of a topic follow each other. Each topic is one row of the visit. */
+/* The partitions of a topic follow each other. Each topic is one entry of the visit. */
 static void describe_visit(struct sti_transaction_call *call,
                            const struct sti_transaction_info *info)
 {

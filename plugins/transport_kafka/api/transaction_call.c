@@ -5,7 +5,7 @@
 
 enum {
     /* the room for the first visit */
-    FIRST_ROWS = 4,
+    FIRST_ENTRIES = 4,
     FIRST_BYTES = 1024,
     SPARE_PART = 8 /* a description may grow by this part before the next visit */
 };
@@ -90,7 +90,7 @@ void kafka_transaction_call_visit(struct kafka_request *request)
 {
     struct kafka_transaction_call *state = request->state;
 
-    state->count_max = FIRST_ROWS + state->count + state->count / SPARE_PART;
+    state->count_max = FIRST_ENTRIES + state->count + state->count / SPARE_PART;
     state->bytes_max = FIRST_BYTES + state->bytes + state->bytes / SPARE_PART;
     if (!kafka_reserve(request, state->count_max * state->entry_size + state->bytes_max,
                        kafka_transaction_call_visit)) {

@@ -19,7 +19,7 @@ struct kafka_transaction_call {
     uint32_t attempts;
 
     /* for visitors */
-    void *entries; /* `count` rows of `entry_size` bytes, which the handler sets */
+    void *entries; /* `count` entries of `entry_size` bytes, which the handler sets */
     size_t entry_size;
     uint32_t count, count_max;
     uint64_t bytes, bytes_max; /* what they allocate besides, and its encoding */
@@ -41,8 +41,8 @@ kafka_transaction_call_new(struct kafka_request *request, int operation,
 void kafka_transaction_call_run(struct kafka_request *request);
 /* The same for a call with a visitor. */
 void kafka_transaction_call_visit(struct kafka_request *request);
-/* In a visitor: count one more row, which needs `bytes` besides its place in `rows`.
- * @return the zeroed row; NULL if there is no room */
+/* In a visitor: count one more entry, which needs `bytes` besides its place in `entries`.
+ * @return the zeroed entry; NULL if there is no room */
 void *kafka_transaction_call_entry(struct kafka_transaction_call *state, uint64_t bytes);
 
 /* The error code for a call about an id, in the version of the request. */

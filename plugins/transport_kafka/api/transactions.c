@@ -8,7 +8,7 @@
 
 enum {
     END_NEW_VERSION = 5,
-    ROW_BYTES = 128 /* for a partition: its row here and in the broker, and its response */
+    ENTRY_BYTES = 128 /* for a partition: its entry here and in the broker, and its response */
 };
 
 /* ---- InitProducerId -------------------------------------------------------------------------- */
@@ -98,19 +98,19 @@ static void add_respond(struct kafka_request *request)
 {
     const struct kafka_transaction_call *state = request->state;
     struct kafka_add_partitions_to_txn_response *response = request->response;
-    struct sti_transaction_row *const *rows = state->call.rows;
+    struct sti_transaction_row *const *partitions = state->call.rows;
     int16_t code = kafka_transaction_call_error(request);
 
     for (uint32_t t = 0; t < response->results_by_topic_v3_and_below_count; t++) {
         const struct kafka_add_partitions_to_txn_response_topics *topic =
             &response->results_by_topic_v3_and_below[t];
         for (uint32_t i = 0; i < topic->results_by_partition_count; i++) {
-            const struct sti_transaction_row *row = *rows++;
-            topic->results_by_partition[i].partition_index = row->partition;
+            const struct sti_transaction_row *partition = *partitions++;
+            topic->results_by_partition[i].partition_index = partition->partition;
             topic->results_by_partition[i].partition_error_code = code;
             if (code == KAFKA_NONE) {
                 topic->results_by_partition[i].partition_error_code =
-                    kafka_error(row->status, KAFKA_IN_TRANSACTION_PARTITION);
+                    kafka_error(partition->status, KAFKA_IN_TRANSACTION_PARTITION);
             }
         }
     }
@@ -118,12 +118,14 @@ static void add_respond(struct kafka_request *request)
     kafka_respond(request);
 }
 
-/* Give the call its `count` rows, and the response its items. Returns false without memory. */
-static bool add_rows(struct kafka_request *request, struct sti_transaction_call *call, size_t count)
+/* Give the call its `count` partitions, and the response its items. Returns false without
+ * memory. */
+static bool add_partitions(struct kafka_request *request, struct sti_transaction_call *call,
+                           size_t count)
 {
     const struct kafka_add_partitions_to_txn_request *body = request->body;
     struct kafka_add_partitions_to_txn_response *response = request->response;
-    struct sti_transaction_row *rows = kafka_alloc(request, count + 1, sizeof *rows);
+    struct sti_transaction_row *partitions = kafka_alloc(request, count + 1, sizeof *partitions);
     struct sti_transaction_row **pointers =
         kafka_alloc(request, count + 1, sizeof(struct sti_transaction_row *));
     struct kafka_add_partitions_to_txn_response_partitions *results =
@@ -131,7 +133,7 @@ static bool add_rows(struct kafka_request *request, struct sti_transaction_call 
 
     struct kafka_add_partitions_to_txn_response_topics *topics = KAFKA_NEW(
         request, kafka_add_partitions_to_txn_response_topics, body->v3_and_below_topics_count);
-    if (rows == NULL || pointers == NULL || results == NULL || topics == NULL) {
+    if (partitions == NULL || pointers == NULL || results == NULL || topics == NULL) {
         return false;
     }
 
@@ -143,9 +145,9 @@ static bool add_rows(struct kafka_request *request, struct sti_transaction_call 
         topics[t].results_by_partition_count = in->partitions_count;
 
         for (uint32_t i = 0; i < in->partitions_count; i++, call->row_count++) {
-            rows[call->row_count] = (struct sti_transaction_row){
-                .struct_size = sizeof *rows, .topic = name, .partition = in->partitions[i]};
-            pointers[call->row_count] = &rows[call->row_count];
+            partitions[call->row_count] = (struct sti_transaction_row){
+                .struct_size = sizeof *partitions, .topic = name, .partition = in->partitions[i]};
+            pointers[call->row_count] = &partitions[call->row_count];
         }
     }
 
@@ -163,7 +165,7 @@ void kafka_handle_add_partitions_to_txn(struct kafka_request *request)
         count += body->v3_and_below_topics[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, (count + body->v3_and_below_topics_count) * ROW_BYTES,
+    if (!kafka_reserve(request, (count + body->v3_and_below_topics_count) * ENTRY_BYTES,
                        kafka_handle_add_partitions_to_txn)) {
         return;
     }
@@ -178,7 +180,7 @@ void kafka_handle_add_partitions_to_txn(struct kafka_request *request)
         return;
     }
 
-    if (add_rows(request, &state->call, count)) {
+    if (add_partitions(request, &state->call, count)) {
         kafka_transaction_call_run(request);
     } else {
         kafka_disconnect(request, "out of memory");

@@ -3,10 +3,10 @@
 
 #include <sys/param.h>
 
-void kafka_drop_records(struct sti_fetch_row *row)
+void kafka_drop_records(struct sti_fetch_row *partition)
 {
-    while (row->slice_count > 0) {
-        sti_slice_release(&row->slices[--row->slice_count]);
+    while (partition->slice_count > 0) {
+        sti_slice_release(&partition->slices[--partition->slice_count]);
     }
 }
 
@@ -23,14 +23,14 @@ static bool copy_small(struct kafka_request *request, const struct sti_fetch *ca
     }
 
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_fetch_row *row = call->rows[i];
-        uint64_t bytes = net_slices_small_bytes(row->slices, row->slice_count);
+        struct sti_fetch_row *partition = call->rows[i];
+        uint64_t bytes = net_slices_small_bytes(partition->slices, partition->slice_count);
         if (bytes <= room || first) {
-            first = first && row->slice_count == 0;
+            first = first && partition->slice_count == 0;
             room -= MIN(bytes, room);
-            net_slices_copy_small(row->slices, row->slice_count, &request->arena);
+            net_slices_copy_small(partition->slices, partition->slice_count, &request->arena);
         } else {
-            kafka_drop_records(row);
+            kafka_drop_records(partition);
         }
     }
 

@@ -86,16 +86,30 @@ static uint32_t get_uvarint32(struct cursor *in)
 static int64_t get_len(struct decoder *dec, const struct kafka_field *field)
 {
     bool is_string = prefix_len(field) == 2;
-    int64_t len = dec->flexible ? (int64_t)get_uvarint32(&dec->in) - 1
-                  : is_string   ? (int16_t)cursor_get16(&dec->in)
-                                : (int32_t)cursor_get32(&dec->in);
+    int64_t len;
+
+    if (dec->flexible) {
+        /* A compact length is sent plus one, so that 0 can stand for null. */
+        len = (int64_t)get_uvarint32(&dec->in) - 1;
+    } else if (is_string) {
+        len = (int16_t)cursor_get16(&dec->in);
+    } else {
+        len = (int32_t)cursor_get32(&dec->in);
+    }
 
     /* Kafka reads every negative length as null. */
-    if (len < 0 ? (field->nullable & dec->version_bit) == 0
-                : (uint64_t)len > dec->in.left || (is_string && len > KAFKA_STRING_LEN_MAX)) {
+    if (len < 0) {
+        if ((field->nullable & dec->version_bit) == 0) {
+            fail(dec, STI_E_INVALID_ARGUMENT);
+        }
+        return NULL_LEN;
+    }
+
+    /* An item takes at least one byte, so the rest of the frame bounds a count too. */
+    if ((uint64_t)len > dec->in.left || (is_string && len > KAFKA_STRING_LEN_MAX)) {
         fail(dec, STI_E_INVALID_ARGUMENT);
     }
-    return len < 0 || dec->in.failed ? NULL_LEN : len;
+    return dec->in.failed ? NULL_LEN : len;
 }
 
 static struct kafka_bytes get_bytes(struct decoder *dec, const struct kafka_field *field)
@@ -119,6 +133,8 @@ static const char *get_string(struct decoder *dec, const struct kafka_field *fie
         return (const char *)text.data;
     }
 
+    /* A C string cannot have a zero byte, so each becomes a pair of bytes. A string that has this
+     * pair already is refused, because two names would become equal. */
     bool plain = memchr(text.data, 0, text.len) == NULL &&
                  memchr(text.data, KAFKA_ZERO_FIRST, text.len) == NULL;
     size_t zeros = 0;

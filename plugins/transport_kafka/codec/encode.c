@@ -255,7 +255,8 @@ static void put_struct(struct encoder *enc, const struct kafka_type *type, const
 /* NOLINTEND(misc-no-recursion) */
 
 /* Charge the client for an encoding before it is allocated. A request that has had an effect must
- * be answered, so what it has reserved, the size of its own frame and a little more always pass. */
+ * get a response, so what it has reserved, the size of its own frame and a little more always
+ * pass. */
 static int reserve(struct net_arena *arena, uint64_t bytes, struct sti_err *err)
 {
     uint64_t granted = arena->charged + arena->message_bytes + UNCHECKED_BYTES_MAX;
