@@ -14,14 +14,18 @@ static void refuse(struct rpc_call *rpc, int code, const struct sti_err *err)
 
 /* ---- Login ---- */
 
+/* The password is in the call's arena, which is freed without being erased. */
+static void erase_password(struct rpc_call *rpc)
+{
+    explicit_bzero((void *)(uintptr_t)rpc->credentials.secret, rpc->credentials.secret_len);
+}
+
 static void on_login(struct sti_login *call)
 {
     struct rpc_call *rpc = call->user;
     Streamit__V1__LoginResponse response = STREAMIT__V1__LOGIN_RESPONSE__INIT;
 
-    /* The password is in the call's arena, which is freed without being erased. */
-    explicit_bzero((void *)(uintptr_t)rpc->credentials.secret, rpc->credentials.secret_len);
-
+    erase_password(rpc);
     if (call->status != STI_OK) {
         refuse(rpc, call->status, &call->err);
         return;
@@ -57,6 +61,7 @@ void rpc_login_handle(struct rpc_call *rpc)
                                .user = rpc};
     int rc = rpc_broker(rpc->api)->login(rpc->api->broker.self, call, &err);
     if (rc != STI_OK) {
+        erase_password(rpc);
         refuse(rpc, rc, &err);
     }
 }
