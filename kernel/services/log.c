@@ -705,8 +705,10 @@ static void emit(struct kernel_log *log, char *text)
 
     /* The first newline is needed only to end a partly written line. */
     size_t skip = log->torn ? 0 : 1;
-    log->torn = false;
     bool written = write_all(log, line + skip, len + 2 - skip);
+    if (written) {
+        log->torn = false;
+    }
 
     /* With a relay, the line has so far reached only our own pipe. */
     bool delivered = written;

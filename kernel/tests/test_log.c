@@ -345,6 +345,29 @@ static void test_full_pipe_is_counted(void **state)
     close_log();
 }
 
+static void test_a_partial_line_is_ended_also_after_dropped_ones(void **state)
+{
+    (void)state;
+    static char text[1000], buf[1 << 20];
+    open_log(KERNEL_LOG_JSON, STI_LOG_INFO);
+    assert_true(fcntl(pipe_fds[1], F_SETPIPE_SZ, 4096) > 0);
+
+    /* With its escapes, each line is longer than what a pipe takes in one piece. */
+    memset(text, '"', sizeof text - 1);
+    for (int i = 0; i < 20; i++) {
+        now_us += 1000000;
+        kernel_log_event(log_, STI_LOG_INFO, "long", text, STI_F_STR("a", text),
+                         STI_F_STR("b", text), STI_F_STR("c", text), STI_F_STR("d", text));
+    }
+    read_all(buf, sizeof buf);
+    bool ended = buf[strlen(buf) - 1] == '\n';
+
+    kernel_log_event(log_, STI_LOG_INFO, "short", "room again");
+    assert_true(read_all(buf, sizeof buf) > 0);
+    assert_int_equal(buf[0], ended ? '{' : '\n');
+    close_log();
+}
+
 static void test_closed_reader_is_counted(void **state)
 {
     (void)state;
@@ -449,6 +472,7 @@ int main(void)
         cmocka_unit_test(test_no_text_is_written_raw),
         cmocka_unit_test(test_a_client_uses_up_only_its_own_lines),
         cmocka_unit_test(test_full_pipe_is_counted),
+        cmocka_unit_test(test_a_partial_line_is_ended_also_after_dropped_ones),
         cmocka_unit_test(test_closed_reader_is_counted),
         cmocka_unit_test(test_nobody_reads),
         cmocka_unit_test(test_relay),
