@@ -26,6 +26,7 @@
 #include "lib/base/cores.h"
 #include "lib/base/secret.h"
 #include "lib/base/stdfds.h"
+#include "lib/base/xalloc.h"
 #include "notify.h"
 #include "precheck.h"
 
@@ -364,10 +365,7 @@ int main(int argc, char **argv)
     sigset_t waited;
 
     stdfds_init();
-    args.sets = calloc((size_t)argc, sizeof *args.sets);
-    if (args.sets == NULL) {
-        return EXIT_OTHER;
-    }
+    args.sets = xcalloc((size_t)argc, sizeof *args.sets);
 
     int status = parse_args(argc, argv, &args);
     if (status < 0 && args.help) {
@@ -389,7 +387,7 @@ int main(int argc, char **argv)
 
         tune_process();
         struct kernel_log *log = kernel_log_new(STDERR_FILENO, format, STI_LOG_INFO);
-        status = log == NULL ? EXIT_OTHER : run_mode(&args, log, &waited);
+        status = run_mode(&args, log, &waited);
         kernel_log_free(log);
     }
 

@@ -17,6 +17,7 @@
 #include <unistd.h>
 
 #include "kernel/services/executor.h"
+#include "lib/base/xalloc.h"
 
 enum { TIMEOUT_US = 10000000, REAP_MS = 2000, OUTPUT_BYTES = 16 << 10 };
 
@@ -41,12 +42,12 @@ static int check_start(const struct kernel_node_args *args, int fd, pid_t *pid)
     char program[PATH_MAX];
     posix_spawn_file_actions_t files;
 
-    const char **argv = (const char **)calloc(2 * args->set_count + 5, sizeof *argv), **at = argv;
-    if (argv == NULL || posix_spawn_file_actions_init(&files) != 0) {
-        free((void *)argv);
-        return ENOMEM;
+    if (posix_spawn_file_actions_init(&files) != 0) {
+        xalloc_fail();
     }
 
+    const char **argv = (const char **)xcalloc(2 * args->set_count + 5, sizeof *argv);
+    const char **at = argv;
     program_path(program);
     *at++ = program;
     *at++ = "--check";
