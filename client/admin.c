@@ -382,9 +382,17 @@ void sti_admin_ask_replicas(struct sti_client *client, struct sti_admin_descript
         char address[CLIENT_ADDRESS_SIZE];
 
         client_address_format(address, node->host, node->port);
-        if (said_by(block, node->node_id) == NULL && is_in_sync(topic, node->node_id) &&
-            (req.conn = client_conn_get(client, address)) != NULL &&
-            client_request_run(client, &req, NULL) == STI_OK) {
+        if (said_by(block, node->node_id) != NULL || !is_in_sync(topic, node->node_id)) {
+            continue;
+        }
+
+        req.conn = client_conn_get(client, address);
+        if (req.conn == NULL) {
+            continue;
+        }
+
+        /* A replica that does not respond is left out: the description is valid without it. */
+        if (client_request_run(client, &req, NULL) == STI_OK) {
             block_of(req.result)->next = block->next;
             block->next = block_of(req.result);
         }
@@ -420,14 +428,20 @@ static bool topic_not_ready(const struct sti_admin_description *topic, struct st
 {
     for (size_t i = 0; i < topic->partition_count; i++) {
         const struct sti_admin_partition *p = &topic->partitions[i];
-        if (p->leader < 0 || p->status != STI_OK) {
-            (void)sti_err_set(err, STI_E_TIMED_OUT, "%s-%d takes no appends yet: %.150s",
-                              topic->name, p->partition,
-                              p->leader < 0               ? "it has no leader"
-                              : p->status_message != NULL ? p->status_message
-                                                          : sti_status_text(p->status));
-            return true;
+        if (p->leader >= 0 && p->status == STI_OK) {
+            continue;
         }
+
+        const char *reason = p->status_message;
+        if (p->leader < 0) {
+            reason = "it has no leader";
+        } else if (reason == NULL) {
+            reason = sti_status_text(p->status);
+        }
+
+        (void)sti_err_set(err, STI_E_TIMED_OUT, "%s-%d takes no appends yet: %.150s", topic->name,
+                          p->partition, reason);
+        return true;
     }
     return false;
 }
@@ -612,7 +626,9 @@ int sti_admin_delete_records(struct sti_client *client, const struct sti_assigne
     *start = -1;
 
     int rc = deletion_end(client, before, &row.before_offset, err);
-    return rc != STI_OK ? rc
-                        : offset_request_run(client, CLIENT_DELETE_RECORDS, &request.base,
-                                             before->topic, before->partition, start, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return offset_request_run(client, CLIENT_DELETE_RECORDS, &request.base, before->topic,
+                              before->partition, start, err);
 }

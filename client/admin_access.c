@@ -30,8 +30,12 @@ int sti_admin_create_user(struct sti_client *client, const char *name, const cha
     request.name = (char *)(uintptr_t)name;
     request.password = (char *)(uintptr_t)password;
     request.replace = replace;
+
     int rc = client_secret_allowed(client, "password", err);
-    return rc == STI_OK ? change(client, CLIENT_CREATE_USER, &request.base, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return change(client, CLIENT_CREATE_USER, &request.base, err);
 }
 
 int sti_admin_delete_user(struct sti_client *client, const char *name, struct sti_err *err)

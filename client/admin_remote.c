@@ -112,18 +112,26 @@ static void id_copy(uint8_t to[16], const ProtobufCBinaryData *from)
     }
 }
 
+static const char *remote_use_name(Streamit__V1__RemoteUse use)
+{
+    if (use == STREAMIT__V1__REMOTE_USE__REMOTE_IN_USE) {
+        return "in_use";
+    }
+    if (use == STREAMIT__V1__REMOTE_USE__REMOTE_DELETING) {
+        return "deleting";
+    }
+    return "unknown";
+}
+
 static struct sti_admin_remote_topic topic_of(const Streamit__V1__RemoteTopic *from)
 {
-    struct sti_admin_remote_topic topic = {
-        .name = from->name,
-        .state = from->use == STREAMIT__V1__REMOTE_USE__REMOTE_IN_USE     ? "in_use"
-                 : from->use == STREAMIT__V1__REMOTE_USE__REMOTE_DELETING ? "deleting"
-                                                                          : "unknown",
-        .bytes = from->bytes,
-        .uploaded_ms = from->uploaded_ms,
-        .partition_count = from->partition_count,
-        .setting_count = (uint32_t)from->n_settings,
-        .settings = (const char *const *)from->settings};
+    struct sti_admin_remote_topic topic = {.name = from->name,
+                                           .state = remote_use_name(from->use),
+                                           .bytes = from->bytes,
+                                           .uploaded_ms = from->uploaded_ms,
+                                           .partition_count = from->partition_count,
+                                           .setting_count = (uint32_t)from->n_settings,
+                                           .settings = (const char *const *)from->settings};
 
     id_copy(topic.id, &from->log_id);
     return topic;

@@ -123,7 +123,10 @@ int sti_admin_list_transactions(struct sti_client *client, const char *topic,
     request.all = all;
     int rc =
         client_request_all_nodes(client, CLIENT_LIST_TRANSACTIONS, &request.base, &responses, err);
-    return rc == STI_OK ? transactions_gather(responses, out, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return transactions_gather(responses, out, err);
 }
 
 int sti_admin_describe_transaction(struct sti_client *client, const char *id,

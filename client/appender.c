@@ -65,7 +65,12 @@ int sti_appender_new(struct sti_appender **out, struct sti_client *client, const
     }
 
     struct sti_appender *appender = calloc(1, sizeof *appender);
-    if (appender == NULL || (appender->topic = client_topic_get(client, topic)) == NULL) {
+    if (appender == NULL) {
+        return client_no_memory(err);
+    }
+
+    appender->topic = client_topic_get(client, topic);
+    if (appender->topic == NULL) {
         free(appender);
         return client_no_memory(err);
     }

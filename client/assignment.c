@@ -18,8 +18,6 @@ bool client_assignment_update(struct client_assignment *assignment,
                               struct client_assignment_entry *response, size_t count)
 {
     struct client_assignment_entry *rows = malloc((assignment->count + count + 1) * sizeof *rows);
-    size_t old = 0, new = 0, out = 0;
-
     if (rows == NULL) {
         return false;
     }
@@ -27,12 +25,23 @@ bool client_assignment_update(struct client_assignment *assignment,
         qsort(response, count, sizeof *response, compare);
     }
 
+    /* Merge the two sorted lists. `order` is negative for a partition that only the old list has,
+     * positive for one that only the response has, and 0 if both have it. */
+    size_t old = 0;
+    size_t new = 0;
+    size_t out = 0;
     while (old < assignment->count || new < count) {
-        int order = old == assignment->count ? 1
-                    : new == count           ? -1
-                                             : compare(&assignment->rows[old], &response[new]);
-        bool begun = order <= 0 && assignment->rows[old].state != ENTRY_ASSIGNED;
+        int order;
+        if (old == assignment->count) {
+            order = 1;
+        } else if (new == count) {
+            order = -1;
+        } else {
+            order = compare(&assignment->rows[old], &response[new]);
+        }
 
+        /* A partition that the application has not begun to read needs no revocation. */
+        bool begun = order <= 0 && assignment->rows[old].state != ENTRY_ASSIGNED;
         if (begun) {
             rows[out] = assignment->rows[old];
             rows[out++].state = order == 0 ? ENTRY_READING : ENTRY_REVOKED;
@@ -42,8 +51,12 @@ bool client_assignment_update(struct client_assignment *assignment,
             rows[out++].state = ENTRY_ASSIGNED;
         }
 
-        old += order <= 0;
-        new += order >= 0;
+        if (order <= 0) {
+            old++;
+        }
+        if (order >= 0) {
+            new ++;
+        }
     }
 
     free(assignment->rows);

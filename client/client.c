@@ -194,6 +194,29 @@ static void methods_register(struct client_conn *conn)
     }
 }
 
+/* Create the connection to a server. Returns NULL if memory runs out. */
+static struct client_conn *conn_new(struct sti_client *client, const char *address)
+{
+    struct client_conn *conn = calloc(1, sizeof *conn);
+    if (conn == NULL) {
+        return NULL;
+    }
+
+    conn->address = strdup(address);
+    conn->client = client;
+    if (conn->address != NULL) {
+        conn->channel = channel_create(client, address);
+    }
+    if (conn->channel == NULL) {
+        free(conn->address);
+        free(conn);
+        return NULL;
+    }
+
+    methods_register(conn);
+    return conn;
+}
+
 struct client_conn *client_conn_get(struct sti_client *client, const char *address)
 {
     pthread_mutex_lock(&client->mu);
@@ -203,17 +226,9 @@ struct client_conn *client_conn_get(struct sti_client *client, const char *addre
     }
 
     struct client_conn *conn = *at;
-    if (conn == NULL && (conn = calloc(1, sizeof *conn)) != NULL) {
-        conn->address = strdup(address);
-        conn->client = client;
-
-        conn->channel = conn->address == NULL ? NULL : channel_create(client, address);
-        if (conn->channel == NULL) {
-            free(conn->address);
-            free(conn);
-            conn = NULL;
-        } else {
-            methods_register(conn);
+    if (conn == NULL) {
+        conn = conn_new(client, address);
+        if (conn != NULL) {
             *at = conn;
             atomic_fetch_add(&client->conn_count, 1);
         }
@@ -532,12 +547,15 @@ static bool detour_start(struct client_connect *connect)
     }
     pthread_mutex_unlock(&conn->client->mu);
 
-    if (via == NULL || conn->given || atomic_load(&conn->reached) || now >= connect->due_us ||
-        now < atomic_load(&conn->detour_due_us)) {
+    /* Only an advertised address that has never worked needs a detour. */
+    if (via == NULL || conn->given || atomic_load(&conn->reached)) {
+        return false;
+    }
+    if (now >= connect->due_us || now < atomic_load(&conn->detour_due_us)) {
         return false;
     }
 
-    /* This call is cheap, needs no permission, and is answered by the node that it names. */
+    /* This call is cheap, needs no permission, and is served by the node that it names. */
     Streamit__V1__ListTransactionsRequest request = STREAMIT__V1__LIST_TRANSACTIONS_REQUEST__INIT;
     request.older_than_ms = INT32_MAX;
 
@@ -550,7 +568,7 @@ static bool detour_start(struct client_connect *connect)
     *detour =
         (struct detour){.call = {.connect.trial = via, .done = detour_done}, .connect = connect};
     client_call_start(&detour->call, conn, CLIENT_LIST_TRANSACTIONS, client_pack(&request.base),
-                      connect->due_us < now + DETOUR_US ? connect->due_us : now + DETOUR_US);
+                      MIN(connect->due_us, now + DETOUR_US));
     return true;
 }
 
@@ -707,7 +725,9 @@ char *client_address_normalise(const char *server, size_t len)
         colon = memchr(server, ':', len);
     }
 
-    if (len == 0 || colon == server || (colon != NULL && *colon != ':')) {
+    bool lacks_host = len == 0 || colon == server;
+    bool text_follows_bracket = colon != NULL && *colon != ':';
+    if (lacks_host || text_follows_bracket) {
         return NULL;
     }
 
@@ -803,9 +823,13 @@ static int config_take(struct sti_client *client, const struct sti_client_config
     sti_client_config_init(&client->config);
     int rc = client_config_copy(&client->config, sizeof client->config, config,
                                 offsetof(struct sti_client_config, backoff_min_ms), "client", err);
+
+    /* The strings belong to the caller, so the client must not keep them, even after an error. */
     const struct sti_client_config given = client->config;
-    const char *id = given.client_id, *trace = given.trace_id, *servers = given.servers;
-    client->config.client_id = client->config.trace_id = NULL; /* replaced by copies below */
+    const char *id = given.client_id;
+    const char *trace = given.trace_id;
+    const char *servers = given.servers;
+    client->config.client_id = client->config.trace_id = NULL;
     client->config.servers = NULL;
     client->config.tls_ca = client->config.tls_certificate = client->config.tls_key = NULL;
     client->config.user = client->config.password = client->config.token = NULL;
@@ -829,10 +853,15 @@ static int config_take(struct sti_client *client, const struct sti_client_config
     }
 
     rc = client_tls_init(client, &given, err);
-    if (rc == STI_OK) {
-        rc = client_auth_init(client, &given, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc == STI_OK ? servers_parse(client, servers, err) : rc;
+
+    rc = client_auth_init(client, &given, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return servers_parse(client, servers, err);
 }
 
 int sti_client_new(struct sti_client **out, const struct sti_client_config *config,

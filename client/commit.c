@@ -235,6 +235,7 @@ static void commit_done(struct client_request *req, const struct sti_err *err)
         commit->err = commit->row_err;
     }
 
+    /* A commit of many partitions takes several requests. */
     if (err == NULL && commit->sent < commit->count) {
         commit_send(commit);
         return;
@@ -251,11 +252,12 @@ static void commit_done(struct client_request *req, const struct sti_err *err)
 
     if (failed) {
         mark_recommit(c);
-    }
 
-    if (failed && commit->automatic && !m->ended && should_report(commit->err.code)) {
-        m->failure = commit->err;
-        c->member_update = true;
+        /* An automatic commit has no caller, so the next poll reports its error. */
+        if (commit->automatic && !m->ended && should_report(commit->err.code)) {
+            m->failure = commit->err;
+            c->member_update = true;
+        }
     }
 
     struct commit *next = m->commits;
@@ -601,16 +603,20 @@ static int dead_letters_open(struct member *m, const char *topic, struct sti_pro
                              struct sti_err *err)
 {
     struct sti_producer_config config;
-    int rc = STI_OK;
 
     if (m->dead_letters == NULL) {
         sti_producer_config_init(&config); /* acks quorum, idempotent */
         config.delivery_timeout_ms = m->consumer->config.timeout_ms;
         config.on_delivery = dead_letter_delivered;
         config.arg = m;
-        rc = sti_producer_new(&m->dead_letters, m->consumer->client, &config, err);
+
+        int rc = sti_producer_new(&m->dead_letters, m->consumer->client, &config, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
-    return rc == STI_OK ? sti_producer_topic_open(out, m->dead_letters, topic, err) : rc;
+
+    return sti_producer_topic_open(out, m->dead_letters, topic, err);
 }
 
 /* Return the record's headers, followed by the __streamit.errors headers, or NULL if memory runs

@@ -232,6 +232,7 @@ static int current_wait(struct sti_consumer *c, uint64_t due_us, struct sti_err 
             }
         }
 
+        /* The partition goes to the back, so that its backlog does not starve the others. */
         if (r->head != NULL) {
             reader_enqueue(r);
         } else {
@@ -357,9 +358,16 @@ static int batch_decode(struct sti_consumer *c, struct ready *ready, size_t *cou
     size_t n = 0;
     int rc = STI_OK;
 
-    while (n < RECORDS_MAX &&
-           (rc = sti_batch_iter_next(&c->iter, &c->records[n], &cause)) == STI_OK) {
-        n += c->records[n].offset >= r->next_offset ? 1u : 0u;
+    while (n < RECORDS_MAX) {
+        rc = sti_batch_iter_next(&c->iter, &c->records[n], &cause);
+        if (rc != STI_OK) {
+            break;
+        }
+
+        /* The server sends whole batches, so the first records may precede the position. */
+        if (c->records[n].offset >= r->next_offset) {
+            n++;
+        }
     }
 
     *count = n;
@@ -462,16 +470,26 @@ static int records_poll(struct sti_consumer *c, uint64_t due, struct sti_records
 {
     for (;;) {
         struct ready *ready = c->current;
-        if (ready != NULL &&
-            (ready->reader == NULL || (!c->decoding && ready->batches.left == 0))) {
-            current_done(c);
-            ready = NULL;
+        if (ready != NULL) {
+            bool dropped = ready->reader == NULL;
+            bool exhausted = !c->decoding && ready->batches.left == 0;
+            if (dropped || exhausted) {
+                current_done(c);
+                ready = NULL;
+            }
         }
 
-        int rc = ready == NULL ? current_wait(c, due, err) : STI_OK;
-        if (rc == STI_E_REBALANCE_IN_PROGRESS &&
-            (rc = member_process_update(c->member, err)) == STI_OK) {
-            continue;
+        int rc = STI_OK;
+        if (ready == NULL) {
+            rc = current_wait(c, due, err);
+        }
+
+        /* A rebalance is applied here, so that its callbacks run on the application's thread. */
+        if (rc == STI_E_REBALANCE_IN_PROGRESS) {
+            rc = member_process_update(c->member, err);
+            if (rc == STI_OK) {
+                continue;
+            }
         }
         if (rc != STI_OK) {
             return rc;
@@ -491,11 +509,10 @@ static int records_poll(struct sti_consumer *c, uint64_t due, struct sti_records
 
         struct sti_err cause;
         rc = current_read(c, &count, &cause);
-        if (rc != STI_OK && !current_fail(c, rc)) {
-            continue;
-        }
-
         if (rc != STI_OK) {
+            if (!current_fail(c, rc)) {
+                continue;
+            }
             if (err != NULL) {
                 *err = cause;
             }

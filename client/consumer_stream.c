@@ -249,11 +249,18 @@ static void reader_failed(struct reader *r, const struct client_failure *failure
 static bool reader_reset_offset(struct reader *r, const struct client_fetch_partition *row)
 {
     struct sti_consumer *c = r->consumer;
+    if (c->member == NULL || row->failure.err.code != STI_E_OFFSET_OUT_OF_RANGE) {
+        return false;
+    }
+
     int64_t end = row->high_watermark;
-    if (c->member == NULL || row->failure.err.code != STI_E_OFFSET_OUT_OF_RANGE ||
-        !(row->log_start > r->fetch_offset
-              ? consumer_skip(r, row->log_start)
-              : end >= 0 && end < r->fetch_offset && consumer_diverge(r, end, -1))) {
+    bool moved = false;
+    if (row->log_start > r->fetch_offset) {
+        moved = consumer_skip(r, row->log_start);
+    } else if (end >= 0 && end < r->fetch_offset) {
+        moved = consumer_diverge(r, end, -1);
+    }
+    if (!moved) {
         return false;
     }
 
@@ -461,8 +468,8 @@ static void receive(struct fstream *s)
 void consumer_receive(struct sti_consumer *c)
 {
     for (struct fstream *s = c->streams; s != NULL; s = s->next) {
-        if (s->state == FSTREAM_OPEN && !s->receiving && !s->has_status &&
-            c->buffered_bytes < c->config.prefetch_bytes) {
+        bool idle = s->state == FSTREAM_OPEN && !s->receiving && !s->has_status;
+        if (idle && c->buffered_bytes < c->config.prefetch_bytes) {
             receive(s);
         }
     }
@@ -497,7 +504,7 @@ static void stream_ended(struct fstream *s)
     struct client_failure failure = {.retry_after_ms = 0};
     size_t trailer_len = 0;
     const uint8_t *trailer = client_trailer(&s->trailing, &trailer_len);
-    bool ours = s->dirty || s->consumer->closing;
+    bool cancel_expected = s->dirty || s->consumer->closing;
 
     if (s->overdue) {
         failure = silence_failure(s);
@@ -508,8 +515,13 @@ static void stream_ended(struct fstream *s)
         client_auth_on_failure(&s->connect, &failure);
     }
 
-    bool good = s->status == GRPC_STATUS_OK || failure.at_once ||
-                (ours && s->status == GRPC_STATUS_CANCELLED) || calls_shrink(s, &failure.err);
+    /* The consumer cancels the call itself to change its partitions, which is no failure. */
+    bool cancelled = cancel_expected && s->status == GRPC_STATUS_CANCELLED;
+    bool good = s->status == GRPC_STATUS_OK || failure.at_once || cancelled;
+    if (!good) {
+        good = calls_shrink(s, &failure.err);
+    }
+
     grpc_metadata_array_destroy(&s->initial);
     grpc_metadata_array_destroy(&s->trailing);
     grpc_slice_unref(s->details);
@@ -683,8 +695,8 @@ static grpc_byte_buffer *request_make(struct fstream *s)
     s->call_reader_count = 0;
     grpc_byte_buffer *out = NULL;
 
-    for (size_t i = 0; rows != NULL && pointers != NULL && s->call_readers != NULL && i < c->count;
-         i++) {
+    bool allocated = rows != NULL && pointers != NULL && s->call_readers != NULL;
+    for (size_t i = 0; allocated && i < c->count; i++) {
         struct reader *r = c->readers[i];
         if (r->stream != s || !should_fetch(r)) {
             continue;
@@ -794,10 +806,15 @@ static void stream_update(struct fstream *s)
 {
     struct sti_consumer *c = s->consumer;
 
-    if (s->state == FSTREAM_OPEN && s->dirty) {
+    if (!s->dirty) {
+        return;
+    }
+
+    /* The partitions of a call are fixed, so a change needs a new call. */
+    if (s->state == FSTREAM_OPEN) {
         s->state = FSTREAM_ENDING;
         (void)grpc_call_cancel(s->call, NULL);
-    } else if (s->state == FSTREAM_CLOSED && s->dirty && !s->backing_off && !c->closing) {
+    } else if (s->state == FSTREAM_CLOSED && !s->backing_off && !c->closing) {
         s->state = FSTREAM_CONNECTING;
         c->pending++;
         pthread_mutex_unlock(&c->mu);
@@ -817,18 +834,25 @@ static struct fstream *stream_get(struct sti_consumer *c, struct client_conn *co
         s = s->next;
     }
 
-    if (s == NULL && conn != NULL && (s = calloc(1, sizeof *s)) != NULL) {
-        s->consumer = c;
-        s->conn = conn;
-        s->watch.fire = watch_fire;
-        s->connect.done = stream_connected;
-        s->send_tag.complete = send_complete;
-        s->recv_tag.complete = recv_complete;
-        s->status_tag.complete = status_complete;
-        s->next = c->streams;
-        c->streams = s;
+    if (s != NULL || conn == NULL) {
+        return s;
     }
 
+    s = calloc(1, sizeof *s);
+    if (s == NULL) {
+        return NULL;
+    }
+
+    s->consumer = c;
+    s->conn = conn;
+    s->watch.fire = watch_fire;
+    s->connect.done = stream_connected;
+    s->send_tag.complete = send_complete;
+    s->recv_tag.complete = recv_complete;
+    s->status_tag.complete = status_complete;
+
+    s->next = c->streams;
+    c->streams = s;
     return s;
 }
 

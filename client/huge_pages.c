@@ -33,9 +33,14 @@ static uint8_t *map_huge_page(void)
 uint8_t *block_new(uint8_t **spare)
 {
     uint8_t *block = *spare;
+    if (block != NULL) {
+        *spare = NULL;
+        return block;
+    }
 
-    *spare = NULL;
-    if (block == NULL && (block = map_huge_page()) != NULL) {
+    /* A huge page has room for two blocks. */
+    block = map_huge_page();
+    if (block != NULL) {
         *spare = block + BLOCK_BYTES;
     }
     return block;

@@ -653,15 +653,20 @@ static bool texts_copy(struct sti_subscription *to)
 
 static int subscription_check(const struct sti_subscription *s, struct sti_err *err)
 {
-    const char *missing = s->group == NULL || s->group[0] == '\0'    ? "group"
-                          : s->topic_count == 0 || s->topics == NULL ? "topics"
-                          : s->session_timeout_ms == 0               ? "session_timeout_ms"
-                          : s->max_poll_interval_ms == 0             ? "max_poll_interval_ms"
-                                                                     : NULL;
+    const char *missing;
+    if (s->group == NULL || s->group[0] == '\0') {
+        missing = "group";
+    } else if (s->topic_count == 0 || s->topics == NULL) {
+        missing = "topics";
+    } else if (s->session_timeout_ms == 0) {
+        missing = "session_timeout_ms";
+    } else if (s->max_poll_interval_ms == 0) {
+        missing = "max_poll_interval_ms";
+    } else {
+        return STI_OK;
+    }
 
-    return missing == NULL
-               ? STI_OK
-               : sti_err_set(err, STI_E_INVALID_ARGUMENT, "subscription: %s is missing", missing);
+    return sti_err_set(err, STI_E_INVALID_ARGUMENT, "subscription: %s is missing", missing);
 }
 
 /* Replace the member's topics. The next call sends them to the coordinator. */
@@ -774,8 +779,12 @@ void member_close(struct member *m)
     pthread_mutex_lock(&c->mu);
     m->ended = true; /* from here on, only this thread uses `assignment` */
 
+    /* A member needs its id to leave the group, so wait for a join that is in flight. */
     uint64_t join_due = client_due_us(JOIN_MS);
-    while (m->calling && m->id[0] == '\0' && client_cond_wait_until(&c->cond, &c->mu, join_due)) {
+    while (m->calling && m->id[0] == '\0') {
+        if (!client_cond_wait_until(&c->cond, &c->mu, join_due)) {
+            break;
+        }
     }
 
     poll_now(m);
@@ -783,12 +792,17 @@ void member_close(struct member *m)
     client_timer_cancel(c->client, &m->commit_timer);
 
     for (size_t i = 0; i < m->assignment.count; i++) {
-        m->assignment.rows[i].state =
-            m->assignment.rows[i].state == ENTRY_ASSIGNED ? ENTRY_ASSIGNED : ENTRY_REVOKED;
+        if (m->assignment.rows[i].state != ENTRY_ASSIGNED) {
+            m->assignment.rows[i].state = ENTRY_REVOKED;
+        }
     }
     pthread_mutex_unlock(&c->mu);
 
-    if (drop_lost_partitions(m, NULL) != STI_OK || revoke_partitions(m, &revoked, NULL) != STI_OK) {
+    int rc = drop_lost_partitions(m, NULL);
+    if (rc == STI_OK) {
+        rc = revoke_partitions(m, &revoked, NULL);
+    }
+    if (rc != STI_OK) {
         commit_finish(m); /* out of memory: commit without the callbacks */
     }
     leave(m, due);

@@ -90,8 +90,12 @@ static size_t batch_spare_bytes(const struct batch *b)
  * @locks producer->mu held */
 static void batch_add_block(struct sti_producer *producer, struct batch *b)
 {
-    if (producer->block_count * (BLOCK_BYTES / 2) < producer->config.window_bytes &&
-        (b->block = block_new(&producer->spare_block)) != NULL) {
+    if (producer->block_count * (BLOCK_BYTES / 2) >= producer->config.window_bytes) {
+        return;
+    }
+
+    b->block = block_new(&producer->spare_block);
+    if (b->block != NULL) {
         producer->block_count++;
         sti_batch_builder_lend(b->builder, b->block, BLOCK_BYTES);
     }
@@ -213,16 +217,19 @@ static void batch_account(struct batch *b)
 /* Stop the producer if `err` requires it. Returns true if this call has stopped it. */
 static bool stop_on_failure(struct sti_producer *producer, const struct sti_err *err)
 {
-    if (err == NULL || producer->stopped || producer->closing ||
-        (!producer_is_transactional(producer) &&
-         (producer->config.flags & STI_PRODUCER_STOP_AT_FAILURE) == 0 &&
-         err->code != STI_E_FENCED)) {
+    if (err == NULL || producer->stopped || producer->closing) {
+        return false;
+    }
+
+    /* A transaction that lacks a batch must not commit, and a fenced producer cannot write. */
+    bool transactional = producer_is_transactional(producer);
+    bool configured = (producer->config.flags & STI_PRODUCER_STOP_AT_FAILURE) != 0;
+    if (!transactional && !configured && err->code != STI_E_FENCED) {
         return false;
     }
 
     producer->stopped = true;
-    producer->stop_err =
-        producer_is_transactional(producer) ? producer_transaction_failure(err) : *err;
+    producer->stop_err = transactional ? producer_transaction_failure(err) : *err;
     return true;
 }
 
@@ -704,6 +711,7 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
     uint64_t bytes = sti_batch_record_len_max(record->key_len, record->value_len, record->headers,
                                               record->header_count);
 
+    /* The partitioner is code of the application, so it runs without the lock. */
     if (wanted < 0 && producer->config.partition != NULL) {
         wanted = producer->config.partition(producer->config.arg, topic->topic->name, record,
                                             atomic_load(&topic->topic->count));
@@ -723,6 +731,7 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
         return rc;
     }
 
+    /* Most records fit into the open batch, and need neither a wait nor a send. */
     struct partition *part = topic->parts[rc];
     bool quick = part->open != NULL && !window_is_full(producer, bytes) && !producer->closing &&
                  !producer->stopped && producer->flushing == 0 && open_accepts(part, bytes, limit);
@@ -761,8 +770,11 @@ static bool is_idempotent(const struct sti_producer_config *config)
 
 static int config_check(const struct sti_producer_config *config, struct sti_err *err)
 {
-    if (config->acks < STI_PRODUCER_ACKS_QUORUM || config->acks > STI_PRODUCER_ACKS_NONE ||
-        config->idempotence < STI_IDEMPOTENCE_AUTO || config->idempotence > STI_IDEMPOTENCE_OFF) {
+    bool acks_valid =
+        config->acks >= STI_PRODUCER_ACKS_QUORUM && config->acks <= STI_PRODUCER_ACKS_NONE;
+    bool idempotence_valid =
+        config->idempotence >= STI_IDEMPOTENCE_AUTO && config->idempotence <= STI_IDEMPOTENCE_OFF;
+    if (!acks_valid || !idempotence_valid) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "producer: acks %d, idempotence %d: expected 0 to 2", config->acks,
                            config->idempotence);
@@ -784,6 +796,7 @@ static int config_check(const struct sti_producer_config *config, struct sti_err
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "producer: idempotence needs acks quorum");
     }
 
+    /* A broker recognizes a retry only among the last few batches of a producer. */
     if (is_idempotent(config) && config->max_in_flight > REMEMBERED_BATCHES) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "producer: max_in_flight %u: at most %d with idempotence",

@@ -233,13 +233,18 @@ static bool gap_found(struct batch *b, int code)
     if (b != part->sent.head) {
         return true; /* the missing batch is retried before this one */
     }
-    if (producer_is_transactional(part->topic->producer) ||
-        (b->in_doubt && (part->gap || code == STI_E_UNKNOWN_PRODUCER))) {
+
+    bool may_be_stored = b->in_doubt && (part->gap || code == STI_E_UNKNOWN_PRODUCER);
+    if (producer_is_transactional(part->topic->producer) || may_be_stored) {
         return false;
     }
 
-    part->lost = part->lost || (code == STI_E_OUT_OF_ORDER_SEQUENCE && !part->gap);
-    part->id_refused = part->id_refused || (code == STI_E_UNKNOWN_PRODUCER && b->sequence == 0);
+    if (code == STI_E_OUT_OF_ORDER_SEQUENCE && !part->gap) {
+        part->lost = true;
+    }
+    if (code == STI_E_UNKNOWN_PRODUCER && b->sequence == 0) {
+        part->id_refused = true;
+    }
     part->gap = true;
     b->in_doubt = false;
     return true;
@@ -262,9 +267,14 @@ static bool should_retry(struct batch *b, const struct sti_err *err, bool *refus
         return *refused;
     }
 
-    return client_may_retry(err->traits, true) ||
-           client_topic_leader_is_stale(b->part->topic->topic, code, b->topic_id) ||
-           (b->in_doubt && (code == STI_E_IO || code == STI_E_INTERNAL || code == STI_E_POISONED));
+    if (client_may_retry(err->traits, true) ||
+        client_topic_leader_is_stale(b->part->topic->topic, code, b->topic_id)) {
+        return true;
+    }
+
+    /* A fault of the server does not tell whether a batch in doubt is stored. A retry can. */
+    bool server_fault = code == STI_E_IO || code == STI_E_INTERNAL || code == STI_E_POISONED;
+    return b->in_doubt && server_fault;
 }
 
 /* ---- the start of the delivery timeout ------------------------------------------------------- */
@@ -368,13 +378,18 @@ static void retry_fire(struct client_timer *timer, bool cancelled)
 static void round_end(struct partition *part)
 {
     struct sti_producer *producer = part->topic->producer;
-    uint64_t wait = 0, now = client_now_us();
+    uint64_t now = client_now_us();
     bool again = part->sent.head != NULL;
+
+    uint64_t wait = 0;
     if (again && (part->wait || part->failures > IMMEDIATE_RETRIES_MAX)) {
-        wait = client_backoff_us(producer->client, part->failures, part->retry_after_ms) /
-               (part->elected ? CLIENT_ELECTION_BACKOFF_DIVISOR : 1u);
+        wait = client_backoff_us(producer->client, part->failures, part->retry_after_ms);
+        if (part->elected) {
+            wait /= CLIENT_ELECTION_BACKOFF_DIVISOR;
+        }
     }
 
+    /* Throttle time does not count toward the delivery timeout. */
     if (again && part->over_quota) {
         uint64_t since_us = part->stuck ? batch_since_us(part->sent.head) : now;
         producer_restart_timeout(part, since_us + wait);
@@ -401,9 +416,12 @@ static void round_end(struct partition *part)
     }
 
     /* Fail batches now whose delivery timeout would end during the backoff. */
-    while (wait > 0 && part->queue.head != NULL && part->queue.head->last.code != STI_OK &&
-           now + wait >= producer_batch_due_us(part->queue.head)) {
+    while (wait > 0 && part->queue.head != NULL) {
         struct batch *b = part->queue.head;
+        if (b->last.code == STI_OK || now + wait < producer_batch_due_us(b)) {
+            break;
+        }
+
         struct sti_err err = b->last;
         (void)batch_list_remove(&part->queue, b);
         producer_batch_end(b, NULL, &err);
@@ -502,7 +520,10 @@ static void expiry_reason(const struct batch *b, struct sti_err *err)
     const struct partition *part = b->part;
     const struct sti_producer *producer = part->topic->producer;
     const struct pstream *s = part->stream;
-    if (s != NULL && s->state != PSTREAM_OPEN && s->last.code != STI_OK && part->pending == 0) {
+
+    /* The error that has delayed the batch says more than "timed out". */
+    bool stream_is_down = s != NULL && s->state != PSTREAM_OPEN && s->last.code != STI_OK;
+    if (stream_is_down && part->pending == 0) {
         *err = s->last;
     } else if (b->last.code != STI_OK) {
         *err = b->last;

@@ -47,20 +47,27 @@ static struct pstream *stream_get(struct sti_producer *producer, struct client_c
         s = s->next;
     }
 
-    if (s == NULL && conn != NULL && (s = calloc(1, sizeof *s)) != NULL) {
-        s->producer = producer;
-        s->conn = conn;
-        s->retry.fire = stream_retry_fire;
-        s->retry.awaits_leader = true;
-        s->connect.done = stream_connected;
-        s->init_tag.complete = s->close_tag.complete = init_complete;
-        s->send_tag.complete = send_complete;
-        s->recv_tag.complete = recv_complete;
-        s->status_tag.complete = status_complete;
-        s->next = producer->streams;
-        producer->streams = s;
+    if (s != NULL || conn == NULL) {
+        return s;
     }
 
+    s = calloc(1, sizeof *s);
+    if (s == NULL) {
+        return NULL;
+    }
+
+    s->producer = producer;
+    s->conn = conn;
+    s->retry.fire = stream_retry_fire;
+    s->retry.awaits_leader = true;
+    s->connect.done = stream_connected;
+    s->init_tag.complete = s->close_tag.complete = init_complete;
+    s->send_tag.complete = send_complete;
+    s->recv_tag.complete = recv_complete;
+    s->status_tag.complete = status_complete;
+
+    s->next = producer->streams;
+    producer->streams = s;
     return s;
 }
 
@@ -119,9 +126,13 @@ static bool may_send(struct partition *part)
         return false;
     }
 
-    uint32_t most = part->failures > 0 ? 1u : part->topic->producer->config.max_in_flight;
-    return !part->topic->producer->stopped && !part->failed && !part->backing_off &&
-           part->pending < most && producer_has_sendable(part) &&
+    const struct sti_producer *producer = part->topic->producer;
+    if (producer->stopped || part->failed || part->backing_off) {
+        return false;
+    }
+
+    uint32_t in_flight_max = part->failures > 0 ? 1u : producer->config.max_in_flight;
+    return part->pending < in_flight_max && producer_has_sendable(part) &&
            producer_can_assign_sequence(part);
 }
 
@@ -530,7 +541,7 @@ static void request_unlink(struct pstream *s, struct request *req)
 
 /* Return true if the caller must call receive_start, because a response is due.
  *
- * gRPC answers each message with a WINDOW_UPDATE, which leaves with the next request. A receive
+ * gRPC acknowledges each message with a WINDOW_UPDATE, which leaves with the next request. A receive
  * that starts before that request sends the frame alone, and wakes the server once more. */
 static bool receive_claim(struct pstream *s)
 {
@@ -611,7 +622,10 @@ static void stream_pump(struct pstream *s)
         stream_open(s);
     }
 
-    while (s->state == PSTREAM_OPEN && !s->sending && s->ready != NULL && stream_write(s)) {
+    while (s->state == PSTREAM_OPEN && !s->sending && s->ready != NULL) {
+        if (!stream_write(s)) {
+            break;
+        }
     }
 
     while (producer->moved) {

@@ -32,9 +32,13 @@ struct sti_err producer_transaction_failure(const struct sti_err *cause)
 {
     struct sti_err err = *cause;
     int code = cause->code;
-    if ((cause->traits & STI_TRAIT_RETRIABLE) != 0 || code == STI_E_FENCED ||
-        code == STI_E_UNKNOWN_PRODUCER || code == STI_E_OUT_OF_ORDER_SEQUENCE ||
-        code == STI_E_UNKNOWN_MEMBER || code == STI_E_NO_TRANSACTION) {
+
+    /* After these errors the application can abort, and try the transaction again. */
+    bool retriable = (cause->traits & STI_TRAIT_RETRIABLE) != 0;
+    bool producer_outdated = code == STI_E_FENCED || code == STI_E_UNKNOWN_PRODUCER ||
+                             code == STI_E_OUT_OF_ORDER_SEQUENCE;
+    bool expired = code == STI_E_UNKNOWN_MEMBER || code == STI_E_NO_TRANSACTION;
+    if (retriable || producer_outdated || expired) {
         (void)sti_err_set(&err, STI_E_MUST_ABORT, "%s: %.220s", sti_status_name(code), cause->msg);
     }
 
@@ -185,7 +189,11 @@ static void decide(struct sti_producer *producer, struct sti_err *err)
     bool refused = rc == STI_E_FENCED || rc == STI_E_UNKNOWN_PRODUCER ||
                    rc == STI_E_PERMISSION_DENIED || rc == STI_E_UNAUTHENTICATED;
 
-    t->in_doubt = t->in_doubt || !refused || producer->id_request.failures > 1;
+    /* Only a refusal of the first attempt proves that the commit has not taken effect. */
+    if (!refused || producer->id_request.failures > 1) {
+        t->in_doubt = true;
+    }
+
     struct sti_err cause = *err;
     bool aborted = rc == STI_E_MUST_ABORT || rc == STI_E_NO_TRANSACTION;
 
@@ -194,7 +202,10 @@ static void decide(struct sti_producer *producer, struct sti_err *err)
         aborted = init(producer, err) == STI_OK;
     }
 
-    t->in_doubt = t->in_doubt && rc != STI_OK && !aborted;
+    if (rc == STI_OK || aborted) {
+        t->in_doubt = false;
+    }
+
     if (rc == STI_OK) {
         t->state = TRANSACTION_IDLE;
     } else if (aborted) {
@@ -212,9 +223,14 @@ static void commit(struct sti_producer *producer, struct sti_err *err)
         t->state = TRANSACTION_FLUSHING;
         producer_flush(producer,
                        client_due_us(UINT32_MAX)); /* the delivery timeout limits the wait */
-        t->state = producer->stopped ? TRANSACTION_OPEN
-                   : t->used         ? TRANSACTION_DECIDING
-                                     : TRANSACTION_IDLE;
+
+        if (producer->stopped) {
+            t->state = TRANSACTION_OPEN; /* a batch has failed: the application must abort */
+        } else if (t->used) {
+            t->state = TRANSACTION_DECIDING;
+        } else {
+            t->state = TRANSACTION_IDLE; /* an empty transaction needs no request */
+        }
     }
 
     if (t->state == TRANSACTION_DECIDING) {

@@ -126,37 +126,51 @@ static bool may_repeat(struct client_request *req, uint64_t *wait_us)
     }
 
     uint32_t tried = ++req->failures;
-    bool moved = req->coordinator != NULL &&
-                 client_coordinator_update(req->client, req->coordinator, req->conn, &req->failure);
-    bool others = tried < atomic_load(&req->client->conn_count);
+    bool has_better_server;
+    if (req->coordinator != NULL) {
+        has_better_server =
+            client_coordinator_update(req->client, req->coordinator, req->conn, &req->failure);
+    } else {
+        has_better_server = err->code != STI_E_THROTTLED && !req->fixed;
+    }
+
+    bool has_untried = tried < atomic_load(&req->client->conn_count);
     bool unknown = err->code == STI_E_UNKNOWN_TOPIC || err->code == STI_E_UNKNOWN_PARTITION;
-    bool better = req->coordinator == NULL ? err->code != STI_E_THROTTLED && !req->fixed : moved;
-
     if (req->topic != NULL && (err->traits & STI_TRAIT_REFRESH) != 0) {
-        better = client_topic_leader_moved(req->topic, req->partition, req->conn, &req->failure);
+        has_better_server =
+            client_topic_leader_moved(req->topic, req->partition, req->conn, &req->failure);
     }
 
-    *wait_us = others && better
-                   ? 0
-                   : client_backoff_us(req->client, tried - 1, req->failure.retry_after_ms);
+    /* Immediate retries are limited, or servers that refer to each other would cause a loop. */
+    if (has_untried && has_better_server) {
+        *wait_us = 0;
+    } else {
+        *wait_us = client_backoff_us(req->client, tried - 1, req->failure.retry_after_ms);
+    }
 
+    /* The server may not have received the metadata of a new topic yet. */
     if (unknown && req->idempotent) {
-        return req->topic != NULL ? client_topic_leader_is_stale(req->topic, err->code, NULL)
-                                  : others;
+        if (req->topic != NULL) {
+            return client_topic_leader_is_stale(req->topic, err->code, NULL);
+        }
+        return has_untried;
     }
+
     if (err->code == STI_E_UNAVAILABLE &&
         client_all_servers_refuse(req->client, req->began_us, &req->failure.err)) {
         return false;
     }
-    if (req->store_due_us != 0 && err->code == STI_E_UNAVAILABLE && req->failure.has_response &&
-        !others && client_now_us() > req->began_us + STORE_RETRY_US) {
+
+    bool refused = err->code == STI_E_UNAVAILABLE && req->failure.has_response;
+    bool store_is_down = req->store_due_us != 0 && refused && !has_untried;
+    if (store_is_down && client_now_us() > req->began_us + STORE_RETRY_US) {
         return false;
     }
 
     /* The new coordinator of a queue group refuses these for a whole session timeout. */
-    if (req->failure.has_response && err->code == STI_E_UNAVAILABLE &&
-        (req->method == CLIENT_RESET_OFFSETS || req->method == CLIENT_DELETE_GROUP ||
-         req->method == CLIENT_DELETE_OFFSETS)) {
+    bool changes_group = req->method == CLIENT_RESET_OFFSETS ||
+                         req->method == CLIENT_DELETE_GROUP || req->method == CLIENT_DELETE_OFFSETS;
+    if (refused && changes_group) {
         client_notify_refused(req->client, req->began_us, err->msg);
     }
 
@@ -273,19 +287,25 @@ static void attempt(struct client_request *req)
 
     /* After a refused token, stay with the same server: it accepts the token that it issues. */
     if (!req->fixed && req->failure.err.code != STI_E_UNAUTHENTICATED) {
-        req->conn = req->topic != NULL ? client_topic_leader(req->topic, req->partition)
-                    : req->coordinator != NULL
-                        ? client_coordinator_conn(req->client, req->coordinator, req->conn)
-                        : client_conn_any(req->client, req->conn);
+        if (req->topic != NULL) {
+            req->conn = client_topic_leader(req->topic, req->partition);
+        } else if (req->coordinator != NULL) {
+            req->conn = client_coordinator_conn(req->client, req->coordinator, req->conn);
+        } else {
+            req->conn = client_conn_any(req->client, req->conn);
+        }
     }
 
+    /* One silent server must not use up the whole timeout while another could respond. The limit
+     * doubles with each failure, so that a slow request succeeds in the end. */
     if (req->idempotent && atomic_load(&req->client->conn_count) > 1) {
-        uint32_t doubled =
-            /* A coordinator may wait for replicas. */
-            req->failures + (req->coordinator != NULL ? 2u : 0u);
-        uint64_t most =
-            client_now_us() + ((uint64_t)ATTEMPT_MIN_US << (doubled < 16 ? doubled : 16));
-        due = MIN(due, most);
+        uint32_t doublings = req->failures;
+        if (req->coordinator != NULL) {
+            doublings += 2; /* a coordinator may wait for replicas */
+        }
+
+        uint64_t limit_us = client_now_us() + ((uint64_t)ATTEMPT_MIN_US << MIN(doublings, 16u));
+        due = MIN(due, limit_us);
     }
 
     req->call.done = attempt_done;
@@ -538,8 +558,10 @@ int client_request_all_nodes(struct sti_client *client, enum client_method metho
     do { /* the next attempt skips a node that has failed */
         sti_err_clear(&own);
         rc = ring_run(client, &any, out, &own);
-    } while (rc != STI_OK && rc != STI_E_WOULD_BLOCK && client_may_retry(own.traits, true) &&
-             client_now_us() < any.due_us && atomic_load(&client->connected));
+        if (rc == STI_OK || rc == STI_E_WOULD_BLOCK || !client_may_retry(own.traits, true)) {
+            break;
+        }
+    } while (client_now_us() < any.due_us && atomic_load(&client->connected));
 
     if (rc != STI_OK && err != NULL) {
         *err = own;

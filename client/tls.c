@@ -156,8 +156,9 @@ static grpc_channel_credentials *credentials_create(const struct sti_client_conf
 int client_tls_init(struct sti_client *client, const struct sti_client_config *config,
                     struct sti_err *err)
 {
-    client->tls = (config->flags & STI_CLIENT_TLS) != 0 || config->tls_ca != NULL ||
-                  config->tls_certificate != NULL || config->tls_key != NULL;
+    bool has_files =
+        config->tls_ca != NULL || config->tls_certificate != NULL || config->tls_key != NULL;
+    client->tls = (config->flags & STI_CLIENT_TLS) != 0 || has_files;
     if (!client->tls) {
         client->credentials = grpc_insecure_credentials_create();
         return STI_OK;
@@ -177,7 +178,8 @@ int client_tls_init(struct sti_client *client, const struct sti_client_config *c
     }
 #endif
     client->credentials = credentials_create(config);
-    return client->credentials != NULL
-               ? STI_OK
-               : sti_err_set(err, STI_E_INTERNAL, "TLS: gRPC cannot create the credentials");
+    if (client->credentials == NULL) {
+        return sti_err_set(err, STI_E_INTERNAL, "TLS: gRPC cannot create the credentials");
+    }
+    return STI_OK;
 }

@@ -1,6 +1,6 @@
 /* topic.c -- the cached metadata of topics: partition counts, leaders and size limits.
  *
- * Any server can answer DescribeTopic, and the response includes the nodes' addresses. Each topic
+ * Any server can serve DescribeTopic, and the response includes the nodes' addresses. Each topic
  * has at most one lookup in progress, which all waiters share.
  *
  * Leader changes. After an error with STI_TRAIT_REFRESH, its leader hint is applied at once;
@@ -9,7 +9,7 @@
  * backoff. A new leader ends all waits for one (client_timers_on_new_leader). Known topics are also
  * looked up every metadata_refresh_ms.
  *
- * A leader that is cut off still answers as one. So an acknowledgement also raises the epoch, and
+ * A leader that is cut off still acts as one. So an acknowledgement also raises the epoch, and
  * then a hint without an epoch is ignored. A recovery of the cluster raises all epochs, and a topic
  * that is created again has another id and starts without them.
  *
@@ -64,9 +64,13 @@ static void lookup_fire(struct client_timer *timer, bool cancelled)
 static bool refresh_apply(struct client_topic *topic, struct client_refresh *r)
 {
     STI_ASSERT_LOCKED(&topic->mu);
-    int32_t known =
-        memcmp(topic->id, r->id, sizeof topic->id) == 0 ? atomic_load(&topic->count) : 0;
-    bool was_known = atomic_load(&topic->count) > 0, changed = false, lacking = false;
+
+    /* A topic that was created again has a new id, and its leader epochs start over. */
+    bool same_topic = memcmp(topic->id, r->id, sizeof topic->id) == 0;
+    int32_t known = same_topic ? atomic_load(&topic->count) : 0;
+    bool was_known = atomic_load(&topic->count) > 0;
+    bool changed = false;
+    bool lacking = false; /* a partition has no usable leader */
 
     for (int32_t i = 0; i < r->count; i++) {
         struct client_leader *leader = &r->leaders[i];
@@ -93,12 +97,17 @@ static bool refresh_apply(struct client_topic *topic, struct client_refresh *r)
     atomic_store(&topic->outdated, false);
     atomic_store(&topic->count, r->count);
     atomic_fetch_add(&topic->version, 1);
-    topic->lookups = lacking && !changed && topic->lookups < LOOKUPS_MAX ? topic->lookups + 1 : 0;
+
+    /* An election may be in progress, so repeat the lookup a limited number of times. */
+    if (lacking && !changed && topic->lookups < LOOKUPS_MAX) {
+        topic->lookups++;
+    } else {
+        topic->lookups = 0;
+    }
     topic->last_server = lacking ? r->req.conn : NULL; /* the next lookup goes to another server */
 
     if (lacking && !topic->lookup_armed && (changed || topic->lookups > 0)) {
-        uint32_t pauses =
-            topic->lookups / 3 < BACKOFF_STEPS_MAX ? topic->lookups / 3 : BACKOFF_STEPS_MAX;
+        uint32_t pauses = MIN(topic->lookups / 3, BACKOFF_STEPS_MAX);
         uint64_t pause =
             client_backoff_us(topic->client, pauses, 0) * (1u + (uint32_t)r->count / LARGE);
         topic->lookup_armed = true;
@@ -148,7 +157,8 @@ bool client_topic_leader_moved(struct client_topic *topic, int32_t partition,
         struct client_leader *leader = &topic->leaders[partition];
         /* Epoch 0 is either not known, or the first one. */
         bool current = epoch <= 0 ? leader->acked == NULL : epoch >= leader->epoch;
-        if (hint != from && hint != leader->conn && reachable(hint) && current) {
+        bool hint_is_new = hint != from && hint != leader->conn;
+        if (hint_is_new && reachable(hint) && current) {
             leader->conn = hint;
             leader->epoch = MAX(leader->epoch, epoch);
             atomic_fetch_add(&topic->version, 1);
@@ -158,7 +168,9 @@ bool client_topic_leader_moved(struct client_topic *topic, int32_t partition,
          * must not keep a partition with a former leader that fails now. */
         bool other = leader->conn != NULL && leader->conn != from;
         moved = other && (reachable(leader->conn) || !reachable(from));
-        leader->suspect = leader->suspect || (failure != NULL && !moved);
+        if (failure != NULL && !moved) {
+            leader->suspect = true;
+        }
     }
     pthread_mutex_unlock(&topic->mu);
 
@@ -210,9 +222,9 @@ bool client_topic_leader_is_stale(struct client_topic *topic, int code, const ui
     }
 
     pthread_mutex_lock(&topic->mu);
-    bool lags = atomic_load(&topic->count) > 0 && topic->last.code == STI_OK &&
-                (id == NULL || memcmp(id, any, sizeof any) == 0 ||
-                 memcmp(id, topic->id, sizeof topic->id) == 0);
+    bool exists = atomic_load(&topic->count) > 0 && topic->last.code == STI_OK;
+    bool any_id = id == NULL || memcmp(id, any, sizeof any) == 0;
+    bool lags = exists && (any_id || memcmp(id, topic->id, sizeof topic->id) == 0);
     pthread_mutex_unlock(&topic->mu);
     return lags;
 }
@@ -296,9 +308,11 @@ static int cluster_learn(struct client_refresh *r, const Streamit__V1__DescribeT
     struct client_cluster *known = atomic_load(&client->cluster);
 
     size_t len = strlen(m->cluster_id);
-    if (len != sizeof known->id - 1 || strspn(m->cluster_id, "0123456789abcdef") != len ||
-        (known != NULL && strcmp(known->id, m->cluster_id) == 0)) {
+    if (len != sizeof known->id - 1 || strspn(m->cluster_id, "0123456789abcdef") != len) {
         return STI_OK; /* an older server sends no id */
+    }
+    if (known != NULL && strcmp(known->id, m->cluster_id) == 0) {
+        return STI_OK;
     }
 
     uint8_t id[16];
@@ -315,6 +329,7 @@ static int cluster_learn(struct client_refresh *r, const Streamit__V1__DescribeT
         return client_no_memory(err);
     }
 
+    /* Other threads read the id without a lock, so the old one stays allocated. */
     cluster->previous = known;
     memcpy(cluster->id, m->cluster_id, sizeof cluster->id);
     atomic_store(&client->cluster, cluster);
@@ -485,6 +500,29 @@ struct client_conn *client_topic_leader(struct client_topic *topic, int32_t part
 
 /* ---- all topics ---------------------------------------------------------------------------- */
 
+/* Add a topic that has not been looked up yet. Returns NULL if memory runs out.
+ * @locks client->mu held */
+static struct client_topic *topic_add(struct sti_client *client, const char *name)
+{
+    struct client_topic *topic = calloc(1, sizeof *topic);
+    if (topic == NULL) {
+        return NULL;
+    }
+
+    topic->client = client;
+    topic->name = strdup(name);
+    if (topic->name == NULL) {
+        free(topic);
+        return NULL;
+    }
+
+    pthread_mutex_init(&topic->mu, NULL);
+    client_cond_init(&topic->refreshed);
+    topic->next = client->topics;
+    client->topics = topic;
+    return topic;
+}
+
 struct client_topic *client_topic_get(struct sti_client *client, const char *name)
 {
     pthread_mutex_lock(&client->mu);
@@ -493,18 +531,8 @@ struct client_topic *client_topic_get(struct sti_client *client, const char *nam
         topic = topic->next;
     }
 
-    if (topic == NULL && (topic = calloc(1, sizeof *topic)) != NULL) {
-        topic->client = client;
-        topic->name = strdup(name);
-        if (topic->name == NULL) {
-            free(topic);
-            topic = NULL;
-        } else {
-            pthread_mutex_init(&topic->mu, NULL);
-            client_cond_init(&topic->refreshed);
-            topic->next = client->topics;
-            client->topics = topic;
-        }
+    if (topic == NULL) {
+        topic = topic_add(client, name);
     }
     pthread_mutex_unlock(&client->mu);
     return topic;

@@ -161,6 +161,9 @@ struct field {
     struct client_cursor data; /* for the other wire types */
 };
 
+/* The wire types of protobuf. */
+enum { WIRE_VARINT = 0, WIRE_FIXED64 = 1, WIRE_BYTES = 2, WIRE_FIXED32 = 5 };
+
 /* Read one field. Returns false if it is malformed. */
 static bool get_field(struct client_cursor *at, struct field *f)
 {
@@ -174,15 +177,26 @@ static bool get_field(struct client_cursor *at, struct field *f)
     f->value = 0;
     f->data.left = 0;
 
-    if (f->type == 0) {
+    uint64_t len = 0;
+    switch (f->type) {
+    case WIRE_VARINT:
         return get_varint(at, &f->value);
-    }
-
-    uint64_t len = f->type == 1 ? 8 : 4;
-    if (f->type == 2 && !get_varint(at, &len)) {
+    case WIRE_FIXED64:
+        len = 8;
+        break;
+    case WIRE_FIXED32:
+        len = 4;
+        break;
+    case WIRE_BYTES:
+        if (!get_varint(at, &len)) {
+            return false;
+        }
+        break;
+    default:
         return false;
     }
-    if ((f->type != 1 && f->type != 2 && f->type != 5) || len > at->left) {
+
+    if (len > at->left) {
         return false;
     }
 
@@ -226,7 +240,7 @@ static bool decode_aborted(struct client_cursor at, struct sti_aborted *out)
         if (!get_field(&at, &f)) {
             return false;
         }
-        if (f.number >= 1 && f.number <= 3 && f.type == 0) {
+        if (f.number >= 1 && f.number <= 3 && f.type == WIRE_VARINT) {
             *values[f.number] = (int64_t)f.value;
         }
     }
@@ -258,27 +272,27 @@ static bool decode_row(struct client_cursor at, struct client_fetch_partition *r
             return false;
         }
 
-        if (f.number == 1 && f.type == 2) {
+        if (f.number == 1 && f.type == WIRE_BYTES) {
             size_t len = f.data.left;
             if (len >= sizeof row->topic || !client_cursor_copy(&f.data, row->topic, len)) {
                 return false;
             }
             row->topic[len] = '\0';
-        } else if (f.number == 2 && f.type == 0) {
+        } else if (f.number == 2 && f.type == WIRE_VARINT) {
             row->partition = (int32_t)f.value;
-        } else if (f.number == 3 && f.type == 2) {
+        } else if (f.number == 3 && f.type == WIRE_BYTES) {
             if (!row_error(f.data, row)) {
                 return false;
             }
-        } else if (f.number == 4 && f.type == 0) {
+        } else if (f.number == 4 && f.type == WIRE_VARINT) {
             row->high_watermark = (int64_t)f.value;
-        } else if (f.number == 6 && f.type == 0) {
+        } else if (f.number == 6 && f.type == WIRE_VARINT) {
             row->log_start = (int64_t)f.value;
-        } else if (f.number == 7 && f.type == 0) {
+        } else if (f.number == 7 && f.type == WIRE_VARINT) {
             row->leader_epoch = (int32_t)f.value;
-        } else if (f.number == 8 && f.type == 0) {
+        } else if (f.number == 8 && f.type == WIRE_VARINT) {
             row->next_offset = (int64_t)f.value;
-        } else if (f.number == 9 && f.type == 0) {
+        } else if (f.number == 9 && f.type == WIRE_VARINT) {
             row->diverging = true;
             row->diverging_epoch = (int32_t)f.value;
         } else if (is_aborted(&f)) {
@@ -286,7 +300,7 @@ static bool decode_row(struct client_cursor at, struct client_fetch_partition *r
                 return false;
             }
             row->aborted_count++;
-        } else if (f.number == 15 && f.type == 2) {
+        } else if (f.number == 15 && f.type == WIRE_BYTES) {
             row->batches = f.data;
         }
     }
@@ -306,7 +320,7 @@ bool client_decode_fetch(struct client_cursor message,
             return false;
         }
 
-        if (f.number == 15 && f.type == 2) {
+        if (f.number == 15 && f.type == WIRE_BYTES) {
             if (!decode_row(f.data, &out)) {
                 return false;
             }

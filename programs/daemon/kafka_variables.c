@@ -258,7 +258,8 @@ static int security_check(const struct environment *env, struct sti_err *err)
         bool protects = matches(var->name, "*_@(SSL_*|TLS_*|SASL_*|CLIENT_USERS)") ||
                         strstr(var->value, "java.security.auth.login.config") != NULL ||
                         (matches(var->key, "*SECURITY*") && matches(var->value, "*@(SSL|SASL)*"));
-        if ((protects && !listed) || (matches(var->key, "AUTHORIZER_CLASS_NAME") && !open)) {
+        bool authorizes = matches(var->key, "AUTHORIZER_CLASS_NAME");
+        if ((protects && !listed) || (authorizes && !open)) {
             return refuse_security(var, err);
         }
     }
@@ -270,10 +271,14 @@ static int single_node_check(const struct environment *env, struct sti_err *err)
 {
     for (const struct variable *var = env->variables; var->name != NULL; var++) {
         bool several = strchr(var->value, ',') != NULL;
-        if ((matches(var->key, "CONTROLLER_QUORUM_@(VOTERS|BOOTSTRAP_SERVERS)") && several) ||
-            (matches(var->key, "PROCESS_ROLES") && !several) ||
-            (matches(var->key, "@(DEFAULT|OFFSETS_TOPIC)_REPLICATION_FACTOR") &&
-             strtol(var->value, NULL, 10) > 1)) {
+        bool has_quorum =
+            matches(var->key, "CONTROLLER_QUORUM_@(VOTERS|BOOTSTRAP_SERVERS)") && several;
+        bool replicates = matches(var->key, "@(DEFAULT|OFFSETS_TOPIC)_REPLICATION_FACTOR") &&
+                          strtol(var->value, NULL, 10) > 1;
+
+        /* A single node is both broker and controller. */
+        bool has_one_role = matches(var->key, "PROCESS_ROLES") && !several;
+        if (has_quorum || has_one_role || replicates) {
             return sti_err_set(err, STI_E_CONFIG,
                                "%s describes several nodes, but variables configure only a single "
                                "one: remove it, or use node.cluster as docker-compose.yml of "

@@ -376,10 +376,12 @@ int main(int argc, char **argv)
                STI_ABI_MINOR, kernel_commit()[0] == '\0' ? "" : ", commit ", kernel_commit());
         status = EXIT_STOPPED;
     } else if (status < 0) {
-        int format = args.log_format >= 0         ? args.log_format
-                     : isatty(STDERR_FILENO) != 0 ? KERNEL_LOG_TEXT
-                                                  : KERNEL_LOG_JSON;
+        int format = args.log_format;
+        if (format < 0) {
+            format = isatty(STDERR_FILENO) != 0 ? KERNEL_LOG_TEXT : KERNEL_LOG_JSON;
+        }
 
+        /* Threads inherit the signal mask, so it is set before the first one starts. */
         block_signals(&waited);
         if (args.check || args.list) {
             allow_termination();

@@ -60,10 +60,12 @@ static int check_start(const struct kernel_node_args *args, int fd, pid_t *pid)
     }
 
     int cause = posix_spawn_file_actions_adddup2(&files, fd, STDOUT_FILENO);
-    cause = cause != 0 ? cause : posix_spawn_file_actions_adddup2(&files, fd, STDERR_FILENO);
-
-    cause =
-        cause != 0 ? cause : posix_spawn_file_actions_addclosefrom_np(&files, STDERR_FILENO + 1);
+    if (cause == 0) {
+        cause = posix_spawn_file_actions_adddup2(&files, fd, STDERR_FILENO);
+    }
+    if (cause == 0) { /* the check must not keep the node's sockets and files open */
+        cause = posix_spawn_file_actions_addclosefrom_np(&files, STDERR_FILENO + 1);
+    }
     if (cause == 0) {
         cause = posix_spawn(pid, program, &files, NULL, (char *const *)(uintptr_t)argv, environ);
     }

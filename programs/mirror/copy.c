@@ -102,7 +102,12 @@ int copy_start(struct mirror *m, struct partition *part, struct sti_err *err)
     }
 
     int rc = target_read_end(m, part, err);
-    if (rc != STI_OK || (rc = length_check(m, part, err)) != STI_OK) {
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    rc = length_check(m, part, err);
+    if (rc != STI_OK) {
         return rc;
     }
 
@@ -112,10 +117,13 @@ int copy_start(struct mirror *m, struct partition *part, struct sti_err *err)
         part->check = part->last;
     }
 
+    /* Records keep their offsets, so the target skips those that the source has deleted. */
     bool is_new = !part->has_run && part->start == 0 && part->last.offset < 0;
     if (is_new && part->source_start > 0) {
         rc = target_skip(m, part, part->source_start, err);
-        rc = rc == STI_OK ? copy_log_start(m, part, err) : rc;
+        if (rc == STI_OK) {
+            rc = copy_log_start(m, part, err);
+        }
     } else if (part->source_start > part->end) {
         rc = deleted_records_skip(m, part, err);
     }
@@ -132,7 +140,10 @@ int copy_start(struct mirror *m, struct partition *part, struct sti_err *err)
 
     /* The source must also have no record where the target has its last gap. */
     int64_t from = MAX(part->last.offset, start);
-    part->last.offset = part->last.offset == from ? from : -1;
+    if (part->last.offset != from) {
+        part->last.offset = -1;
+    }
+
     part->has_run = part->comparing = true;
     return fetch_start(m, part, part->first.offset >= 0 ? part->first.offset : from, err);
 }
@@ -214,7 +225,10 @@ static int compare(struct mirror *m, struct partition *part, int64_t offset,
         int rc = sample_compare(part, &part->first, record, err);
         part->first_matches = rc == STI_OK;
         copy_stop(part);
-        return rc == STI_OK ? fetch_start(m, part, part->last.offset, err) : rc;
+        if (rc != STI_OK) {
+            return rc;
+        }
+        return fetch_start(m, part, part->last.offset, err);
     }
 
     part->comparing = offset < part->end;
@@ -222,9 +236,10 @@ static int compare(struct mirror *m, struct partition *part, int64_t offset,
         return sample_compare(part, &part->last, record, err);
     }
 
-    return part->comparing && !part->topic->compacts
-               ? difference_error(part, "only the source has a record", offset, err)
-               : STI_OK;
+    if (part->comparing && !part->topic->compacts) {
+        return difference_error(part, "only the source has a record", offset, err);
+    }
+    return STI_OK;
 }
 
 /* ---- copying --------------------------------------------------------------------------------- */
@@ -298,9 +313,8 @@ static bool on_record(struct mirror *m, struct partition *part, rd_kafka_message
     }
 
     bool continues = run->count > 0 && run->part == part;
-    if (rc == STI_OK && !part->comparing &&
-        (continues ? record.offset <= run->messages[run->count - 1]->offset
-                   : record.offset < part->end)) {
+    int64_t previous = continues ? run->messages[run->count - 1]->offset : part->end - 1;
+    if (rc == STI_OK && !part->comparing && record.offset <= previous) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE,
                          "%.80s-%d: the source has gone back to offset %lld", part->topic->name,
                          part->index, (long long)record.offset);
@@ -312,8 +326,10 @@ static bool on_record(struct mirror *m, struct partition *part, rd_kafka_message
     }
 
     size_t bytes = (size_t)record.key_len + record.value_len + record.headers_len;
-    if (!continues || run->count == BATCH_RECORDS_MAX || run->bytes + bytes > BATCH_BYTES ||
-        record.offset - run->messages[0]->offset >= INT32_MAX) {
+    bool full = run->count == BATCH_RECORDS_MAX || run->bytes + bytes > BATCH_BYTES;
+
+    /* A batch stores each offset as a 32-bit delta. */
+    if (!continues || full || record.offset - run->messages[0]->offset >= INT32_MAX) {
         run_flush(m);
     }
     if (!partition_is_copying(part)) { /* it has stopped during the flush */

@@ -34,16 +34,23 @@ static int target_open(struct mirror *m, struct sti_err *err)
     struct sti_client_config config;
 
     sti_client_config_init(&config);
-    config.servers = m->options.server != NULL ? m->options.server : config.servers;
+    if (m->options.server != NULL) {
+        config.servers = m->options.server;
+    }
     config.client_id = "streamit-mirror";
     config.timeout_ms = (uint32_t)m->options.timeout_ms;
 
     int rc =
         cli_credentials_apply(&(struct cli){.credentials = &m->options.credentials}, &config, err);
-    if (rc == STI_OK) {
-        rc = sti_client_new(&m->target, &config, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc == STI_OK ? sti_batch_builder_new(&m->builder, m->options.codec, 0, err) : rc;
+
+    rc = sti_client_new(&m->target, &config, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return sti_batch_builder_new(&m->builder, m->options.codec, 0, err);
 }
 
 /* Check the target and --topics, after the source has responded for the first time. */

@@ -38,10 +38,15 @@ static bool is_local(const char *key)
 
 static struct sti_admin_setting setting_of(const rd_kafka_ConfigEntry_t *entry)
 {
-    const char *key = rd_kafka_ConfigEntry_name(entry), *value = rd_kafka_ConfigEntry_value(entry);
-    /* In Kafka, every negative retention means no limit. */
-    bool unlimited = value != NULL && value[0] == '-' && strncmp(key, "retention.", 10) == 0;
-    return (struct sti_admin_setting){key, unlimited ? "-1" : value != NULL ? value : ""};
+    const char *key = rd_kafka_ConfigEntry_name(entry);
+    const char *value = rd_kafka_ConfigEntry_value(entry);
+
+    if (value == NULL) {
+        value = "";
+    } else if (value[0] == '-' && strncmp(key, "retention.", 10) == 0) {
+        value = "-1"; /* in Kafka, every negative retention means no limit */
+    }
+    return (struct sti_admin_setting){key, value};
 }
 
 /* Return the value that a topic of the target has itself, or "". */
@@ -196,18 +201,31 @@ static int setting_copy(struct mirror *m, struct topic *topic, const rd_kafka_Co
         return size_limit_copy(m, topic, entry, target, err);
     }
 
-    if ((!required &&
-         rd_kafka_ConfigEntry_source(entry) != RD_KAFKA_CONFIG_SOURCE_DYNAMIC_TOPIC_CONFIG) ||
-        strcmp(own_value(target, setting.key), setting.value) == 0) {
+    /* A default of the source cluster is copied only if it is essential. */
+    if (!required &&
+        rd_kafka_ConfigEntry_source(entry) != RD_KAFKA_CONFIG_SOURCE_DYNAMIC_TOPIC_CONFIG) {
         return STI_OK;
     }
-    int rc = is_local(setting.key)
-                 ? sti_err_set(err, STI_E_UNSUPPORTED, "it applies only to the source")
-                 : sti_admin_alter_topic(m->target, topic->name, 0, &setting, 1, err);
-    if (required ||
-        (rc != STI_E_INVALID_ARGUMENT && rc != STI_E_UNSUPPORTED && rc != STI_E_NOT_FOUND)) {
-        return rc == STI_OK ? rc : sti_err_wrap(err, rc, "alter %.80s", topic->name);
+    if (strcmp(own_value(target, setting.key), setting.value) == 0) {
+        return STI_OK;
     }
+
+    int rc;
+    if (is_local(setting.key)) {
+        rc = sti_err_set(err, STI_E_UNSUPPORTED, "it applies only to the source");
+    } else {
+        rc = sti_admin_alter_topic(m->target, topic->name, 0, &setting, 1, err);
+    }
+    if (rc == STI_OK) {
+        return STI_OK;
+    }
+
+    /* An optional setting that the target does not accept must not stop the copy. */
+    bool refused = rc == STI_E_INVALID_ARGUMENT || rc == STI_E_UNSUPPORTED || rc == STI_E_NOT_FOUND;
+    if (required || !refused) {
+        return sti_err_wrap(err, rc, "alter %.80s", topic->name);
+    }
+
     if (!topic->reported) {
         report_line("%s: %s=%s is left out: %s", topic->name, setting.key, setting.value, err->msg);
     }
@@ -291,13 +309,17 @@ int settings_sync(struct mirror *m, struct topic *topic, struct sti_err *err)
     rd_kafka_event_t *event = NULL;
     struct entries entries = {0};
 
+    /* These requests block, and the copy must go on meanwhile. */
     state_unlock();
     int rc = entries_read(m, topic, &event, &entries, err);
     if (rc == STI_OK) {
         rc = sti_admin_describe_topic(m->target, topic->name, &target, err);
     }
-    if (rc == STI_E_UNKNOWN_TOPIC && (rc = topic_create(m, topic, &entries, err)) == STI_OK) {
-        rc = sti_admin_describe_topic(m->target, topic->name, &target, err);
+    if (rc == STI_E_UNKNOWN_TOPIC) {
+        rc = topic_create(m, topic, &entries, err);
+        if (rc == STI_OK) {
+            rc = sti_admin_describe_topic(m->target, topic->name, &target, err);
+        }
     }
     if (rc == STI_OK) {
         rc = topic_update(m, topic, &entries, target, err);

@@ -142,7 +142,8 @@ static int conf_read(rd_kafka_conf_t *conf, const char *path, struct sti_err *er
 
     while (rc == STI_OK && fgets(line, sizeof line, file) != NULL) {
         number++;
-        if ((strchr(line, '\n') == NULL && !feof(file)) || !properties_split(line, &key, &value)) {
+        bool too_long = strchr(line, '\n') == NULL && !feof(file);
+        if (too_long || !properties_split(line, &key, &value)) {
             rc = sti_err_set(err, STI_E_CONFIG, "expected KEY=VALUE, in at most 64 KiB");
         } else if (key != NULL) {
             rc = conf_set(conf, key, value, err);
@@ -153,9 +154,13 @@ static int conf_read(rd_kafka_conf_t *conf, const char *path, struct sti_err *er
         rc = sti_err_set(err, STI_E_CONFIG, "%s", strerror(errno));
     }
 
-    explicit_bzero(line, sizeof line);
+    explicit_bzero(line, sizeof line); /* the file may contain passwords */
     (void)fclose(file);
-    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%.100s:%d", path, number);
+
+    if (rc != STI_OK) {
+        return sti_err_wrap(err, rc, "%.100s:%d", path, number);
+    }
+    return STI_OK;
 }
 
 static int client_new(const rd_kafka_conf_t *conf, rd_kafka_t **out, struct sti_err *err)
@@ -177,39 +182,75 @@ static void on_records(rd_kafka_t *client, void *arg)
     (void)sem_post(&source->has_records);
 }
 
+/* A later value wins: the user's file overrides the defaults, but not the fixed properties. */
+static int conf_fill(const struct mirror *m, rd_kafka_conf_t *conf, struct sti_err *err)
+{
+    int rc = conf_set_all(conf, defaults, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (m->options.from_config != NULL) {
+        rc = conf_read(conf, m->options.from_config, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
+
+    rc = conf_set_all(conf, fixed, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return conf_set(conf, "bootstrap.servers", m->options.from, err);
+}
+
 int source_open(struct mirror *m, struct sti_err *err)
 {
     struct source *source = &m->source;
-    const char *path = m->options.from_config;
     rd_kafka_conf_t *conf = rd_kafka_conf_new();
+    source->conf = conf;
     rd_kafka_conf_set_opaque(conf, m);
     rd_kafka_conf_set_error_cb(conf, on_error);
-    source->needs_wake = conf_set(conf, "fetch.queue.backoff.ms", "5", NULL) != STI_OK;
-    int rc;
-    if ((rc = conf_set_all(conf, defaults, err)) == STI_OK &&
-        (path == NULL || (rc = conf_read(conf, path, err)) == STI_OK) &&
-        (rc = conf_set_all(conf, fixed, err)) == STI_OK &&
-        (rc = conf_set(conf, "bootstrap.servers", m->options.from, err)) == STI_OK &&
-        (rc = client_new(conf, &source->consumer, err)) == STI_OK &&
-        /* The end of a partition includes its open transactions. */
-        (rc = conf_set(conf, "isolation.level", "read_uncommitted", err)) == STI_OK) {
-        source->records = rd_kafka_queue_new(source->consumer);
-        (void)sem_init(&source->has_records, 0, 0);
-        rd_kafka_queue_cb_event_enable(source->records, on_records, source);
-        rc = client_new(conf, &source->admin, err);
-    }
-    source->conf = conf;
 
-    if (rc == STI_OK) { /* a broker sends at least one batch, which is all that a check needs */
-        rc = conf_set(conf, "max.partition.fetch.bytes", "16384", err);
+    /* An old librdkafka lacks this property: see source_consumed. */
+    source->needs_wake = conf_set(conf, "fetch.queue.backoff.ms", "5", NULL) != STI_OK;
+
+    int rc = conf_fill(m, conf, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    if (rc == STI_OK) {
-        rc = client_new(conf, &source->verifier, err);
+    rc = client_new(conf, &source->consumer, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    if (rc == STI_OK) {
-        source->samples = rd_kafka_queue_new(source->verifier);
+
+    /* The end of a partition includes its open transactions. */
+    rc = conf_set(conf, "isolation.level", "read_uncommitted", err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc;
+
+    source->records = rd_kafka_queue_new(source->consumer);
+    (void)sem_init(&source->has_records, 0, 0);
+    rd_kafka_queue_cb_event_enable(source->records, on_records, source);
+
+    rc = client_new(conf, &source->admin, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* A broker sends at least one batch, which is all that a check needs. */
+    rc = conf_set(conf, "max.partition.fetch.bytes", "16384", err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    rc = client_new(conf, &source->verifier, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    source->samples = rd_kafka_queue_new(source->verifier);
+    return STI_OK;
 }
 
 void source_lister_close(struct source *source)
@@ -327,9 +368,13 @@ static int offsets_update(struct mirror *m, int64_t which, struct sti_err *err)
         } else if (which == RD_KAFKA_OFFSET_BEGINNING) {
             part->source_start = row->offset;
         } else {
-            part->written_ms = part->source_end == row->offset ? part->written_ms : now_ms();
+            if (part->source_end != row->offset) {
+                part->written_ms = now_ms();
+            }
             part->source_end = row->offset;
-            part->first_end = part->first_end < 0 ? row->offset : part->first_end;
+            if (part->first_end < 0) {
+                part->first_end = row->offset;
+            }
             lag_time_update(part);
         }
     }
@@ -340,7 +385,10 @@ static int offsets_update(struct mirror *m, int64_t which, struct sti_err *err)
 int source_offsets_update(struct mirror *m, struct sti_err *err)
 {
     int rc = offsets_update(m, RD_KAFKA_OFFSET_BEGINNING, err);
-    return rc == STI_OK ? offsets_update(m, RD_KAFKA_OFFSET_END, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return offsets_update(m, RD_KAFKA_OFFSET_END, err);
 }
 
 static bool has_leader(const rd_kafka_topic_partition_list_t *list, int32_t leader)
@@ -373,8 +421,8 @@ void source_consumed(struct mirror *m, const rd_kafka_message_t *message)
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             struct partition *part = topic->partitions[i];
-            if (part->running && part->eof < 0 && part->leader >= 0 &&
-                !has_leader(list, part->leader)) {
+            bool has_backlog = part->running && part->eof < 0;
+            if (has_backlog && part->leader >= 0 && !has_leader(list, part->leader)) {
                 rd_kafka_topic_partition_t *row =
                     rd_kafka_topic_partition_list_add(list, topic->name, i);
                 row->offset = RD_KAFKA_OFFSET_END;
@@ -403,14 +451,17 @@ int source_record(struct mirror *m, const rd_kafka_message_t *message, struct st
     const void *value;
     size_t len;
     uint32_t count = 0;
+
+    /* NOENT is the normal end: the message has no headers, or no more. */
     rd_kafka_resp_err_t code = rd_kafka_message_headers(message, &headers);
     m->headers.len = 0;
-    while (code == RD_KAFKA_RESP_ERR_NO_ERROR &&
-           (code = rd_kafka_header_get_all(headers, count, &name, &value, &len)) ==
-               RD_KAFKA_RESP_ERR_NO_ERROR) {
-        bytes_put(&m->headers, name, strlen(name));
-        bytes_put(&m->headers, value, len);
-        count++;
+    while (code == RD_KAFKA_RESP_ERR_NO_ERROR) {
+        code = rd_kafka_header_get_all(headers, count, &name, &value, &len);
+        if (code == RD_KAFKA_RESP_ERR_NO_ERROR) {
+            bytes_put(&m->headers, name, strlen(name));
+            bytes_put(&m->headers, value, len);
+            count++;
+        }
     }
 
     *out = (struct sti_record){.offset = message->offset,
@@ -422,7 +473,9 @@ int source_record(struct mirror *m, const rd_kafka_message_t *message, struct st
                                .headers = m->headers.failed ? must(NULL) : m->headers.data,
                                .headers_len = (uint32_t)m->headers.len,
                                .header_count = count};
-    return code == RD_KAFKA_RESP_ERR__NOENT
-               ? STI_OK
-               : source_error(code, rd_kafka_topic_name(message->rkt), err);
+
+    if (code != RD_KAFKA_RESP_ERR__NOENT) {
+        return source_error(code, rd_kafka_topic_name(message->rkt), err);
+    }
+    return STI_OK;
 }

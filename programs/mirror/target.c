@@ -189,8 +189,11 @@ int target_send(struct mirror *m, struct partition *part, const struct run *run,
         if (i == count - 1) {
             newest = (struct sample){record.offset, record_digest(&record)};
         }
-        record.offset -= part->end;
-        rc = rc == STI_OK ? sti_batch_builder_keep(m->builder, &record, err) : rc;
+
+        record.offset -= part->end; /* relative to the start of the batch */
+        if (rc == STI_OK) {
+            rc = sti_batch_builder_keep(m->builder, &record, err);
+        }
     }
 
     const uint8_t *batch = NULL;

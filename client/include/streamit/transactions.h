@@ -43,9 +43,13 @@ enum sti_remedy {
 /* Return what to do after an error of a transactional producer. */
 static inline enum sti_remedy sti_transaction_remedy(const struct sti_err *err)
 {
-    return (err->traits & STI_TRAIT_FATAL) != 0       ? STI_REMEDY_CLOSE
-           : (err->traits & STI_TRAIT_RETRIABLE) != 0 ? STI_REMEDY_RETRY
-                                                      : STI_REMEDY_ABORT;
+    if ((err->traits & STI_TRAIT_FATAL) != 0) {
+        return STI_REMEDY_CLOSE;
+    }
+    if ((err->traits & STI_TRAIT_RETRIABLE) != 0) {
+        return STI_REMEDY_RETRY;
+    }
+    return STI_REMEDY_ABORT;
 }
 
 /* Begin a transaction. Its timeout starts with its first record or offset; an empty one costs
