@@ -12,22 +12,23 @@
 
 enum { LEADERS_WAIT_MS = 2000 };
 
-Streamit__V1__ConfigEntry **client_settings_rows(const struct sti_admin_setting *settings,
+Streamit__V1__ConfigEntry **client_settings_pack(const struct sti_admin_setting *settings,
                                                  size_t count)
 {
     static char empty[] = "";
-    Streamit__V1__ConfigEntry **rows =
+    Streamit__V1__ConfigEntry **pointers =
         calloc(count + 1, sizeof(void *) + sizeof(Streamit__V1__ConfigEntry));
-    Streamit__V1__ConfigEntry *entries = (Streamit__V1__ConfigEntry *)(void *)(rows + count + 1);
+    Streamit__V1__ConfigEntry *entries =
+        (Streamit__V1__ConfigEntry *)(void *)(pointers + count + 1);
 
-    for (size_t i = 0; rows != NULL && i < count; i++) {
+    for (size_t i = 0; pointers != NULL && i < count; i++) {
         streamit__v1__config_entry__init(&entries[i]);
         entries[i].key = (char *)(uintptr_t)settings[i].key;
         entries[i].value = settings[i].value == NULL ? empty : (char *)(uintptr_t)settings[i].value;
         entries[i].reset = settings[i].value == NULL;
-        rows[i] = &entries[i];
+        pointers[i] = &entries[i];
     }
-    return rows;
+    return pointers;
 }
 
 struct sti_admin_config client_config_of(const Streamit__V1__TopicConfig *config)
@@ -80,7 +81,7 @@ int sti_admin_create_topic(struct sti_client *client, const char *name, int32_t 
     request.replication = replication;
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
-    request.config = client_settings_rows(settings, count);
+    request.config = client_settings_pack(settings, count);
 
     int rc = request.config == NULL ? client_no_memory(err) : client_request_run(client, &req, err);
     free(request.config);
@@ -111,7 +112,7 @@ int sti_admin_alter_topic_with(struct sti_client *client, const char *name, int3
     request.partitions = partitions;
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
-    request.config = client_settings_rows(settings, count);
+    request.config = client_settings_pack(settings, count);
 
     int rc = request.config == NULL ? client_no_memory(err) : client_request_run(client, &req, err);
     free(request.config);
@@ -131,29 +132,29 @@ int sti_admin_delete_topic(struct sti_client *client, const char *name, struct s
 
 struct topics_block {
     struct sti_admin_topics topics; /* first */
-    struct sti_admin_topic rows[];
+    struct sti_admin_topic entries[];
 };
 
 static int list_parse(struct client_request *req)
 {
     const Streamit__V1__ListTopicsResponse *m = req->response;
     struct topics_block *block =
-        client_result_new(req, sizeof *block + m->n_topics * sizeof *block->rows);
+        client_result_new(req, sizeof *block + m->n_topics * sizeof *block->entries);
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
 
     for (size_t i = 0; i < m->n_topics; i++) {
         const Streamit__V1__TopicSummary *t = m->topics[i];
-        block->rows[i] = (struct sti_admin_topic){
+        block->entries[i] = (struct sti_admin_topic){
             .name = t->name, .partitions = t->partitions, .replication = t->replication};
         if (t->topic_id.len == 16) {
-            memcpy(block->rows[i].topic_id, t->topic_id.data, 16);
+            memcpy(block->entries[i].topic_id, t->topic_id.data, 16);
         }
     }
 
     block->topics.count = m->n_topics;
-    block->topics.topics = block->rows;
+    block->topics.topics = block->entries;
     return STI_OK;
 }
 
@@ -180,7 +181,7 @@ void sti_admin_topics_free(struct sti_admin_topics *topics)
 
 struct description_block {
     struct sti_admin_description description; /* first */
-    struct description_block *next; /* responses of other nodes, which some rows point into */
+    struct description_block *next; /* responses of other nodes, which some partitions point into */
     const Streamit__V1__DescribeTopicResponse *message;
     struct sti_admin_tiers *tiers;   /* one for each partition; they follow the partitions */
     struct sti_admin_config *config; /* they follow the tiers */
@@ -281,8 +282,8 @@ static struct description_block *block_of(struct sti_admin_description *descript
     return STI_CONTAINER_OF(description, struct description_block, description);
 }
 
-/* Copy the rows of the partitions that a node leads from that node's response. */
-static void rows_take(struct description_block *block, struct description_block *from)
+/* Copy the partitions that a node leads from that node's response. */
+static void partitions_take(struct description_block *block, struct description_block *from)
 {
     int32_t node = from->message->node_id;
     for (size_t i = 0; i < block->description.partition_count; i++) {
@@ -296,26 +297,26 @@ static void rows_take(struct description_block *block, struct description_block 
     block->next = from;
 }
 
-/* Get the offsets from each leader, because other nodes do not have them. The rows of a leader that
- * does not respond stay unchanged. */
+/* Get the offsets from each leader, because other nodes do not have them. The partitions of a
+ * leader that does not respond stay unchanged. */
 static void describe_from_leaders(struct sti_client *client, struct description_block *block)
 {
     struct client_topic *topic = client_topic_get(client, block->description.name);
     uint64_t due = client_due_us(LEADERS_WAIT_MS);
 
     for (size_t i = 0; topic != NULL && i < block->description.partition_count; i++) {
-        const struct sti_admin_partition *row = &block->partitions[i];
+        const struct sti_admin_partition *entry = &block->partitions[i];
         struct sti_admin_description *response = NULL;
-        bool queried = row->leader < 0 || row->leader == block->message->node_id;
+        bool queried = entry->leader < 0 || entry->leader == block->message->node_id;
         for (size_t before = 0; !queried && before < i; before++) {
-            queried = block->partitions[before].leader == row->leader;
+            queried = block->partitions[before].leader == entry->leader;
         }
 
         uint64_t before_us = atomic_load(&topic->throttled_us);
         bool wanted = !queried && client_topic_ensure(topic, due, NULL) == STI_OK;
         due += atomic_load(&topic->throttled_us) - before_us;
         if (wanted && describe(client, topic->name, (int32_t)i, &due, &response, NULL) == STI_OK) {
-            rows_take(block, block_of(response));
+            partitions_take(block, block_of(response));
         }
     }
 }
@@ -561,15 +562,15 @@ int client_list_offset(struct sti_client *client, const char *topic, int32_t par
                        int64_t timestamp_ms, bool stable, int64_t *offset, struct sti_err *err)
 {
     Streamit__V1__ListOffsetsRequest request = STREAMIT__V1__LIST_OFFSETS_REQUEST__INIT;
-    Streamit__V1__ListOffsetsPartition row = STREAMIT__V1__LIST_OFFSETS_PARTITION__INIT;
-    Streamit__V1__ListOffsetsPartition *rows[] = {&row};
+    Streamit__V1__ListOffsetsPartition entry = STREAMIT__V1__LIST_OFFSETS_PARTITION__INIT;
+    Streamit__V1__ListOffsetsPartition *entries[] = {&entry};
 
-    row.topic = (char *)(uintptr_t)topic;
-    row.partition = partition;
-    row.timestamp_ms = timestamp_ms;
+    entry.topic = (char *)(uintptr_t)topic;
+    entry.partition = partition;
+    entry.timestamp_ms = timestamp_ms;
     request.read_committed = stable;
     request.n_partitions = 1;
-    request.partitions = rows;
+    request.partitions = entries;
     return offset_request_run(client, CLIENT_LIST_OFFSETS, &request.base, topic, partition, offset,
                               err);
 }
@@ -616,16 +617,16 @@ int sti_admin_delete_records(struct sti_client *client, const struct sti_assigne
                              int64_t *start, struct sti_err *err)
 {
     Streamit__V1__DeleteRecordsRequest request = STREAMIT__V1__DELETE_RECORDS_REQUEST__INIT;
-    Streamit__V1__DeleteRecordsPartition row = STREAMIT__V1__DELETE_RECORDS_PARTITION__INIT;
-    Streamit__V1__DeleteRecordsPartition *rows[] = {&row};
+    Streamit__V1__DeleteRecordsPartition entry = STREAMIT__V1__DELETE_RECORDS_PARTITION__INIT;
+    Streamit__V1__DeleteRecordsPartition *entries[] = {&entry};
 
-    row.topic = (char *)(uintptr_t)before->topic;
-    row.partition = before->partition;
+    entry.topic = (char *)(uintptr_t)before->topic;
+    entry.partition = before->partition;
     request.n_partitions = 1;
-    request.partitions = rows;
+    request.partitions = entries;
     *start = -1;
 
-    int rc = deletion_end(client, before, &row.before_offset, err);
+    int rc = deletion_end(client, before, &entry.before_offset, err);
     if (rc != STI_OK) {
         return rc;
     }

@@ -49,25 +49,25 @@ static int acls_change(struct sti_client *client, enum client_method method,
                        const struct sti_admin_acl *acls, size_t count, struct sti_err *err)
 {
     Streamit__V1__AclsRequest request = STREAMIT__V1__ACLS_REQUEST__INIT;
-    Streamit__V1__Acl *rows = calloc(count + 1, sizeof *rows);
+    Streamit__V1__Acl *messages = calloc(count + 1, sizeof *messages);
 
     request.acls = calloc(count + 1, sizeof(void *));
     request.n_acls = count;
 
-    bool made = rows != NULL && request.acls != NULL;
+    bool made = messages != NULL && request.acls != NULL;
     for (size_t i = 0; made && i < count; i++) {
-        streamit__v1__acl__init(&rows[i]);
-        rows[i].principal = (char *)(uintptr_t)acls[i].principal;
-        rows[i].name = (char *)(uintptr_t)acls[i].name;
-        rows[i].resource = (Streamit__V1__AclResource)acls[i].resource;
-        rows[i].operation = (Streamit__V1__AclOperation)acls[i].operation;
-        rows[i].deny = acls[i].deny;
-        request.acls[i] = &rows[i];
+        streamit__v1__acl__init(&messages[i]);
+        messages[i].principal = (char *)(uintptr_t)acls[i].principal;
+        messages[i].name = (char *)(uintptr_t)acls[i].name;
+        messages[i].resource = (Streamit__V1__AclResource)acls[i].resource;
+        messages[i].operation = (Streamit__V1__AclOperation)acls[i].operation;
+        messages[i].deny = acls[i].deny;
+        request.acls[i] = &messages[i];
     }
 
     int rc = made ? change(client, method, &request.base, err) : client_no_memory(err);
     free(request.acls);
-    free(rows);
+    free(messages);
     return rc;
 }
 

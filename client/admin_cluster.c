@@ -35,16 +35,18 @@ static struct sti_admin_node node_of(const Streamit__V1__NodeDescription *n)
 static int describe_parse(struct client_request *req)
 {
     const Streamit__V1__DescribeClusterResponse *m = req->response;
-    bool good = m->partitions != NULL;
-    for (size_t i = 0; good && i < m->n_nodes; i++) {
-        good = m->nodes[i]->address != NULL;
-    }
-
-    if (!good) {
+    if (m->partitions == NULL) {
         return client_malformed(req);
     }
+    for (size_t i = 0; i < m->n_nodes; i++) {
+        if (m->nodes[i]->address == NULL) {
+            return client_malformed(req);
+        }
+    }
 
-    size_t nodes = m->n_nodes, conditions = m->n_conditions;
+    /* The three arrays follow each other in one block. Their strings point into the response. */
+    size_t nodes = m->n_nodes;
+    size_t conditions = m->n_conditions;
     struct cluster_block *block = client_result_new(
         req, sizeof *block + nodes * sizeof block->nodes[0] +
                  conditions * sizeof block->conditions[0] + nodes * sizeof(const char *));

@@ -22,7 +22,7 @@ static const char *state_word(Streamit__V1__GroupState state)
 struct groups_block {
     struct sti_admin_groups groups;
     struct client_response *responses;
-    struct sti_admin_group rows[];
+    struct sti_admin_group entries[];
 };
 
 static int by_name(const void *a, const void *b)
@@ -41,7 +41,7 @@ static struct groups_block *groups_gather(struct client_response *responses)
         count += ((const Streamit__V1__ListGroupsResponse *)response->message)->n_groups;
     }
 
-    struct groups_block *block = calloc(1, sizeof *block + (count + 1) * sizeof block->rows[0]);
+    struct groups_block *block = calloc(1, sizeof *block + (count + 1) * sizeof block->entries[0]);
     if (block == NULL) {
         return NULL;
     }
@@ -52,7 +52,7 @@ static struct groups_block *groups_gather(struct client_response *responses)
         const Streamit__V1__ListGroupsResponse *m = (const void *)response->message;
         for (size_t i = 0; i < m->n_groups; i++) {
             const Streamit__V1__GroupSummary *g = m->groups[i];
-            block->rows[count++] = (struct sti_admin_group){
+            block->entries[count++] = (struct sti_admin_group){
                 .name = g->group,
                 .state = state_word(g->state),
                 .members = g->members,
@@ -60,15 +60,15 @@ static struct groups_block *groups_gather(struct client_response *responses)
         }
     }
 
-    qsort(block->rows, count, sizeof block->rows[0], by_name);
+    qsort(block->entries, count, sizeof block->entries[0], by_name);
     for (size_t i = 0; i < count; i++) {
-        if (kept == 0 || strcmp(block->rows[kept - 1].name, block->rows[i].name) != 0) {
-            block->rows[kept++] = block->rows[i];
+        if (kept == 0 || strcmp(block->entries[kept - 1].name, block->entries[i].name) != 0) {
+            block->entries[kept++] = block->entries[i];
         }
     }
 
     block->responses = responses;
-    block->groups = (struct sti_admin_groups){.count = kept, .groups = block->rows};
+    block->groups = (struct sti_admin_groups){.count = kept, .groups = block->entries};
     return block;
 }
 
@@ -241,15 +241,15 @@ static int describe_parse(struct client_request *req)
     }
 
     for (size_t i = 0; i < m->n_partitions; i++) {
-        struct sti_admin_group_offset *row = &block->offsets[i];
-        *row = offset_of(m->partitions[i]->committed);
-        row->member_id = m->partitions[i]->member_id;
-        row->end = m->partitions[i]->end;
-        row->read_status = -(int)m->partitions[i]->read_error;
-        row->lag_ms = m->partitions[i]->lag_ms;
+        struct sti_admin_group_offset *entry = &block->offsets[i];
+        *entry = offset_of(m->partitions[i]->committed);
+        entry->member_id = m->partitions[i]->member_id;
+        entry->end = m->partitions[i]->end;
+        entry->read_status = -(int)m->partitions[i]->read_error;
+        entry->lag_ms = m->partitions[i]->lag_ms;
 
-        if (row->end >= 0 && row->committed >= 0) {
-            row->lag = lag_of(m->partitions[i], row->committed);
+        if (entry->end >= 0 && entry->committed >= 0) {
+            entry->lag = lag_of(m->partitions[i], entry->committed);
         }
     }
 
@@ -291,12 +291,12 @@ void sti_admin_group_description_free(struct sti_admin_group_description *descri
     client_result_free(description);
 }
 
-/* Fail a request with the first error among the rows of its response. */
-static int rows_check(struct client_request *req, Streamit__V1__GroupPartition *const *rows,
-                      size_t count)
+/* Fail a request with the first error among the partitions of its response. */
+static int partitions_check(struct client_request *req,
+                            Streamit__V1__GroupPartition *const *entries, size_t count)
 {
     for (size_t i = 0; i < count; i++) {
-        const Streamit__V1__Error *error = rows[i]->error;
+        const Streamit__V1__Error *error = entries[i]->error;
         if (error != NULL && error->code != STREAMIT__V1__ERROR_CODE__OK) {
             client_failure_from_error(&req->failure, error);
             return req->failure.err.code;
@@ -308,7 +308,7 @@ static int rows_check(struct client_request *req, Streamit__V1__GroupPartition *
 static int reset_parse(struct client_request *req)
 {
     const Streamit__V1__ResetOffsetsResponse *m = req->response;
-    int rc = rows_check(req, m->partitions, m->n_partitions);
+    int rc = partitions_check(req, m->partitions, m->n_partitions);
     if (rc != STI_OK) {
         return rc;
     }
@@ -375,7 +375,7 @@ int sti_admin_alter_group(struct sti_client *client, const char *group,
 
     request.group = (char *)(uintptr_t)group;
     request.n_config = count;
-    request.config = client_settings_rows(settings, count);
+    request.config = client_settings_pack(settings, count);
     int rc = request.config == NULL ? client_no_memory(err) : client_request_run(client, &req, err);
     free(request.config);
     return rc;
@@ -386,7 +386,7 @@ int sti_admin_alter_group(struct sti_client *client, const char *group,
 static int commit_parse(struct client_request *req)
 {
     const Streamit__V1__CommitOffsetsResponse *m = req->response;
-    return rows_check(req, m->partitions, m->n_partitions);
+    return partitions_check(req, m->partitions, m->n_partitions);
 }
 
 int sti_admin_commit_offsets(struct sti_client *client, const char *group,

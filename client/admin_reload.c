@@ -2,34 +2,34 @@
 #include "internal.h"
 #include "streamit/reload.h"
 
-/* The pointers follow the rows. */
+/* The pointers follow the instances. */
 struct plugins_block {
     struct sti_admin_plugins result; /* first */
-    struct sti_admin_instance rows[];
+    struct sti_admin_instance instances[];
 };
 
 static int plugins_parse(struct client_request *req)
 {
     const Streamit__V1__PluginsResponse *m = req->response;
     struct plugins_block *block = client_result_new(
-        req, sizeof *block + m->n_instances * (sizeof *block->rows + sizeof(void *)));
+        req, sizeof *block + m->n_instances * (sizeof *block->instances + sizeof(void *)));
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
 
-    const struct sti_admin_instance **pointers = (void *)(block->rows + m->n_instances);
+    const struct sti_admin_instance **pointers = (void *)(block->instances + m->n_instances);
     for (size_t i = 0; i < m->n_instances; i++) {
         const Streamit__V1__PluginInstance *from = m->instances[i];
-        block->rows[i] = (struct sti_admin_instance){.name = from->name,
-                                                     .plugin = from->plugin,
-                                                     .file = from->file,
-                                                     .version = from->version,
-                                                     .generation = from->generation,
-                                                     .action = from->action,
-                                                     .reason = from->reason,
-                                                     .host = from->host,
-                                                     .port = from->port};
-        pointers[i] = &block->rows[i];
+        block->instances[i] = (struct sti_admin_instance){.name = from->name,
+                                                          .plugin = from->plugin,
+                                                          .file = from->file,
+                                                          .version = from->version,
+                                                          .generation = from->generation,
+                                                          .action = from->action,
+                                                          .reason = from->reason,
+                                                          .host = from->host,
+                                                          .port = from->port};
+        pointers[i] = &block->instances[i];
     }
 
     block->result = (struct sti_admin_plugins){

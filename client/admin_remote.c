@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { UPLOAD_ROWS_MAX = 256 }; /* in one request */
+enum { UPLOAD_PARTITIONS_MAX = 256 }; /* in one request */
 
 static bool is_error(const Streamit__V1__Error *error)
 {
@@ -17,12 +17,13 @@ static bool is_error(const Streamit__V1__Error *error)
 /* ---- upload ---------------------------------------------------------------------------------- */
 
 /* A leader commits its uploads only once a second, so a request has many of its partitions. The
- * first row decides where the request goes, and whether it is retried. Other rows that have failed
- * are in a later request. */
+ * first partition decides where the request goes, and whether it is retried. Other partitions that
+ * have failed are in a later request. */
 struct upload {
     struct client_request req;
     Streamit__V1__UploadRecordsRequest message;
-    Streamit__V1__UploadRecordsPartition rows[UPLOAD_ROWS_MAX], *pointers[UPLOAD_ROWS_MAX];
+    Streamit__V1__UploadRecordsPartition partitions[UPLOAD_PARTITIONS_MAX],
+        *pointers[UPLOAD_PARTITIONS_MAX];
     int64_t *ends;
 };
 
@@ -33,7 +34,7 @@ static int upload_parse(struct client_request *req)
     bool complete = m->n_partitions == upload->message.n_partitions;
     for (size_t i = 0; complete && i < m->n_partitions; i++) {
         if (!is_error(m->partitions[i]->error)) {
-            upload->ends[upload->rows[i].partition] = m->partitions[i]->offset;
+            upload->ends[upload->partitions[i].partition] = m->partitions[i]->offset;
         } else if (i == 0) {
             client_failure_from_error(&req->failure, m->partitions[i]->error);
         }
@@ -51,12 +52,12 @@ static void upload_fill(struct upload *upload, int32_t count)
     const struct client_request *req = &upload->req;
     const struct client_conn *leader = client_topic_leader(req->topic, req->partition);
     size_t n = 0;
-    for (int32_t p = req->partition; p < count && n < UPLOAD_ROWS_MAX; p++) {
+    for (int32_t p = req->partition; p < count && n < UPLOAD_PARTITIONS_MAX; p++) {
         if (n == 0 || (upload->ends[p] < 0 && client_topic_leader(req->topic, p) == leader)) {
-            streamit__v1__upload_records_partition__init(&upload->rows[n]);
-            upload->rows[n].topic = req->topic->name;
-            upload->rows[n].partition = p;
-            upload->pointers[n] = &upload->rows[n];
+            streamit__v1__upload_records_partition__init(&upload->partitions[n]);
+            upload->partitions[n].topic = req->topic->name;
+            upload->partitions[n].partition = p;
+            upload->pointers[n] = &upload->partitions[n];
             n++;
         }
     }

@@ -9,11 +9,11 @@
 
 /* ---- list, describe, abort ------------------------------------------------------------------- */
 
-/* The result, and the messages that its strings point into. The partitions follow the rows. */
+/* The result, and the messages that its strings point into. The partitions follow `entries`. */
 struct transactions_block {
     struct sti_admin_transactions result;
     struct client_response *responses;
-    struct sti_admin_transaction rows[];
+    struct sti_admin_transaction entries[];
 };
 
 /* Return the transactions of a response to ListTransactions or DescribeTransaction. */
@@ -32,8 +32,9 @@ described(const struct client_response *response, size_t *count)
     return &one->transaction;
 }
 
-static struct sti_admin_transaction row_of(const Streamit__V1__TransactionDescription *from,
-                                           struct sti_admin_transaction_partition *partitions)
+static struct sti_admin_transaction
+transaction_of(const Streamit__V1__TransactionDescription *from,
+               struct sti_admin_transaction_partition *partitions)
 {
     static const char *const states[] = {"idle", "open", "committing", "aborting"};
 
@@ -63,46 +64,47 @@ static int by_id(const void *a, const void *b)
 static int transactions_gather(struct client_response *responses,
                                struct sti_admin_transactions **out, struct sti_err *err)
 {
-    size_t rows = 0, partitions = 0, count, kept = 0;
+    size_t total = 0, partitions = 0, count, kept = 0;
     for (const struct client_response *response = responses; response != NULL;
          response = response->next) {
         Streamit__V1__TransactionDescription *const *from = described(response, &count);
-        for (size_t i = 0; i < count; i++, rows++) {
+        for (size_t i = 0; i < count; i++, total++) {
             partitions += from[i]->n_partitions;
         }
     }
 
     struct sti_admin_transaction_partition *next;
     struct transactions_block *block =
-        calloc(1, sizeof *block + rows * sizeof *block->rows + partitions * sizeof *next);
+        calloc(1, sizeof *block + total * sizeof *block->entries + partitions * sizeof *next);
     if (block == NULL) {
         client_responses_free(responses);
         return client_no_memory(err);
     }
 
-    next = (void *)(block->rows + rows);
-    rows = 0;
+    next = (void *)(block->entries + total);
+    total = 0;
 
     for (const struct client_response *response = responses; response != NULL;
          response = response->next) {
         Streamit__V1__TransactionDescription *const *from = described(response, &count);
         for (size_t i = 0; i < count; i++) {
             if (from[i]->transaction != NULL) {
-                block->rows[rows++] = row_of(from[i], next);
+                block->entries[total++] = transaction_of(from[i], next);
                 next += from[i]->n_partitions;
             }
         }
     }
 
-    qsort(block->rows, rows, sizeof *block->rows, by_id);
-    for (size_t i = 0; i < rows; i++) {
-        if (kept == 0 || by_id(&block->rows[kept - 1], &block->rows[i]) != 0) {
-            block->rows[kept++] = block->rows[i];
+    /* Two nodes can report the same transaction while its coordinator moves. */
+    qsort(block->entries, total, sizeof *block->entries, by_id);
+    for (size_t i = 0; i < total; i++) {
+        if (kept == 0 || by_id(&block->entries[kept - 1], &block->entries[i]) != 0) {
+            block->entries[kept++] = block->entries[i];
         }
     }
 
     block->responses = responses;
-    block->result = (struct sti_admin_transactions){.count = kept, .transactions = block->rows};
+    block->result = (struct sti_admin_transactions){.count = kept, .transactions = block->entries};
     *out = &block->result;
     return STI_OK;
 }
@@ -183,27 +185,27 @@ int sti_admin_abort_transaction(struct sti_client *client, const char *id, struc
 
 struct producers_block {
     struct sti_admin_producers result; /* first */
-    struct sti_admin_producer rows[];
+    struct sti_admin_producer entries[];
 };
 
 static int producers_parse(struct client_request *req)
 {
     const Streamit__V1__DescribeProducersResponse *m = req->response;
     struct producers_block *block =
-        client_result_new(req, sizeof *block + m->n_producers * sizeof *block->rows);
+        client_result_new(req, sizeof *block + m->n_producers * sizeof *block->entries);
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
 
     for (size_t i = 0; i < m->n_producers; i++) {
         const Streamit__V1__ProducerDescription *from = m->producers[i];
-        block->rows[i] = (struct sti_admin_producer){.producer_id = from->producer_id,
-                                                     .epoch = from->epoch,
-                                                     .last_sequence = from->last_sequence,
-                                                     .first_offset = from->first_offset};
+        block->entries[i] = (struct sti_admin_producer){.producer_id = from->producer_id,
+                                                        .epoch = from->epoch,
+                                                        .last_sequence = from->last_sequence,
+                                                        .first_offset = from->first_offset};
     }
 
-    block->result = (struct sti_admin_producers){m->n_producers, block->rows};
+    block->result = (struct sti_admin_producers){m->n_producers, block->entries};
     return STI_OK;
 }
 

@@ -109,27 +109,27 @@ static int append_parse(struct client_request *req)
         return client_malformed(req);
     }
 
-    const Streamit__V1__ProduceResult *row = response->partitions[0];
-    if (row->error != NULL && row->error->code != STREAMIT__V1__ERROR_CODE__OK &&
-        row->error->code != STREAMIT__V1__ERROR_CODE__IDEMPOTENT_REPLAY) {
+    const Streamit__V1__ProduceResult *part = response->partitions[0];
+    if (part->error != NULL && part->error->code != STREAMIT__V1__ERROR_CODE__OK &&
+        part->error->code != STREAMIT__V1__ERROR_CODE__IDEMPOTENT_REPLAY) {
         bool conflicts =
-            row->known_log_end_case == STREAMIT__V1__PRODUCE_RESULT__KNOWN_LOG_END_LOG_END;
-        appender->log_end = conflicts ? row->log_end : -1;
-        client_failure_from_error(&req->failure, row->error);
-        req->failure.leader_epoch = row->leader_epoch;
+            part->known_log_end_case == STREAMIT__V1__PRODUCE_RESULT__KNOWN_LOG_END_LOG_END;
+        appender->log_end = conflicts ? part->log_end : -1;
+        client_failure_from_error(&req->failure, part->error);
+        req->failure.leader_epoch = part->leader_epoch;
         return req->failure.err.code;
     }
 
-    if (row->base_offset != appender->expected_offset) {
+    if (part->base_offset != appender->expected_offset) {
         (void)sti_err_set(&req->failure.err, STI_E_UNSUPPORTED,
                           "%.80s-%d: the server has ignored the condition, and stored the batch at "
                           "offset %lld: upgrade it",
-                          appender->topic->name, appender->partition, (long long)row->base_offset);
+                          appender->topic->name, appender->partition, (long long)part->base_offset);
         req->failure.err.traits = STI_TRAIT_INDEFINITE;
         return STI_E_UNSUPPORTED;
     }
 
-    appender->log_end = row->base_offset + appender->offset_count;
+    appender->log_end = part->base_offset + appender->offset_count;
     return STI_OK;
 }
 
@@ -156,20 +156,20 @@ static void append_done(struct client_request *req, const struct sti_err *err)
 static void append_send(struct sti_appender *appender, const uint8_t *batch, size_t len)
 {
     Streamit__V1__ProduceRequest request = STREAMIT__V1__PRODUCE_REQUEST__INIT;
-    Streamit__V1__ProducePartition row = STREAMIT__V1__PRODUCE_PARTITION__INIT, *rows[] = {&row};
+    Streamit__V1__ProducePartition part = STREAMIT__V1__PRODUCE_PARTITION__INIT, *parts[] = {&part};
 
-    row.topic = appender->topic->name;
-    row.topic_id =
+    part.topic = appender->topic->name;
+    part.topic_id =
         (ProtobufCBinaryData){.len = sizeof appender->topic_id, .data = appender->topic_id};
-    row.partition = appender->partition;
-    row.known_expected_offset_case =
+    part.partition = appender->partition;
+    part.known_expected_offset_case =
         STREAMIT__V1__PRODUCE_PARTITION__KNOWN_EXPECTED_OFFSET_EXPECTED_OFFSET;
-    row.expected_offset = appender->expected_offset;
-    row.keep_offsets = appender->keeps_offsets;
-    row.sequence_gaps = true;
-    row.batch = (ProtobufCBinaryData){.len = len, .data = (uint8_t *)(uintptr_t)batch};
+    part.expected_offset = appender->expected_offset;
+    part.keep_offsets = appender->keeps_offsets;
+    part.sequence_gaps = true;
+    part.batch = (ProtobufCBinaryData){.len = len, .data = (uint8_t *)(uintptr_t)batch};
     request.n_partitions = 1;
-    request.partitions = rows;
+    request.partitions = parts;
     appender->request = (struct client_request){.method = CLIENT_PRODUCE,
                                                 .message = &request.base,
                                                 .idempotent = true,

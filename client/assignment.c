@@ -17,8 +17,9 @@ static int compare(const void *a, const void *b)
 bool client_assignment_update(struct client_assignment *assignment,
                               struct client_assignment_entry *response, size_t count)
 {
-    struct client_assignment_entry *rows = malloc((assignment->count + count + 1) * sizeof *rows);
-    if (rows == NULL) {
+    struct client_assignment_entry *entries =
+        malloc((assignment->count + count + 1) * sizeof *entries);
+    if (entries == NULL) {
         return false;
     }
     if (count > 0) {
@@ -28,39 +29,39 @@ bool client_assignment_update(struct client_assignment *assignment,
     /* Merge the two sorted lists. `order` is negative for a partition that only the old list has,
      * positive for one that only the response has, and 0 if both have it. */
     size_t old = 0;
-    size_t new = 0;
+    size_t fresh = 0;
     size_t out = 0;
-    while (old < assignment->count || new < count) {
+    while (old < assignment->count || fresh < count) {
         int order;
         if (old == assignment->count) {
             order = 1;
-        } else if (new == count) {
+        } else if (fresh == count) {
             order = -1;
         } else {
-            order = compare(&assignment->rows[old], &response[new]);
+            order = compare(&assignment->entries[old], &response[fresh]);
         }
 
         /* A partition that the application has not begun to read needs no revocation. */
-        bool begun = order <= 0 && assignment->rows[old].state != ENTRY_ASSIGNED;
+        bool begun = order <= 0 && assignment->entries[old].state != ENTRY_ASSIGNED;
         if (begun) {
-            rows[out] = assignment->rows[old];
-            rows[out++].state = order == 0 ? ENTRY_READING : ENTRY_REVOKED;
+            entries[out] = assignment->entries[old];
+            entries[out++].state = order == 0 ? ENTRY_READING : ENTRY_REVOKED;
         } else if (order >= 0) {
-            rows[out] = response[new];
-            rows[out].reader = NULL;
-            rows[out++].state = ENTRY_ASSIGNED;
+            entries[out] = response[fresh];
+            entries[out].reader = NULL;
+            entries[out++].state = ENTRY_ASSIGNED;
         }
 
         if (order <= 0) {
             old++;
         }
         if (order >= 0) {
-            new ++;
+            fresh++;
         }
     }
 
-    free(assignment->rows);
-    assignment->rows = rows;
+    free(assignment->entries);
+    assignment->entries = entries;
     assignment->count = out;
     return true;
 }
@@ -70,7 +71,7 @@ size_t client_assignment_count(const struct client_assignment *assignment,
 {
     size_t count = 0;
     for (size_t i = 0; i < assignment->count; i++) {
-        count += assignment->rows[i].state == state;
+        count += assignment->entries[i].state == state;
     }
     return count;
 }
@@ -79,8 +80,8 @@ void client_assignment_remove(struct client_assignment *assignment, enum client_
 {
     size_t kept = 0;
     for (size_t i = 0; i < assignment->count; i++) {
-        if (assignment->rows[i].state != state) {
-            assignment->rows[kept++] = assignment->rows[i];
+        if (assignment->entries[i].state != state) {
+            assignment->entries[kept++] = assignment->entries[i];
         }
     }
     assignment->count = kept;
@@ -88,6 +89,6 @@ void client_assignment_remove(struct client_assignment *assignment, enum client_
 
 void client_assignment_free(struct client_assignment *assignment)
 {
-    free(assignment->rows);
+    free(assignment->entries);
     *assignment = (struct client_assignment){.count = 0};
 }

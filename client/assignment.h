@@ -29,7 +29,7 @@ struct client_assignment_entry {
 
 /* Entries sorted by topic, partition and topic id. All zero is an empty assignment. */
 struct client_assignment {
-    struct client_assignment_entry *rows;
+    struct client_assignment_entry *entries;
     size_t count;
 };
 

@@ -275,6 +275,7 @@ static void call_connected(struct client_connect *connect, const struct client_f
 
     grpc_call *handle = client_connect_call(connect, call->method, client_deadline(call->due_us));
 
+    /* Under the lock, a concurrent cancel either finds the handle or has set the flag. */
     pthread_mutex_lock(&conn->client->call_mu);
     call->call = handle;
     bool cancelled = call->cancelled;
@@ -285,6 +286,7 @@ static void call_connected(struct client_connect *connect, const struct client_f
         return;
     }
 
+    /* The whole call is one batch of operations, so it has a single completion. */
     grpc_op ops[6];
     memset(ops, 0, sizeof ops);
     ops[0].op = GRPC_OP_SEND_INITIAL_METADATA;

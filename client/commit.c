@@ -5,7 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-struct commit_row {
+struct commit_entry {
     const char *topic; /* lives as long as the client */
     uint8_t topic_id[16];
     int32_t partition, epoch; /* `epoch` is of the record before `offset`; -1: not known */
@@ -24,20 +24,20 @@ struct commit {
     bool waited, ended; /* `waited`: a thread waits for `ended`, and frees the commit */
     void (*done)(void *arg, const struct sti_err *err);
     void *arg;
-    struct sti_err err;     /* the first error of a row, or the error of the request */
-    struct sti_err row_err; /* the first error of a row in the latest response */
+    struct sti_err err;           /* the first error of a partition, or the error of the request */
+    struct sti_err partition_err; /* the first error of a partition in the latest response */
     size_t count;
-    size_t sent; /* rows in the requests so far; each has at most CALL_ROWS_MAX */
-    struct commit_row rows[];
+    size_t sent; /* partitions in the requests so far; each has at most CALL_PARTITIONS_MAX */
+    struct commit_entry entries[];
 };
 
 /* ---- choosing the offsets; consumer->mu is held ---------------------------------------------- */
 
-/* Allocate a commit for up to `count` rows. Returns NULL if memory runs out. */
+/* Allocate a commit for up to `count` partitions. Returns NULL if memory runs out. */
 
 static struct commit *commit_new(struct member *m, size_t count)
 {
-    struct commit *commit = calloc(1, sizeof *commit + count * sizeof commit->rows[0]);
+    struct commit *commit = calloc(1, sizeof *commit + count * sizeof commit->entries[0]);
     if (commit != NULL) {
         commit->member = m;
         commit->member_epoch = m->epoch;
@@ -46,13 +46,13 @@ static struct commit *commit_new(struct member *m, size_t count)
     return commit;
 }
 
-static void row_add(struct commit *commit, struct reader *r, int64_t offset, int32_t epoch)
+static void entry_add(struct commit *commit, struct reader *r, int64_t offset, int32_t epoch)
 {
-    struct commit_row *row = &commit->rows[commit->count++];
+    struct commit_entry *entry = &commit->entries[commit->count++];
 
-    *row = (struct commit_row){
+    *entry = (struct commit_entry){
         .topic = r->topic->name, .partition = r->partition, .epoch = epoch, .offset = offset};
-    memcpy(row->topic_id, r->topic_id, sizeof row->topic_id);
+    memcpy(entry->topic_id, r->topic_id, sizeof entry->topic_id);
     r->committed = offset;
     r->recommit = false;
     r->uncommitted = r->uncommitted && offset < r->next_offset;
@@ -75,7 +75,7 @@ static struct commit *commit_processed(struct member *m)
     for (size_t i = 0; commit != NULL && i < c->count; i++) {
         struct reader *r = c->readers[i];
         if (r->done > r->committed || (r->recommit && r->done == r->committed)) {
-            row_add(commit, r, r->done, r->done_epoch);
+            entry_add(commit, r, r->done, r->done_epoch);
         }
     }
 
@@ -97,7 +97,7 @@ static void positions_add(struct commit *commit)
     for (size_t i = 0; i < m->consumer->count; i++) {
         struct reader *r = m->consumer->readers[i];
         if (r->next_offset != r->committed || r->recommit || m->commit_count > 0) {
-            row_add(commit, r, r->next_offset, r->read_epoch);
+            entry_add(commit, r, r->next_offset, r->read_epoch);
         }
     }
 }
@@ -117,7 +117,7 @@ static int offsets_add(struct commit *commit, const struct sti_assigned *offsets
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "group %s: %s-%d: no offset to commit",
                                m->config.group, offsets[i].topic, offsets[i].partition);
         }
-        row_add(commit, r, offsets[i].offset, (int32_t)(offsets[i].epoch - 1u));
+        entry_add(commit, r, offsets[i].offset, (int32_t)(offsets[i].epoch - 1u));
     }
 
     return STI_OK;
@@ -125,25 +125,27 @@ static int offsets_add(struct commit *commit, const struct sti_assigned *offsets
 
 /* ---- sending --------------------------------------------------------------------------------- */
 
-/* Check the rows of the response. A retriable error in one row retries the whole request. */
+/* Check the partitions of the response. A retriable error in one partition retries the whole
+ * request. */
 static int commit_parse(struct client_request *req)
 {
     struct commit *commit = STI_CONTAINER_OF(req, struct commit, req);
     const Streamit__V1__CommitOffsetsResponse *m = req->response;
     int rc = STI_OK;
 
-    sti_err_clear(&commit->row_err);
+    sti_err_clear(&commit->partition_err);
     for (size_t i = 0; rc == STI_OK && i < m->n_partitions; i++) {
-        const Streamit__V1__GroupPartition *row = m->partitions[i];
-        if (row->error != NULL && row->error->code != STREAMIT__V1__ERROR_CODE__OK) {
-            client_failure_from_error(&req->failure, row->error);
+        const Streamit__V1__GroupPartition *entry = m->partitions[i];
+        if (entry->error != NULL && entry->error->code != STREAMIT__V1__ERROR_CODE__OK) {
+            client_failure_from_error(&req->failure, entry->error);
             uint32_t traits = req->failure.err.traits;
             sti_err_wrap(&req->failure.err, req->failure.err.code, "group %s: %s-%d",
-                         commit->member->config.group, row->topic, row->partition);
+                         commit->member->config.group, entry->topic, entry->partition);
 
-            /* In a transaction, one refused row cancels the others. */
-            if (commit->row_err.code == STI_OK || commit->row_err.code == STI_E_CANCELLED) {
-                commit->row_err = req->failure.err;
+            /* In a transaction, one refused partition cancels the others. */
+            if (commit->partition_err.code == STI_OK ||
+                commit->partition_err.code == STI_E_CANCELLED) {
+                commit->partition_err = req->failure.err;
             }
             rc = (traits & STI_TRAIT_RETRIABLE) != 0 ? req->failure.err.code : STI_OK;
         }
@@ -154,34 +156,36 @@ static int commit_parse(struct client_request *req)
 
 static void commit_done(struct client_request *req, const struct sti_err *err);
 
-/* Convert rows to messages, in one block that the caller frees. Returns NULL if memory runs out. */
-static Streamit__V1__GroupPartition **rows_pack(struct commit_row *from, size_t count)
+/* Convert partitions to messages, in one block that the caller frees. Returns NULL if memory runs
+ * out. */
+static Streamit__V1__GroupPartition **entries_pack(struct commit_entry *from, size_t count)
 {
     static const uint8_t no_id[16];
-    Streamit__V1__GroupPartition **rows = calloc(count, sizeof(void *) + sizeof **rows);
-    for (size_t i = 0; rows != NULL && i < count; i++, from++) {
-        Streamit__V1__GroupPartition *row = (Streamit__V1__GroupPartition *)(rows + count) + i;
-        streamit__v1__group_partition__init(row);
-        row->topic = (char *)(uintptr_t)from->topic;
-        row->partition = from->partition;
+    Streamit__V1__GroupPartition **entries = calloc(count, sizeof(void *) + sizeof **entries);
+    for (size_t i = 0; entries != NULL && i < count; i++, from++) {
+        Streamit__V1__GroupPartition *entry = (Streamit__V1__GroupPartition *)(entries + count) + i;
+        streamit__v1__group_partition__init(entry);
+        entry->topic = (char *)(uintptr_t)from->topic;
+        entry->partition = from->partition;
 
         if (memcmp(from->topic_id, no_id, sizeof no_id) != 0) {
-            row->topic_id = (ProtobufCBinaryData){sizeof from->topic_id, from->topic_id};
+            entry->topic_id = (ProtobufCBinaryData){sizeof from->topic_id, from->topic_id};
         }
 
         if (from->offset >= 0) {
-            row->known_offset_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET;
-            row->offset = from->offset;
+            entry->known_offset_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET;
+            entry->offset = from->offset;
         }
 
         if (from->epoch >= 0) {
-            row->known_last_epoch_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
-            row->last_epoch = from->epoch;
+            entry->known_last_epoch_case =
+                STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
+            entry->last_epoch = from->epoch;
         }
-        rows[i] = row;
+        entries[i] = entry;
     }
 
-    return rows;
+    return entries;
 }
 
 static void commit_send(struct commit *commit)
@@ -189,8 +193,8 @@ static void commit_send(struct commit *commit)
     struct sti_consumer *c = commit->member->consumer;
     Streamit__V1__CommitOffsetsRequest request = STREAMIT__V1__COMMIT_OFFSETS_REQUEST__INIT;
 
-    request.n_partitions = MIN(commit->count - commit->sent, CALL_ROWS_MAX);
-    request.partitions = rows_pack(commit->rows + commit->sent, request.n_partitions);
+    request.n_partitions = MIN(commit->count - commit->sent, CALL_PARTITIONS_MAX);
+    request.partitions = entries_pack(commit->entries + commit->sent, request.n_partitions);
     commit->sent += request.n_partitions;
 
     if (request.partitions == NULL) {
@@ -232,7 +236,7 @@ static void commit_done(struct client_request *req, const struct sti_err *err)
     if (err != NULL) {
         commit->err = *err;
     } else if (commit->err.code == STI_OK) {
-        commit->err = commit->row_err;
+        commit->err = commit->partition_err;
     }
 
     /* A commit of many partitions takes several requests. */
@@ -477,7 +481,7 @@ int sti_consumer_commit_start(struct sti_consumer *c, const struct sti_assigned 
 
 struct committed_request {
     struct client_request req;
-    struct commit_row *rows; /* they get their offsets and epochs */
+    struct commit_entry *entries; /* they get their offsets and epochs */
     size_t count;
     bool lenient; /* a deleted partition is no error, and has no offset */
 };
@@ -492,23 +496,23 @@ static int committed_parse(struct client_request *req)
 
     int rc = STI_OK;
     for (size_t i = 0; rc == STI_OK && i < op->count; i++) {
-        const Streamit__V1__GroupPartition *row = m->partitions[i];
-        rc = row->error == NULL ? STI_OK : -(int)row->error->code;
-        op->rows[i].offset = rc != STI_OK || row->known_offset_case == 0 ? -1 : row->offset;
-        op->rows[i].epoch = row->known_last_epoch_case == 0 ? -1 : row->last_epoch;
+        const Streamit__V1__GroupPartition *entry = m->partitions[i];
+        rc = entry->error == NULL ? STI_OK : -(int)entry->error->code;
+        op->entries[i].offset = rc != STI_OK || entry->known_offset_case == 0 ? -1 : entry->offset;
+        op->entries[i].epoch = entry->known_last_epoch_case == 0 ? -1 : entry->last_epoch;
 
         if (op->lenient && (rc == STI_E_UNKNOWN_TOPIC || rc == STI_E_UNKNOWN_PARTITION)) {
             rc = STI_OK;
         } else if (rc != STI_OK) {
-            client_failure_from_error(&req->failure, row->error);
+            client_failure_from_error(&req->failure, entry->error);
         }
     }
 
     return rc;
 }
 
-/* Fetch the committed offsets of 1 to CALL_ROWS_MAX partitions. */
-static int committed_fetch(struct sti_consumer *c, struct commit_row *rows, size_t count,
+/* Fetch the committed offsets of 1 to CALL_PARTITIONS_MAX partitions. */
+static int committed_fetch(struct sti_consumer *c, struct commit_entry *entries, size_t count,
                            bool lenient, struct sti_err *err)
 {
     Streamit__V1__FetchOffsetsRequest request = STREAMIT__V1__FETCH_OFFSETS_REQUEST__INIT;
@@ -518,12 +522,12 @@ static int committed_fetch(struct sti_consumer *c, struct commit_row *rows, size
                                            .due_us = client_due_us(c->config.timeout_ms),
                                            .coordinator = &c->member->coordinator,
                                            .parse = committed_parse},
-                                   .rows = rows,
+                                   .entries = entries,
                                    .count = count,
                                    .lenient = lenient};
 
     request.group = (char *)(uintptr_t)c->member->config.group;
-    request.partitions = rows_pack(rows, count);
+    request.partitions = entries_pack(entries, count);
     request.n_partitions = count;
     int rc = request.partitions == NULL
                  ? sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", request.group)
@@ -535,40 +539,40 @@ static int committed_fetch(struct sti_consumer *c, struct commit_row *rows, size
 int sti_consumer_committed(struct sti_consumer *c, const char *topic, int32_t partition,
                            int64_t *offset, struct sti_err *err)
 {
-    struct commit_row row = {.topic = topic, .partition = partition, .epoch = -1, .offset = -1};
+    struct commit_entry entry = {.topic = topic, .partition = partition, .epoch = -1, .offset = -1};
     int rc = member_require(c, err);
     if (rc == STI_OK) {
-        rc = committed_fetch(c, &row, 1, false, err);
+        rc = committed_fetch(c, &entry, 1, false, err);
     }
 
-    *offset = row.offset;
+    *offset = entry.offset;
     return rc;
 }
 
 int commit_rewind(struct sti_consumer *c, struct sti_err *err)
 {
     size_t count = c->count; /* only this thread adds and removes partitions */
-    struct commit_row *rows = calloc(count + 1, sizeof *rows);
+    struct commit_entry *entries = calloc(count + 1, sizeof *entries);
     int rc = STI_OK;
 
-    if (rows == NULL) {
+    if (entries == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
     }
 
     for (size_t i = 0; i < count; i++) {
         const struct reader *r = c->readers[i];
-        rows[i] = (struct commit_row){
+        entries[i] = (struct commit_entry){
             .topic = r->topic->name, .partition = r->partition, .epoch = -1, .offset = -1};
     }
 
-    for (size_t i = 0; rc == STI_OK && i < count; i += CALL_ROWS_MAX) {
-        rc = committed_fetch(c, rows + i, MIN(count - i, CALL_ROWS_MAX), true, err);
+    for (size_t i = 0; rc == STI_OK && i < count; i += CALL_PARTITIONS_MAX) {
+        rc = committed_fetch(c, entries + i, MIN(count - i, CALL_PARTITIONS_MAX), true, err);
     }
 
     if (rc == STI_OK) {
         pthread_mutex_lock(&c->mu);
         for (size_t i = 0; i < count; i++) {
-            consumer_rewind(c->readers[i], rows[i].offset, rows[i].epoch);
+            consumer_rewind(c->readers[i], entries[i].offset, entries[i].epoch);
         }
 
         c->abandoned = false;
@@ -577,7 +581,7 @@ int commit_rewind(struct sti_consumer *c, struct sti_err *err)
         pthread_mutex_unlock(&c->mu);
     }
 
-    free(rows);
+    free(entries);
     return rc;
 }
 

@@ -1,8 +1,8 @@
 /* consumer.c -- assigns partitions, and returns their records to the application.
  *
- * Partitions with queued rows take turns, one row at a time. The batches of a row are opened one by
- * one, and their checksums are computed in gRPC's buffers. Records point into these buffers, and
- * are valid until the next poll.
+ * Partitions with queued chunks take turns, one chunk at a time. The batches of a chunk are opened
+ * one by one, and their checksums are computed in gRPC's buffers. Records point into these buffers,
+ * and are valid until the next poll.
  */
 #include "member.h"
 
@@ -12,7 +12,7 @@
 
 enum { RECORDS_MAX = 1024 };
 
-/* ---- queued rows ----------------------------------------------------------------------------- */
+/* ---- queued chunks --------------------------------------------------------------------------- */
 
 /* @locks consumer->mu held */
 static void ready_free(struct ready *ready)
@@ -90,7 +90,7 @@ void consumer_notice(struct reader *r, const struct sti_err *err, bool in_line)
     }
 }
 
-/* Cut a row so that it keeps only the batches that start before `offset`. */
+/* Cut a chunk so that it keeps only the batches that start before `offset`. */
 static void ready_cut(struct ready *ready, int64_t offset)
 {
     struct sti_batch_header header = {.total_len = 0};
@@ -163,8 +163,8 @@ static void diverge(struct reader *r, const struct ready *marker)
     r->first_offset = MIN(r->first_offset, marker->offset);
 }
 
-/* Drop the queued rows of a partition. The current row is detached, but its bytes stay valid until
- * the next poll.
+/* Drop the queued chunks of a partition. The current chunk is detached, but its bytes stay valid
+ * until the next poll.
  * @locks consumer->mu held */
 static void ready_drop(struct reader *r)
 {
@@ -187,7 +187,7 @@ static void ready_drop(struct reader *r)
     }
 }
 
-/* Free the current row, and resume streams that wait for prefetch space. */
+/* Free the current chunk, and resume streams that wait for prefetch space. */
 static void current_done(struct sti_consumer *c)
 {
     pthread_mutex_lock(&c->mu);
@@ -199,7 +199,7 @@ static void current_done(struct sti_consumer *c)
     c->decoding = false;
 }
 
-/* Wait for the next row and make it c->current.
+/* Wait for the next chunk and make it c->current.
  * @return STI_OK, STI_E_WOULD_BLOCK (timeout), STI_E_CANCELLED, STI_E_REBALANCE_IN_PROGRESS
  * (c->member_update is set) */
 static int current_wait(struct sti_consumer *c, uint64_t due_us, struct sti_err *err)
@@ -302,7 +302,7 @@ static bool is_visible(struct ready *ready, const struct sti_batch_header *heade
                                 ready->aborted_count - ready->aborted_past);
 }
 
-/* Check the next batch of a row, and begin to decode it or skip it. */
+/* Check the next batch of a chunk, and begin to decode it or skip it. */
 static int batch_open(struct sti_consumer *c, struct ready *ready, struct sti_err *err)
 {
     struct reader *r = ready->reader;
@@ -322,6 +322,7 @@ static int batch_open(struct sti_consumer *c, struct ready *ready, struct sti_er
         rc = sti_batch_check(c->pieces, count, STI_CHECK_CRC, UINT64_MAX, &header, &cause);
     }
 
+    /* The checksum does not cover the base offset, so that needs a check of its own. */
     if (rc == STI_OK && !consumer_follows(&header, r->next_offset, !ready->opened)) {
         rc = sti_err_set(&cause, STI_E_CORRUPT_BATCH, "it says that it holds %lld to %lld",
                          (long long)header.base_offset, (long long)sti_batch_last_offset(&header));
@@ -336,6 +337,7 @@ static int batch_open(struct sti_consumer *c, struct ready *ready, struct sti_er
         return data_loss(r, r->next_offset, &cause, err);
     }
 
+    /* The cursor moves only now, so that an error never skips a batch. */
     ready->batches = behind;
     ready->opened = true;
     c->decoding = visible;
@@ -388,7 +390,7 @@ static int batch_decode(struct sti_consumer *c, struct ready *ready, size_t *cou
 
 static void reader_begin(struct reader *r, int64_t offset, int32_t epoch);
 
-/* Handle an error in the current row. A group member keeps fetching a batch that it cannot read,
+/* Handle an error in the current chunk. A group member keeps fetching a batch that it cannot read,
  * because nobody else reads the partition. Returns true if the poll must return the error. */
 static bool current_fail(struct sti_consumer *c, int code)
 {
@@ -417,8 +419,8 @@ static bool current_fail(struct sti_consumer *c, int code)
     return report;
 }
 
-/* Take the next step in the current row: apply a marker, or decode records; *count may be 0.
- * @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY, or the error that the row carries */
+/* Take the next step in the current chunk: apply a marker, or decode records; *count may be 0.
+ * @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY, or the error that the chunk carries */
 static int current_read(struct sti_consumer *c, size_t *count, struct sti_err *err)
 {
     struct ready *ready = c->current;
@@ -855,7 +857,7 @@ static int pause_set(struct sti_consumer *c, const char *topic, int32_t partitio
     if (rc == STI_OK) {
         pthread_mutex_lock(&c->mu);
         if (r->paused != paused && paused && !r->stopped) {
-            /* Drop the queued rows, which would take prefetch space from other partitions. */
+            /* Drop the queued chunks, which would take prefetch space from other partitions. */
             reader_begin(r, r->next_offset, r->read_epoch >= 0 ? r->read_epoch : r->first_epoch);
         }
 
@@ -939,7 +941,7 @@ int sti_consumer_new(struct sti_consumer **out, struct sti_client *client,
     c->client = client;
     c->config = own;
     c->records = records;
-    c->stream_readers_max = CALL_ROWS_MAX;
+    c->stream_readers_max = CALL_PARTITIONS_MAX;
     pthread_mutex_init(&c->mu, NULL);
     client_cond_init(&c->cond);
 

@@ -1,11 +1,11 @@
 /* consumer.h -- what the files of the consumer share. consumer_stream.c receives batches, and
  * consumer.c returns their records to the application. For groups, see member.h.
  *
- *     FetchStream (poll thread) -> message -> rows queued by partition -> sti_consumer_poll:
+ *     FetchStream (poll thread) -> message -> chunks queued by partition -> sti_consumer_poll:
  *     checksum, decode, return
  *
  * A stream carries partitions of one leader, as many as fit into a call. A seek, a pause or a retry
- * cancels its call and opens a new one at the current offsets. Rows stay in gRPC's buffers until
+ * cancels its call and opens a new one at the current offsets. Chunks stay in gRPC's buffers until
  * they are returned; the poll thread reads only the batch headers.
  *
  * Lock. Each consumer has one mutex. Fields marked "caller only" belong to the thread that calls
@@ -19,22 +19,23 @@
 
 /* The most partitions in a fetch or a commit. With the longest topic names, such a request still
  * has less than the 1 MiB that a server accepts. */
-enum { CALL_ROWS_MAX = 2048 };
+enum { CALL_PARTITIONS_MAX = 2048 };
 
-/* A FetchResponse as received. It lives as long as one of its rows. consumer->mu protects `refs`.
+/* A FetchResponse as received. It lives as long as one of its chunks. consumer->mu protects `refs`.
  */
 struct message {
     grpc_byte_buffer *buffer;
     uint32_t refs;
 };
 
-/* An entry in a partition's queue: a row of batches, an error, or a marker for missing records. */
+/* An entry in a partition's queue: a chunk of batches, an error, or a marker for missing
+ * records. */
 struct ready {
     struct ready *next;
     struct reader *reader;        /* NULL: the partition was unassigned or repositioned meanwhile */
     struct message *message;      /* NULL for an error or a marker */
     struct client_cursor batches; /* the batches that have not been opened */
-    bool opened;                  /* a batch of this row was opened */
+    bool opened;                  /* a batch of this chunk was opened */
     int64_t high_watermark;
     uint64_t buffered_bytes; /* bytes that count against prefetch_bytes */
     bool diverging;          /* marker: the log differs from what was read, from `offset` on */
@@ -64,7 +65,7 @@ struct reader {
     struct fstream *stream; /* the stream to its leader */
     bool live;              /* the stream's current call fetches this partition */
     bool paused, stopped, backing_off, removed;
-    int64_t fetch_offset;  /* the offset after the queued rows */
+    int64_t fetch_offset;  /* the offset after the queued chunks */
     int64_t next_offset;   /* of the next record to return; caller only */
     int32_t fetched_epoch; /* epoch of the last batch received; -1: not known */
     int32_t first_epoch;   /* leader epoch in the server's first response; -1: none yet */
@@ -82,12 +83,12 @@ struct reader {
     uint8_t topic_id[16];   /* id of the topic when it was assigned */
     struct outage fetching; /* since a server last served the partition, at whichever servers */
     struct outage decoding; /* of the batch at `next_offset`; only the caller changes it */
-    uint32_t failures;      /* of its own rows, during `fetching` */
+    uint32_t failures;      /* of this partition alone, during `fetching` */
     bool notice_queued;
     struct client_timer retry;
-    struct ready *head, *tail; /* the queue of rows to return */
+    struct ready *head, *tail; /* the queue of chunks to return */
     struct reader *ready_next;
-    bool queued; /* it is in the consumer's queue of partitions with rows */
+    bool queued; /* it is in the consumer's queue of partitions with chunks */
 };
 
 enum fstream_state { FSTREAM_CLOSED, FSTREAM_CONNECTING, FSTREAM_OPEN, FSTREAM_ENDING };
@@ -125,7 +126,7 @@ struct sti_consumer {
     struct sti_client *client;
     struct sti_consumer_config config;
     pthread_mutex_t mu;
-    pthread_cond_t cond; /* signalled when a row is queued or `pending` falls */
+    pthread_cond_t cond; /* signalled when a chunk is queued or `pending` falls */
     struct reader **readers;
     size_t count, capacity;
     struct fstream *streams;
@@ -141,7 +142,7 @@ struct sti_consumer {
     bool member_update;    /* `member` has an update for the next poll */
     struct member *member; /* NULL: partitions are assigned manually */
     /* Caller only: */
-    struct ready *current; /* the row whose records are being returned */
+    struct ready *current; /* the chunk whose records are being returned */
     struct reader *last;   /* the partition whose records the last poll returned */
     bool abandoned;        /* a partition was removed with `uncommitted` records */
     bool decoding;         /* `iter` is inside a batch of `current` */
@@ -173,7 +174,7 @@ void consumer_ready_push(struct reader *r, struct ready *ready);
 bool consumer_diverge(struct reader *r, int64_t offset, int32_t epoch);
 /* Queue a marker that the log now starts at `offset`. Returns false if memory runs out. */
 bool consumer_skip(struct reader *r, int64_t offset);
-/* Stop a partition, and queue an error after its rows. */
+/* Stop a partition, and queue an error after its chunks. */
 void consumer_stop(struct reader *r, const struct sti_err *err);
 /* Queue an error that does not stop the partition, unless such an error is already queued.
  * @param in_line  report it with STI_RECORDS_IN_LINE */

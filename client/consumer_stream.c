@@ -5,7 +5,7 @@
  *
  * The server pushes new batches of all partitions of the call. The consumer receives only while
  * less than prefetch_bytes is buffered, so flow control slows a server that is faster than the
- * application. A message without rows is a heartbeat. A server that is silent for max_wait_ms
+ * application. A message without partitions is a heartbeat. A server that is silent for max_wait_ms
  * plus a second counts as failing, and the call is cancelled timeout_ms later.
  *
  * A partition that fails is retried without limit, and the application gets its error every
@@ -212,7 +212,7 @@ static uint64_t retry_due_us(const struct reader *r, const struct client_failure
     return c->retry_due_us;
 }
 
-/* Handle an error in a partition's row: retry the partition, or stop it. */
+/* Handle an error in a response: retry the partition, or stop it. */
 static void reader_failed(struct reader *r, const struct client_failure *failure)
 {
     struct sti_consumer *c = r->consumer;
@@ -246,17 +246,17 @@ static void reader_failed(struct reader *r, const struct client_failure *failure
 /* Handle OFFSET_OUT_OF_RANGE in a group. If unread records were deleted, continue at the start of
  * the log. If the log has lost records that were read, and their leader epoch is not known,
  * continue at its end. Returns false if neither applies, or memory runs out. */
-static bool reader_reset_offset(struct reader *r, const struct client_fetch_partition *row)
+static bool reader_reset_offset(struct reader *r, const struct client_fetch_partition *part)
 {
     struct sti_consumer *c = r->consumer;
-    if (c->member == NULL || row->failure.err.code != STI_E_OFFSET_OUT_OF_RANGE) {
+    if (c->member == NULL || part->failure.err.code != STI_E_OFFSET_OUT_OF_RANGE) {
         return false;
     }
 
-    int64_t end = row->high_watermark;
+    int64_t end = part->high_watermark;
     bool moved = false;
-    if (row->log_start > r->fetch_offset) {
-        moved = consumer_skip(r, row->log_start);
+    if (part->log_start > r->fetch_offset) {
+        moved = consumer_skip(r, part->log_start);
     } else if (end >= 0 && end < r->fetch_offset) {
         moved = consumer_diverge(r, end, -1);
     }
@@ -318,15 +318,15 @@ static void stream_failed(struct fstream *s, const struct client_failure *failur
 
 /* ---- receiving ------------------------------------------------------------------------------- */
 
-/* Find the partition of a row, or return NULL if it was dropped. Rows arrive in the order of the
- * request, so the search starts after the previous match. */
-static struct reader *call_reader_find(struct fstream *s, const struct client_fetch_partition *row)
+/* Find the reader of a partition, or return NULL if it was dropped. Partitions arrive in the order
+ * of the request, so the search starts after the previous match. */
+static struct reader *call_reader_find(struct fstream *s, const struct client_fetch_partition *part)
 {
     for (size_t i = 0; i < s->call_reader_count; i++) {
         size_t at = (s->call_reader_pos + i) % s->call_reader_count;
         struct reader *r = s->call_readers[at];
-        if (r != NULL && r->partition == row->partition &&
-            strcmp(r->topic->name, row->topic) == 0) {
+        if (r != NULL && r->partition == part->partition &&
+            strcmp(r->topic->name, part->topic) == 0) {
             s->call_reader_pos = at + 1;
             return r;
         }
@@ -350,39 +350,39 @@ static int64_t offset_after(struct client_cursor at, int64_t offset, int32_t *ep
     return offset;
 }
 
-struct row_context {
+struct fetch_context {
     struct fstream *s;
     struct message *message;
 };
 
-/* Queue one row of a response.
+/* Queue one partition of a response.
  * @locks consumer->mu held */
-static void row_take(void *arg, struct client_fetch_partition *row)
+static void partition_take(void *arg, struct client_fetch_partition *part)
 {
-    struct row_context *row_context = arg;
-    struct reader *r = call_reader_find(row_context->s, row);
+    struct fetch_context *fetch_context = arg;
+    struct reader *r = call_reader_find(fetch_context->s, part);
     if (r == NULL || !r->live) {
         return;
     }
 
-    if (row->has_error) {
-        if (!reader_reset_offset(r, row)) {
-            reader_failed(r, &row->failure);
+    if (part->has_error) {
+        if (!reader_reset_offset(r, part)) {
+            reader_failed(r, &part->failure);
         }
         return;
     }
 
-    if (r->fetched_epoch < 0 && !row->diverging) {
-        r->fetched_epoch = r->first_epoch = row->leader_epoch;
+    if (r->fetched_epoch < 0 && !part->diverging) {
+        r->fetched_epoch = r->first_epoch = part->leader_epoch;
     }
 
-    bool kept = !row->diverging || consumer_diverge(r, row->next_offset, row->diverging_epoch);
-    size_t aborted_bytes = row->aborted_count * sizeof(struct sti_aborted);
-    struct ready *ready = row->batches.left == 0 ? NULL : calloc(1, sizeof *ready + aborted_bytes);
-    if (!kept || (ready == NULL && row->batches.left > 0)) {
+    bool kept = !part->diverging || consumer_diverge(r, part->next_offset, part->diverging_epoch);
+    size_t aborted_bytes = part->aborted_count * sizeof(struct sti_aborted);
+    struct ready *ready = part->batches.left == 0 ? NULL : calloc(1, sizeof *ready + aborted_bytes);
+    if (!kept || (ready == NULL && part->batches.left > 0)) {
         struct client_failure failure = {.retry_after_ms = 0};
-        sti_err_set(&failure.err, STI_E_NO_MEMORY, "%s-%d: no memory for what came", row->topic,
-                    row->partition);
+        sti_err_set(&failure.err, STI_E_NO_MEMORY, "%s-%d: no memory for what came", part->topic,
+                    part->partition);
         reader_failed(r, &failure); /* fetch it again after a backoff */
         free(ready);
         return;
@@ -392,27 +392,27 @@ static void row_take(void *arg, struct client_fetch_partition *row)
         return;
     }
 
-    int64_t after = offset_after(row->batches, r->fetch_offset, &r->fetched_epoch);
+    int64_t after = offset_after(part->batches, r->fetch_offset, &r->fetched_epoch);
     if (after == r->fetch_offset) {
         consumer_drop(r, false); /* the poll reports the unreadable batch */
         r->stopped = true;
     }
 
     r->fetch_offset = after;
-    ready->message = row_context->message;
+    ready->message = fetch_context->message;
     ready->message->refs++;
-    ready->batches = row->batches;
-    ready->high_watermark = row->high_watermark;
-    ready->buffered_bytes = row->batches.left + aborted_bytes;
-    ready->aborted_count = row->aborted_count;
-    client_decode_aborted(row, ready->aborted);
+    ready->batches = part->batches;
+    ready->high_watermark = part->high_watermark;
+    ready->buffered_bytes = part->batches.left + aborted_bytes;
+    ready->aborted_count = part->aborted_count;
+    client_decode_aborted(part, ready->aborted);
     consumer_ready_push(r, ready);
 }
 
 static void message_take(struct fstream *s, grpc_byte_buffer *buffer)
 {
     struct message *message = calloc(1, sizeof *message);
-    struct row_context row_context = {.s = s, .message = message};
+    struct fetch_context fetch_context = {.s = s, .message = message};
     const grpc_slice_buffer *slices = &buffer->data.raw.slice_buffer;
 
     s->failures = 0;
@@ -423,8 +423,8 @@ static void message_take(struct fstream *s, grpc_byte_buffer *buffer)
         message->buffer = buffer;
         message->refs = 1;
         s->call_reader_pos = 0;
-        good = client_decode_fetch(client_cursor_make(slices->slices, slices->count), row_take,
-                                   &row_context);
+        good = client_decode_fetch(client_cursor_make(slices->slices, slices->count),
+                                   partition_take, &fetch_context);
     }
 
     /* The first message has the errors, so the partitions that remain in the call are served. */
@@ -688,34 +688,34 @@ static grpc_byte_buffer *request_make(struct fstream *s)
     static const uint8_t no_id[16];
     struct sti_consumer *c = s->consumer;
     Streamit__V1__FetchRequest request = STREAMIT__V1__FETCH_REQUEST__INIT;
-    Streamit__V1__FetchPartition *rows = calloc(c->count + 1, sizeof *rows);
+    Streamit__V1__FetchPartition *parts = calloc(c->count + 1, sizeof *parts);
     Streamit__V1__FetchPartition **pointers = calloc(c->count + 1, sizeof(void *));
 
     s->call_readers = calloc(c->count + 1, sizeof(void *));
     s->call_reader_count = 0;
     grpc_byte_buffer *out = NULL;
 
-    bool allocated = rows != NULL && pointers != NULL && s->call_readers != NULL;
+    bool allocated = parts != NULL && pointers != NULL && s->call_readers != NULL;
     for (size_t i = 0; allocated && i < c->count; i++) {
         struct reader *r = c->readers[i];
         if (r->stream != s || !should_fetch(r)) {
             continue;
         }
 
-        Streamit__V1__FetchPartition *row = &rows[s->call_reader_count];
-        streamit__v1__fetch_partition__init(row);
-        row->topic = r->topic->name;
-        row->partition = r->partition;
-        row->offset = r->fetch_offset;
-        row->max_bytes = c->config.fetch_bytes;
+        Streamit__V1__FetchPartition *part = &parts[s->call_reader_count];
+        streamit__v1__fetch_partition__init(part);
+        part->topic = r->topic->name;
+        part->partition = r->partition;
+        part->offset = r->fetch_offset;
+        part->max_bytes = c->config.fetch_bytes;
 
         if (memcmp(r->topic_id, no_id, sizeof no_id) != 0) {
-            row->topic_id = (ProtobufCBinaryData){.len = sizeof r->topic_id, .data = r->topic_id};
+            part->topic_id = (ProtobufCBinaryData){.len = sizeof r->topic_id, .data = r->topic_id};
         }
 
-        row->known_last_epoch_case = STREAMIT__V1__FETCH_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
-        row->last_epoch = r->fetched_epoch; /* -1: the response has the epoch */
-        pointers[s->call_reader_count] = row;
+        part->known_last_epoch_case = STREAMIT__V1__FETCH_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
+        part->last_epoch = r->fetched_epoch; /* -1: the response has the epoch */
+        pointers[s->call_reader_count] = part;
         s->call_readers[s->call_reader_count++] = r;
         r->live = true;
     }
@@ -733,7 +733,7 @@ static grpc_byte_buffer *request_make(struct fstream *s)
         s->call_readers = NULL;
     }
 
-    free(rows);
+    free(parts);
     free(pointers);
     return out;
 }

@@ -445,9 +445,9 @@ int client_request_all_nodes(struct sti_client *client, enum client_method metho
 
 /* ---- settings and offsets (admin.c) ---- */
 
-/* Convert settings to protobuf rows, in one block that the caller frees. Returns NULL if memory
+/* Convert settings to protobuf messages, in one block that the caller frees. Returns NULL if memory
  * runs out. */
-Streamit__V1__ConfigEntry **client_settings_rows(const struct sti_admin_setting *settings,
+Streamit__V1__ConfigEntry **client_settings_pack(const struct sti_admin_setting *settings,
                                                  size_t count);
 /* Convert a setting of a response. The strings stay in the response. */
 struct sti_admin_config client_config_of(const Streamit__V1__TopicConfig *config);
@@ -459,8 +459,8 @@ int client_list_offset(struct sti_client *client, const char *topic, int32_t par
 /* ---- wire (wire.c) ---- */
 
 /* Size limits for the encoders below. */
-#define CLIENT_PRODUCE_HEAD_MAX 352u
-#define CLIENT_PRODUCE_ROW_MAX  320u
+#define CLIENT_PRODUCE_HEAD_MAX      352u
+#define CLIENT_PRODUCE_PARTITION_MAX 320u
 struct client_produce_head {
     uint64_t id, answered;
     int acks;
@@ -468,12 +468,12 @@ struct client_produce_head {
     int32_t replicas_min, replicas_synced_min;
     const Streamit__V1__Transaction *transaction; /* NULL: none */
 };
-/* Encode the fields of a ProduceStreamRequest that precede its rows. Returns the length. */
+/* Encode the fields of a ProduceStreamRequest that precede its partitions. Returns the length. */
 size_t client_encode_produce_head(uint8_t to[CLIENT_PRODUCE_HEAD_MAX],
                                   const struct client_produce_head *head);
-/* Encode the fields of a row that precede its batch. Returns the length.
+/* Encode the fields of a partition that precede its batch. Returns the length.
  * @param topic_id  all zero: not known */
-size_t client_encode_produce_partition(uint8_t to[CLIENT_PRODUCE_ROW_MAX], const char *topic,
+size_t client_encode_produce_partition(uint8_t to[CLIENT_PRODUCE_PARTITION_MAX], const char *topic,
                                        int32_t partition, const uint8_t topic_id[16],
                                        size_t batch_len);
 
@@ -492,7 +492,7 @@ bool client_cursor_copy(struct client_cursor *at, void *to, size_t len);
  * @param pieces  out: borrowed; needs one element for each slice of the message */
 size_t client_cursor_take(struct client_cursor *at, size_t len, struct sti_slice *pieces);
 
-/* One row of a FetchResponse. */
+/* One partition of a FetchResponse. */
 struct client_fetch_partition {
     char topic[256];
     int32_t partition;
@@ -503,14 +503,14 @@ struct client_fetch_partition {
     int32_t diverging_epoch, leader_epoch;
     struct client_cursor batches; /* empty if `left` is 0 */
     size_t aborted_count;
-    struct client_cursor fields; /* the whole row */
+    struct client_cursor fields; /* the whole partition */
 };
-/* Decode the row's aborted transactions into an array of `aborted_count` elements. */
-void client_decode_aborted(const struct client_fetch_partition *row, struct sti_aborted *to);
-/* Decode a FetchResponse, and call `row` for each row. Returns false if the message is malformed;
- * earlier rows have then been delivered. */
+/* Decode the partition's aborted transactions into an array of `aborted_count` elements. */
+void client_decode_aborted(const struct client_fetch_partition *part, struct sti_aborted *to);
+/* Decode a FetchResponse, and call `visit` for each partition. Returns false if the message is
+ * malformed; earlier partitions have then been delivered. */
 bool client_decode_fetch(struct client_cursor message,
-                         void (*row)(void *arg, struct client_fetch_partition *row), void *arg);
+                         void (*visit)(void *arg, struct client_fetch_partition *part), void *arg);
 
 /* ---- topics (topic.c) ---- */
 

@@ -78,24 +78,25 @@ static grpc_byte_buffer *request_make(const struct member *m)
     struct {
         Streamit__V1__GroupPartition partition;
         Streamit__V1__Error error;
-    } *rows = calloc(count + 1, sizeof *rows);
+    } *partitions = calloc(count + 1, sizeof *partitions);
 
     request.owned = calloc(count + 1, sizeof(void *));
     grpc_byte_buffer *out = NULL;
 
-    if (rows != NULL && request.owned != NULL) {
+    if (partitions != NULL && request.owned != NULL) {
         for (size_t i = 0; i < count; i++) {
-            Streamit__V1__GroupPartition *row = request.owned[i] = &rows[i].partition;
-            streamit__v1__group_partition__init(row);
-            row->topic = (char *)(uintptr_t)m->assignment.rows[i].topic;
-            row->partition = m->assignment.rows[i].partition;
+            Streamit__V1__GroupPartition *part = request.owned[i] = &partitions[i].partition;
+            streamit__v1__group_partition__init(part);
+            part->topic = (char *)(uintptr_t)m->assignment.entries[i].topic;
+            part->partition = m->assignment.entries[i].partition;
 
-            int status = read_status(m, m->assignment.rows[i].reader, now);
+            /* The coordinator shows these errors in the description of the group. */
+            int status = read_status(m, m->assignment.entries[i].reader, now);
             if (status != STI_OK && errors < READ_ERRORS_MAX) {
                 errors++;
-                row->error = &rows[i].error;
-                streamit__v1__error__init(row->error);
-                row->error->code = (Streamit__V1__ErrorCode)-status;
+                part->error = &partitions[i].error;
+                streamit__v1__error__init(part->error);
+                part->error->code = (Streamit__V1__ErrorCode)-status;
             }
         }
 
@@ -115,7 +116,7 @@ static grpc_byte_buffer *request_make(const struct member *m)
     }
 
     free(request.owned);
-    free(rows);
+    free(partitions);
     return out;
 }
 
@@ -273,10 +274,10 @@ response_entries(struct sti_client *client, const Streamit__V1__PollAssignmentRe
     struct client_assignment_entry *entries = calloc(response->n_assigned + 1, sizeof *entries);
     const struct client_topic *before = NULL;
     for (size_t i = 0; entries != NULL && i < response->n_assigned; i++) {
-        const Streamit__V1__GroupPartition *row = response->assigned[i];
-        struct client_topic *topic = before != NULL && strcmp(before->name, row->topic) == 0
+        const Streamit__V1__GroupPartition *part = response->assigned[i];
+        struct client_topic *topic = before != NULL && strcmp(before->name, part->topic) == 0
                                          ? (struct client_topic *)(uintptr_t)before
-                                         : client_topic_get(client, row->topic);
+                                         : client_topic_get(client, part->topic);
         if (topic == NULL) {
             free(entries);
             return NULL;
@@ -289,11 +290,11 @@ response_entries(struct sti_client *client, const Streamit__V1__PollAssignmentRe
         before = topic;
         entries[i] = (struct client_assignment_entry){
             .topic = topic->name,
-            .partition = row->partition,
-            .epoch = row->known_last_epoch_case == 0 ? -1 : row->last_epoch,
-            .offset = row->offset};
-        if (row->topic_id.len == sizeof entries[i].topic_id) {
-            memcpy(entries[i].topic_id, row->topic_id.data, sizeof entries[i].topic_id);
+            .partition = part->partition,
+            .epoch = part->known_last_epoch_case == 0 ? -1 : part->last_epoch,
+            .offset = part->offset};
+        if (part->topic_id.len == sizeof entries[i].topic_id) {
+            memcpy(entries[i].topic_id, part->topic_id.data, sizeof entries[i].topic_id);
         }
     }
 
@@ -406,25 +407,25 @@ static void watch_fire(struct client_timer *timer, bool cancelled)
 }
 
 static void notify_rebalance(const struct member *m, enum sti_rebalance what,
-                             const struct sti_assigned *rows, size_t count)
+                             const struct sti_assigned *partitions, size_t count)
 {
     if (count > 0 && m->config.on_rebalance != NULL) {
-        m->config.on_rebalance(m->config.arg, what, rows, count);
+        m->config.on_rebalance(m->config.arg, what, partitions, count);
     }
 }
 
 /* List the partitions in `state` for on_rebalance. Returns NULL if memory runs out. */
-static struct sti_assigned *rows_of(const struct client_assignment *assignment,
-                                    enum client_entry_state state, size_t *count)
+static struct sti_assigned *partitions_in_state(const struct client_assignment *assignment,
+                                                enum client_entry_state state, size_t *count)
 {
-    struct sti_assigned *rows = calloc(assignment->count + 1, sizeof *rows);
+    struct sti_assigned *partitions = calloc(assignment->count + 1, sizeof *partitions);
     *count = 0;
-    for (size_t i = 0; rows != NULL && i < assignment->count; i++) {
-        const struct client_assignment_entry *entry = &assignment->rows[i];
+    for (size_t i = 0; partitions != NULL && i < assignment->count; i++) {
+        const struct client_assignment_entry *entry = &assignment->entries[i];
         const struct reader *r = entry->reader;
 
         if (entry->state == state) {
-            rows[(*count)++] = (struct sti_assigned){
+            partitions[(*count)++] = (struct sti_assigned){
                 .topic = entry->topic,
                 .partition = entry->partition,
                 .epoch = (uint32_t)(r == NULL ? entry->epoch : r->read_epoch) + 1u,
@@ -433,7 +434,7 @@ static struct sti_assigned *rows_of(const struct client_assignment *assignment,
         }
     }
 
-    return rows;
+    return partitions;
 }
 
 /* Stop reading the partitions in `state`, and remove their entries.
@@ -442,8 +443,8 @@ static void stop_reading(struct member *m, struct client_assignment *assignment,
                          enum client_entry_state state)
 {
     for (size_t i = 0; i < assignment->count; i++) {
-        if (assignment->rows[i].state == state) {
-            consumer_remove(assignment->rows[i].reader);
+        if (assignment->entries[i].state == state) {
+            consumer_remove(assignment->entries[i].reader);
         }
     }
 
@@ -461,21 +462,21 @@ static int no_memory(const struct member *m, struct sti_err *err)
 static int drop_lost_partitions(struct member *m, struct sti_err *err)
 {
     size_t read = 0, taken = 0;
-    struct sti_assigned *rows = rows_of(&m->lost, ENTRY_READING, &read);
-    struct sti_assigned *more = rows_of(&m->lost, ENTRY_REVOKED, &taken);
+    struct sti_assigned *partitions = partitions_in_state(&m->lost, ENTRY_READING, &read);
+    struct sti_assigned *more = partitions_in_state(&m->lost, ENTRY_REVOKED, &taken);
 
-    int rc = rows == NULL || more == NULL ? no_memory(m, err) : STI_OK;
+    int rc = partitions == NULL || more == NULL ? no_memory(m, err) : STI_OK;
     if (rc == STI_OK && read + taken > 0) {
         pthread_mutex_lock(&m->consumer->mu);
         stop_reading(m, &m->lost, ENTRY_READING);
         stop_reading(m, &m->lost, ENTRY_REVOKED);
         client_assignment_free(&m->lost);
         pthread_mutex_unlock(&m->consumer->mu);
-        notify_rebalance(m, STI_REBALANCE_LOST, rows, read);
+        notify_rebalance(m, STI_REBALANCE_LOST, partitions, read);
         notify_rebalance(m, STI_REBALANCE_LOST, more, taken);
     }
 
-    free(rows);
+    free(partitions);
     free(more);
     return rc;
 }
@@ -485,22 +486,22 @@ static int drop_lost_partitions(struct member *m, struct sti_err *err)
 static int revoke_partitions(struct member *m, bool *revoked, struct sti_err *err)
 {
     size_t count;
-    struct sti_assigned *rows = rows_of(&m->assignment, ENTRY_REVOKED, &count);
+    struct sti_assigned *partitions = partitions_in_state(&m->assignment, ENTRY_REVOKED, &count);
 
     *revoked = count > 0;
-    if (rows == NULL) {
+    if (partitions == NULL) {
         return no_memory(m, err);
     }
 
     if (count > 0) {
-        notify_rebalance(m, STI_REBALANCE_REVOKED, rows, count);
+        notify_rebalance(m, STI_REBALANCE_REVOKED, partitions, count);
         commit_finish(m);
         pthread_mutex_lock(&m->consumer->mu);
         stop_reading(m, &m->assignment, ENTRY_REVOKED);
         pthread_mutex_unlock(&m->consumer->mu);
     }
 
-    free(rows);
+    free(partitions);
     return STI_OK;
 }
 
@@ -509,12 +510,12 @@ static int start_partitions(struct member *m, struct sti_err *err)
 {
     struct sti_consumer *c = m->consumer;
     size_t count;
-    struct sti_assigned *rows = rows_of(&m->assignment, ENTRY_ASSIGNED, &count);
-    int rc = rows == NULL ? no_memory(m, err) : STI_OK;
+    struct sti_assigned *partitions = partitions_in_state(&m->assignment, ENTRY_ASSIGNED, &count);
+    int rc = partitions == NULL ? no_memory(m, err) : STI_OK;
 
     pthread_mutex_lock(&c->mu);
     for (size_t i = 0; rc == STI_OK && i < m->assignment.count; i++) {
-        struct client_assignment_entry *entry = &m->assignment.rows[i];
+        struct client_assignment_entry *entry = &m->assignment.entries[i];
         if (entry->state == ENTRY_ASSIGNED) {
             entry->reader = consumer_add(c, entry->topic, entry->partition, entry->topic_id,
                                          entry->offset, entry->epoch);
@@ -525,14 +526,14 @@ static int start_partitions(struct member *m, struct sti_err *err)
     pthread_mutex_unlock(&c->mu);
 
     if (rc == STI_OK && count > 0) {
-        notify_rebalance(m, STI_REBALANCE_ASSIGNED, rows,
+        notify_rebalance(m, STI_REBALANCE_ASSIGNED, partitions,
                          count); /* The callback may seek before anything is fetched. */
         pthread_mutex_lock(&c->mu);
         consumer_route(c);
         pthread_mutex_unlock(&c->mu);
     }
 
-    free(rows);
+    free(partitions);
     return rc;
 }
 
@@ -792,8 +793,8 @@ void member_close(struct member *m)
     client_timer_cancel(c->client, &m->commit_timer);
 
     for (size_t i = 0; i < m->assignment.count; i++) {
-        if (m->assignment.rows[i].state != ENTRY_ASSIGNED) {
-            m->assignment.rows[i].state = ENTRY_REVOKED;
+        if (m->assignment.entries[i].state != ENTRY_ASSIGNED) {
+            m->assignment.entries[i].state = ENTRY_REVOKED;
         }
     }
     pthread_mutex_unlock(&c->mu);

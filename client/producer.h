@@ -132,7 +132,7 @@ struct request {
     uint64_t id;
     uint64_t since_us; /* when it was sent, or became the oldest request */
     size_t count;
-    struct batch *rows[];
+    struct batch *batches[];
 };
 
 enum pstream_state {
@@ -160,8 +160,9 @@ struct pstream {
     uint32_t ops; /* outstanding completions */
     bool sending, has_status;
     bool receiving; /* a receive operation was started, or the responses have ended */
-    bool answering; /* the poll thread handles a response, and writes only after its last row */
-    bool purged;    /* the call was cancelled by the user */
+    /* The poll thread writes only after it has handled the last batch of a response. */
+    bool handling_response;
+    bool purged; /* the call was cancelled by the user */
     struct client_tag init_tag, send_tag, recv_tag, status_tag, close_tag;
     grpc_byte_buffer *in, *out;
     grpc_metadata metadata[CLIENT_METADATA_MAX];

@@ -310,7 +310,7 @@ uint64_t producer_batch_due_us(const struct batch *b)
 }
 
 /* Record the failure of a batch. Returns true if it is to be retried. */
-static bool row_failed(struct batch *b, const struct client_failure *failure)
+static bool attempt_failed(struct batch *b, const struct client_failure *failure)
 {
     struct partition *part = b->part;
     bool idempotent = part->topic->producer->idempotent, refused;
@@ -497,7 +497,7 @@ void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *resu
     produce_window_leave(&part->in_flight, b->len, client_now_us());
 
     bool stored = failure.err.code == STI_OK;
-    if (stored || !row_failed(b, &failure)) {
+    if (stored || !attempt_failed(b, &failure)) {
         (void)batch_list_remove(&part->sent, b);
         producer_batch_end(b, stored ? result : NULL, stored ? NULL : &failure.err);
     }

@@ -18,7 +18,7 @@
 
 enum {
     MESSAGE_BYTES = 1 << 20,
-    MESSAGE_ROWS = 512,
+    MESSAGE_BATCHES = 512,
     IN_FLIGHT_BASE_BYTES = 512 << 10, /* one full batch of the default size exceeds it */
     CLOSE_WAIT_MS = 1000,
     CONNECT_MS = 5000,   /* a name lookup can hang, and only a failure looks for another leader */
@@ -152,7 +152,7 @@ struct pstream *producer_enlist(struct partition *part)
 void producer_kick(struct partition *part)
 {
     struct pstream *s = producer_enlist(part);
-    if (s != NULL && !(s->answering && client_on_poll_thread(s->producer->client))) {
+    if (s != NULL && !(s->handling_response && client_on_poll_thread(s->producer->client))) {
         stream_pump(s);
     }
 }
@@ -357,7 +357,7 @@ static void request_add(struct request *req, struct partition *part, uint64_t id
     part->resume_id = 0;
     part->pending++;
     batch_list_push(&part->sent, b);
-    req->rows[req->count++] = b;
+    req->batches[req->count++] = b;
 }
 
 /* Collect the batches of the next message. Returns NULL if there are none, or memory runs out. */
@@ -366,8 +366,8 @@ static struct request *request_gather(struct pstream *s)
     uint64_t bytes = 0, most = MESSAGE_BYTES;
     struct partition *last = s->ready_tail; /* stop here: later entries were queued again */
 
-    struct request *req = calloc(1, sizeof *req + MESSAGE_ROWS * sizeof(struct batch *));
-    for (bool more = req != NULL; more && req->count < MESSAGE_ROWS;) {
+    struct request *req = calloc(1, sizeof *req + MESSAGE_BATCHES * sizeof(struct batch *));
+    for (bool more = req != NULL; more && req->count < MESSAGE_BATCHES;) {
         struct partition *part = ready_pop(s);
         more = part != last;
 
@@ -376,7 +376,7 @@ static struct request *request_gather(struct pstream *s)
         }
 
         /* The whole message must stay within the smallest max.message.bytes of its topics. */
-        uint64_t len = next_len(part) + CLIENT_PRODUCE_ROW_MAX;
+        uint64_t len = next_len(part) + CLIENT_PRODUCE_PARTITION_MAX;
         uint64_t limit = part->topic->message_bytes_max;
 
         most = MIN(most, limit);
@@ -431,7 +431,7 @@ static uint32_t request_timeout_ms(const struct request *req)
     uint64_t now = client_now_us(), due = now;
 
     for (size_t i = 0; i < req->count; i++) {
-        uint64_t mine = producer_batch_due_us(req->rows[i]);
+        uint64_t mine = producer_batch_due_us(req->batches[i]);
         due = MAX(due, mine);
     }
     return (uint32_t)((due - now) / 1000u) + 1u;
@@ -446,8 +446,8 @@ static grpc_byte_buffer *request_encode(const struct pstream *s, const struct re
                                     [STI_PRODUCER_ACKS_LEADER] = STREAMIT__V1__ACKS__ACKS_LEADER,
                                     [STI_PRODUCER_ACKS_NONE] = STREAMIT__V1__ACKS__ACKS_NONE};
     const struct sti_producer_config *config = &s->producer->config;
-    uint8_t text[CLIENT_PRODUCE_HEAD_MAX + CLIENT_PRODUCE_ROW_MAX + STI_BATCH_HEADER_LEN];
-    grpc_slice slices[2 * MESSAGE_ROWS];
+    uint8_t text[CLIENT_PRODUCE_HEAD_MAX + CLIENT_PRODUCE_PARTITION_MAX + STI_BATCH_HEADER_LEN];
+    grpc_slice slices[2 * MESSAGE_BATCHES];
     size_t len, count = 0;
     struct client_produce_head head = {.id = req->id,
                                        .answered = answered,
@@ -459,14 +459,14 @@ static grpc_byte_buffer *request_encode(const struct pstream *s, const struct re
 
     if (producer_is_transactional(s->producer)) {
         transaction.id = s->producer->transaction.id;
-        transaction.producer_id = req->rows[0]->part->id;
-        transaction.epoch = req->rows[0]->epoch;
+        transaction.producer_id = req->batches[0]->part->id;
+        transaction.epoch = req->batches[0]->epoch;
         head.transaction = &transaction;
     }
 
     len = client_encode_produce_head(text, &head);
     for (size_t i = 0; i < req->count; i++) {
-        struct batch *b = req->rows[i];
+        struct batch *b = req->batches[i];
         len += client_encode_produce_partition(text + len, b->part->topic->topic->name,
                                                b->part->index, b->topic_id, b->len);
         len += put_header(text + len, b);
@@ -489,15 +489,15 @@ static bool request_finish(struct pstream *s, struct request *req)
 {
     size_t kept = 0, count = req->count;
     for (size_t i = 0; i < count; i++) {
-        if (req->rows[i]->state == BATCH_FINISHING) {
+        if (req->batches[i]->state == BATCH_FINISHING) {
             pthread_mutex_unlock(&s->producer->mu);
-            producer_batch_finish(req->rows[i]);
+            producer_batch_finish(req->batches[i]);
             pthread_mutex_lock(&s->producer->mu);
         }
     }
 
     for (size_t i = 0; i < count; i++) {
-        struct batch *b = req->rows[i];
+        struct batch *b = req->batches[i];
         b->state = BATCH_SENT;
 
         if (b->sent_us == 0) {
@@ -507,7 +507,7 @@ static bool request_finish(struct pstream *s, struct request *req)
         if (b->finish_status == STI_OK) {
             producer_assign_sequence(b);
             produce_window_enter(&b->part->in_flight, b->len, req->since_us);
-            req->rows[kept++] = b;
+            req->batches[kept++] = b;
         } else {
             struct partition *part = b->part;
             struct sti_err err = b->last;
@@ -541,8 +541,8 @@ static void request_unlink(struct pstream *s, struct request *req)
 
 /* Return true if the caller must call receive_start, because a response is due.
  *
- * gRPC acknowledges each message with a WINDOW_UPDATE, which leaves with the next request. A receive
- * that starts before that request sends the frame alone, and wakes the server once more. */
+ * gRPC acknowledges each message with a WINDOW_UPDATE, which leaves with the next request. A
+ * receive that starts before that request sends the frame alone, and wakes the server once more. */
 static bool receive_claim(struct pstream *s)
 {
     if (s->receiving || s->requests == NULL) {
@@ -684,8 +684,8 @@ static bool response_take(struct pstream *s, const Streamit__V1__ProduceStreamRe
         s->failures = 0;
         s->has_response = true;
 
-        for (size_t row = 0; row < req->count; row++) {
-            producer_on_result(req->rows[row], result->partitions[row], NULL);
+        for (size_t j = 0; j < req->count; j++) {
+            producer_on_result(req->batches[j], result->partitions[j], NULL);
         }
         free(req);
     }
@@ -736,9 +736,9 @@ static void recv_complete(struct client_tag *tag, bool ok)
 
         s->last_response_us = client_now_us();
         client_conn_record_status(s->conn, STI_OK);
-        s->answering = true;
+        s->handling_response = true;
         bool understood = m != NULL && response_take(s, m);
-        s->answering = false;
+        s->handling_response = false;
 
         if (!understood && s->state == PSTREAM_OPEN) {
             s->state = PSTREAM_ENDING;
@@ -769,8 +769,8 @@ static void stream_silent(struct pstream *s)
 
     client_conn_record_status(s->conn, STI_E_TIMED_OUT);
     for (const struct request *req = s->requests; req != NULL && !moved; req = req->next) {
-        for (size_t row = 0; row < req->count && !moved; row++) {
-            const struct partition *part = req->rows[row]->part;
+        for (size_t i = 0; i < req->count && !moved; i++) {
+            const struct partition *part = req->batches[i]->part;
             moved = client_topic_leader_moved(part->topic->topic, part->index, s->conn, &no_hint);
         }
     }
@@ -847,7 +847,7 @@ static const struct request *too_large(const struct request *list, const struct 
 
     if (err->code == STI_E_MESSAGE_TOO_LARGE) {
         for (largest = list; list != NULL; list = list->next) {
-            if (list->rows[0]->len > largest->rows[0]->len) {
+            if (list->batches[0]->len > largest->batches[0]->len) {
                 largest = list;
             }
         }
@@ -867,8 +867,8 @@ static void requests_fail(struct pstream *s, const struct client_failure *failur
         struct request *req = list;
         list = req->next;
 
-        for (size_t row = 0; row < req->count; row++) {
-            struct batch *b = req->rows[row];
+        for (size_t i = 0; i < req->count; i++) {
+            struct batch *b = req->batches[i];
             struct client_failure lost = *failure;
 
             if ((req == refused || none_executed) && !s->purged) {

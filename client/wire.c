@@ -44,7 +44,7 @@ size_t client_encode_produce_head(uint8_t to[CLIENT_PRODUCE_HEAD_MAX],
     return n;
 }
 
-size_t client_encode_produce_partition(uint8_t to[CLIENT_PRODUCE_ROW_MAX], const char *topic,
+size_t client_encode_produce_partition(uint8_t to[CLIENT_PRODUCE_PARTITION_MAX], const char *topic,
                                        int32_t partition, const uint8_t topic_id[16],
                                        size_t batch_len)
 {
@@ -52,12 +52,12 @@ size_t client_encode_produce_partition(uint8_t to[CLIENT_PRODUCE_ROW_MAX], const
     bool has_id = memcmp(topic_id, no_id, sizeof no_id) != 0;
     uint8_t scratch[11];
     size_t topic_len = strlen(topic), n = 0;
-    size_t row = 1 + uvarint_len(topic_len) + topic_len +
-                 put_number(scratch, 2, of_int32(partition)) + 1 + uvarint_len(batch_len) +
-                 batch_len + (has_id ? 2 + sizeof no_id : 0);
+    size_t part_len = 1 + uvarint_len(topic_len) + topic_len +
+                      put_number(scratch, 2, of_int32(partition)) + 1 + uvarint_len(batch_len) +
+                      batch_len + (has_id ? 2 + sizeof no_id : 0);
 
     to[n++] = 15 << 3 | 2;
-    n += store_uvarint(to + n, row);
+    n += store_uvarint(to + n, part_len);
     to[n++] = 1 << 3 | 2;
     n += store_uvarint(to + n, topic_len);
     memcpy(to + n, topic, topic_len);
@@ -205,8 +205,8 @@ static bool get_field(struct client_cursor *at, struct field *f)
     return client_cursor_skip(at, (size_t)len);
 }
 
-/* Decode the Error of a row. Returns false if it is malformed or memory runs out. */
-static bool row_error(struct client_cursor at, struct client_fetch_partition *row)
+/* Decode the Error of a partition. Returns false if it is malformed or memory runs out. */
+static bool decode_error(struct client_cursor at, struct client_fetch_partition *part)
 {
     size_t len = at.left;
     uint8_t *copy = len > (1u << 20) ? NULL : malloc(len + 1);
@@ -218,8 +218,8 @@ static bool row_error(struct client_cursor at, struct client_fetch_partition *ro
         return false;
     }
 
-    row->has_error = error->code != STREAMIT__V1__ERROR_CODE__OK;
-    client_failure_from_error(&row->failure, error);
+    part->has_error = error->code != STREAMIT__V1__ERROR_CODE__OK;
+    client_failure_from_error(&part->failure, error);
     streamit__v1__error__free_unpacked(error, NULL);
     return true;
 }
@@ -247,70 +247,84 @@ static bool decode_aborted(struct client_cursor at, struct sti_aborted *out)
     return true;
 }
 
-void client_decode_aborted(const struct client_fetch_partition *row, struct sti_aborted *to)
+void client_decode_aborted(const struct client_fetch_partition *part, struct sti_aborted *to)
 {
-    struct client_cursor at = row->fields;
+    struct client_cursor at = part->fields;
     struct field f;
 
-    for (size_t i = 0; i < row->aborted_count && get_field(&at, &f);) {
+    for (size_t i = 0; i < part->aborted_count && get_field(&at, &f);) {
         if (is_aborted(&f)) {
             (void)decode_aborted(f.data, &to[i++]);
         }
     }
 }
 
-static bool decode_row(struct client_cursor at, struct client_fetch_partition *row)
+/* Field numbers of FetchResult. Unknown fields are skipped: a newer server may send more. */
+enum {
+    FETCH_TOPIC = 1,
+    FETCH_PARTITION = 2,
+    FETCH_ERROR = 3,
+    FETCH_HIGH_WATERMARK = 4,
+    FETCH_LOG_START = 6,
+    FETCH_LEADER_EPOCH = 7,
+    FETCH_NEXT_OFFSET = 8,
+    FETCH_DIVERGING_EPOCH = 9,
+    FETCH_BATCHES = 15,
+};
+
+static bool decode_partition(struct client_cursor at, struct client_fetch_partition *part)
 {
     struct field f;
     struct sti_aborted aborted;
 
-    memset(row, 0, sizeof *row);
-    row->fields = at;
+    memset(part, 0, sizeof *part);
+    part->fields = at;
 
     while (at.left > 0) {
         if (!get_field(&at, &f)) {
             return false;
         }
 
-        if (f.number == 1 && f.type == WIRE_BYTES) {
+        if (f.number == FETCH_TOPIC && f.type == WIRE_BYTES) {
             size_t len = f.data.left;
-            if (len >= sizeof row->topic || !client_cursor_copy(&f.data, row->topic, len)) {
+            if (len >= sizeof part->topic || !client_cursor_copy(&f.data, part->topic, len)) {
                 return false;
             }
-            row->topic[len] = '\0';
-        } else if (f.number == 2 && f.type == WIRE_VARINT) {
-            row->partition = (int32_t)f.value;
-        } else if (f.number == 3 && f.type == WIRE_BYTES) {
-            if (!row_error(f.data, row)) {
+            part->topic[len] = '\0';
+        } else if (f.number == FETCH_PARTITION && f.type == WIRE_VARINT) {
+            part->partition = (int32_t)f.value;
+        } else if (f.number == FETCH_ERROR && f.type == WIRE_BYTES) {
+            if (!decode_error(f.data, part)) {
                 return false;
             }
-        } else if (f.number == 4 && f.type == WIRE_VARINT) {
-            row->high_watermark = (int64_t)f.value;
-        } else if (f.number == 6 && f.type == WIRE_VARINT) {
-            row->log_start = (int64_t)f.value;
-        } else if (f.number == 7 && f.type == WIRE_VARINT) {
-            row->leader_epoch = (int32_t)f.value;
-        } else if (f.number == 8 && f.type == WIRE_VARINT) {
-            row->next_offset = (int64_t)f.value;
-        } else if (f.number == 9 && f.type == WIRE_VARINT) {
-            row->diverging = true;
-            row->diverging_epoch = (int32_t)f.value;
+        } else if (f.number == FETCH_HIGH_WATERMARK && f.type == WIRE_VARINT) {
+            part->high_watermark = (int64_t)f.value;
+        } else if (f.number == FETCH_LOG_START && f.type == WIRE_VARINT) {
+            part->log_start = (int64_t)f.value;
+        } else if (f.number == FETCH_LEADER_EPOCH && f.type == WIRE_VARINT) {
+            part->leader_epoch = (int32_t)f.value;
+        } else if (f.number == FETCH_NEXT_OFFSET && f.type == WIRE_VARINT) {
+            part->next_offset = (int64_t)f.value;
+        } else if (f.number == FETCH_DIVERGING_EPOCH && f.type == WIRE_VARINT) {
+            part->diverging = true;
+            part->diverging_epoch = (int32_t)f.value;
         } else if (is_aborted(&f)) {
+            /* Only check and count: the caller allocates the array for client_decode_aborted. */
             if (!decode_aborted(f.data, &aborted)) {
                 return false;
             }
-            row->aborted_count++;
-        } else if (f.number == 15 && f.type == WIRE_BYTES) {
-            row->batches = f.data;
+            part->aborted_count++;
+        } else if (f.number == FETCH_BATCHES && f.type == WIRE_BYTES) {
+            part->batches = f.data;
         }
     }
 
-    row->failure.leader_epoch = row->leader_epoch;
+    part->failure.leader_epoch = part->leader_epoch;
     return true;
 }
 
 bool client_decode_fetch(struct client_cursor message,
-                         void (*row)(void *arg, struct client_fetch_partition *row), void *arg)
+                         void (*visit)(void *arg, struct client_fetch_partition *part), void *arg)
 {
     struct client_fetch_partition out;
     struct field f;
@@ -321,10 +335,10 @@ bool client_decode_fetch(struct client_cursor message,
         }
 
         if (f.number == 15 && f.type == WIRE_BYTES) {
-            if (!decode_row(f.data, &out)) {
+            if (!decode_partition(f.data, &out)) {
                 return false;
             }
-            row(arg, &out);
+            visit(arg, &out);
         }
     }
 

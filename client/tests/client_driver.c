@@ -28,7 +28,7 @@
  *     create NAME PARTITIONS | grow NAME PARTITIONS | describe NAME | await NAME MS | cancel MS |
  * end
  *
- * Every command is answered by "ok ..." or "CODE sentence". Reports come as "report TOPIC PARTITION
+ * Every command responds with "ok ..." or "CODE sentence". Reports come as "report TOPIC PARTITION
  * OFFSET CODE TRAITS SEQUENCE", one for each record, SEQUENCE counting the sends from 0, and "gone
  * TOPIC PARTITION END" where acknowledged records are lost; records as "record TOPIC PARTITION
  * OFFSET VALUE", before them "lost TOPIC PARTITION FROM END" and, where it changes, "epoch N". With

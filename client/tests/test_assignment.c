@@ -18,7 +18,7 @@ static const char *told(const struct client_assignment *assignment)
 {
     text[0] = '\0';
     for (size_t i = 0; i < assignment->count; i++) {
-        const struct client_assignment_entry *s = &assignment->rows[i];
+        const struct client_assignment_entry *s = &assignment->entries[i];
         size_t len = strlen(text);
         snprintf(text + len, sizeof text - len, "%s%s-%d%c", i == 0 ? "" : " ", s->topic,
                  (int)s->partition, "grt"[s->state]);
@@ -38,11 +38,11 @@ static void apply(struct client_assignment *assignment)
 {
     client_assignment_remove(assignment, ENTRY_REVOKED);
     for (size_t i = 0; i < assignment->count; i++) {
-        assignment->rows[i].state = ENTRY_READING;
+        assignment->entries[i].state = ENTRY_READING;
     }
 }
 
-static void test_answers(void **state)
+static void test_responses(void **state)
 {
     struct client_assignment assignment = {.count = 0};
     (void)state;
@@ -56,7 +56,7 @@ static void test_answers(void **state)
     struct client_assignment_entry second[] = {entry("a", 1, 1, 8), entry("c", 0, 1, 9)};
     assert_true(client_assignment_update(&assignment, second, 2));
     assert_string_equal(told(&assignment), "a-1g c-0g");
-    assert_int_equal(assignment.rows[0].offset, 8);
+    assert_int_equal(assignment.entries[0].offset, 8);
 
     apply(&assignment);
 
@@ -64,7 +64,7 @@ static void test_answers(void **state)
     struct client_assignment_entry third[] = {entry("c", 0, 1, 100), entry("d", 0, 1, 0)};
     assert_true(client_assignment_update(&assignment, third, 2));
     assert_string_equal(told(&assignment), "a-1t c-0r d-0g");
-    assert_int_equal(assignment.rows[1].offset, 9);
+    assert_int_equal(assignment.entries[1].offset, 9);
     assert_int_equal(client_assignment_count(&assignment, ENTRY_REVOKED), 1);
 
     struct client_assignment_entry fourth[] = {entry("a", 1, 1, 100)};
@@ -95,7 +95,7 @@ static unsigned some(unsigned below)
     return (unsigned)(number >> 33) % below;
 }
 
-static void test_random_answers(void **state)
+static void test_random_responses(void **state)
 {
     struct client_assignment assignment = {.count = 0};
     int expected[PARTITIONS]; /* -1: not there */
@@ -132,7 +132,8 @@ static void test_random_answers(void **state)
 
         assert_int_equal(assignment.count, there);
         for (size_t i = 0; i < assignment.count; i++) {
-            assert_int_equal(assignment.rows[i].state, expected[assignment.rows[i].partition]);
+            assert_int_equal(assignment.entries[i].state,
+                             expected[assignment.entries[i].partition]);
         }
 
         if (some(3) == 0) {
@@ -148,7 +149,7 @@ static void test_random_answers(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_answers),
-                                       cmocka_unit_test(test_random_answers)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_responses),
+                                       cmocka_unit_test(test_random_responses)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

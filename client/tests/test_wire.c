@@ -44,9 +44,9 @@ static void check_request(const struct client_produce_head *head, const char *to
                           int32_t partition, size_t len)
 {
     Streamit__V1__ProduceStreamRequest request = STREAMIT__V1__PRODUCE_STREAM_REQUEST__INIT;
-    Streamit__V1__ProducePartition row = STREAMIT__V1__PRODUCE_PARTITION__INIT;
-    Streamit__V1__ProducePartition *rows[] = {&row};
-    uint8_t text[CLIENT_PRODUCE_HEAD_MAX + CLIENT_PRODUCE_ROW_MAX];
+    Streamit__V1__ProducePartition part = STREAMIT__V1__PRODUCE_PARTITION__INIT;
+    Streamit__V1__ProducePartition *parts[] = {&part};
+    uint8_t text[CLIENT_PRODUCE_HEAD_MAX + CLIENT_PRODUCE_PARTITION_MAX];
     uint8_t *batch = malloc(len + 1);
 
     memset(batch, 0x5a, len);
@@ -58,14 +58,14 @@ static void check_request(const struct client_produce_head *head, const char *to
     request.replicas_synced_min = head->replicas_synced_min;
     request.transaction = (Streamit__V1__Transaction *)(uintptr_t)head->transaction;
     request.n_partitions = 1;
-    request.partitions = rows;
-    row.topic = (char *)(uintptr_t)topic;
-    row.partition = partition;
+    request.partitions = parts;
+    part.topic = (char *)(uintptr_t)topic;
+    part.partition = partition;
 
-    uint8_t id[16] = {[15] = (uint8_t)(len % 2)}; /* zero: the row has no topic id */
-    row.topic_id = (ProtobufCBinaryData){.len = id[15] * sizeof id, .data = id};
-    row.batch.data = batch;
-    row.batch.len = len;
+    uint8_t id[16] = {[15] = (uint8_t)(len % 2)}; /* zero: the partition has no topic id */
+    part.topic_id = (ProtobufCBinaryData){.len = id[15] * sizeof id, .data = id};
+    part.batch.data = batch;
+    part.batch.len = len;
 
     size_t packed_len = streamit__v1__produce_stream_request__get_packed_size(&request);
     uint8_t *packed = malloc(packed_len);
@@ -114,34 +114,34 @@ static void test_produce_request_is_protobuf(void **state)
 static uint8_t *fetch_message(size_t *len)
 {
     Streamit__V1__FetchResponse response = STREAMIT__V1__FETCH_RESPONSE__INIT;
-    Streamit__V1__FetchResult row[2] = {STREAMIT__V1__FETCH_RESULT__INIT,
-                                        STREAMIT__V1__FETCH_RESULT__INIT};
+    Streamit__V1__FetchResult part[2] = {STREAMIT__V1__FETCH_RESULT__INIT,
+                                         STREAMIT__V1__FETCH_RESULT__INIT};
     Streamit__V1__Error err = STREAMIT__V1__ERROR__INIT;
-    Streamit__V1__FetchResult *rows[] = {&row[0], &row[1]};
+    Streamit__V1__FetchResult *parts[] = {&part[0], &part[1]};
     static uint8_t batches[] = "batches";
     static char topic[] = "t", message[] = "gone";
 
     response.n_partitions = 2;
-    response.partitions = rows;
-    row[0].topic = row[1].topic = topic;
-    row[0].partition = 4;
-    row[0].high_watermark = 77;
-    row[0].log_start = 5;
-    row[0].next_offset = 70;
-    row[0].batches.data = batches;
-    row[0].batches.len = sizeof batches;
+    response.partitions = parts;
+    part[0].topic = part[1].topic = topic;
+    part[0].partition = 4;
+    part[0].high_watermark = 77;
+    part[0].log_start = 5;
+    part[0].next_offset = 70;
+    part[0].batches.data = batches;
+    part[0].batches.len = sizeof batches;
 
     Streamit__V1__AbortedTransaction aborted = STREAMIT__V1__ABORTED_TRANSACTION__INIT;
     Streamit__V1__AbortedTransaction *twice[] = {&aborted, &aborted};
     aborted.producer_id = 300;
     aborted.last_offset = 9;
-    row[0].aborted = twice;
-    row[0].n_aborted = 2;
-    row[1].partition = 5;
-    row[1].high_watermark = -1;
+    part[0].aborted = twice;
+    part[0].n_aborted = 2;
+    part[1].partition = 5;
+    part[1].high_watermark = -1;
     err.code = STREAMIT__V1__ERROR_CODE__OFFSET_OUT_OF_RANGE;
     err.message = message;
-    row[1].error = &err;
+    part[1].error = &err;
     *len = streamit__v1__fetch_response__get_packed_size(&response);
 
     uint8_t *data = malloc(*len);
@@ -168,31 +168,31 @@ static void unref(grpc_slice *slices, size_t count)
 }
 
 struct seen {
-    int rows;
+    int parts;
     size_t bytes;
 };
 
-static void row_check(void *arg, struct client_fetch_partition *row)
+static void partition_check(void *arg, struct client_fetch_partition *part)
 {
     struct seen *seen = arg;
     char batches[8];
 
-    assert_string_equal(row->topic, "t");
-    assert_int_equal(row->partition, 4 + seen->rows);
+    assert_string_equal(part->topic, "t");
+    assert_int_equal(part->partition, 4 + seen->parts);
 
-    if (seen->rows++ == 0) {
-        assert_false(row->has_error);
-        assert_int_equal(row->high_watermark, 77);
-        assert_int_equal(row->log_start, 5);
-        assert_int_equal(row->batches.left, 8);
+    if (seen->parts++ == 0) {
+        assert_false(part->has_error);
+        assert_int_equal(part->high_watermark, 77);
+        assert_int_equal(part->log_start, 5);
+        assert_int_equal(part->batches.left, 8);
 
         struct sti_aborted aborted[2];
-        assert_int_equal(row->aborted_count, 2);
-        client_decode_aborted(row, aborted);
+        assert_int_equal(part->aborted_count, 2);
+        client_decode_aborted(part, aborted);
         assert_memory_equal(&aborted[1], (&(struct sti_aborted){300, 0, 9}), sizeof *aborted);
 
         struct sti_slice pieces[8];
-        struct client_cursor behind = row->batches;
+        struct client_cursor behind = part->batches;
         size_t at = 0, count = client_cursor_take(&behind, 8, pieces);
         for (size_t i = 0; i < count; i++) {
             assert_memory_equal(pieces[i].data, &"batches"[at], pieces[i].len);
@@ -202,14 +202,14 @@ static void row_check(void *arg, struct client_fetch_partition *row)
         assert_int_equal(at, 8);
         assert_int_equal(behind.left, 0);
         assert_int_equal(client_cursor_take(&behind, 1, pieces), 0);
-        assert_true(client_cursor_copy(&row->batches, batches, 8));
+        assert_true(client_cursor_copy(&part->batches, batches, 8));
         assert_string_equal(batches, "batches");
-        assert_false(client_cursor_skip(&row->batches, 1));
+        assert_false(client_cursor_skip(&part->batches, 1));
     } else {
-        assert_true(row->has_error);
-        assert_int_equal(row->failure.err.code, STI_E_OFFSET_OUT_OF_RANGE);
-        assert_string_equal(row->failure.err.msg, "gone");
-        assert_int_equal(row->batches.left, 0);
+        assert_true(part->has_error);
+        assert_int_equal(part->failure.err.code, STI_E_OFFSET_OUT_OF_RANGE);
+        assert_string_equal(part->failure.err.msg, "gone");
+        assert_int_equal(part->batches.left, 0);
     }
 }
 
@@ -223,8 +223,8 @@ static void test_fetch_response_is_read(void **state)
     for (size_t piece = 1; piece <= len; piece++) {
         struct seen seen = {0};
         size_t count = scatter(data, len, piece, slices);
-        assert_true(client_decode_fetch(client_cursor_make(slices, count), row_check, &seen));
-        assert_int_equal(seen.rows, 2);
+        assert_true(client_decode_fetch(client_cursor_make(slices, count), partition_check, &seen));
+        assert_int_equal(seen.parts, 2);
         unref(slices, count);
     }
 
@@ -232,16 +232,16 @@ static void test_fetch_response_is_read(void **state)
     free(data);
 }
 
-static void row_touch(void *arg, struct client_fetch_partition *row)
+static void partition_touch(void *arg, struct client_fetch_partition *part)
 {
     struct seen *seen = arg;
 
-    seen->rows++;
-    seen->bytes += row->batches.left;
+    seen->parts++;
+    seen->bytes += part->batches.left;
 
-    while (row->batches.left > 0) {
+    while (part->batches.left > 0) {
         uint8_t byte;
-        assert_true(client_cursor_copy(&row->batches, &byte, 1));
+        assert_true(client_cursor_copy(&part->batches, &byte, 1));
     }
 }
 
@@ -257,12 +257,13 @@ static void test_fetch_response_survives_corruption(void **state)
     for (size_t cut = 1; cut < len; cut++) {
         struct seen seen = {0};
         size_t count = scatter(data, cut, 7, slices);
-        refused += client_decode_fetch(client_cursor_make(slices, count), row_touch, &seen) ? 0 : 1;
-        whole += seen.rows == 2 ? 1 : 0;
+        refused +=
+            client_decode_fetch(client_cursor_make(slices, count), partition_touch, &seen) ? 0 : 1;
+        whole += seen.parts == 2 ? 1 : 0;
         unref(slices, count);
     }
 
-    assert_int_equal(refused, len - 2); /* a message that ends between rows is valid */
+    assert_int_equal(refused, len - 2); /* a message that ends between partitions is valid */
     assert_int_equal(whole, 0);
 
     for (size_t i = 0; i < len * 256; i++) {
@@ -273,7 +274,7 @@ static void test_fetch_response_survives_corruption(void **state)
 
         size_t count = scatter(copy, len, 5 + i % 9, slices);
         free(copy);
-        (void)client_decode_fetch(client_cursor_make(slices, count), row_touch, &seen);
+        (void)client_decode_fetch(client_cursor_make(slices, count), partition_touch, &seen);
         assert_true(seen.bytes <= len);
         unref(slices, count);
     }

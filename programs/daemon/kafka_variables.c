@@ -294,8 +294,8 @@ static int single_node_check(const struct environment *env, struct sti_err *err)
 
 static void settings_apply(const struct environment *env, struct kernel_config *config)
 {
-    for (const struct setting *row = settings; row->key != NULL; row++) {
-        struct variable *var = find(env, row->key);
+    for (const struct setting *setting = settings; setting->key != NULL; setting++) {
+        struct variable *var = find(env, setting->key);
         if (var == NULL) {
             continue;
         }
@@ -303,15 +303,15 @@ static void settings_apply(const struct environment *env, struct kernel_config *
         const char *value = var->value;
         if (strcasecmp(value, "true") == 0 || strcasecmp(value, "false") == 0) {
             value = strcasecmp(value, "true") == 0 ? "true" : "false";
-        } else if (strcmp(row->key, "MESSAGE_MAX_BYTES") == 0 &&
+        } else if (strcmp(setting->key, "MESSAGE_MAX_BYTES") == 0 &&
                    strtoll(value, NULL, 10) > 1 << 30) {
             value = "1G"; /* the most that the option takes; users write 2^31 - 1 for no limit */
         } else if (isdigit((unsigned char)value[0])) {
-            value = apr_pstrcat(env->pool, value, row->unit, NULL);
+            value = apr_pstrcat(env->pool, value, setting->unit, NULL);
         }
 
-        kernel_config_override(config, row->option, value, var->name);
-        var->option = row->option;
+        kernel_config_override(config, setting->option, value, var->name);
+        var->option = setting->option;
     }
 }
 
@@ -432,9 +432,9 @@ static int listeners_apply(const struct environment *env, struct kernel_config *
 
 static const char *instead_of(const char *key)
 {
-    for (const struct setting *row = settings; row->key != NULL; row++) {
-        if (strcmp(row->key, key) == 0) {
-            return row->option;
+    for (const struct setting *setting = settings; setting->key != NULL; setting++) {
+        if (strcmp(setting->key, key) == 0) {
+            return setting->option;
         }
     }
 

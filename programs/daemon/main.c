@@ -351,6 +351,7 @@ static int run_mode(const struct args *args, struct kernel_log *log, const sigse
                          exit_status(status) == EXIT_REFUSED ? "refused" : "start_failed", err.msg,
                          STI_F_STR("code", sti_status_name(status)));
     } else if (status != STI_OK) {
+        /* The message may quote a secret from the configuration. */
         char masked[2 * sizeof err.msg];
         secret_mask(err.msg, masked, sizeof masked);
         fprintf(stderr, "streamitd: %s\n", masked);

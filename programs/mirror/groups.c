@@ -243,6 +243,8 @@ static int offsets_store(struct mirror *m, struct group *group,
 
     struct sti_admin_group_description *target = NULL;
     int rc = target_group_read(m, group->name, &target, err);
+
+    /* Members in the target may have made progress, which a copy must not undo. */
     bool only_forward = target != NULL && target->epoch > 0;
 
     struct sti_admin_commit *commits = must(calloc((size_t)offsets->cnt, sizeof *commits));

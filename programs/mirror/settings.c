@@ -15,7 +15,7 @@ static const char *const essential[] = {"cleanup.policy",        "retention.ms",
 enum { ESSENTIAL = sizeof essential / sizeof *essential, MESSAGE_BYTES_MAX = 1 << 30 };
 
 struct entries {
-    const rd_kafka_ConfigEntry_t **rows;
+    const rd_kafka_ConfigEntry_t **items;
     size_t count;
 };
 
@@ -85,7 +85,7 @@ static int entries_read(struct mirror *m, const struct topic *topic, rd_kafka_ev
         return source_error(RD_KAFKA_RESP_ERR__PARTIAL, topic->name, err);
     }
 
-    out->rows = rd_kafka_ConfigResource_configs(results[0], &out->count);
+    out->items = rd_kafka_ConfigResource_configs(results[0], &out->count);
     return source_error(rd_kafka_ConfigResource_error(results[0]), topic->name, err);
 }
 
@@ -95,7 +95,7 @@ static int topic_create(struct mirror *m, const struct topic *topic, const struc
     struct sti_admin_setting settings[1 + ESSENTIAL] = {{"append.mode", "mirror"}};
     size_t count = 1;
     for (size_t i = 0; i < entries->count && count <= ESSENTIAL; i++) {
-        settings[count] = setting_of(entries->rows[i]);
+        settings[count] = setting_of(entries->items[i]);
         count += is_essential(settings[count].key);
     }
 
@@ -251,7 +251,7 @@ static int topic_update(struct mirror *m, struct topic *topic, const struct entr
     }
 
     for (size_t i = 0; rc == STI_OK && i < entries->count; i++) {
-        rc = setting_copy(m, topic, entries->rows[i], target, err);
+        rc = setting_copy(m, topic, entries->items[i], target, err);
     }
 
     topic->reported = topic->reported || rc == STI_OK;
@@ -271,7 +271,7 @@ static void state_update(struct topic *topic, const struct entries *entries,
 
     topic->keeps_forever = true;
     for (size_t i = 0; i < entries->count; i++) {
-        const struct sti_admin_setting setting = setting_of(entries->rows[i]);
+        const struct sti_admin_setting setting = setting_of(entries->items[i]);
         if (strcmp(setting.key, "cleanup.policy") == 0) {
             topic->compacts = strstr(setting.value, "compact") != NULL;
         }
@@ -288,6 +288,7 @@ static void state_update(struct topic *topic, const struct entries *entries,
             i < target->partition_count && target->partitions[i].leader < 0;
     }
 
+    /* If the target topic was created again, the state of the earlier copy is invalid. */
     bool is_new_copy = memcmp(topic->target_id, target->topic_id, sizeof topic->target_id) != 0;
     if (is_new_copy) {
         memcpy(topic->target_id, target->topic_id, sizeof topic->target_id);

@@ -121,11 +121,12 @@ static int conf_set(rd_kafka_conf_t *conf, const char *key, const char *value, s
     return sti_err_set(err, STI_E_CONFIG, "%s", reason);
 }
 
-static int conf_set_all(rd_kafka_conf_t *conf, const char *const (*rows)[2], struct sti_err *err)
+static int conf_set_all(rd_kafka_conf_t *conf, const char *const (*properties)[2],
+                        struct sti_err *err)
 {
     int rc = STI_OK;
-    for (size_t i = 0; rc == STI_OK && rows[i][0] != NULL; i++) {
-        rc = conf_set(conf, rows[i][0], rows[i][1], err);
+    for (size_t i = 0; rc == STI_OK && properties[i][0] != NULL; i++) {
+        rc = conf_set(conf, properties[i][0], properties[i][1], err);
     }
     return rc;
 }
@@ -314,7 +315,7 @@ int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err 
     rd_kafka_metadata_destroy(brokers);
 
     /* The request ends before source_await gives up, and has the groups of the brokers that
-     * answer. */
+     * respond. */
     rd_kafka_AdminOptions_t *options =
         rd_kafka_AdminOptions_new(source->lister, RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS);
     (void)rd_kafka_AdminOptions_set_request_timeout(options, source_timeout_ms(m) / 2, reason,
@@ -351,29 +352,30 @@ static int offsets_update(struct mirror *m, int64_t which, struct sti_err *err)
     }
 
     state_unlock();
-    int rc =
-        list->cnt == 0
-            ? STI_OK
-            : source_error(rd_kafka_offsets_for_times(m->source.admin, list, source_timeout_ms(m)),
-                           "list offsets", err);
+    int rc = STI_OK;
+    if (list->cnt != 0) {
+        rd_kafka_resp_err_t code =
+            rd_kafka_offsets_for_times(m->source.admin, list, source_timeout_ms(m));
+        rc = source_error(code, "list offsets", err);
+    }
     state_lock();
 
     for (int i = 0; rc == STI_OK && i < list->cnt; i++) {
-        const rd_kafka_topic_partition_t *row = &list->elems[i];
-        struct partition *part = partition_find(m, row->topic, row->partition);
+        const rd_kafka_topic_partition_t *element = &list->elems[i];
+        struct partition *part = partition_find(m, element->topic, element->partition);
         STI_ASSERT(part != NULL);
 
-        if (row->err != RD_KAFKA_RESP_ERR_NO_ERROR || row->offset < 0) {
+        if (element->err != RD_KAFKA_RESP_ERR_NO_ERROR || element->offset < 0) {
             part->leader = -1;
         } else if (which == RD_KAFKA_OFFSET_BEGINNING) {
-            part->source_start = row->offset;
+            part->source_start = element->offset;
         } else {
-            if (part->source_end != row->offset) {
+            if (part->source_end != element->offset) {
                 part->written_ms = now_ms();
             }
-            part->source_end = row->offset;
+            part->source_end = element->offset;
             if (part->first_end < 0) {
-                part->first_end = row->offset;
+                part->first_end = element->offset;
             }
             lag_time_update(part);
         }
@@ -423,10 +425,10 @@ void source_consumed(struct mirror *m, const rd_kafka_message_t *message)
             struct partition *part = topic->partitions[i];
             bool has_backlog = part->running && part->eof < 0;
             if (has_backlog && part->leader >= 0 && !has_leader(list, part->leader)) {
-                rd_kafka_topic_partition_t *row =
+                rd_kafka_topic_partition_t *element =
                     rd_kafka_topic_partition_list_add(list, topic->name, i);
-                row->offset = RD_KAFKA_OFFSET_END;
-                row->opaque = part;
+                element->offset = RD_KAFKA_OFFSET_END;
+                element->opaque = part;
             }
         }
     }
