@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "lib/base/assert.h"
+#include "lib/base/xalloc.h"
 #include "lib/metadata_log/snapshot.h"
 #include "store.h"
 #include "streamit/engine.h"
@@ -91,21 +92,11 @@ static void metrics_init(struct localmeta_engine *engine)
                                    "Time to write and sync one group of cluster commands.");
 }
 
-int localmeta_engine_new(struct localmeta_engine **out, const struct sti_host *host,
-                         const struct localmeta_conf *conf, struct sti_err *err)
+struct localmeta_engine *localmeta_engine_new(const struct sti_host *host,
+                                              const struct localmeta_conf *conf)
 {
-    struct localmeta_engine *engine = calloc(1, sizeof *engine);
-
-    *out = NULL;
-    if (engine != NULL) {
-        engine->ring = calloc((size_t)conf->proposals_max, sizeof(struct sti_proposal *));
-    }
-
-    if (engine == NULL || engine->ring == NULL) {
-        free(engine);
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory to create it", host->instance);
-    }
-
+    struct localmeta_engine *engine = xcalloc(1, sizeof *engine);
+    engine->ring = xcalloc((size_t)conf->proposals_max, sizeof(struct sti_proposal *));
     engine->host = host;
     engine->conf = *conf;
     engine->commit_task.run = commit_run;
@@ -115,8 +106,7 @@ int localmeta_engine_new(struct localmeta_engine **out, const struct sti_host *h
     (void)pthread_mutex_init(&engine->mu, NULL);
     (void)pthread_cond_init(&engine->idle, NULL);
     metrics_init(engine);
-    *out = engine;
-    return STI_OK;
+    return engine;
 }
 
 void localmeta_engine_free(void *self)

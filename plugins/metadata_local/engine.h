@@ -27,10 +27,9 @@ struct localmeta_conf {
     int64_t proposals_max;
 };
 
-/* Allocate an engine and register its metrics. No file is opened. `host` must outlive the engine.
- * @return STI_OK, STI_E_NO_MEMORY */
-int localmeta_engine_new(struct localmeta_engine **out, const struct sti_host *host,
-                         const struct localmeta_conf *conf, struct sti_err *err);
+/* Allocate an engine and register its metrics. No file is opened. `host` must outlive it. */
+struct localmeta_engine *localmeta_engine_new(const struct sti_host *host,
+                                              const struct localmeta_conf *conf);
 /* Free an engine that is not open. */
 void localmeta_engine_free(void *self);
 

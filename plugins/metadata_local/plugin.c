@@ -19,10 +19,9 @@ static const struct sti_metadata local_metadata = {
 static int local_create(const struct sti_host *host, const void *conf, void **self,
                         struct sti_err *err)
 {
-    struct localmeta_engine *engine;
-    int rc = localmeta_engine_new(&engine, host, conf, err);
-    *self = engine;
-    return rc;
+    (void)err;
+    *self = localmeta_engine_new(host, conf);
+    return STI_OK;
 }
 
 /* There is nothing to start: the owner of the state machine opens the folder. */

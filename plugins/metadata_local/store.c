@@ -190,9 +190,6 @@ int localmeta_store_open(struct localmeta_store *store, const char *data_dir, co
                                       .fsm_ctx = fsm_ctx,
                                       .reserve_bytes = reserve_bytes,
                                       .path = metalog_path_join(data_dir, instance)};
-    if (store->path == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", instance);
-    }
 
     int rc = metalog_folder_open(store->path, &store->dir_fd, err);
     if (rc == STI_OK) {

@@ -10,25 +10,18 @@
 
 #include "lib/base/assert.h"
 #include "lib/base/buffer.h"
+#include "lib/base/xalloc.h"
 
 /* Allocate zeroed memory. Never returns NULL. Free it with raft_free. */
 static inline void *quorum_alloc(size_t len)
 {
-    void *memory = raft_calloc(1, len == 0 ? 1 : len);
-    if (memory == NULL) {
-        abort();
-    }
-    return memory;
+    return xcheck(raft_calloc(1, len == 0 ? 1 : len));
 }
 
 /* Resize memory like realloc. Never returns NULL. */
 static inline void *quorum_realloc(void *memory, size_t len)
 {
-    memory = raft_realloc(memory, len);
-    if (memory == NULL) {
-        abort();
-    }
-    return memory;
+    return xcheck(raft_realloc(memory, len));
 }
 
 /* An empty buffer that never fails. Every buffer of this plugin must start with this value. */

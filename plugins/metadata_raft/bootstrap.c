@@ -119,11 +119,7 @@ static void create_raft_log_run(struct sti_task *task)
 
 static void schedule_creation(struct quorum *quorum, const char *cluster_id, bool new_cluster)
 {
-    struct creation *creation = calloc(1, sizeof *creation);
-    if (creation == NULL) {
-        return;
-    }
-
+    struct creation *creation = xcalloc(1, sizeof *creation);
     creation->task.run = create_raft_log_run;
     creation->event.quorum = quorum;
     creation->new_cluster = new_cluster;

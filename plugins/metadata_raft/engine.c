@@ -418,9 +418,8 @@ static int quarantine_folder(const struct quorum *quorum, struct sti_err *err)
     }
 
     char *from = metalog_path_join(host->node->data_dir, host->instance);
-    if (from == NULL || asprintf(&to, "%s.damaged-%" PRId64, from, (int64_t)sti_now_ms(host)) < 0) {
-        free(from);
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", host->instance);
+    if (asprintf(&to, "%s.damaged-%" PRId64, from, (int64_t)sti_now_ms(host)) < 0) {
+        xalloc_fail();
     }
 
     int rc = rename(from, to) == 0 ? STI_OK : STI_E_DATA_LOSS;
@@ -540,22 +539,17 @@ static void resign_run(struct quorum *quorum, struct quorum_event *event)
 void quorum_resign(void *self)
 {
     struct quorum *quorum = self;
-    struct request *request = malloc(sizeof *request);
 
     pthread_mutex_lock(&quorum->mu);
     bool leads = quorum->phase == QUORUM_OPEN && quorum->leads;
     quorum->in_flight += leads;
     pthread_mutex_unlock(&quorum->mu);
 
-    if (leads && request != NULL) {
-        quorum_post(quorum, &request->event, resign_run);
-        request = NULL;
-    }
-
     if (leads) {
+        struct request *request = xmalloc(sizeof *request);
+        quorum_post(quorum, &request->event, resign_run);
         quorum_work_end(quorum);
     }
-    free(request);
 }
 
 static void remove_run(struct quorum *quorum, struct quorum_event *event)
@@ -575,14 +569,10 @@ static void remove_run(struct quorum *quorum, struct quorum_event *event)
 int quorum_remove(void *self, int32_t node_id, struct sti_err *err)
 {
     struct quorum *quorum = self;
-    struct request *request = malloc(sizeof *request);
+    struct request *request = xmalloc(sizeof *request);
     unsigned voters = 0;
     const struct quorum_member *target = NULL;
     int rc = STI_OK;
-
-    if (request == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to remove node %d", (int)node_id);
-    }
 
     pthread_mutex_lock(&quorum->mu);
     for (size_t i = 0; i < quorum->view.count; i++) {
@@ -768,16 +758,9 @@ static void metrics_init(struct quorum *quorum)
                                    "Time to write and sync one group of cluster commands.");
 }
 
-int quorum_new(struct quorum **out, const struct sti_host *host, const struct quorum_conf *conf,
-               struct sti_err *err)
+struct quorum *quorum_new(const struct sti_host *host, const struct quorum_conf *conf)
 {
-    struct quorum *quorum = calloc(1, sizeof *quorum);
-
-    *out = quorum;
-    if (quorum == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory to create it", host->instance);
-    }
-
+    struct quorum *quorum = xcalloc(1, sizeof *quorum);
     quorum->host = host;
     quorum->conf = conf;
     quorum->leader = -1;
@@ -789,7 +772,7 @@ int quorum_new(struct quorum **out, const struct sti_host *host, const struct qu
     (void)pthread_cond_init(&quorum->changed, NULL);
     host->random(host->ctx, &quorum->proposals.session, sizeof quorum->proposals.session);
     metrics_init(quorum);
-    return STI_OK;
+    return quorum;
 }
 
 void quorum_free(void *self)

@@ -274,9 +274,8 @@ bool quorum_leads(struct quorum *quorum);
 /* Append an entry to the Raft log. Takes ownership of the bytes, also after a failure.
  * @return STI_OK, STI_E_NOT_CONTROLLER, STI_E_UNAVAILABLE */
 int quorum_append(struct quorum *quorum, struct buffer *entry);
-/* Allocate an instance and register its metrics. @return STI_OK, STI_E_NO_MEMORY */
-int quorum_new(struct quorum **out, const struct sti_host *host, const struct quorum_conf *conf,
-               struct sti_err *err);
+/* Allocate an instance and register its metrics. */
+struct quorum *quorum_new(const struct sti_host *host, const struct quorum_conf *conf);
 /* Free an instance that is not open. */
 void quorum_free(void *self);
 /* Open the folder, and start C-Raft if this node is a member already. This function and the next
@@ -289,7 +288,7 @@ void quorum_close(void *self);
 /* Start to transfer leadership to another voter, if this node leads. */
 void quorum_resign(void *self);
 /* Start to remove a node from the cluster.
- * @return STI_OK, STI_E_NO_MEMORY, STI_E_NOT_CONTROLLER, STI_E_NOT_FOUND, STI_E_PRECONDITION (the
+ * @return STI_OK, STI_E_NOT_CONTROLLER, STI_E_NOT_FOUND, STI_E_PRECONDITION (the
  * node leads, or fewer than two voters would remain) */
 int quorum_remove(void *self, int32_t node_id, struct sti_err *err);
 
@@ -385,7 +384,7 @@ void quorum_transfer(struct quorum *quorum);
 
 /* ---- proposals.c ----------------------------------------------------------------------------- */
 /* Queue a proposal. Its `done` runs only after STI_OK.
- * @return STI_OK, STI_E_INVALID_ARGUMENT (empty command), STI_E_MESSAGE_TOO_LARGE, STI_E_NO_MEMORY,
+ * @return STI_OK, STI_E_INVALID_ARGUMENT (empty command), STI_E_MESSAGE_TOO_LARGE,
  * STI_E_UNAVAILABLE (not open), STI_E_THROTTLED (proposals_max)
  * @thread any */
 int quorum_propose(void *self, struct sti_proposal *proposal, struct sti_err *err);

@@ -555,12 +555,8 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
                      const struct sti_peer_event *event)
 {
     struct quorum_link *link = ctx;
-    struct state_change *state_change = malloc(sizeof *state_change);
+    struct state_change *state_change = xmalloc(sizeof *state_change);
     (void)connection;
-
-    if (state_change == NULL) {
-        abort();
-    }
 
     state_change->link = link;
     state_change->state = event->state;

@@ -34,7 +34,7 @@ static void put_snapshot(struct quorum_io *io, const struct raft_install_snapsho
 {
     struct raft_buffer conf;
     if (raft_configuration_encode(&s->conf, &conf) != 0) {
-        abort(); /* out of memory */
+        xalloc_fail();
     }
 
     buffer_put64(out, s->last_index);

@@ -81,7 +81,6 @@ static const struct sti_metadata raft_metadata = {
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     const struct quorum_conf *options = conf;
-    struct quorum *quorum = NULL;
 
     *self = NULL;
     if (options->heartbeat_ms * 3 > options->election_timeout_ms) {
@@ -95,9 +94,8 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         return sti_err_set(err, STI_E_CONFIG, "voters_max must be 1, 3 or 5");
     }
 
-    int rc = quorum_new(&quorum, host, conf, err);
-    *self = quorum;
-    return rc;
+    *self = quorum_new(host, conf);
+    return STI_OK;
 }
 
 static int start(void *self, struct sti_err *err)

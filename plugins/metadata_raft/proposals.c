@@ -119,11 +119,7 @@ int quorum_propose(void *self, struct sti_proposal *proposal, struct sti_err *er
                            STI_METADATA_COMMAND_MAX);
     }
 
-    struct quorum_pending *pending = malloc(sizeof *pending);
-    if (pending == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a cluster command");
-    }
-
+    struct quorum_pending *pending = xmalloc(sizeof *pending);
     *pending =
         (struct quorum_pending){.proposal = proposal,
                                 .due_us = deadline_us(quorum),
@@ -166,11 +162,7 @@ void quorum_propose_internal(struct quorum *quorum, enum quorum_item_kind kind, 
                              size_t len)
 {
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
-    struct quorum_pending *pending = malloc(sizeof *pending + len);
-    if (pending == NULL) {
-        abort(); /* as everywhere on this strand: see alloc.h */
-    }
-
+    struct quorum_pending *pending = xmalloc(sizeof *pending + len);
     *pending = (struct quorum_pending){.due_us = deadline_us(quorum),
                                        .kind = kind,
                                        .frees_space = true,

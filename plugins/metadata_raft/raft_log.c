@@ -58,7 +58,7 @@ void quorum_record_only_voter(struct quorum_records *records, uint64_t index, ui
 
     if (raft_configuration_add(&conf, raft_id, address, RAFT_VOTER) != 0 ||
         raft_configuration_encode(&conf, &buf) != 0) {
-        abort(); /* out of memory */
+        xalloc_fail();
     }
 
     quorum_record_entry(records, index, term, RAFT_CHANGE, buf.base, buf.len);
@@ -212,22 +212,15 @@ int quorum_log_write(struct quorum_log *raft_log, struct quorum_records *records
     return rc == STI_OK ? write_all(raft_log, records, uncertain, err) : rc;
 }
 
-static int files_add(struct quorum_log *raft_log, uint64_t base, struct sti_err *err)
+static void files_add(struct quorum_log *raft_log, uint64_t base)
 {
     if (raft_log->file_count == raft_log->file_capacity) {
         size_t capacity = 2 * raft_log->file_capacity + 8;
-        struct quorum_log_file *files = realloc(raft_log->files, capacity * sizeof *files);
-        if (files == NULL) {
-            return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s",
-                               metalog_path_tail(raft_log->path));
-        }
-
-        raft_log->files = files;
+        raft_log->files = xrealloc(raft_log->files, capacity * sizeof *raft_log->files);
         raft_log->file_capacity = capacity;
     }
 
     raft_log->files[raft_log->file_count++] = (struct quorum_log_file){.base = base};
-    return STI_OK;
 }
 
 /* Write a record that discards all entries. @param next  the index of the next entry */
@@ -249,12 +242,10 @@ static int roll(struct quorum_log *raft_log, bool *uncertain, struct sti_err *er
     if (base > raft_log->log.base) {
         int rc = metalog_log_create(&log, raft_log->dir_fd, raft_log->path, base,
                                     raft_log->reserve_bytes, uncertain, err);
-        if (rc == STI_OK) {
-            rc = files_add(raft_log, base, err);
-        }
         if (rc != STI_OK) {
             return rc;
         }
+        files_add(raft_log, base);
 
         STI_CRASH_POINT("metadata.roll.after_create");
         metalog_log_release_reserve(&raft_log->log);
@@ -280,7 +271,7 @@ int quorum_log_begin(struct quorum_log *raft_log, const char *cluster_id, uint64
                                     raft_log->reserve_bytes, uncertain, err);
         }
         if (rc == STI_OK) {
-            rc = files_add(raft_log, 0, err);
+            files_add(raft_log, 0);
         }
     }
 
@@ -416,9 +407,7 @@ static int replay_files(struct quorum_log *raft_log, const struct metalog_indexe
 
         metalog_log_close(log);
         if (rc == STI_OK) {
-            rc = files_add(raft_log, logs->items[i], err);
-        }
-        if (rc == STI_OK) {
+            files_add(raft_log, logs->items[i]);
             rc = metalog_log_open(log, raft_log->dir_fd, raft_log->path, logs->items[i],
                                   raft_log->reserve_bytes, err);
         }
@@ -503,9 +492,6 @@ int quorum_log_open(struct quorum_log *raft_log, const char *data_dir, const cha
                                     .log = {.fd = -1},
                                     .reserve_bytes = reserve_bytes,
                                     .path = metalog_path_join(data_dir, instance)};
-    if (raft_log->path == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", instance);
-    }
 
     int rc = metalog_folder_open(raft_log->path, &raft_log->dir_fd, err);
     if (rc == STI_OK) {

@@ -303,7 +303,7 @@ static int import_standalone(struct quorum *quorum, struct sti_err *err)
     }
 
     char *path = metalog_path_join(quorum->raft_log.path, standalone);
-    int rc = path == NULL ? STI_E_NO_MEMORY : delete_partial_import(quorum, err);
+    int rc = delete_partial_import(quorum, err);
     if (rc == STI_OK) {
         rc = reopen(quorum, err);
     }

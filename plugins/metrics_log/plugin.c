@@ -13,6 +13,7 @@
 #include <string.h>
 
 #include "lib/base/option_row.h"
+#include "lib/base/xalloc.h"
 #include "stats.h"
 #include "streamit/engine.h"
 #include "streamit/metrics.h"
@@ -135,6 +136,7 @@ static int export_now(void *self, void (*write)(void *arg, const char *text, siz
     static const char *const all[] = {"*"};
     const struct exporter *exporter = self;
     struct logexport_stats stats = {.match = all, .match_count = 1, .series_max = SIZE_MAX};
+    (void)err;
 
     logexport_stats_visit(&stats, exporter->host);
     for (size_t i = 0; i < stats.now.count; i++) {
@@ -147,9 +149,7 @@ static int export_now(void *self, void (*write)(void *arg, const char *text, siz
     }
 
     logexport_stats_fini(&stats);
-    return stats.left_out == 0
-               ? STI_OK
-               : sti_err_set(err, STI_E_NO_MEMORY, "out of memory for the export of metrics");
+    return STI_OK;
 }
 
 static const struct sti_metrics metrics = {.iface = {.struct_size = sizeof(struct sti_metrics),
@@ -163,13 +163,9 @@ static const struct sti_metrics metrics = {.iface = {.struct_size = sizeof(struc
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     const struct conf *options = conf;
-    struct exporter *exporter = calloc(1, sizeof *exporter);
+    (void)err;
 
-    *self = NULL;
-    if (exporter == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
-    }
-
+    struct exporter *exporter = xcalloc(1, sizeof *exporter);
     exporter->host = host;
     exporter->conf = options;
     exporter->stats = (struct logexport_stats){.match = options->match.items,

@@ -6,6 +6,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
+
+#include "lib/base/xalloc.h"
 
 static void list_clear(struct logexport_list *list)
 {
@@ -28,15 +31,10 @@ static int by_key(const void *a, const void *b)
     return strcmp(((const struct logexport_stat *)a)->key, ((const struct logexport_stat *)b)->key);
 }
 
-static bool list_grow(struct logexport_list *list)
+static void list_grow(struct logexport_list *list)
 {
-    size_t capacity = list->capacity == 0 ? 256 : list->capacity * 2;
-    struct logexport_stat *rows = realloc(list->rows, capacity * sizeof *rows);
-    if (rows != NULL) {
-        list->rows = rows;
-        list->capacity = capacity;
-    }
-    return rows != NULL;
+    list->capacity = MAX(256, list->capacity * 2);
+    list->rows = xrealloc(list->rows, list->capacity * sizeof *list->rows);
 }
 
 static void compare(const struct logexport_list *before, struct logexport_stat *entry, bool grows)
@@ -55,7 +53,7 @@ static void add(struct logexport_stats *stats, bool grows, const char *name, con
 {
     struct logexport_list *list = &stats->now;
     struct logexport_stat entry = {.value = value};
-    bool wanted = false, some = labels != NULL && labels[0] != '\0';
+    bool wanted = false;
     for (size_t i = 0; i < stats->match_count && !wanted; i++) {
         wanted = fnmatch(stats->match[i], name, 0) == 0;
     }
@@ -64,14 +62,25 @@ static void add(struct logexport_stats *stats, bool grows, const char *name, con
         return;
     }
 
-    if (list->count == stats->series_max || (list->count == list->capacity && !list_grow(list)) ||
-        asprintf(&entry.key, "%s%s%s%s%s", name, suffix, some ? "{" : "", some ? labels : "",
-                 some ? "}" : "") < 0) {
+    if (list->count == stats->series_max) {
         stats->left_out++;
         return;
     }
 
+    int key_len;
+    if (labels != NULL && labels[0] != '\0') {
+        key_len = asprintf(&entry.key, "%s%s{%s}", name, suffix, labels);
+    } else {
+        key_len = asprintf(&entry.key, "%s%s", name, suffix);
+    }
+    if (key_len < 0) {
+        xalloc_fail();
+    }
     compare(&stats->before, &entry, grows);
+
+    if (list->count == list->capacity) {
+        list_grow(list);
+    }
     list->rows[list->count++] = entry;
 }
 

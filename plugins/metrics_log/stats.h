@@ -27,7 +27,7 @@ struct logexport_stats {
     const char *const *match; /* patterns of fnmatch(3): other metrics are skipped */
     size_t match_count, series_max;
     struct logexport_list now, before; /* `before` is sorted by key */
-    uint64_t left_out;                 /* series beyond series_max, or without memory */
+    uint64_t left_out;                 /* series beyond series_max */
 };
 
 /* Visit the metrics of the node. `now` is valid until the next visit. */

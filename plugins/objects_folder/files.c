@@ -21,6 +21,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "lib/base/xalloc.h"
+
 #define TEMP_FOLDER "~tmp" /* not a valid key, so `list` leaves it out */
 
 enum {
@@ -164,8 +166,8 @@ static void remove_stale_files(struct ofo_folder *folder, int temp_dir, int fd)
 
 static int write_content(int fd, struct object_job *job)
 {
-    char *chunk = malloc(chunk_len(job->len));
-    int error = chunk == NULL ? ENOMEM : 0;
+    char *chunk = xmalloc(chunk_len(job->len));
+    int error = 0;
     for (uint64_t pos = 0; pos < job->len && error == 0;) {
         size_t len = chunk_len(job->len - pos);
         if (!object_job_read(job, pos, chunk, len)) {
@@ -251,8 +253,8 @@ static int put_file(struct ofo_folder *folder, int root, struct object_job *job)
 
 static int read_content(int fd, struct object_job *job, uint64_t len)
 {
-    char *chunk = malloc(chunk_len(len));
-    int error = chunk == NULL ? ENOMEM : 0;
+    char *chunk = xmalloc(chunk_len(len));
+    int error = 0;
     for (uint64_t pos = 0; pos < len && error == 0;) {
         ssize_t got = pread(fd, chunk, chunk_len(len - pos), (off_t)(job->pos + pos));
         if (got > 0) {

@@ -7,6 +7,7 @@
 
 #include "files.h"
 #include "lib/base/option_row.h"
+#include "lib/base/xalloc.h"
 
 struct conf {
     const char *path;
@@ -83,13 +84,9 @@ static int create(const struct sti_host *host, const void *given, void **self, s
 {
     const struct conf *conf = given;
     size_t calls_max = (size_t)conf->calls_max;
-    struct store *store = calloc(1, sizeof *store + OBJECT_OPS * calls_max * sizeof(pthread_t));
+    struct store *store = xcalloc(1, sizeof *store + OBJECT_OPS * calls_max * sizeof(pthread_t));
 
     *self = NULL;
-    if (store == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-
     store->calls = (struct object_calls){
         .host = host, .location = conf->path, .running_max = calls_max, .wake = wake};
     store->folder.host = host;

@@ -7,6 +7,7 @@
 #include <openssl/err.h>
 #include <openssl/x509.h>
 
+#include "lib/base/xalloc.h"
 #include "streamit/objects.h"
 
 /* True if the text can stand in a URL and in a signature without escapes. */
@@ -23,10 +24,7 @@ static int parse_endpoint(const char *endpoint, char **host, struct sti_err *err
                            "endpoint: it must not contain a user; use credentials_file");
     }
 
-    CURLU *url = curl_url();
-    if (url == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
+    CURLU *url = xcheck(curl_url());
 
     size_t scheme_len = strncmp(endpoint, "https://", 8) == 0  ? 8
                         : strncmp(endpoint, "http://", 7) == 0 ? 7

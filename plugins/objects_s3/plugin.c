@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "lib/base/option_row.h"
+#include "lib/base/xalloc.h"
 #include "store.h"
 
 static const char *const source_words[] = {"static", "web_identity", "container", "instance", NULL};
@@ -43,13 +44,9 @@ static int init_credentials(struct s3_store *store, const struct s3_conf *conf, 
 static int create(const struct sti_host *host, const void *given, void **self, struct sti_err *err)
 {
     const struct s3_conf *conf = given;
-    struct s3_store *store = calloc(1, sizeof *store);
+    struct s3_store *store = xcalloc(1, sizeof *store);
 
     *self = NULL;
-    if (store == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-
     store->client.conf = conf;
     store->calls = (struct object_calls){.host = host,
                                          .location = store->client.address.location,

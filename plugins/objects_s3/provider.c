@@ -17,6 +17,8 @@
 #include <sys/param.h>
 #include <time.h>
 
+#include "lib/base/xalloc.h"
+
 #define ROLES_PATH "/latest/meta-data/iam/security-credentials/"
 #define ROLE_CHARS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789+=,.@_-"
 
@@ -52,10 +54,10 @@ static int set_url(struct s3_provider *provider, const char *variable, const cha
     len -= base[len - 1] == '/' && (path[0] == '/' || provider->conf->credentials == S3_INSTANCE);
     bool is_tls = strncmp(base, "https://", 8) == 0;
     char *host = NULL, *port = NULL;
-    CURLU *url = curl_url();
+    CURLU *url = xcheck(curl_url());
 
     bool is_valid =
-        url != NULL && (is_tls || strncmp(base, "http://", 7) == 0) &&
+        (is_tls || strncmp(base, "http://", 7) == 0) &&
         snprintf(provider->url, sizeof provider->url, "%.*s%s", len, base, path) < S3_URL_BYTES &&
         curl_url_set(url, CURLUPART_URL, provider->url, 0) == CURLUE_OK &&
         curl_url_get(url, CURLUPART_HOST, &host, 0) == CURLUE_OK &&
@@ -218,20 +220,20 @@ static bool set_header(struct s3_fetch *fetch, const char *name, const char *val
 static bool set_sts_form(struct s3_provider *provider)
 {
     struct s3_fetch *fetch = &provider->fetch;
-    char *role = curl_easy_escape(fetch->curl, provider->role_arn, 0);
-    char *session = curl_easy_escape(fetch->curl, provider->session_name, 0);
-    char *token = curl_easy_escape(fetch->curl, fetch->token, 0), *form = NULL;
+    char *role = xcheck(curl_easy_escape(fetch->curl, provider->role_arn, 0));
+    char *session = xcheck(curl_easy_escape(fetch->curl, provider->session_name, 0));
+    char *token = xcheck(curl_easy_escape(fetch->curl, fetch->token, 0));
 
-    bool is_set = role != NULL && session != NULL && token != NULL &&
-                  asprintf(&form,
-                           "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn=%s"
-                           "&RoleSessionName=%s&WebIdentityToken=%s",
-                           role, session, token) >= 0;
-    if (is_set) {
-        is_set = SET(COPYPOSTFIELDS, form);
-        s3_secret_free(form, strlen(form));
+    char *form;
+    if (asprintf(&form,
+                 "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn=%s"
+                 "&RoleSessionName=%s&WebIdentityToken=%s",
+                 role, session, token) < 0) {
+        xalloc_fail();
     }
+    bool is_set = SET(COPYPOSTFIELDS, form);
 
+    s3_secret_free(form, strlen(form));
     curl_free(role);
     curl_free(session);
     curl_free(token);

@@ -9,6 +9,8 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "lib/base/xalloc.h"
+
 enum {
     TRANSFER_BYTES = 256 << 10, /* libcurl's buffer for an object */
     ERROR_BYTES_MAX = 64 << 10,
@@ -148,7 +150,7 @@ static size_t on_write(char *data, size_t size, size_t count, void *arg)
 
 #define SET(option, value) (curl_easy_setopt(curl, CURLOPT_##option, value) == CURLE_OK)
 
-/* @return the URL, which the caller frees; NULL if memory has run out */
+/* @return the URL, which the caller frees */
 static char *url_of(const struct s3_request *request)
 {
     const struct s3_address *address = &request->client->address;
@@ -156,19 +158,21 @@ static char *url_of(const struct s3_request *request)
 
     (void)snprintf(folder, sizeof folder, "%s%s", address->prefix, request->key);
     if (request->op != OBJECT_LIST) {
-        return asprintf(&url, "%s/%s", address->bucket_url, folder) < 0 ? NULL : url;
+        if (asprintf(&url, "%s/%s", address->bucket_url, folder) < 0) {
+            xalloc_fail();
+        }
+        return url;
     }
 
     /* Without encoding-type, a foreign key with a control character makes the XML invalid. */
-    char *prefix = curl_easy_escape(request->curl, folder, 0);
-    char *token = curl_easy_escape(request->curl, request->token, 0);
+    char *prefix = xcheck(curl_easy_escape(request->curl, folder, 0));
+    char *token = xcheck(curl_easy_escape(request->curl, request->token, 0));
 
     bool is_first = request->token[0] == '\0';
-    if (prefix == NULL || token == NULL ||
-        asprintf(&url, "%s?%s%s%sencoding-type=url&list-type=2&max-keys=%" PRId64 "&prefix=%s",
+    if (asprintf(&url, "%s?%s%s%sencoding-type=url&list-type=2&max-keys=%" PRId64 "&prefix=%s",
                  address->bucket_url, is_first ? "" : "continuation-token=", token,
                  is_first ? "" : "&", request->client->conf->list_page_keys, prefix) < 0) {
-        url = NULL;
+        xalloc_fail();
     }
 
     curl_free(prefix);
@@ -176,11 +180,9 @@ static char *url_of(const struct s3_request *request)
     return url;
 }
 
-static bool add_header(struct s3_request *request, const char *header)
+static void add_header(struct s3_request *request, const char *header)
 {
-    struct curl_slist *longer = curl_slist_append(request->headers, header);
-    request->headers = longer == NULL ? request->headers : longer;
-    return longer != NULL;
+    request->headers = xcheck(curl_slist_append(request->headers, header));
 }
 
 static bool set_headers(struct s3_request *request)
@@ -192,11 +194,20 @@ static bool set_headers(struct s3_request *request)
 
     (void)snprintf(token, sizeof token, "x-amz-security-token: %s", credentials->token);
     memcpy(request->session_start, credentials->token, sizeof request->session_start - 1);
-    return (credentials->token[0] == '\0' || add_header(request, token)) &&
-           (!is_put || add_header(request, request->checksum.header)) &&
-           ((is_put && request->checksum.kind == S3_SHA256) ||
-            add_header(request, "x-amz-content-sha256: UNSIGNED-PAYLOAD")) &&
-           SET(HTTPHEADER, request->headers) && SET(AWS_SIGV4, request->client->address.signing) &&
+    if (credentials->token[0] != '\0') {
+        add_header(request, token);
+    }
+
+    if (is_put) {
+        add_header(request, request->checksum.header);
+    }
+
+    /* S3 requires this header in every request. A SHA-256 checksum has set it already. */
+    if (!is_put || request->checksum.kind != S3_SHA256) {
+        add_header(request, "x-amz-content-sha256: UNSIGNED-PAYLOAD");
+    }
+
+    return SET(HTTPHEADER, request->headers) && SET(AWS_SIGV4, request->client->address.signing) &&
            SET(USERNAME, credentials->key) && SET(PASSWORD, credentials->secret);
 }
 

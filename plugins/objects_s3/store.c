@@ -14,6 +14,8 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
+#include "lib/base/xalloc.h"
+
 enum { REREAD_US = 60000000, IDLE_MS = 3600000 };
 enum { RENEWAL_MS_MIN = 1000, RENEWAL_MS_MAX = 900000, BACKOFF_MS_MAX = 60000 };
 
@@ -171,13 +173,7 @@ static void end_probe(struct s3_store *store)
 
 static void begin_probe(struct s3_store *store)
 {
-    struct transfer *transfer = calloc(1, sizeof *transfer);
-    if (transfer == NULL) {
-        (void)sti_err_set(&store->probe.err, STI_E_NO_MEMORY, "out of memory");
-        end_probe(store);
-        return;
-    }
-
+    struct transfer *transfer = xcalloc(1, sizeof *transfer);
     store->state = S3_PROBING;
     transfer->request.client = &store->client;
     s3_probe_begin(&store->probe, &transfer->request, store->calls.host->node->disk_id);
@@ -225,13 +221,7 @@ static void on_result(struct s3_store *store, struct transfer *transfer, int sta
 
 static void begin_job(struct s3_store *store, struct object_job *job)
 {
-    struct transfer *transfer = calloc(1, sizeof *transfer);
-    struct sti_err err;
-
-    if (transfer == NULL) {
-        object_job_finish(job, sti_err_set(&err, STI_E_NO_MEMORY, "out of memory"), &err);
-        return;
-    }
+    struct transfer *transfer = xcalloc(1, sizeof *transfer);
 
     transfer->request.client = &store->client;
     transfer->request.job = job;

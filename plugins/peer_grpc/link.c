@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/xalloc.h"
 #include "peer_grpc.h"
 
 enum { GREETING_MAX = 4096, SLICES_MAX = STI_PEER_SLICE_MAX + 1 /* slices in one frame */ };
@@ -41,21 +42,19 @@ static void abort_call(struct h2_call *call, int code, const char *reason)
 
 static struct link *link_new(struct grpcpeer_node *node, const char *address, struct h2_call *call)
 {
-    struct link *link = calloc(1, sizeof *link);
-    if (link != NULL) {
-        link->node = node;
-        link->address = address;
-        link->call = call;
-        link->queue_end = &link->queue;
-        peerconn_link_init(&link->base, &node->core, address == NULL);
-    }
+    struct link *link = xcalloc(1, sizeof *link);
+    link->node = node;
+    link->address = address;
+    link->call = call;
+    link->queue_end = &link->queue;
+    peerconn_link_init(&link->base, &node->core, address == NULL);
     return link;
 }
 
 static struct peerconn_link *new_link(void *engine, const char *address)
 {
     struct link *link = link_new(engine, address, NULL);
-    return link == NULL ? NULL : &link->base;
+    return &link->base;
 }
 
 static void open_link(struct peerconn_link *base)
@@ -228,11 +227,6 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
     }
 
     struct link *link = link_new(ctx, NULL, call);
-    if (link == NULL) {
-        abort_call(call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
-        return;
-    }
-
     (void)snprintf(link->base.from, sizeof link->base.from, "%s", request->peer);
     h2_call_ref(call);
 

@@ -4,6 +4,7 @@
 #include "lib/base/address.h"
 #include "lib/base/cores.h"
 #include "lib/base/option_row.h"
+#include "lib/base/xalloc.h"
 #include "lib/tls/options.h"
 #include "peer_grpc.h"
 
@@ -63,13 +64,9 @@ static void conf_fill(struct h2_conf *out, const struct sti_host *host,
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    struct grpcpeer_node *node = calloc(1, sizeof *node);
+    struct grpcpeer_node *node = xcalloc(1, sizeof *node);
 
     *self = NULL;
-    if (node == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
-    }
-
     node->conf = conf;
     conf_fill(&node->h2_conf, host, conf);
 

@@ -8,6 +8,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "lib/base/xalloc.h"
 #include "sim.h"
 #include "streamit/engine.h"
 
@@ -147,11 +148,9 @@ static bool post(struct simpeer_link *link, struct simpeer_event *event)
 
     uint64_t end_us = start_us + (rate == 0 ? 0 : event->frame_len * 1000000u / rate);
     for (uint64_t at_us = start_us + PART_US; at_us < end_us; at_us += PART_US) {
-        struct simpeer_event *part = calloc(1, sizeof *part);
-        if (part != NULL) {
-            part->kind = SIMPEER_PART;
-            enqueue(other, part, at_us);
-        }
+        struct simpeer_event *part = xcalloc(1, sizeof *part);
+        part->kind = SIMPEER_PART;
+        enqueue(other, part, at_us);
     }
 
     enqueue(other, event, end_us);
@@ -162,14 +161,7 @@ static bool post(struct simpeer_link *link, struct simpeer_event *event)
 void simpeer_link_hang_up(struct simpeer_link *link, const char *reason)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
-    struct simpeer_event *event = calloc(1, sizeof *event);
-    if (event == NULL) {
-        if (link->other != NULL) {
-            break_link(link->other, reason);
-        }
-        return;
-    }
-
+    struct simpeer_event *event = xcalloc(1, sizeof *event);
     *event = (struct simpeer_event){.kind = SIMPEER_CLOSE, .reason = reason};
     if (!post(link, event)) {
         free(event);
@@ -362,11 +354,7 @@ static void on_timer(struct sti_task *task)
 static struct simpeer_link *link_new(struct simpeer_node *node, const char *to)
 {
     STI_ASSERT_LOCKED(&node->network->mu);
-    struct simpeer_link *link = calloc(1, sizeof *link);
-    if (link == NULL) {
-        return NULL;
-    }
-
+    struct simpeer_link *link = xcalloc(1, sizeof *link);
     link->node = node;
     link->timer.task.run = on_timer;
     link->events_end = &link->events;
@@ -384,25 +372,15 @@ static struct peerconn_link *new_link(void *engine, const char *address)
     struct simpeer_link *link = link_new(node, address);
     pthread_mutex_unlock(&node->network->mu);
 
-    if (link == NULL) {
-        return NULL;
-    }
-
     peerconn_link_init(&link->base, &node->core, false);
     return &link->base;
 }
 
-/* Create the other end. @return NULL, or the reason for a failure @locks network->mu held */
-static const char *connect_to(struct simpeer_link *link, struct simpeer_node *target)
+/* Create the other end. @locks network->mu held */
+static void connect_to(struct simpeer_link *link, struct simpeer_node *target)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
-    struct simpeer_event *event = calloc(1, sizeof *event);
-
-    struct simpeer_link *other = event == NULL ? NULL : link_new(target, link->node->address);
-    if (other == NULL) {
-        free(event);
-        return "out of memory";
-    }
+    struct simpeer_link *other = link_new(target, link->node->address);
 
     peerconn_link_init(&other->base, &target->core, true);
     peerconn_link_ref(&other->base);
@@ -411,9 +389,10 @@ static const char *connect_to(struct simpeer_link *link, struct simpeer_node *ta
     other->other = link;
     simpeer_link_check_cut(other);
     other->last_due_us = now_of(link) + (uint64_t)target->conf->accept_delay_ms * 1000u;
-    *event = (struct simpeer_event){.kind = SIMPEER_OPEN};
+
+    struct simpeer_event *event = xcalloc(1, sizeof *event);
+    event->kind = SIMPEER_OPEN;
     (void)post(link, event);
-    return NULL;
 }
 
 static void open_link(struct peerconn_link *base)
@@ -435,11 +414,10 @@ static void open_link(struct peerconn_link *base)
     bool cut = simpeer_link_check_cut(link);
     link->refused = cut ? net->cuts_refuse : target == NULL;
 
-    const char *reason = link->refused    ? "connection refused"
-                         : target == NULL ? NULL
-                                          : connect_to(link, target);
-    if (reason != NULL) {
-        break_link(link, reason);
+    if (link->refused) {
+        break_link(link, "connection refused");
+    } else if (target != NULL) {
+        connect_to(link, target);
     }
     pthread_mutex_unlock(&net->mu);
 }
@@ -449,12 +427,12 @@ static void queue(struct peerconn_link *base, struct peerconn_message *message)
     STI_ASSERT_LOCKED(&base->mu);
     struct simpeer_link *link = link_of(base);
     struct simpeer_network *net = net_of(link);
-    struct simpeer_event *event = calloc(1, sizeof *event);
+    struct simpeer_event *event = xcalloc(1, sizeof *event);
 
     pthread_mutex_lock(&net->mu);
     bool lost = simpeer_random(net) % 1000000u < net->weather.lost_per_million;
 
-    if (event == NULL || !copy_message(message, &event->message)) {
+    if (!copy_message(message, &event->message)) {
         lost = true;
     }
 

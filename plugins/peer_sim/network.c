@@ -7,11 +7,12 @@
 
 #include "lib/base/encoding.h"
 #include "lib/base/hash.h"
+#include "lib/base/xalloc.h"
 
 static pthread_mutex_t registry_mu = PTHREAD_MUTEX_INITIALIZER;
 static struct simpeer_network *registry;
 
-struct simpeer_network *simpeer_network_join(const struct simpeer_conf *conf, struct sti_err *err)
+struct simpeer_network *simpeer_network_join(const struct simpeer_conf *conf)
 {
     pthread_mutex_lock(&registry_mu);
     struct simpeer_network *net = registry;
@@ -20,13 +21,7 @@ struct simpeer_network *simpeer_network_join(const struct simpeer_conf *conf, st
     }
 
     if (net == NULL) {
-        net = calloc(1, sizeof *net);
-        if (net == NULL) {
-            pthread_mutex_unlock(&registry_mu);
-            (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for network %s", conf->network);
-            return NULL;
-        }
-
+        net = xcalloc(1, sizeof *net);
         (void)snprintf(net->name, sizeof net->name, "%s", conf->network);
         pthread_mutex_init(&net->mu, NULL);
         pthread_cond_init(&net->changed, NULL);

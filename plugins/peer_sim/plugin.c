@@ -5,6 +5,7 @@
 #include <time.h>
 
 #include "lib/base/option_row.h"
+#include "lib/base/xalloc.h"
 #include "sim.h"
 
 #define CONF struct simpeer_conf
@@ -44,11 +45,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
                            (long long)settings->delay_min_us, (long long)settings->delay_max_us);
     }
 
-    struct simpeer_node *node = calloc(1, sizeof *node);
-    if (node == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a simulated node");
-    }
-
+    struct simpeer_node *node = xcalloc(1, sizeof *node);
     node->conf = conf;
     peerconn_init(&node->core, host, &settings->peer, &simpeer_ops, node);
     node->core.threads = (uint32_t)settings->threads;
@@ -72,10 +69,7 @@ static int start(void *self, struct sti_err *err)
     struct simpeer_node *node = self;
     int rc = STI_OK;
 
-    node->network = simpeer_network_join(node->conf, err);
-    if (node->network == NULL) {
-        return STI_E_NO_MEMORY;
-    }
+    node->network = simpeer_network_join(node->conf);
 
     pthread_mutex_lock(&node->network->mu);
     if (node->conf->address != NULL && node->conf->address[0] != '\0') {

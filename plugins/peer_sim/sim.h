@@ -87,8 +87,8 @@ struct simpeer_link {
 };
 
 /* ---- network.c ------------------------------------------------------------------------------- */
-/* Return the network that `conf` names; create it if necessary. @return NULL: STI_E_NO_MEMORY */
-struct simpeer_network *simpeer_network_join(const struct simpeer_conf *conf, struct sti_err *err);
+/* Return the network that `conf` names; create it if necessary. */
+struct simpeer_network *simpeer_network_join(const struct simpeer_conf *conf);
 /* Release a network. Its last user frees it. */
 void simpeer_network_leave(struct simpeer_network *network);
 /* Draw a number from the network's seeded generator. @locks network->mu held */

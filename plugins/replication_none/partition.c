@@ -4,6 +4,8 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 
+#include "lib/base/xalloc.h"
+
 struct sti_replication_partition {
     const struct sti_replication_ops *ops;
     void *ctx;
@@ -20,12 +22,7 @@ int noreplication_partition_open(const struct sti_replication_open *args,
                            args->partition, args->role->replica_count);
     }
 
-    struct sti_replication_partition *p = calloc(1, sizeof *p);
-    if (p == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open partition %s-%d", args->topic,
-                           args->partition);
-    }
-
+    struct sti_replication_partition *p = xcalloc(1, sizeof *p);
     p->ops = args->ops;
     p->ctx = args->ctx;
     *part = p;

@@ -13,7 +13,7 @@
 #include "streamit/replication.h"
 
 /* Open a partition, and report its high watermark.
- * @return STI_OK, STI_E_UNSUPPORTED (more than one replica), STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_UNSUPPORTED (more than one replica) */
 int noreplication_partition_open(const struct sti_replication_open *args,
                                  struct sti_replication_partition **part, struct sti_err *err);
 /* Store durable_ends, and report the high watermark. */

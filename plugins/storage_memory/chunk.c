@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 
+#include "lib/base/xalloc.h"
 #include "storage_memory.h"
 
 static void chunk_free(struct sti_task *task)
@@ -40,17 +41,18 @@ struct memlog_chunk *memlog_chunk_new(struct memlog_store *store, int64_t base_o
 {
     *over_bound =
         atomic_fetch_add(&store->bytes, (int64_t)capacity) + capacity > store->conf->bytes_max;
-    struct memlog_chunk *chunk = *over_bound ? NULL : calloc(1, sizeof *chunk);
 
-    uint8_t *data = chunk == NULL ? MAP_FAILED
-                                  : mmap(NULL, capacity, PROT_READ | PROT_WRITE,
-                                         MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    uint8_t *data = MAP_FAILED;
+    if (!*over_bound) {
+        data = mmap(NULL, capacity, PROT_READ | PROT_WRITE,
+                    MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    }
     if (data == MAP_FAILED) {
         (void)atomic_fetch_sub(&store->bytes, (int64_t)capacity);
-        free(chunk);
         return NULL;
     }
 
+    struct memlog_chunk *chunk = xcalloc(1, sizeof *chunk);
     sti_shared_init(&chunk->shared, chunk_on_last_unref);
     chunk->task.run = chunk_free;
     chunk->capacity = capacity;
@@ -113,17 +115,12 @@ uint32_t memlog_find(const struct sti_storage_partition *part, int64_t offset)
     return low;
 }
 
-bool memlog_chunks_grow(struct sti_storage_partition *part, uint32_t more)
+void memlog_chunks_grow(struct sti_storage_partition *part, uint32_t more)
 {
     uint32_t needed = part->chunk_count + more;
     if (needed > part->chunk_capacity) {
         uint32_t capacity = MAX(needed, part->chunk_capacity * 2);
-        struct memlog_chunk **chunks = realloc(part->chunks, capacity * sizeof(*chunks));
-        if (chunks == NULL) {
-            return false;
-        }
-        part->chunks = chunks;
+        part->chunks = xrealloc(part->chunks, capacity * sizeof(*part->chunks));
         part->chunk_capacity = capacity;
     }
-    return true;
 }

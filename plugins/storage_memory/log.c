@@ -141,7 +141,9 @@ static bool reserve(struct sti_storage_partition *part, const struct sti_storage
                     const struct fill *fill)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    bool ok = memlog_chunks_grow(part, fill->count - 1);
+    memlog_chunks_grow(part, fill->count - 1);
+
+    bool ok = true;
     for (uint32_t c = 0; c < fill->count && ok; c++) {
         uint32_t end = c + 1 < fill->count ? fill->first[c + 1] : op->batch_count;
         ok = memlog_chunk_grow(fill->chunks[c], end - fill->first[c]);
@@ -375,10 +377,9 @@ int memlog_roll(struct sti_storage_partition *part, struct sti_err *err)
 
     pthread_mutex_lock(&part->mu);
     if (is_expired(part, active_of(part))) {
+        memlog_chunks_grow(part, 1);
         struct memlog_chunk *fresh =
-            memlog_chunks_grow(part, 1)
-                ? memlog_chunk_new(part->store, part->written_end, CHUNK_MIN, &over)
-                : NULL;
+            memlog_chunk_new(part->store, part->written_end, CHUNK_MIN, &over);
         if (fresh != NULL) {
             part->chunks[part->chunk_count++] = fresh;
         } else {
@@ -562,10 +563,8 @@ int memlog_replace(struct sti_storage_partition *part, struct sti_storage_partit
                          "%s-%" PRId32 ": replace %" PRId64 " to %" PRId64
                          ": not a range of whole closed segments",
                          part->topic, part->partition, from, to);
-    } else if (!memlog_chunks_grow(part, count)) {
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "%s-%" PRId32 ": out of memory", part->topic,
-                         part->partition);
     } else {
+        memlog_chunks_grow(part, count);
         for (uint32_t i = first; i < end; i++) {
             part->bytes -= part->chunks[i]->size;
             memlog_chunk_unref(part->chunks[i]);

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "lib/base/hash.h"
+#include "lib/base/xalloc.h"
 #include "storage_memory.h"
 
 enum { CHUNK_MIN = 4096 };
@@ -83,13 +84,7 @@ int memlog_configure(struct sti_storage_partition *part,
 static struct sti_storage_partition *part_new(struct memlog_store *store,
                                               const struct sti_storage_open *args, bool *over)
 {
-    struct sti_storage_partition *part = calloc(1, sizeof *part + strlen(args->id->topic) + 1);
-
-    *over = false;
-    if (part == NULL) {
-        return NULL;
-    }
-
+    struct sti_storage_partition *part = xcalloc(1, sizeof *part + strlen(args->id->topic) + 1);
     memcpy(part->topic, args->id->topic, strlen(args->id->topic) + 1);
     memcpy(part->topic_id, args->id->topic_id, sizeof part->topic_id);
     part->partition = args->id->partition;
@@ -97,8 +92,8 @@ static struct sti_storage_partition *part_new(struct memlog_store *store,
     part->last_epoch = -1;
     pthread_mutex_init(&part->mu, NULL);
 
-    struct memlog_chunk *first =
-        memlog_chunks_grow(part, 1) ? memlog_chunk_new(store, 0, CHUNK_MIN, over) : NULL;
+    memlog_chunks_grow(part, 1);
+    struct memlog_chunk *first = memlog_chunk_new(store, 0, CHUNK_MIN, over);
     if (first == NULL) {
         memlog_part_free(part);
         return NULL;
@@ -367,10 +362,7 @@ int memlog_blob_put(struct sti_storage_partition *part, const char *name, const 
     }
 
     void *copy = malloc(len + 1);
-    struct memlog_blob *fresh = calloc(1, sizeof *fresh);
-    if (copy == NULL || fresh == NULL) {
-        free(copy);
-        free(fresh);
+    if (copy == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "blob %s: out of memory", name);
     }
 
@@ -385,8 +377,7 @@ int memlog_blob_put(struct sti_storage_partition *part, const char *name, const 
     }
 
     if (blob == NULL) {
-        blob = fresh;
-        fresh = NULL;
+        blob = xcalloc(1, sizeof *blob);
         memcpy(blob->name, name, strlen(name) + 1);
         blob->next = part->blobs;
         part->blobs = blob;
@@ -396,8 +387,6 @@ int memlog_blob_put(struct sti_storage_partition *part, const char *name, const 
     blob->data = copy;
     blob->len = len;
     pthread_mutex_unlock(&part->mu);
-
-    free(fresh);
     return STI_OK;
 }
 

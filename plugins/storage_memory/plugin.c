@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "lib/base/option_row.h"
+#include "lib/base/xalloc.h"
 #include "storage_memory.h"
 
 #define CONF struct memlog_conf
@@ -13,14 +14,10 @@ static const struct sti_option *const options[] = {
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    struct memlog_store *store = calloc(1, sizeof *store);
+    (void)err;
 
-    *self = NULL;
-    if (store == NULL || (store->work = sti_work_new()) == NULL) {
-        free(store);
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
-    }
-
+    struct memlog_store *store = xcalloc(1, sizeof *store);
+    store->work = xcheck(sti_work_new());
     store->host = host;
     store->conf = conf;
     pthread_mutex_init(&store->mu, NULL);

@@ -90,8 +90,8 @@ int64_t memlog_chunk_newest(const struct memlog_chunk *chunk);
 uint32_t memlog_chunk_find(const struct memlog_chunk *chunk, int64_t offset);
 /* The subscript of the last chunk that begins at or below `offset`; 0 if there is none. */
 uint32_t memlog_find(const struct sti_storage_partition *part, int64_t offset);
-/* Ensure that part->chunks can take `more` chunks. @return false if memory has run out */
-bool memlog_chunks_grow(struct sti_storage_partition *part, uint32_t more);
+/* Ensure that part->chunks can take `more` chunks. */
+void memlog_chunks_grow(struct sti_storage_partition *part, uint32_t more);
 
 /* ---- log.c: slots of struct sti_storage; streamit/storage.h lists their errors -------------- */
 int memlog_append(struct sti_storage_partition *part, struct sti_storage_append *op);

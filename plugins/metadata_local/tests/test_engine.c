@@ -59,9 +59,7 @@ static int begin_rc(struct sti_err *err)
 {
     memset(&fx.model, 0, sizeof fx.model);
     fx.th = test_host_new(fx.dir, 4);
-    assert_int_equal(
-        localmeta_engine_new(&fx.engine, test_host_for(fx.th, "metadata_local"), &fx.conf, err),
-        STI_OK);
+    fx.engine = localmeta_engine_new(test_host_for(fx.th, "metadata_local"), &fx.conf);
     return localmeta_engine_open(fx.engine, &model_fsm, &fx.model, err);
 }
 
