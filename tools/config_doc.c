@@ -474,13 +474,16 @@ static void markdown_group_settings(FILE *out)
     prose(out, text);
 
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
-        const struct group_setting *row = &group_settings[i];
-        if (row->forms == NULL) {
-            setting_int(out, row->key, row->def, row->min, row->max, row->unit, row->help);
-        } else if (row->def[0] == '\0') {
-            fprintf(out, "| `%s` | none | %s | %s |\n", row->key, row->forms, row->help);
+        const struct group_setting *setting = &group_settings[i];
+        if (setting->forms == NULL) {
+            setting_int(out, setting->key, setting->def, setting->min, setting->max, setting->unit,
+                        setting->help);
+        } else if (setting->def[0] == '\0') {
+            fprintf(out, "| `%s` | none | %s | %s |\n", setting->key, setting->forms,
+                    setting->help);
         } else {
-            fprintf(out, "| `%s` | `%s` | %s | %s |\n", row->key, row->def, row->forms, row->help);
+            fprintf(out, "| `%s` | `%s` | %s | %s |\n", setting->key, setting->def, setting->forms,
+                    setting->help);
         }
     }
     fputc('\n', out);
@@ -779,11 +782,12 @@ int main(int argc, char **argv)
     }
 
     bool check = argc == 5 && strcmp(argv[3], "--check") == 0;
-    if ((argc != 3 && !check) ||
-        (strcmp(argv[1], "markdown") != 0 && strcmp(argv[1], "reference") != 0)) {
+    bool has_arguments = argc == 3 || check;
+    if (!has_arguments || (strcmp(argv[1], "markdown") != 0 && strcmp(argv[1], "reference") != 0)) {
         fputs("usage: config_doc markdown|reference PLUGIN_DIR [--check FILE]\n", stderr);
         return 2;
     }
+
     char *text = NULL;
     size_t size = 0;
     struct doc doc = {.out = open_memstream(&text, &size), .reference = argv[1][0] == 'r'};
@@ -801,10 +805,13 @@ int main(int argc, char **argv)
     }
     free(doc.guides);
     (void)fclose(doc.out);
+
+    /* A section ends with a blank line, but the file must not. */
     size_t used = strlen(text);
     while (used > 1 && text[used - 1] == '\n' && text[used - 2] == '\n') {
         text[--used] = '\0';
     }
+
     if (rc == 0 && check) {
         rc = compare(argv[4], text);
     } else if (rc == 0) {

@@ -34,7 +34,8 @@ int crg_assign(void *self, const struct sti_assignment_input *input, uint32_t *a
                struct sti_err *err)
 {
     (void)self;
-    size_t members = input->member_count, topics = input->topic_count;
+    size_t members = input->member_count;
+    size_t topics = input->topic_count;
 
     uint32_t *memory = calloc(members + 2 * topics + 1, sizeof *memory);
     if (memory == NULL) {
@@ -42,7 +43,9 @@ int crg_assign(void *self, const struct sti_assignment_input *input, uint32_t *a
                            input->partition_count, input->member_count);
     }
 
-    uint32_t *order = memory, *subscribers = order + members, *before = subscribers + topics;
+    uint32_t *order = memory;
+    uint32_t *subscribers = order + members; /* for each topic */
+    uint32_t *before = subscribers + topics; /* for each topic: subscribers that have a range */
     for (uint32_t i = 0; i < members; i++) {
         order[i] = i;
         for (uint32_t j = 0; j < input->members[i]->topic_count; j++) {

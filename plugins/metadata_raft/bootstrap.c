@@ -140,7 +140,9 @@ static bool can_create_cluster(const struct quorum *quorum, const char **missing
         if (link->configured && (link->state != STI_PEER_UP || !link->identified)) {
             *missing = link->address;
         }
-        allowed = allowed && (!link->configured || link->identity.node_id >= quorum->self.node_id);
+        if (link->configured && link->identity.node_id < quorum->self.node_id) {
+            allowed = false;
+        }
     }
     return allowed && *missing == NULL;
 }
@@ -206,9 +208,15 @@ static void on_join_response(struct quorum *quorum, struct quorum_event *event)
 static bool has_lost_leader(struct quorum *quorum, uint64_t now_us)
 {
     int state = (int)raft_state(&quorum->raft);
-    return state == RAFT_CANDIDATE ||
-           (quorum->io.trust != QUORUM_TRUSTED && quorum->leader_id == 0) ||
-           (state == RAFT_FOLLOWER && now_us >= quorum->heard_us + LEADER_LOST_US);
+    if (state == RAFT_CANDIDATE) {
+        return true;
+    }
+
+    /* A restored member does not stand for election, so it never becomes a candidate. */
+    if (quorum->io.trust != QUORUM_TRUSTED && quorum->leader_id == 0) {
+        return true;
+    }
+    return state == RAFT_FOLLOWER && now_us >= quorum->heard_us + LEADER_LOST_US;
 }
 
 /* Ask to join, unless the cluster has this node as a member with its current address. */
@@ -216,9 +224,12 @@ static void ensure_membership(struct quorum *quorum, uint64_t now_us)
 {
     const struct quorum_member *member = quorum_member_of(&quorum->members, quorum->self.raft_id);
     bool leaderless = has_lost_leader(quorum, now_us);
-    if ((!leaderless && member != NULL && member->identity.node_id == quorum->self.node_id &&
-         strcmp(member->identity.address, quorum->self.address) == 0) ||
-        now_us < quorum->join_us || quorum->removed) {
+
+    /* Without a leader, our own list of members may be stale, and proves nothing. */
+    bool is_member = !leaderless && member != NULL;
+    bool is_current = is_member && member->identity.node_id == quorum->self.node_id &&
+                      strcmp(member->identity.address, quorum->self.address) == 0;
+    if (is_current || now_us < quorum->join_us || quorum->removed) {
         return;
     }
 
@@ -226,14 +237,16 @@ static void ensure_membership(struct quorum *quorum, uint64_t now_us)
     struct buffer out = QUORUM_BUFFER;
     quorum_identity_put(&out, &quorum->self);
 
-    if ((member != NULL && !leaderless) || quorum_leads(quorum)) {
+    /* A member proposes the change itself. Any other node must ask the members to do it. */
+    if (is_member || quorum_leads(quorum)) {
         quorum_propose_internal(quorum, QUORUM_JOIN, out.data, out.len);
         quorum_buffer_fini(&out);
         return;
     }
 
     for (struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
-        if (link->state == STI_PEER_UP && link->identified && link->identity.raft_id != 0 &&
+        bool is_usable = link->state == STI_PEER_UP && link->identified;
+        if (is_usable && link->identity.raft_id != 0 &&
             link->identity.raft_id != quorum->self.raft_id) {
             struct buffer copy = QUORUM_BUFFER;
             buffer_put(&copy, out.data, out.len);

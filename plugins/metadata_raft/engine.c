@@ -378,9 +378,12 @@ static int start_member(struct quorum *quorum, struct sti_err *err)
 
     if (quorum->stored.raft_id == 0) {
         host->cluster_id(host->ctx, cluster_id);
-        int rc = host->node->cluster_count > 0 ? STI_OK
-                                               : quorum_bootstrap_single(quorum, cluster_id, err);
-        if (rc != STI_OK || host->node->cluster_count > 0) {
+        if (host->node->cluster_count > 0) {
+            return STI_OK; /* bootstrap.c joins or creates a cluster when the others respond */
+        }
+
+        int rc = quorum_bootstrap_single(quorum, cluster_id, err);
+        if (rc != STI_OK) {
             return rc;
         }
     }
@@ -458,9 +461,14 @@ static int open_folder(struct quorum *quorum, struct sti_err *err)
     (void)snprintf(quorum->self.address, sizeof quorum->self.address, "%s", info.address);
 
     rc = quorum_open_raft_log(quorum, err);
-    if (rc == STI_E_DATA_LOSS && (rc = quarantine_folder(quorum, err)) == STI_OK) {
-        rc = quorum_open_raft_log(quorum, err);
+    if (rc == STI_E_DATA_LOSS) {
+        /* Start again with an empty folder, which the other nodes will fill. */
+        rc = quarantine_folder(quorum, err);
+        if (rc == STI_OK) {
+            rc = quorum_open_raft_log(quorum, err);
+        }
     }
+
     if (rc == STI_OK) {
         rc = quorum_recover(quorum, err);
     }
@@ -542,7 +550,9 @@ void quorum_resign(void *self)
 
     pthread_mutex_lock(&quorum->mu);
     bool leads = quorum->phase == QUORUM_OPEN && quorum->leads;
-    quorum->in_flight += leads;
+    if (leads) {
+        quorum->in_flight++; /* close must wait until the event is posted */
+    }
     pthread_mutex_unlock(&quorum->mu);
 
     if (leads) {
@@ -570,16 +580,17 @@ int quorum_remove(void *self, int32_t node_id, struct sti_err *err)
 {
     struct quorum *quorum = self;
     struct request *request = xmalloc(sizeof *request);
-    unsigned voters = 0;
+    unsigned other_voters = 0;
     const struct quorum_member *target = NULL;
     int rc = STI_OK;
 
     pthread_mutex_lock(&quorum->mu);
     for (size_t i = 0; i < quorum->view.count; i++) {
         const struct quorum_member *member = &quorum->view.items[i];
-        voters += member->role == RAFT_VOTER && member->identity.node_id != node_id;
         if (member->identity.node_id == node_id) {
             target = member;
+        } else if (member->role == RAFT_VOTER) {
+            other_voters++;
         }
     }
 
@@ -591,13 +602,13 @@ int quorum_remove(void *self, int32_t node_id, struct sti_err *err)
     } else if (target->identity.raft_id == quorum->self.raft_id) {
         rc = sti_err_set(err, STI_E_PRECONDITION,
                          "node %d leads the metadata; transfer the leadership first", (int)node_id);
-    } else if (target->role == RAFT_VOTER && voters < 2) {
+    } else if (target->role == RAFT_VOTER && other_voters < 2) {
         rc = sti_err_set(err, STI_E_PRECONDITION,
                          "without node %d, fewer than two nodes would vote on metadata",
                          (int)node_id);
     } else {
         request->raft_id = target->identity.raft_id;
-        quorum->in_flight++;
+        quorum->in_flight++; /* close must wait until the event is posted */
     }
     pthread_mutex_unlock(&quorum->mu);
 

@@ -46,14 +46,21 @@ void quorum_publish(struct quorum *quorum)
         member->role = quorum_role_of(quorum, member->identity.raft_id);
     }
 
-    const struct quorum_member *leads = quorum_member_of(&quorum->members, leader);
+    const struct quorum_member *leader_member = quorum_member_of(&quorum->members, leader);
 
     pthread_mutex_lock(&quorum->mu);
     quorum->leads = quorum->reported_term != 0;
     quorum->term = quorum->running ? raft_current_term(&quorum->raft) : 0;
-    quorum->leader = leader != 0 && leader == quorum->self.raft_id ? quorum->self.node_id
-                     : leads == NULL                               ? -1
-                                                                   : leads->identity.node_id;
+
+    if (leader != 0 && leader == quorum->self.raft_id) {
+        /* This node can lead before it has applied the entry that lists it as a member. */
+        quorum->leader = quorum->self.node_id;
+    } else if (leader_member != NULL) {
+        quorum->leader = leader_member->identity.node_id;
+    } else {
+        quorum->leader = -1;
+    }
+
     quorum_members_copy(&quorum->view, &quorum->members);
     pthread_mutex_unlock(&quorum->mu);
 }
@@ -266,9 +273,12 @@ static int fsm_restore(struct raft_fsm *raft_fsm, struct raft_buffer *buf)
     quorum->applied_term = cursor_get64(&in);
     quorum_members_get(&quorum->members, &in);
 
-    int rc = in.failed || version != SNAPSHOT_VERSION
-                 ? sti_err_set(&err, STI_E_UNSUPPORTED, "a snapshot of version %u", version)
-                 : quorum->fsm->restore(quorum->fsm_ctx, quorum->index, in.at, in.left, &err);
+    int rc;
+    if (in.failed || version != SNAPSHOT_VERSION) {
+        rc = sti_err_set(&err, STI_E_UNSUPPORTED, "a snapshot of version %u", version);
+    } else {
+        rc = quorum->fsm->restore(quorum->fsm_ctx, quorum->index, in.at, in.left, &err);
+    }
     if (rc != STI_OK && !quorum->running) {
         quorum->failure = err; /* open returns this error */
         return RAFT_INVALID;

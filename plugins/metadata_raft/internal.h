@@ -288,8 +288,8 @@ void quorum_close(void *self);
 /* Start to transfer leadership to another voter, if this node leads. */
 void quorum_resign(void *self);
 /* Start to remove a node from the cluster.
- * @return STI_OK, STI_E_NOT_CONTROLLER, STI_E_NOT_FOUND, STI_E_PRECONDITION (the
- * node leads, or fewer than two voters would remain) */
+ * @return STI_OK, STI_E_NOT_CONTROLLER, STI_E_NOT_FOUND, STI_E_PRECONDITION (the node leads, or
+ * fewer than two voters would remain) */
 int quorum_remove(void *self, int32_t node_id, struct sti_err *err);
 
 /* ---- fsm.c ----------------------------------------------------------------------------------- */

@@ -213,9 +213,10 @@ static void op_finish(struct quorum_io *io, struct quorum_op *op, int status)
             op->requests[0].req, status != 0 || op->status == STI_OK ? status : RAFT_NOSPACE);
     }
 
-    struct raft_snapshot *s = op->kind == OP_GET && status == 0 && op->file != NULL
-                                  ? snapshot_parse(op->file, op->len, op->index)
-                                  : NULL;
+    struct raft_snapshot *s = NULL;
+    if (op->kind == OP_GET && status == 0 && op->file != NULL) {
+        s = snapshot_parse(op->file, op->len, op->index);
+    }
     if (s != NULL) { /* after an error, the library would free uninitialized memory */
         io->read_index = s->index;
         io->read_term = s->term;

@@ -131,12 +131,12 @@ bool quorum_call(struct quorum *quorum, struct quorum_link *link, const char *me
 
 struct quorum_link *quorum_link_of(struct quorum *quorum, uint64_t raft_id)
 {
-    struct quorum_link *link = quorum->links;
-    while (link != NULL &&
-           !(link->state == STI_PEER_UP && link->identified && link->identity.raft_id == raft_id)) {
-        link = link->next;
+    for (struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
+        if (link->state == STI_PEER_UP && link->identified && link->identity.raft_id == raft_id) {
+            return link;
+        }
     }
-    return link;
+    return NULL;
 }
 
 /* C-Raft retransmits lost messages. */
@@ -276,9 +276,13 @@ static void put_addresses(const struct quorum *quorum, struct buffer *out)
 
     for (const struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         const struct quorum_identity *other = &link->identity;
-        if (link->identified && other->address[0] != '\0' && is_same_cluster(quorum, other) &&
-            quorum_member_of(&quorum->members, other->raft_id) == NULL &&
-            !quorum_was_removed(&quorum->members, other->raft_id)) {
+        if (!link->identified || other->address[0] == '\0' || !is_same_cluster(quorum, other)) {
+            continue;
+        }
+
+        bool is_joining = quorum_member_of(&quorum->members, other->raft_id) == NULL &&
+                          !quorum_was_removed(&quorum->members, other->raft_id);
+        if (is_joining) {
             quorum_text_put(out, other->address);
         }
     }
@@ -312,9 +316,12 @@ static void on_hello(struct quorum *quorum, int32_t sender, struct cursor *in, s
             strcmp(link->identity.disk_id, identity.disk_id) == 0) {
             link->identity = identity;
             quorum->step_us = 0; /* run the periodic work now: the sender may have a cluster */
-        } else if (link->state != STI_PEER_UP && !link->hurried &&
-                   (strcmp(link->address, identity.address) == 0 ||
-                    link->identity.node_id == identity.node_id)) {
+            continue;
+        }
+
+        bool can_hurry = link->state != STI_PEER_UP && !link->hurried;
+        if (can_hurry && (strcmp(link->address, identity.address) == 0 ||
+                          link->identity.node_id == identity.node_id)) {
             link->hurried = true;
             peer_of(quorum)->sever(link->connection);
         }
@@ -406,6 +413,7 @@ static void handle(void *ctx, struct sti_peer_incoming *call)
     incoming->len = len;
     (void)cursor_copy(&request, incoming->bytes, len);
 
+    /* Raft sends its results as messages of their own, so the call can complete now. */
     if (strcmp(call->method, "message") == 0) {
         incoming->call = NULL;
         peer_of(quorum)->respond(call, STI_OK, NULL, NULL, 0);
@@ -629,12 +637,21 @@ static bool reaches_leader(struct quorum *quorum)
 
 static bool is_needed(struct quorum *quorum, const struct quorum_link *link, uint64_t now_us)
 {
-    bool needed = link->configured || now_us < link->named_until_us ||
-                  (quorum->leader_id != 0 && link == quorum_link_of(quorum, quorum->leader_id));
-    for (size_t i = 0; i < quorum->members.count && !needed; i++) {
-        needed = strcmp(quorum->members.items[i].identity.address, link->address) == 0;
+    if (link->configured || now_us < link->named_until_us) {
+        return true;
     }
-    return needed;
+
+    /* A node that is behind may not have the leader's address among its members yet. */
+    if (quorum->leader_id != 0 && link == quorum_link_of(quorum, quorum->leader_id)) {
+        return true;
+    }
+
+    for (size_t i = 0; i < quorum->members.count; i++) {
+        if (strcmp(quorum->members.items[i].identity.address, link->address) == 0) {
+            return true;
+        }
+    }
+    return false;
 }
 
 void quorum_links_step(struct quorum *quorum, uint64_t now_us)
@@ -647,6 +664,8 @@ void quorum_links_step(struct quorum *quorum, uint64_t now_us)
         }
     }
 
+    /* Hellos return the addresses of other members, and the reports that a restored member needs.
+     * So they are repeated while either is missing. */
     bool searching =
         !quorum->removed && (!reaches_leader(quorum) || quorum->io.trust == QUORUM_ASKING);
 
@@ -660,8 +679,9 @@ void quorum_links_step(struct quorum *quorum, uint64_t now_us)
             continue;
         }
 
-        if (link->state == STI_PEER_UP && !link->hello_pending && link->hello_us <= now_us &&
-            (!link->greeted || searching)) {
+        bool may_greet =
+            link->state == STI_PEER_UP && !link->hello_pending && link->hello_us <= now_us;
+        if (may_greet && (!link->greeted || searching)) {
             send_hello(quorum, link);
         }
         at = &link->next;

@@ -147,9 +147,11 @@ static bool check_leader(struct quorum_io *io, raft_term leader_term, raft_index
                          raft_term term)
 {
     const struct raft *raft = raft_of(io);
-    if (leader_term >= raft->current_term &&
-        (contradicts(io, index, term) ||
-         (leader_term == raft->current_term && raft->state == RAFT_LEADER))) {
+
+    /* A deposed leader does no harm: the library refuses its message. */
+    bool is_deposed = leader_term < raft->current_term;
+    bool is_second_leader = leader_term == raft->current_term && raft->state == RAFT_LEADER;
+    if (!is_deposed && (contradicts(io, index, term) || is_second_leader)) {
         io->contradicted = true;
     }
     return !io->contradicted;
@@ -218,8 +220,10 @@ static void receive_append(struct quorum_io *io, struct raft_message *m, struct 
     all.prev_log_term = cursor_get64(in);
     all.leader_commit = cursor_get64(in);
 
-    unsigned count = cursor_get32(in), first = 0;
-    if (in->failed || count > in->left / 13) {
+    /* The peer chooses the count, so bound it by the size of the message before allocating. */
+    enum { ENTRY_BYTES_MIN = 8 + 1 + 4 }; /* term, type, length */
+    unsigned count = cursor_get32(in);
+    if (in->failed || count > in->left / ENTRY_BYTES_MIN) {
         return;
     }
 
@@ -236,6 +240,8 @@ static void receive_append(struct quorum_io *io, struct raft_message *m, struct 
         valid = check_leader(io, all.term, all.prev_log_index + 1 + i, parsed[i].term);
     }
 
+    /* A heartbeat has no entries, and is delivered as one empty part. */
+    unsigned first = 0;
     while (valid) {
         struct raft_append_entries *a = &m->append_entries;
         unsigned end = first < count ? first + 1 : count;
@@ -343,9 +349,15 @@ static void guard_rejection(struct quorum_io *io, raft_id from,
     struct raft *raft = raft_of(io);
     raft_index match;
 
-    if (result->rejected == 0 || result->term != raft->current_term ||
-        raft_match_index(raft, from, &match) != 0 ||
-        (result->rejected > match && result->last_log_index >= match)) {
+    if (result->rejected == 0 || result->term != raft->current_term) {
+        return;
+    }
+    if (raft_match_index(raft, from, &match) != 0) {
+        return;
+    }
+
+    bool has_acknowledged_entries = result->rejected > match && result->last_log_index >= match;
+    if (has_acknowledged_entries) {
         return;
     }
 
@@ -369,8 +381,13 @@ void quorum_io_receive(struct quorum_io *io, raft_id from, const uint8_t *data, 
                              .server_address = address};
     raft_term term;
 
-    if (io->trust == QUORUM_ASKING || io->contradicted ||
-        (io->trust == QUORUM_BEHIND && m.type == RAFT_TIMEOUT_NOW)) {
+    /* See restored.c and check_leader for why such a node takes no part in Raft. */
+    if (io->trust == QUORUM_ASKING || io->contradicted) {
+        return;
+    }
+
+    /* This message starts an election, and a node that has forgotten entries must not win one. */
+    if (io->trust == QUORUM_BEHIND && m.type == RAFT_TIMEOUT_NOW) {
         return;
     }
 

@@ -25,7 +25,7 @@
 enum {
     ENTRY_VERSION = 1,
     RETRY_DELAY_US = 20000,
-    CALLS_MAX = 16, /* unanswered groups; more could fill the link, which Raft's messages share */
+    CALLS_MAX = 16, /* groups in flight; more could fill the link, which Raft's messages share */
     STOPPING_ELECTIONS = 4 /* election timeouts that a stopping node waits for a leader */
 };
 
@@ -140,9 +140,13 @@ int quorum_propose(void *self, struct sti_proposal *proposal, struct sti_err *er
     } else {
         list_push_back(&quorum->inbox, &pending->node);
         quorum->pending++;
+
+        /* One event drains the whole inbox. */
         post = !quorum->inbox_posted;
         quorum->inbox_posted = true;
-        quorum->in_flight += post;
+        if (post) {
+            quorum->in_flight++; /* close must wait until the event is posted */
+        }
     }
     pthread_mutex_unlock(&quorum->mu);
 
@@ -223,9 +227,11 @@ static void build_group(struct quorum *quorum, struct list *from, uint64_t term,
         if (from == &p->sent && !(pending->in_doubt && pending->term == term)) {
             continue;
         }
-        if (count > 0 &&
-            (count == QUORUM_GROUP_COUNT || bytes + pending->len > QUORUM_GROUP_BYTES ||
-             pending->frees_space != frees_space)) {
+
+        /* A leader with a full disk accepts or refuses a group as a whole, so commands that free
+         * space get groups of their own. The first proposal is taken whatever its size. */
+        bool is_full = count == QUORUM_GROUP_COUNT || bytes + pending->len > QUORUM_GROUP_BYTES;
+        if (count > 0 && (is_full || pending->frees_space != frees_space)) {
             break;
         }
 
@@ -300,8 +306,10 @@ static void on_group_result(struct quorum *quorum, uint64_t first, uint64_t last
 
     if (resend || (sti_status_traits(status) & STI_TRAIT_INDEFINITE) != 0) {
         LIST_FOR_EACH (p, &quorum->proposals.sent, struct quorum_pending, node) {
-            p->in_doubt =
-                p->in_doubt || (p->number >= first && p->number <= last && p->term == term);
+            bool in_group = p->number >= first && p->number <= last && p->term == term;
+            if (in_group) {
+                p->in_doubt = true;
+            }
         }
     } else if (status == STI_E_DISK_FULL) {
         refuse_group(quorum, first, last, status,

@@ -199,17 +199,23 @@ static int write_all(struct quorum_log *raft_log, struct quorum_records *records
 int quorum_log_write(struct quorum_log *raft_log, struct quorum_records *records, bool *uncertain,
                      struct sti_err *err)
 {
-    int rc = STI_OK;
-
     *uncertain = false;
-    if (raft_log->log.end_index == raft_log->log.base && raft_log->head.raft_id != 0) {
+
+    /* Each file starts with the membership and the vote, so that older files can be deleted. */
+    bool is_empty_file = raft_log->log.end_index == raft_log->log.base;
+    if (is_empty_file && raft_log->head.raft_id != 0) {
         struct quorum_records head = {.bytes = QUORUM_BUFFER};
         record_member(&head, raft_log->head.cluster_id, raft_log->head.raft_id);
         quorum_record_vote(&head, raft_log->head.term, raft_log->head.vote);
-        rc = write_all(raft_log, &head, uncertain, err);
+
+        int rc = write_all(raft_log, &head, uncertain, err);
         quorum_buffer_fini(&head.bytes);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
-    return rc == STI_OK ? write_all(raft_log, records, uncertain, err) : rc;
+
+    return write_all(raft_log, records, uncertain, err);
 }
 
 static void files_add(struct quorum_log *raft_log, uint64_t base)
@@ -397,13 +403,14 @@ static int replay_files(struct quorum_log *raft_log, const struct metalog_indexe
     struct replay replay = {.raft_log = raft_log, .stored = stored};
     for (size_t i = 0; i < logs->count; i++) {
         struct metalog_log *log = &raft_log->log;
-        int rc = i > 0 && log->end_index != logs->items[i]
-                     ? sti_err_set(err, STI_E_DATA_LOSS,
-                                   "%s: position %" PRIu64 ": ends with record %" PRIu64
-                                   ", the next file follows %" PRIu64,
-                                   metalog_path_tail(log->path), log->pos, log->end_index,
-                                   logs->items[i])
-                     : STI_OK;
+        int rc = STI_OK;
+        if (i > 0 && log->end_index != logs->items[i]) {
+            rc =
+                sti_err_set(err, STI_E_DATA_LOSS,
+                            "%s: position %" PRIu64 ": ends with record %" PRIu64
+                            ", the next file follows %" PRIu64,
+                            metalog_path_tail(log->path), log->pos, log->end_index, logs->items[i]);
+        }
 
         metalog_log_close(log);
         if (rc == STI_OK) {
@@ -429,7 +436,9 @@ static int replay_files(struct quorum_log *raft_log, const struct metalog_indexe
 static int reconcile_with_snapshot(const struct quorum_log *raft_log, struct quorum_stored *stored,
                                    bool *dropped, struct sti_err *err)
 {
-    uint64_t at = stored->snapshot_index, first = stored->first, last = first + stored->count - 1;
+    uint64_t at = stored->snapshot_index;
+    uint64_t first = stored->first;
+    uint64_t last = first + stored->count - 1;
 
     *dropped = false;
     if (stored->count > 0 && first > at + 1) {
@@ -438,8 +447,14 @@ static int reconcile_with_snapshot(const struct quorum_log *raft_log, struct quo
                            metalog_path_tail(raft_log->path), at + 1, first - 1);
     }
 
-    if (at > 0 && stored->count > 0 &&
-        (last < at || (first <= at && stored->entries[at - first].term != stored->snapshot_term))) {
+    if (at == 0 || stored->count == 0) {
+        return STI_OK;
+    }
+
+    /* Raft's rule: a log survives a snapshot only if both agree on the snapshot's last entry. */
+    bool is_replaced =
+        last < at || (first <= at && stored->entries[at - first].term != stored->snapshot_term);
+    if (is_replaced) {
         stored->count = 0;
         *dropped = true;
     }
@@ -478,8 +493,10 @@ static int recover(struct quorum_log *raft_log, const struct metalog_indexes *lo
     }
 
     /* If a crash has left the last file empty, either write restores its membership and vote. */
-    return dropped ? reset(raft_log, stored->snapshot_index + 1, &uncertain, err)
-                   : quorum_log_write(raft_log, &none, &uncertain, err);
+    if (dropped) {
+        return reset(raft_log, stored->snapshot_index + 1, &uncertain, err);
+    }
+    return quorum_log_write(raft_log, &none, &uncertain, err);
 }
 
 int quorum_log_open(struct quorum_log *raft_log, const char *data_dir, const char *instance,

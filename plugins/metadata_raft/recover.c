@@ -156,7 +156,11 @@ static int fill_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct
     int rc = sink->write(sink->ctx, head.data, head.len, err);
     quorum_buffer_fini(&head);
     quorum_buffer_fini(&conf.bytes);
-    return rc == STI_OK ? sink->write(sink->ctx, im->snapshot, im->snapshot_len, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return sink->write(sink->ctx, im->snapshot, im->snapshot_len, err);
 }
 
 static int write_entries(struct import *im, struct sti_err *err)
@@ -185,14 +189,14 @@ static int import_command(void *arg, uint64_t index, const void *command, size_t
 static int import_logs(struct import *im, int dir_fd, const char *path,
                        const struct metalog_indexes *logs, struct sti_err *err)
 {
-    int rc = STI_OK;
-    for (size_t i = 0; i < logs->count && rc == STI_OK; i++) {
-        struct metalog_log log;
+    for (size_t i = 0; i < logs->count; i++) {
+        /* A file ends where the next one starts, so this one may have nothing new. */
         if (i + 1 < logs->count && logs->items[i + 1] <= im->index) {
             continue;
         }
 
-        rc = metalog_log_open(&log, dir_fd, path, logs->items[i], 0, err);
+        struct metalog_log log;
+        int rc = metalog_log_open(&log, dir_fd, path, logs->items[i], 0, err);
         if (rc == STI_OK && log.base > im->index) {
             rc = sti_err_set(err, STI_E_DATA_LOSS, "%s: commands are missing before it",
                              metalog_path_tail(log.path));
@@ -201,25 +205,34 @@ static int import_logs(struct import *im, int dir_fd, const char *path,
             rc = metalog_log_replay(&log, im->index, import_command, im, err);
         }
         metalog_log_close(&log);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
 
-    return rc == STI_OK ? write_entries(im, err) : rc;
+    return write_entries(im, err);
 }
 
 /* Move the notes of the standalone folder into the folder of this instance. */
 static void move_notes(const struct quorum *quorum, int dir_fd)
 {
+    /* closedir closes the descriptor, and `dir_fd` belongs to the caller. */
     int fd = dup(dir_fd);
-    DIR *dir = fd < 0 ? NULL : fdopendir(fd);
-    for (const struct dirent *entry; dir != NULL && (entry = readdir(dir)) != NULL;) {
+    if (fd < 0) {
+        return;
+    }
+    DIR *dir = fdopendir(fd);
+    if (dir == NULL) {
+        return;
+    }
+
+    const struct dirent *entry;
+    while ((entry = readdir(dir)) != NULL) {
         if (strncmp(entry->d_name, "note-", 5) == 0) {
             (void)renameat(dir_fd, entry->d_name, quorum->raft_log.dir_fd, entry->d_name);
         }
     }
-
-    if (dir != NULL) {
-        (void)closedir(dir);
-    }
+    (void)closedir(dir);
 }
 
 static int import(struct quorum *quorum, int dir_fd, const char *path, struct sti_err *err)
@@ -336,5 +349,8 @@ static int import_standalone(struct quorum *quorum, struct sti_err *err)
 int quorum_recover(struct quorum *quorum, struct sti_err *err)
 {
     int rc = import_standalone(quorum, err);
-    return rc == STI_OK ? recover_majority(quorum, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return recover_majority(quorum, err);
 }

@@ -5,11 +5,11 @@
  * (decisions/metadata.md#restored-voters):
  *
  *   QUORUM_ASKING   It ignores all Raft messages, and collects the term and the end of the log of
- *                other voters from their hellos. It needs enough that every majority of the past
- *                includes one of them: both others of three, three others of five.
+ *                   other voters from their hellos. It needs enough that every majority of the past
+ *                   includes one of them: both others of three, three others of five.
  *   QUORUM_BEHIND   It has adopted the highest of these terms, without a free vote. It follows a
- *                leader, does not stand for election, and votes only for a log that is at least as
- *                recent as the best of these logs.
+ *                   leader, does not stand for election, and votes only for a log that is at least
+ *                   as recent as the best of these logs.
  *   QUORUM_TRUSTED  Its own log is that recent.
  *
  * If all folders were moved, the node with the best log is trusted at once, and is elected.

@@ -218,7 +218,12 @@ static bool is_better(const struct survey *survey, const struct seat *a, const s
 
 static bool is_candidate(const struct survey *survey, const struct seat *seat)
 {
-    return !seat->votes && seat->ready && (seat->listed || survey->voters != 1);
+    if (seat->votes || !seat->ready) {
+        return false;
+    }
+
+    /* The second voter must be in node.cluster. */
+    return seat->listed || survey->voters != 1;
 }
 
 /* Return the standby to promote first, or NULL. @param count  out: how many can be promoted */
@@ -506,13 +511,18 @@ void quorum_transfer(struct quorum *quorum)
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
     const struct raft_configuration *conf = &quorum->raft.configuration;
     raft_id best = 0;
-    raft_index best_match = 0, match;
+    raft_index best_match = 0;
 
+    /* The successor must catch up before it takes over, so choose the one with the longest log. */
     for (unsigned i = 0; i < conf->n; i++) {
         raft_id id = conf->servers[i].id;
-        if (conf->servers[i].role == RAFT_VOTER && id != quorum->self.raft_id &&
-            quorum_link_of(quorum, id) != NULL &&
-            raft_match_index(&quorum->raft, id, &match) == 0 && match >= best_match) {
+        bool is_other_voter = conf->servers[i].role == RAFT_VOTER && id != quorum->self.raft_id;
+        if (!is_other_voter || quorum_link_of(quorum, id) == NULL) {
+            continue;
+        }
+
+        raft_index match;
+        if (raft_match_index(&quorum->raft, id, &match) == 0 && match >= best_match) {
             best = id;
             best_match = match;
         }

@@ -93,7 +93,7 @@ static void write_lines(struct exporter *exporter)
     logexport_stats_visit(stats, exporter->host);
 
     for (size_t i = 0; i < stats->now.count; i++) {
-        const struct logexport_stat *entry = &stats->now.rows[i];
+        const struct logexport_stat *entry = &stats->now.entries[i];
         if (entry->changed && part < LINES_MAX) {
             list[count++] = entry;
         }
@@ -140,7 +140,7 @@ static int export_now(void *self, void (*write)(void *arg, const char *text, siz
 
     logexport_stats_visit(&stats, exporter->host);
     for (size_t i = 0; i < stats.now.count; i++) {
-        const struct logexport_stat *entry = &stats.now.rows[i];
+        const struct logexport_stat *entry = &stats.now.entries[i];
         char number[40];
         int len = snprintf(number, sizeof number, is_whole(entry->value) ? " %.0f\n" : " %.17g\n",
                            entry->value);

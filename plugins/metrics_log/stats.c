@@ -13,7 +13,7 @@
 static void list_clear(struct logexport_list *list)
 {
     for (size_t i = 0; i < list->count; i++) {
-        free(list->rows[i].key);
+        free(list->entries[i].key);
     }
     list->count = 0;
 }
@@ -22,8 +22,8 @@ void logexport_stats_fini(struct logexport_stats *stats)
 {
     list_clear(&stats->now);
     list_clear(&stats->before);
-    free(stats->now.rows);
-    free(stats->before.rows);
+    free(stats->now.entries);
+    free(stats->before.entries);
 }
 
 static int by_key(const void *a, const void *b)
@@ -34,16 +34,18 @@ static int by_key(const void *a, const void *b)
 static void list_grow(struct logexport_list *list)
 {
     list->capacity = MAX(256, list->capacity * 2);
-    list->rows = xrealloc(list->rows, list->capacity * sizeof *list->rows);
+    list->entries = xrealloc(list->entries, list->capacity * sizeof *list->entries);
 }
 
 static void compare(const struct logexport_list *before, struct logexport_stat *entry, bool grows)
 {
-    const struct logexport_stat *old =
-        before->count == 0 ? NULL
-                           : bsearch(entry, before->rows, before->count, sizeof *entry, by_key);
+    const struct logexport_stat *old = NULL;
+    if (before->count > 0) { /* bsearch must not get NULL */
+        old = bsearch(entry, before->entries, before->count, sizeof *entry, by_key);
+    }
     double was = old == NULL ? 0 : old->value;
 
+    /* A counter that has shrunk was created again. A gauge that falls to 0 is reported once. */
     entry->change = grows && entry->value >= was ? entry->value - was : entry->value;
     entry->changed = fpclassify(entry->change) != FP_ZERO || (!grows && fpclassify(was) != FP_ZERO);
 }
@@ -81,7 +83,7 @@ static void add(struct logexport_stats *stats, bool grows, const char *name, con
     if (list->count == list->capacity) {
         list_grow(list);
     }
-    list->rows[list->count++] = entry;
+    list->entries[list->count++] = entry;
 }
 
 static void visit_value(void *arg, int type, const char *name, const char *labels, const char *help,
@@ -112,7 +114,7 @@ void logexport_stats_visit(struct logexport_stats *stats, const struct sti_host 
     stats->left_out = 0;
 
     if (stats->before.count > 0) {
-        qsort(stats->before.rows, stats->before.count, sizeof *stats->before.rows, by_key);
+        qsort(stats->before.entries, stats->before.count, sizeof *stats->before.entries, by_key);
     }
 
     host->metrics_visit(host->ctx, &visitor, stats);

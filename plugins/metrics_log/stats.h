@@ -19,7 +19,7 @@ struct logexport_stat {
 };
 
 struct logexport_list {
-    struct logexport_stat *rows;
+    struct logexport_stat *entries;
     size_t count, capacity;
 };
 

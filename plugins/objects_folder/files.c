@@ -72,12 +72,20 @@ static int open_parent(int root, const char *path, bool create)
 {
     char name[PATH_BYTES];
     int dir = open_child(root, ".");
-    for (const char *slash; dir >= 0 && (slash = strchr(path, '/')) != NULL; path = slash + 1) {
+    while (dir >= 0) {
+        const char *slash = strchr(path, '/');
+        if (slash == NULL) {
+            break;
+        }
         (void)snprintf(name, sizeof name, "%.*s", (int)(slash - path), path);
+        path = slash + 1;
+
         int child = open_child(dir, name);
-        if (child < 0 && errno == ENOENT && create &&
-            (mkdirat(dir, name, 0770) == 0 || errno == EEXIST)) {
-            child = open_child(dir, name);
+        if (child < 0 && errno == ENOENT && create) {
+            /* Another job or node may create it first. */
+            if (mkdirat(dir, name, 0770) == 0 || errno == EEXIST) {
+                child = open_child(dir, name);
+            }
         }
 
         int error = errno;
@@ -246,7 +254,12 @@ static int put_file(struct ofo_folder *folder, int root, struct object_job *job)
 
     int error = write_and_publish(folder, root, temp_dir, job);
     (void)close(temp_dir);
-    return error != 0 ? error : sync_folders(root, job->key);
+    if (error != 0) {
+        return error;
+    }
+
+    /* The file survives a power loss only if each name on its path does. */
+    return sync_folders(root, job->key);
 }
 
 /* ---- get, list and remove ------------------------------------------------------------------- */
@@ -364,12 +377,13 @@ static int remove_file(int root, const char *key)
 int ofo_run(struct ofo_folder *folder, struct object_job *job, struct sti_err *err)
 {
     char path[PATH_BYTES];
-    int error = ECANCELED, root = open(folder->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    int root = open(folder->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (root < 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "cannot open the folder: %s%s", strerror(errno),
                            errno == ENOENT ? "; create or mount it, or correct `path`" : "");
     }
 
+    int error = ECANCELED;
     if (job->op == OBJECT_GET) {
         error = get_file(root, job);
     } else if (job->op == OBJECT_PUT) {
@@ -390,7 +404,9 @@ int ofo_run(struct ofo_folder *folder, struct object_job *job, struct sti_err *e
                            job->pos);
     }
 
-    return error == 0 ? STI_OK
-                      : sti_err_set(err, error == ENOMEM ? STI_E_NO_MEMORY : STI_E_UNAVAILABLE,
-                                    "%s", strerror(error));
+    if (error != 0) {
+        int status = error == ENOMEM ? STI_E_NO_MEMORY : STI_E_UNAVAILABLE;
+        return sti_err_set(err, status, "%s", strerror(error));
+    }
+    return STI_OK;
 }

@@ -24,21 +24,31 @@ static int parse_endpoint(const char *endpoint, char **host, struct sti_err *err
                            "endpoint: it must not contain a user; use credentials_file");
     }
 
-    CURLU *url = xcheck(curl_url());
+    size_t scheme_len = 0;
+    if (strncmp(endpoint, "https://", 8) == 0) {
+        scheme_len = 8;
+    } else if (strncmp(endpoint, "http://", 7) == 0) {
+        scheme_len = 7;
+    }
 
-    size_t scheme_len = strncmp(endpoint, "https://", 8) == 0  ? 8
-                        : strncmp(endpoint, "http://", 7) == 0 ? 7
-                                                               : 0;
     const char *rest = endpoint + scheme_len + strcspn(endpoint + scheme_len, "/?#");
-    bool is_valid = scheme_len > 0 && (*rest == '\0' || strcmp(rest, "/") == 0) &&
-                    curl_url_set(url, CURLUPART_URL, endpoint, 0) == CURLUE_OK &&
-                    curl_url_get(url, CURLUPART_HOST, host, 0) == CURLUE_OK;
+    bool is_origin = scheme_len > 0 && (*rest == '\0' || strcmp(rest, "/") == 0);
+
+    CURLU *url = xcheck(curl_url());
+    bool is_valid = false;
+    if (is_origin && curl_url_set(url, CURLUPART_URL, endpoint, 0) == CURLUE_OK) {
+        is_valid = curl_url_get(url, CURLUPART_HOST, host, 0) == CURLUE_OK;
+    }
     curl_url_cleanup(url);
-    return is_valid ? STI_OK
-                    : sti_err_set(err, STI_E_CONFIG,
-                                  "endpoint: expected https://HOST[:PORT] or http://HOST[:PORT], "
-                                  "without the bucket, found \"%.*s\"",
-                                  (int)strcspn(endpoint, "?"), endpoint);
+
+    /* The message leaves out a query, which may contain a secret. */
+    if (!is_valid) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "endpoint: expected https://HOST[:PORT] or http://HOST[:PORT], "
+                           "without the bucket, found \"%.*s\"",
+                           (int)strcspn(endpoint, "?"), endpoint);
+    }
+    return STI_OK;
 }
 
 static int set_bucket_url(struct s3_address *address, const struct s3_conf *conf,
@@ -83,9 +93,12 @@ static int check_ca(const struct s3_conf *conf, struct sti_err *err)
     int error = errno;
     X509_STORE_free(store);
     ERR_clear_error();
-    return is_loaded ? STI_OK
-                     : sti_err_set(err, STI_E_CONFIG, "tls_ca: %s: %s", conf->tls_ca,
-                                   error != 0 ? strerror(error) : "it has no certificate in PEM");
+
+    if (!is_loaded) {
+        return sti_err_set(err, STI_E_CONFIG, "tls_ca: %s: %s", conf->tls_ca,
+                           error != 0 ? strerror(error) : "it has no certificate in PEM");
+    }
+    return STI_OK;
 }
 
 int s3_address_init(struct s3_address *address, const struct s3_conf *conf, struct sti_err *err)

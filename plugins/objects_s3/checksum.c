@@ -8,7 +8,14 @@
 
 const char *s3_checksum_name(enum s3_checksum_kind kind)
 {
-    return kind == S3_CRC32C ? "CRC-32C" : kind == S3_SHA256 ? "SHA-256" : "MD5";
+    switch (kind) {
+    case S3_CRC32C:
+        return "CRC-32C";
+    case S3_SHA256:
+        return "SHA-256";
+    default:
+        return "MD5";
+    }
 }
 
 void s3_checksum_begin(struct s3_checksum *sum, enum s3_checksum_kind kind)

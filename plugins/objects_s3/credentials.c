@@ -55,11 +55,14 @@ static int parse(char *text, struct s3_credentials *out, struct sti_err *err)
     bool is_default = true;
     for (unsigned number = 1; text != NULL; number++) {
         char *line = trim(strsep(&text, "\n"));
-        const char *flaw = NULL;
+        if (line[0] == '\0' || line[0] == '#' || line[0] == ';') {
+            continue;
+        }
 
+        const char *flaw = NULL;
         if (line[0] == '[') {
             is_default = strcmp(line, "[default]") == 0;
-        } else if (is_default && line[0] != '\0' && line[0] != '#' && line[0] != ';') {
+        } else if (is_default) {
             flaw = parse_setting(line, out);
         }
 
@@ -87,14 +90,15 @@ int s3_credentials_from_environment(struct s3_credentials *out, struct sti_err *
         const char *name;
         char *to;
         size_t size;
-    } rows[] = {{"AWS_ACCESS_KEY_ID", out->key, sizeof out->key},
-                {"AWS_SECRET_ACCESS_KEY", out->secret, sizeof out->secret},
-                {"AWS_SESSION_TOKEN", out->token, sizeof out->token}};
+    } variables[] = {{"AWS_ACCESS_KEY_ID", out->key, sizeof out->key},
+                     {"AWS_SECRET_ACCESS_KEY", out->secret, sizeof out->secret},
+                     {"AWS_SESSION_TOKEN", out->token, sizeof out->token}};
 
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        const char *flaw = s3_value_copy(rows[i].to, rows[i].size, s3_variable(rows[i].name, ""));
+    for (size_t i = 0; i < sizeof variables / sizeof *variables; i++) {
+        const char *flaw =
+            s3_value_copy(variables[i].to, variables[i].size, s3_variable(variables[i].name, ""));
         if (flaw != NULL) {
-            return sti_err_set(err, STI_E_CONFIG, "%s: %s", rows[i].name, flaw);
+            return sti_err_set(err, STI_E_CONFIG, "%s: %s", variables[i].name, flaw);
         }
     }
 

@@ -36,9 +36,10 @@ static int init_credentials(struct s3_store *store, const struct s3_conf *conf, 
         return s3_provider_init(&store->provider, conf, err);
     }
 
-    return conf->credentials_file != NULL
-               ? s3_credentials_read(conf->credentials_file, &store->client.credentials, err)
-               : s3_credentials_from_environment(&store->client.credentials, err);
+    if (conf->credentials_file != NULL) {
+        return s3_credentials_read(conf->credentials_file, &store->client.credentials, err);
+    }
+    return s3_credentials_from_environment(&store->client.credentials, err);
 }
 
 static int create(const struct sti_host *host, const void *given, void **self, struct sti_err *err)
@@ -75,8 +76,12 @@ static int create(const struct sti_host *host, const void *given, void **self, s
 static int start(void *self, struct sti_err *err)
 {
     struct s3_store *store = self;
-    if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK ||
-        (store->multi = curl_multi_init()) == NULL) {
+    if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "cannot initialize libcurl");
+    }
+
+    store->multi = curl_multi_init();
+    if (store->multi == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "cannot initialize libcurl");
     }
 

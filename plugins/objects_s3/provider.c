@@ -1,4 +1,4 @@
-/* provider.c -- the addresses, requests and answers of the endpoints for temporary credentials.
+/* provider.c -- the addresses, requests and responses of the endpoints for temporary credentials.
  *
  *     web_identity  POST /  AssumeRoleWithWebIdentity, not signed      XML
  *     container     GET  the URL, with the token as Authorization      JSON
@@ -49,32 +49,56 @@ static int set_url(struct s3_provider *provider, const char *variable, const cha
         setting = variable;
     }
 
-    base = base == NULL ? fallback : base;
-    int len = (int)strlen(base);
-    len -= base[len - 1] == '/' && (path[0] == '/' || provider->conf->credentials == S3_INSTANCE);
-    bool is_tls = strncmp(base, "https://", 8) == 0;
-    char *host = NULL, *port = NULL;
-    CURLU *url = xcheck(curl_url());
+    if (base == NULL) {
+        base = fallback;
+    }
 
-    bool is_valid =
-        (is_tls || strncmp(base, "http://", 7) == 0) &&
-        snprintf(provider->url, sizeof provider->url, "%.*s%s", len, base, path) < S3_URL_BYTES &&
-        curl_url_set(url, CURLUPART_URL, provider->url, 0) == CURLUE_OK &&
-        curl_url_get(url, CURLUPART_HOST, &host, 0) == CURLUE_OK &&
-        curl_url_get(url, CURLUPART_PORT, &port, CURLU_DEFAULT_PORT) == CURLUE_OK &&
-        (is_tls || is_local(host));
+    /* Avoid a double slash. For an instance, each request appends a path of its own. */
+    int len = (int)strlen(base);
+    bool slash_follows = path[0] == '/' || provider->conf->credentials == S3_INSTANCE;
+    if (base[len - 1] == '/' && slash_follows) {
+        len--;
+    }
+
+    CURLU *url = xcheck(curl_url());
+    char *host = NULL;
+    char *port = NULL;
+    bool is_valid = false;
+
+    bool is_tls = strncmp(base, "https://", 8) == 0;
+    if (!is_tls && strncmp(base, "http://", 7) != 0) {
+        goto done;
+    }
+    if (snprintf(provider->url, sizeof provider->url, "%.*s%s", len, base, path) >= S3_URL_BYTES) {
+        goto done;
+    }
+
+    if (curl_url_set(url, CURLUPART_URL, provider->url, 0) != CURLUE_OK) {
+        goto done;
+    }
+    if (curl_url_get(url, CURLUPART_HOST, &host, 0) != CURLUE_OK ||
+        curl_url_get(url, CURLUPART_PORT, &port, CURLU_DEFAULT_PORT) != CURLUE_OK) {
+        goto done;
+    }
+
+    /* Credentials must not cross a network in plain text. */
+    is_valid = is_tls || is_local(host);
     if (is_valid) {
         (void)snprintf(provider->name, sizeof provider->name, "%.90s:%s", host, port);
     }
 
+done:
     curl_free(host);
     curl_free(port);
     curl_url_cleanup(url);
-    return is_valid ? STI_OK
-                    : sti_err_set(err, STI_E_CONFIG,
-                                  "%s: expected a URL with https://, or with http:// and a "
-                                  "loopback or link-local address",
-                                  setting);
+
+    if (!is_valid) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "%s: expected a URL with https://, or with http:// and a "
+                           "loopback or link-local address",
+                           setting);
+    }
+    return STI_OK;
 }
 
 static int init_web_identity(struct s3_provider *provider, struct sti_err *err)
@@ -172,18 +196,27 @@ static int read_token(struct s3_provider *provider, struct sti_err *err)
         is_valid = text == NULL || set_token(&provider->fetch, text, strlen(text));
     }
 
-    return is_valid ? STI_OK
-                    : sti_err_set(err, STI_E_CONFIG,
-                                  "%s: expected one line of 1 to %zu ASCII characters", variable,
-                                  sizeof provider->fetch.token - 1);
+    if (!is_valid) {
+        return sti_err_set(err, STI_E_CONFIG, "%s: expected one line of 1 to %zu ASCII characters",
+                           variable, sizeof provider->fetch.token - 1);
+    }
+    return STI_OK;
 }
 
 int s3_provider_init(struct s3_provider *provider, const struct s3_conf *conf, struct sti_err *err)
 {
     provider->conf = conf;
-    int rc = conf->credentials == S3_WEB_IDENTITY ? init_web_identity(provider, err)
-             : conf->credentials == S3_CONTAINER  ? init_container(provider, err)
-                                                  : init_instance(provider, err);
+
+    int rc;
+    if (conf->credentials == S3_WEB_IDENTITY) {
+        rc = init_web_identity(provider, err);
+    } else if (conf->credentials == S3_CONTAINER) {
+        rc = init_container(provider, err);
+    } else {
+        rc = init_instance(provider, err);
+    }
+
+    /* Only to report a bad token file at the start: each fetch reads it again. */
     if (rc == STI_OK) {
         rc = read_token(provider, err);
     }
@@ -277,15 +310,31 @@ static int send_request(struct s3_provider *provider, CURLM *multi, const char *
 
     (void)snprintf(url, sizeof url, "%s%s%.*s", provider->url, path, ROLE_LEN_MAX, role);
     close_request(fetch, multi);
+
     fetch->curl = curl_easy_init();
-    bool is_sent = fetch->curl != NULL &&
-                   https_connection_set(fetch->curl, provider->conf->tls_ca,
-                                        provider->conf->stall_timeout_ms) &&
-                   SET(TIMEOUT_MS, (long)MIN(provider->conf->stall_timeout_ms, REQUEST_MS_MAX)) &&
-                   SET(URL, url) && SET(FORBID_REUSE, 1L) && SET(WRITEFUNCTION, on_write) &&
-                   SET(WRITEDATA, fetch) && set_method(provider) &&
-                   curl_multi_add_handle(multi, fetch->curl) == CURLM_OK;
-    return is_sent ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    if (fetch->curl == NULL) {
+        goto failed;
+    }
+
+    const struct s3_conf *conf = provider->conf;
+    if (!https_connection_set(fetch->curl, conf->tls_ca, conf->stall_timeout_ms)) {
+        goto failed;
+    }
+
+    bool has_options = SET(TIMEOUT_MS, (long)MIN(conf->stall_timeout_ms, REQUEST_MS_MAX)) &&
+                       SET(URL, url) && SET(FORBID_REUSE, 1L) && SET(WRITEFUNCTION, on_write) &&
+                       SET(WRITEDATA, fetch);
+    if (!has_options || !set_method(provider)) {
+        goto failed;
+    }
+
+    if (curl_multi_add_handle(multi, fetch->curl) != CURLM_OK) {
+        goto failed;
+    }
+    return STI_OK;
+
+failed:
+    return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
 }
 
 int s3_provider_begin(struct s3_provider *provider, CURLM *multi, struct sti_err *err)
@@ -294,9 +343,12 @@ int s3_provider_begin(struct s3_provider *provider, CURLM *multi, struct sti_err
 
     provider->fetch.step = is_instance ? S3_ASK_SESSION : S3_ASK_CREDENTIALS;
     int rc = read_token(provider, err);
-    return rc != STI_OK
-               ? rc
-               : send_request(provider, multi, is_instance ? "/latest/api/token" : "", "", err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* The metadata service of an instance (IMDSv2) wants a session token first. */
+    return send_request(provider, multi, is_instance ? "/latest/api/token" : "", "", err);
 }
 
 void s3_provider_end(struct s3_provider *provider, CURLM *multi)
@@ -375,26 +427,30 @@ static const char *parse_response(struct s3_provider *provider)
     }
 
     fetch->expires_ms = INT64_MAX;
-    const char *flaw = provider->conf->credentials == S3_WEB_IDENTITY
-                           ? s3_xml_fields(fetch->body, fetch->body_len,
-                                           "AssumeRoleWithWebIdentityResponse", take_field, fetch)
-                           : parse_json(fetch);
+    const char *flaw;
+    if (provider->conf->credentials == S3_WEB_IDENTITY) {
+        flaw = s3_xml_fields(fetch->body, fetch->body_len, "AssumeRoleWithWebIdentityResponse",
+                             take_field, fetch);
+    } else {
+        flaw = parse_json(fetch);
+    }
     bool has_key = fetch->credentials.key[0] != '\0' && fetch->credentials.secret[0] != '\0';
     return flaw != NULL || has_key ? flaw : "AccessKeyId or SecretAccessKey is missing";
 }
 
 static const char *take_sts_error(void *advice, const char *name, const char *text)
 {
-    static const char *const rows[][2] = {
+    static const char *const advice_by_code[][2] = {
         {"AccessDenied", "access denied; check AWS_ROLE_ARN and the trust policy of the role"},
         {"ExpiredToken", "the web identity token has expired"},
         {"InvalidIdentityToken", "the token is not valid; check the OIDC provider in IAM"},
         {"IDP", "the identity provider is down, or has rejected the token"},
         {"ValidationError", "AWS_ROLE_ARN or AWS_ROLE_SESSION_NAME is not valid"}};
 
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        if (strcmp(name, "Code") == 0 && strncmp(text, rows[i][0], strlen(rows[i][0])) == 0) {
-            *(const char **)advice = rows[i][1];
+    for (size_t i = 0; i < sizeof advice_by_code / sizeof *advice_by_code; i++) {
+        if (strcmp(name, "Code") == 0 &&
+            strncmp(text, advice_by_code[i][0], strlen(advice_by_code[i][0])) == 0) {
+            *(const char **)advice = advice_by_code[i][1];
         }
     }
     return NULL;

@@ -69,22 +69,29 @@ static int check_range(struct s3_request *request)
 {
     struct object_job *job = request->job;
     struct curl_header *header;
-    uint64_t first = 0, last = 0, total = 0;
+    uint64_t first = 0;
+    uint64_t last = 0;
+    uint64_t total = 0;
     curl_off_t len = -1;
 
     if (curl_easy_header(request->curl, "Content-Range", 0, CURLH_HEADER, -1, &header) ==
         CURLHE_OK) {
         const char *at = header->value;
-        if (!take_number(&at, "bytes ", &first) || !take_number(&at, "-", &last) ||
-            !take_number(&at, "/", &total) || *at != '\0' || first != job->pos || first > last ||
-            last + 1 != (total < first + job->len ? total : first + job->len)) {
+        bool is_parsed = take_number(&at, "bytes ", &first) && take_number(&at, "-", &last) &&
+                         take_number(&at, "/", &total) && *at == '\0';
+
+        /* The range may be shorter than requested only where the object ends. */
+        uint64_t end = total < first + job->len ? total : first + job->len;
+        bool is_requested = first == job->pos && first <= last && last + 1 == end;
+        if (!is_parsed || !is_requested) {
             return UNAVAILABLE(request, "the server sent another range than was requested");
         }
     } else {
         /* The whole object is a valid response if the range covers it. */
         (void)curl_easy_getinfo(request->curl, CURLINFO_CONTENT_LENGTH_DOWNLOAD_T, &len);
 
-        if (request->http_status != 200 || job->pos > 0 || len <= 0 || (uint64_t)len > job->len) {
+        bool is_covered = job->pos == 0 && len > 0 && (uint64_t)len <= job->len;
+        if (request->http_status != 200 || !is_covered) {
             return UNAVAILABLE(request,
                                "the server ignores the header Range (HTTP %ld); "
                                "is `endpoint` an S3 server?",
@@ -243,15 +250,32 @@ int s3_request_open(struct s3_request *request)
     sti_err_clear(&request->err);
 
     CURL *curl = request->curl = curl_easy_init();
-    char *url = curl == NULL ? NULL : url_of(request);
-    bool is_set = url != NULL && SET(URL, url) && SET(PRIVATE, request) &&
-                  SET(ERRORBUFFER, request->curl_error) && SET(WRITEFUNCTION, on_write) &&
-                  SET(WRITEDATA, request) && set_headers(request) &&
-                  https_connection_set(curl, conf->tls_ca, conf->stall_timeout_ms) &&
-                  SET(TIMEOUT_MS, request->job == NULL ? (long)conf->stall_timeout_ms : 0L) &&
-                  set_method(request);
-    free(url);
-    return is_set ? STI_OK : sti_err_set(&request->err, STI_E_NO_MEMORY, "out of memory");
+    if (curl == NULL) {
+        goto failed;
+    }
+
+    char *url = url_of(request);
+    bool has_options = SET(URL, url) && SET(PRIVATE, request) &&
+                       SET(ERRORBUFFER, request->curl_error) && SET(WRITEFUNCTION, on_write) &&
+                       SET(WRITEDATA, request);
+    free(url); /* libcurl has copied it */
+    if (!has_options || !set_headers(request)) {
+        goto failed;
+    }
+
+    if (!https_connection_set(curl, conf->tls_ca, conf->stall_timeout_ms)) {
+        goto failed;
+    }
+
+    /* Only the probe has a limit on its total time. A job may move a large object slowly. */
+    long timeout_ms = request->job == NULL ? (long)conf->stall_timeout_ms : 0L;
+    if (!SET(TIMEOUT_MS, timeout_ms) || !set_method(request)) {
+        goto failed;
+    }
+    return STI_OK;
+
+failed:
+    return sti_err_set(&request->err, STI_E_NO_MEMORY, "out of memory");
 }
 
 void s3_request_close(struct s3_request *request)

@@ -1,7 +1,7 @@
 /* store.c -- the loop that runs all requests on libcurl's multi interface.
  *
  * A job becomes a transfer. A put first waits for the probe. Its checksum is then computed in short
- * steps between the turns of the loop, so that a large put does not delay the gets.
+ * steps between the iterations of the loop, so that a large put does not delay the gets.
  *
  * A request is repeated only if the server has refused the credentials and there are new ones.
  *
@@ -187,8 +187,14 @@ static void advance(struct s3_store *store, struct transfer *transfer, int statu
     bool is_probe = request->job == NULL;
 
     transfer->is_repeat = false;
-    if (is_probe ? s3_probe_next(&store->probe, status)
-                 : status == STI_OK && request->token[0] != '\0') {
+
+    bool has_next;
+    if (is_probe) {
+        has_next = s3_probe_next(&store->probe, status);
+    } else {
+        has_next = status == STI_OK && request->token[0] != '\0'; /* another page of a list */
+    }
+    if (has_next) {
         send_request(store, transfer);
         return;
     }
@@ -228,6 +234,7 @@ static void begin_job(struct s3_store *store, struct object_job *job)
     transfer->request.op = job->op;
     transfer->request.key = job->key;
 
+    /* A put needs a checksum, and only the probe tells which kind the server verifies. */
     if (job->op != OBJECT_PUT) {
         send_request(store, transfer);
     } else if (store->state == S3_PROBED) {

@@ -18,7 +18,7 @@ struct s3_store {
     uint64_t reread_due_us;
     unsigned generation;                   /* counts the changes of the credentials */
     struct list waiting, hashing, running; /* puts wait for the probe, and are then hashed */
-    bool has_finished;                     /* a job was finished in this turn of the loop */
+    bool has_finished;                     /* a job was finished in this iteration of the loop */
     enum { S3_UNPROBED, S3_PROBING, S3_PROBED } state;
     struct s3_probe probe;
     char chunk[S3_HASH_STEP_BYTES];

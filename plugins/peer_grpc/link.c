@@ -100,13 +100,17 @@ static bool send_message(struct link *link)
 {
     STI_ASSERT_LOCKED(&link->base.mu);
     struct sti_slice slices[SLICES_MAX];
-    struct peerconn_message *message = link->queue, *next;
+    struct peerconn_message *message = link->queue;
     uint64_t len = 0;
     size_t count = 0;
 
-    for (; message != NULL && count + message->slice_count <= SLICES_MAX &&
-           (count == 0 || len + message->len <= GRPCPEER_GATHERED_BYTES);
-         message = message->next) {
+    for (; message != NULL; message = message->next) {
+        /* The first frame may exceed the limit on bytes, or it would never be sent. */
+        bool bytes_fit = count == 0 || len + message->len <= GRPCPEER_GATHERED_BYTES;
+        if (count + message->slice_count > SLICES_MAX || !bytes_fit) {
+            break;
+        }
+
         memcpy(&slices[count], message->slices, message->slice_count * sizeof *slices);
         count += message->slice_count;
         len += message->len;
@@ -121,10 +125,11 @@ static bool send_message(struct link *link)
         return false;
     }
 
-    for (; link->queue != message; link->queue = next) {
-        next = link->queue->next;
+    while (link->queue != message) {
+        struct peerconn_message *next = link->queue->next;
         link->queue->slice_count = 0; /* h2_call_send has taken the references */
         peerconn_message_free(link->queue);
+        link->queue = next;
     }
 
     if (message == NULL) {

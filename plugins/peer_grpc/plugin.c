@@ -122,8 +122,12 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct grpcpeer_node *node = self;
     tls_stop(node->h2_conf.net.tls);
+
     int rc = peerconn_stop(&node->core, deadline_ms, err);
-    return rc == STI_OK ? h2_stop(node->h2, deadline_ms, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return h2_stop(node->h2, deadline_ms, err);
 }
 
 static void destroy(void *self)

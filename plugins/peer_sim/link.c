@@ -70,19 +70,26 @@ static uint64_t next_due_us(const struct simpeer_link *link)
 
     uint64_t due_us = link->break_us == 0 ? UINT64_MAX : link->break_us;
     const struct simpeer_event *first = link->events;
-    if (first != NULL && !(first->kind == SIMPEER_MESSAGE && link->paused) &&
-        !simpeer_is_cut(net_of(link), link->to, link->node->address)) {
-        due_us = MIN(due_us, first->due_us);
+    if (first == NULL) {
+        return due_us;
     }
 
-    return due_us;
+    /* Events arrive in order, so none is due while the first one must wait. */
+    bool is_paused = first->kind == SIMPEER_MESSAGE && link->paused;
+    if (is_paused || simpeer_is_cut(net_of(link), link->to, link->node->address)) {
+        return due_us;
+    }
+    return MIN(due_us, first->due_us);
 }
 
 void simpeer_link_arm(struct simpeer_link *link)
 {
     const struct sti_host *host = link->node->core.host;
     uint64_t due_us = next_due_us(link);
-    if (link->delivering || due_us == UINT64_MAX || (link->armed && link->timer.due_us <= due_us)) {
+
+    /* A running delivery arms the timer when it ends. */
+    bool fires_in_time = link->armed && link->timer.due_us <= due_us;
+    if (link->delivering || due_us == UINT64_MAX || fires_in_time) {
         return;
     }
 
@@ -142,10 +149,12 @@ static bool post(struct simpeer_link *link, struct simpeer_event *event)
         return false;
     }
 
+    /* As on TCP, an event never overtakes an earlier one, whatever delay it draws. */
     uint64_t rate = net_of(link)->bytes_per_second;
     uint64_t start_us = now_of(link) + simpeer_delay_us(net_of(link));
     start_us = MAX(start_us, other->last_due_us);
 
+    /* The parts tell the receiver that a slow message is still arriving. */
     uint64_t end_us = start_us + (rate == 0 ? 0 : event->frame_len * 1000000u / rate);
     for (uint64_t at_us = start_us + PART_US; at_us < end_us; at_us += PART_US) {
         struct simpeer_event *part = xcalloc(1, sizeof *part);
@@ -229,6 +238,7 @@ static void deliver_message(struct simpeer_link *link, struct simpeer_event *eve
     pthread_mutex_lock(&net->mu);
     link->paused = true; /* set first, so that a concurrent resume is not lost */
 
+    /* Split the message at random places, as reads from a socket do. */
     uint32_t wanted = 1 + simpeer_random(net) % PIECES_MAX;
     for (; count < wanted && pos < event->message.len; count++) {
         uint64_t left = event->message.len - pos;
@@ -411,6 +421,7 @@ static void open_link(struct peerconn_link *base)
         target = target->next;
     }
 
+    /* Across a silent cut, nobody learns that the target is down: the attempt hangs. */
     bool cut = simpeer_link_check_cut(link);
     link->refused = cut ? net->cuts_refuse : target == NULL;
 
@@ -437,6 +448,7 @@ static void queue(struct peerconn_link *base, struct peerconn_message *message)
     }
 
     if (lost) {
+        /* A stream has no gaps, so a lost message ends the connection. */
         net->trace.broken++;
         break_link(link, "a message was lost");
         if (link->other != NULL) {

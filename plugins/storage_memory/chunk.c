@@ -39,6 +39,7 @@ void memlog_chunk_unref(struct memlog_chunk *chunk)
 struct memlog_chunk *memlog_chunk_new(struct memlog_store *store, int64_t base_offset,
                                       uint32_t capacity, bool *over_bound)
 {
+    /* Count the bytes first, so that two partitions cannot both take the last of them. */
     *over_bound =
         atomic_fetch_add(&store->bytes, (int64_t)capacity) + capacity > store->conf->bytes_max;
 
@@ -82,9 +83,15 @@ bool memlog_chunk_grow(struct memlog_chunk *chunk, uint32_t more)
 
 int64_t memlog_chunk_newest(const struct memlog_chunk *chunk)
 {
-    return chunk->size == 0                               ? -1
-           : chunk->max_timestamp >= STI_TIMESTAMP_MS_MIN ? chunk->max_timestamp
-                                                          : chunk->last_ms;
+    if (chunk->size == 0) {
+        return -1;
+    }
+
+    /* Records without a plausible timestamp age from the time of the last append. */
+    if (chunk->max_timestamp < STI_TIMESTAMP_MS_MIN) {
+        return chunk->last_ms;
+    }
+    return chunk->max_timestamp;
 }
 
 uint32_t memlog_chunk_find(const struct memlog_chunk *chunk, int64_t offset)

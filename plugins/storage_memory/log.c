@@ -30,8 +30,9 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
                                " bytes is larger than a segment",
                                part->topic, part->partition, batch->len);
         }
-        if (batch->base_offset != next || batch->last_offset < batch->base_offset ||
-            batch->len < STI_BATCH_HEADER_LEN ||
+
+        bool continues_log = batch->base_offset == next && batch->last_offset >= batch->base_offset;
+        if (!continues_log || batch->len < STI_BATCH_HEADER_LEN ||
             sti_slices_len(batch->slices, batch->slice_count) + STI_BATCH_PATCH_LEN != batch->len) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s-%" PRId32 ": the batch at offset %" PRId64
@@ -87,15 +88,13 @@ static int add_chunk(struct sti_storage_partition *part, struct fill *fill, uint
     if (chunk == NULL) {
         if (over) {
             sti_metric_add(part->store->refused_metric, 1);
+            return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                               "%s-%" PRId32 ": bytes_max = %" PRId64 " of storage %s is reached",
+                               part->topic, part->partition, part->store->conf->bytes_max,
+                               part->store->host->instance);
         }
-
-        return over
-                   ? sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                                 "%s-%" PRId32 ": bytes_max = %" PRId64 " of storage %s is reached",
-                                 part->topic, part->partition, part->store->conf->bytes_max,
-                                 part->store->host->instance)
-                   : sti_err_set(err, STI_E_NO_MEMORY, "%s-%" PRId32 ": out of memory", part->topic,
-                                 part->partition);
+        return sti_err_set(err, STI_E_NO_MEMORY, "%s-%" PRId32 ": out of memory", part->topic,
+                           part->partition);
     }
 
     fill->chunks[fill->count] = chunk;
@@ -212,6 +211,7 @@ static int append_batches(struct sti_storage_partition *part, struct sti_storage
         rc = fill_chunks(part, op, &fill, err);
     }
 
+    /* Reserve first: publishing must not fail halfway, with some batches visible. */
     if (memory && rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
         memory = reserve(part, op, &fill);
@@ -302,9 +302,10 @@ static int read_slices(struct sti_storage_partition *part, struct sti_storage_re
                          part->topic, part->partition, offset, part->log_start, part->written_end);
     }
 
-    while (rc == STI_OK && offset < end && op->slice_count < op->slice_max &&
-           (op->bytes < op->max_bytes || op->slice_count == 0)) {
-        if (!read_chunk(part, op, end, &offset)) {
+    while (rc == STI_OK && offset < end && op->slice_count < op->slice_max) {
+        /* The limit on bytes applies only once there is a slice, so that readers can advance. */
+        bool is_full = op->slice_count > 0 && op->bytes >= op->max_bytes;
+        if (is_full || !read_chunk(part, op, end, &offset)) {
             break;
         }
     }
@@ -349,10 +350,11 @@ int memlog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp
     }
     pthread_mutex_unlock(&part->mu);
 
-    return *offset >= 0 ? STI_OK
-                        : sti_err_set(err, STI_E_NOT_FOUND,
-                                      "%s-%" PRId32 ": all batches are older than %" PRId64,
-                                      part->topic, part->partition, timestamp_ms);
+    if (*offset >= 0) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_NOT_FOUND, "%s-%" PRId32 ": all batches are older than %" PRId64,
+                       part->topic, part->partition, timestamp_ms);
 }
 
 /* ---- removing records ----------------------------------------------------------------------- */
@@ -415,10 +417,10 @@ int memlog_trim(struct sti_storage_partition *part, int64_t new_start, struct st
         part->chunk_count -= gone;
         bool over;
 
-        struct memlog_chunk *fresh =
-            new_start == part->written_end && active_of(part)->size > 0
-                ? memlog_chunk_new(part->store, new_start, CHUNK_MIN, &over)
-                : NULL;
+        struct memlog_chunk *fresh = NULL;
+        if (new_start == part->written_end && active_of(part)->size > 0) {
+            fresh = memlog_chunk_new(part->store, new_start, CHUNK_MIN, &over);
+        }
         if (fresh != NULL) { /* all records of the active chunk are trimmed too */
             part->bytes -= active_of(part)->size;
             memlog_chunk_unref(active_of(part));
@@ -483,6 +485,7 @@ int memlog_truncate(struct sti_storage_partition *part, int64_t offset, struct s
                            part->topic, part->partition, offset);
     }
 
+    /* Readers may still refer to the chunk, so later appends must not overwrite its bytes. */
     bool over;
     struct memlog_chunk *fresh = copy_prefix(part, chunk, batch, &over);
     if (fresh == NULL) {
@@ -516,19 +519,19 @@ int memlog_truncate(struct sti_storage_partition *part, int64_t offset, struct s
 
 int memlog_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
+    if (offset < 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%s-%" PRId32 ": reset to %" PRId64 ": the log cannot start there",
+                           part->topic, part->partition, offset);
+    }
+
+    /* Allocate first, so that a failure leaves the log as it was. */
     bool over = false;
-    struct memlog_chunk *fresh =
-        offset < 0 ? NULL : memlog_chunk_new(part->store, offset, CHUNK_MIN, &over);
+    struct memlog_chunk *fresh = memlog_chunk_new(part->store, offset, CHUNK_MIN, &over);
     if (fresh == NULL) {
-        return sti_err_set(err,
-                           offset < 0 ? STI_E_INVALID_ARGUMENT
-                           : over     ? STI_E_RESOURCE_EXHAUSTED
-                                      : STI_E_NO_MEMORY,
+        return sti_err_set(err, over ? STI_E_RESOURCE_EXHAUSTED : STI_E_NO_MEMORY,
                            "%s-%" PRId32 ": reset to %" PRId64 ": %s", part->topic, part->partition,
-                           offset,
-                           offset < 0 ? "the log cannot start there"
-                           : over     ? "bytes_max is reached"
-                                      : "out of memory");
+                           offset, over ? "bytes_max is reached" : "out of memory");
     }
 
     pthread_mutex_lock(&part->mu);
@@ -548,17 +551,22 @@ int memlog_reset(struct sti_storage_partition *part, int64_t offset, struct sti_
 int memlog_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
                    struct sti_err *err)
 {
-    int64_t from = staged->log_start, to = staged->written_end;
+    int64_t from = staged->log_start;
+    int64_t to = staged->written_end;
     int rc = STI_OK;
 
     pthread_mutex_lock(&part->mu);
-    uint32_t first = memlog_find(part, from), end = first, count = staged->chunk_count;
+    uint32_t first = memlog_find(part, from);
+    uint32_t end = first;
+    uint32_t count = staged->chunk_count;
     while (end < part->chunk_count && part->chunks[end]->base_offset < to) {
         end++;
     }
 
-    if (part->chunks[first]->base_offset != from || end == first || end == part->chunk_count ||
-        part->chunks[end]->base_offset != to) {
+    /* The last chunk takes the appends, so the range must end before it. */
+    bool starts_at_chunk = part->chunks[first]->base_offset == from;
+    bool ends_at_chunk = end != part->chunk_count && part->chunks[end]->base_offset == to;
+    if (!starts_at_chunk || !ends_at_chunk || end == first) {
         rc = sti_err_set(err, STI_E_PRECONDITION,
                          "%s-%" PRId32 ": replace %" PRId64 " to %" PRId64
                          ": not a range of whole closed segments",

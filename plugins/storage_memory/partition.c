@@ -128,7 +128,8 @@ int memlog_open(void *self, const struct sti_storage_open *args, struct sti_stor
                            id->partition);
     }
 
-    bool create = (args->flags & STI_STORAGE_CREATE) != 0, over = false;
+    bool create = (args->flags & STI_STORAGE_CREATE) != 0;
+    bool over = false;
 
     pthread_mutex_lock(&store->mu);
     struct sti_storage_partition *part = *find_part(store, id);
@@ -137,7 +138,7 @@ int memlog_open(void *self, const struct sti_storage_open *args, struct sti_stor
     } else if (part != NULL && create) {
         rc = STI_E_ALREADY_EXISTS;
     } else if (part != NULL && memcmp(part->topic_id, id->topic_id, sizeof part->topic_id) != 0) {
-        rc = STI_E_NOT_FOUND;
+        rc = STI_E_NOT_FOUND; /* it belongs to another topic of the same name */
     } else if (part == NULL && !create) {
         rc = STI_E_NOT_FOUND;
     } else if (part == NULL) {
@@ -418,5 +419,8 @@ int memlog_blob_get(struct sti_storage_partition *part, const char *name, void *
     if (!found) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no blob %.64s", name);
     }
-    return *data != NULL ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "blob: out of memory");
+    if (*data == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "blob: out of memory");
+    }
+    return STI_OK;
 }

@@ -62,15 +62,22 @@ int sti_file_replace(int dir_fd, const char *name, const void *data, size_t len,
     if (rc == 0) {
         rc = write_all(fd, data, len);
     }
-    if (rc == 0 && (rc = STI_FAULT("small.before_sync")) == 0 && fdatasync(fd) != 0) {
+
+    /* Sync even if not `durable`: a crash may undo the rename, but must leave no partial file. */
+    if (rc == 0) {
+        rc = STI_FAULT("small.before_sync");
+    }
+    if (rc == 0 && fdatasync(fd) != 0) {
         rc = errno;
     }
     if (close(fd) != 0 && rc == 0) {
         rc = errno;
     }
 
-    if (rc == 0 && (rc = STI_FAULT("small.before_rename")) == 0 &&
-        renameat(dir_fd, tmp, dir_fd, name) != 0) {
+    if (rc == 0) {
+        rc = STI_FAULT("small.before_rename");
+    }
+    if (rc == 0 && renameat(dir_fd, tmp, dir_fd, name) != 0) {
         rc = errno;
     }
 
@@ -80,7 +87,14 @@ int sti_file_replace(int dir_fd, const char *name, const void *data, size_t len,
     }
 
     rc = STI_FAULT("small.after_rename");
-    return rc == 0 && durable && fsync(dir_fd) != 0 ? errno : rc;
+    if (rc != 0) {
+        return rc;
+    }
+
+    if (durable && fsync(dir_fd) != 0) {
+        return errno;
+    }
+    return 0;
 }
 
 /* Read up to `len` bytes; fewer if the file has become shorter. @return 0 or an errno value */

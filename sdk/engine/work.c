@@ -70,7 +70,9 @@ int sti_work_wait(struct sti_work *work, uint32_t deadline_ms, struct sti_err *e
     uint64_t count = work->count;
     pthread_mutex_unlock(&work->mu);
 
-    return count == 0 ? STI_OK
-                      : sti_err_set(err, STI_E_TIMED_OUT,
-                                    "%" PRIu64 " tasks, files or buffers are still in use", count);
+    if (count != 0) {
+        return sti_err_set(err, STI_E_TIMED_OUT,
+                           "%" PRIu64 " tasks, files or buffers are still in use", count);
+    }
+    return STI_OK;
 }

@@ -109,8 +109,8 @@ static bool parse_when(struct rule *rule, const char *text)
         char *after;
         rule->nth = 0;
         rule->probability = strtod(text + 1, &after);
-        return after != text + 1 && *after == '\0' && rule->probability >= 0 &&
-               rule->probability <= 1;
+        bool is_number = after != text + 1 && *after == '\0';
+        return is_number && rule->probability >= 0 && rule->probability <= 1;
     }
 
     if (!take_number(text, &rule->nth, &end) || rule->nth == 0) {
@@ -204,15 +204,19 @@ static double next_random(void)
 
 static bool matches(const struct rule *rule, const char *point)
 {
-    return rule->prefix ? strncmp(point, rule->point, strlen(rule->point)) == 0
-                        : strcmp(point, rule->point) == 0;
+    if (rule->prefix) {
+        return strncmp(point, rule->point, strlen(rule->point)) == 0;
+    }
+    return strcmp(point, rule->point) == 0;
 }
 
 static bool is_due(struct rule *rule, uint64_t *hits)
 {
     *hits = atomic_fetch_add(&rule->hits, 1) + 1;
-    return rule->nth == 0 ? next_random() < rule->probability
-                          : *hits == rule->nth || (rule->ever_after && *hits > rule->nth);
+    if (rule->nth == 0) {
+        return next_random() < rule->probability;
+    }
+    return *hits == rule->nth || (rule->ever_after && *hits > rule->nth);
 }
 
 static void log_hit(const char *point, const struct rule *rule, uint64_t hits)

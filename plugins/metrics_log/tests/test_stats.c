@@ -44,7 +44,7 @@ static const char *told(struct logexport_stats *stats)
     logexport_stats_visit(stats, &host);
 
     for (size_t i = 0; i < stats->now.count; i++) {
-        const struct logexport_stat *entry = &stats->now.rows[i];
+        const struct logexport_stat *entry = &stats->now.entries[i];
         size_t used = strlen(out);
         if (entry->changed) {
             snprintf(out + used, sizeof out - used, "%s=%g ", entry->key, entry->change);

@@ -134,23 +134,29 @@ static int check_records(const struct sti_slice *slices, size_t count, uint32_t 
     int64_t newest = header->max_timestamp;
     int rc;
 
-    if ((header->attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE &&
-        (checks & STI_CHECK_PRODUCER) != 0 &&
-        (iter->inflater = batch_inflater_new_strict()) == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the decompressor");
+    /* Consumers get a producer's bytes unchanged, so every client library must be able to
+     * decompress them. */
+    bool is_compressed = (header->attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE;
+    if (is_compressed && (checks & STI_CHECK_PRODUCER) != 0) {
+        iter->inflater = batch_inflater_new_strict();
+        if (iter->inflater == NULL) {
+            return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the decompressor");
+        }
     }
 
     rc = sti_batch_iter_init_slices(iter, slices, count, inflated_max_of(checks), err);
     if (iter->inflated != NULL) { /* after a failure, only the size of the buffer is known */
         *inflated += rc == STI_OK ? (size_t)(iter->end - iter->pos) : iter->inflated_capacity;
     }
-    if (rc == STI_OK &&
-        batch_inflater_joined(iter->inflater)) { /* many readers stop after one frame */
+
+    /* Many readers stop after one frame. */
+    if (rc == STI_OK && batch_inflater_joined(iter->inflater)) {
         rc = sti_err_set(err, STI_E_CORRUPT_BATCH,
                          "the records are compressed as several frames, expected one");
     }
 
     if (rc == STI_OK) {
+        /* Walk a copy, so that `iter` stays at the first record. */
         struct sti_batch_iter walked = *iter;
         rc = batch_iter_walk(&walked, checks, &newest, err);
     }

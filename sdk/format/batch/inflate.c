@@ -125,41 +125,43 @@ static int gzip_begin(struct inflation *inf)
  * follow. */
 static int gzip_step(struct inflation *inf, z_stream *z)
 {
-    uint8_t beyond;
     size_t room = output_room(inf);
-    uInt offered;
-    int rc;
-
-    if (room == 0) {
-        if (inf->out_len < inf->max) {
-            rc = output_grow(inf);
-            if (rc != STI_OK) {
-                return rc;
-            }
-            room = output_room(inf);
+    if (room == 0 && inf->out_len < inf->max) {
+        int status = output_grow(inf);
+        if (status != STI_OK) {
+            return status;
         }
+        room = output_room(inf);
     }
 
-    offered = room == 0 ? 1u : (uInt)(room < (1u << 30) ? room : (1u << 30));
-    z->next_out = room == 0 ? &beyond : inf->out->data + inf->out_len;
+    uint8_t beyond;
+    uInt offered = 1;
+    z->next_out = &beyond;
+    if (room > 0) {
+        offered = (uInt)(room < (1u << 30) ? room : (1u << 30)); /* zlib counts in 32 bits */
+        z->next_out = inf->out->data + inf->out_len;
+    }
     z->avail_out = offered;
-    rc = inflate(z, Z_NO_FLUSH);
 
-    if (room == 0 && z->avail_out == 0) {
+    int rc = inflate(z, Z_NO_FLUSH);
+    if (room > 0) {
+        inf->out_len += offered - z->avail_out;
+    } else if (z->avail_out == 0) {
         return too_large(inf);
     }
 
-    inf->out_len += room == 0 ? 0u : offered - z->avail_out;
     if (rc == Z_STREAM_END) {
         return STI_E_END;
     }
     if (rc == Z_MEM_ERROR) {
         return sti_err_set(inf->err, STI_E_NO_MEMORY, "gzip: no memory");
     }
+    if (rc == Z_BUF_ERROR) {
+        /* There was room for output, so it is the input that has run out. */
+        return gzip_corrupt(inf, "the data are cut");
+    }
     if (rc != Z_OK) {
-        return gzip_corrupt(inf, rc == Z_BUF_ERROR ? "the data are cut"
-                                 : z->msg != NULL  ? z->msg
-                                                   : "malformed data");
+        return gzip_corrupt(inf, z->msg != NULL ? z->msg : "malformed data");
     }
 
     return STI_OK;
@@ -299,7 +301,12 @@ static int lz4_check_strictly(const struct inflation *inf)
 
     uint64_t pos = HEAD_LEN + ((flags & HAS_SIZE) != 0 ? SIZE_LEN : 0);
     bool ended = false; /* Java's reader ends at a block without output */
-    for (uint32_t word; pos + 4 <= inf->len && (word = load_le32(inf->in + pos)) != 0;) {
+    while (pos + 4 <= inf->len) {
+        uint32_t word = load_le32(inf->in + pos);
+        if (word == 0) {
+            break; /* the end mark of the frame */
+        }
+
         uint32_t len = word & ~(1u << STORED_BIT);
         bool empty = len == 0 || word == 1; /* one compressed byte is a token without literals */
         if (ended && !empty) {

@@ -103,8 +103,12 @@ int sti_record_header_next(const uint8_t **pos, const uint8_t *end, const char *
     if (*pos >= end) {
         return STI_E_END;
     }
-    if (!cursor_bytes(&cur, "header name", &name_data, &len) || len < 0 || len > INT32_MAX ||
-        !cursor_bytes(&cur, "header value", value, value_len) || *value_len > INT32_MAX) {
+
+    /* A length of -1 means null, which Kafka allows for the value but not for the name. */
+    if (!cursor_bytes(&cur, "header name", &name_data, &len) || len < 0 || len > INT32_MAX) {
+        return STI_E_CORRUPT_BATCH;
+    }
+    if (!cursor_bytes(&cur, "header value", value, value_len) || *value_len > INT32_MAX) {
         return STI_E_CORRUPT_BATCH;
     }
 
@@ -119,29 +123,32 @@ static bool headers_verify(struct cursor *cur, int64_t count)
 {
     struct cursor at = *cur;
     const uint8_t *data;
-    int64_t len, i;
-    bool ok = true;
+    int64_t len;
 
-    for (i = 0; i < count && ok; i++) {
-        ok = cursor_bytes(&at, "header name length", &data, &len);
-        if (ok && len < 0) {
+    for (int64_t i = 0; i < count; i++) {
+        if (!cursor_bytes(&at, "header name length", &data, &len)) {
+            goto corrupt;
+        }
+        if (len < 0) { /* only the value may be null */
             at.field = "header name length";
             at.found = len;
-            ok = false;
+            goto corrupt;
         }
-        ok = ok && cursor_bytes(&at, "header value length", &data, &len);
+        if (!cursor_bytes(&at, "header value length", &data, &len)) {
+            goto corrupt;
+        }
     }
 
-    if (ok && at.pos != at.end) {
+    if (at.pos != at.end) {
         at.field = "bytes left over after header count";
         at.found = count;
-        ok = false;
+        goto corrupt;
     }
+    return true;
 
-    if (!ok) {
-        *cur = at;
-    }
-    return ok;
+corrupt:
+    *cur = at;
+    return false;
 }
 
 /* Decode the record between cur->pos and cur->end. Returns false with the error in `cur`. */
@@ -305,8 +312,10 @@ int batch_iter_next(struct sti_batch_iter *iter, bool strict, struct sti_record 
     }
 
     if (!cursor_number(&cur, "length", &len)) {
-        return iter->behind > 0 ? straddling_next(iter, strict, out, err)
-                                : record_error(iter, &cur, 0, err);
+        if (iter->behind > 0) {
+            return straddling_next(iter, strict, out, err);
+        }
+        return record_error(iter, &cur, 0, err);
     }
 
     if (__builtin_expect(len < 0 || len > cur.end - cur.pos || len > INT32_MAX, 0)) {
@@ -424,7 +433,11 @@ int sti_batch_iter_init_slices(struct sti_batch_iter *iter, const struct sti_sli
     iter->behind = (size_t)iter->header.total_len;
     piece_next(iter);
     pieces_skip(iter, STI_BATCH_HEADER_LEN);
-    rc = iter->behind > 0 ? joined_reserve(iter, err) : STI_OK;
+
+    /* With further slices, a record may span two of them, and must then be copied. */
+    if (iter->behind > 0) {
+        rc = joined_reserve(iter, err);
+    }
     codec = iter->header.attributes & STI_BATCH_CODEC_MASK;
 
     /* Compaction may leave an empty batch that has a codec but no compressed data. */

@@ -71,7 +71,12 @@ static inline bool short_length(const uint8_t **pos, uint32_t *out)
 static inline bool short_bytes(const uint8_t **pos, const uint8_t *end)
 {
     uint32_t z;
-    if (!short_zigzag(pos, &z) || ((z & 1u) != 0 && z != 1) || (int64_t)(z >> 1) > end - *pos) {
+    if (!short_zigzag(pos, &z)) {
+        return false;
+    }
+
+    /* In zigzag encoding the odd numbers are negative, and 1 is -1. */
+    if (((z & 1u) != 0 && z != 1) || (int64_t)(z >> 1) > end - *pos) {
         return false;
     }
 
@@ -181,8 +186,12 @@ static inline const uint8_t *record_skip(const uint8_t *pos, const uint8_t *end,
     }
 
     const uint8_t *headers_at = p;
-    if (p >= next || !short_length(&p, &headers) ||
-        ((headers != 0 || p != next) && !headers_valid(p, next, headers))) {
+    if (p >= next || !short_length(&p, &headers)) {
+        return NULL;
+    }
+
+    /* Most records have no headers, and end here. */
+    if ((headers != 0 || p != next) && !headers_valid(p, next, headers)) {
         return NULL;
     }
 
@@ -196,16 +205,25 @@ static inline const uint8_t *record_skip(const uint8_t *pos, const uint8_t *end,
 /* Skip the records of the current slice, up to the first one that needs the iterator. */
 static void records_skip(struct sti_batch_iter *iter, int64_t *newest)
 {
-    const uint8_t *pos = iter->pos, *next;
+    const uint8_t *pos = iter->pos;
     const int32_t delta_max = iter->header.last_offset_delta;
-    int64_t delta_min = iter->delta_min, size = 0;
-    int32_t left = iter->left, latest = INT32_MIN, time, delta;
+    int64_t delta_min = iter->delta_min;
+    int64_t size = 0; /* of the previous record */
+    int32_t left = iter->left;
+    int32_t latest = INT32_MIN;
+    int32_t time;
+    int32_t delta;
     struct shape shape;
 
-    while (left > 0 && iter->end - pos > 2 * LOAD_MAX &&
-           (next = record_skip(pos, iter->end, &time, &delta, &shape)) != NULL &&
-           delta >= delta_min && delta <= delta_max) {
-        latest = time > latest ? time : latest;
+    while (left > 0 && iter->end - pos > 2 * LOAD_MAX) {
+        const uint8_t *next = record_skip(pos, iter->end, &time, &delta, &shape);
+        if (next == NULL || delta < delta_min || delta > delta_max) {
+            break; /* the iterator decodes this record, and reports any error */
+        }
+
+        if (time > latest) {
+            latest = time;
+        }
         delta_min = (int64_t)delta + 1;
         left--;
 

@@ -110,8 +110,11 @@ static bool head_valid(const uint8_t *data, size_t got, struct sti_command_frame
     out->count = batch_load32(data + 4);
     out->first = batch_load64(data + 8);
     out->payload_crc = batch_load32(data + 16);
-    return out->len >= STI_COMMAND_FRAME_OVERHEAD + STI_COMMAND_OVERHEAD + 1u && out->count >= 1 &&
-           out->len <= STI_COMMAND_FRAME_LEN_MAX && out->count <= STI_COMMAND_COUNT_MAX;
+
+    /* The smallest frame has one command of one byte. */
+    bool is_valid_len = out->len >= STI_COMMAND_FRAME_OVERHEAD + STI_COMMAND_OVERHEAD + 1u &&
+                        out->len <= STI_COMMAND_FRAME_LEN_MAX;
+    return is_valid_len && out->count >= 1 && out->count <= STI_COMMAND_COUNT_MAX;
 }
 
 int sti_command_frame_head(const uint8_t *data, size_t got, struct sti_command_frame *out)
@@ -195,16 +198,25 @@ int sti_command_snapshot_get(const uint8_t *data, size_t len, struct sti_command
 
 int sti_command_file_kind(const char *name, uint64_t *index)
 {
-    int kind = strncmp(name, "log-", 4) == 0 ? 'l' : strncmp(name, "snapshot-", 9) == 0 ? 's' : 0;
-    const char *digits = kind == 'l' ? name + 4 : name + 9;
-
     *index = 0;
     if (strncmp(name, "note-", 5) == 0) {
         size_t len = strspn(name + 5, "abcdefghijklmnopqrstuvwxyz-");
         return len > 0 && name[5 + len] == '\0' ? 's' : 0;
     }
 
-    if (kind == 0 || strspn(digits, "0123456789") != DIGITS || digits[DIGITS] != '\0') {
+    int kind;
+    const char *digits;
+    if (strncmp(name, "log-", 4) == 0) {
+        kind = 'l';
+        digits = name + 4;
+    } else if (strncmp(name, "snapshot-", 9) == 0) {
+        kind = 's';
+        digits = name + 9;
+    } else {
+        return 0;
+    }
+
+    if (strspn(digits, "0123456789") != DIGITS || digits[DIGITS] != '\0') {
         return 0;
     }
 

@@ -164,11 +164,17 @@ static int check_by_sums(struct sums *sums, uint64_t pos, const struct sti_batch
 static bool is_candidate(const struct sti_log_walk *walk, uint64_t pos, const uint8_t *data,
                          int64_t floor, struct sti_batch_header *out)
 {
-    return data[BATCH_POS_MAGIC] == STI_BATCH_MAGIC &&
-           sti_batch_header_decode(data, STI_BATCH_HEADER_LEN, out, NULL) == STI_OK &&
-           out->base_offset >= floor &&
-           (uint64_t)(out->base_offset - floor) <= walk->limit + INT32_MAX &&
-           out->total_len <= walk->limit - pos;
+    /* One byte rules out most positions without decoding. */
+    if (data[BATCH_POS_MAGIC] != STI_BATCH_MAGIC) {
+        return false;
+    }
+    if (sti_batch_header_decode(data, STI_BATCH_HEADER_LEN, out, NULL) != STI_OK) {
+        return false;
+    }
+
+    bool is_plausible_offset = out->base_offset >= floor &&
+                               (uint64_t)(out->base_offset - floor) <= walk->limit + INT32_MAX;
+    return is_plausible_offset && out->total_len <= walk->limit - pos;
 }
 
 int sti_log_walk_find(struct sti_log_walk *walk, uint64_t pos, int64_t floor, uint64_t *found,
@@ -195,8 +201,11 @@ int sti_log_walk_find(struct sti_log_walk *walk, uint64_t pos, int64_t floor, ui
             sums = sums_new(walk, start);
         }
 
-        rc = sums != NULL && out->total_len > BLOCK ? check_by_sums(sums, pos, out)
-                                                    : sti_log_walk_prove(walk, pos, out, NULL);
+        if (sums != NULL && out->total_len > BLOCK) {
+            rc = check_by_sums(sums, pos, out);
+        } else {
+            rc = sti_log_walk_prove(walk, pos, out, NULL);
+        }
         proved += out->total_len;
 
         if (rc == STI_OK) {

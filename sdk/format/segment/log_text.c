@@ -157,9 +157,10 @@ static int parse_result(int rc, const char *text, const char *next, size_t *pos,
         *pos = at;
     }
 
-    return rc == STI_E_UNSUPPORTED
-               ? sti_err_set(err, rc, "%s: a version that this release does not know", name)
-               : sti_err_set(err, rc, "%s makes no sense from byte %zu on", name, at);
+    if (rc == STI_E_UNSUPPORTED) {
+        return sti_err_set(err, rc, "%s: a version that this release does not know", name);
+    }
+    return sti_err_set(err, rc, "%s makes no sense from byte %zu on", name, at);
 }
 
 /* ---- partition.metadata -------------------------------------------------------------------- */
@@ -177,22 +178,24 @@ int sti_meta_parse(const char *text, size_t len, uint8_t topic_id[16], size_t *p
 {
     const char *next = text;
     int64_t version = 0;
-    uint8_t id[16];
-    int rc = STI_E_DATA_LOSS;
 
-    if (take_word(&next, "version: ") && take_number(&next, '\n', 0, INT64_MAX, &version)) {
-        if (version != 0) {
-            rc = STI_E_UNSUPPORTED;
-        }
-
-        if (version == 0 && take_word(&next, "topic_id: ") && take_hex(&next, id, sizeof id) &&
-            take_word(&next, "\n") && next == text + len) {
-            memcpy(topic_id, id, sizeof id);
-            rc = STI_OK;
-        }
+    if (!take_word(&next, "version: ") || !take_number(&next, '\n', 0, INT64_MAX, &version)) {
+        return parse_result(STI_E_DATA_LOSS, text, next, pos, STI_FILE_META, err);
+    }
+    if (version != 0) {
+        return parse_result(STI_E_UNSUPPORTED, text, next, pos, STI_FILE_META, err);
     }
 
-    return parse_result(rc, text, next, pos, STI_FILE_META, err);
+    /* Parse into a copy, so that an error leaves `topic_id` unchanged. */
+    uint8_t id[16];
+    bool has_id =
+        take_word(&next, "topic_id: ") && take_hex(&next, id, sizeof id) && take_word(&next, "\n");
+    if (!has_id || next != text + len) {
+        return parse_result(STI_E_DATA_LOSS, text, next, pos, STI_FILE_META, err);
+    }
+
+    memcpy(topic_id, id, sizeof id);
+    return parse_result(STI_OK, text, next, pos, STI_FILE_META, err);
 }
 
 /* ---- recovery-point ------------------------------------------------------------------------ */
@@ -260,15 +263,18 @@ static bool take_boot_id(const char **text, char out[37])
 static bool take_old_format(const char **text)
 {
     int64_t number;
-    bool ok = take_word(text, "dirty\n");
-    if (!ok && take_word(text, "clean ")) {
-        ok = true;
+    if (!take_word(text, "dirty\n")) {
+        if (!take_word(text, "clean ")) {
+            return false;
+        }
         for (int i = 0; i < 5; i++) {
-            ok = ok && take_number(text, i < 4 ? ' ' : '\n', INT64_MIN, INT64_MAX, &number);
+            if (!take_number(text, i < 4 ? ' ' : '\n', INT64_MIN, INT64_MAX, &number)) {
+                return false;
+            }
         }
     }
 
-    return ok && take_word(text, "log ") && take_number(text, ' ', 0, INT64_MAX, &number) &&
+    return take_word(text, "log ") && take_number(text, ' ', 0, INT64_MAX, &number) &&
            take_number(text, '\n', 0, UINT32_MAX, &number);
 }
 
@@ -464,8 +470,13 @@ int sti_damage_put(char *out, size_t size, size_t *len, const struct sti_damage_
 {
     int n = 0;
     size_t at = *len;
-    if (at == 0 && (n = snprintf(out, size, "0\n")) >= 0 && (size_t)n < size) {
-        at = (size_t)n;
+
+    /* The first line is the version of the format. */
+    if (at == 0) {
+        n = snprintf(out, size, "0\n");
+        if (n >= 0 && (size_t)n < size) {
+            at = (size_t)n;
+        }
     }
     if (n < 0 || at >= size) {
         return STI_E_INVALID_ARGUMENT;

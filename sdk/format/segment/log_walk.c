@@ -36,9 +36,11 @@ int sti_log_walk_bytes(struct sti_log_walk *walk, uint64_t pos, size_t len, cons
         walk->buf_pos = pos;
         if (error != 0) {
             walk->buf_len = 0;
-            return error == EAGAIN ? STI_E_WOULD_BLOCK
-                                   : sti_err_set(err, STI_E_IO, "read at position %" PRIu64 ": %s",
-                                                 pos, strerror(error));
+            if (error == EAGAIN) {
+                return STI_E_WOULD_BLOCK;
+            }
+            return sti_err_set(err, STI_E_IO, "read at position %" PRIu64 ": %s", pos,
+                               strerror(error));
         }
 
         if (walk->buf_len < len) {
@@ -71,10 +73,13 @@ int sti_log_walk_header(struct sti_log_walk *walk, uint64_t pos, struct sti_batc
         return STI_E_END;
     }
 
-    int rc = walk->limit - pos < STI_BATCH_HEADER_LEN
-                 ? sti_err_set(detail, STI_E_DATA_LOSS, "%" PRIu64 " bytes of a batch header of %u",
-                               walk->limit - pos, STI_BATCH_HEADER_LEN)
-                 : sti_log_walk_bytes(walk, pos, STI_BATCH_HEADER_LEN, &data, detail);
+    int rc;
+    if (walk->limit - pos < STI_BATCH_HEADER_LEN) {
+        rc = sti_err_set(detail, STI_E_DATA_LOSS, "%" PRIu64 " bytes of a batch header of %u",
+                         walk->limit - pos, STI_BATCH_HEADER_LEN);
+    } else {
+        rc = sti_log_walk_bytes(walk, pos, STI_BATCH_HEADER_LEN, &data, detail);
+    }
 
     if (data != NULL) {
         rc = sti_batch_header_decode(data, STI_BATCH_HEADER_LEN, out, detail);
