@@ -223,6 +223,7 @@ static void move_notes(const struct quorum *quorum, int dir_fd)
     }
     DIR *dir = fdopendir(fd);
     if (dir == NULL) {
+        (void)close(fd);
         return;
     }
 
