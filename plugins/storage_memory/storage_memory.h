@@ -110,7 +110,7 @@ int memlog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp
 int memlog_closed_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
                           uint64_t *bytes, int64_t *max_timestamp);
 
-/* ---- partition.c: more slots, and memlog_part_free --------------------------------------------- */
+/* ---- partition.c: more slots, and memlog_part_free ------------------------------------------- */
 int memlog_open(void *self, const struct sti_storage_open *args, struct sti_storage_partition **out,
                 struct sti_storage_state *state, struct sti_err *err);
 int memlog_close(struct sti_storage_partition *part, struct sti_err *err);
