@@ -12,6 +12,8 @@
 
 #include <apr_strings.h>
 
+#include "lib/base/xalloc.h"
+
 enum { PART_MIN = 24 }; /* shortest prefix by which a truncated value is recognised */
 
 /* ---- masking ------------------------------------------------------------------------------- */
@@ -103,15 +105,11 @@ void secret_free(char *secret)
 
 const char *secret_read(int fd, char **out)
 {
-    char *bytes = malloc(SECRET_BYTES_MAX + 1);
+    char *bytes = xmalloc(SECRET_BYTES_MAX + 1);
     size_t len = 0;
     ssize_t got = 1;
 
     *out = NULL;
-    if (bytes == NULL) {
-        return "out of memory";
-    }
-
     while (got > 0 && len <= SECRET_BYTES_MAX) {
         got = read(fd, bytes + len, SECRET_BYTES_MAX + 1 - len);
         len += got > 0 ? (size_t)got : 0;

@@ -5,6 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/xalloc.h"
+
 static const char *name_of(const char *const *names, size_t count, int index)
 {
     return index >= 0 && (size_t)index < count ? names[index] : "unknown";
@@ -397,13 +399,8 @@ static void on_plugins(struct sti_plugins_call *call)
 
 void console_plugins(struct console_query *q)
 {
-    struct sti_plugins_call *call = malloc(sizeof *call);
+    struct sti_plugins_call *call = xmalloc(sizeof *call);
     struct sti_err err = {0};
-
-    if (call == NULL) {
-        console_fail(q, STI_E_NO_MEMORY, NULL);
-        return;
-    }
 
     *call = (struct sti_plugins_call){.struct_size = sizeof *call,
                                       .operation = STI_PLUGINS_LIST,

@@ -7,6 +7,7 @@
 #include <time.h>
 
 #include "lib/base/escape.h"
+#include "lib/base/xalloc.h"
 
 /* ---- arguments and texts ------------------------------------------------------------------- */
 
@@ -417,23 +418,21 @@ bool console_authenticates(const struct console *console)
 
 struct console *console_new(const struct sti_host *host, uint64_t total, uint64_t share)
 {
-    struct console *console = calloc(1, sizeof *console);
-    if (console != NULL) {
-        console->host = host;
-        console->auth = console_has_auth(host);
-        console->turn.run = turn_run;
-        pool_init(&console->places,
-                  &(struct pool_limits){.resource = "console_queries",
-                                        .what = "queries of the console",
-                                        .total_option = "metrics_prom.queries_max",
-                                        .per_client_option =
-                                            "node.client_share_percent of metrics_prom.queries_max",
-                                        .total = total,
-                                        .per_client = share});
-        fair_queue_init(&console->readers, host, CONSOLE_READERS_MAX, 1);
-        pthread_mutex_init(&console->mu, NULL);
-        pthread_cond_init(&console->idle, NULL);
-    }
+    struct console *console = xcalloc(1, sizeof *console);
+    console->host = host;
+    console->auth = console_has_auth(host);
+    console->turn.run = turn_run;
+    pool_init(&console->places,
+              &(struct pool_limits){.resource = "console_queries",
+                                    .what = "queries of the console",
+                                    .total_option = "metrics_prom.queries_max",
+                                    .per_client_option =
+                                        "node.client_share_percent of metrics_prom.queries_max",
+                                    .total = total,
+                                    .per_client = share});
+    fair_queue_init(&console->readers, host, CONSOLE_READERS_MAX, 1);
+    pthread_mutex_init(&console->mu, NULL);
+    pthread_cond_init(&console->idle, NULL);
 
     return console;
 }

@@ -89,7 +89,7 @@ struct console_query {
 bool console_has_auth(const struct sti_host *host);
 bool console_authenticates(const struct console *console);
 /* Create a console for at most `total` queries, and `share` of one client.
- * @return NULL if memory has run out */
+ * @return never NULL */
 struct console *console_new(const struct sti_host *host, uint64_t total, uint64_t share);
 /* Start the console. With `peers` it also serves queries of other nodes.
  * @return STI_OK, or an error of `serve` in streamit/peer.h */

@@ -5,6 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/xalloc.h"
+
 static const char *state_of(const struct sti_group_info *group)
 {
     return group->state == STI_GROUP_EMPTY     ? "empty"
@@ -28,27 +30,24 @@ static void call(struct console_query *q, int operation, const char *group, cons
                  void (*done)(struct sti_group_call *call))
 {
     const struct sti_broker *broker = console_broker(q);
-    struct group_work *work = calloc(1, sizeof *work);
+    struct group_work *work = xcalloc(1, sizeof *work);
     struct sti_err err = {0};
-    int rc = STI_E_NO_MEMORY;
 
-    if (work != NULL) {
-        work->row = (struct sti_group_row){.struct_size = sizeof work->row, .topic = topic};
-        work->rows[0] = &work->row;
-        work->call =
-            (struct sti_group_call){.struct_size = sizeof work->call,
-                                    .operation = operation,
-                                    .request = &q->request,
-                                    .group = group,
-                                    .member_id = "",
-                                    .flags = operation == STI_GROUP_LIST ? STI_GROUP_WITH_LAG : 0,
-                                    .rows = work->rows,
-                                    .row_count = topic != NULL,
-                                    .done = done,
-                                    .user = q};
-        rc = broker->group_call(q->console->broker.self, &work->call, &err);
-    }
+    work->row = (struct sti_group_row){.struct_size = sizeof work->row, .topic = topic};
+    work->rows[0] = &work->row;
+    work->call =
+        (struct sti_group_call){.struct_size = sizeof work->call,
+                                .operation = operation,
+                                .request = &q->request,
+                                .group = group,
+                                .member_id = "",
+                                .flags = operation == STI_GROUP_LIST ? STI_GROUP_WITH_LAG : 0,
+                                .rows = work->rows,
+                                .row_count = topic != NULL,
+                                .done = done,
+                                .user = q};
 
+    int rc = broker->group_call(q->console->broker.self, &work->call, &err);
     if (rc != STI_OK) {
         free(work);
         console_fail(q, rc, &err);

@@ -11,6 +11,8 @@
 
 #include <stdlib.h>
 
+#include "lib/base/xalloc.h"
+
 enum { VISITS = 8 }; /* waiting logins whose callers are checked when one begins or ends */
 
 struct login {
@@ -75,11 +77,7 @@ int console_login_start(struct console_query *q, struct sti_err *err)
         return console_refused(q, "login", "user", NULL, err);
     }
 
-    struct login *login = malloc(sizeof *login);
-    if (login == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a login");
-    }
-
+    struct login *login = xmalloc(sizeof *login);
     *login = (struct login){.call = {.struct_size = sizeof login->call,
                                      .request = &q->request,
                                      .credentials = &q->from,

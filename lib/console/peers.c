@@ -12,6 +12,7 @@
  */
 #include "internal.h"
 #include "lib/base/cursor.h"
+#include "lib/base/xalloc.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -42,7 +43,7 @@ static void find_address(void *arg, const struct sti_cluster_info *info)
     struct search *search = arg;
     for (uint32_t i = 0; i < info->node_count; i++) {
         if (info->nodes[i]->node_id == search->node_id) {
-            search->address = strdup(info->nodes[i]->peer);
+            search->address = xstrdup(info->nodes[i]->peer);
         }
     }
 }
@@ -74,12 +75,7 @@ static struct console_peer *connect_to(struct console *console, int32_t node_id,
     }
 
     size_t len = strlen(address) + 1;
-    struct console_peer *peer = malloc(sizeof *peer + len);
-    if (peer == NULL) {
-        (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory to connect to node %d", node_id);
-        return NULL;
-    }
-
+    struct console_peer *peer = xmalloc(sizeof *peer + len);
     *peer = (struct console_peer){.next = console->peers, .node_id = node_id};
     memcpy(peer->address, address, len);
 
@@ -111,19 +107,17 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
 
 static int ask(struct console_query *q, struct console_peer *peer, struct sti_err *err)
 {
-    struct sti_peer_call *call = malloc(sizeof *call);
     json_t *request = json_pack("{s:O,s:s,s:s,s:b}", "args", q->args, "principal", q->principal,
                                 "peer", q->request.peer, "local", (int)q->local);
     char *text = request == NULL ? NULL : json_dumps(request, JSON_COMPACT);
 
     json_decref(request);
-    if (call == NULL || text == NULL) {
-        free(call);
-        free(text);
+    if (text == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to ask node %d", peer->node_id);
     }
 
     const struct sti_slice slice = sti_slice_borrow(text, strlen(text));
+    struct sti_peer_call *call = xmalloc(sizeof *call);
     *call = (struct sti_peer_call){.struct_size = sizeof *call,
                                    .timeout_ms = CONSOLE_TIMEOUT_MS,
                                    .service = SERVICE,
@@ -192,21 +186,19 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
 {
     struct console *console = ctx;
     size_t len;
-    struct served *served = calloc(1, sizeof *served);
     char *text = (char *)slices_join(incoming->request, incoming->request_count, &len);
     json_t *request = text == NULL ? NULL : json_loadb(text, len, 0, NULL);
 
     free(text);
     json_t *args = json_object_get(request, "args");
     const char *principal = json_string_value(json_object_get(request, "principal"));
-    if (served == NULL || !json_is_object(args) || principal == NULL) {
-        int status = served == NULL ? STI_E_NO_MEMORY : STI_E_INVALID_ARGUMENT;
-        free(served);
+    if (!json_is_object(args) || principal == NULL) {
         json_decref(request);
-        peer_of(console)->respond(incoming, status, NULL, NULL, 0);
+        peer_of(console)->respond(incoming, STI_E_INVALID_ARGUMENT, NULL, NULL, 0);
         return;
     }
 
+    struct served *served = xcalloc(1, sizeof *served);
     served->incoming = incoming;
     struct console_query *q = &served->query;
     *q = (struct console_query){.what = incoming->method,

@@ -20,6 +20,7 @@
 #include <string.h>
 
 #include "lib/base/cursor.h"
+#include "lib/base/xalloc.h"
 #include "streamit/record_batch.h"
 
 enum {
@@ -483,12 +484,12 @@ void console_records(struct console_query *q)
         return;
     }
 
-    struct records *work = rc == STI_OK ? calloc(1, sizeof *work) : NULL;
-    if (work == NULL) {
-        console_fail(q, rc == STI_OK ? STI_E_NO_MEMORY : rc, &err);
+    if (rc != STI_OK) {
+        console_fail(q, rc, &err);
         return;
     }
 
+    struct records *work = xcalloc(1, sizeof *work);
     work->query = q;
     work->out = json_array();
     work->start = ends.start;

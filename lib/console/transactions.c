@@ -3,6 +3,8 @@
 
 #include <stdlib.h>
 
+#include "lib/base/xalloc.h"
+
 enum { PARTITIONS_SHOWN = 5 };
 
 struct listing {
@@ -65,13 +67,8 @@ static void on_listed(struct sti_transaction_call *call)
 
 void console_transactions(struct console_query *q)
 {
-    struct listing *listing = malloc(sizeof *listing);
+    struct listing *listing = xmalloc(sizeof *listing);
     struct sti_err err = {0};
-
-    if (listing == NULL) {
-        console_fail(q, STI_E_NO_MEMORY, NULL);
-        return;
-    }
 
     *listing = (struct listing){.call = {.struct_size = sizeof listing->call,
                                          .operation = STI_TRANSACTION_LIST,

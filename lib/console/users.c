@@ -4,6 +4,8 @@
 
 #include <stdlib.h>
 
+#include "lib/base/xalloc.h"
+
 struct listing {
     struct sti_access call;
     struct sti_access_command command;
@@ -61,13 +63,8 @@ static void on_listed(struct sti_access *call)
 
 void console_users(struct console_query *q)
 {
-    struct listing *listing = malloc(sizeof *listing);
+    struct listing *listing = xmalloc(sizeof *listing);
     struct sti_err err = {0};
-
-    if (listing == NULL) {
-        console_fail(q, STI_E_NO_MEMORY, NULL);
-        return;
-    }
 
     *listing = (struct listing){.call = {.struct_size = sizeof listing->call,
                                          .request = &q->request,

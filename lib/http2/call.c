@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "http2_internal.h"
+#include "lib/base/xalloc.h"
 #include "lib/net/inflight.h"
 #include "lib/tls/tls.h"
 
@@ -110,10 +111,7 @@ static void run_requests(struct net_task *task);
 
 struct h2_call *h2_call_new(struct conn *conn)
 {
-    struct h2_call *call = calloc(1, sizeof *call);
-    if (call == NULL) {
-        return NULL;
-    }
+    struct h2_call *call = xcalloc(1, sizeof *call);
 
     atomic_init(&call->refs, 1);
     net_conn_ref(&conn->base);
@@ -369,11 +367,6 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
     }
 
     struct h2_call *call = h2_call_new(conn);
-    if (call == NULL) {
-        reject_stream(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
-        return;
-    }
-
     const char *authority = h2_headers_find(headers, ":authority");
     const char *timeout = h2_headers_find(headers, "grpc-timeout");
     uint64_t timeout_us = timeout != NULL ? h2_timeout_us(timeout) : UINT64_MAX;

@@ -55,14 +55,12 @@ int h2_call_dial(struct h2 *h2, const struct h2_dial *dial, struct h2_call **out
     struct conn *conn = h2_conn_of(base);
     conn->h2 = h2;
     struct dial_request *request = request_new(dial);
-
-    struct h2_call *call = request != NULL ? h2_call_new(conn) : NULL;
-    if (call == NULL) {
-        free(request);
+    if (request == NULL) {
         net_conn_unref(base);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to connect to %.100s", dial->address);
     }
 
+    struct h2_call *call = h2_call_new(conn);
     call->user = dial->user;
     call->request = request;
     list_push_back(&conn->calls, &call->conn_node);

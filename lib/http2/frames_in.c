@@ -21,6 +21,7 @@
 #include <string.h>
 
 #include "http2_internal.h"
+#include "lib/base/xalloc.h"
 
 enum {
     DIRECT_MIN = 4096,     /* fewer bytes are read into the scratch buffer and copied */
@@ -245,20 +246,15 @@ static bool is_turn_over(struct conn *conn)
     return !conn->base.dialed && net_pass_is_long(&conn->base);
 }
 
-/* Stop reading, and keep the input that is not handled yet. @return 0; -1 if memory has run out */
-static int pause_input(struct conn *conn, const uint8_t *data, size_t len)
+/* Stop reading, and keep the input that is not handled yet. That is at most one read. */
+static void pause_input(struct conn *conn, const uint8_t *data, size_t len)
 {
-    conn->in.rest = malloc(len);
-    if (conn->in.rest == NULL) {
-        net_conn_set_error(&conn->base, "out of memory");
-        return -1;
-    }
-
+    conn->in.rest = xmalloc(len);
     memcpy(conn->in.rest, data, len);
     conn->in.rest_len = len;
+
     net_pause_reading(&conn->base, false);
     h2_schedule_backlog_check(conn);
-    return 0;
 }
 
 void h2_conn_resume(struct conn *conn)
@@ -286,7 +282,8 @@ static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
 
         if (conn->in.have == 0 &&
             (conn->base.moving || is_backlogged(conn) || is_turn_over(conn))) {
-            return pause_input(conn, data, len);
+            pause_input(conn, data, len);
+            return 0;
         }
 
         if (conn->in.preface_left > 0) {

@@ -4,16 +4,16 @@
 #include <unistd.h>
 
 #include "http2_internal.h"
+#include "lib/base/xalloc.h"
 
 int h2_new(const struct sti_host *host, const struct h2_conf *conf, const struct h2_events *events,
            void *ctx, struct h2 **out, struct sti_err *err)
 {
-    struct h2 *h2 = calloc(1, sizeof *h2 + conf->net.loops * sizeof *h2->loops);
+    struct h2 *h2 = xcalloc(1, sizeof *h2 + conf->net.loops * sizeof *h2->loops);
 
     *out = NULL;
-    if (h2 == NULL || h2_session_setup(h2) != 0) {
-        h2_free(h2);
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the network loops");
+    if (h2_session_setup(h2) != 0) {
+        xalloc_fail();
     }
 
     h2->host = host;

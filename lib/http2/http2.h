@@ -129,7 +129,7 @@ struct h2_stats {
 
 /* Create an endpoint. Its threads start with h2_listen or the first h2_call_dial. `conf` is copied;
  * what it points to, `host`, `events` and `ctx` must stay valid until h2_free.
- * @return STI_OK, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (file descriptors)
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED (file descriptors)
  * @thread main */
 int h2_new(const struct sti_host *host, const struct h2_conf *conf, const struct h2_events *events,
            void *ctx, struct h2 **out, struct sti_err *err);

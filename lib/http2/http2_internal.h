@@ -275,7 +275,7 @@ void h2_headers_release(struct loop *loop, struct headers *headers);
 
 /* ---- call.c ---------------------------------------------------------------------------------- */
 
-/* Allocate a call with the loop's reference. @return NULL if memory has run out */
+/* Allocate a call with the loop's reference. */
 struct h2_call *h2_call_new(struct conn *conn);
 /* Start or refuse the call whose request headers are in conn->headers. */
 void h2_call_begin(struct conn *conn, int32_t stream, bool ended);

@@ -12,6 +12,7 @@
 
 #include "http2_internal.h"
 #include "lib/base/poison.h"
+#include "lib/base/xalloc.h"
 
 /* A private setting that marks an urgent connection. Other servers ignore it (RFC 9113, 6.5.2). */
 enum { SETTINGS_URGENT = 0xf571 };
@@ -36,10 +37,7 @@ static int on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame
     }
 
     if (conn->headers == NULL) {
-        conn->headers = malloc(sizeof *conn->headers);
-    }
-    if (conn->headers == NULL) {
-        return NGHTTP2_ERR_CALLBACK_FAILURE;
+        conn->headers = xmalloc(sizeof *conn->headers);
     }
 
     memory_unpoison(conn->headers, sizeof *conn->headers);

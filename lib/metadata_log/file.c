@@ -8,6 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "lib/base/xalloc.h"
 #include "streamit/engine.h"
 
 enum { PATH_TAIL_MAX = 140 };
@@ -74,5 +75,8 @@ int metalog_corruption(const char *path, struct sti_err *err, uint64_t pos, cons
 char *metalog_path_join(const char *a, const char *b)
 {
     char *joined = NULL;
-    return asprintf(&joined, "%s/%s", a, b) < 0 ? NULL : joined;
+    if (asprintf(&joined, "%s/%s", a, b) < 0) {
+        xalloc_fail();
+    }
+    return joined;
 }

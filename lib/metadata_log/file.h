@@ -24,7 +24,7 @@ int metalog_io_error(const char *path, struct sti_err *err, const char *what, in
  * @return STI_E_DATA_LOSS */
 int metalog_corruption(const char *path, struct sti_err *err, uint64_t pos, const char *what);
 
-/* Return "<a>/<b>", which the caller frees, or NULL if memory has run out. */
+/* Return "<a>/<b>", which the caller frees. It is never NULL. */
 char *metalog_path_join(const char *a, const char *b);
 
 #endif /* STREAMIT_LIB_METADATA_LOG_FILE_H */

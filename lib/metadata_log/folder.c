@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "file.h"
+#include "lib/base/xalloc.h"
 #include "streamit/engine.h"
 #include "streamit/fault.h"
 
@@ -52,12 +53,9 @@ int metalog_folder_open(const char *path, int *dir_fd, struct sti_err *err)
 
 int metalog_folder_sync_parent(const char *path, struct sti_err *err)
 {
-    char *parent = strdup(path);
-    if (parent == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to begin %s", metalog_path_tail(path));
-    }
-
+    char *parent = xstrdup(path);
     *strrchr(parent, '/') = '\0';
+
     int fd = open(parent, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     int error = fd < 0 || fsync(fd) != 0 ? errno : 0;
 

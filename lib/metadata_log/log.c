@@ -13,6 +13,7 @@
 #include "file.h"
 #include "lib/base/assert.h"
 #include "lib/base/encoding.h"
+#include "lib/base/xalloc.h"
 #include "streamit/engine.h"
 #include "streamit/fault.h"
 
@@ -85,8 +86,8 @@ static int allocate_frame_space(struct metalog_log *log, uint64_t len)
     return sti_errno_status(errno) == STI_E_DISK_FULL ? errno : 0; /* the write reports others */
 }
 
-static int log_init(struct metalog_log *log, const char *dir_path, uint64_t base,
-                    uint64_t reserve_bytes, struct sti_err *err)
+static void log_init(struct metalog_log *log, const char *dir_path, uint64_t base,
+                     uint64_t reserve_bytes)
 {
     char name[32];
 
@@ -99,10 +100,6 @@ static int log_init(struct metalog_log *log, const char *dir_path, uint64_t base
                                 .reserve_bytes = reserve_bytes};
 
     log->path = metalog_path_join(dir_path, name);
-    if (log->path == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", name);
-    }
-    return STI_OK;
 }
 
 int metalog_log_create(struct metalog_log *log, int dir_fd, const char *dir_path, uint64_t base,
@@ -113,11 +110,7 @@ int metalog_log_create(struct metalog_log *log, int dir_fd, const char *dir_path
     const char *what = "creating it";
 
     *uncertain = false;
-    int rc = log_init(log, dir_path, base, reserve_bytes, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-
+    log_init(log, dir_path, base, reserve_bytes);
     metalog_log_name(name, base);
     (void)snprintf(tmp, sizeof tmp, "%s.tmp", name);
     sti_command_log_header_put(header, base);
@@ -164,7 +157,7 @@ int metalog_log_create(struct metalog_log *log, int dir_fd, const char *dir_path
         return STI_OK;
     }
 
-    rc = metalog_io_error(log->path, err, what, error);
+    int rc = metalog_io_error(log->path, err, what, error);
     if (!*uncertain) {
         (void)unlinkat(dir_fd, tmp, 0);
     }
@@ -204,12 +197,10 @@ int metalog_log_open(struct metalog_log *log, int dir_fd, const char *dir_path, 
                      uint64_t reserve_bytes, struct sti_err *err)
 {
     char name[32];
-    int rc = log_init(log, dir_path, base, reserve_bytes, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-
+    log_init(log, dir_path, base, reserve_bytes);
     metalog_log_name(name, base);
+
+    int rc;
     log->fd = openat(dir_fd, name, O_RDWR | O_CLOEXEC);
     if (log->fd < 0) {
         rc = metalog_io_error(log->path, err, "opening it", errno);
@@ -279,15 +270,11 @@ static int scan_tail(struct metalog_log *log, uint64_t pos, uint64_t size, bool 
 {
     struct sti_command_frame header;
     int state;
-    uint8_t *block = malloc(SCAN_BLOCK);
+    uint8_t *block = xmalloc(SCAN_BLOCK);
     int rc = STI_OK;
 
     *data_found = false;
     *frame_found = false;
-
-    if (block == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to scan a log");
-    }
 
     for (uint64_t at = pos; rc == STI_OK && !*frame_found && at < size; at += SCAN_BLOCK) {
         size_t got;

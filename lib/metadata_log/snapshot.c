@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "file.h"
+#include "lib/base/xalloc.h"
 #include "streamit/engine.h"
 #include "streamit/fault.h"
 
@@ -106,14 +107,9 @@ static int file_write(int dir_fd, const char *dir_path, const char *name, uint64
     (void)snprintf(tmp, sizeof tmp, "%s.tmp", name);
     char *path = metalog_path_join(dir_path, name);
     struct writer w = {
-        .fd = -1, .pos = METALOG_SNAPSHOT_HEADER_LEN, .buffer = malloc(BUFFER_LEN), .path = path};
+        .fd = -1, .pos = METALOG_SNAPSHOT_HEADER_LEN, .buffer = xmalloc(BUFFER_LEN), .path = path};
     int rc = STI_OK;
     *len = 0;
-
-    if (path == NULL || w.buffer == NULL) {
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory to write %s", name);
-        goto free_writer;
-    }
 
     w.fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
     if (w.fd < 0) {
@@ -187,10 +183,6 @@ static int file_read(int dir_fd, const char *dir_path, const char *name, uint64_
     *len = 0;
 
     char *path = metalog_path_join(dir_path, name);
-    if (path == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to read %s", name);
-    }
-
     int fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC);
     if (fd < 0 || fstat(fd, &st) != 0) {
         rc = metalog_io_error(path, err, "opening it", errno);

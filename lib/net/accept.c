@@ -42,6 +42,7 @@
 #include <unistd.h>
 
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 #include "listener.h"
 #include "net_internal.h"
 
@@ -79,11 +80,12 @@ static bool address_enter(struct net_conn *conn)
         at = &(*at)->next;
     }
 
-    if (*at == NULL && (*at = calloc(1, size)) != NULL) {
+    if (*at == NULL) {
+        *at = xcalloc(1, size);
         (*at)->hash = conn->address_hash;
     }
 
-    if (*at != NULL && (limit == 0 || (*at)->count < limit)) {
+    if (limit == 0 || (*at)->count < limit) {
         conn->address = *at;
         count = ++conn->address->count;
     }
@@ -98,7 +100,7 @@ static bool address_enter(struct net_conn *conn)
         (void)setsockopt(conn->fd, SOL_SOCKET, SO_RCVBUF, &received, sizeof received);
     }
 
-    return conn->address != NULL || limit == 0;
+    return conn->address != NULL;
 }
 
 void net_address_leave(struct net_conn *conn)
@@ -662,11 +664,6 @@ void net_accept(struct net_loop *loop)
         }
 
         struct net_conn *conn = net_conn_new(loop->net, fd);
-        if (conn == NULL) {
-            (void)close(fd);
-            return;
-        }
-
         set_peer(conn, &from);
         choose_loop(conn);
         conn->task.run = net_accept_admit;

@@ -18,6 +18,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "lib/base/xalloc.h"
 #include "net_internal.h"
 
 enum { REFUSED_BYTES_MAX = 8192, REFUSED_US = 2000000 };
@@ -68,10 +69,7 @@ void net_conn_set_loop(struct net_conn *conn, struct net_loop *loop)
 
 struct net_conn *net_conn_new(struct net *net, int fd)
 {
-    struct net_conn *conn = calloc(1, net->protocol->conn_size);
-    if (conn == NULL) {
-        return NULL;
-    }
+    struct net_conn *conn = xcalloc(1, net->protocol->conn_size);
 
     atomic_init(&conn->refs, 1);
     (void)atomic_fetch_add(&net->refs, 1);

@@ -203,12 +203,11 @@ int net_dial_new(struct net *net, const char *address, uint32_t timeout_ms, bool
     }
 
     struct net_dial *dial = dial_new(address);
-    struct net_conn *conn = dial != NULL ? net_conn_new(net, -1) : NULL;
-    if (conn == NULL) {
-        free(dial);
+    if (dial == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to connect to %.100s", address);
     }
 
+    struct net_conn *conn = net_conn_new(net, -1);
     dial->timeout_ms = timeout_ms;
     conn->dial = dial;
     conn->dialed = true;

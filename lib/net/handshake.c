@@ -23,8 +23,8 @@ void net_handshake_begin(struct net_conn *conn)
     conn->handshake_us = conn->read_us = conn->loop->now_us;
     (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
 
-    if (conn->tls == NULL || !net_conn_watch(conn, conn->dialed ? EPOLL_CTL_MOD : EPOLL_CTL_ADD,
-                                             (conn->dialed ? EPOLLOUT : EPOLLIN) | EPOLLONESHOT)) {
+    if (!net_conn_watch(conn, conn->dialed ? EPOLL_CTL_MOD : EPOLL_CTL_ADD,
+                        (conn->dialed ? EPOLLOUT : EPOLLIN) | EPOLLONESHOT)) {
         net_conn_close_now(conn, strerror(errno));
         return;
     }

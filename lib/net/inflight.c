@@ -19,6 +19,7 @@
 #include <sys/param.h>
 #include <unistd.h>
 
+#include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 #include "streamit/broker.h"
 
@@ -208,11 +209,7 @@ __attribute__((noinline)) static struct net_client *client_add(struct net_claims
         }
     }
 
-    client = calloc(1, sizeof *client);
-    if (client == NULL) {
-        return NULL;
-    }
-
+    client = xcalloc(1, sizeof *client);
     client_name_of(arrival->request, owner);
     client->shard = shard;
     client->key = arrival->key;

@@ -25,6 +25,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "lib/base/xalloc.h"
 #include "net_internal.h"
 #include "streamit/broker.h"
 
@@ -55,14 +56,12 @@ void net_conn_set_requester(struct net_conn *conn, const struct sti_request *req
         return;
     }
     if (conn->requester == NULL) {
-        conn->requester = malloc(sizeof *conn->requester);
+        conn->requester = xmalloc(sizeof *conn->requester);
     }
 
     struct net_requester *to = conn->requester;
-    if (to != NULL) {
-        (void)snprintf(to->principal, sizeof to->principal, "%s", request->principal);
-        (void)snprintf(to->client_id, sizeof to->client_id, "%s", request->client_id);
-    }
+    (void)snprintf(to->principal, sizeof to->principal, "%s", request->principal);
+    (void)snprintf(to->client_id, sizeof to->client_id, "%s", request->client_id);
 }
 
 /* @return the time at which work for a connection begins; 0 if it is not measured */

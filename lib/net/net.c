@@ -13,6 +13,7 @@
 
 #include "lib/base/listen.h"
 #include "lib/base/timespec.h"
+#include "lib/base/xalloc.h"
 #include "net_internal.h"
 #include "resolver.h"
 
@@ -95,19 +96,14 @@ int net_new(const struct sti_host *host, const struct net_conf *conf,
 {
     STI_ASSERT(!conf->urgent_loop || (conf->loops > 1 && conf->broker == NULL));
 
-    struct net *net = calloc(1, sizeof *net);
-
     *out = NULL;
-    if (net == NULL || (net->loops = calloc(conf->loops, sizeof *net->loops)) == NULL) {
-        free(net);
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the network loops");
-    }
 
+    struct net *net = xcalloc(1, sizeof *net);
     *net = (struct net){.host = host,
                         .conf = *conf,
                         .protocol = protocol,
                         .ctx = ctx,
-                        .loops = net->loops,
+                        .loops = xcalloc(conf->loops, sizeof *net->loops),
                         .listener = -1,
                         .spare_fd = open("/dev/null", O_RDONLY | O_CLOEXEC)};
     atomic_init(&net->refs, 1);

@@ -202,7 +202,7 @@ struct net_stats {
 
 /* Create the loops. Their threads start with net_listen or the first net_dial_new. `conf` is
  * copied; what it points to, `host`, `protocol` and `ctx` must stay valid until net_free.
- * @return STI_OK, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (file descriptors)
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED (file descriptors)
  * @thread main */
 int net_new(const struct sti_host *host, const struct net_conf *conf,
             const struct net_protocol *protocol, void *ctx, struct net **out, struct sti_err *err);

@@ -183,7 +183,6 @@ struct net_loop *net_emptiest_loop(struct net *net);
 /* Assign a connection that is in no list of a loop. @thread any */
 void net_conn_set_loop(struct net_conn *conn, struct net_loop *loop);
 /* Allocate a connection for the urgent loop, or else the emptiest.
- * @return NULL if memory has run out
  * @thread any */
 struct net_conn *net_conn_new(struct net *net, int fd);
 /* Call epoll_ctl for the socket. @return false on failure; conn->error is set */

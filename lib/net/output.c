@@ -22,6 +22,7 @@
 
 #include "lib/base/page_cache.h"
 #include "lib/base/poison.h"
+#include "lib/base/xalloc.h"
 #include "net_internal.h"
 
 enum {
@@ -176,10 +177,8 @@ bool net_out_slice(struct net_conn *conn, const struct sti_slice *slice, uint64_
         return true;
     }
 
-    struct file_copy *copy = malloc(sizeof *copy + (size_t)len);
-    int error = copy == NULL
-                    ? ENOMEM
-                    : read_file(slice->fd, in_file.file_pos, copy->data, (size_t)len, true);
+    struct file_copy *copy = xmalloc(sizeof *copy + (size_t)len); /* below SENDFILE_MIN */
+    int error = read_file(slice->fd, in_file.file_pos, copy->data, (size_t)len, true);
     if (error == EAGAIN) {
         free(copy);
         add_piece(conn, in_file);
@@ -401,20 +400,18 @@ static bool send_queued(struct net_conn *conn)
     return true;
 }
 
-/* Give the connection an empty output, unless it has one. @return false if memory has run out */
-static bool output_acquire(struct net_conn *conn)
+/* Give the connection an empty output, unless it has one. */
+static void output_acquire(struct net_conn *conn)
 {
     struct net_loop *loop = conn->loop;
     if (conn->out != NULL) {
-        return true;
+        return;
     }
 
-    conn->out = loop->spare_out != NULL ? loop->spare_out : malloc(sizeof *conn->out);
+    conn->out = loop->spare_out;
     loop->spare_out = NULL;
-
     if (conn->out == NULL) {
-        net_conn_set_error(conn, "out of memory");
-        return false;
+        conn->out = xmalloc(sizeof *conn->out);
     }
 
     memory_unpoison(conn->out, sizeof *conn->out);
@@ -424,7 +421,6 @@ static bool output_acquire(struct net_conn *conn)
     conn->out->conn = conn;
     conn->out->cold_node = (struct list_node){0};
     conn->write_us = loop->now_us;
-    return true;
 }
 
 static void output_release(struct net_conn *conn)
@@ -443,8 +439,8 @@ bool net_out_flush(struct net_conn *conn)
     }
 
     for (int i = 0; i < FILLS_MAX; i++) {
-        enum net_fill fill =
-            output_acquire(conn) ? conn->net->protocol->fill(conn) : NET_FILL_FAILED;
+        output_acquire(conn);
+        enum net_fill fill = conn->net->protocol->fill(conn);
         if (fill == NET_FILL_FAILED) {
             return false;
         }

@@ -3,6 +3,8 @@
 
 #include <stdlib.h>
 
+#include "lib/base/xalloc.h"
+
 /* No object is this large. Below it, a position plus a length fits into an off_t. */
 #define BYTES_MAX (UINT64_C(1) << 60)
 
@@ -243,11 +245,7 @@ static int submit(struct object_calls *calls, enum object_op op, struct sti_obje
                            call->key == NULL ? "" : call->key);
     }
 
-    struct object_job *job = malloc(sizeof *job);
-    if (job == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", calls->location);
-    }
-
+    struct object_job *job = xmalloc(sizeof *job);
     *job = (struct object_job){
         .op = op, .calls = calls, .call = call, .timer.task.run = abort_job, .refs = 2};
     memcpy(job->key, call->key, strlen(call->key));

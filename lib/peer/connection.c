@@ -13,6 +13,7 @@
 #include <sys/param.h>
 
 #include "core.h"
+#include "lib/base/xalloc.h"
 
 enum { PIECES_INLINE = 16, BUCKETS_MIN = 16, BUCKETS_MAX = 4096 };
 
@@ -583,15 +584,10 @@ int peerconn_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_
     while (buckets < (uint64_t)core->conf->calls_in_flight_max && buckets < BUCKETS_MAX) {
         buckets *= 2;
     }
-    struct sti_peer_connection *c = calloc(1, sizeof *c);
-    char *address = strdup(args->address);
-    struct entry **table = calloc(buckets, sizeof(struct entry *));
-    if (c == NULL || address == NULL || table == NULL) {
-        free((void *)table);
-        free(address);
-        free(c);
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a connection to %s", args->address);
-    }
+
+    struct sti_peer_connection *c = xcalloc(1, sizeof *c);
+    char *address = xstrdup(args->address);
+    struct entry **table = xcalloc(buckets, sizeof(struct entry *));
 
     bool has_flags =
         args->struct_size >= offsetof(struct sti_peer_dial, flags) + sizeof args->flags;
@@ -707,11 +703,11 @@ int peerconn_call(struct sti_peer_connection *c, struct sti_peer_call *call, str
 
     (void)snprintf(frame.service, sizeof frame.service, "%s", call->service);
     (void)snprintf(frame.method, sizeof frame.method, "%s", call->method);
-    struct entry *e = malloc(sizeof *e);
+    struct entry *e = xmalloc(sizeof *e);
 
     struct peerconn_message *message =
         peerconn_message_new(&frame, call->request, call->request_count);
-    if (e == NULL || message == NULL) {
+    if (message == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call of %s", call->method);
         goto undo;
     }

@@ -9,6 +9,7 @@
 #include <time.h>
 
 #include "lib/base/timespec.h"
+#include "lib/base/xalloc.h"
 
 enum { WAIT_SLICE_MS = 20, GRACEFUL_CLOSE_MS = 3000 };
 
@@ -327,10 +328,10 @@ int peerconn_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 static void end_links(struct peerconn *core, void (*end)(struct peerconn_link *link))
 {
     pthread_mutex_lock(&core->mu);
-    struct peerconn_link **links = calloc(core->link_count + 1, sizeof(struct peerconn_link *));
+    struct peerconn_link **links = xcalloc(core->link_count, sizeof(struct peerconn_link *));
     unsigned count = 0;
     LIST_FOR_EACH (link, &core->links, struct peerconn_link, node) {
-        if (links != NULL && peerconn_link_try_ref(link)) {
+        if (peerconn_link_try_ref(link)) {
             links[count++] = link;
         }
     }

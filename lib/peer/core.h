@@ -204,7 +204,7 @@ void peerconn_respond(struct sti_peer_incoming *incoming, int status, const stru
 
 /* ---- connection.c: outgoing connections ------------------------------------------------------ */
 /* Create a connection, and start to connect.
- * @return STI_OK, STI_E_INVALID_ARGUMENT (address), STI_E_UNAVAILABLE (draining), STI_E_NO_MEMORY,
+ * @return STI_OK, STI_E_INVALID_ARGUMENT (address), STI_E_UNAVAILABLE (draining),
  * STI_E_RESOURCE_EXHAUSTED (connections_max) */
 int peerconn_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_connection **out,
                   struct sti_err *err);

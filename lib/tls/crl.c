@@ -11,6 +11,7 @@
 
 #include "lib/base/assert.h"
 #include "lib/base/buffer.h"
+#include "lib/base/xalloc.h"
 #include "tls_internal.h"
 
 enum { SERIAL_MAX = 128 };
@@ -249,11 +250,7 @@ int tls_crl_read(const struct tls_files *files, struct tls_crl **out, struct sti
                            "tls_crl must be the path of a file, not its content");
     }
 
-    struct tls_crl *crl = calloc(1, sizeof *crl);
-    if (crl == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for tls_crl");
-    }
-
+    struct tls_crl *crl = xcalloc(1, sizeof *crl);
     const char *reason = text_read(files, &text, crl->digest);
     if (reason == NULL) {
         reason = parse(crl, text, files->texts[TLS_CA]);

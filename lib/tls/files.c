@@ -8,6 +8,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "lib/base/xalloc.h"
 #include "tls_internal.h"
 
 enum { FILE_BYTES_MAX = 1 << 20, PATH_SHOWN = 100 };
@@ -51,13 +52,10 @@ int tls_files_read(const struct tls_conf *conf, struct tls_files **out, struct s
     uint8_t digests[TLS_FILES][TLS_DIGEST] = {0};
     int rc = STI_OK;
 
-    struct tls_files *files = *out = calloc(1, sizeof *files);
-    if (files == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for certificates");
-    }
-
+    struct tls_files *files = xcalloc(1, sizeof *files);
     atomic_init(&files->refs, 1);
     files->conf = conf;
+    *out = files;
 
     for (enum tls_file i = 0; i < TLS_FILES && rc == STI_OK; i++) {
         const char *path = conf->paths[i], *reason;

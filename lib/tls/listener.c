@@ -10,6 +10,7 @@
 #include <sys/stat.h>
 
 #include "lib/base/assert.h"
+#include "lib/base/xalloc.h"
 #include "options.h"
 #include "streamit/engine.h"
 #include "tls_internal.h"
@@ -150,7 +151,7 @@ static void replace(struct tls *tls, struct tls_files *files, struct sti_err *er
 {
     STI_ASSERT_LOCKED(&tls->watch_mu);
 
-    if (files != NULL && err->code == STI_OK && tls_files_parse(tls, files, err) == STI_OK) {
+    if (err->code == STI_OK && tls_files_parse(tls, files, err) == STI_OK) {
         struct tls_files *old = tls->files;
         files->version = old->version + 1;
 
@@ -180,10 +181,6 @@ static void check(struct tls *tls)
     STI_ASSERT_LOCKED(&tls->watch_mu);
 
     (void)tls_files_read(tls->files->conf, &files, &err);
-    if (files == NULL) {
-        return;
-    }
-
     bool stable = memcmp(files->digest, tls->seen, TLS_DIGEST) == 0;
     memcpy(tls->seen, files->digest, TLS_DIGEST);
 
@@ -307,8 +304,8 @@ int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_p
                                  "tls_client_certificate is \"require\", but tls is \"off\"");
     }
 
-    struct tls *tls = calloc(1, sizeof *tls);
-    if (tls == NULL || gnutls_priority_init(&tls->priority, priority, NULL) < 0) {
+    struct tls *tls = xcalloc(1, sizeof *tls);
+    if (gnutls_priority_init(&tls->priority, priority, NULL) < 0) {
         free(tls);
         return sti_err_set(err, STI_E_NO_MEMORY, "cannot set up the TLS ciphers");
     }

@@ -17,6 +17,7 @@
 #include <sys/param.h>
 #include <sys/socket.h>
 
+#include "lib/base/xalloc.h"
 #include "tls_internal.h"
 
 enum {
@@ -271,11 +272,9 @@ static int verify(gnutls_session_t gnutls)
 
 struct tls_session *tls_session_new(struct tls *tls, int fd, const char *peer, bool dialed)
 {
-    struct tls_session *session = malloc(sizeof *session);
-    if (session != NULL) {
-        *session = (struct tls_session){
-            .tls = tls, .fd = fd, .peer = peer, .dialed = dialed, .identity.node = -1};
-    }
+    struct tls_session *session = xmalloc(sizeof *session);
+    *session = (struct tls_session){
+        .tls = tls, .fd = fd, .peer = peer, .dialed = dialed, .identity.node = -1};
     return session;
 }
 
@@ -547,12 +546,10 @@ ssize_t tls_write(struct tls_session *session, const void *data, size_t len)
     session->rest_pos = 0;
     session->rest_len = session->ciphertext_len - (size_t)n;
 
-    session->rest = malloc(session->rest_len);
-    if (session->rest != NULL) {
-        memcpy(session->rest, ciphertext + n, session->rest_len);
-    }
+    session->rest = xmalloc(session->rest_len);
+    memcpy(session->rest, ciphertext + n, session->rest_len);
 
-    errno = session->rest != NULL ? EAGAIN : ENOMEM;
+    errno = EAGAIN;
     return -1;
 }
 

@@ -94,7 +94,7 @@ enum tls_step {
 /* Create a session, which needs little memory until the handshake begins. The caller keeps the
  * socket.
  * @param peer  the address for the log; must stay valid until tls_session_free
- * @return NULL if memory has run out */
+ * @return never NULL */
 struct tls_session *tls_session_new(struct tls *tls, int fd, const char *peer, bool dialed);
 /* Free a session before its socket is closed. Reports a handshake that the client did not finish.
  * NULL is ignored. */

@@ -69,8 +69,8 @@ struct tls {
 /* Read a file into a new string, which the caller frees. @return NULL, or why it failed */
 const char *tls_text_read(const char *path, char **out);
 /* Read the files and compute their digest.
- * @param out  set also if a file could not be read; NULL only with STI_E_NO_MEMORY
- * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
+ * @param out  set also if a file could not be read
+ * @return STI_OK, STI_E_CONFIG */
 int tls_files_read(const struct tls_conf *conf, struct tls_files **out, struct sti_err *err);
 /* Check the files and create their credentials. @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
 int tls_files_parse(const struct tls *tls, struct tls_files *files, struct sti_err *err);
@@ -93,7 +93,7 @@ bool tls_holder_add(struct tls *tls, struct tls_holder *holder);
 void tls_holder_remove(struct tls *tls, struct tls_holder *holder);
 /* Read the file tls_crl, and verify it with the CA of `files`.
  * @param out  NULL if the option is not set
- * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_CONFIG */
 int tls_crl_read(const struct tls_files *files, struct tls_crl **out, struct sti_err *err);
 /* NULL is ignored. */
 void tls_crl_free(struct tls_crl *crl);
