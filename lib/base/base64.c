@@ -29,17 +29,29 @@ size_t base64_encode(char *out, const void *data, size_t len, bool padded)
 
 bool base64_decode(void *out, size_t *out_len, const char *text, size_t len)
 {
-    size_t i = 0, n = 0;
-    uint32_t bits = 0, have = 0;
-    for (const char *digit; i < len && (digit = memchr(digits, text[i], 64)) != NULL; i++) {
+    uint8_t *bytes = out;
+    size_t written = 0;
+    uint32_t bits = 0;
+    uint32_t bit_count = 0;
+
+    /* The output never overtakes the input, so a text can be decoded in place. */
+    size_t i;
+    for (i = 0; i < len; i++) {
+        const char *digit = memchr(digits, text[i], 64);
+        if (digit == NULL) {
+            break;
+        }
+
         bits = bits << 6 | (uint32_t)(digit - digits);
-        have += 6;
-        if (have >= 8) {
-            have -= 8;
-            ((uint8_t *)out)[n++] = (uint8_t)(bits >> have);
+        bit_count += 6;
+        if (bit_count >= 8) {
+            bit_count -= 8;
+            bytes[written++] = (uint8_t)(bits >> bit_count);
         }
     }
+    *out_len = written;
 
-    *out_len = n;
-    return len % 4 == 0 && len - i <= 2 && memcmp(text + i, "==", len - i) == 0;
+    /* Only the padding of the last group of four may follow the digits. */
+    size_t padding = len - i;
+    return len % 4 == 0 && padding <= 2 && memcmp(text + i, "==", padding) == 0;
 }

@@ -35,9 +35,19 @@ size_t utf8_decode(const uint8_t *text, size_t len, uint32_t *point)
 
 static bool is_unsafe(uint32_t point)
 {
-    return point < 0x20 || (point >= 0x7f && point <= 0x9f) || point == 0x61c || point == 0x200e ||
-           point == 0x200f || (point >= 0x2028 && point <= 0x202e) ||
-           (point >= 0x2066 && point <= 0x2069);
+    /* Control characters can command a terminal, or forge a line of the log. */
+    if (point < 0x20 || (point >= 0x7f && point <= 0x9f)) {
+        return true;
+    }
+
+    /* Marks of the writing direction reorder the text that a reader sees. */
+    if (point == 0x61c || point == 0x200e || point == 0x200f) {
+        return true;
+    }
+
+    bool is_separator_or_override = point >= 0x2028 && point <= 0x202e;
+    bool is_isolate = point >= 0x2066 && point <= 0x2069;
+    return is_separator_or_override || is_isolate;
 }
 
 size_t escape_text(char *out, size_t size, const void *text, size_t len)
@@ -52,14 +62,19 @@ size_t escape_text(char *out, size_t size, const void *text, size_t len)
 
         if (step == 0) {
             (void)snprintf(code, sizeof code, "\\x%02x", (unsigned)bytes[at]);
-        } else if (point == '\n' || point == '\r' || point == '\t') {
-            shown = point == '\n' ? "\\n" : point == '\r' ? "\\r" : "\\t";
+        } else if (point == '\n') {
+            shown = "\\n";
+        } else if (point == '\r') {
+            shown = "\\r";
+        } else if (point == '\t') {
+            shown = "\\t";
         } else if (is_unsafe(point)) {
             (void)snprintf(code, sizeof code, "\\u%04x", (unsigned)point);
         } else {
             shown = NULL;
         }
 
+        /* Never write half of a character or of an escape sequence. */
         size_t shown_len = shown == NULL ? step : strlen(shown);
         if (shown_len >= size - used) {
             break;

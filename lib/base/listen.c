@@ -41,13 +41,20 @@ static int open_error(const union listen_address *at, int error, struct sti_err 
     (void)getnameinfo(&at->any, sizeof *at, host, sizeof host, NULL, 0, NI_NUMERICHOST);
     address_format(address, sizeof address, strcmp(host, "::") == 0 ? "0.0.0.0" : host,
                    ntohs(at->v4.sin_port)); /* at the same place in both families */
-    int code = error == EADDRINUSE                  ? STI_E_IN_USE
-               : error == EACCES || error == EPERM  ? STI_E_PERMISSION_DENIED
-               : error == EMFILE || error == ENFILE ? STI_E_RESOURCE_EXHAUSTED
-                                                    : STI_E_INVALID_ARGUMENT;
-    return sti_err_set(err, code, "cannot listen on %s: %s", address,
-                       error == EADDRINUSE ? "another process uses the port, perhaps another node"
-                                           : strerror(error));
+
+    if (error == EADDRINUSE) {
+        return sti_err_set(
+            err, STI_E_IN_USE,
+            "cannot listen on %s: another process uses the port, perhaps another node", address);
+    }
+
+    int code = STI_E_INVALID_ARGUMENT;
+    if (error == EACCES || error == EPERM) {
+        code = STI_E_PERMISSION_DENIED;
+    } else if (error == EMFILE || error == ENFILE) {
+        code = STI_E_RESOURCE_EXHAUSTED;
+    }
+    return sti_err_set(err, code, "cannot listen on %s: %s", address, strerror(error));
 }
 
 static void option_set(int fd, int level, int name, int value)
@@ -91,9 +98,14 @@ int listen_open(const union listen_address *at, int beside, int *fd, struct sti_
 
 int listen_unshared(void *ctx, const char *address, uint16_t port, int *fd, struct sti_err *err)
 {
-    union listen_address at;
     (void)ctx;
     *fd = -1;
+
+    union listen_address at;
     int rc = listen_resolve(address, port, &at, err);
-    return rc == STI_OK ? listen_open(&at, -1, fd, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return listen_open(&at, -1, fd, err);
 }

@@ -14,11 +14,15 @@ static int try_serve(struct peer_claim *claim, struct sti_err *err)
 
     claim->serving = rc == STI_OK;
     claim->retrying = rc == STI_E_ALREADY_EXISTS;
-    if (claim->retrying) {
-        host->timer_arm(host->ctx, &claim->retry,
-                        sti_now_us(host) + (claim->tries++ < QUICK_TRIES ? QUICK_US : SLOW_US));
+    if (!claim->retrying) {
+        return rc;
     }
-    return claim->retrying ? STI_OK : rc;
+
+    /* Another instance still serves under this name. */
+    uint64_t delay_us = claim->tries < QUICK_TRIES ? QUICK_US : SLOW_US;
+    claim->tries++;
+    host->timer_arm(host->ctx, &claim->retry, sti_now_us(host) + delay_us);
+    return STI_OK;
 }
 
 static void retry_run(struct sti_task *task)

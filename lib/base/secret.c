@@ -19,32 +19,35 @@ enum { PART_MIN = 24 }; /* shortest prefix by which a truncated value is recogni
 /* ---- masking ------------------------------------------------------------------------------- */
 
 static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
-static struct trusted_addresses {
+static struct known_secret {
     char *value, *reference;
 } known[SECRET_REMEMBERED]; /* the newest first; ends early with a value NULL. @locks mu */
 
 static bool remember(const char *value, const char *reference)
 {
-    struct trusted_addresses row = {.value = strdup(value), .reference = strdup(reference)},
-                             old = row;
-    bool made = row.value != NULL && row.reference != NULL;
-    if (made) {
-        size_t i = 0;
-        pthread_mutex_lock(&mu);
-        while (i + 1 < SECRET_REMEMBERED && known[i].value != NULL &&
-               strcmp(known[i].value, value) != 0) {
-            i++;
-        }
-
-        old = known[i];
-        memmove(known + 1, known, i * sizeof *known);
-        known[0] = row;
-        pthread_mutex_unlock(&mu);
+    struct known_secret secret = {.value = strdup(value), .reference = strdup(reference)};
+    if (secret.value == NULL || secret.reference == NULL) {
+        secret_free(secret.value);
+        free(secret.reference);
+        return false;
     }
+
+    /* Replace the same value, or else an empty slot, or else the oldest secret. */
+    pthread_mutex_lock(&mu);
+    size_t i = 0;
+    while (i + 1 < SECRET_REMEMBERED && known[i].value != NULL &&
+           strcmp(known[i].value, value) != 0) {
+        i++;
+    }
+
+    struct known_secret old = known[i];
+    memmove(known + 1, known, i * sizeof *known);
+    known[0] = secret;
+    pthread_mutex_unlock(&mu);
 
     secret_free(old.value);
     free(old.reference);
-    return made;
+    return true;
 }
 
 static bool inside_word(const char *text, size_t pos)
@@ -110,22 +113,35 @@ const char *secret_read(int fd, char **out)
     ssize_t got = 1;
 
     *out = NULL;
+
+    /* One byte beyond the limit shows that the file is too large. */
     while (got > 0 && len <= SECRET_BYTES_MAX) {
         got = read(fd, bytes + len, SECRET_BYTES_MAX + 1 - len);
-        len += got > 0 ? (size_t)got : 0;
+        if (got > 0) {
+            len += (size_t)got;
+        }
     }
 
-    if (got < 0 || len > SECRET_BYTES_MAX || memchr(bytes, '\0', len) != NULL) {
-        const char *why = got < 0                  ? strerror(errno)
-                          : len > SECRET_BYTES_MAX ? "the file is larger than 64 KiB"
-                                                   : "the file contains a NUL byte";
+    const char *why = NULL;
+    if (got < 0) {
+        why = strerror(errno);
+    } else if (len > SECRET_BYTES_MAX) {
+        why = "the file is larger than 64 KiB";
+    } else if (memchr(bytes, '\0', len) != NULL) {
+        why = "the file contains a NUL byte";
+    }
+    if (why != NULL) {
         explicit_bzero(bytes, len);
         free(bytes);
         return why;
     }
 
+    /* Editors and `echo` add a newline, which is not part of the secret. */
     if (len > 0 && bytes[len - 1] == '\n') {
-        len -= len > 1 && bytes[len - 2] == '\r' ? 2 : 1;
+        len--;
+        if (len > 0 && bytes[len - 1] == '\r') {
+            len--;
+        }
     }
 
     bytes[len] = '\0';

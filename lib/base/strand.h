@@ -1,4 +1,4 @@
-/* strand.h -- tells the executor whose work a strand does, so that owners take turns at its
+/* strand.h -- tells the executor whose work a strand does, so that clients take turns at its
  * threads.
  *
  * Like STRAND_THREAD_WORD, these words are a private agreement between our hosts and this header,
@@ -28,10 +28,10 @@ static inline const char *strand_disk(const struct sti_strand *strand)
 }
 
 /* Call this after host->strand_init, and before the first post.
- * @param owner  a hash of the owner's name; 0, the default, is the node itself */
-static inline void strand_set_client_key(struct sti_strand *strand, uint64_t owner)
+ * @param client_key  a hash of the client's name; 0, the default, is the node itself */
+static inline void strand_set_client_key(struct sti_strand *strand, uint64_t client_key)
 {
-    strand->words[STRAND_CLIENT_WORD] = owner;
+    strand->words[STRAND_CLIENT_WORD] = client_key;
 }
 
 static inline uint64_t strand_client_key(const struct sti_strand *strand)

@@ -52,11 +52,15 @@ static inline uint64_t unfinished_skip(struct sti_log_walk *walk, uint64_t pos, 
     struct sti_batch_header bad, next;
     const uint8_t *raw;
 
-    if (sti_log_walk_bytes(walk, pos, HEAD, &raw, NULL) != STI_OK ||
-        sti_batch_header_decode(raw, HEAD, &bad, NULL) != STI_OK || bad.base_offset != offset) {
+    if (sti_log_walk_bytes(walk, pos, HEAD, &raw, NULL) != STI_OK) {
+        return pos + 1;
+    }
+    if (sti_batch_header_decode(raw, HEAD, &bad, NULL) != STI_OK || bad.base_offset != offset) {
         return pos + 1;
     }
 
+    /* The checksum does not cover the length. If only that is corrupt, the checksum matches at
+     * the true end of the batch. */
     uint32_t crc = sti_crc32c(0, raw + CRC_FROM, HEAD - CRC_FROM);
     uint64_t end = pos + bad.total_len;
     for (uint64_t at = pos + HEAD; at < end && at + HEAD <= walk->limit; at++) {

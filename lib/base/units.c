@@ -37,12 +37,22 @@ static const struct family *family_of(const char *unit)
     static const struct family s = {durations + 2, 4, 1000000, "a duration", "30s, 10m, 12h, 7d"};
     static const struct family bytes = {sizes, 4, 1, "a size", "64k, 4M, 2G"};
 
-    return unit == NULL                 ? &none
-           : strcmp(unit, "bytes") == 0 ? &bytes
-           : strcmp(unit, "ms") == 0    ? &ms
-           : strcmp(unit, "s") == 0     ? &s
-           : strcmp(unit, "us") == 0    ? &us
-                                        : &none;
+    if (unit == NULL) {
+        return &none;
+    }
+    if (strcmp(unit, "bytes") == 0) {
+        return &bytes;
+    }
+    if (strcmp(unit, "ms") == 0) {
+        return &ms;
+    }
+    if (strcmp(unit, "s") == 0) {
+        return &s;
+    }
+    if (strcmp(unit, "us") == 0) {
+        return &us;
+    }
+    return &none;
 }
 
 bool units_parse(const char *unit, const char *text, int64_t *out)
@@ -156,21 +166,30 @@ static bool zone(const char *at, int *out)
 /* ISO 8601 with a time zone: 2026-12-18T10:00:00Z, 2026-12-18 10:00+01:00, ...T10:00:00.250Z. */
 static bool iso(const char *at, int64_t *out)
 {
-    struct tm tm = {.tm_sec = 0}, given;
-    int64_t ms = 0;
-    int east;
+    struct tm tm = {.tm_sec = 0};
 
     if (!digits(&at, 4, '-', &tm.tm_year) || !digits(&at, 2, '-', &tm.tm_mon) ||
-        !digits(&at, 2, '\0', &tm.tm_mday) || (*at != 'T' && *at != 't' && *at != ' ')) {
+        !digits(&at, 2, '\0', &tm.tm_mday)) {
         return false;
     }
 
+    if (*at != 'T' && *at != 't' && *at != ' ') {
+        return false;
+    }
     at++;
-    if (!digits(&at, 2, ':', &tm.tm_hour) || !digits(&at, 2, '\0', &tm.tm_min) ||
-        (*at == ':' && (at++, !digits(&at, 2, '\0', &tm.tm_sec)))) {
+
+    if (!digits(&at, 2, ':', &tm.tm_hour) || !digits(&at, 2, '\0', &tm.tm_min)) {
         return false;
     }
+    if (*at == ':') {
+        at++;
+        if (!digits(&at, 2, '\0', &tm.tm_sec)) {
+            return false;
+        }
+    }
 
+    /* Digits after the third have a scale of 0, so they are accepted and ignored. */
+    int64_t ms = 0;
     if (*at == '.') {
         at++;
         for (int scale = 100; isdigit((unsigned char)*at); at++, scale /= 10) {
@@ -178,18 +197,22 @@ static bool iso(const char *at, int64_t *out)
         }
     }
 
+    int east;
     if (!zone(at, &east)) {
         return false;
     }
 
     tm.tm_year -= 1900;
     tm.tm_mon -= 1;
-    given = tm;
-    int64_t seconds = timegm(&tm); /* turns 30 February into 2 March */
+    struct tm given = tm;
+    int64_t seconds = timegm(&tm);
     *out = (seconds - east) * 1000 + ms;
-    return tm.tm_mon == given.tm_mon && tm.tm_mday == given.tm_mday &&
-           tm.tm_hour == given.tm_hour && tm.tm_min == given.tm_min && tm.tm_sec == given.tm_sec &&
-           *out >= 0;
+
+    /* timegm turns 30 February into 2 March, so a field that has changed was out of range. */
+    bool valid_date = tm.tm_mon == given.tm_mon && tm.tm_mday == given.tm_mday;
+    bool valid_time =
+        tm.tm_hour == given.tm_hour && tm.tm_min == given.tm_min && tm.tm_sec == given.tm_sec;
+    return valid_date && valid_time && *out >= 0;
 }
 
 bool units_time(const char *text, int64_t now_ms, int64_t *out)

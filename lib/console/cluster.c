@@ -111,7 +111,6 @@ struct topics {
 static void on_listed(void *arg, const struct sti_topic_info *topic)
 {
     struct topics *topics = arg;
-    json_t *list = topics->lists[topic->leaderless > 0 ? 0 : topic->under_replicated > 0 ? 1 : 2];
 
     if (!topics->internal && topic->leaderless == 0 && sti_topic_is_internal(topic->name)) {
         return;
@@ -123,6 +122,15 @@ static void on_listed(void *arg, const struct sti_topic_info *topic)
     }
 
     topics->found++;
+
+    /* Topics with a problem come first, so that the limit does not hide them. */
+    json_t *list = topics->lists[2];
+    if (topic->leaderless > 0) {
+        list = topics->lists[0];
+    } else if (topic->under_replicated > 0) {
+        list = topics->lists[1];
+    }
+
     if (json_array_size(list) < topics->limit) {
         json_t *row =
             json_pack("[o,i,i,i,i]", console_text(topic->name), (int)topic->partition_count,

@@ -19,29 +19,43 @@ const char *console_arg(const struct console_query *q, const char *name)
 int64_t console_number(const struct console_query *q, const char *name, int64_t otherwise)
 {
     const char *text = console_arg(q, name);
-    char *end = NULL;
+    if (text == NULL) {
+        return otherwise;
+    }
+
+    char *end;
     errno = 0;
-    int64_t number = text == NULL ? 0 : strtoll(text, &end, 10);
-    return end == NULL || end == text || *end != '\0' || errno != 0 ? otherwise : number;
+    int64_t number = strtoll(text, &end, 10);
+    if (end == text || *end != '\0' || errno != 0) {
+        return otherwise;
+    }
+    return number;
 }
 
 json_t *console_text(const char *text)
 {
     json_t *out = json_string(text == NULL ? "" : text);
-    char *ascii = out != NULL || text == NULL ? NULL : strdup(text);
-    for (char *at = ascii; at != NULL && *at != '\0'; at++) {
-        *at = (unsigned char)*at < 0x80 ? *at : '?';
+    if (out != NULL || text == NULL) {
+        return out;
     }
 
-    if (ascii != NULL) {
-        out = json_string(ascii);
+    /* Jansson accepts only UTF-8, but a name from a client may contain any bytes. */
+    char *ascii = strdup(text);
+    if (ascii == NULL) {
+        return NULL;
+    }
+    for (char *at = ascii; *at != '\0'; at++) {
+        if ((unsigned char)*at >= 0x80) {
+            *at = '?';
+        }
     }
 
+    out = json_string(ascii);
     free(ascii);
     return out;
 }
 
-/* ---- places and turns ---------------------------------------------------------------------- */
+/* ---- places and steps ---------------------------------------------------------------------- */
 
 static struct console_query *query_of(struct sti_task *task)
 {
@@ -60,15 +74,15 @@ void console_place_leave(struct console_query *q)
 /* Charge the query to its principal, or to its address while it has none. Errors are in q->err. */
 static int place_take(struct console_query *q)
 {
-    char owner[CLIENT_NAME_SIZE];
+    char client[CLIENT_NAME_SIZE];
 
-    client_name_of(&q->request, owner);
-    if (q->place != NULL && strcmp(q->place->owner, owner) == 0) {
+    client_name_of(&q->request, client);
+    if (q->place != NULL && strcmp(q->place->owner, client) == 0) {
         return STI_OK;
     }
 
     console_place_leave(q);
-    struct pool_account *account = pool_open(&q->console->places, owner);
+    struct pool_account *account = pool_open(&q->console->places, client);
     if (account == NULL) {
         return sti_err_set(&q->err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -84,10 +98,10 @@ static int place_take(struct console_query *q)
     return STI_OK;
 }
 
-/* Run one step of a query, and move the other queries of its owner to the back. */
-static void turn_run(struct sti_task *task)
+/* Run one step of a query, and move the other queries of its client to the back. */
+static void step_run(struct sti_task *task)
 {
-    struct console *console = STI_CONTAINER_OF(task, struct console, turn);
+    struct console *console = STI_CONTAINER_OF(task, struct console, step);
     struct console_query *q =
         LIST_OBJECT(list_pop_front(&console->waiting), struct console_query, node);
     struct list later = {0};
@@ -102,15 +116,15 @@ static void turn_run(struct sti_task *task)
     list_move_all(&console->waiting, &later);
     q->next(q); /* it may free the query */
 
-    console->turn_posted = !list_is_empty(&console->waiting);
-    if (console->turn_posted) {
-        console->host->strand_post(console->host->ctx, &console->strand, &console->turn);
+    console->step_posted = !list_is_empty(&console->waiting);
+    if (console->step_posted) {
+        console->host->strand_post(console->host->ctx, &console->strand, &console->step);
     }
 }
 
-/* Queue the step q->next. A query that has `begun` holds memory, so it passes its owner's others.
+/* Queue the step q->next. A query that has `begun` holds memory, so it passes its client's others.
  * @thread strand */
-static void turn_wait(struct console_query *q, bool begun)
+static void step_enqueue(struct console_query *q, bool begun)
 {
     struct console *console = q->console;
     struct list_node *before = NULL;
@@ -122,15 +136,15 @@ static void turn_wait(struct console_query *q, bool begun)
     }
 
     list_insert_after(before != NULL ? before : list_sentinel(&console->waiting), &q->node);
-    if (!console->turn_posted) {
-        console->turn_posted = true;
-        console->host->strand_post(console->host->ctx, &console->strand, &console->turn);
+    if (!console->step_posted) {
+        console->step_posted = true;
+        console->host->strand_post(console->host->ctx, &console->strand, &console->step);
     }
 }
 
 static void go_on(struct sti_task *task)
 {
-    turn_wait(query_of(task), true);
+    step_enqueue(query_of(task), true);
 }
 
 void console_continue(struct console_query *q, void (*next)(struct console_query *q))
@@ -259,12 +273,12 @@ static void console_access(struct console_query *q)
 static const struct {
     const char *what;
     void (*respond)(struct console_query *q);
-} answers[] = {{"cluster", console_cluster}, {"topics", console_topics},
-               {"topic", console_topic},     {"node", console_node},
-               {"groups", console_groups},   {"group", console_group},
-               {"records", console_records}, {"record", console_records},
-               {"users", console_users},     {"acls", console_users},
-               {"plugins", console_plugins}, {"transactions", console_transactions}};
+} handlers[] = {{"cluster", console_cluster}, {"topics", console_topics},
+                {"topic", console_topic},     {"node", console_node},
+                {"groups", console_groups},   {"group", console_group},
+                {"records", console_records}, {"record", console_records},
+                {"users", console_users},     {"acls", console_users},
+                {"plugins", console_plugins}, {"transactions", console_transactions}};
 
 /* Look up the broker. It is available from when the node is ready until it drains. */
 static int find_broker(struct console *console, struct sti_err *err)
@@ -302,8 +316,8 @@ static int authenticate(struct console_query *q, struct sti_err *err)
 static void dispatch(struct console_query *q)
 {
     const struct sti_host *host = q->console->host;
-    size_t i = 0, count = sizeof answers / sizeof answers[0];
-    while (i < count && strcmp(answers[i].what, q->what) != 0) {
+    size_t i = 0, count = sizeof handlers / sizeof handlers[0];
+    while (i < count && strcmp(handlers[i].what, q->what) != 0) {
         i++;
     }
 
@@ -315,7 +329,7 @@ static void dispatch(struct console_query *q)
     } else if (q->node_id != host->node->node_id && !console_is_forwarded(q)) {
         console_forward(q);
     } else {
-        answers[i].respond(q);
+        handlers[i].respond(q);
     }
 }
 
@@ -332,7 +346,7 @@ void console_authenticated(struct console_query *q)
         console_fail(q, q->err.code, &q->err);
     } else {
         q->next = dispatch;
-        turn_wait(q, false);
+        step_enqueue(q, false);
     }
 }
 
@@ -344,15 +358,23 @@ static void begin(struct sti_task *task)
     q->request.received_us = sti_now_us(q->console->host);
     q->request.deadline_us = q->request.received_us + CONSOLE_TIMEOUT_MS * 1000u;
 
-    int rc = console_is_gone(q) ? STI_E_CANCELLED : find_broker(q->console, &err);
-    if (rc == STI_OK && q->console->auth && !console_is_forwarded(q) &&
-        strcmp(q->from.mechanism, "plain") == 0) {
+    if (console_is_gone(q)) {
+        console_fail(q, STI_E_CANCELLED, &err);
+        return;
+    }
+
+    int rc = find_broker(q->console, &err);
+
+    /* The node that forwards a query has already authenticated its caller. */
+    bool needs_auth = q->console->auth && !console_is_forwarded(q);
+    if (rc == STI_OK && needs_auth && strcmp(q->from.mechanism, "plain") == 0) {
         rc = console_login_start(q, &err);
         if (rc == STI_OK) {
-            return;
+            return; /* the query continues when the login completes */
         }
     }
 
+    /* STI_E_UNSUPPORTED means that the auth plugin has no logins. */
     if (rc == STI_OK || rc == STI_E_UNSUPPORTED) {
         rc = authenticate(q, &err);
     }
@@ -416,12 +438,12 @@ bool console_authenticates(const struct console *console)
     return console->auth;
 }
 
-struct console *console_new(const struct sti_host *host, uint64_t total, uint64_t share)
+struct console *console_new(const struct sti_host *host, uint64_t total, uint64_t per_client)
 {
     struct console *console = xcalloc(1, sizeof *console);
     console->host = host;
     console->auth = console_has_auth(host);
-    console->turn.run = turn_run;
+    console->step.run = step_run;
     pool_init(&console->places,
               &(struct pool_limits){.resource = "console_queries",
                                     .what = "queries of the console",
@@ -429,7 +451,7 @@ struct console *console_new(const struct sti_host *host, uint64_t total, uint64_
                                     .per_client_option =
                                         "node.client_share_percent of metrics_prom.queries_max",
                                     .total = total,
-                                    .per_client = share});
+                                    .per_client = per_client});
     fair_queue_init(&console->readers, host, CONSOLE_READERS_MAX, 1);
     pthread_mutex_init(&console->mu, NULL);
     pthread_cond_init(&console->idle, NULL);

@@ -88,9 +88,9 @@ struct console_query {
  * console_authenticates later. */
 bool console_has_auth(const struct sti_host *host);
 bool console_authenticates(const struct console *console);
-/* Create a console for at most `total` queries, and `share` of one client.
+/* Create a console for at most `total` queries, and `per_client` of one client.
  * @return never NULL */
-struct console *console_new(const struct sti_host *host, uint64_t total, uint64_t share);
+struct console *console_new(const struct sti_host *host, uint64_t total, uint64_t per_client);
 /* Start the console. With `peers` it also serves queries of other nodes.
  * @return STI_OK, or an error of `serve` in streamit/peer.h */
 int console_start(struct console *console, bool peers, struct sti_err *err);

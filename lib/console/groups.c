@@ -9,10 +9,16 @@
 
 static const char *state_of(const struct sti_group_info *group)
 {
-    return group->state == STI_GROUP_EMPTY     ? "empty"
-           : group->state == STI_GROUP_STABLE  ? "stable"
-           : group->state == STI_GROUP_STALLED ? "stalled"
-                                               : "rebalancing";
+    switch (group->state) {
+    case STI_GROUP_EMPTY:
+        return "empty";
+    case STI_GROUP_STABLE:
+        return "stable";
+    case STI_GROUP_STALLED:
+        return "stalled";
+    default:
+        return "rebalancing";
+    }
 }
 
 static bool has_causes(const struct sti_group_info *group)

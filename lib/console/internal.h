@@ -48,8 +48,8 @@ struct console {
     struct resource_pool places; /* of queries, except those that wait for a login */
     struct fair_queue readers;   /* queries for records, which run beside the strand */
     struct list waiting;         /* queries that wait for their turn. @thread strand */
-    struct sti_task turn;        /* runs the first of them */
-    bool turn_posted;            /* @thread strand */
+    struct sti_task step;        /* runs the first of them */
+    bool step_posted;            /* @thread strand */
     struct console_history history;
     bool ending;              /* `last` waits for the timer of the history. @thread strand */
     struct sti_strand strand; /* every query starts here */
@@ -71,7 +71,7 @@ static inline const struct sti_broker *console_broker(const struct console_query
 void console_finish(struct console_query *q, json_t *out);
 void console_finish_text(struct console_query *q, char *body, size_t len);
 void console_fail(struct console_query *q, int status, const struct sti_err *err);
-/* Run `next` on the strand, in the next turn of the query's owner. */
+/* Run `next` on the strand, in the next turn of the query's client. */
 void console_continue(struct console_query *q, void (*next)(struct console_query *q));
 
 /* True if nobody waits for the result any more. The request is then marked as cancelled.

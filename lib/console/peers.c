@@ -226,8 +226,11 @@ int console_peers_serve(struct console *console, struct sti_err *err)
     }
 
     int rc = host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &console->peer, err);
-    return rc == STI_OK ? peer_claim_start(&console->claim, host, &console->peer, &service, err)
-                        : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return peer_claim_start(&console->claim, host, &console->peer, &service, err);
 }
 
 void console_peers_withdraw(struct console *console)

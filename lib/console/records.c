@@ -9,7 +9,7 @@
  *
  * `record` returns the bytes of one record, in pieces.
  *
- * One batch can take a second to decompress. So the work leaves the strand, and has a turn in
+ * One batch can take a second to decompress. So the work leaves the strand, and has a slot in
  * console->readers from its first fetch until its result is built. A client thus uses one thread,
  * and holds the batches of one query. It pays for a whole step in advance, so that many queries at
  * once get no more time than one after the other.
@@ -35,7 +35,7 @@ enum {
 };
 
 struct records {
-    struct fair_task turn; /* its task runs each step */
+    struct fair_task fair_task; /* its task runs each step */
     struct console_query *query;
     struct sti_fetch fetch;
     struct sti_fetch_row row;
@@ -63,12 +63,16 @@ static json_t *hex_of(const uint8_t *data, size_t len)
 {
     static const char digits[] = "0123456789abcdef";
     char *hex = malloc(2 * len + 1);
-    for (size_t i = 0; hex != NULL && i < len; i++) {
+    if (hex == NULL) {
+        return NULL;
+    }
+
+    for (size_t i = 0; i < len; i++) {
         hex[2 * i] = digits[data[i] >> 4];
         hex[2 * i + 1] = digits[data[i] & 15];
     }
 
-    json_t *out = hex == NULL ? NULL : json_stringn_nocheck(hex, 2 * len);
+    json_t *out = json_stringn_nocheck(hex, 2 * len);
     free(hex);
     return out;
 }
@@ -101,7 +105,7 @@ static json_t *piece_of(const uint8_t *data, size_t len, int64_t pos)
                                     hex_of(data + from, MIN(len - from, PIECE_BYTES)));
 }
 
-static json_t *row_of(const struct records *work, const struct sti_record *record)
+static json_t *record_json(const struct records *work, const struct sti_record *record)
 {
     json_int_t offset = record->offset, timestamp = record->timestamp;
 
@@ -123,12 +127,18 @@ static bool has_text(const struct records *work, const uint8_t *data, size_t len
 
 static bool matches(const struct records *work, const struct sti_record *record)
 {
-    if (work->key != NULL && (record->key == NULL || record->key_len != work->key_len ||
-                              memcmp(record->key, work->key, work->key_len) != 0)) {
-        return false;
+    if (work->key != NULL) {
+        bool same_key = record->key != NULL && record->key_len == work->key_len &&
+                        memcmp(record->key, work->key, work->key_len) == 0;
+        if (!same_key) {
+            return false;
+        }
     }
 
-    return work->text == NULL || has_text(work, record->key, record->key_len) ||
+    if (work->text == NULL) {
+        return true;
+    }
+    return has_text(work, record->key, record->key_len) ||
            has_text(work, record->value, record->value_len) ||
            has_text(work, record->headers, record->headers_len);
 }
@@ -146,21 +156,31 @@ static uint64_t used_us(const struct records *work)
 /* True if the step must end. It reads at least one batch, so that a search always advances. */
 static bool is_over(const struct records *work)
 {
-    return work->next >= work->to || is_full(work) ||
-           (work->next > work->from && (work->bytes >= STEP_BYTES || used_us(work) >= STEP_US));
+    if (work->next >= work->to || is_full(work)) {
+        return true;
+    }
+
+    bool has_advanced = work->next > work->from;
+    return has_advanced && (work->bytes >= STEP_BYTES || used_us(work) >= STEP_US);
 }
 
 /* Add the matches of one batch to the result. With `last`, a batch can have a million of them, so
  * they become JSON only at its end. */
 static int batch_search(struct records *work, const uint8_t *data, size_t len)
 {
-    struct sti_record found[RECORDS_MAX], record;
-    size_t count = 0, room = work->last ? SIZE_MAX : work->limit - json_array_size(work->out);
+    struct sti_record found[RECORDS_MAX]; /* a ring of the latest matches */
+    size_t count = 0;
+    size_t room = work->last ? SIZE_MAX : work->limit - json_array_size(work->out);
 
     int rc = sti_batch_iter_init(&work->iter, data, len, INFLATED_BYTES, &work->err);
-    while (rc == STI_OK && count < room &&
-           (rc = sti_batch_iter_next(&work->iter, &record, &work->err)) == STI_OK &&
-           record.offset < work->to) {
+    while (rc == STI_OK && count < room) {
+        struct sti_record record;
+        rc = sti_batch_iter_next(&work->iter, &record, &work->err);
+        if (rc != STI_OK || record.offset >= work->to) {
+            break;
+        }
+
+        /* A fetch returns whole batches, which may begin before the requested offset. */
         if (record.offset >= work->next && matches(work, &record)) {
             found[count++ % RECORDS_MAX] = record;
             work->next = record.offset + 1;
@@ -168,7 +188,7 @@ static int batch_search(struct records *work, const uint8_t *data, size_t len)
     }
 
     for (size_t i = count - MIN(count, work->limit); i < count; i++) {
-        if (json_array_append_new(work->out, row_of(work, &found[i % RECORDS_MAX])) != 0) {
+        if (json_array_append_new(work->out, record_json(work, &found[i % RECORDS_MAX])) != 0) {
             return sti_err_set(&work->err, STI_E_NO_MEMORY, "no memory to show a record");
         }
         if (json_array_size(work->out) > work->limit) {
@@ -241,7 +261,7 @@ static void respond(struct console_query *q)
     }
 }
 
-/* End the turn. The query ends on the strand, where its owner pays for the time that it took. */
+/* Free the slot. The query ends on the strand, where its client pays for the time that it took. */
 static void finish(struct records *work, int rc)
 {
     struct console_query *q = work->query;
@@ -257,7 +277,7 @@ static void finish(struct records *work, int rc)
                                      (json_int_t)work->skipped, "records", work->out));
     json_decref(work->out);
     sti_batch_iter_fini(&work->iter);
-    fair_queue_leave(&q->console->readers, work->turn.client_key);
+    fair_queue_leave(&q->console->readers, work->fair_task.client_key);
     free(work);
     console_continue(q, respond);
 }
@@ -265,15 +285,15 @@ static void finish(struct records *work, int rc)
 static void post(struct records *work, void (*run)(struct sti_task *task))
 {
     const struct sti_host *host = work->query->console->host;
-    work->turn.task.run = run;
-    host->post(host->ctx, &work->turn.task);
+    work->fair_task.task.run = run;
+    host->post(host->ctx, &work->fair_task.task);
 }
 
 static void fetch(struct records *work);
 
 static void fetched(struct sti_task *task)
 {
-    struct records *work = STI_CONTAINER_OF(task, struct records, turn.task);
+    struct records *work = STI_CONTAINER_OF(task, struct records, fair_task.task);
     int64_t before = work->next;
     int rc = work->row.status;
     if (rc != STI_OK) {
@@ -333,7 +353,7 @@ static void fetch(struct records *work)
 
 static void sought(struct sti_task *task)
 {
-    struct records *work = STI_CONTAINER_OF(task, struct records, turn.task);
+    struct records *work = STI_CONTAINER_OF(task, struct records, fair_task.task);
     const struct sti_list_offsets_row *row = &work->seek_row;
     if (row->status != STI_OK) {
         work->err = row->err;
@@ -353,7 +373,7 @@ static void on_sought(struct sti_list_offsets *call)
 /* Find the offset of `time` if there is one, and then fetch. */
 static void begin(struct sti_task *task)
 {
-    struct records *work = STI_CONTAINER_OF(task, struct records, turn.task);
+    struct records *work = STI_CONTAINER_OF(task, struct records, fair_task.task);
     struct console_query *q = work->query;
 
     work->began_us = sti_now_us(q->console->host);
@@ -441,9 +461,11 @@ static int find_ends(struct console_query *q, struct ends *ends, struct sti_err 
         return sti_err_set(err, STI_E_UNAVAILABLE, "the partition has no leader that is ready");
     }
 
-    return ends->leader == self
-               ? STI_OK
-               : sti_err_set(err, STI_E_NOT_LEADER, "node %d leads the partition", ends->leader);
+    /* On this error, the caller forwards the query to the leader. */
+    if (ends->leader != self) {
+        return sti_err_set(err, STI_E_NOT_LEADER, "node %d leads the partition", ends->leader);
+    }
+    return STI_OK;
 }
 
 static int64_t clamp(int64_t value, int64_t low, int64_t high)
@@ -501,7 +523,7 @@ void console_records(struct console_query *q)
     work->text_len = work->text == NULL ? 0 : strlen(work->text);
     work->last = console_number(q, "last", 0) != 0;
     range_set(work);
-    work->turn.client_key = client_key_of(&q->request);
-    work->turn.task.run = begin;
-    fair_queue_enter(&q->console->readers, &work->turn);
+    work->fair_task.client_key = client_key_of(&q->request);
+    work->fair_task.task.run = begin;
+    fair_queue_enter(&q->console->readers, &work->fair_task);
 }

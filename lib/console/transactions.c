@@ -36,9 +36,14 @@ static void on_transaction(struct sti_transaction_call *call,
             json_pack("[o,i]", console_text(info->rows[i]->topic), info->rows[i]->partition));
     }
 
-    const char *state = info->state == STI_TRANSACTION_OPEN         ? "open"
-                        : info->state == STI_TRANSACTION_COMMITTING ? "committing"
-                                                                    : "aborting";
+    const char *state = "aborting";
+    if (info->state == STI_TRANSACTION_OPEN) {
+        state = "open";
+    } else if (info->state == STI_TRANSACTION_COMMITTING) {
+        state = "committing";
+    }
+
+    /* In a full list, this pushes out the youngest transaction. */
     (void)json_array_insert_new(
         listing->rows, at,
         json_pack("[I,o,s,o,I,i,o]", (json_int_t)info->age_ms, console_text(info->id), state,

@@ -98,32 +98,55 @@ int32_t clean_shutdown_read(const char *data_dir)
 }
 
 /* Overwrite the file in place. It is smaller than a sector, so a power failure leaves either the
- * old text or the new one. */
+ * old text or the new one. @return true if the new text is durable */
+static bool overwrite(const char *data_dir, int fd, const char *state)
+{
+    struct stat st;
+    if (fstat(fd, &st) != 0) {
+        return false;
+    }
+
+    char text[CLEAN_SHUTDOWN_MAX];
+    size_t len = text_for(state, &st, text);
+    if (len == 0 || pwrite(fd, text, len, 0) != (ssize_t)len) {
+        return false;
+    }
+
+    /* The text of a copy may be longer, because it has another inode number. */
+    if (st.st_size > (off_t)len && ftruncate(fd, (off_t)len) != 0) {
+        return false;
+    }
+    if (fdatasync(fd) != 0) {
+        return false;
+    }
+    if (st.st_size != 0) {
+        return true;
+    }
+
+    /* The file is new, so sync its folder too. */
+    int dir_fd = open(data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (dir_fd < 0) {
+        return false;
+    }
+    bool synced = fsync(dir_fd) == 0;
+    (void)close(dir_fd);
+    return synced;
+}
+
+/* Record `state`. If that fails, remove or empty the file, so that the end counts as unclean. */
 static void note(const char *data_dir, const char *state)
 {
-    char path[PATH_MAX], text[CLEAN_SHUTDOWN_MAX];
-    struct stat st;
+    char path[PATH_MAX];
+    if (!path_of(data_dir, path)) {
+        return;
+    }
 
-    int fd = path_of(data_dir, path) ? open(path, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640)
-                                     : -1;
+    int fd = open(path, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640);
     if (fd < 0) {
         return;
     }
 
-    size_t len = fstat(fd, &st) == 0 ? text_for(state, &st, text) : 0;
-
-    /* The text of a copy may be longer, because it has another inode number. */
-    bool written = len > 0 && pwrite(fd, text, len, 0) == (ssize_t)len &&
-                   (st.st_size <= (off_t)len || ftruncate(fd, (off_t)len) == 0) &&
-                   fdatasync(fd) == 0;
-    if (written && st.st_size == 0) { /* the file is new, so sync its folder too */
-        int dir_fd = open(data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-        written = dir_fd >= 0 && fsync(dir_fd) == 0;
-        if (dir_fd >= 0) {
-            (void)close(dir_fd);
-        }
-    }
-
+    bool written = overwrite(data_dir, fd, state);
     if (!written && unlink(path) != 0 && ftruncate(fd, 0) != 0) {
         /* The old text stays, and may hide the next crash. */
     }
@@ -145,12 +168,17 @@ size_t clean_shutdown_keep(const char *data_dir, char text[CLEAN_SHUTDOWN_MAX])
 void clean_shutdown_restore(const char *data_dir, const char *text, size_t len)
 {
     char path[PATH_MAX];
-    int fd = path_of(data_dir, path) ? open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW) : -1;
+    if (!path_of(data_dir, path)) {
+        return;
+    }
+
+    int fd = open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0) {
         return;
     }
-    if (len == 0 || pwrite(fd, text, len, 0) != (ssize_t)len || ftruncate(fd, (off_t)len) != 0 ||
-        fdatasync(fd) != 0) {
+
+    bool written = len > 0 && pwrite(fd, text, len, 0) == (ssize_t)len;
+    if (!written || ftruncate(fd, (off_t)len) != 0 || fdatasync(fd) != 0) {
         (void)unlink(path); /* without the file the end counts as unclean */
     }
     (void)close(fd);

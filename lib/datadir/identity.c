@@ -165,7 +165,7 @@ static int take_lock(const char *data_dir, int dir_fd, struct datadir_identity *
 
 /* ---- the file ------------------------------------------------------------------------------ */
 
-static int damaged(const char *data_dir, const char *what, struct sti_err *err)
+static int corrupt(const char *data_dir, const char *what, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_DATA_LOSS,
                        "data folder %s: the file identity is corrupt (%s): restore it from a "
@@ -194,8 +194,10 @@ static bool value_of(const char *text, const char *key, char *out, size_t size)
 static bool is_id(const char *value, bool or_empty)
 {
     size_t len = strlen(value);
-    return (len == DATADIR_CLUSTER_ID_LEN && strspn(value, "0123456789abcdef") == len) ||
-           (or_empty && len == 0);
+    if (len == 0) {
+        return or_empty;
+    }
+    return len == DATADIR_CLUSTER_ID_LEN && strspn(value, "0123456789abcdef") == len;
 }
 
 static int parse(const char *data_dir, const char *text, int32_t node_id,
@@ -204,7 +206,7 @@ static int parse(const char *data_dir, const char *text, int32_t node_id,
     char value[64], expected[64];
     const char *sum_at = strstr(text, checksum_key);
     if (sum_at == NULL || !value_of(sum_at, checksum_key, value, sizeof value)) {
-        return damaged(data_dir, "no checksum", err);
+        return corrupt(data_dir, "no checksum", err);
     }
 
     uint32_t sum = datadir_identity_sum(text, (size_t)(sum_at - text));
@@ -213,11 +215,11 @@ static int parse(const char *data_dir, const char *text, int32_t node_id,
     if (strcmp(sum_at, expected) != 0) { /* the checksum line must also end the file */
         char what[80];
         (void)snprintf(what, sizeof what, "checksum %.8s, its content has %08" PRIx32, value, sum);
-        return damaged(data_dir, what, err);
+        return corrupt(data_dir, what, err);
     }
 
     if (!value_of(text, "format_version=", value, sizeof value)) {
-        return damaged(data_dir, "no format_version", err);
+        return corrupt(data_dir, "no format_version", err);
     }
 
     long format = strtol(value, NULL, 10);
@@ -228,23 +230,23 @@ static int parse(const char *data_dir, const char *text, int32_t node_id,
                            data_dir, format, DATADIR_IDENTITY_FORMAT);
     }
     if (!value_of(text, "node_id=", value, sizeof value)) {
-        return damaged(data_dir, "no node_id", err);
+        return corrupt(data_dir, "no node_id", err);
     }
 
-    long owner = strtol(value, NULL, 10);
-    if (owner != node_id) {
+    long stored_id = strtol(value, NULL, 10);
+    if (stored_id != node_id) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "data folder %s belongs to node_id %ld, but node.node_id is %" PRId32
                            ": correct node.node_id or node.data_dir",
-                           data_dir, owner, node_id);
+                           data_dir, stored_id, node_id);
     }
     if (!value_of(text, "cluster_id=", value, sizeof value) || !is_id(value, true)) {
-        return damaged(data_dir, "no cluster_id", err);
+        return corrupt(data_dir, "no cluster_id", err);
     }
 
     memcpy(out->cluster_id, value, DATADIR_CLUSTER_ID_LEN + 1);
     if (value_of(text, "disk_id=", value, sizeof value) && !is_id(value, false)) {
-        return damaged(data_dir, "no disk_id", err);
+        return corrupt(data_dir, "no disk_id", err);
     }
 
     memcpy(out->disk_id, value, DATADIR_CLUSTER_ID_LEN + 1);
@@ -268,7 +270,13 @@ static int choose_id(char out[DATADIR_CLUSTER_ID_LEN + 1])
 static int choose_new(const char *data_dir, int32_t node_id, bool joins,
                       struct datadir_identity *out, struct sti_err *err)
 {
-    if (choose_id(out->disk_id) != STI_OK || (!joins && choose_id(out->cluster_id) != STI_OK)) {
+    int rc = choose_id(out->disk_id);
+
+    /* A node that joins a cluster learns the cluster's ID later. */
+    if (rc == STI_OK && !joins) {
+        rc = choose_id(out->cluster_id);
+    }
+    if (rc != STI_OK) {
         return sti_err_set(err, STI_E_IO, "data folder %s: no random bytes for its identity",
                            data_dir);
     }
@@ -276,6 +284,28 @@ static int choose_new(const char *data_dir, int32_t node_id, bool joins,
     out->node_id = node_id;
     out->created = 1;
     return STI_OK;
+}
+
+/* Write and sync identity.tmp. @return 0 or an errno */
+static int write_temporary(int dir_fd, const char *text, int len)
+{
+    int fd = openat(dir_fd, "identity.tmp", O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
+    if (fd < 0) {
+        return errno;
+    }
+
+    int cause = STI_FAULT("identity.before_write");
+    if (cause == 0) {
+        ssize_t written = write(fd, text, (size_t)len);
+        if (written >= 0 && written < len) {
+            cause = ENOSPC; /* a short write sets no errno */
+        } else if (written < 0 || fsync(fd) != 0) {
+            cause = errno;
+        }
+    }
+
+    (void)close(fd);
+    return cause;
 }
 
 /* @return 0 or an errno */
@@ -288,18 +318,13 @@ static int write_new(const struct datadir_identity *identity, int dir_fd)
     uint32_t sum = datadir_identity_sum(text, (size_t)len);
 
     len += snprintf(text + len, sizeof text - (size_t)len, "%s%08" PRIx32 "\n", checksum_key, sum);
-    int fd = openat(dir_fd, "identity.tmp", O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
-    int cause = fd < 0 ? errno : STI_FAULT("identity.before_write");
-    if (cause == 0) {
-        ssize_t n = write(fd, text, (size_t)len);
-        cause = n < 0 ? errno : n < len ? ENOSPC : fsync(fd) != 0 ? errno : 0;
-    }
 
-    if (fd >= 0) {
-        (void)close(fd);
+    /* Rename last, so that a crash cannot leave half of an identity. */
+    int cause = write_temporary(dir_fd, text, len);
+    if (cause == 0) {
+        cause = STI_FAULT("identity.before_rename");
     }
-    if (cause == 0 && (cause = STI_FAULT("identity.before_rename")) == 0 &&
-        renameat(dir_fd, "identity.tmp", dir_fd, "identity") != 0) {
+    if (cause == 0 && renameat(dir_fd, "identity.tmp", dir_fd, "identity") != 0) {
         cause = errno;
     }
 

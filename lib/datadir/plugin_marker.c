@@ -103,24 +103,31 @@ bool plugin_marker_link(int dir_fd, const char *file, char path[PATH_MAX])
 /* True if a folder contains anything besides the marker and the file `own`. */
 static bool has_entries(int dir_fd, const char *own)
 {
+    /* closedir closes the descriptor, so it must not be the caller's. */
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    DIR *dir = fd < 0 ? NULL : fdopendir(fd);
-    bool found = false;
-    struct dirent *entry;
-
-    while (dir != NULL && !found && (entry = readdir(dir)) != NULL) {
-        const char *name = entry->d_name;
-        found = strcmp(name, ".") != 0 && strcmp(name, "..") != 0 && strcmp(name, own) != 0 &&
-                strcmp(name, "lost+found") != 0 &&
-                strncmp(name, PLUGIN_MARKER_FILE, strlen(PLUGIN_MARKER_FILE)) != 0;
+    if (fd < 0) {
+        return false;
     }
 
-    if (dir != NULL) {
-        (void)closedir(dir);
-    } else if (fd >= 0) {
+    DIR *dir = fdopendir(fd);
+    if (dir == NULL) {
         (void)close(fd);
+        return false;
     }
 
+    bool found = false;
+    for (struct dirent *entry = readdir(dir); entry != NULL; entry = readdir(dir)) {
+        const char *name = entry->d_name;
+        bool of_file_system =
+            strcmp(name, ".") == 0 || strcmp(name, "..") == 0 || strcmp(name, "lost+found") == 0;
+        bool is_marker = strncmp(name, PLUGIN_MARKER_FILE, strlen(PLUGIN_MARKER_FILE)) == 0;
+        if (!of_file_system && !is_marker && strcmp(name, own) != 0) {
+            found = true;
+            break;
+        }
+    }
+
+    (void)closedir(dir);
     return found;
 }
 
@@ -132,13 +139,16 @@ static bool holds_data(int dir_fd)
         return has_entries(dir_fd, "");
     }
 
+    /* If the folder or its ID is missing, the disk may have data and just not be mounted. */
     int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    bool found = fd < 0 || faccessat(fd, PLUGIN_MARKER_ID, F_OK, 0) != 0 ||
-                 has_entries(fd, PLUGIN_MARKER_ID) || has_entries(dir_fd, PLUGIN_MARKER_LINK);
-
-    if (fd >= 0) {
-        (void)close(fd);
+    if (fd < 0) {
+        return true;
     }
+
+    bool has_id = faccessat(fd, PLUGIN_MARKER_ID, F_OK, 0) == 0;
+    bool found =
+        !has_id || has_entries(fd, PLUGIN_MARKER_ID) || has_entries(dir_fd, PLUGIN_MARKER_LINK);
+    (void)close(fd);
     return found;
 }
 
@@ -158,9 +168,13 @@ static int check_one(const char *data_dir, const char *name, int dir_fd,
 {
     char engine[ENGINE_NAME_MAX], path[PATH_MAX];
     int status = read_marker(data_dir, name, dir_fd, engine, err);
-    if (status != STI_OK || engine[0] == '\0' ||
-        (configured != NULL && strcmp(configured->engine, engine) == 0) || !holds_data(dir_fd)) {
+    if (status != STI_OK || engine[0] == '\0') {
         return status;
+    }
+
+    bool same_engine = configured != NULL && strcmp(configured->engine, engine) == 0;
+    if (same_engine || !holds_data(dir_fd)) {
+        return STI_OK;
     }
 
     if (configured != NULL) {
@@ -212,9 +226,12 @@ static int folders_visit(const char *data_dir, const struct plugin_marker *const
     }
 
     int status = STI_OK;
-    struct dirent *entry;
+    while (status == STI_OK) {
+        struct dirent *entry = readdir(dir);
+        if (entry == NULL) {
+            break;
+        }
 
-    while (status == STI_OK && (entry = readdir(dir)) != NULL) {
         /* A plugin that has replaced its corrupted folder keeps it as <instance>.damaged-<time>. */
         if (entry->d_name[0] == '.' || strstr(entry->d_name, ".damaged-") != NULL) {
             continue;

@@ -124,7 +124,7 @@ void system_limits_check(const struct system_limits *m, system_limits_visit *vis
         uint64_t value;
         const char *unit;
         bool bad;
-    } rows[] = {
+    } checks[] = {
         {"open_files", "the process may open only", m->files_max, "files", m->files_max < FILES},
         {"memory_maps", "the process may have only", m->maps_max, "memory maps",
          m->maps_max < MAPS},
@@ -142,11 +142,11 @@ void system_limits_check(const struct system_limits *m, system_limits_visit *vis
     char text[128];
     const char *detail = NULL, *disk = disk_condition(m->disk_type, &detail);
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
-        if (rows[i].bad) {
-            (void)snprintf(text, sizeof text, "%s %" PRIu64 " %s", rows[i].what, rows[i].value,
-                           rows[i].unit);
-            visit(arg, "kernel", rows[i].name, STI_HEALTH_ADVICE, text);
+    for (size_t i = 0; i < sizeof checks / sizeof checks[0]; i++) {
+        if (checks[i].bad) {
+            (void)snprintf(text, sizeof text, "%s %" PRIu64 " %s", checks[i].what, checks[i].value,
+                           checks[i].unit);
+            visit(arg, "kernel", checks[i].name, STI_HEALTH_ADVICE, text);
         }
     }
 

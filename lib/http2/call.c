@@ -241,9 +241,14 @@ int h2_call_submit_trailers(struct h2_call *call, const struct final_status *fin
 
 static uint32_t reset_code(int code)
 {
-    return code == H2_GRPC_CANCELLED            ? NGHTTP2_CANCEL
-           : code == H2_GRPC_RESOURCE_EXHAUSTED ? NGHTTP2_ENHANCE_YOUR_CALM
-                                                : NGHTTP2_INTERNAL_ERROR;
+    switch (code) {
+    case H2_GRPC_CANCELLED:
+        return NGHTTP2_CANCEL;
+    case H2_GRPC_RESOURCE_EXHAUSTED:
+        return NGHTTP2_ENHANCE_YOUR_CALM;
+    default:
+        return NGHTTP2_INTERNAL_ERROR;
+    }
 }
 
 /* End a call now. The peer gets `final_status` if it is not NULL and can still be sent, and
@@ -253,9 +258,10 @@ static void abort_call(struct h2_call *call, int code, const struct final_status
     const struct message *message = call->out;
 
     if (call->has_stream && !call->last_queued) {
-        bool half = message != NULL && message->left > 0 && message->left < message->len;
-        if (call->dialed || half || final_status == NULL ||
-            h2_call_submit_trailers(call, final_status) != 0) {
+        /* Only a server sends trailers, and they cannot follow a part of a message. */
+        bool half_sent = message != NULL && message->left > 0 && message->left < message->len;
+        bool can_send_status = !call->dialed && !half_sent && final_status != NULL;
+        if (!can_send_status || h2_call_submit_trailers(call, final_status) != 0) {
             (void)nghttp2_submit_rst_stream(call->conn->session, 0, call->stream, reset_code(code));
         }
         net_schedule_flush(&call->conn->base);
@@ -271,16 +277,28 @@ static struct final_status *final_status_new(const struct h2_status *status)
     return at == NULL ? NULL : h2_final_status_put(at, status);
 }
 
+static int status_of_grpc(int code)
+{
+    switch (code) {
+    case H2_GRPC_DEADLINE_EXCEEDED:
+        return STI_E_TIMED_OUT;
+    case H2_GRPC_RESOURCE_EXHAUSTED:
+        return STI_E_RESOURCE_EXHAUSTED;
+    case H2_GRPC_UNIMPLEMENTED:
+        return STI_E_UNSUPPORTED;
+    case H2_GRPC_UNAVAILABLE:
+        return STI_E_UNAVAILABLE;
+    case H2_GRPC_UNAUTHENTICATED:
+        return STI_E_UNAUTHENTICATED;
+    default:
+        return STI_E_INVALID_ARGUMENT;
+    }
+}
+
 /* Format an error for a client as "CODE: sentence", like all errors of the public API. */
 static void format_message(char out[MESSAGE_SIZE], int code, const char *text)
 {
-    int name = code == H2_GRPC_DEADLINE_EXCEEDED    ? STI_E_TIMED_OUT
-               : code == H2_GRPC_RESOURCE_EXHAUSTED ? STI_E_RESOURCE_EXHAUSTED
-               : code == H2_GRPC_UNIMPLEMENTED      ? STI_E_UNSUPPORTED
-               : code == H2_GRPC_UNAVAILABLE        ? STI_E_UNAVAILABLE
-               : code == H2_GRPC_UNAUTHENTICATED    ? STI_E_UNAUTHENTICATED
-                                                    : STI_E_INVALID_ARGUMENT;
-    (void)snprintf(out, MESSAGE_SIZE, "%s: %s", sti_status_name(name), text);
+    (void)snprintf(out, MESSAGE_SIZE, "%s: %s", sti_status_name(status_of_grpc(code)), text);
 }
 
 void h2_call_fail(struct h2_call *call, int code, const char *text)
@@ -335,8 +353,16 @@ static bool is_grpc(const struct headers *headers)
 {
     const char *method = h2_headers_find(headers, ":method");
     const char *type = h2_headers_find(headers, "content-type");
-    return method != NULL && strcmp(method, "POST") == 0 && type != NULL &&
-           strncmp(type, "application/grpc", 16) == 0 && h2_headers_find(headers, ":path") != NULL;
+    if (method == NULL || strcmp(method, "POST") != 0) {
+        return false;
+    }
+
+    /* The type may have a suffix, such as "+proto". */
+    if (type == NULL || strncmp(type, "application/grpc", 16) != 0) {
+        return false;
+    }
+
+    return h2_headers_find(headers, ":path") != NULL;
 }
 
 void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
@@ -349,12 +375,14 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
         return;
     }
 
+    /* This comes before is_grpc, whose headers may be among those that were dropped. */
     if (headers->too_large) {
         reject_stream(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED,
                       "the headers are larger than 16 KiB");
         return;
     }
 
+    /* gRPC sends its errors with HTTP status 200, which other clients would take for success. */
     if (!is_grpc(headers)) {
         reject_stream(conn, stream, "415", H2_GRPC_INTERNAL, "this port supports only gRPC");
         return;
@@ -384,6 +412,7 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
     (void)nghttp2_session_set_stream_user_data(conn->session, stream, call);
     net_conn_set_busy(&conn->base);
     list_push_back(&conn->calls, &call->conn_node);
+
     struct h2_request request = {
         .path = h2_headers_find(headers, ":path"),
         .authority = authority != NULL ? authority : "",
@@ -391,15 +420,20 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
         .connection = conn->base.id,
         .address = conn->base.address_hash,
         .deadline_us = call->deadline_us,
-        .headers = headers->rows,
+        .headers = headers->fields,
         .encrypted = conn->base.tls != NULL,
         .certificate_name = conn->base.tls != NULL ? tls_name(conn->base.tls) : NULL,
         .certificate_subject = conn->base.tls != NULL ? tls_subject(conn->base.tls) : NULL};
     h2_headers_keep_metadata(headers);
     request.header_count = headers->count;
+
     conn->h2->events->begin(conn->h2->ctx, call, &request);
+
+    /* The user refuses a call by finishing it within `begin`. */
     call->refused = atomic_load(&call->finish_requested);
-    conn->refused_calls += call->refused ? 1 : 0;
+    if (call->refused) {
+        conn->refused_calls++;
+    }
 }
 
 void h2_call_in_ended(struct h2_call *call)
@@ -426,19 +460,23 @@ static void deliver_trailers(struct h2_call *call)
         return;
     }
 
-    const char *code = h2_headers_find(headers, "grpc-status");
-    char *text = (char *)(uintptr_t)h2_headers_find(headers, "grpc-message");
-    struct h2_status status = {.code =
-                                   code != NULL ? (int)strtol(code, NULL, 10) : H2_GRPC_UNAVAILABLE,
-                               .message = text != NULL   ? text
-                                          : code != NULL ? ""
-                                                         : "the other side does not use gRPC",
-                               .trailers = headers->rows};
+    struct h2_status status = {.code = H2_GRPC_UNAVAILABLE,
+                               .message = "the other side does not use gRPC",
+                               .trailers = headers->fields};
 
-    if (text != NULL) {
-        h2_percent_decode(text);
+    const char *code = h2_headers_find(headers, "grpc-status");
+    if (code != NULL) {
+        status.code = (int)strtol(code, NULL, 10);
+        status.message = "";
     }
 
+    char *text = (char *)(uintptr_t)h2_headers_find(headers, "grpc-message");
+    if (text != NULL) {
+        h2_percent_decode(text);
+        status.message = text;
+    }
+
+    /* This removes the two fields above, so it must come after them. */
     h2_headers_keep_metadata(headers);
     status.trailer_count = headers->count;
     call->trailers = NULL;
@@ -450,9 +488,13 @@ static void deliver_trailers(struct h2_call *call)
  * reads stay in call->requests, because run_requests is still posted. */
 static void deliver_rest(struct h2_call *call)
 {
-    unsigned taken = 0, requests;
-    while (call->ready != NULL && !atomic_load(&call->abort_requested) &&
-           (requests = atomic_load(&call->requests) / REQUEST_READ) > taken) {
+    unsigned taken = 0;
+    while (call->ready != NULL && !atomic_load(&call->abort_requested)) {
+        unsigned requests = atomic_load(&call->requests) / REQUEST_READ;
+        if (requests <= taken) {
+            break;
+        }
+
         call->reads += requests - taken;
         taken = requests;
         h2_call_deliver(call);
@@ -494,6 +536,21 @@ void h2_call_response_headers(struct h2_call *call, bool ended)
     deliver_trailers(call);
 }
 
+/* The status that gRPC's protocol assigns to the error code of a RST_STREAM frame. */
+static int grpc_code_of_reset(uint32_t error)
+{
+    switch (error) {
+    case NGHTTP2_CANCEL:
+        return H2_GRPC_CANCELLED;
+    case NGHTTP2_ENHANCE_YOUR_CALM:
+        return H2_GRPC_RESOURCE_EXHAUSTED;
+    case NGHTTP2_REFUSED_STREAM:
+        return H2_GRPC_UNAVAILABLE;
+    default:
+        return H2_GRPC_INTERNAL;
+    }
+}
+
 void h2_call_stream_closed(struct h2_call *call, uint32_t error)
 {
     call->has_stream = false;
@@ -502,11 +559,7 @@ void h2_call_stream_closed(struct h2_call *call, uint32_t error)
             call_close_with(call, H2_GRPC_CANCELLED, "the client cancelled the call");
         }
     } else if (call->trailers == NULL) {
-        int code = error == NGHTTP2_CANCEL              ? H2_GRPC_CANCELLED
-                   : error == NGHTTP2_ENHANCE_YOUR_CALM ? H2_GRPC_RESOURCE_EXHAUSTED
-                   : error == NGHTTP2_REFUSED_STREAM    ? H2_GRPC_UNAVAILABLE
-                                                        : H2_GRPC_INTERNAL;
-        call_close_with(call, code, "the other side reset the call");
+        call_close_with(call, grpc_code_of_reset(error), "the other side reset the call");
     }
 }
 

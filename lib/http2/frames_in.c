@@ -10,7 +10,7 @@
  * for all its remaining bytes once the budget has room for them (message_in.c).
  *
  * A message that arrives within the window can only be accepted or refused. So a client that holds
- * over half of its share gets just TIGHT_WINDOW, and its messages wait for the budget instead.
+ * over half of its limit gets just TIGHT_WINDOW, and its messages wait for the budget instead.
  *
  * Refusals and control frames are charged to no account. While UNSENT_MAX of them wait to be sent,
  * no further frame is handled. A peer that reads nothing is closed by lib/net after stall_ms.
@@ -39,7 +39,7 @@ static int feed(struct conn *conn, const uint8_t *data, size_t len)
     return nghttp2_session_mem_recv(conn->session, data, len) < 0 ? -1 : 0;
 }
 
-/* Count a read or a frame. End a connection that keeps using the share of its last client. */
+/* Count a read or a frame. End a connection that keeps using the budget of its last client. */
 static void count_input(struct conn *conn)
 {
     if (conn->named_calls > 0 || !conn->named || ++conn->unnamed_input < UNNAMED_MAX) {
@@ -77,11 +77,15 @@ int64_t h2_window_increment(const struct h2_call *call)
     /* A frame is subtracted from window_in when it begins, but `rest` includes its unread part. */
     int64_t granted = call->window_in + (call->conn->in.call == call ? call->conn->in.left : 0);
     int64_t more = window - unread + rest - granted;
-    if (call->in_ended || !call->has_stream || net_waiter_is_queued(&call->waiter) ||
-        (call->in != NULL ? rest <= granted : more < window / 2)) {
+
+    if (call->in_ended || !call->has_stream || net_waiter_is_queued(&call->waiter)) {
         return 0;
     }
-    return more;
+
+    /* A message that has begun must be able to end. Between messages, a small increment is not
+     * worth a frame. */
+    bool is_due = call->in != NULL ? rest > granted : more >= window / 2;
+    return is_due ? more : 0;
 }
 
 void h2_schedule_window_update(struct h2_call *call)
@@ -136,10 +140,9 @@ static int frame_begin(struct conn *conn)
     /* Ignore two violations of HTTP/2 for which nghttp2 would close the connection. gRPC's C core
      * resets a cancelled call whose headers it never sent. gRPC for Go sends GOAWAY with one of its
      * own stream IDs when it closes; a client's GOAWAY has no meaning here. */
-    conn->in.ignored =
-        !conn->base.dialed &&
-        (h[3] == NGHTTP2_GOAWAY || (h[3] == NGHTTP2_RST_STREAM &&
-                                    (int32_t)(load_be32(h + 5) & INT32_MAX) > conn->last_stream));
+    bool resets_unknown_stream =
+        h[3] == NGHTTP2_RST_STREAM && (int32_t)(load_be32(h + 5) & INT32_MAX) > conn->last_stream;
+    conn->in.ignored = !conn->base.dialed && (h[3] == NGHTTP2_GOAWAY || resets_unknown_stream);
     if (conn->in.ignored) {
         return 0;
     }
@@ -280,8 +283,8 @@ static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
         size_t n;
         int rc = 0;
 
-        if (conn->in.have == 0 &&
-            (conn->base.moving || is_backlogged(conn) || is_turn_over(conn))) {
+        bool between_frames = conn->in.have == 0;
+        if (between_frames && (conn->base.moving || is_backlogged(conn) || is_turn_over(conn))) {
             pause_input(conn, data, len);
             return 0;
         }
@@ -308,7 +311,9 @@ static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
                 }
             }
         } else {
-            n = is_data(conn) && !conn->in.pad_known ? 1 : MIN(len, conn->in.left);
+            /* The first byte of a padded DATA frame says how much of the rest is padding. */
+            bool at_pad_length = is_data(conn) && !conn->in.pad_known;
+            n = at_pad_length ? 1 : MIN(len, conn->in.left);
             rc = payload(conn, data, n);
             conn->in.left -= (uint32_t)n;
             if (rc == 0 && conn->in.left == 0) {
@@ -333,8 +338,13 @@ static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
 static struct iovec direct_target(const struct conn *conn)
 {
     const struct h2_call *call = conn->in.call;
-    if (conn->in.have < FRAME_HEADER || call == NULL || call->in == NULL || !conn->in.pad_known ||
-        conn->in.left <= conn->in.pad) {
+    bool in_message = conn->in.have >= FRAME_HEADER && call != NULL && call->in != NULL;
+    if (!in_message) {
+        return (struct iovec){0};
+    }
+
+    /* Neither padding nor its length may get into the message. */
+    if (!conn->in.pad_known || conn->in.left <= conn->in.pad) {
         return (struct iovec){0};
     }
 
@@ -380,7 +390,13 @@ bool h2_conn_read(struct net_conn *base)
         }
         reads = 0; /* the end of a pause is not a new turn */
     }
-    for (int i = 0; (i < reads || net_read_pending(base)) && !base->closing && !base->paused; i++) {
+
+    /* epoll does not report input that TLS has buffered, so that is read beyond the limit. */
+    for (int i = 0; i < reads || net_read_pending(base); i++) {
+        if (base->closing || base->paused) {
+            break;
+        }
+
         struct iovec iov[2] = {direct_target(conn), {loop->scratch, 0}};
         size_t direct = iov[0].iov_len, scratch = scratch_size(conn, direct);
         iov[1].iov_len = scratch;
@@ -394,8 +410,10 @@ bool h2_conn_read(struct net_conn *base)
         count_input(conn);
 
         size_t filled = MIN((size_t)got, direct);
-        if ((filled > 0 && advance_direct(conn, filled) != 0) ||
-            parse_input(conn, loop->scratch, (size_t)got - filled) != 0) {
+        if (filled > 0 && advance_direct(conn, filled) != 0) {
+            return false;
+        }
+        if (parse_input(conn, loop->scratch, (size_t)got - filled) != 0) {
             return false;
         }
 
@@ -403,6 +421,7 @@ bool h2_conn_read(struct net_conn *base)
             break; /* the socket is empty; epoll reports further input */
         }
     }
+
     h2_conn_resume(conn); /* the rest of a long turn needs no event */
     return true;
 }

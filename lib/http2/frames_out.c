@@ -57,21 +57,31 @@ static void put_window_updates(struct conn *conn)
     }
 }
 
-/* Queue all frames that nghttp2 has ready.
- * @return 1 if all are queued and there is room for more; 0 if the output is full; -1 on failure */
-static int put_control_frames(struct conn *conn)
+enum put_result {
+    PUT_FAILED = -1,
+    PUT_FULL, /* the output has no room */
+    PUT_OK    /* all is queued, and there is room for more */
+};
+
+/* Queue all frames that nghttp2 has ready. */
+static enum put_result put_control_frames(struct conn *conn)
 {
-    const uint8_t *data;
-    ssize_t len = 0;
-    while (has_room(conn) && (len = nghttp2_session_mem_send(conn->session, &data)) > 0) {
+    while (has_room(conn)) {
+        const uint8_t *data;
+        ssize_t len = nghttp2_session_mem_send(conn->session, &data);
+        if (len < 0) {
+            net_conn_set_error(&conn->base, nghttp2_strerror((int)len));
+            return PUT_FAILED;
+        }
+        if (len == 0) {
+            return has_room(conn) ? PUT_OK : PUT_FULL;
+        }
+
+        /* nghttp2 reuses its buffer in the next call. */
         net_out_copy(&conn->base, data, (size_t)len);
     }
 
-    if (len < 0) {
-        net_conn_set_error(&conn->base, nghttp2_strerror((int)len));
-        return -1;
-    }
-    return len == 0 && has_room(conn) ? 1 : 0;
+    return PUT_FULL;
 }
 
 /* Queue up to `len_max` bytes of the message's current slice.
@@ -126,7 +136,9 @@ static int put_data(struct conn *conn, struct h2_call *call, uint64_t len_max)
         }
     }
 
-    if (call->dialed && message != NULL && message->last && message->left == 0) {
+    /* A client ends its stream with this flag, and a server with trailers. */
+    bool all_queued = message != NULL && message->last && message->left == 0;
+    if (call->dialed && all_queued) {
         flags = NGHTTP2_FLAG_END_STREAM;
         call->last_queued = true;
         h2_message_queued(call);
@@ -173,34 +185,45 @@ static int send_headers(struct h2_call *call)
                : 0;
 }
 
-/* Give a call its turn: queue its headers, one DATA frame, and its trailers, as far as they are
- * due. @return as put_control_frames */
-static int serve_call(struct conn *conn, struct h2_call *call)
+/* Queue a call's headers, one DATA frame, and its trailers, as far as they are due. */
+static enum put_result serve_call(struct conn *conn, struct h2_call *call)
 {
-    int rc = 1;
+    enum put_result rc = PUT_OK;
 
     list_remove(&call->sending_node);
+
+    /* DATA frames bypass nghttp2, so the headers must leave it first. */
     if (!call->headers_sent && (call->open || has_data(call))) {
-        rc = send_headers(call) == 0 ? put_control_frames(conn) : -1;
+        if (send_headers(call) != 0) {
+            return PUT_FAILED;
+        }
+        rc = put_control_frames(conn);
     }
 
-    if (rc == 1 && has_data(call)) {
+    if (rc == PUT_OK && has_data(call)) {
         int64_t window = MAX(MIN(conn->window_out, call->window_out), 0);
-        int64_t share = list_is_empty(&conn->sending) ? FRAME_OUT_ALONE : FRAME_OUT_SHARED;
-        int64_t len_max = MIN(MIN(window, share), (int64_t)conn->frame_out_max);
-        if (len_max > 0 || call->out->left == 0) {
-            rc = put_data(conn, call, (uint64_t)len_max) == 0 ? 1 : -1;
+        int64_t per_call = list_is_empty(&conn->sending) ? FRAME_OUT_ALONE : FRAME_OUT_SHARED;
+        int64_t len_max = MIN(MIN(window, per_call), (int64_t)conn->frame_out_max);
+
+        /* An empty frame that ends the stream needs no window. */
+        bool can_send = len_max > 0 || call->out->left == 0;
+        if (can_send && put_data(conn, call, (uint64_t)len_max) != 0) {
+            return PUT_FAILED;
         }
     }
 
-    if (rc == 1 && call->out != NULL && call->out->left == 0 && !call->dialed) {
+    bool trailers_due = rc == PUT_OK && call->out != NULL && call->out->left == 0 && !call->dialed;
+    if (trailers_due) {
         call->last_queued = true;
-        rc = h2_call_submit_trailers(call, call->out->final_status) == 0 ? put_control_frames(conn)
-                                                                         : -1;
+        if (h2_call_submit_trailers(call, call->out->final_status) == 0) {
+            rc = put_control_frames(conn);
+        } else {
+            rc = PUT_FAILED;
+        }
         h2_message_queued(call);
     }
 
-    if (rc >= 0) {
+    if (rc != PUT_FAILED) {
         h2_call_schedule_send(call);
     }
     return rc;
@@ -216,19 +239,22 @@ static bool has_output(const struct conn *conn)
 enum net_fill h2_conn_fill(struct net_conn *base)
 {
     struct conn *conn = h2_conn_of(base);
-    struct list_node *at;
 
     if (has_output(conn)) {
-        int rc = put_control_frames(conn);
-        if (rc == 1) {
+        /* Control frames go first, so that data cannot crowd them out. */
+        enum put_result rc = put_control_frames(conn);
+        if (rc == PUT_OK) {
             put_window_updates(conn);
         }
 
-        while (rc == 1 && (at = list_first(&conn->sending)) != NULL && has_room(conn)) {
-            rc = serve_call(conn, STI_CONTAINER_OF(at, struct h2_call, sending_node));
+        while (rc == PUT_OK) {
+            struct list_node *first = list_first(&conn->sending);
+            if (first == NULL || !has_room(conn)) {
+                break;
+            }
+            rc = serve_call(conn, STI_CONTAINER_OF(first, struct h2_call, sending_node));
         }
-
-        if (rc < 0) {
+        if (rc == PUT_FAILED) {
             return NET_FILL_FAILED;
         }
 

@@ -29,7 +29,7 @@ void h2_headers_add(struct headers *headers, const uint8_t *name, size_t name_le
     text[name_len] = '\0';
     memcpy(text + name_len + 1, value, value_len);
     text[name_len + 1 + value_len] = '\0';
-    headers->rows[headers->count++] =
+    headers->fields[headers->count++] =
         (struct h2_header){.name = text, .value = text + name_len + 1, .value_len = value_len};
     headers->used += name_len + value_len + 2;
 }
@@ -37,8 +37,8 @@ void h2_headers_add(struct headers *headers, const uint8_t *name, size_t name_le
 const char *h2_headers_find(const struct headers *headers, const char *name)
 {
     for (size_t i = 0; i < headers->count; i++) {
-        if (headers->rows[i].name[0] == name[0] && strcmp(headers->rows[i].name, name) == 0) {
-            return headers->rows[i].value;
+        if (headers->fields[i].name[0] == name[0] && strcmp(headers->fields[i].name, name) == 0) {
+            return headers->fields[i].value;
         }
     }
     return NULL;
@@ -48,18 +48,20 @@ void h2_headers_keep_metadata(struct headers *headers)
 {
     size_t kept = 0;
     for (size_t i = 0; i < headers->count; i++) {
-        struct h2_header *row = &headers->rows[i];
-        if (row->name[0] == ':' || strcmp(row->name, "te") == 0 ||
-            strcmp(row->name, "content-type") == 0 || strncmp(row->name, "grpc-", 5) == 0) {
+        struct h2_header *field = &headers->fields[i];
+        bool is_reserved = field->name[0] == ':' || strcmp(field->name, "te") == 0 ||
+                           strcmp(field->name, "content-type") == 0 ||
+                           strncmp(field->name, "grpc-", 5) == 0;
+        if (is_reserved) {
             continue;
         }
 
-        if (is_binary(row->name, strlen(row->name))) {
-            char *value = (char *)(uintptr_t)row->value; /* gRPC needs no padding */
-            (void)base64_decode(value, &row->value_len, value, row->value_len);
-            value[row->value_len] = '\0';
+        if (is_binary(field->name, strlen(field->name))) {
+            char *value = (char *)(uintptr_t)field->value; /* gRPC needs no padding */
+            (void)base64_decode(value, &field->value_len, value, field->value_len);
+            value[field->value_len] = '\0';
         }
-        headers->rows[kept++] = *row;
+        headers->fields[kept++] = *field;
     }
 
     headers->count = kept;
@@ -85,10 +87,16 @@ uint64_t h2_timeout_us(const char *text)
 
 static int hex(char c)
 {
-    return c >= '0' && c <= '9'   ? c - '0'
-           : c >= 'A' && c <= 'F' ? c - 'A' + 10
-           : c >= 'a' && c <= 'f' ? c - 'a' + 10
-                                  : -1;
+    if (c >= '0' && c <= '9') {
+        return c - '0';
+    }
+    if (c >= 'A' && c <= 'F') {
+        return c - 'A' + 10;
+    }
+    if (c >= 'a' && c <= 'f') {
+        return c - 'a' + 10;
+    }
+    return -1;
 }
 
 void h2_percent_decode(char *text)

@@ -167,14 +167,14 @@ void h2_call_set_user(struct h2_call *call, void *user);
 /* The pointer from h2_call_set_user or h2_dial.user; NULL if none was set. */
 void *h2_call_user(const struct h2_call *call);
 /* Set the size limit for further messages of this call. message_slack_bytes does not apply to a
- * limit below message_bytes_max. Such a call may exceed the share of its account, but fails
+ * limit below message_bytes_max. Such a call may exceed the limit of its account, but fails
  * if its unread messages exceed twice the limit. @thread the loop of the call */
 void h2_call_set_message_max(struct h2_call *call, uint64_t bytes);
 /* Ask the client to use a new connection for its next calls, unless this one is younger than
  * `age_us`. The calls in progress continue. @thread the loop of the call, in `begin` */
 void h2_call_dismiss(struct h2_call *call, uint64_t age_us);
 /* Charge the call's incoming messages to a client, and also outgoing ones that outlast the call.
- * If those exceed the share or the pool's total, the connection is closed.
+ * If those exceed the limit or the pool's total, the connection is closed.
  * The call takes a reference; the pool must outlive the call, the slices that it delivers, and
  * its connection.
  * @param key  identifies the account for h2_call_last_account

@@ -64,7 +64,7 @@ struct conn {
     struct pool_account *last_account;
     uint64_t last_key;        /* the user's key for last_account */
     uint64_t pinged_us;       /* when the unanswered keepalive ping was sent, or 0 */
-    uint64_t reply_ping_us;   /* no ping is sent during an incoming message before this time */
+    uint64_t own_ping_us;     /* no ping is sent during an incoming message before this time */
     uint64_t next_ping_us;    /* a ping of the peer before this time is a strike */
     bool takes_calls;         /* it was accepted, and has not had its final GOAWAY */
     uint64_t final_goaway_us; /* when the final GOAWAY of a drain is due; UINT64_MAX once sent */
@@ -103,8 +103,8 @@ struct conn {
 /* A received header block. */
 struct headers {
     bool too_large;              /* some headers were dropped */
-    size_t used, counted, count; /* bytes of `text`; the size as HTTP/2 defines it; rows */
-    struct h2_header rows[HEADERS_MAX];
+    size_t used, counted, count; /* bytes of `text`; the size as HTTP/2 defines it; fields */
+    struct h2_header fields[HEADERS_MAX];
     char text[HEADER_BYTES_MAX];
 };
 
@@ -171,7 +171,7 @@ struct h2_call {
     uint64_t message_max;
     struct net_buffer *ready, **ready_end; /* complete messages that the user has not read */
     uint64_t ready_bytes;
-    unsigned reads; /* calls of h2_call_read that have not been answered */
+    unsigned reads; /* calls of h2_call_read that have not completed */
 
     /* Outgoing messages that are not completely in the output. */
     struct message *out, **out_end;
@@ -233,7 +233,7 @@ int64_t h2_window_increment(const struct h2_call *call);
 /* Have a WINDOW_UPDATE sent for the call, if one is due. */
 void h2_schedule_window_update(struct h2_call *call);
 
-/* ---- frames_out.c ----------------------------------------------------------------------------------- */
+/* ---- frames_out.c ---------------------------------------------------------------------------- */
 
 /* The callback `fill` of lib/net. */
 enum net_fill h2_conn_fill(struct net_conn *base);

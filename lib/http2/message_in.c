@@ -9,9 +9,9 @@
  * PROGRESS_BYTES have arrived or the user has read a message, so a client cannot hold memory by
  * sending a byte now and then. A message below STREAM_WINDOW also evicts long messages that wait
  * for the budget, which could otherwise hold all of it. A message of up to SMALL_BYTES is always
- * accepted from a connection that holds no memory, unless its client has used up its share. To make
- * room in a share, or for a client that holds over half of its share, only calls of that client are
- * ended.
+ * accepted from a connection that holds no memory, unless its client has used up its limit. To make
+ * room within that limit, or for a client that holds over half of its limit, only calls of that
+ * client are ended.
  */
 #include <stdio.h>
 #include <string.h>
@@ -60,16 +60,22 @@ static bool evict_stalled(struct loop *loop, const struct conn *conn,
             return false; /* the list is sorted by progress_us */
         }
 
-        if ((conn == NULL || call->conn == conn) && (account == NULL || call->account == account) &&
-            (include_waiting || !net_waiter_is_queued(&call->waiter))) {
-            (void)atomic_fetch_add(&call->conn->h2->stalled, 1);
-            struct sti_err err;
-            (void)sti_err_set(
-                &err, STI_E_THROTTLED,
-                "its messages make no progress, and other connections need the memory");
-            h2_call_throttle(call, &err);
-            return true;
+        if (conn != NULL && call->conn != conn) {
+            continue;
         }
+        if (account != NULL && call->account != account) {
+            continue;
+        }
+        if (!include_waiting && net_waiter_is_queued(&call->waiter)) {
+            continue;
+        }
+
+        (void)atomic_fetch_add(&call->conn->h2->stalled, 1);
+        struct sti_err err;
+        (void)sti_err_set(&err, STI_E_THROTTLED,
+                          "its messages make no progress, and other connections need the memory");
+        h2_call_throttle(call, &err);
+        return true;
     }
 
     return false;
@@ -147,6 +153,7 @@ static bool message_begin(struct h2_call *call)
         return false;
     }
 
+    /* Charge now only what the client can send without a window update. The rest can wait. */
     uint64_t window = STREAM_WINDOW;
     if (h2_is_tight(call)) { /* window_in no longer includes the current frame */
         window = MIN(window, (uint64_t)call->window_in + conn->in.left);
@@ -156,9 +163,13 @@ static bool message_begin(struct h2_call *call)
     list_remove(&call->incoming_node);             /* the call must not evict itself */
     bool small = lowered && call->account != NULL; /* see h2_call_set_message_max */
 
-    unsigned exceeded = small && call->ready_bytes > 2 * call->message_max
-                            ? NET_LIMIT_CONN
-                            : charge_first_window(call, charged, small ? NET_LIMIT_CLIENT : 0u);
+    unsigned exceeded;
+    if (small && call->ready_bytes > 2 * call->message_max) {
+        exceeded = NET_LIMIT_CONN;
+    } else {
+        unsigned ignored = small ? NET_LIMIT_CLIENT : 0u;
+        exceeded = charge_first_window(call, charged, ignored);
+    }
     if (exceeded != 0) {
         refuse_message(call, exceeded);
         return false;
@@ -185,8 +196,8 @@ static void report_arriving(struct h2_call *call)
     uint64_t interval_us = (uint64_t)conn->h2->conf.keepalive_ms * 1000 / 2;
 
     conn->h2->events->arriving(call);
-    if (interval_us > 0 && call->in_us >= conn->reply_ping_us) {
-        conn->reply_ping_us = call->in_us + interval_us;
+    if (interval_us > 0 && call->in_us >= conn->own_ping_us) {
+        conn->own_ping_us = call->in_us + interval_us;
         (void)nghttp2_submit_ping(conn->session, 0, NULL);
         net_schedule_flush(&conn->base);
     }

@@ -198,8 +198,10 @@ static int on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, v
     if (frame->hd.type == NGHTTP2_GOAWAY && frame->goaway.error_code != NGHTTP2_NO_ERROR) {
         h2_conn_reject(conn, frame->goaway.error_code);
     }
-    if (frame->hd.type == NGHTTP2_HEADERS && (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) != 0 &&
-        !conn->base.dialed &&
+
+    bool ends_response = frame->hd.type == NGHTTP2_HEADERS &&
+                         (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) != 0 && !conn->base.dialed;
+    if (ends_response &&
         nghttp2_session_get_stream_remote_close(session, frame->hd.stream_id) == 0) {
         (void)nghttp2_submit_rst_stream(session, 0, frame->hd.stream_id, NGHTTP2_NO_ERROR);
     }

@@ -9,18 +9,29 @@ enum { CA_CACHE_S = 60, POLL_MS_MAX = 60000 };
 
 #define SET(option, value) (curl_easy_setopt(curl, CURLOPT_##option, value) == CURLE_OK)
 
-/* libcurl follows no redirect by default. The empty proxy overrides that of the environment.
- * QUICK_EXIT lets an aborted request end without waiting for the DNS lookup. */
 bool https_connection_set(CURL *curl, const char *ca_file, int64_t stall_timeout_ms)
 {
-    long stall_s = (long)(stall_timeout_ms + 999) / 1000;
+    /* libcurl follows no redirect by default. The empty proxy overrides that of the environment.
+     * QUICK_EXIT lets an aborted request end without waiting for the DNS lookup. */
+    if (!SET(PROXY, "") || !SET(NOSIGNAL, 1L) || !SET(QUICK_EXIT, 1L)) {
+        return false;
+    }
+    if (!SET(HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1) || !SET(USERAGENT, "StreamIt")) {
+        return false;
+    }
+    if (!SET(SSLVERSION, (long)CURL_SSLVERSION_TLSv1_2) ||
+        !SET(CA_CACHE_TIMEOUT, (long)CA_CACHE_S)) {
+        return false;
+    }
 
-    return SET(PROXY, "") && SET(NOSIGNAL, 1L) && SET(QUICK_EXIT, 1L) &&
-           SET(HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1) && SET(USERAGENT, "StreamIt") &&
-           SET(SSLVERSION, (long)CURL_SSLVERSION_TLSv1_2) &&
-           SET(CA_CACHE_TIMEOUT, (long)CA_CACHE_S) &&
-           (ca_file == NULL || (SET(CAINFO, ca_file) && SET(CAPATH, NULL))) &&
-           SET(CONNECTTIMEOUT, stall_s) && SET(LOW_SPEED_LIMIT, 1L) && SET(LOW_SPEED_TIME, stall_s);
+    /* Unless CAPATH is cleared, the CAs of the system are trusted too. */
+    if (ca_file != NULL && (!SET(CAINFO, ca_file) || !SET(CAPATH, NULL))) {
+        return false;
+    }
+
+    /* A transfer has stalled if it moves less than one byte per second. */
+    long stall_s = (long)(stall_timeout_ms + 999) / 1000;
+    return SET(CONNECTTIMEOUT, stall_s) && SET(LOW_SPEED_LIMIT, 1L) && SET(LOW_SPEED_TIME, stall_s);
 }
 
 static bool part_is(CURLU *url, CURLUPart part, const char *expected)
@@ -81,9 +92,13 @@ static CURLcode transfer(struct https_worker *worker, CURL *curl)
     }
 
     const CURLMsg *done = curl_multi_info_read(worker->multi, &queued);
-    CURLcode result = done != NULL       ? done->data.result
-                      : code == CURLM_OK ? CURLE_ABORTED_BY_CALLBACK
-                                         : CURLE_OUT_OF_MEMORY;
+    CURLcode result = CURLE_OUT_OF_MEMORY;
+    if (done != NULL) {
+        result = done->data.result;
+    } else if (code == CURLM_OK) {
+        result = CURLE_ABORTED_BY_CALLBACK; /* the worker is stopping */
+    }
+
     (void)curl_multi_remove_handle(worker->multi, curl);
     return result;
 }
@@ -115,6 +130,27 @@ static int explain(const struct response *response, CURLcode code, struct sti_er
     return STI_OK;
 }
 
+/* @return false if libcurl refuses an option */
+static bool request_set(CURL *curl, const struct https_request *request, struct response *response)
+{
+    if (!https_connection_set(curl, request->ca_file, request->timeout_ms)) {
+        return false;
+    }
+
+    /* libcurl would also open file: and many other kinds of URL. */
+    if (!SET(URL, request->url) || !SET(PROTOCOLS_STR, "http,https")) {
+        return false;
+    }
+    if (!SET(TIMEOUT_MS, (long)request->timeout_ms) || !SET(ERRORBUFFER, response->error)) {
+        return false;
+    }
+    if (request->credentials != NULL && !SET(USERPWD, request->credentials)) {
+        return false;
+    }
+
+    return SET(WRITEFUNCTION, on_write) && SET(WRITEDATA, response);
+}
+
 int https_get(struct https_worker *worker, const struct https_request *request, struct buffer *body,
               struct sti_err *err)
 {
@@ -122,11 +158,7 @@ int https_get(struct https_worker *worker, const struct https_request *request, 
     CURLcode code = CURLE_OUT_OF_MEMORY;
 
     CURL *curl = curl_easy_init();
-    if (curl != NULL && https_connection_set(curl, request->ca_file, request->timeout_ms) &&
-        SET(URL, request->url) && SET(PROTOCOLS_STR, "http,https") &&
-        SET(TIMEOUT_MS, (long)request->timeout_ms) && SET(ERRORBUFFER, response.error) &&
-        (request->credentials == NULL || SET(USERPWD, request->credentials)) &&
-        SET(WRITEFUNCTION, on_write) && SET(WRITEDATA, &response)) {
+    if (curl != NULL && request_set(curl, request, &response)) {
         code = transfer(worker, curl);
         (void)curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &response.status);
     }
@@ -137,12 +169,14 @@ int https_get(struct https_worker *worker, const struct https_request *request, 
     }
 
     int rc = explain(&response, code, err);
-    *body = rc == STI_OK ? response.body : (struct buffer){0};
-
     if (rc != STI_OK) {
+        *body = (struct buffer){0};
         free(response.body.data);
+        return rc;
     }
-    return rc;
+
+    *body = response.body;
+    return STI_OK;
 }
 
 /* ---- the thread ----------------------------------------------------------------------------- */
@@ -168,15 +202,20 @@ int https_worker_start(struct https_worker *worker, uint32_t (*run)(void *arg), 
     worker->run = run;
     worker->arg = arg;
 
-    if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK ||
-        (worker->multi = curl_multi_init()) == NULL) {
+    if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "cannot initialize libcurl");
+    }
+
+    worker->multi = curl_multi_init();
+    if (worker->multi == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "cannot initialize libcurl");
     }
 
     int error = pthread_create(&worker->thread, NULL, worker_main, worker);
-    return error == 0
-               ? STI_OK
-               : sti_err_set(err, STI_E_NO_MEMORY, "cannot start a thread: %s", strerror(error));
+    if (error != 0) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "cannot start a thread: %s", strerror(error));
+    }
+    return STI_OK;
 }
 
 void https_worker_wake(struct https_worker *worker)

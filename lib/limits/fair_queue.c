@@ -1,4 +1,4 @@
-/* fair_queue.c -- a list of waiting clients, each represented by its first turn. */
+/* fair_queue.c -- a list of waiting clients, each represented by its first task. */
 #include "lib/limits/fair_queue.h"
 
 #include <sys/param.h>
@@ -30,27 +30,30 @@ void fair_queue_fini(struct fair_queue *queue)
 }
 
 /* @locks queue->mu held */
-static bool may_start(const struct fair_queue *queue, const struct fair_task *turn)
+static bool may_start(const struct fair_queue *queue, const struct fair_task *task)
 {
     uint32_t own = 0;
     for (uint32_t i = 0; i < queue->running; i++) {
-        own += queue->owners[i] == turn->client_key;
+        own += queue->client_keys[i] == task->client_key;
     }
-    return own < turn->owner_max && queue->running + (own > 0) < queue->max;
+
+    /* The last slot is kept for a client that has none. */
+    uint32_t reserved = own > 0 ? 1 : 0;
+    return own < task->client_max && queue->running + reserved < queue->max;
 }
 
-/* @return the link to the first waiting turn of `owner`, or else the NULL that ends its bucket
+/* @return the link to the first waiting task of `client_key`, or else the NULL that ends its bucket
  * @locks queue->mu held */
-static struct fair_task **find_first(struct fair_queue *queue, uint64_t owner)
+static struct fair_task **find_first(struct fair_queue *queue, uint64_t client_key)
 {
-    struct fair_task **link = &queue->buckets[owner % FAIR_BUCKETS];
-    while (*link != NULL && (*link)->client_key != owner) {
+    struct fair_task **link = &queue->buckets[client_key % FAIR_BUCKETS];
+    while (*link != NULL && (*link)->client_key != client_key) {
         link = &(*link)->in_bucket;
     }
     return link;
 }
 
-/* Take the first turn that may start, and move its client to the end of the queue.
+/* Take the first task that may start, and move its client to the end of the queue.
  * @return NULL if there is none
  * @locks queue->mu held */
 static struct fair_task *take_next(struct fair_queue *queue)
@@ -59,35 +62,35 @@ static struct fair_task *take_next(struct fair_queue *queue)
         return NULL;
     }
 
-    LIST_FOR_EACH (turn, &queue->waiting, struct fair_task, node) {
-        if (may_start(queue, turn)) {
+    LIST_FOR_EACH (task, &queue->waiting, struct fair_task, node) {
+        if (may_start(queue, task)) {
             struct fair_task *next =
-                LIST_OBJECT(list_pop_front(&turn->later), struct fair_task, node);
-            list_remove(&turn->node);
-            *find_first(queue, turn->client_key) = next != NULL ? next : turn->in_bucket;
+                LIST_OBJECT(list_pop_front(&task->later), struct fair_task, node);
+            list_remove(&task->node);
+            *find_first(queue, task->client_key) = next != NULL ? next : task->in_bucket;
 
             if (next != NULL) {
-                next->in_bucket = turn->in_bucket;
-                list_move_all(&next->later, &turn->later);
+                next->in_bucket = task->in_bucket;
+                list_move_all(&next->later, &task->later);
                 list_push_back(&queue->waiting, &next->node);
             }
 
-            queue->owners[queue->running++] = turn->client_key;
-            return turn;
+            queue->client_keys[queue->running++] = task->client_key;
+            return task;
         }
     }
 
     return NULL;
 }
 
-/* Start the turns that may start, and unlock. The queue may be freed after the last post. */
+/* Start the tasks that may start, and unlock. The queue may be freed after the last post. */
 static void start_and_unlock(struct fair_queue *queue)
 {
     const struct sti_host *host = queue->host;
     struct fair_task *started[FAIR_SLOTS_MAX];
     uint32_t count = 0;
-    for (struct fair_task *turn; (turn = take_next(queue)) != NULL;) {
-        started[count++] = turn;
+    for (struct fair_task *task; (task = take_next(queue)) != NULL;) {
+        started[count++] = task;
     }
     pthread_mutex_unlock(&queue->mu);
 
@@ -96,41 +99,41 @@ static void start_and_unlock(struct fair_queue *queue)
     }
 }
 
-void fair_queue_enter(struct fair_queue *queue, struct fair_task *turn)
+void fair_queue_enter(struct fair_queue *queue, struct fair_task *task)
 {
-    fair_queue_enter_limited(queue, turn, queue->per_client_max);
+    fair_queue_enter_limited(queue, task, queue->per_client_max);
 }
 
-void fair_queue_enter_limited(struct fair_queue *queue, struct fair_task *turn, uint32_t owner_max)
+void fair_queue_enter_limited(struct fair_queue *queue, struct fair_task *task, uint32_t client_max)
 {
-    STI_ASSERT(owner_max >= 1);
+    STI_ASSERT(client_max >= 1);
 
-    turn->owner_max = owner_max < queue->per_client_max ? owner_max : queue->per_client_max;
-    turn->node = (struct list_node){0};
-    turn->later = (struct list){0};
-    turn->in_bucket = NULL;
+    task->client_max = client_max < queue->per_client_max ? client_max : queue->per_client_max;
+    task->node = (struct list_node){0};
+    task->later = (struct list){0};
+    task->in_bucket = NULL;
 
     pthread_mutex_lock(&queue->mu);
-    struct fair_task **first = find_first(queue, turn->client_key);
+    struct fair_task **first = find_first(queue, task->client_key);
     if (*first == NULL) {
-        *first = turn;
-        list_push_back(&queue->waiting, &turn->node);
+        *first = task;
+        list_push_back(&queue->waiting, &task->node);
     } else {
-        list_push_back(&(*first)->later, &turn->node);
+        list_push_back(&(*first)->later, &task->node);
     }
     start_and_unlock(queue);
 }
 
-void fair_queue_leave(struct fair_queue *queue, uint64_t owner)
+void fair_queue_leave(struct fair_queue *queue, uint64_t client_key)
 {
     uint32_t slot = 0;
 
     pthread_mutex_lock(&queue->mu);
-    while (slot < queue->running && queue->owners[slot] != owner) {
+    while (slot < queue->running && queue->client_keys[slot] != client_key) {
         slot++;
     }
 
     STI_ASSERT(slot < queue->running);
-    queue->owners[slot] = queue->owners[--queue->running];
+    queue->client_keys[slot] = queue->client_keys[--queue->running];
     start_and_unlock(queue);
 }

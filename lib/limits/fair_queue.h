@@ -1,10 +1,10 @@
 /* fair_queue.h -- a queue in front of the executor, in which clients take turns at long work.
  *
- * At most `max` turns run at a time, and the last of these slots is kept for a client that has
- * none. Waiting clients are served round robin, and the turns of one client in their order. So a
+ * At most `max` tasks run at a time, and the last of these slots is kept for a client that has
+ * none. Waiting clients are served round robin, and the tasks of one client in their order. So a
  * client cannot occupy all threads, and others do not wait for its backlog.
  *
- * A turn is not interrupted. Long work should leave and enter again after FAIR_SLICE_US.
+ * A task is not interrupted. Long work should leave and enter again after FAIR_SLICE_US.
  *
  * Threads. Any thread may enter and leave. Both take one leaf lock, and allocate nothing.
  */
@@ -23,19 +23,19 @@ enum { FAIR_SLOTS_MAX = 64, FAIR_SLICE_US = 1000, FAIR_BUCKETS = 251 };
 struct fair_task {
     struct sti_task task;
     uint64_t client_key; /* client_key_of */
-    uint32_t owner_max;  /* it starts while its client has fewer running turns */
+    uint32_t client_max; /* it starts while its client has fewer running tasks */
     struct list_node node;
-    struct list later;           /* in a client's first waiting turn: its other ones */
-    struct fair_task *in_bucket; /* there too: the first turn of the next client in its bucket */
+    struct list later;           /* in a client's first waiting task: its other ones */
+    struct fair_task *in_bucket; /* there too: the first task of the next client in its bucket */
 };
 
 struct fair_queue {
     const struct sti_host *host;
     uint32_t max, per_client_max;
     pthread_mutex_t mu;  /* protects the fields below */
-    struct list waiting; /* the first turn of each waiting client */
+    struct list waiting; /* the first task of each waiting client */
     uint32_t running;
-    uint64_t owners[FAIR_SLOTS_MAX]; /* of the running turns */
+    uint64_t client_keys[FAIR_SLOTS_MAX]; /* of the running tasks */
     struct fair_task
         *buckets[FAIR_BUCKETS]; /* `waiting` by client. Thousands of topics can wait. */
 };
@@ -59,16 +59,17 @@ void fair_queue_init(struct fair_queue *queue, const struct sti_host *host, uint
 /* The same for work that keeps a core busy. One client can use all cores, if memory allows. */
 void fair_queue_init_cpu(struct fair_queue *queue, const struct sti_host *host);
 
-/* No turn may wait or run. */
+/* No task may wait or run. */
 void fair_queue_fini(struct fair_queue *queue);
 
-/* Post turn->task to the executor when it is the turn of turn->owner. */
-void fair_queue_enter(struct fair_queue *queue, struct fair_task *turn);
+/* Post task->task to the executor when its client gets a slot. */
+void fair_queue_enter(struct fair_queue *queue, struct fair_task *task);
 
-/* The same, but the turn also waits until its client has fewer than `owner_max` running ones. */
-void fair_queue_enter_limited(struct fair_queue *queue, struct fair_task *turn, uint32_t owner_max);
+/* The same, but the task also waits until its client has fewer than `client_max` running ones. */
+void fair_queue_enter_limited(struct fair_queue *queue, struct fair_task *task,
+                              uint32_t client_max);
 
-/* End a running turn of `owner`. */
-void fair_queue_leave(struct fair_queue *queue, uint64_t owner);
+/* End a running task of `client_key`. */
+void fair_queue_leave(struct fair_queue *queue, uint64_t client_key);
 
 #endif /* STREAMIT_LIB_LIMITS_FAIR_QUEUE_H */

@@ -47,11 +47,12 @@ void pool_fini(struct resource_pool *pool)
 }
 
 /* @param out_len  the length of the client, which has no terminating zero */
-static inline const char *owner_of(const struct sti_request *request, size_t *out_len)
+static inline const char *client_name_find(const struct sti_request *request, size_t *out_len)
 {
     const char *name = request == NULL || request->principal == NULL ? "" : request->principal;
     const char *port = NULL;
 
+    /* An anonymous client is known by its address. The port differs for each connection. */
     bool anonymous = name[0] == '\0' || strcmp(name, STI_PRINCIPAL_ANONYMOUS) == 0;
     if (anonymous && request != NULL && request->peer != NULL && request->peer[0] != '\0') {
         name = request->peer;
@@ -66,31 +67,31 @@ static inline const char *owner_of(const struct sti_request *request, size_t *ou
 uint64_t client_key_of(const struct sti_request *request)
 {
     size_t len;
-    const char *name = owner_of(request, &len);
+    const char *name = client_name_find(request, &len);
     return client_key(name, len);
 }
 
-void client_name_of(const struct sti_request *request, char owner[CLIENT_NAME_SIZE])
+void client_name_of(const struct sti_request *request, char client[CLIENT_NAME_SIZE])
 {
     size_t len;
-    const char *name = owner_of(request, &len);
-    memcpy(owner, name, len);
-    owner[len] = '\0';
+    const char *name = client_name_find(request, &len);
+    memcpy(client, name, len);
+    client[len] = '\0';
 }
 
 /* @return NULL if memory has run out */
-static struct pool_account *account_new(struct resource_pool *pool, const char *owner)
+static struct pool_account *account_new(struct resource_pool *pool, const char *client)
 {
-    size_t size = strlen(owner) + 1;
+    size_t size = strlen(client) + 1;
     struct pool_account *account = calloc(1, sizeof *account + size);
     if (account == NULL) {
         return NULL;
     }
     account->pool = pool;
-    memcpy(account->owner, owner, size);
+    memcpy(account->owner, client, size);
 
     if (pool->limits.companion != NULL) {
-        account->companion = pool_open(pool->limits.companion, owner);
+        account->companion = pool_open(pool->limits.companion, client);
         if (account->companion == NULL) {
             free(account);
             return NULL;
@@ -99,21 +100,21 @@ static struct pool_account *account_new(struct resource_pool *pool, const char *
     return account;
 }
 
-struct pool_account *pool_open(struct resource_pool *pool, const char *owner)
+struct pool_account *pool_open(struct resource_pool *pool, const char *client)
 {
-    struct list *bucket = &pool->buckets[hash32_text(HASH32_INIT, owner) % POOL_BUCKETS];
+    struct list *bucket = &pool->buckets[hash32_text(HASH32_INIT, client) % POOL_BUCKETS];
     struct pool_account *found = NULL;
 
     pthread_mutex_lock(&pool->mu);
     LIST_FOR_EACH (account, bucket, struct pool_account, node) {
-        if (strcmp(account->owner, owner) == 0) {
+        if (strcmp(account->owner, client) == 0) {
             found = account;
             break;
         }
     }
 
     if (found == NULL) {
-        found = account_new(pool, owner);
+        found = account_new(pool, client);
         if (found != NULL) {
             list_push_back(bucket, &found->node);
         }
@@ -276,19 +277,25 @@ enum pool_verdict pool_check(struct pool_account *account, uint64_t amount, uint
     uint64_t used = atomic_load_explicit(&pool->used, memory_order_relaxed);
     uint64_t wanted = held + amount;
     held = held > own ? held - own : 0;
-    if ((per_client == 0 || held <= per_client / 4) &&
-        (total == 0 || used <= own + total - total / 4)) {
+
+    /* Any amount passes here, so that a request above the limit per client is served alone. */
+    bool client_uses_little = per_client == 0 || held <= per_client / 4;
+    bool pool_has_room = total == 0 || used <= own + total - total / 4;
+    if (client_uses_little && pool_has_room) {
         return POOL_OK;
+    }
+
+    if (per_client != 0 && held + amount > per_client) {
+        return pool_report(account, POOL_OVER_CLIENT);
     }
 
     /* Here `own` counts for the total, or a request that grows in steps could take the reserve. */
-    bool over_client = per_client != 0 && held + amount > per_client;
-    if (!over_client && (total == 0 || used + amount <= total_for(&pool->limits, wanted) ||
-                         fits_firm_reserve(pool, wanted, amount))) {
+    bool fits_total = total == 0 || used + amount <= total_for(&pool->limits, wanted);
+    if (fits_total || fits_firm_reserve(pool, wanted, amount)) {
         return POOL_OK;
     }
 
-    return pool_report(account, over_client ? POOL_OVER_CLIENT : POOL_OVER_TOTAL);
+    return pool_report(account, POOL_OVER_TOTAL);
 }
 
 enum pool_verdict pool_fits(const struct pool_account *account, uint64_t amount)
@@ -349,10 +356,15 @@ void pool_give(struct pool_account *account, uint64_t amount)
 bool pool_is_crowded(const struct pool_account *account)
 {
     const struct pool_limits *limits = &account->pool->limits;
-    uint64_t held = pool_held(account), used = atomic_load(&account->pool->used);
-    return (limits->per_client != 0 && held > limits->per_client / 2) ||
-           (limits->total != 0 && used > limits->total - limits->total / 4 &&
-            held > limits->per_client / POOL_SMALL_PART);
+    uint64_t held = pool_held(account);
+    uint64_t used = atomic_load(&account->pool->used);
+
+    if (limits->per_client != 0 && held > limits->per_client / 2) {
+        return true;
+    }
+
+    bool nearly_full = limits->total != 0 && used > limits->total - limits->total / 4;
+    return nearly_full && held > limits->per_client / POOL_SMALL_PART;
 }
 
 enum pool_verdict pool_report(const struct pool_account *account, enum pool_verdict verdict)

@@ -96,14 +96,14 @@ void pool_fini(struct resource_pool *pool);
 
 /* Write the client of a request: its principal, or else its address without the port, as in
  * "127.0.0.1" and "[::1]". The client of a NULL request is "". */
-void client_name_of(const struct sti_request *request, char owner[CLIENT_NAME_SIZE]);
+void client_name_of(const struct sti_request *request, char client[CLIENT_NAME_SIZE]);
 
 /* A hash of the client of a request, for tables that need no name. */
 uint64_t client_key_of(const struct sti_request *request);
 
-/* Find or create the account of `owner`, and take a reference to it.
+/* Find or create the account of `client`, and take a reference to it.
  * @return NULL if memory has run out */
-struct pool_account *pool_open(struct resource_pool *pool, const char *owner);
+struct pool_account *pool_open(struct resource_pool *pool, const char *client);
 
 /* Take one more reference. @return `account` */
 struct pool_account *pool_ref(struct pool_account *account);

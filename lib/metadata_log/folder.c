@@ -146,11 +146,13 @@ int metalog_folder_list(int dir_fd, const char *path, struct metalog_listing *ou
     for (;;) {
         uint64_t index;
         bool tmp, is_log;
-        errno = 0;
 
+        errno = 0; /* readdir returns NULL both at the end and on an error */
         const struct dirent *entry = readdir(dir);
         if (entry == NULL) {
-            rc = errno != 0 ? metalog_io_error(path, err, "listing it", errno) : STI_OK;
+            if (errno != 0) {
+                rc = metalog_io_error(path, err, "listing it", errno);
+            }
             break;
         }
 

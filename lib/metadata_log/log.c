@@ -136,13 +136,19 @@ int metalog_log_create(struct metalog_log *log, int dir_fd, const char *dir_path
         error = STI_FAULT("metadata.log.before_sync");
     }
 
+    /* Sync before the rename, so that a crash cannot leave a log without a header. */
+    if (error == 0 && fdatasync(log->fd) != 0) {
+        error = errno;
+    }
     if (error == 0) {
-        error = fdatasync(log->fd) != 0 ? errno : STI_FAULT("metadata.log.before_rename");
+        error = STI_FAULT("metadata.log.before_rename");
     }
 
     if (error == 0) {
         what = "renaming it";
-        error = renameat(dir_fd, tmp, dir_fd, name) != 0 ? errno : 0;
+        if (renameat(dir_fd, tmp, dir_fd, name) != 0) {
+            error = errno;
+        }
     }
 
     STI_CRASH_POINT("metadata.log.after_rename");
@@ -457,10 +463,14 @@ static int append_frame(struct metalog_log *log, size_t len)
     size_t half = STI_FAULT("metadata.append.short") == 0 ? 0 : len / 2;
     if (half > 0) {
         int error = metalog_write_all(log->fd, log->frame, half, log->pos);
-        if (error != 0 || (error = STI_FAULT("metadata.append.half")) != 0) {
+        if (error == 0) {
+            error = STI_FAULT("metadata.append.half");
+        }
+        if (error != 0) {
             return error;
         }
     }
+
     return metalog_write_all(log->fd, log->frame + half, len - half, log->pos + half);
 }
 

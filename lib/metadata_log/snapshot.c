@@ -91,12 +91,18 @@ static int snapshot_fill(struct writer *w, uint64_t index, metalog_fill_fn *fill
     if (error == 0) {
         error = metalog_write_all(w->fd, header, sizeof header, 0);
     }
-    if (error == 0 && (error = STI_FAULT("metadata.snapshot.before_sync")) == 0 &&
-        fdatasync(w->fd) != 0) {
-        error = errno;
+    if (error == 0) {
+        error = STI_FAULT("metadata.snapshot.before_sync");
+    }
+    if (error != 0) {
+        return metalog_io_error(w->path, err, "closing it", error);
     }
 
-    return error == 0 ? STI_OK : metalog_io_error(w->path, err, "closing it", error);
+    /* The file must be durable before the caller gives it its final name. */
+    if (fdatasync(w->fd) != 0) {
+        return metalog_io_error(w->path, err, "closing it", errno);
+    }
+    return STI_OK;
 }
 
 static int file_write(int dir_fd, const char *dir_path, const char *name, uint64_t index,
@@ -104,6 +110,7 @@ static int file_write(int dir_fd, const char *dir_path, const char *name, uint64
 {
     char tmp[STI_METADATA_NOTE_MAX + 16];
 
+    /* Write under another name, so that a crash leaves no partial file under the final one. */
     (void)snprintf(tmp, sizeof tmp, "%s.tmp", name);
     char *path = metalog_path_join(dir_path, name);
     struct writer w = {
@@ -197,8 +204,12 @@ static int file_read(int dir_fd, const char *dir_path, const char *name, uint64_
     }
 
     int error = metalog_read_upto(fd, bytes, (size_t)st.st_size, 0, &got);
-    rc = error != 0 ? metalog_io_error(path, err, "reading it", error)
-                    : snapshot_check(path, bytes, got, index, err);
+    if (error != 0) {
+        rc = metalog_io_error(path, err, "reading it", error);
+        goto close_fd;
+    }
+
+    rc = snapshot_check(path, bytes, got, index, err);
 
 close_fd:
     if (fd >= 0) {

@@ -93,6 +93,7 @@ static bool address_enter(struct net_conn *conn)
     conn->known = trusted_has_address(&net->known, conn->origin);
     pthread_mutex_unlock(&net->mu);
 
+    /* Bound the kernel memory that one address can fill with data that nobody reads. */
     uint64_t full_queues = MIN(net_node_bytes(net->host) / FULL_QUEUE_BYTES, FULL_QUEUES_MAX);
     if (count > MAX(full_queues, FULL_QUEUES_MIN)) {
         const int unsent = UNSENT_BYTES_MAX, received = RECEIVE_BYTES_MAX;
@@ -226,7 +227,15 @@ static struct net_conn *find_unauthenticated(struct net_loop *loop)
 
     LIST_FOR_EACH (conn, &loop->unauthenticated, struct net_conn, unauthenticated_node) {
         uint64_t of_address = net_handshakes_of(conn)->unauthenticated;
-        uint64_t rank = of_address > count / 16 + 1 ? 2 + of_address : conn->known ? 1 : 2;
+
+        /* Rule 1: addresses with many such connections go first, and known addresses last. */
+        uint64_t rank = 2;
+        if (of_address > count / 16 + 1) {
+            rank += of_address;
+        } else if (conn->known) {
+            rank = 1;
+        }
+
         if (rank > highest) {
             found = conn;
             highest = rank;
@@ -299,7 +308,10 @@ static struct net_conn *find_idle_of(struct net_loop *loop, const struct net_add
 bool net_evict_idle(struct net_loop *loop)
 {
     struct net_conn *conn = find_unauthenticated(loop);
-    if (conn == NULL && (conn = find_idle_of(loop, NULL)) == NULL) {
+    if (conn == NULL) {
+        conn = find_idle_of(loop, NULL);
+    }
+    if (conn == NULL) {
         return false;
     }
 
@@ -312,8 +324,10 @@ static struct net_conn *find_silent(struct net_loop *loop, const struct net_addr
 {
     struct net_conn *victim = NULL;
     LIST_FOR_EACH (conn, &loop->conns, struct net_conn, loop_node) {
-        if (conn->address == address && !conn->closing &&
-            (victim == NULL || conn->read_us < victim->read_us)) {
+        if (conn->address != address || conn->closing) {
+            continue;
+        }
+        if (victim == NULL || conn->read_us < victim->read_us) {
             victim = conn;
         }
     }
@@ -594,8 +608,11 @@ void net_accept_admit(struct net_task *task)
     list_push_back(&loop->unused, &conn->idle_node);
     unauthenticated_enter(conn);
 
-    if (loop->stop_phase != STOP_NONE ||
-        (conn->address == NULL && loop->refused_handshakes.unauthenticated > REFUSED_MAX)) {
+    /* A refused connection is opened too, so that the protocol can send an error. One that is over
+     * the limit of its address evicts no other, so these need a bound of their own. */
+    bool too_many_refused =
+        conn->address == NULL && loop->refused_handshakes.unauthenticated > REFUSED_MAX;
+    if (loop->stop_phase != STOP_NONE || too_many_refused) {
         net_conn_close_now(conn, NULL);
     } else if (net->conf.tls != NULL) {
         net_handshake_begin(conn);
@@ -651,15 +668,14 @@ void net_accept(struct net_loop *loop)
         union net_sockaddr from = {0};
         socklen_t len = sizeof from;
         int fd = accept4(loop->net->listener, &from.any, &len, SOCK_NONBLOCK | SOCK_CLOEXEC);
-        if (fd < 0 && (errno == EMFILE || errno == ENFILE || errno == ENOBUFS || errno == ENOMEM)) {
-            on_descriptors_exhausted(loop);
-            return;
-        }
-
-        if (fd < 0 && (errno == EAGAIN || errno == EWOULDBLOCK)) {
-            return;
-        }
         if (fd < 0) {
+            if (errno == EMFILE || errno == ENFILE || errno == ENOBUFS || errno == ENOMEM) {
+                on_descriptors_exhausted(loop);
+                return;
+            }
+            if (errno == EAGAIN || errno == EWOULDBLOCK) {
+                return;
+            }
             continue; /* the client has already disconnected */
         }
 

@@ -40,16 +40,22 @@ static size_t class_size(uint32_t size_class)
 /* Charge an account. @return as net_budget_take */
 static unsigned account_take(struct pool_account *account, uint64_t bytes, unsigned ignore)
 {
-    enum pool_verdict verdict = (ignore & NET_LIMIT_CLIENT) != 0 ? pool_overdraw(account, bytes)
-                                                                 : pool_take(account, bytes);
+    enum pool_verdict verdict;
+    if ((ignore & NET_LIMIT_CLIENT) != 0) {
+        verdict = pool_overdraw(account, bytes);
+    } else {
+        verdict = pool_take(account, bytes);
+    }
+    if (verdict == POOL_OK) {
+        return 0;
+    }
+
     if (verdict == POOL_OVER_TOTAL && (ignore & NET_LIMIT_TOTAL) != 0) {
         pool_force(account, bytes);
         return 0;
     }
 
-    return verdict == POOL_OK            ? 0u
-           : verdict == POOL_OVER_CLIENT ? NET_LIMIT_CLIENT
-                                         : NET_LIMIT_TOTAL;
+    return verdict == POOL_OVER_CLIENT ? NET_LIMIT_CLIENT : NET_LIMIT_TOTAL;
 }
 
 unsigned net_budget_take(struct net_conn *conn, struct pool_account *account, uint64_t bytes,
@@ -222,14 +228,21 @@ void net_budget_resume(struct net_loop *loop)
     for (struct list_node *node = list_first(&loop->waiters); node != NULL;) {
         struct net_waiter *waiter = STI_CONTAINER_OF(node, struct net_waiter, node);
         unsigned exceeded = try_fund(waiter->buffer);
-        failures = (waiter->buffer->account == failing ? failures : 0) + (exceeded != 0);
 
-        failing = waiter->buffer->account;
+        if (waiter->buffer->account != failing) {
+            failing = waiter->buffer->account;
+            failures = 0;
+        }
+        if (exceeded != 0) {
+            failures++;
+        }
+
         if (exceeded == 0 ||
             (failures < TRIES_MAX && (exceeded != NET_LIMIT_CLIENT || !pool_is_tight(failing)))) {
             waiter_promote_next(waiter); /* it may fit */
         }
 
+        /* Advance first, because a waiter that resumes leaves the list. */
         node = list_next(&loop->waiters, node);
         if (exceeded == 0) {
             net_waiter_cancel(waiter);

@@ -77,7 +77,7 @@ struct net_buffer *net_buffer_new(struct net_conn *conn, struct pool_account *ac
                                   uint64_t charged_bytes);
 
 /* Charge what is missing to the full size of a buffer. If the budget is exhausted, or the client
- * holds over half of its share, or its other buffers are waiting, queue the waiter instead. Without
+ * holds over half of its limit, or its other buffers are waiting, queue the waiter instead. Without
  * an account, a buffer waits behind all others of the loop. A limit does not apply while no other
  * buffer is funded under it, so a request of any size makes progress.
  * Call this before writing to the buffer: one that has to wait loses its contents.

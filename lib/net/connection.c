@@ -295,17 +295,23 @@ void net_conn_flush(struct net_conn *conn)
         return;
     }
 
-    if (conn->resumed && conn->muted_us == 0 && !conn->closing && !run_read(conn)) {
+    /* After a pause the protocol may have input left, which epoll does not report. */
+    bool must_read = conn->resumed && conn->muted_us == 0 && !conn->closing;
+    if (must_read && !run_read(conn)) {
         return;
     }
+
     if ((conn->open && !net_out_flush(conn)) || conn->closing) {
         net_conn_close_now(conn, NULL);
         return;
     }
+
     uint32_t events = input_events(conn) | (conn->blocked ? EPOLLOUT : 0);
     if (!conn->open || events == conn->events) {
         return;
     }
+
+    /* A client that never reads again causes no event, so only a timer finds it. */
     if (conn->blocked && conn->net->conf.stall_ms > 0) {
         net_check_at(conn, conn->loop->now_us + (uint64_t)conn->net->conf.stall_ms * 1000);
     }
@@ -422,8 +428,11 @@ uint64_t net_conn_check(struct net_conn *conn)
     /* A drain waits for an unfinished request, which must not last for ever if it is the first. */
     bool overdue = conn->draining && !conn->served && !conn->dialed && net->conf.stall_ms > 0;
     if (is_refused(conn) || overdue) {
-        uint64_t since_us =
-            is_refused(conn) ? conn->open_us : conn->idle_us + (uint64_t)net->conf.stall_ms * 1000;
+        uint64_t since_us = conn->open_us;
+        if (!is_refused(conn)) {
+            since_us = conn->idle_us + (uint64_t)net->conf.stall_ms * 1000;
+        }
+
         due_us = MIN(due_us, since_us + REFUSED_US);
         if (conn->loop->now_us >= due_us) {
             net_conn_abort(conn, NET_ABORT_IDLE);

@@ -44,24 +44,38 @@ static void close_socket(struct net_conn *conn)
     conn->fd = -1;
 }
 
+/* Open a socket and start to connect. @return false with errno set; the caller closes the socket */
+static bool connect_start(struct net_conn *conn, const union net_sockaddr *at)
+{
+    conn->fd = socket(at->any.sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+    if (conn->fd < 0) {
+        return false;
+    }
+
+    socklen_t len = at->any.sa_family == AF_INET ? sizeof at->v4 : sizeof at->v6;
+    if (connect(conn->fd, &at->any, len) != 0 && errno != EINPROGRESS) {
+        return false;
+    }
+
+    /* The socket becomes writable when the attempt ends, also if it fails. */
+    struct epoll_event event = {.events = EPOLLOUT, .data.ptr = conn};
+    return epoll_ctl(conn->loop->epoll_fd, EPOLL_CTL_ADD, conn->fd, &event) == 0;
+}
+
 /* Try the next address, or close the connection if none is left.
  * @param error  the errno of the previous attempt, or 0 */
 static void connect_next(struct net_conn *conn, int error)
 {
     struct net_dial *dial = conn->dial;
-    struct epoll_event event = {.events = EPOLLOUT, .data.ptr = conn};
     close_socket(conn);
+
+    /* The connection counts as refused only if no earlier attempt has failed in another way. */
     if (dial->connect_error == 0 || dial->connect_error == ECONNREFUSED) {
         dial->connect_error = error;
     }
 
     while (dial->next < dial->resolved.endpoints.count) {
-        const union net_sockaddr *at = &dial->resolved.endpoints.at[dial->next++];
-        socklen_t len = at->any.sa_family == AF_INET ? sizeof at->v4 : sizeof at->v6;
-
-        conn->fd = socket(at->any.sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-        if (conn->fd >= 0 && (connect(conn->fd, &at->any, len) == 0 || errno == EINPROGRESS) &&
-            epoll_ctl(conn->loop->epoll_fd, EPOLL_CTL_ADD, conn->fd, &event) == 0) {
+        if (connect_start(conn, &dial->resolved.endpoints.at[dial->next++])) {
             return;
         }
 
@@ -184,7 +198,11 @@ static struct net_dial *dial_new(const char *address)
     const char *colon = strrchr(address, ':');
     size_t host_len = colon != NULL ? (size_t)(colon - address) : len;
     bool brackets = host_len > 1 && address[0] == '[' && address[host_len - 1] == ']';
-    memcpy(dial->host, address + brackets, host_len - 2 * (size_t)brackets);
+    if (brackets) {
+        memcpy(dial->host, address + 1, host_len - 2);
+    } else {
+        memcpy(dial->host, address, host_len);
+    }
     dial->port = dial->host + host_len + 1;
 
     if (colon != NULL) {

@@ -42,8 +42,9 @@ static void run_step(struct net_conn *conn)
         return;
     }
 
-    if (step == TLS_FAILED ||
-        (step == TLS_PLAIN && conn->dialed && tls_required(conn->net->conf.tls))) {
+    bool lacks_required_tls =
+        step == TLS_PLAIN && conn->dialed && tls_required(conn->net->conf.tls);
+    if (step == TLS_FAILED || lacks_required_tls) {
         net_conn_close_now(conn, tls_error(conn->tls));
         return;
     }

@@ -70,10 +70,10 @@ struct net_fetched net_unread_measure(const struct pool_account *account,
     struct net_fetched out = {0};
     uint64_t limit = account->pool->limits.per_client;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        const struct sti_fetch_row *row = call->rows[i];
-        out.bytes += sti_slices_len(row->slices, row->slice_count);
-        out.aborted_bytes += row->aborted.len;
-        out.file_bytes += limit != 0 ? file_bytes(row->slices, row->slice_count) : 0;
+        const struct sti_fetch_row *partition = call->rows[i];
+        out.bytes += sti_slices_len(partition->slices, partition->slice_count);
+        out.aborted_bytes += partition->aborted.len;
+        out.file_bytes += limit != 0 ? file_bytes(partition->slices, partition->slice_count) : 0;
     }
 
     if (out.file_bytes > FILE_BYTES && (out.file_bytes > limit / FILES_PART ||
@@ -96,13 +96,19 @@ int net_unread_charge(struct net_unread *unread, uint64_t bytes, uint64_t max_by
         return STI_OK;
     }
 
-    uint64_t limit = account->pool->limits.per_client, others = pool_held(account) - unread->bytes;
-    uint64_t asked = MIN(bytes, max_bytes);
-    uint64_t full = bytes <= limit / TINY_PART ? limit + limit / 4 : limit;
-    if (others > 0 && limit != 0 &&
-        (others >= full ||
-         (asked > limit / POOL_GRANT_PART && others + asked > limit - limit / 4))) {
-        return pool_refusal(account, pool_report(account, POOL_OVER_CLIENT), STI_E_THROTTLED, err);
+    uint64_t limit = account->pool->limits.per_client;
+    uint64_t others = pool_held(account) - unread->bytes;
+    if (others > 0 && limit != 0) {
+        /* Stalled consumers must not stop one that keeps up, and so has tiny responses. */
+        uint64_t full = bytes <= limit / TINY_PART ? limit + limit / 4 : limit;
+
+        /* The last quarter of the limit is reserved for small fetches. */
+        uint64_t asked = MIN(bytes, max_bytes);
+        bool takes_reserve = asked > limit / POOL_GRANT_PART && others + asked > limit - limit / 4;
+        if (others >= full || takes_reserve) {
+            return pool_refusal(account, pool_report(account, POOL_OVER_CLIENT), STI_E_THROTTLED,
+                                err);
+        }
     }
 
     pool_force(account, bytes - unread->bytes);
@@ -198,7 +204,7 @@ __attribute__((noinline)) static struct net_client *client_add(struct net_claims
                                                                struct net_claims_shard *shard,
                                                                const struct net_arrival *arrival)
 {
-    char owner[CLIENT_NAME_SIZE];
+    char name[CLIENT_NAME_SIZE];
     struct net_client **link = &shard->buckets[arrival->key % NET_CLAIMS_BUCKETS], *client;
     while ((client = *link) != NULL) {
         if (client->refs == 0) {
@@ -210,14 +216,14 @@ __attribute__((noinline)) static struct net_client *client_add(struct net_claims
     }
 
     client = xcalloc(1, sizeof *client);
-    client_name_of(arrival->request, owner);
+    client_name_of(arrival->request, name);
     client->shard = shard;
     client->key = arrival->key;
     client->calls = pool_open(
-        &claims->pools[arrival->is_public ? NET_CLAIM_PUBLIC : NET_CLAIM_CALLS].pool, owner);
-    client->waiting = pool_open(&claims->pools[NET_CLAIM_WAITING].pool, owner);
+        &claims->pools[arrival->is_public ? NET_CLAIM_PUBLIC : NET_CLAIM_CALLS].pool, name);
+    client->waiting = pool_open(&claims->pools[NET_CLAIM_WAITING].pool, name);
 
-    client->unread = pool_open(&claims->pools[NET_CLAIM_UNREAD].pool, owner);
+    client->unread = pool_open(&claims->pools[NET_CLAIM_UNREAD].pool, name);
     if (client->calls == NULL || client->waiting == NULL || client->unread == NULL) {
         client_free(client);
         return NULL;
@@ -333,15 +339,20 @@ int net_claim_enter(struct net_claims *claims, struct net_claim *claim, struct n
         client = client->next;
     }
 
-    if (client == NULL && (client = client_add(claims, shard, arrival)) == NULL) {
+    if (client == NULL) {
+        client = client_add(claims, shard, arrival);
+    }
+    if (client == NULL) {
         pthread_mutex_unlock(&shard->mu);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call");
     }
 
     enum pool_verdict verdict = pool_fits(client->calls, 1);
-    int rc = verdict == POOL_OK && client->closed_count <= CLOSED_MAX
-                 ? STI_OK
-                 : make_room(client, arrival, verdict, err);
+    int rc = STI_OK;
+    if (verdict != POOL_OK || client->closed_count > CLOSED_MAX) {
+        rc = make_room(client, arrival, verdict, err);
+    }
+
     if (rc == STI_OK) {
         pool_force(client->calls, 1);
         claim->client = client;

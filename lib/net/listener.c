@@ -8,18 +8,18 @@
 #include "streamit/broker.h"
 
 enum {
-    SHARE_BYTES_MIN = 4 << 20,  /* room for the start of a few long messages */
-    UNAUTHENTICATED_PART = 4,   /* of a share, for all requests without credentials */
+    CLIENT_BYTES_MIN = 4 << 20, /* room for the start of a few long messages */
+    UNAUTHENTICATED_PART = 4,   /* of the limit per client, for all requests without credentials */
     CONNECTION_BYTES = 64 << 10 /* the most that a connection holds outside of the pools */
 };
 
 void net_memory_init(struct net_memory *memory, const struct sti_host *host, int64_t bytes_max)
 {
     uint64_t total = pool_total(host, POOL_REQUESTS, bytes_max);
-    uint64_t share = pool_client_limit(host, total);
+    uint64_t per_client = pool_client_limit(host, total);
 
-    share = share != 0 ? MAX(share, SHARE_BYTES_MIN) : 0;
-    uint64_t part = share / UNAUTHENTICATED_PART;
+    per_client = per_client != 0 ? MAX(per_client, CLIENT_BYTES_MIN) : 0;
+    uint64_t part = per_client / UNAUTHENTICATED_PART;
     (void)snprintf(memory->total_option, NET_OPTION_NAME_SIZE, "plugins.%.100s.memory_bytes_max",
                    host->instance);
     (void)snprintf(memory->unauthenticated_option, NET_OPTION_NAME_SIZE, "a part of %.140s",
@@ -29,13 +29,13 @@ void net_memory_init(struct net_memory *memory, const struct sti_host *host, int
                                            .what = "bytes of memory for calls",
                                            .total_option = memory->total_option,
                                            .total = total,
-                                           .per_client = share,
+                                           .per_client = per_client,
                                            .firm_reserve = true});
     pool_init(&memory->unauthenticated,
               &(struct pool_limits){.resource = "unauthenticated_call_bytes",
                                     .what = "bytes of memory for calls without credentials",
                                     .per_client_option = memory->unauthenticated_option,
-                                    .per_client = part != 0 ? MAX(part, SHARE_BYTES_MIN) : 0});
+                                    .per_client = part != 0 ? MAX(part, CLIENT_BYTES_MIN) : 0});
 }
 
 void net_memory_fini(struct net_memory *memory)
@@ -44,10 +44,10 @@ void net_memory_fini(struct net_memory *memory)
     pool_fini(&memory->unauthenticated);
 }
 
-struct pool_account *net_memory_open(struct net_memory *memory, const char *owner)
+struct pool_account *net_memory_open(struct net_memory *memory, const char *client)
 {
-    return owner != NULL ? pool_open(&memory->clients, owner)
-                         : pool_open(&memory->unauthenticated, "unauthenticated");
+    return client != NULL ? pool_open(&memory->clients, client)
+                          : pool_open(&memory->unauthenticated, "unauthenticated");
 }
 
 void net_memory_publish(struct net_memory *memory, const struct sti_host *host)

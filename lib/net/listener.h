@@ -33,10 +33,10 @@ void net_memory_init(struct net_memory *memory, const struct sti_host *host, int
 void net_memory_fini(struct net_memory *memory);
 
 /* Take a reference to the account of a client.
- * @param owner  as from client_name_of; NULL: the account of all requests before authentication
+ * @param client  as from client_name_of; NULL: the account of all requests before authentication
  * @return NULL if memory has run out
  * @thread any */
-struct pool_account *net_memory_open(struct net_memory *memory, const char *owner);
+struct pool_account *net_memory_open(struct net_memory *memory, const char *client);
 
 /* Call pool_publish, or pool_unpublish, for both pools. */
 void net_memory_publish(struct net_memory *memory, const struct sti_host *host);

@@ -288,10 +288,16 @@ static void stop(struct net_loop *loop, int phase)
 /* If the loop is stopping and has nothing left to do, close its task queue and return true. */
 static bool try_finish(struct net_loop *loop)
 {
+    if (loop->stop_phase == STOP_NONE) {
+        return false;
+    }
+    if (!list_is_empty(&loop->conns) || loop->deferred != NULL || loop->load.conn != NULL) {
+        return false;
+    }
+
+    /* Another thread may post at any time. Its task must either run or be refused. */
     struct net_task *none = NULL;
-    return loop->stop_phase != STOP_NONE && list_is_empty(&loop->conns) && loop->deferred == NULL &&
-           loop->load.conn == NULL &&
-           atomic_compare_exchange_strong(&loop->posted, &none, &queue_closed);
+    return atomic_compare_exchange_strong(&loop->posted, &none, &queue_closed);
 }
 
 /* ---- a pass ---------------------------------------------------------------------------------- */
@@ -325,9 +331,13 @@ static void run_gathering(struct net_loop *loop)
 
 static bool has_work(const struct net_loop *loop)
 {
-    return !list_is_empty(&loop->flushes) || !list_is_empty(&loop->handshakes) ||
-           loop->deferred != NULL || atomic_load(&loop->posted) != NULL ||
-           atomic_load(&loop->signals) != 0 ||
+    if (!list_is_empty(&loop->flushes) || !list_is_empty(&loop->handshakes) ||
+        loop->deferred != NULL) {
+        return true;
+    }
+
+    /* Work from other threads. */
+    return atomic_load(&loop->posted) != NULL || atomic_load(&loop->signals) != 0 ||
            atomic_load(&loop->stop_requested) != loop->stop_phase;
 }
 
@@ -441,9 +451,11 @@ void net_loop_pass(struct net_loop *loop)
         check_timeouts(loop);
     }
 
+    /* Responses leave first, so that they do not wait for expensive TLS handshakes. */
     run_flushes(loop);
     net_handshakes_run(loop);
 
+    /* Until now, an event of this pass could point to a closed connection. */
     while ((node = list_pop_front(&loop->closed)) != NULL) {
         net_conn_unref(STI_CONTAINER_OF(node, struct net_conn, loop_node));
     }

@@ -112,9 +112,12 @@ int net_new(const struct sti_host *host, const struct net_conf *conf,
     pthread_mutex_init(&net->pool.mu, NULL);
     pthread_cond_init(&net->cond, NULL);
 
+    /* Go on after a failure, because net_free expects every loop to be initialized. */
     bool ok = true;
     for (unsigned i = 0; i < conf->loops; i++) {
-        ok = loop_init(net, i) && ok;
+        if (!loop_init(net, i)) {
+            ok = false;
+        }
     }
 
     if (!ok) {

@@ -237,7 +237,7 @@ static inline struct net_handshakes *net_handshakes_of(const struct net_conn *co
 /* Remove the connection from the count of its address. */
 void net_address_leave(struct net_conn *conn);
 
-/* ---- read_coalescing.c -------------------------------------------------------------------------------- */
+/* ---- read_coalescing.c ----------------------------------------------------------------------- */
 
 /* Call these around a turn of an open connection. The second one may start a pause. */
 void net_gather_turn_begin(struct net_conn *conn);
@@ -289,7 +289,7 @@ bool net_out_flush(struct net_conn *conn);
 /* Drop the output of a closed connection, and complete its marks. */
 void net_out_discard(struct net_conn *conn);
 
-/* ---- buffer_pool.c -------------------------------------------------------------------------------- */
+/* ---- buffer_pool.c --------------------------------------------------------------------------- */
 
 /* Fund and resume the waiting buffers that fit now. */
 void net_budget_resume(struct net_loop *loop);

@@ -167,8 +167,9 @@ static bool may_copy_file(const struct net *net)
 bool net_out_slice(struct net_conn *conn, const struct sti_slice *slice, uint64_t pos, uint64_t len)
 {
     const struct piece in_file = {.len = len, .file_pos = slice->file_pos + pos, .fd = slice->fd};
-    if (slice->fd >= 0 && (len >= SENDFILE_MIN || conn->tls != NULL ||
-                           (slice->data == NULL && !may_copy_file(conn->net)))) {
+    bool stays_in_file = slice->fd >= 0 && (len >= SENDFILE_MIN || conn->tls != NULL ||
+                                            (slice->data == NULL && !may_copy_file(conn->net)));
+    if (stays_in_file) {
         add_piece(conn, in_file);
         return true;
     }
@@ -177,7 +178,8 @@ bool net_out_slice(struct net_conn *conn, const struct sti_slice *slice, uint64_
         return true;
     }
 
-    struct file_copy *copy = xmalloc(sizeof *copy + (size_t)len); /* below SENDFILE_MIN */
+    /* The piece is below SENDFILE_MIN. As a copy, it leaves in one sendmsg with its neighbours. */
+    struct file_copy *copy = xmalloc(sizeof *copy + (size_t)len);
     int error = read_file(slice->fd, in_file.file_pos, copy->data, (size_t)len, true);
     if (error == EAGAIN) {
         free(copy);
@@ -382,6 +384,8 @@ static bool send_queued(struct net_conn *conn)
 
         conn->sent_bytes += (uint64_t)sent;
         conn->write_us = conn->loop->now_us;
+
+        /* One send can cover several pieces, and end within the last of them. */
         while (sent > 0) {
             struct piece *piece = &out->pieces[out->first];
             uint64_t n = MIN(piece->len, (uint64_t)sent);
@@ -393,7 +397,9 @@ static bool send_queued(struct net_conn *conn)
             }
 
             sent -= (ssize_t)n;
-            out->first += piece->len == 0 ? 1 : 0;
+            if (piece->len == 0) {
+                out->first++;
+            }
         }
     }
 

@@ -54,11 +54,22 @@ static bool is_worth_a_pause(const struct net_conn *conn)
 {
     const struct net_gather *gather = &conn->gather;
 
-    return conn->net->conf.gather_us > 0 && gather->requests > 1 && is_dense(conn) &&
-           !gather->waited &&
-           gather->owed_until_us <= conn->loop->now_us + DEBTS_FREE * debt_us(conn) &&
-           !conn->closed && !conn->paused && !conn->resumed && gather->bytes < BYTES_MAX &&
-           gather->bytes + unread_bytes(conn) < BYTES_MAX;
+    if (conn->net->conf.gather_us == 0 || gather->requests <= 1 || !is_dense(conn)) {
+        return false;
+    }
+
+    /* Pauses would slow down a client that waits for its responses. */
+    bool in_debt = gather->owed_until_us > conn->loop->now_us + DEBTS_FREE * debt_us(conn);
+    if (gather->waited || in_debt) {
+        return false;
+    }
+
+    if (conn->closed || conn->paused || conn->resumed) {
+        return false;
+    }
+
+    /* unread_bytes comes last, because it costs a system call. */
+    return gather->bytes < BYTES_MAX && gather->bytes + unread_bytes(conn) < BYTES_MAX;
 }
 
 void net_gather_turn_begin(struct net_conn *conn)

@@ -346,7 +346,10 @@ int object_calls_stop(struct object_calls *calls, uint32_t deadline_ms, struct s
     pthread_mutex_unlock(&calls->mu);
 
     int rc = sti_work_wait(calls->work, deadline_ms, err);
-    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s does not respond", calls->location);
+    if (rc != STI_OK) {
+        return sti_err_wrap(err, rc, "%s does not respond", calls->location);
+    }
+    return STI_OK;
 }
 
 struct object_job *object_calls_take(struct object_calls *calls)

@@ -195,7 +195,11 @@ static void schedule_timer(struct sti_peer_connection *c, uint64_t due_us)
     STI_ASSERT_LOCKED(&c->mu);
     const struct sti_host *host = c->core->host;
 
-    if (c->hung_up || due_us == UINT64_MAX || (c->armed && c->timer.due_us <= due_us)) {
+    if (c->hung_up || due_us == UINT64_MAX) {
+        return;
+    }
+
+    if (c->armed && c->timer.due_us <= due_us) {
         return;
     }
     if (c->armed && !host->timer_cancel(host->ctx, &c->timer)) {
@@ -237,7 +241,7 @@ static void connect_attempt(struct sti_peer_connection *c)
     uint64_t now_us = sti_now_us(core->host);
 
     if (link != NULL) {
-        peerconn_link_ref(link);
+        peerconn_link_ref(link); /* for this function: an open link can close at any time */
         link->urgent = c->urgent;
         link->connection = hung_up ? NULL : c;
     }
@@ -290,6 +294,8 @@ static void on_timer(struct sti_task *task)
     }
 
     prune_waiting(c);
+
+    /* attempt_us ends the backoff while WAITING, and the attempt while CONNECTING. */
     if (!c->hung_up && c->phase != UP && c->attempt_us <= now_us) {
         begin = c->phase == WAITING;
         timed_out = c->phase == CONNECTING ? c->link : NULL;
@@ -305,6 +311,7 @@ static void on_timer(struct sti_task *task)
     schedule_timer(c, next_due_us(c));
     pthread_mutex_unlock(&c->mu);
 
+    /* Callbacks run without the lock, because they may start another call. */
     (void)sti_err_set(&err, STI_E_TIMED_OUT, "node %d at %s did not answer in time",
                       (int)c->node_id, c->address);
     finish_all(c, &expired, &err);
@@ -379,6 +386,7 @@ void peerconn_connection_on_hello(struct peerconn_link *link, const struct peerc
         rc = peerconn_certificate_check(link, &err);
     }
 
+    /* The two differ only if it is this node that refuses. */
     if (rc != hello->status) {
         peerconn_report_refusal(core, c->address, &err);
     }
@@ -406,6 +414,8 @@ void peerconn_connection_on_hello(struct peerconn_link *link, const struct peerc
                                                  .node_id = link->node_id,
                                                  .incarnation = hello->hello.incarnation,
                                                  .err = &err});
+
+        /* These calls were accepted before the hello brought the limit of the other node. */
         (void)sti_err_set(&err, STI_E_MESSAGE_TOO_LARGE,
                           "%s accepts requests of at most %llu bytes", c->address,
                           (unsigned long long)link->payload_max);
@@ -669,8 +679,11 @@ static int admit(const struct sti_peer_connection *c, uint64_t len, struct sti_e
         pthread_mutex_unlock(&c->link->mu);
     }
 
-    if ((c->bytes > 0 && c->bytes + len > bytes_max) ||
-        (unsent > 0 && unsent + len > bytes_max + bytes_max / 2)) {
+    /* These limits never refuse a lone call. Unsent bytes have their own limit, because they
+     * can outlast a call that timed out. */
+    bool too_much_in_flight = c->bytes > 0 && c->bytes + len > bytes_max;
+    bool too_much_unsent = unsent > 0 && unsent + len > bytes_max + bytes_max / 2;
+    if (too_much_in_flight || too_much_unsent) {
         return sti_err_set(err, STI_E_THROTTLED,
                            "too many bytes in flight (bytes_in_flight_max = %lld) to node %d",
                            (long long)conf->bytes_in_flight_max, (int)c->node_id);
@@ -726,6 +739,7 @@ int peerconn_call(struct sti_peer_connection *c, struct sti_peer_call *call, str
         goto undo;
     }
 
+    /* IDs must ascend on a link, so the message is numbered and queued under one lock. */
     e->id = ++c->next_id;
     peerconn_message_set_id(message, e->id);
     peerconn_call_started(core, PEERCONN_OUT);
@@ -825,6 +839,7 @@ void peerconn_hang_up(struct sti_peer_connection *c)
         c->armed = false;
     }
 
+    /* The link can outlive the connection, so its callbacks must not find it any more. */
     if (link != NULL) {
         pthread_mutex_lock(&link->mu);
         link->connection = NULL;
@@ -844,6 +859,7 @@ void peerconn_hang_up(struct sti_peer_connection *c)
         peerconn_link_unref(link);
     }
 
+    /* Running callbacks, and a timer that could not be cancelled, still use the connection. */
     pthread_mutex_lock(&c->mu);
     while (atomic_load(&c->running) > 0 || c->armed) {
         (void)pthread_cond_wait(&c->idle, &c->mu);

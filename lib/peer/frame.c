@@ -69,9 +69,10 @@ static int read_names(struct cursor *cursor, uint8_t service_len, uint8_t method
 
     out->service[service_len] = '\0';
     out->method[method_len] = '\0';
-    return is_printable(out->service, service_len) && is_printable(out->method, method_len)
-               ? STI_OK
-               : malformed(err, "a name");
+    if (!is_printable(out->service, service_len) || !is_printable(out->method, method_len)) {
+        return malformed(err, "a name");
+    }
+    return STI_OK;
 }
 
 /* Read the error text. It goes into logs, so unprintable characters are replaced by '?'. */
@@ -105,7 +106,10 @@ int peerconn_frame_read(struct cursor *cursor, uint64_t payload_max, struct peer
         return malformed(err, "it is too short");
     }
 
+    /* frame.h shows the layout. */
     uint64_t len = load_le32(at);
+    uint8_t service_len = at[5];
+    uint8_t method_len = at[6];
     uint32_t text_len = load_le32(at + 20);
 
     if (len < PEERCONN_FIXED_BYTES || len > all) {
@@ -116,15 +120,25 @@ int peerconn_frame_read(struct cursor *cursor, uint64_t payload_max, struct peer
     out->id = load_le64(at + 8);
 
     bool call = out->kind == PEERCONN_CALL;
-    if (at[7] != 0 || (!call && (at[5] != 0 || at[6] != 0)) || (call && text_len != 0)) {
+    bool has_names = service_len != 0 || method_len != 0;
+    bool has_stray_field = call ? text_len != 0 : has_names;
+    if (at[7] != 0 || has_stray_field) {
         return malformed(err, "a field that should be zero");
     }
 
-    *(call ? (int32_t *)&out->timeout_ms : &out->status) = (int32_t)load_le32(at + 16);
-    int rc = call                             ? read_names(cursor, at[5], at[6], out, err)
-             : out->kind == PEERCONN_HELLO    ? read_hello(cursor, out, err)
-             : out->kind == PEERCONN_RESPONSE ? STI_OK
-                                              : malformed(err, "its kind");
+    int rc = STI_OK;
+    if (call) {
+        out->timeout_ms = load_le32(at + 16);
+        rc = read_names(cursor, service_len, method_len, out, err);
+    } else {
+        out->status = (int32_t)load_le32(at + 16);
+        if (out->kind == PEERCONN_HELLO) {
+            rc = read_hello(cursor, out, err);
+        } else if (out->kind != PEERCONN_RESPONSE) {
+            return malformed(err, "its kind");
+        }
+    }
+
     if (rc == STI_OK && !call) {
         rc = read_text(cursor, text_len, out, err);
     }
@@ -132,14 +146,18 @@ int peerconn_frame_read(struct cursor *cursor, uint64_t payload_max, struct peer
         return rc;
     }
 
+    if (out->status > 0) {
+        return malformed(err, "its status");
+    }
+
     uint64_t used = all - cursor->left;
-    if (out->status > 0 || used > len) {
-        return malformed(err, out->status > 0 ? "its status" : "it is shorter than what it holds");
+    if (used > len) {
+        return malformed(err, "it is shorter than what it holds");
     }
 
     out->payload_len = len - used;
-    if (out->payload_len > payload_max ||
-        (out->payload_len > 0 && (out->kind == PEERCONN_HELLO || out->status != 0))) {
+    bool must_be_empty = out->kind == PEERCONN_HELLO || out->status != 0;
+    if (out->payload_len > payload_max || (must_be_empty && out->payload_len > 0)) {
         return malformed(err, "the length of its payload");
     }
 
@@ -199,6 +217,8 @@ struct peerconn_message *peerconn_message_new(const struct peerconn_frame *frame
     }
 
     store_le32(head, (uint32_t)len);
+
+    /* One allocation has the message, its slices, the head, and copies of borrowed slices. */
     size_t slices_len = ((size_t)payload_count + 1) * sizeof(struct sti_slice);
     struct peerconn_message *m = malloc(sizeof *m + slices_len + head_len + (size_t)copied);
     if (m == NULL) {

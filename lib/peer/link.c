@@ -453,31 +453,54 @@ void peerconn_link_arriving(struct peerconn_link *link)
     atomic_store(&link->arriving_us, sti_now_us(link->core->host));
 }
 
+/* @return false if the link must close */
+static bool on_frame(struct peerconn_link *link, const struct peerconn_frame *frame,
+                     struct cursor *cursor)
+{
+    /* Each side sends exactly one hello, before any other frame. */
+    if (frame->kind == PEERCONN_HELLO) {
+        if (link->handshake_done || link->refused) {
+            return false;
+        }
+        return on_hello(link, frame);
+    }
+    if (!link->handshake_done) {
+        return false;
+    }
+
+    /* Only the side that has dialed sends calls, and only the other side responds. */
+    bool is_call = frame->kind == PEERCONN_CALL;
+    if (is_call != link->incoming) {
+        return false;
+    }
+
+    if (is_call) {
+        return on_call(link, frame, cursor);
+    }
+    peerconn_connection_on_response(link, frame, cursor);
+    return true;
+}
+
 bool peerconn_link_received(struct peerconn_link *link, const struct sti_slice *slices,
                             uint32_t count)
 {
-    struct peerconn_frame frame;
-    struct sti_err err;
-    bool ok = true;
-
     struct cursor cursor = cursor_of_slices(slices, count);
-    while (ok && cursor.left > 0) {
-        ok = peerconn_frame_read(&cursor, (uint64_t)link->core->conf->message_bytes_max, &frame,
-                                 &err) == STI_OK;
-        if (!ok) {
+
+    while (cursor.left > 0) {
+        struct peerconn_frame frame;
+        struct sti_err err;
+        uint64_t payload_max = (uint64_t)link->core->conf->message_bytes_max;
+        if (peerconn_frame_read(&cursor, payload_max, &frame, &err) != STI_OK) {
             sti_log(link->core->host, STI_LOG_WARN, "peer_malformed",
                     "another node sent a malformed message; closed the connection",
                     STI_F_INT("node_id", link->node_id), STI_F_STR("reason", err.msg));
-        } else if (frame.kind == PEERCONN_HELLO) {
-            ok = !link->handshake_done && !link->refused && on_hello(link, &frame);
-        } else if (!link->handshake_done || (frame.kind == PEERCONN_CALL) != link->incoming) {
-            ok = false;
-        } else if (link->incoming) {
-            ok = on_call(link, &frame, &cursor);
-        } else {
-            peerconn_connection_on_response(link, &frame, &cursor);
+            return false;
+        }
+
+        if (!on_frame(link, &frame, &cursor)) {
+            return false;
         }
     }
 
-    return ok;
+    return true;
 }

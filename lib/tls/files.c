@@ -237,16 +237,32 @@ int tls_files_parse(const struct tls *tls, struct tls_files *files, struct sti_e
         rc = dates_check(tls, files, own.items[0], err);
     }
 
-    rc = rc == STI_OK ? key_parse(files, err) : rc;
-    if (rc == STI_OK && files->texts[TLS_CA] != NULL) {
+    if (rc != STI_OK) {
+        goto done;
+    }
+
+    rc = key_parse(files, err);
+    if (rc != STI_OK) {
+        goto done;
+    }
+
+    if (files->texts[TLS_CA] != NULL) {
         rc = ca_parse(files, err);
+        if (rc != STI_OK) {
+            goto done;
+        }
     }
 
-    if (rc == STI_OK && tls->port == TLS_PORT_PEER) {
+    /* If other nodes would refuse this certificate, say so before any handshake. */
+    if (tls->port == TLS_PORT_PEER) {
         rc = tls_node_names_check(files->conf, err);
-        rc = rc == STI_OK ? node_check(tls, files, &own, err) : rc;
+        if (rc != STI_OK) {
+            goto done;
+        }
+        rc = node_check(tls, files, &own, err);
     }
 
+done:
     chain_free(&own);
     return rc;
 }

@@ -25,7 +25,10 @@ static int32_t id_parse(const char *text, char end)
     size_t digits = strspn(text, "0123456789");
     int64_t id = 0;
 
-    if (digits == 0 || digits > 10 || text[digits] != end || (digits > 1 && text[0] == '0')) {
+    if (digits == 0 || digits > 10 || text[digits] != end) {
+        return -1;
+    }
+    if (digits > 1 && text[0] == '0') {
         return -1;
     }
 
@@ -149,7 +152,7 @@ static const char *status_text(unsigned status)
     static const struct {
         unsigned bits;
         const char *text;
-    } rows[] = {
+    } reasons[] = {
         {GNUTLS_CERT_SIGNER_NOT_FOUND | GNUTLS_CERT_SIGNER_NOT_CA | GNUTLS_CERT_SIGNATURE_FAILURE,
          "is not signed by a CA in tls_ca"},
         {GNUTLS_CERT_EXPIRED, "has expired, or its CA has"},
@@ -157,9 +160,9 @@ static const char *status_text(unsigned status)
         {GNUTLS_CERT_INSECURE_ALGORITHM, "has a weak key or signature"},
         {GNUTLS_CERT_PURPOSE_MISMATCH, "lacks the extended key usage clientAuth"}};
 
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        if ((status & rows[i].bits) != 0) {
-            return rows[i].text;
+    for (size_t i = 0; i < sizeof reasons / sizeof *reasons; i++) {
+        if ((status & reasons[i].bits) != 0) {
+            return reasons[i].text;
         }
     }
 

@@ -222,8 +222,10 @@ int tls_reload(struct tls *tls, const struct tls_conf *conf, struct sti_err *err
 
     pthread_mutex_lock(&tls->watch_mu);
     const struct tls_conf *old = tls->files->conf;
-    if (tls_files_read(conf, &files, &reason) == STI_OK && tls_has_crl(conf) &&
-        (!tls_has_crl(old) || strcmp(old->crl, conf->crl) != 0)) {
+    int rc = tls_files_read(conf, &files, &reason);
+
+    bool has_new_crl = tls_has_crl(conf) && (!tls_has_crl(old) || strcmp(old->crl, conf->crl) != 0);
+    if (rc == STI_OK && has_new_crl) {
         struct tls_crl *crl; /* another file is accepted only if it works */
         (void)tls_crl_read(files, &crl, &reason);
         tls_crl_free(crl);
@@ -298,10 +300,11 @@ int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_p
 {
     *out = NULL;
     if (conf->mode == TLS_OFF) {
-        return conf->client_certificate != TLS_REQUIRE
-                   ? STI_OK
-                   : sti_err_set(err, STI_E_CONFIG,
-                                 "tls_client_certificate is \"require\", but tls is \"off\"");
+        if (conf->client_certificate == TLS_REQUIRE) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "tls_client_certificate is \"require\", but tls is \"off\"");
+        }
+        return STI_OK;
     }
 
     struct tls *tls = xcalloc(1, sizeof *tls);
@@ -320,12 +323,19 @@ int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_p
     pthread_cond_init(&tls->idle, NULL);
 
     int rc = tls_files_read(conf, &tls->files, err);
-    rc = rc == STI_OK ? tls_files_parse(tls, tls->files, err) : rc;
-
-    rc = rc == STI_OK ? tls_crl_read(tls->files, &tls->crl, err) : rc;
     if (rc != STI_OK) {
-        tls_free(tls);
-        return rc;
+        goto fail;
+    }
+
+    rc = tls_files_parse(tls, tls->files, err);
+    if (rc != STI_OK) {
+        goto fail;
+    }
+
+    /* The revocation list comes last, because it is verified with the CA. */
+    rc = tls_crl_read(tls->files, &tls->crl, err);
+    if (rc != STI_OK) {
+        goto fail;
     }
 
     tls->files->version = 1;
@@ -337,6 +347,10 @@ int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_p
 
     *out = tls;
     return STI_OK;
+
+fail:
+    tls_free(tls);
+    return rc;
 }
 
 void tls_start(struct tls *tls)

@@ -44,10 +44,10 @@ struct tls_session {
     unsigned pulls_left;
     size_t undelivered; /* bytes read since the start, the end of the handshake, or any plaintext */
     bool dialed, peer_uses_tls, done;
-    const char *plain_reply; /* of an adopted session; else NULL */
-    bool starved;            /* the last read of the socket returned nothing */
-    bool ended;              /* nothing more can be read */
-    uint8_t *ciphertext;     /* collects the records during tls_write; else NULL */
+    const char *plain_response; /* of an adopted session; else NULL */
+    bool starved;               /* the last read of the socket returned nothing */
+    bool ended;                 /* nothing more can be read */
+    uint8_t *ciphertext;        /* collects the records during tls_write; else NULL */
     size_t ciphertext_len;
     uint8_t *rest; /* ciphertext that the socket has not taken, or NULL */
     size_t rest_pos, rest_len, plain_len;
@@ -192,6 +192,39 @@ static bool vector_take(gnutls_datum_t *in, unsigned width, gnutls_datum_t *out)
     return true;
 }
 
+/* @return why the chain in a Certificate message is refused, or NULL */
+static const char *certificates_check(gnutls_datum_t message, bool tls13)
+{
+    /* TLS 1.3 puts a request context before the list, and extensions after each certificate. */
+    gnutls_datum_t skipped;
+    if (tls13 && !vector_take(&message, 1, &skipped)) {
+        return TLS_MALFORMED;
+    }
+
+    gnutls_datum_t list = {0};
+    if (!vector_take(&message, 3, &list) || message.size != 0) {
+        return TLS_MALFORMED;
+    }
+
+    size_t elements = 0;
+    for (unsigned count = 0; list.size > 0; count++) {
+        gnutls_datum_t der;
+        if (count >= TLS_CHAIN_MAX || !vector_take(&list, 3, &der)) {
+            return TLS_MALFORMED;
+        }
+        if (tls13 && !vector_take(&list, 2, &skipped)) {
+            return TLS_MALFORMED;
+        }
+
+        const char *reason = tls_cost_check(&der, &elements);
+        if (reason != NULL) {
+            return reason;
+        }
+    }
+
+    return NULL;
+}
+
 /* Check a Certificate message (RFC 8446, 4.4.2) before GnuTLS reads it. `verify` is too late. */
 static int screen(gnutls_session_t gnutls, unsigned type, unsigned when, unsigned incoming,
                   const gnutls_datum_t *message)
@@ -209,63 +242,75 @@ static int screen(gnutls_session_t gnutls, unsigned type, unsigned when, unsigne
     }
 
     bool tls13 = gnutls_protocol_get_version(gnutls) == GNUTLS_TLS1_3;
-    gnutls_datum_t rest = *message, list = {0}, der, skipped;
-    size_t elements = 0;
-    bool ok = (!tls13 || vector_take(&rest, 1, &skipped)) && vector_take(&rest, 3, &list);
-
-    const char *reason = ok && rest.size == 0 ? NULL : TLS_MALFORMED;
-    for (unsigned count = 0; reason == NULL && list.size > 0; count++) {
-        ok = count < TLS_CHAIN_MAX && vector_take(&list, 3, &der) &&
-             (!tls13 || vector_take(&list, 2, &skipped));
-        reason = ok ? tls_cost_check(&der, &elements) : TLS_MALFORMED;
-    }
-
+    const char *reason = certificates_check(*message, tls13);
     if (reason != NULL) {
         fail(gnutls_transport_get_ptr(gnutls), "the certificate ", reason);
+        return GNUTLS_E_CERTIFICATE_ERROR;
     }
-    return reason == NULL ? 0 : GNUTLS_E_CERTIFICATE_ERROR;
+    return 0;
+}
+
+/* Import a chain, and set the identity of the session. @return why it is refused, or NULL */
+static const char *chain_identify(struct tls_session *session, const gnutls_datum_t *sent,
+                                  unsigned count)
+{
+    if (count > TLS_CHAIN_MAX) {
+        return TLS_MALFORMED;
+    }
+
+    gnutls_x509_crt_t chain[TLS_CHAIN_MAX];
+    unsigned created = 0;
+    const char *reason = TLS_MALFORMED;
+
+    for (unsigned i = 0; i < count; i++) {
+        if (gnutls_x509_crt_init(&chain[i]) != 0) {
+            goto done;
+        }
+        created++;
+
+        if (gnutls_x509_crt_import(chain[i], &sent[i], GNUTLS_X509_FMT_DER) != 0) {
+            goto done;
+        }
+        if (!tls_id_of(chain[i], &session->holder.ids[i])) {
+            goto done;
+        }
+    }
+
+    reason = tls_identify(session->files, session->tls->port, chain, count, &session->identity);
+
+done:
+    while (created > 0) {
+        gnutls_x509_crt_deinit(chain[--created]);
+    }
+    return reason;
 }
 
 static int verify(gnutls_session_t gnutls)
 {
     struct tls_session *session = gnutls_transport_get_ptr(gnutls);
-    gnutls_x509_crt_t chain[TLS_CHAIN_MAX];
-    struct tls_id *ids = session->holder.ids;
-    unsigned count = 0, imported = 0;
+    unsigned count = 0;
 
     const gnutls_datum_t *sent = gnutls_certificate_get_peers(gnutls, &count);
     if (sent == NULL || count == 0) {
         return session->tls->client_certificate == TLS_REQUIRE ? GNUTLS_E_CERTIFICATE_REQUIRED : 0;
     }
 
-    bool ok = count <= TLS_CHAIN_MAX;
-    while (ok && imported < count && (ok = gnutls_x509_crt_init(&chain[imported]) == 0)) {
-        ok = gnutls_x509_crt_import(chain[imported], &sent[imported], GNUTLS_X509_FMT_DER) == 0 &&
-             tls_id_of(chain[imported], &ids[imported]);
-        imported++;
-    }
-
-    const char *reason =
-        ok ? tls_identify(session->files, session->tls->port, chain, count, &session->identity)
-           : TLS_MALFORMED;
-
-    while (imported > 0) {
-        gnutls_x509_crt_deinit(chain[--imported]);
-    }
-
-    if (reason == NULL) {
-        session->holder.fd = session->fd;
-        session->holder.count = count;
-        if (!tls_holder_add(session->tls, &session->holder)) {
-            reason = "has been revoked";
-            atomic_store(&session->holder.revoked, true);
-        }
-    }
-
+    const char *reason = chain_identify(session, sent, count);
     if (reason != NULL) {
         fail(session, "the certificate ", reason);
+        return GNUTLS_E_CERTIFICATE_ERROR;
     }
-    return reason == NULL ? 0 : GNUTLS_E_CERTIFICATE_ERROR;
+
+    /* Register the chain, so that a later revocation list can end this connection too. */
+    session->holder.fd = session->fd;
+    session->holder.count = count;
+    if (!tls_holder_add(session->tls, &session->holder)) {
+        atomic_store(&session->holder.revoked, true);
+        fail(session, "the certificate ", "has been revoked");
+        return GNUTLS_E_CERTIFICATE_ERROR;
+    }
+
+    return 0;
 }
 
 /* ---- handshake ------------------------------------------------------------------------------- */
@@ -300,10 +345,18 @@ static bool configure(struct tls_session *session, gnutls_session_t gnutls)
                                                           : GNUTLS_CERT_REQUEST);
     }
 
-    return gnutls_priority_set(gnutls, tls->priority) == 0 &&
-           gnutls_credentials_set(gnutls, GNUTLS_CRD_CERTIFICATE, session->files->credentials) ==
-               0 &&
-           (tls->port == TLS_PORT_KAFKA || gnutls_alpn_set_protocols(gnutls, &alpn, 1, 0) == 0);
+    if (gnutls_priority_set(gnutls, tls->priority) != 0) {
+        return false;
+    }
+    if (gnutls_credentials_set(gnutls, GNUTLS_CRD_CERTIFICATE, session->files->credentials) != 0) {
+        return false;
+    }
+
+    /* Kafka's protocol does not use ALPN. */
+    if (tls->port == TLS_PORT_KAFKA) {
+        return true;
+    }
+    return gnutls_alpn_set_protocols(gnutls, &alpn, 1, 0) == 0;
 }
 
 static bool begin(struct tls_session *session)
@@ -352,7 +405,7 @@ void tls_session_free(struct tls_session *session)
     }
 
     tls_holder_remove(session->tls, &session->holder);
-    if (session->plain_reply != NULL) {
+    if (session->plain_response != NULL) {
         session->gnutls = NULL; /* its owner may have freed it, and does not tell why it failed */
         if (session->peer_uses_tls && !session->done) {
             fail(session,
@@ -408,7 +461,8 @@ static ssize_t adopted_pull(gnutls_transport_ptr_t arg, void *data, size_t len)
     if (step == TLS_PLAIN) {
         char request[4096]; /* closing with unread bytes would reset the connection */
         (void)recv(session->fd, request, sizeof request, 0);
-        (void)send(session->fd, session->plain_reply, strlen(session->plain_reply), MSG_NOSIGNAL);
+        (void)send(session->fd, session->plain_response, strlen(session->plain_response),
+                   MSG_NOSIGNAL);
     }
 
     session->pulls_left = 1; /* only UNDELIVERED_BYTES_MAX limits one call of GnuTLS */
@@ -439,9 +493,9 @@ static int adopted_verify(gnutls_session_t gnutls)
     return adopted_result(gnutls, verify(gnutls));
 }
 
-bool tls_session_adopt(struct tls_session *session, void *gnutls, const char *plain_reply)
+bool tls_session_adopt(struct tls_session *session, void *gnutls, const char *plain_response)
 {
-    session->plain_reply = plain_reply;
+    session->plain_response = plain_response;
     session->ended = !configure(session, gnutls);
     gnutls_transport_set_pull_function(gnutls, adopted_pull);
     gnutls_handshake_set_hook_function(gnutls, GNUTLS_HANDSHAKE_ANY, GNUTLS_HOOK_PRE,
@@ -538,10 +592,14 @@ ssize_t tls_write(struct tls_session *session, const void *data, size_t len)
     }
 
     n = send_some(session, ciphertext, session->ciphertext_len);
-    if (n < 0 || (size_t)n == session->ciphertext_len) {
-        return n < 0 ? -1 : (ssize_t)len;
+    if (n < 0) {
+        return -1;
+    }
+    if ((size_t)n == session->ciphertext_len) {
+        return (ssize_t)len;
     }
 
+    /* The records have used their sequence numbers, so they cannot be encrypted again. */
     session->plain_len = len;
     session->rest_pos = 0;
     session->rest_len = session->ciphertext_len - (size_t)n;

@@ -49,19 +49,19 @@ static void put_hex(struct text *text, unsigned byte)
 
 static const char *keyword_of(const char *oid)
 {
-    static const char *const rows[][2] = {{"2.5.4.3", "CN"},
-                                          {"2.5.4.6", "C"},
-                                          {"2.5.4.7", "L"},
-                                          {"2.5.4.8", "ST"},
-                                          {"2.5.4.9", "STREET"},
-                                          {"2.5.4.10", "O"},
-                                          {"2.5.4.11", "OU"},
-                                          {"0.9.2342.19200300.100.1.1", "UID"},
-                                          {"0.9.2342.19200300.100.1.25", "DC"}};
+    static const char *const keywords[][2] = {{"2.5.4.3", "CN"},
+                                              {"2.5.4.6", "C"},
+                                              {"2.5.4.7", "L"},
+                                              {"2.5.4.8", "ST"},
+                                              {"2.5.4.9", "STREET"},
+                                              {"2.5.4.10", "O"},
+                                              {"2.5.4.11", "OU"},
+                                              {"0.9.2342.19200300.100.1.1", "UID"},
+                                              {"0.9.2342.19200300.100.1.25", "DC"}};
 
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        if (strcmp(rows[i][0], oid) == 0) {
-            return rows[i][1];
+    for (size_t i = 0; i < sizeof keywords / sizeof *keywords; i++) {
+        if (strcmp(keywords[i][0], oid) == 0) {
+            return keywords[i][1];
         }
     }
 
@@ -89,7 +89,8 @@ static void put_value(struct text *text, const gnutls_datum_t *value, unsigned w
 
     for (unsigned i = 0; i < count; i++) {
         unsigned c = character_at(value, width, i);
-        if (i < first || i >= end || (c <= '~' && strchr(",=+<>#;\"\\", (int)c) != NULL)) {
+        bool is_outer_space = i < first || i >= end;
+        if (is_outer_space || (c <= '~' && strchr(",=+<>#;\"\\", (int)c) != NULL)) {
             put(text, '\\');
         }
         put(text, c);
@@ -106,12 +107,14 @@ static void put_attribute(struct text *text, const gnutls_x509_ava_st *ava)
     put_string(text, keyword != NULL ? keyword : oid);
     put(text, '=');
 
-    if (keyword != NULL && (tag == TAG_UTF8 || tag == TAG_PRINTABLE || tag == TAG_T61 ||
-                            tag == TAG_IA5 || tag == TAG_GENERAL || tag == TAG_BMP)) {
+    bool is_string = tag == TAG_UTF8 || tag == TAG_PRINTABLE || tag == TAG_T61 || tag == TAG_IA5 ||
+                     tag == TAG_GENERAL || tag == TAG_BMP;
+    if (keyword != NULL && is_string) {
         put_value(text, &ava->value, tag == TAG_BMP ? 2 : 1);
         return;
     }
 
+    /* RFC 2253 writes any other value as its encoding, in hexadecimal. */
     put(text, '#');
     put_hex(text, tag);
     put_hex(text, ava->value.size); /* a value whose length needs two bytes does not fit anyway */
@@ -134,9 +137,14 @@ void tls_subject_read(gnutls_x509_crt_t certificate, char out[TLS_NAME_MAX + 1])
         count++;
     }
 
+    /* RFC 2253 lists the parts in reverse order, and joins the attributes of one part with "+". */
     for (int part = count - 1; part >= 0; part--) {
         for (int i = 0; !text.invalid && gnutls_x509_dn_get_rdn_ava(dn, part, i, &ava) == 0; i++) {
-            put_string(&text, i > 0 ? "+" : part < count - 1 ? "," : "");
+            if (i > 0) {
+                put_string(&text, "+");
+            } else if (part < count - 1) {
+                put_string(&text, ",");
+            }
             put_attribute(&text, &ava);
         }
     }

@@ -115,9 +115,9 @@ int32_t tls_node(const struct tls_session *session);
 /* For a server library that calls GnuTLS itself, in place of tls_handshake, tls_read and tls_write:
  * give its new gnutls_session_t the certificates, ciphers and checks of the listener. The library
  * keeps `gnutls`, and does no I/O with it after tls_session_free, which reports a failed handshake.
- * @param plain_reply  a constant text that is sent to a client without TLS
+ * @param plain_response  a constant text that is sent to a client without TLS
  * @return false if memory has run out; the caller must then end the connection */
-bool tls_session_adopt(struct tls_session *session, void *gnutls, const char *plain_reply);
+bool tls_session_adopt(struct tls_session *session, void *gnutls, const char *plain_response);
 /* Report a request of `len` bytes on an adopted session. Reads fail after 40 KiB that are not
  * reported.
  * @return false if it must not be served, for example because the certificate has been revoked */

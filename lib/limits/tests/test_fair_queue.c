@@ -1,4 +1,4 @@
-/* test_fair_queue.c -- the order in which turns start, with a host that only records them. */
+/* test_fair_queue.c -- the order in which tasks start, with a host that only records them. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -12,7 +12,7 @@ enum { COUNT = 16 };
 
 struct bench {
     struct sti_host host;
-    struct fair_queue turns;
+    struct fair_queue queue;
     struct fair_task all[COUNT];
     char started[COUNT + 1]; /* the clients */
     size_t entered, count;
@@ -24,24 +24,24 @@ static void post(void *ctx, struct sti_task *task)
     b->started[b->count++] = (char)STI_CONTAINER_OF(task, struct fair_task, task)->client_key;
 }
 
-static void begin(struct bench *b, uint32_t max, uint32_t per_client_max, const char *owners)
+static void begin(struct bench *b, uint32_t max, uint32_t per_client_max, const char *clients)
 {
     *b = (struct bench){.host = {.ctx = b, .post = post}};
-    fair_queue_init(&b->turns, &b->host, max, per_client_max);
+    fair_queue_init(&b->queue, &b->host, max, per_client_max);
 
-    for (; *owners != '\0'; owners++) {
-        b->all[b->entered].client_key = (uint64_t)*owners;
-        fair_queue_enter(&b->turns, &b->all[b->entered++]);
+    for (; *clients != '\0'; clients++) {
+        b->all[b->entered].client_key = (uint64_t)*clients;
+        fair_queue_enter(&b->queue, &b->all[b->entered++]);
     }
 }
 
 static void finish(struct bench *b)
 {
     for (size_t i = 0; i < b->count; i++) {
-        fair_queue_leave(&b->turns, (uint64_t)b->started[i]);
+        fair_queue_leave(&b->queue, (uint64_t)b->started[i]);
     }
     assert_int_equal(b->count, b->entered);
-    fair_queue_fini(&b->turns);
+    fair_queue_fini(&b->queue);
 }
 
 static void test_owners_alternate(void **state)
@@ -95,14 +95,14 @@ static void test_limit_of_a_turn(void **state)
 
     begin(&b, 4, 4, "a");
     b.all[1].client_key = 'a';
-    fair_queue_enter_limited(&b.turns, &b.all[b.entered++], 1);
+    fair_queue_enter_limited(&b.queue, &b.all[b.entered++], 1);
     assert_string_equal(b.started, "a");
     finish(&b);
 }
 
 static void test_owners_in_one_bucket_alternate(void **state)
 {
-    static const uint64_t owners[] = {1, 1 + FAIR_BUCKETS, 1 + 2 * FAIR_BUCKETS};
+    static const uint64_t clients[] = {1, 1 + FAIR_BUCKETS, 1 + 2 * FAIR_BUCKETS};
     static const size_t entering[] = {0, 0, 0, 1, 1, 1, 2, 0, 2};
     static const size_t starting[] = {0, 0, 1, 2, 0, 1, 2, 0, 1};
     struct bench b;
@@ -110,16 +110,16 @@ static void test_owners_in_one_bucket_alternate(void **state)
 
     begin(&b, 1, 1, "");
     for (; b.entered < sizeof entering / sizeof entering[0]; b.entered++) {
-        b.all[b.entered].client_key = owners[entering[b.entered]];
-        fair_queue_enter(&b.turns, &b.all[b.entered]);
+        b.all[b.entered].client_key = clients[entering[b.entered]];
+        fair_queue_enter(&b.queue, &b.all[b.entered]);
     }
 
     for (size_t i = 0; i < b.entered; i++) {
-        fair_queue_leave(&b.turns, owners[starting[i]]); /* asserts that this client is running */
+        fair_queue_leave(&b.queue, clients[starting[i]]); /* asserts that this client is running */
     }
 
-    assert_null(b.turns.buckets[1]);
-    fair_queue_fini(&b.turns);
+    assert_null(b.queue.buckets[1]);
+    fair_queue_fini(&b.queue);
 }
 
 int main(void)
