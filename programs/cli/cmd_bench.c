@@ -10,6 +10,7 @@
 #include <time.h>
 
 #include "bench.h"
+#include "lib/base/xalloc.h"
 
 enum { LABEL_COLUMNS = 13 };
 enum {
@@ -446,10 +447,7 @@ static int run_kind(enum bench_kind kind, struct cli *cli, int argc, char **argv
                                       [OUTPUT_TIMELINE] = {.write = write_timeline}};
     int status = CLI_FAILED, option;
 
-    struct bench *b = calloc(1, sizeof *b);
-    if (b == NULL) {
-        return cli_error(STI_E_NO_MEMORY, NULL);
-    }
+    struct bench *b = xcalloc(1, sizeof *b);
 
     b->cli = cli;
     b->kind = kind;

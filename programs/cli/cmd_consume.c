@@ -21,6 +21,7 @@
 
 #include "cli.h"
 #include "lib/base/buffer.h"
+#include "lib/base/xalloc.h"
 #include "parallel.h"
 
 enum {
@@ -668,14 +669,10 @@ static bool check(const struct consume *c, bool from)
 
 static int run(struct cli *cli, int argc, char **argv)
 {
-    struct consume *c = calloc(1, sizeof *c);
+    struct consume *c = xcalloc(1, sizeof *c);
     struct texts texts = {NULL, NULL};
     bool from = false;
     int status = CLI_FAILED, option;
-
-    if (c == NULL) {
-        return cli_error(STI_E_NO_MEMORY, NULL);
-    }
 
     c->cli = cli;
     c->partition = c->count = c->last = -1;

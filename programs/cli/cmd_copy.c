@@ -16,6 +16,7 @@
 
 #include "cli.h"
 #include "lib/base/buffer.h"
+#include "lib/base/xalloc.h"
 
 enum {
     OPT_TO_TOPIC = CLI_OPT_OWN,
@@ -431,10 +432,7 @@ static int parse(struct copy *c, int argc, char **argv)
 
 static int run(struct cli *cli, int argc, char **argv)
 {
-    struct copy *c = calloc(1, sizeof *c);
-    if (c == NULL) {
-        return cli_error(STI_E_NO_MEMORY, NULL);
-    }
+    struct copy *c = xcalloc(1, sizeof *c);
 
     c->cli = cli;
     c->from = (struct sti_assigned){.offset = STI_START_BEGINNING, .timestamp_ms = -1};

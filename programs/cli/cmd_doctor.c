@@ -22,6 +22,7 @@
 #include "cli.h"
 #include "kernel/node.h"
 #include "lib/base/escape.h"
+#include "lib/base/xalloc.h"
 #include "lib/datadir/plugin_marker.h"
 #include "lib/datadir/system_limits.h"
 #include "losses.h"
@@ -140,12 +141,12 @@ static int by_value(const void *a, const void *b)
  */
 static double median_clock(const struct clock *clocks, size_t count)
 {
-    double *values = calloc(count + 1, sizeof *values), most = 0;
-    for (size_t i = 0; values != NULL && i < count; i++) {
+    double *values = xcalloc(count + 1, sizeof *values), most = 0;
+    for (size_t i = 0; i < count; i++) {
         values[i] = clocks[i].ahead_ms;
     }
 
-    if (values != NULL && count > 1) {
+    if (count > 1) {
         count += count % 2 == 0;
         qsort(values, count, sizeof *values, by_value);
         most = values[count / 2];
@@ -330,9 +331,9 @@ static void check_fenced(struct doctor *d, const struct sti_admin_node *node)
 
 static void check_nodes(struct doctor *d, const struct sti_admin_cluster *c)
 {
-    struct clock *clocks = calloc(c->node_count + 1, sizeof *clocks);
+    struct clock *clocks = xcalloc(c->node_count + 1, sizeof *clocks);
     size_t count = 0;
-    for (size_t i = 0; clocks != NULL && i < c->node_count; i++) {
+    for (size_t i = 0; i < c->node_count; i++) {
         const struct sti_admin_node *node = &c->nodes[i];
         d->node = node->node_id;
         if (strcmp(node->state, "draining") == 0) {
@@ -760,10 +761,7 @@ static int check_cluster(struct doctor *d)
     }
 
     struct losses losses;
-    if (!losses_init(&losses, cluster)) {
-        sti_admin_cluster_free(cluster);
-        return cli_error(sti_err_set(&err, STI_E_NO_MEMORY, "out of memory"), &err);
-    }
+    losses_init(&losses, cluster);
 
     check_voters(d, &losses);
     check_members(d, cluster);

@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "dump.h"
+#include "lib/base/xalloc.h"
 
 enum { DEPTH_MAX = 3 };
 enum { OPT_VERIFY = CLI_OPT_OWN, OPT_RECORDS, OPT_QUIET };
@@ -47,8 +48,8 @@ static int list_add(struct listing *list, const char *name)
         list->capacity = capacity;
     }
 
-    list->names[list->count] = strdup(name);
-    return list->names[list->count] == NULL ? ENOMEM : (list->count++, 0);
+    list->names[list->count++] = xstrdup(name);
+    return 0;
 }
 
 /* List the names in an open folder, sorted. Returns 0 or an errno value. */
@@ -189,14 +190,9 @@ static void dump_folder(struct dump *dump, int dir_fd, const char *path, int dep
 static int dump_one_file(struct dump *dump, const char *path)
 {
     struct sti_err err;
-    char *dir_copy = strdup(path), *name_copy = strdup(path);
+    char *dir_copy = xstrdup(path);
+    char *name_copy = xstrdup(path);
     int status = CLI_OK;
-
-    if (dir_copy == NULL || name_copy == NULL) {
-        free(dir_copy);
-        free(name_copy);
-        return cli_error(STI_E_NO_MEMORY, NULL);
-    }
 
     const char *dir = dirname(dir_copy), *name = basename(name_copy);
     const char *shown = strchr(path, '/') == NULL ? "" : dir; /* as the user wrote it */

@@ -20,6 +20,7 @@
 #include "input.h"
 #include "lib/base/assert.h"
 #include "lib/base/escape.h"
+#include "lib/base/xalloc.h"
 #include "load_generator.h"
 
 enum {
@@ -156,10 +157,7 @@ static void on_numbered_delivery(void *arg, const struct sti_delivery *delivery)
 static int send_numbered(const struct produce *p, struct sti_producer_record record,
                          struct sti_err *err)
 {
-    struct numbered *numbered = malloc(sizeof *numbered);
-    if (numbered == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
+    struct numbered *numbered = xmalloc(sizeof *numbered);
 
     *numbered = (struct numbered){record.opaque, p->sent + 1};
     record.opaque = numbered;
@@ -432,13 +430,7 @@ static bool take_header(struct produce *p, const char *text)
         return false;
     }
 
-    struct sti_record_header *grown =
-        realloc(in->headers, (in->header_count + 1) * sizeof *in->headers);
-    if (grown == NULL) {
-        exit(cli_error(STI_E_NO_MEMORY, NULL));
-    }
-
-    in->headers = grown;
+    in->headers = xrealloc(in->headers, (in->header_count + 1) * sizeof *in->headers);
     in->headers[in->header_count++] =
         (struct sti_record_header){.name = text,
                                    .name_len = (uint32_t)(equals - text),
@@ -577,12 +569,8 @@ static const char *conflict_of(const struct produce *p)
 
 static int run(struct cli *cli, int argc, char **argv)
 {
-    struct produce *p = calloc(1, sizeof *p);
+    struct produce *p = xcalloc(1, sizeof *p);
     int status = CLI_FAILED, option;
-
-    if (p == NULL) {
-        return cli_error(STI_E_NO_MEMORY, NULL);
-    }
 
     p->cli = cli;
     p->partition = p->size = p->count = p->duration_s = -1;

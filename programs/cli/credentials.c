@@ -9,6 +9,7 @@
 
 #include "cli.h"
 #include "lib/base/secret.h"
+#include "lib/base/xalloc.h"
 
 const char *cli_or_env(const char *option, const char *variable)
 {
@@ -64,7 +65,8 @@ static char *prompt(const char *question, const char *user)
     sigaction(SIGINT, &on_int, NULL);
     sigaction(SIGTERM, &on_term, NULL);
 
-    char *response = len > 1 && line[len - 1] == '\n' ? strndup(line, (size_t)len - 1) : NULL;
+    char *response =
+        len > 1 && line[len - 1] == '\n' ? xcheck(strndup(line, (size_t)len - 1)) : NULL;
     explicit_bzero(line, sizeof line);
     return response;
 }
@@ -104,7 +106,7 @@ int cli_secret_read(enum cli_secret kind, const char *file, const char *user, ch
     }
 
     char *secret = value != NULL
-                       ? strdup(value)
+                       ? xstrdup(value)
                        : prompt(kind == CLI_NEW_PASSWORD ? "New password" : "Password", user);
     if (secret == NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the %s is missing: use %s or $%s",

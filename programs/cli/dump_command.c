@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "dump.h"
+#include "lib/base/xalloc.h"
 #include "lib/datadir/identity.h"
 #include "lib/datadir/plugin_marker.h"
 #include "streamit/command_log.h"
@@ -144,11 +145,11 @@ static void command_log(struct dump *dump, int dir_fd, const char *dir, const ch
     uint64_t size, base;
     size_t got = 0, pos = 0;
     int fd = open_file(dump, &file, dir_fd, dir, name, "metadata log", &size);
-    uint8_t *buf = fd < 0 ? NULL : malloc(STI_COMMAND_FRAME_LEN_MAX);
+    uint8_t *buf = fd < 0 ? NULL : xmalloc(STI_COMMAND_FRAME_LEN_MAX);
 
-    int error = fd < 0        ? 0
-                : buf == NULL ? ENOMEM
-                              : dump_read(&fd, buf, STI_COMMAND_SECTOR, 0, &got);
+    int error = fd < 0 ? 0
+
+                       : dump_read(&fd, buf, STI_COMMAND_SECTOR, 0, &got);
     if (error != 0) {
         dump_failure(dump, &file, error);
     }

@@ -18,6 +18,7 @@
 
 #include "dump.h"
 #include "lib/base/torn_write.h"
+#include "lib/base/xalloc.h"
 
 enum { WINDOW = 256 * 1024 };
 
@@ -469,10 +470,7 @@ static int open_log(struct pass *p, const char *name, uint64_t *size)
     int rc = fstat(p->fd, &st) != 0 ? errno : !S_ISREG(st.st_mode) ? EINVAL : 0;
     *size = rc == 0 ? (uint64_t)st.st_size : 0;
 
-    p->window = rc == 0 ? malloc(WINDOW) : NULL;
-    if (rc == 0 && p->window == NULL) {
-        rc = ENOMEM;
-    }
+    p->window = rc == 0 ? xmalloc(WINDOW) : NULL;
 
     if (rc == 0) {
         (void)posix_fadvise(p->fd, 0, 0, POSIX_FADV_SEQUENTIAL);

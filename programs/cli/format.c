@@ -6,6 +6,7 @@
 #include "cli.h"
 #include "lib/base/buffer.h"
 #include "lib/base/escape.h"
+#include "lib/base/xalloc.h"
 
 enum format_kind { FORMAT_VALUE, FORMAT_JSON, FORMAT_PATTERN };
 
@@ -27,10 +28,7 @@ void cli_buffer_add(struct buffer *buffer, const void *data, size_t len)
 /* Return an unescaped copy of an option's value, or NULL after printing a usage error. */
 static char *unescaped(const struct cli *cli, const char *name, const char *text, size_t *len)
 {
-    char *copy = strdup(text);
-    if (copy == NULL) {
-        exit(cli_error(STI_E_NO_MEMORY, NULL));
-    }
+    char *copy = xstrdup(text);
 
     if (!cli_unescape(cli, name, copy, len)) {
         free(copy);
@@ -63,10 +61,7 @@ static bool pattern_check(const struct cli *cli, const char *pattern, size_t len
 
 struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter)
 {
-    struct cli_format *format = calloc(1, sizeof *format);
-    if (format == NULL) {
-        exit(cli_error(STI_E_NO_MEMORY, NULL));
-    }
+    struct cli_format *format = xcalloc(1, sizeof *format);
 
     format->kind = strcmp(text, "value") == 0  ? FORMAT_VALUE
                    : strcmp(text, "json") == 0 ? FORMAT_JSON

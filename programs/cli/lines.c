@@ -1,5 +1,6 @@
 /* lines.c -- a buffered reader of lines that never blocks for long. */
 #include "lines.h"
+#include "lib/base/xalloc.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -34,11 +35,7 @@ int lines_open(struct lines *lines, const char *path, size_t line_max, struct st
     }
 
     lines->capacity = 2 * BLOCK;
-    lines->buf = malloc(lines->capacity);
-    if (lines->buf == NULL) {
-        lines_close(lines);
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to read %s", path);
-    }
+    lines->buf = xmalloc(lines->capacity);
 
     return STI_OK;
 }

@@ -27,7 +27,7 @@ struct lines {
 
 /* Open a file, or standard input for "-".
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_PERMISSION_DENIED, STI_E_INVALID_ARGUMENT (a directory),
- * STI_E_IO, STI_E_NO_MEMORY */
+ * STI_E_IO */
 int lines_open(struct lines *lines, const char *path, size_t line_max, struct sti_err *err);
 /* Get the next line, which is borrowed until the next call.
  * @return STI_OK; STI_E_END; STI_E_WOULD_BLOCK (no input for 100 ms, or a signal; call again);

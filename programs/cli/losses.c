@@ -5,6 +5,7 @@
  * whether a node or rack can be stopped now.
  */
 #include "losses.h"
+#include "lib/base/xalloc.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -58,13 +59,10 @@ static bool is_first_in_rack(const struct sti_admin_cluster *c, size_t index)
     return true;
 }
 
-bool losses_init(struct losses *losses, const struct sti_admin_cluster *cluster)
+void losses_init(struct losses *losses, const struct sti_admin_cluster *cluster)
 {
     *losses = (struct losses){.cluster = cluster,
-                              .items = calloc(2 * cluster->node_count + 1, sizeof *losses->items)};
-    if (losses->items == NULL) {
-        return false;
-    }
+                              .items = xcalloc(2 * cluster->node_count + 1, sizeof *losses->items)};
 
     for (size_t i = 0; i < cluster->node_count; i++) {
         losses->voters += cluster->nodes[i].voter;
@@ -80,7 +78,6 @@ bool losses_init(struct losses *losses, const struct sti_admin_cluster *cluster)
             losses->racks++;
         }
     }
-    return true;
 }
 
 void losses_fini(struct losses *losses)

@@ -27,9 +27,8 @@ enum rack_risk {
     RACK_RISK_TOO_FEW    /* yes, wherever its replicas are */
 };
 
-/* List the losses, and check the voters. `cluster` is borrowed until losses_fini.
- * @return false if out of memory */
-bool losses_init(struct losses *losses, const struct sti_admin_cluster *cluster);
+/* List the losses, and check the voters. `cluster` is borrowed until losses_fini. */
+void losses_init(struct losses *losses, const struct sti_admin_cluster *cluster);
 void losses_fini(struct losses *losses);
 /* Add a topic to each loss that would stop its producers now. */
 enum rack_risk losses_check_topic(struct losses *losses, const struct sti_admin_description *topic);

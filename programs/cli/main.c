@@ -9,6 +9,7 @@
 #include "lib/base/secret.h"
 #include "lib/base/stdfds.h"
 #include "lib/base/suggest.h"
+#include "lib/base/xalloc.h"
 
 volatile sig_atomic_t cli_interrupted;
 
@@ -101,15 +102,14 @@ void cli_enable_graceful_stop(void)
 
 void cli_set_exit_summary(const struct cli *cli, const char *verb)
 {
-    struct histogram *none = calloc(1, sizeof *none);
-    if (none != NULL) {
-        cli_summary_text(
-            cli, &(struct cli_summary){.verb = verb, .interrupted = true, .latency_us = none},
-            exit_summary.text);
-        exit_summary.fd = cli->json ? STDOUT_FILENO : STDERR_FILENO;
-        exit_summary.len = strlen(exit_summary.text);
-        free(none);
-    }
+    struct histogram *none = xcalloc(1, sizeof *none);
+
+    cli_summary_text(cli,
+                     &(struct cli_summary){.verb = verb, .interrupted = true, .latency_us = none},
+                     exit_summary.text);
+    exit_summary.fd = cli->json ? STDOUT_FILENO : STDERR_FILENO;
+    exit_summary.len = strlen(exit_summary.text);
+    free(none);
 }
 
 static void signals_init(void)

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "cli.h"
+#include "lib/base/xalloc.h"
 
 struct cli_progress {
     pthread_t thread;
@@ -77,10 +78,7 @@ struct cli_progress *cli_progress_start(const char *verb, const uint64_t *record
         return NULL;
     }
 
-    struct cli_progress *p = calloc(1, sizeof *p);
-    if (p == NULL) {
-        return NULL;
-    }
+    struct cli_progress *p = xcalloc(1, sizeof *p);
 
     p->verb = verb;
     p->records = records;

@@ -15,6 +15,7 @@
 #include "cli.h"
 #include "lib/base/buffer.h"
 #include "lib/base/escape.h"
+#include "lib/base/xalloc.h"
 
 enum { COLUMNS_MAX = 16, CUT_MIN = 12, GAP = 2, MARKS_MAX = 6 };
 /* Marks the omitted part of a shortened text. Cells contain no other control characters. */
@@ -197,15 +198,13 @@ static int marks_find(const size_t *same, size_t rows, size_t i, size_t marks[MA
 static void cut(char *text, const size_t *marks, int count, size_t width)
 {
     size_t piece_len = width, used = width + 1;
-    char *out = malloc((width + 2) * (MARKS_MAX + 1));
-    for (; out != NULL && used > width && piece_len > 0; piece_len--) {
+    char *out = xmalloc((width + 2) * (MARKS_MAX + 1));
+    for (; used > width && piece_len > 0; piece_len--) {
         used = pieces(text, marks, count, piece_len, out);
     }
 
-    if (out != NULL) {
-        memcpy(text, out, width);
-        text[used < width ? used : width] = '\0';
-    }
+    memcpy(text, out, width);
+    text[used < width ? used : width] = '\0';
     free(out);
 }
 

@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "kernel/node.h"
+#include "lib/base/xalloc.h"
 #include "lib/datadir/identity.h"
 #include "runner.h"
 
@@ -162,8 +163,8 @@ static const char **make_sets(const char *dir, const char *const *more, size_t *
     }
 
     *count = running->set_count + more_count;
-    const char **sets = calloc(*count + 1, sizeof *sets);
-    for (size_t i = 0; sets != NULL && i < *count; i++) {
+    const char **sets = xcalloc(*count + 1, sizeof *sets);
+    for (size_t i = 0; i < *count; i++) {
         char *text;
         const char *set = i < running->set_count ? running->sets[i] : more[i - running->set_count];
 
@@ -203,9 +204,6 @@ static int node_open(struct conform_host *host, const char *dir, const char *dat
     host->log = kernel_log_new(log_fd, KERNEL_LOG_TEXT, STI_LOG_DEBUG);
 
     host->sets = make_sets(dir, more, &set_count);
-    if (host->log == NULL || host->sets == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
 
     struct kernel_node_args node_args = {.config_path = host->config,
                                          .sets = host->sets,
@@ -374,8 +372,8 @@ void conform_node_start(struct conform *conform, unsigned cluster, int32_t node_
                         const char *const *sets, struct conform_node *out)
 {
     char *data_dir;
-    struct conform_host *host = calloc(1, sizeof *host);
-    if (host == NULL || asprintf(&data_dir, "%s/node-%d", conform->dir, (int)node_id) < 0) {
+    struct conform_host *host = xcalloc(1, sizeof *host);
+    if (asprintf(&data_dir, "%s/node-%d", conform->dir, (int)node_id) < 0) {
         abort();
     }
 

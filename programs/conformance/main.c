@@ -11,6 +11,7 @@
 #include <string.h>
 #include <sys/random.h>
 
+#include "lib/base/xalloc.h"
 #include "runner.h"
 
 enum { EXIT_USAGE = 2 };
@@ -325,9 +326,9 @@ static int run(int argc, char **argv, const char **sets, const char **cases)
 
 int main(int argc, char **argv)
 {
-    const char **sets = calloc((size_t)argc + 1, sizeof *sets);
-    const char **cases = calloc((size_t)argc + 1, sizeof *cases);
-    int status = sets == NULL || cases == NULL ? 1 : run(argc, argv, sets, cases);
+    const char **sets = xcalloc((size_t)argc + 1, sizeof *sets);
+    const char **cases = xcalloc((size_t)argc + 1, sizeof *cases);
+    int status = run(argc, argv, sets, cases);
 
     free(sets);
     free(cases);

@@ -33,6 +33,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "lib/base/xalloc.h"
 #include "power.h"
 #include "runner.h"
 
@@ -93,14 +94,6 @@ static char boot_id[40];
 
 /* ---- objects -------------------------------------------------------------------------------- */
 
-static void *need(void *memory)
-{
-    if (memory == NULL) {
-        abort();
-    }
-    return memory;
-}
-
 static struct power_object *find_inode(ino_t inode, bool is_folder)
 {
     struct power_object *o = objects[inode % BUCKETS];
@@ -119,11 +112,11 @@ static struct power_object *find(const struct stat *st)
  * @param name  for a folder, its name in dir_fd; NULL for a file */
 static struct power_object *add(const struct stat *st, int dir_fd, const char *name)
 {
-    struct power_object *o = need(calloc(1, sizeof *o)), **bucket = &objects[st->st_ino % BUCKETS];
+    struct power_object *o = xcalloc(1, sizeof *o), **bucket = &objects[st->st_ino % BUCKETS];
 
     *o = (struct power_object){
         .next = *bucket, .inode = st->st_ino, .is_folder = S_ISDIR(st->st_mode), .cut = NO_CUT};
-    o->synced = o->newest = need(calloc(1, sizeof(struct listing)));
+    o->synced = o->newest = xcalloc(1, sizeof(struct listing));
     o->fd = name == NULL ? -1 : openat(dir_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     *bucket = o;
     return o;
@@ -169,7 +162,7 @@ static uint8_t *read_all(int fd, size_t *size)
 
     (void)fstat(fd, &st);
     *size = (size_t)st.st_size;
-    uint8_t *data = need(calloc(1, *size + 1));
+    uint8_t *data = xcalloc(1, *size + 1);
     read_range(fd, data, 0, st.st_size);
     return data;
 }
@@ -204,7 +197,7 @@ static struct power_object *entry_object(const struct power_object *folder,
 static void list(struct power_object *folder)
 {
     size_t capacity = folder->newest->count + 8;
-    struct listing *l = need(malloc(sizeof *l + capacity * sizeof l->names[0]));
+    struct listing *l = xmalloc(sizeof *l + capacity * sizeof l->names[0]);
     int fd = openat(folder->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     const struct dirent *entry;
@@ -218,11 +211,11 @@ static void list(struct power_object *folder)
 
         if (l->count == capacity) {
             capacity *= 2;
-            l = need(realloc(l, sizeof *l + capacity * sizeof l->names[0]));
+            l = xrealloc(l, sizeof *l + capacity * sizeof l->names[0]);
         }
 
         outcome->has_files = outcome->has_files || (folder != root && !object->is_folder);
-        l->names[l->count++] = (struct name){.text = need(strdup(entry->d_name)), .object = object};
+        l->names[l->count++] = (struct name){.text = xstrdup(entry->d_name), .object = object};
     }
 
     if (dir != NULL) {
@@ -294,7 +287,7 @@ static struct power_object *folder_of(int dir_fd, const char *path)
 {
     struct stat st;
     const char *slash = strrchr(path, '/');
-    char *parent = need(slash == NULL ? strdup(".") : strndup(path, (size_t)(slash - path) + 1));
+    char *parent = xcheck(slash == NULL ? strdup(".") : strndup(path, (size_t)(slash - path) + 1));
     struct power_object *folder = fstatat(dir_fd, parent, &st, 0) == 0 ? find(&st) : NULL;
 
     free(parent);
@@ -387,7 +380,7 @@ static void sync_range(struct power_object *file, int fd, off_t pos, off_t end, 
 
     size_t size = whole || (size_t)end > kept ? (size_t)(whole ? st.st_size : end) : kept;
     kept = MIN(kept, size);
-    file->data = need(realloc(file->data, size + 1));
+    file->data = xrealloc(file->data, size + 1);
     memset(file->data + kept, 0, size - kept);
 
     if (pos < end) {
@@ -478,7 +471,7 @@ int power_names_end(struct power_names *names, long result)
     }
 
     if (result == 0 && from != NULL && to != NULL && to != from) {
-        struct move *move = need(malloc(sizeof *move));
+        struct move *move = xmalloc(sizeof *move);
         *move = (struct move){.next = moves,
                               .from = from,
                               .to = to,
@@ -641,7 +634,7 @@ static uint8_t *mix(const struct power_object *file, const uint8_t *now, size_t 
         *size = sizes[below(3)];
     }
 
-    uint8_t *out = need(calloc(1, *size + 1));
+    uint8_t *out = xcalloc(1, *size + 1);
     for (size_t pos = 0; pos < *size; pos += sector) {
         size_t len = *size - pos < sector ? *size - pos : sector;
         bool is_new = pos < now_size && below(2) == 0;
@@ -764,7 +757,7 @@ static bool changed_unseen(const struct power_object *file, const char *path)
 static void note_path(struct power_object *object, const char *path)
 {
     free(object->path);
-    object->path = need(strdup(path));
+    object->path = xstrdup(path);
     if (!object->is_folder && outcome->doubt[0] == '\0' && changed_unseen(object, path)) {
         (void)snprintf(outcome->doubt, sizeof outcome->doubt,
                        "%s was changed by calls that cannot be observed",

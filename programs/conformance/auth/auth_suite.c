@@ -15,6 +15,7 @@
 #include <nettle/pbkdf2.h>
 
 #include "../conform.h"
+#include "lib/base/xalloc.h"
 
 #define ALICE    "User:alice"
 #define PASSWORD "correct horse battery"
@@ -36,7 +37,8 @@ static unsigned listed;
 
 static void push(struct strings *list, const char *text)
 {
-    CONFORM_CHECK(list->count < ENTRIES_MAX && (list->items[list->count++] = strdup(text)) != NULL);
+    CONFORM_CHECK(list->count < ENTRIES_MAX);
+    list->items[list->count++] = xstrdup(text);
 }
 
 /* Remove the strings that begin with the first `len` bytes of `text`. */

@@ -1,5 +1,6 @@
 /* fsm.c -- the recording state machine and the blocking proposals of the metadata suite. */
 #include "fsm.h"
+#include "lib/base/xalloc.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -202,8 +203,8 @@ int metadata_propose(struct fixture *m, struct metadata_proposal *p, uint32_t nu
 {
     struct sti_err err = {0};
 
-    *p = (struct metadata_proposal){.machine = m, .number = number, .bytes = malloc(len)};
-    CONFORM_CHECK(p->bytes != NULL && len >= METADATA_LEN_MIN);
+    *p = (struct metadata_proposal){.machine = m, .number = number, .bytes = xmalloc(len)};
+    CONFORM_CHECK(len >= METADATA_LEN_MIN);
     memcpy(p->bytes, &number, sizeof number);
 
     for (size_t i = METADATA_LEN_MIN; i < len; i++) {

@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include "fsm.h"
+#include "lib/base/xalloc.h"
 
 enum { BURST = 300, THREADS = 6, LIVES = 12, LOSSES = 10, CALLS_MAX = 400 };
 
@@ -15,9 +16,8 @@ static struct fixture machine; /* too large for a stack */
 static void case_order(struct conform *conform)
 {
     struct fixture *m = &machine;
-    struct metadata_proposal *p = calloc(BURST, sizeof *p);
+    struct metadata_proposal *p = xcalloc(BURST, sizeof *p);
 
-    CONFORM_CHECK(p != NULL);
     metadata_open(m, conform);
 
     for (uint32_t round = 0; round < 5 * conform->rounds; round++) {

@@ -4,6 +4,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "lib/base/xalloc.h"
 #include "objects_suite.h"
 
 enum { LARGE = (3 << 20) + 17, SMALL = 1000, BURST = 24 };
@@ -181,9 +182,8 @@ static void case_list(struct conform *conform)
 /* Run one operation on the objects many/0 to many/(count - 1), all at once. */
 static void run_many(const struct objects_store *store, enum objects_op op, unsigned count)
 {
-    struct objects_call **calls = calloc(count, sizeof *calls);
+    struct objects_call **calls = xcalloc(count, sizeof *calls);
 
-    CONFORM_CHECK(calls != NULL);
     for (unsigned i = 0; i < count; i++) {
         calls[i] = objects_begin(objects_new(store, op, name_of("many/", i).text, 0, 1 + i));
     }

@@ -6,18 +6,13 @@
 
 #include "lib/base/hash.h"
 #include "lib/base/timespec.h"
+#include "lib/base/xalloc.h"
 #include "objects_suite.h"
 
 enum { GUARD_BYTES = 64, GUARD = 0xa5 }; /* behind the buffer of a get */
 
 static const char *const op_names[OBJECTS_OPS] = {"put", "get", "list", "remove"};
 static _Thread_local bool is_in_slot;
-
-static void *need(void *memory)
-{
-    CONFORM_EXPECT(memory != NULL, "out of memory");
-    return memory;
-}
 
 static uint8_t byte_at(uint64_t seed, uint64_t pos)
 {
@@ -37,8 +32,8 @@ static void on_visit(struct sti_objects_call *given, const char *key, uint64_t l
                        strncmp(key, call->key, strlen(call->key)) == 0,
                    "the list of \"%s\" visited \"%s\"", call->key, key);
 
-    call->entries = need(realloc(call->entries, (call->entry_count + 1) * sizeof *call->entries));
-    call->entries[call->entry_count++] = (struct objects_entry){need(strdup(key)), len};
+    call->entries = xrealloc(call->entries, (call->entry_count + 1) * sizeof *call->entries);
+    call->entries[call->entry_count++] = (struct objects_entry){xstrdup(key), len};
     objects_cancel(&(struct objects_call){.store = call->store}); /* this hangs if a lock is held */
     call->is_visiting = false;
 }
@@ -75,11 +70,11 @@ static void on_done(struct sti_objects_call *given, int status, const struct sti
 struct objects_call *objects_new(const struct objects_store *store, enum objects_op op,
                                  const char *name, uint64_t pos, uint64_t len)
 {
-    struct objects_call *call = need(calloc(1, sizeof *call));
+    struct objects_call *call = xcalloc(1, sizeof *call);
 
     call->store = store;
     call->op = op;
-    call->bytes = memset(need(malloc(len + GUARD_BYTES)), GUARD, len + GUARD_BYTES);
+    call->bytes = memset(xmalloc(len + GUARD_BYTES), GUARD, len + GUARD_BYTES);
     sem_init(&call->ended, 0, 0);
     (void)snprintf(call->key, sizeof call->key, "%s%s", store->folder, name);
     call->call = (struct sti_objects_call){.struct_size = sizeof call->call,

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/xalloc.h"
 #include "peer_suite.h"
 
 enum { ORDERED = 2000, THREADS = 8, CALLS_EACH = 300, LINKS = 8, KEPT = 20 };
@@ -57,7 +58,7 @@ PEER_CASE(self)
 PEER_CASE(order)
 {
     struct peer_world w;
-    struct peer_call *calls = calloc(ORDERED, sizeof *calls);
+    struct peer_call *calls = xcalloc(ORDERED, sizeof *calls);
 
     peer_world_start(conform, &w);
     uint32_t window = peer_info(&w.one).calls_max;
@@ -321,11 +322,10 @@ PEER_CASE(memory_back)
 
     peer_world_start(conform, &w);
     for (unsigned i = 0; i < KEPT; i++) {
-        uint8_t *bytes = malloc(30000);
-        char *names = malloc(16);
-        struct sti_slice *slices = malloc(2 * sizeof *slices);
+        uint8_t *bytes = xmalloc(30000);
+        char *names = xmalloc(16);
+        struct sti_slice *slices = xmalloc(2 * sizeof *slices);
 
-        CONFORM_CHECK(bytes != NULL && names != NULL && slices != NULL);
         memset(bytes, (int)i, 30000);
         memcpy(names, "test\0echo", 10);
         slices[0] = sti_slice_borrow(bytes, 10000);

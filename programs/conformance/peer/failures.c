@@ -7,6 +7,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "lib/base/xalloc.h"
 #include "peer_suite.h"
 
 enum { SHORT_MS = 150, UNDER_WAY = 50, RANDOM_CALLS = 600, RANDOM_WINDOW = 64 };
@@ -294,7 +295,7 @@ static void serve_until_killed(void *arg, int fd)
 {
     struct conform *conform = arg;
     struct conform_node two;
-    struct peer_service *service = calloc(1, sizeof *service);
+    struct peer_service *service = xcalloc(1, sizeof *service);
 
     conform_node_start(conform, PEER_CLUSTER, 2, NULL, &two);
     peer_serve(service, &two, "test");
@@ -364,8 +365,8 @@ static void check_end(struct conform *conform, struct run *r)
 PEER_CASE(random_runs)
 {
     struct peer_world w;
-    struct run *runs = calloc(RANDOM_WINDOW, sizeof *runs);
-    uint8_t *bytes = calloc(1, 100000);
+    struct run *runs = xcalloc(RANDOM_WINDOW, sizeof *runs);
+    uint8_t *bytes = xcalloc(1, 100000);
     uint32_t taken = 0;
 
     peer_world_start(conform, &w);

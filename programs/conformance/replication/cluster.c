@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "lib/base/timespec.h"
+#include "lib/base/xalloc.h"
 #include "streamit/peer.h"
 #include "streamit/record_batch.h"
 
@@ -59,8 +60,7 @@ struct replication_job *replication_job_new(struct replication_replica *r,
                                             void (*run)(struct replication_replica *r, void *arg),
                                             void *arg)
 {
-    struct replication_job *job = malloc(sizeof *job);
-    CONFORM_CHECK(job != NULL);
+    struct replication_job *job = xmalloc(sizeof *job);
     *job = (struct replication_job){.task.run = job_run, .replica = r, .run = run, .arg = arg};
     r->jobs++;
     return job;
@@ -220,9 +220,9 @@ void replication_elect(struct replication_partition *part, int32_t node)
 
 struct replication_partition *replication_partition(int32_t replica_count)
 {
-    struct replication_partition *part = calloc(1, sizeof *part);
+    struct replication_partition *part = xcalloc(1, sizeof *part);
 
-    CONFORM_CHECK(part != NULL && partition_count < REPLICATION_PARTITIONS_MAX);
+    CONFORM_CHECK(partition_count < REPLICATION_PARTITIONS_MAX);
     part->number = partition_count;
     part->replica_count = replica_count;
     part->state =
@@ -347,9 +347,9 @@ static void batch_append(struct replication_replica *r, size_t value_len)
     struct sti_batch_builder *builder;
     const uint8_t *data;
     size_t len;
-    uint8_t *value = malloc(value_len);
+    uint8_t *value = xmalloc(value_len);
 
-    CONFORM_CHECK(value != NULL && r->end / REPLICATION_RECORDS < REPLICATION_BATCHES_MAX);
+    CONFORM_CHECK(r->end / REPLICATION_RECORDS < REPLICATION_BATCHES_MAX);
     for (size_t i = 0; i < value_len; i++) {
         value[i] = (uint8_t)(i * 31 + (i >> 8) + (size_t)serial);
     }
@@ -362,8 +362,7 @@ static void batch_append(struct replication_replica *r, size_t value_len)
     }
 
     CONFORM_STATUS(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
-    struct replication_batch *batch = malloc(sizeof *batch + len);
-    CONFORM_CHECK(batch != NULL);
+    struct replication_batch *batch = xmalloc(sizeof *batch + len);
 
     *batch = (struct replication_batch){.next = r->part->batches,
                                         .offset = r->end,

@@ -9,6 +9,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "lib/base/xalloc.h"
 #include "storage_suite.h"
 
 /* ---- encoding ------------------------------------------------------------------------------- */
@@ -229,8 +230,7 @@ void storage_model_check_bytes(const struct storage_model *m, const struct stora
                        offset, end);
 
         const struct storage_batch *b = &m->batches[i];
-        uint8_t *want = malloc(b->len);
-        CONFORM_CHECK(want != NULL);
+        uint8_t *want = xmalloc(b->len);
 
         storage_encode(b, want);
         CONFORM_EXPECT(pos + b->len <= len, "the batch at %" PRId64 " was returned in part",

@@ -9,6 +9,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "lib/base/xalloc.h"
 #include "support.h"
 
 enum { KEPT_CALLS = 512 };
@@ -61,9 +62,8 @@ static void call_keep(struct storage_call *call)
 
 static struct storage_call *call_new(struct storage_part *p, const char *what)
 {
-    struct storage_call *call = calloc(1, sizeof *call);
+    struct storage_call *call = xcalloc(1, sizeof *call);
 
-    CONFORM_CHECK(call != NULL);
     call->p = p;
     call->what = what;
     storage_waiter_init(&call->w);
@@ -150,11 +150,10 @@ static void bytes_make(struct append_bytes *a, const struct storage_batch *batch
         total += batches[i].len;
     }
 
-    a->data = malloc(total + 1);
-    a->rows = calloc(count + 1, sizeof *a->rows);
-    a->ptrs = calloc(count + 1, sizeof(*a->ptrs));
-    a->slices = calloc(2 * (size_t)count + 1, sizeof *a->slices);
-    CONFORM_CHECK(a->data != NULL && a->rows != NULL && a->ptrs != NULL && a->slices != NULL);
+    a->data = xmalloc(total + 1);
+    a->rows = xcalloc(count + 1, sizeof *a->rows);
+    a->ptrs = xcalloc(count + 1, sizeof(*a->ptrs));
+    a->slices = xcalloc(2 * (size_t)count + 1, sizeof *a->slices);
 
     uint8_t *data = a->data;
     for (uint32_t i = 0; i < count; i++) {
@@ -234,9 +233,8 @@ int storage_append(struct storage_part *p, const struct storage_batch *batches, 
 int storage_append_like(struct storage_part *p, int64_t base, uint32_t records, uint32_t len,
                         int64_t timestamp, uint32_t count, int32_t epoch)
 {
-    struct storage_batch *batches = calloc(count, sizeof *batches);
+    struct storage_batch *batches = xcalloc(count, sizeof *batches);
 
-    CONFORM_CHECK(batches != NULL);
     for (uint32_t i = 0; i < count; i++) {
         batches[i] = (struct storage_batch){.base = base + (int64_t)i * records,
                                             .records = records,
@@ -477,9 +475,8 @@ static void begin_run(struct sti_task *task)
 static struct pending_bytes *pending_new(struct storage_part *p, const char *what,
                                          void (*run)(void *arg), struct storage_pending *op)
 {
-    struct pending_bytes *bytes = calloc(1, sizeof *bytes);
+    struct pending_bytes *bytes = xcalloc(1, sizeof *bytes);
 
-    CONFORM_CHECK(bytes != NULL);
     op->call = call_new(p, what);
     op->call->pending = op;
     op->call->bytes = bytes;

@@ -23,6 +23,7 @@
 #include <unistd.h>
 
 #include "cases.h"
+#include "lib/base/xalloc.h"
 
 enum kind {
     NOTE_READY,
@@ -221,8 +222,7 @@ static void live_blob(struct story *s, struct storage_part *p)
 
     note.byte = conform_below(s->conform, 256);
     note.len = conform_below(s->conform, 20000);
-    uint8_t *data = malloc(note.len + 1u);
-    CONFORM_CHECK(data != NULL);
+    uint8_t *data = xmalloc(note.len + 1u);
 
     memset(data, (int)note.byte, note.len);
     report(s, note);

@@ -18,6 +18,7 @@
 #include <unistd.h>
 
 #include "cases.h"
+#include "lib/base/xalloc.h"
 
 static void fill(struct conform *conform, struct storage_part *p, struct storage_model *m,
                  int batches, uint32_t most)
@@ -444,8 +445,7 @@ static bool check_corrupt(const struct storage_model *m, struct storage_part *p,
             continue;
         }
 
-        uint8_t *got = storage_bytes(&read, &len), *want = malloc(b->len);
-        CONFORM_CHECK(want != NULL);
+        uint8_t *got = storage_bytes(&read, &len), *want = xmalloc(b->len);
         storage_encode(b, want);
 
         bool seems = sti_batch_header_decode(got, len, &header, NULL) == STI_OK &&

@@ -11,6 +11,7 @@
 
 #include "cases.h"
 #include "lib/base/timespec.h"
+#include "lib/base/xalloc.h"
 
 /* ---- open, remove --------------------------------------------------------------------------- */
 
@@ -506,9 +507,8 @@ static void check_blob(struct storage_part *p, const char *name, uint8_t byte, s
 
 static void put_blob(struct storage_part *p, const char *name, uint8_t byte, size_t len)
 {
-    uint8_t *data = malloc(len + 1);
+    uint8_t *data = xmalloc(len + 1);
 
-    CONFORM_CHECK(data != NULL);
     for (size_t i = 0; i < len; i++) {
         data[i] = (uint8_t)(byte + i % 251);
     }

@@ -10,6 +10,7 @@
 #include <sys/param.h>
 
 #include "cases.h"
+#include "lib/base/xalloc.h"
 
 enum { PARTITIONS = 3, BLOB_NAMES = 3, HELD = 4, STEPS = 500 };
 
@@ -259,8 +260,7 @@ static void step_blob(struct world *w, struct member *v)
         v->blobs[i].there = true;
         v->blobs[i].byte = (uint8_t)conform_below(w->conform, 256);
         v->blobs[i].len = conform_below(w->conform, conform_one_in(w->conform, 5) ? 100000 : 300);
-        data = malloc(v->blobs[i].len + 1);
-        CONFORM_CHECK(data != NULL);
+        data = xmalloc(v->blobs[i].len + 1);
 
         memset(data, v->blobs[i].byte, v->blobs[i].len);
         CONFORM_STATUS(storage_blob_put(v->p, blob_names[i], data, v->blobs[i].len), STI_OK);

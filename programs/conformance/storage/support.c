@@ -6,6 +6,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "lib/base/xalloc.h"
 #include "support.h"
 
 uint32_t storage_response_s = 30;
@@ -330,8 +331,7 @@ static int open_part(struct fixture *fixture, struct storage_part *p, const char
 
 static struct storage_part *part_new(void)
 {
-    struct storage_part *p = calloc(1, sizeof *p);
-    CONFORM_CHECK(p != NULL);
+    struct storage_part *p = xcalloc(1, sizeof *p);
     return p;
 }
 

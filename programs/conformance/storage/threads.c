@@ -9,6 +9,7 @@
 #include <time.h>
 
 #include "cases.h"
+#include "lib/base/xalloc.h"
 
 enum { RECORDS = 3, THREADS_MAX = 8 };
 
@@ -78,10 +79,9 @@ static int64_t check_batches(const struct storage_read *read, int64_t offset)
     size_t len, pos = 0;
     uint8_t *got = storage_bytes(read, &len);
     static const size_t longest = 1200;
-    uint8_t *want = malloc(longest);
+    uint8_t *want = xmalloc(longest);
     int64_t i = offset / RECORDS;
 
-    CONFORM_CHECK(want != NULL);
     for (; pos < len; i++) {
         struct storage_batch b = nth(i);
         storage_encode(&b, want);

@@ -7,6 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "lib/base/xalloc.h"
 #include "streamit/record_batch.h"
 
 enum {
@@ -85,9 +86,8 @@ static int connect_hostile(struct conform *conform, unsigned kind)
     int fd = transport_connect();
     bool is_random = conform->request == NULL || kind % 4 == 3;
     size_t len = is_random ? 1 + conform_below(conform, GARBAGE_MAX) : conform->request_len;
-    uint8_t *bytes = malloc(len);
+    uint8_t *bytes = xmalloc(len);
 
-    CONFORM_CHECK(bytes != NULL);
     for (size_t i = 0; i < len; i++) {
         bool is_corrupt = is_random || (kind % 4 == 2 && conform_below(conform, (uint32_t)len) < 2);
         bytes[i] = is_corrupt ? (uint8_t)conform_below(conform, 256) : conform->request[i];

@@ -10,6 +10,7 @@
 #include <sys/resource.h>
 
 #include "../conform.h"
+#include "lib/base/xalloc.h"
 
 #define SECRET "s3cr3t"
 #define TEXT(text)                                                                                 \
@@ -208,10 +209,9 @@ static void case_hostile(struct conform *conform)
 {
     static const struct bytes patterns[] = {TEXT("["), TEXT("{\"a\":"), TEXT("<a>"),
                                             TEXT("9"), TEXT("\0"),      TEXT("\xff")};
-    char *data = malloc(HUGE_BYTES);
+    char *data = xmalloc(HUGE_BYTES);
     int32_t index;
 
-    CONFORM_CHECK(data != NULL);
     begin(conform);
 
     for (size_t p = 0; p < sizeof patterns / sizeof *patterns; p++) {
