@@ -11,7 +11,7 @@ static const char fix_address[] =
     "Set advertised_host and advertised_port of this listener to an address that clients can "
     "reach, and open or publish that port. Run this command where the clients run.";
 
-/* The rows "condition" and "risk" cover node conditions that have no row of their own. */
+/* The entries "condition" and "risk" cover node conditions that have no entry of their own. */
 const struct advice advice[] = {
     {"no_controller", true, "Topics, leaders and replicas cannot change.",
      "Start the voters that are down: more than half of them must work."},

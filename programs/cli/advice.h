@@ -14,7 +14,7 @@ struct advice {
 
 enum { ADVICE_MAX = 128 };
 
-/* One row for each kind of finding, the worst first. There are at most ADVICE_MAX. */
+/* One entry for each kind of finding, the worst first. There are at most ADVICE_MAX. */
 extern const struct advice advice[];
 extern const size_t advice_count;
 

@@ -320,11 +320,14 @@ static bool value_is_missing(const struct cli *cli, char **argv, const struct op
 /* Check the arguments after the options, and take the topic. Returns -1, or CLI_USAGE. */
 static int arguments_end(struct cli *cli, int argc, char **argv, const struct option *options)
 {
-    if (argc - optind > cli->arguments && cli->topic == NULL &&
-        option_find(options, "--topic") != NULL &&
-        option_find(options, "--topic")->val == CLI_OPT_TOPIC) {
-        cli->topic = argv[optind++];
+    /* In a command that has --topic, one more argument stands for that option. */
+    if (argc - optind > cli->arguments && cli->topic == NULL) {
+        const struct option *topic = option_find(options, "--topic");
+        if (topic != NULL && topic->val == CLI_OPT_TOPIC) {
+            cli->topic = argv[optind++];
+        }
     }
+
     if (argc - optind > cli->arguments) {
         return cli_usage(cli, "unexpected argument \"%s\"", argv[optind + cli->arguments]);
     }
@@ -344,14 +347,18 @@ void cli_getopt_table(struct option out[CLI_OPTIONS_MAX], const struct cli_optio
     const struct cli_option *const tables[] = {cli_global_options, own, NULL};
     size_t count = 0;
     for (size_t i = 0; tables[i] != NULL; i++) {
-        for (const struct cli_option *row = tables[i]; row->name != NULL; row++) {
-            int kind = row->value == NULL      ? no_argument
-                       : row->value[0] == '\0' ? optional_argument
-                                               : required_argument;
-            if (row->code != CLI_ARGUMENT) {
-                out[count++] = (struct option){row->name, kind, NULL, row->code};
-                STI_ASSERT(count < CLI_OPTIONS_MAX);
+        for (const struct cli_option *option = tables[i]; option->name != NULL; option++) {
+            if (option->code == CLI_ARGUMENT) {
+                continue; /* it exists only for the help */
             }
+
+            int kind = no_argument;
+            if (option->value != NULL) {
+                kind = option->value[0] == '\0' ? optional_argument : required_argument;
+            }
+
+            out[count++] = (struct option){option->name, kind, NULL, option->code};
+            STI_ASSERT(count < CLI_OPTIONS_MAX);
         }
     }
 
@@ -381,6 +388,6 @@ int cli_next_option(struct cli *cli, int argc, char **argv, int *status)
         } else if (cli_global_option(cli, option, optarg, status) && *status < 0) {
             continue;
         }
-        return *status >= 0 ? -2 : option;
+        return *status >= 0 ? CLI_MUST_EXIT : option;
     }
 }

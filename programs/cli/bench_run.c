@@ -37,7 +37,7 @@ struct producer {
     uint64_t sent, measured, clock_us;
     struct histogram ack_us, late_us;
     uint64_t acked, last_ack_us; /* of measured records only */
-    sem_t answered;              /* posted for each report, with --one-at-a-time */
+    sem_t reported;              /* posted for each report, with --one-at-a-time */
 };
 
 struct consumer {
@@ -145,7 +145,7 @@ static void on_delivery(void *arg, const struct sti_delivery *delivery)
     }
 
     if (p->run->bench->one_at_a_time) {
-        (void)sem_post(&p->answered);
+        (void)sem_post(&p->reported);
     }
 }
 
@@ -228,7 +228,7 @@ static bool send_next(struct producer *p)
     p->measured += due >= p->run->measure_us;
 
     if (bench->one_at_a_time) {
-        while (sem_wait(&p->answered) != 0) {
+        while (sem_wait(&p->reported) != 0) {
         }
         if (!atomic_load(&p->run->stopping)) {
             record_ack(p, due, cli_now_us(), 1);
@@ -264,13 +264,20 @@ static int producer_open(struct run *run, int64_t index, struct sti_err *err)
     p->partition = (int32_t)(index % run->partitions);
     p->values = run->values;
     p->values.pos = (size_t)index * 65521u % (1u << 20);
+
+    /* The producers divide the rate, and are staggered so that they do not send in bursts. */
     p->rate = (double)bench->rate / (double)bench->producers;
     p->offset_us = bench->rate == 0 ? 0 : (uint64_t)((double)index * 1e6 / (double)bench->rate);
-    p->count = bench->count < 0
-                   ? -1
-                   : bench->count / bench->producers + (index < bench->count % bench->producers);
 
-    if (sem_init(&p->answered, 0, 0) != 0) {
+    p->count = -1;
+    if (bench->count >= 0) {
+        p->count = bench->count / bench->producers;
+        if (index < bench->count % bench->producers) {
+            p->count++; /* the first producers send the remainder */
+        }
+    }
+
+    if (sem_init(&p->reported, 0, 0) != 0) {
         return sti_err_set(err, STI_E_INTERNAL, "no semaphore");
     }
 
@@ -285,7 +292,10 @@ static int producer_open(struct run *run, int64_t index, struct sti_err *err)
     config.arg = p;
     config.delivery_timeout_ms = bench->cli->timeout_ms;
     int rc = sti_producer_new(&p->producer, run->clients[index % bench->clients], &config, err);
-    return rc != STI_OK ? rc : sti_producer_topic_open(&p->topic, p->producer, bench->topic, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return sti_producer_topic_open(&p->topic, p->producer, bench->topic, err);
 }
 
 /* ---- consuming ----------------------------------------------------------------------------- */
@@ -432,9 +442,9 @@ static int open_all(struct run *run, struct sti_err *err)
 
     run->clients = calloc((size_t)bench->clients, sizeof *run->clients);
     run->producers = calloc((size_t)bench->producers + 1u, sizeof *run->producers);
-
     run->consumers = calloc((size_t)bench->consumers + 1u, sizeof *run->consumers);
-    if (rc != STI_OK || run->clients == NULL || run->producers == NULL || run->consumers == NULL) {
+    bool allocated = run->clients != NULL && run->producers != NULL && run->consumers != NULL;
+    if (rc != STI_OK || !allocated) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
 
@@ -463,7 +473,7 @@ static void close_all(struct run *run)
     for (int64_t i = 0; run->producers != NULL && i < bench->producers; i++) {
         sti_producer_close(run->producers[i].producer, 0);
         free(run->producers[i].stamped);
-        (void)sem_destroy(&run->producers[i].answered);
+        (void)sem_destroy(&run->producers[i].reported);
     }
 
     for (int64_t i = 0; run->consumers != NULL && i < bench->consumers; i++) {

@@ -24,7 +24,7 @@ enum { CLI_OK = 0, CLI_FAILED = 1, CLI_USAGE = 2, CLI_INTERRUPTED = 130 };
 
 /* Codes of long options. They start at 256, so that they differ from all characters. */
 enum {
-    CLI_ARGUMENT, /* a row that only describes an argument in the help */
+    CLI_ARGUMENT, /* an entry that only describes an argument in the help */
     CLI_OPT_SERVER = 256,
     CLI_OPT_JSON,
     CLI_OPT_TIMEOUT,
@@ -45,7 +45,7 @@ enum {
     CLI_OPT_OWN
 };
 
-/* A row of an option table, for the parser and for the help. A row without a name ends it. */
+/* An entry of an option table, for the parser and for the help. One without a name ends it. */
 struct cli_option {
     const char *name;  /* without "--" */
     const char *value; /* its placeholder in the help; NULL: it takes none; "": it is optional */
@@ -119,9 +119,11 @@ void cli_set_exit_summary(const struct cli *cli, const char *verb);
 
 /* ---- args.c ---- */
 
+enum { CLI_MUST_EXIT = -2 };
+
 /* Return the next option of the command, and handle the global options.
- * @return the option's code; -1 at the end; -2 if the command must return *status (after help or
- * wrong usage) */
+ * @return the option's code; -1 at the end; CLI_MUST_EXIT if the command must return *status
+ * (after help or wrong usage) */
 int cli_next_option(struct cli *cli, int argc, char **argv, int *status);
 enum { CLI_OPTIONS_MAX = 64 };
 /* Make the table for getopt_long from the global options and `own`, which may be NULL. */

@@ -39,7 +39,7 @@ static int run_login(struct cli *cli, int argc, char **argv)
     int status;
 
     cli->arguments = argc; /* an unexpected argument may be a password, so do not quote it */
-    if (cli_next_option(cli, argc, argv, &status) == -2) {
+    if (cli_next_option(cli, argc, argv, &status) == CLI_MUST_EXIT) {
         return status;
     }
 
@@ -91,13 +91,14 @@ static int run_user_create(struct cli *cli, int argc, char **argv)
     cli->arguments = argc; /* a second argument may be a password, so do not quote it */
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0 &&
            option != OPT_NEW_PASSWORD) {
-        replace = replace || option == OPT_REPLACE;
-        if (option == OPT_NEW_PASSWORD_FILE) {
+        if (option == OPT_REPLACE) {
+            replace = true;
+        } else if (option == OPT_NEW_PASSWORD_FILE) {
             file = optarg;
         }
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
     if (option == OPT_NEW_PASSWORD || argc - optind > 1) {
@@ -123,8 +124,10 @@ static int run_user_create(struct cli *cli, int argc, char **argv)
                        "; use --replace to change its password");
     }
 
-    return rc == STI_OK ? print_user(cli, replace ? "set the password of" : "created", name)
-                        : cli_error(rc, &err);
+    if (rc != STI_OK) {
+        return cli_error(rc, &err);
+    }
+    return print_user(cli, replace ? "set the password of" : "created", name);
 }
 
 static int run_user_delete(struct cli *cli, int argc, char **argv)
@@ -237,11 +240,11 @@ static int print_acls(const struct cli *cli, const struct sti_admin_acl *acls, s
 
     for (const struct sti_admin_acl *acl = acls; acl < acls + count; acl++) {
         if (principal[0] == '\0' || strcmp(principal, acl->principal) == 0) {
-            json_t *row =
+            json_t *rule =
                 json_pack("{s:s,s:s,s:s,s:s,s:s}", "principal", acl->principal, "permission",
                           acl->deny ? "deny" : "allow", "operation", operation_word(acl->operation),
                           "resource", resource_word(acl->resource), "name", acl->name);
-            json_array_append_new(rows, row);
+            json_array_append_new(rows, rule);
         }
     }
 
@@ -261,7 +264,7 @@ static int parse_principal(const struct cli *cli, const char *text, char out[PRI
 /* The options of acl add and acl remove, and the resulting rules. */
 struct rules {
     char principal[PRINCIPAL_SIZE];
-    unsigned allowed, denied; /* a bit for each row of `operations` */
+    unsigned allowed, denied; /* a bit for each entry of `operations` */
     size_t resource_count, count;
     struct sti_admin_acl resources[RULES_MAX], acls[RULES_MAX];
 };
@@ -274,11 +277,11 @@ static int too_many(const struct cli *cli)
 static int parse_operations(const struct cli *cli, const char *option, char *text, unsigned *out)
 {
     for (const char *word; (word = strsep(&text, ",")) != NULL;) {
-        int row = cli_word(cli, option, word, operation_words);
-        if (row < 0) {
+        int op = cli_word(cli, option, word, operation_words);
+        if (op < 0) {
             return CLI_USAGE;
         }
-        *out |= 1u << row;
+        *out |= 1u << op;
     }
     return -1;
 }
@@ -302,11 +305,14 @@ static int parse_resource(const struct cli *cli, int resource, const char *name,
 
 /* `create` applies to the cluster only if that is the only resource, because such a rule allows
  * the creation of every topic. */
-static bool applies(size_t row, int resource, const struct rules *r)
+static bool applies(size_t op, int resource, const struct rules *r)
 {
-    return (operations[row].resources & 1u << resource) != 0 ||
-           (operations[row].number == STI_ADMIN_ACL_CREATE && resource == STI_ADMIN_ACL_CLUSTER &&
-            r->resource_count == 1);
+    if ((operations[op].resources & 1u << resource) != 0) {
+        return true;
+    }
+
+    bool only_cluster = resource == STI_ADMIN_ACL_CLUSTER && r->resource_count == 1;
+    return only_cluster && operations[op].number == STI_ADMIN_ACL_CREATE;
 }
 
 /* Create a rule for each resource and each operation that applies to it. Returns -1 on success,
@@ -318,17 +324,17 @@ static int rules_make(const struct cli *cli, struct rules *r)
         struct sti_admin_acl acl = r->resources[i];
         acl.deny = r->denied != 0;
 
-        for (size_t row = 0; row < OPERATION_COUNT; row++) {
-            if ((wanted & 1u << row) == 0 || !applies(row, acl.resource, r)) {
+        for (size_t op = 0; op < OPERATION_COUNT; op++) {
+            if ((wanted & 1u << op) == 0 || !applies(op, acl.resource, r)) {
                 continue;
             }
             if (r->count == RULES_MAX) {
                 return too_many(cli);
             }
 
-            acl.operation = operations[row].number;
+            acl.operation = operations[op].number;
             r->acls[r->count++] = acl;
-            used |= 1u << row;
+            used |= 1u << op;
         }
 
         if (acl.operation == 0) {
@@ -344,8 +350,13 @@ static int rules_make(const struct cli *cli, struct rules *r)
 
 static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
 {
-    int status = -1, option;
-    while (status < 0 && (option = cli_next_option(cli, argc, argv, &status)) >= 0) {
+    int status = -1;
+    while (status < 0) {
+        int option = cli_next_option(cli, argc, argv, &status);
+        if (option < 0) {
+            break;
+        }
+
         if (option == OPT_PRINCIPAL) {
             status = parse_principal(cli, optarg, r->principal);
         } else if (option == OPT_ALLOW) {
@@ -368,10 +379,11 @@ static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
     if ((r->allowed == 0) == (r->denied == 0)) {
         return cli_usage(cli, "expected either --allow or --deny");
     }
+    if (r->resource_count == 0) {
+        return cli_usage(cli, "--topic, --group, --transactional-id or --cluster is missing");
+    }
 
-    return r->resource_count == 0
-               ? cli_usage(cli, "--topic, --group, --transactional-id or --cluster is missing")
-               : rules_make(cli, r);
+    return rules_make(cli, r);
 }
 
 static int run_acl_change(struct cli *cli, int argc, char **argv)

@@ -431,6 +431,7 @@ static int measure(struct bench *b, struct output *outputs)
         (void)cli_error(rc, &b->err);
     }
 
+    /* A run that failed after its start still reports what it has measured. */
     if (b->started && b->cli->json) {
         cli_print_json(report(b));
     } else if (b->started) {
@@ -438,7 +439,11 @@ static int measure(struct bench *b, struct output *outputs)
     }
 
     int written = outputs_write(b, outputs);
-    return cli_interrupted ? CLI_INTERRUPTED : rc == STI_OK ? written : CLI_FAILED;
+
+    if (cli_interrupted) {
+        return CLI_INTERRUPTED;
+    }
+    return rc == STI_OK ? written : CLI_FAILED;
 }
 
 static int run_kind(enum bench_kind kind, struct cli *cli, int argc, char **argv)

@@ -256,7 +256,7 @@ static int change(struct cli *cli, const struct sti_admin_change *request)
                changed);
     }
 
-    /* After a forced election, the node that answers next may not know the new leaders yet. */
+    /* After a forced election, the node that responds next may not know the new leaders yet. */
     bool forced = (request->flags & STI_ADMIN_ACCEPT_LOSS) != 0 && changed > 0;
     if (request->operation == STI_ADMIN_ELECT && !forced) {
         warn_offline(cli, request->topic);
@@ -278,7 +278,7 @@ static int run_node(struct cli *cli, int argc, char **argv, int operation)
         request.flags |= STI_ADMIN_DRY_RUN;
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
     if (optind == argc) {
@@ -314,12 +314,14 @@ static int run_elect(struct cli *cli, int argc, char **argv)
     int status, option;
 
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
-        request.flags |= option == OPT_ALLOW_DATA_LOSS ? STI_ADMIN_ACCEPT_LOSS
-                         : option == OPT_DRY_RUN       ? STI_ADMIN_DRY_RUN
-                                                       : 0u;
+        if (option == OPT_ALLOW_DATA_LOSS) {
+            request.flags |= STI_ADMIN_ACCEPT_LOSS;
+        } else if (option == OPT_DRY_RUN) {
+            request.flags |= STI_ADMIN_DRY_RUN;
+        }
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
 
@@ -338,7 +340,7 @@ static int run_finalize(struct cli *cli, int argc, char **argv)
     int32_t level;
     int status;
 
-    if (cli_next_option(cli, argc, argv, &status) == -2) {
+    if (cli_next_option(cli, argc, argv, &status) == CLI_MUST_EXIT) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {
@@ -478,8 +480,12 @@ static int moves_status(struct cli *cli)
     bool moving = cluster->moving > 0;
     sti_admin_cluster_free(cluster);
 
-    if (moving && (rc = sti_admin_list_topics(cli->client, &topics, &err)) != STI_OK) {
-        return cli_error(rc, &err);
+    /* Finding the moves takes a request for each topic, so skip it if there are none. */
+    if (moving) {
+        rc = sti_admin_list_topics(cli->client, &topics, &err);
+        if (rc != STI_OK) {
+            return cli_error(rc, &err);
+        }
     }
 
     json_t *rows = json_array();
@@ -539,12 +545,13 @@ static int run_reassign(struct cli *cli, int argc, char **argv)
         }
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
 
     r.request.topic = cli->topic;
-    bool replication = r.request.replication > 0, replicas = r.request.replica_count > 0;
+    bool replication = r.request.replication > 0;
+    bool replicas = r.request.replica_count > 0;
     int actions = replication + replicas + r.balance + r.status + r.cancel;
     if (actions > 1 || (actions == 0 && r.rate < 0)) {
         return cli_usage(cli, "give one of --replication, --replicas, --balance, --status, "
@@ -553,20 +560,28 @@ static int run_reassign(struct cli *cli, int argc, char **argv)
     if ((replication || replicas) && r.request.topic == NULL) {
         return cli_usage(cli, "--topic is missing");
     }
-
     if (r.request.partition >= 0 && !replicas) {
         return cli_usage(cli, "--partition needs --replicas");
     }
-    if (r.rate >= 0 && (r.request.flags & STI_ADMIN_DRY_RUN) == 0 &&
-        (status = rate_set(cli, r.rate)) != CLI_OK) {
-        return status;
+
+    /* Set the rate first, so that it limits the new moves from their start. */
+    bool dry_run = (r.request.flags & STI_ADMIN_DRY_RUN) != 0;
+    if (r.rate >= 0 && !dry_run) {
+        status = rate_set(cli, r.rate);
+        if (status != CLI_OK) {
+            return status;
+        }
     }
+
     if (actions == 0) {
         return rate_print(cli, r.rate);
     }
 
     r.request.operation = r.cancel ? STI_ADMIN_CANCEL : STI_ADMIN_MOVE;
-    return r.status ? moves_status(cli) : change(cli, &r.request);
+    if (r.status) {
+        return moves_status(cli);
+    }
+    return change(cli, &r.request);
 }
 
 /* ---- the commands ---- */

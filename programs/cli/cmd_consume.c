@@ -84,8 +84,8 @@ struct reader {
 static bool stopping(struct consume *c)
 {
     pthread_mutex_lock(&c->mu);
-    bool stop = c->status != STI_OK || c->pipe_closed || c->caught_up ||
-                (c->count >= 0 && c->taken >= (uint64_t)c->count);
+    bool count_reached = c->count >= 0 && c->taken >= (uint64_t)c->count;
+    bool stop = c->status != STI_OK || c->pipe_closed || c->caught_up || count_reached;
     pthread_mutex_unlock(&c->mu);
     return stop || cli_interrupted;
 }
@@ -158,11 +158,16 @@ static void tally(struct consume *c, const struct sti_records *records, size_t c
 static void check_end(struct reader *r, size_t i)
 {
     const struct sti_assigned *a = &r->assigned[i];
-    int64_t next;
+    if (r->finished[i]) {
+        return;
+    }
 
-    if (!r->finished[i] &&
-        sti_consumer_position(r->consumer, a->topic, a->partition, &next, NULL) == STI_OK &&
-        next != a->offset && next >= r->all->source.ends[a->partition]) {
+    int64_t next;
+    if (sti_consumer_position(r->consumer, a->topic, a->partition, &next, NULL) != STI_OK) {
+        return;
+    }
+
+    if (next != a->offset && next >= r->all->source.ends[a->partition]) {
         r->finished[i] = true;
         r->left--;
         (void)sti_consumer_pause(r->consumer, a->topic, a->partition, NULL);
@@ -217,8 +222,10 @@ static void warn_or_fail(struct reader *r, const char *topic, int32_t partition,
                          const struct sti_err *err)
 {
     struct consume *c = r->all;
-    if (!c->source.until_end && c->count < 0 && r->connected && !r->ending &&
-        (err->traits & STI_TRAIT_RETRIABLE) != 0) {
+    bool endless = !c->source.until_end && c->count < 0;
+    bool reading = r->connected && !r->ending;
+
+    if (endless && reading && (err->traits & STI_TRAIT_RETRIABLE) != 0) {
         warn_waiting(r, topic, partition, err);
     } else {
         failed(c, err->code, err);
@@ -237,11 +244,16 @@ static void commit(struct reader *r)
     bool written = !r->all->pipe_closed;
     pthread_mutex_unlock(&r->all->mu);
 
-    int rc = written ? sti_consumer_commit(r->consumer, NULL, 0, &err) : STI_OK;
-    if (rc != STI_OK && rc != STI_E_FENCED && rc != STI_E_UNKNOWN_MEMBER &&
-        rc != STI_E_UNKNOWN_TOPIC && rc != STI_E_UNKNOWN_PARTITION) {
-        warn_or_fail(r, NULL, -1, &err);
+    /* After a commit of records that were never written, the group would skip them. */
+    if (written) {
+        int rc = sti_consumer_commit(r->consumer, NULL, 0, &err);
+        bool reassigned = rc == STI_E_FENCED || rc == STI_E_UNKNOWN_MEMBER;
+        bool deleted = rc == STI_E_UNKNOWN_TOPIC || rc == STI_E_UNKNOWN_PARTITION;
+        if (rc != STI_OK && !reassigned && !deleted) {
+            warn_or_fail(r, NULL, -1, &err);
+        }
     }
+
     r->committed_us = cli_now_us();
 }
 
@@ -361,7 +373,9 @@ static void *reader_main(void *arg)
     struct sti_records records;
     struct sti_err err;
 
-    while (!stopping(c) && (!c->source.until_end || c->source.group != NULL || r->left > 0)) {
+    /* A member of a group cannot stop at the end of its partitions: it may be assigned others. */
+    bool stops_alone = c->source.until_end && c->source.group == NULL;
+    while (!stopping(c) && (!stops_alone || r->left > 0)) {
         int rc = sti_consumer_poll(r->consumer, 0, &records, &err);
         if (rc == STI_E_WOULD_BLOCK) {
             output(r);
@@ -512,10 +526,25 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
 /* Explain on a terminal that the command waits for new records. */
 static void print_hint(const struct consume *c)
 {
-    if (isatty(STDERR_FILENO) && !c->cli->json && !c->source.until_end && c->source.group == NULL &&
-        c->last < 0 && c->from.timestamp_ms < 0 && c->from.offset == STI_START_END) {
+    if (!isatty(STDERR_FILENO) || c->cli->json) {
+        return;
+    }
+
+    bool starts_at_end = c->last < 0 && c->from.timestamp_ms < 0 && c->from.offset == STI_START_END;
+    if (starts_at_end && !c->source.until_end && c->source.group == NULL) {
         fputs("Waiting for new records. --from beginning reads the existing ones too.\n", stderr);
     }
+}
+
+/* Return the number of readers to start. Without a group, each needs a partition of its own. */
+static int32_t reader_count(const struct consume *c)
+{
+    if (c->source.group != NULL) {
+        return (int32_t)c->parallel;
+    }
+
+    int64_t partitions = c->partition >= 0 ? 1 : c->source.partition_count;
+    return (int32_t)(c->parallel < partitions ? c->parallel : partitions);
 }
 
 static int consume_run(struct consume *c)
@@ -524,19 +553,18 @@ static int consume_run(struct consume *c)
     int32_t started = 0;
 
     cli_set_exit_summary(c->cli, "read");
-    int rc = strpbrk(c->source.topic, "*?") != NULL
-                 ? STI_OK /* a pattern, which the group resolves */
-                 : cli_source_look_up(c->cli, &c->source, c->partition, &err);
+
+    /* A pattern is not looked up: the group resolves it. */
+    int rc = STI_OK;
+    if (strpbrk(c->source.topic, "*?") == NULL) {
+        rc = cli_source_look_up(c->cli, &c->source, c->partition, &err);
+    }
     if (rc == STI_OK && c->source.group == NULL) {
         rc = starts_look_up(c, &err);
     }
 
-    int64_t most = c->source.group != NULL ? c->parallel
-                   : c->partition >= 0     ? 1
-                                           : c->source.partition_count;
-
     /* After a failed lookup, start no readers but still print the summary. */
-    int32_t count = rc != STI_OK ? 0 : (int32_t)(c->parallel < most ? c->parallel : most);
+    int32_t count = rc == STI_OK ? reader_count(c) : 0;
     struct reader *readers = calloc((size_t)count + 1u, sizeof *readers);
     if (readers == NULL) {
         return cli_error(STI_E_NO_MEMORY, NULL);
@@ -552,14 +580,21 @@ static int consume_run(struct consume *c)
     }
 
     c->first_us = cli_now_us();
-    struct cli_progress *progress =
-        rc == STI_OK ? cli_progress_start("read", &c->records, &c->bytes) : NULL;
+    struct cli_progress *progress = NULL;
+    if (rc == STI_OK) {
+        progress = cli_progress_start("read", &c->records, &c->bytes);
+    }
     c->below = isatty(STDOUT_FILENO) ? progress : NULL;
 
     for (; rc == STI_OK && started < count; started++) {
-        if (readers[started].consumer != NULL &&
-            pthread_create(&readers[started].thread, NULL, reader_main, &readers[started]) != 0) {
+        if (readers[started].consumer == NULL) {
+            continue;
+        }
+
+        if (pthread_create(&readers[started].thread, NULL, reader_main, &readers[started]) != 0) {
             rc = sti_err_set(&err, STI_E_INTERNAL, "a thread cannot be started");
+
+            /* Stop the readers that already run, or joining them could take forever. */
             pthread_mutex_lock(&c->mu);
             c->status = rc;
             pthread_mutex_unlock(&c->mu);
@@ -600,7 +635,11 @@ static int consume_run(struct consume *c)
         .seconds = c->last_us > c->first_us ? (double)(c->last_us - c->first_us) / 1e6 : 0,
         .latency_us = &c->latency_us};
     cli_print_summary(c->cli, &summary);
-    return cli_interrupted ? CLI_INTERRUPTED : rc == STI_OK ? CLI_OK : CLI_FAILED;
+
+    if (cli_interrupted) {
+        return CLI_INTERRUPTED;
+    }
+    return rc == STI_OK ? CLI_OK : CLI_FAILED;
 }
 
 /* ---- options ------------------------------------------------------------------------------- */
@@ -651,20 +690,24 @@ static bool take_option(struct consume *c, struct texts *texts, int option, cons
 static bool check(const struct consume *c, bool from)
 {
     bool pattern = c->source.topic != NULL && strpbrk(c->source.topic, "*?") != NULL;
-    const char *wrong =
-        c->source.group != NULL && c->partition >= 0
-            ? "--partition does not go with --group, which assigns partitions"
-        : c->source.group != NULL && c->last >= 0
-            ? "--last does not go with --group, which continues at its committed offsets"
-        : from && c->last >= 0 ? "give --from or --last, not both"
-        : pattern && (c->source.group == NULL || c->source.until_end)
-            ? "a pattern as topic needs --group, and does not go with --until-end"
-            : NULL;
-    if (wrong != NULL) {
-        (void)cli_usage(c->cli, "%s", wrong);
+    bool group = c->source.group != NULL;
+
+    const char *wrong = NULL;
+    if (group && c->partition >= 0) {
+        wrong = "--partition does not go with --group, which assigns partitions";
+    } else if (group && c->last >= 0) {
+        wrong = "--last does not go with --group, which continues at its committed offsets";
+    } else if (from && c->last >= 0) {
+        wrong = "give --from or --last, not both";
+    } else if (pattern && (!group || c->source.until_end)) {
+        wrong = "a pattern as topic needs --group, and does not go with --until-end";
     }
 
-    return wrong == NULL && cli_topic_given(c->cli);
+    if (wrong != NULL) {
+        (void)cli_usage(c->cli, "%s", wrong);
+        return false;
+    }
+    return cli_topic_given(c->cli);
 }
 
 static int run(struct cli *cli, int argc, char **argv)
@@ -684,13 +727,13 @@ static int run(struct cli *cli, int argc, char **argv)
         from = from || option == OPT_FROM;
         if (!take_option(c, &texts, option, optarg)) {
             status = CLI_USAGE;
-            option = -2;
+            option = CLI_MUST_EXIT;
             break;
         }
     }
 
     c->source.topic = cli->topic;
-    if (option != -2) {
+    if (option != CLI_MUST_EXIT) {
         status = CLI_USAGE;
         if (check(c, from)) {
             const char *usual = cli->json ? "json" : "value";

@@ -70,12 +70,13 @@ static void fail(struct copy *c, const struct sti_err *err)
  * --timeout-ms. */
 static bool retries(const struct copy *c, int rc, const struct sti_err *err)
 {
-    bool again = rc != STI_OK && sti_transaction_remedy(err) == STI_REMEDY_RETRY &&
-                 !c->source.until_end && !cli_interrupted;
-    if (again) {
-        cli_line(stderr, "warning: still waiting: %s", err->msg);
+    bool retriable = rc != STI_OK && sti_transaction_remedy(err) == STI_REMEDY_RETRY;
+    if (!retriable || c->source.until_end || cli_interrupted) {
+        return false;
     }
-    return again;
+
+    cli_line(stderr, "warning: still waiting: %s", err->msg);
+    return true;
 }
 
 static void begin(struct copy *c)
@@ -290,10 +291,16 @@ static int producer_open(struct copy *c, struct sti_err *err)
     c->config.window_bytes = WINDOW_BYTES;
 
     int rc = sti_producer_new(&c->producer, c->cli->client, &c->config, err);
-    if (rc == STI_OK) {
-        rc = sti_producer_topic_open(&c->target, c->producer, c->to_topic, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    if (rc == STI_OK && c->keep_partitions &&
+
+    rc = sti_producer_topic_open(&c->target, c->producer, c->to_topic, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (c->keep_partitions &&
         sti_producer_topic_partitions(c->target) < c->source.partition_count) {
         return sti_err_set(err, STI_E_UNKNOWN_PARTITION,
                            "--keep-partitions: topic %s has %d partitions, but topic %s only %d",
@@ -301,7 +308,7 @@ static int producer_open(struct copy *c, struct sti_err *err)
                            sti_producer_topic_partitions(c->target));
     }
 
-    return rc == STI_OK ? sti_producer_begin(c->producer, err) : rc;
+    return sti_producer_begin(c->producer, err);
 }
 
 static int consumer_open(struct copy *c, struct sti_err *err)
@@ -311,6 +318,7 @@ static int consumer_open(struct copy *c, struct sti_err *err)
 
     sti_consumer_config_init(&config);
     config.timeout_ms = c->cli->timeout_ms;
+
     sti_subscription_init(&subscription);
     subscription.group = c->source.group;
     subscription.topics = &c->source.topic;
@@ -318,11 +326,30 @@ static int consumer_open(struct copy *c, struct sti_err *err)
     subscription.instance_id = c->id; /* after a restart, replace the old member at once */
     subscription.start_offset = c->from.offset;
     subscription.start_timestamp_ms = c->from.timestamp_ms;
-    subscription.commit_interval_ms = 0;
+    subscription.commit_interval_ms = 0; /* offsets are committed only in the transaction */
     subscription.on_rebalance = on_rebalance;
     subscription.arg = c;
+
     int rc = sti_consumer_new(&c->consumer, c->cli->client, &config, NULL, 0, err);
-    return rc == STI_OK ? sti_consumer_subscribe(c->consumer, &subscription, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return sti_consumer_subscribe(c->consumer, &subscription, err);
+}
+
+/* Open both sides of the copy. The caller closes them, also after an error. */
+static int copy_open(struct copy *c, struct sti_err *err)
+{
+    int rc = cli_source_look_up(c->cli, &c->source, -1, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    rc = producer_open(c, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return consumer_open(c, err);
 }
 
 static int copy_run(struct copy *c)
@@ -338,8 +365,7 @@ static int copy_run(struct copy *c)
     c->config.transactional_id = c->id != NULL ? c->id : id;
     cli_set_exit_summary(c->cli, "copied");
 
-    if (cli_source_look_up(c->cli, &c->source, -1, &err) != STI_OK ||
-        producer_open(c, &err) != STI_OK || consumer_open(c, &err) != STI_OK) {
+    if (copy_open(c, &err) != STI_OK) {
         fail(c, &err);
     }
 
@@ -367,7 +393,11 @@ static int copy_run(struct copy *c)
                                   .seconds = (double)(c->committed_us - c->started_us) / 1e6,
                                   .latency_us = &c->latency_us};
     cli_print_summary(c->cli, &summary);
-    return cli_interrupted ? CLI_INTERRUPTED : failed ? CLI_FAILED : CLI_OK;
+
+    if (cli_interrupted) {
+        return CLI_INTERRUPTED;
+    }
+    return failed ? CLI_FAILED : CLI_OK;
 }
 
 /* ---- options --------------------------------------------------------------------------------- */
@@ -413,7 +443,7 @@ static int parse(struct copy *c, int argc, char **argv)
         }
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
     if (!cli_topic_given(c->cli)) {

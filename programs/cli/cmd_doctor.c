@@ -1,7 +1,7 @@
 /* cmd_doctor.c -- `streamit doctor`: finds problems and risks in a cluster.
  *
  * Each node reports its own conditions, including limits and risks. This file checks what the API
- * shows of the cluster and its topics. advice.c has a row for each kind of finding, the
+ * shows of the cluster and its topics. advice.c has an entry for each kind of finding, the
  * worst first, with its consequence and its remedy.
  *
  * Clocks. Each response contains the node's time, which was read between the request and the
@@ -44,7 +44,7 @@ enum {
 
 struct doctor {
     struct cli *cli;
-    json_t *found[ADVICE_MAX]; /* findings by their row; NULL: none */
+    json_t *found[ADVICE_MAX]; /* findings by their kind; NULL: none */
     json_t *clocks;
     json_t *kafka;   /* the results of cli_probe_kafka for all nodes */
     json_t *holders; /* the client that holds most of each resource, for each node */
@@ -58,21 +58,22 @@ struct doctor {
 
 /* ---- findings ---- */
 
-/* Return the row of a condition, or advice_count. A suffix such as ":storage_mmap" is ignored. */
-static size_t row_of(const char *name)
+/* Return the index of a condition in `advice`, or advice_count. A suffix such as ":storage_mmap" is
+ * ignored. */
+static size_t kind_of(const char *name)
 {
-    size_t row = 0, len = strcspn(name, ":");
-    while (row < advice_count &&
-           (strncmp(advice[row].name, name, len) != 0 || advice[row].name[len] != '\0')) {
-        row++;
+    size_t kind = 0, len = strcspn(name, ":");
+    while (kind < advice_count &&
+           (strncmp(advice[kind].name, name, len) != 0 || advice[kind].name[len] != '\0')) {
+        kind++;
     }
-    return row;
+    return kind;
 }
 
 /* Add a finding, and return it, borrowed. */
-static json_t *add_row(struct doctor *d, size_t row, const char *name, const char *what)
+static json_t *add_finding(struct doctor *d, size_t kind, const char *name, const char *what)
 {
-    const struct advice *a = &advice[row];
+    const struct advice *a = &advice[kind];
     char shown[1024];
 
     (void)escape_text(shown, sizeof shown, what, strlen(what));
@@ -84,11 +85,11 @@ static json_t *add_row(struct doctor *d, size_t row, const char *name, const cha
     if (d->node >= 0) {
         json_object_set_new(finding, "node", json_integer(d->node));
     }
-    if (d->found[row] == NULL) {
-        d->found[row] = json_array();
+    if (d->found[kind] == NULL) {
+        d->found[kind] = json_array();
     }
 
-    json_array_append_new(d->found[row], finding);
+    json_array_append_new(d->found[kind], finding);
     return finding;
 }
 
@@ -101,16 +102,20 @@ static json_t *add(struct doctor *d, const char *name, const char *fmt, ...)
     va_start(args, fmt);
     (void)vsnprintf(what, sizeof what, fmt, args);
     va_end(args);
-    return add_row(d, row_of(name), name, what);
+    return add_finding(d, kind_of(name), name, what);
 }
 
 static void on_condition(void *arg, const char *instance, const char *name, int level,
                          const char *detail)
 {
-    size_t row = row_of(name);
     (void)instance;
-    (void)add_row(arg, row < advice_count ? row : row_of(level > 0 ? "condition" : "risk"), name,
-                  detail);
+
+    /* A plugin or a newer node can report a condition that this program does not know. */
+    size_t kind = kind_of(name);
+    if (kind == advice_count) {
+        kind = kind_of(level > 0 ? "condition" : "risk");
+    }
+    (void)add_finding(arg, kind, name, detail);
 }
 
 /* Remember a missing topic once, although several nodes may report it. */
@@ -197,17 +202,17 @@ static void add_conditions(struct doctor *d, const struct sti_admin_cluster *res
 }
 
 /* Report the controller's verdict on a node, unless the node itself has just reported the same. A
- * verdict without a row of its own is covered by other findings. */
+ * verdict without advice of its own is covered by other findings. */
 static void check_impairment(struct doctor *d, const char *name)
 {
-    size_t row = row_of(name);
-    if (row == advice_count) {
+    size_t kind = kind_of(name);
+    if (kind == advice_count) {
         return;
     }
 
-    const json_t *last = json_array_get(d->found[row], json_array_size(d->found[row]) - 1);
+    const json_t *last = json_array_get(d->found[kind], json_array_size(d->found[kind]) - 1);
     if (last == NULL || json_integer_value(json_object_get(last, "node")) != d->node) {
-        (void)add_row(d, row, name, cli_impairment_text(name));
+        (void)add_finding(d, kind, name, cli_impairment_text(name));
     }
 }
 
@@ -218,41 +223,44 @@ static const char *text_of(const json_t *object, const char *key)
 
 /* Report the Kafka addresses of a node that fail. If a named one works, the rest are taken to be
  * for other networks. If only the dialed host works, which proves little, they get a warning.
- * @param rows  from cli_probe_kafka; given */
-static void check_kafka(struct doctor *d, json_t *rows)
+ * @param probes  from cli_probe_kafka; given */
+static void check_kafka(struct doctor *d, json_t *probes)
 {
-    const json_t *row, *other;
+    const json_t *probe, *other;
     size_t i, k;
-    bool works = false, name_works = false;
+    bool works = false;
+    bool name_works = false;
 
-    json_array_foreach(rows, i, row)
+    json_array_foreach(probes, i, probe)
     {
-        if (text_of(row, "error") == NULL) {
+        if (text_of(probe, "error") == NULL) {
             works = true;
-            name_works = name_works || json_is_true(json_object_get(row, "named"));
+            name_works = name_works || json_is_true(json_object_get(probe, "named"));
         }
 
         json_array_foreach(d->kafka, k, other)
         {
-            if (strcmp(text_of(row, "address"), text_of(other, "address")) == 0) {
+            if (strcmp(text_of(probe, "address"), text_of(other, "address")) == 0) {
                 (void)add(d, "wrong_address", "%s advertises %s, as node %lld does",
-                          text_of(row, "listener"), text_of(row, "address"),
+                          text_of(probe, "listener"), text_of(probe, "address"),
                           (long long)json_integer_value(json_object_get(other, "node")));
             }
         }
     }
 
-    for (i = 0; !name_works && (row = json_array_get(rows, i)) != NULL; i++) {
-        bool certain = json_object_get(row, "certain") != NULL;
+    for (i = 0; !name_works && i < json_array_size(probes); i++) {
+        probe = json_array_get(probes, i);
+        bool certain = json_object_get(probe, "certain") != NULL;
         if (certain || !works) {
             (void)add(d, certain && !works ? "advertised_address" : "kafka_unreachable",
                       "%s advertises %s, which this machine cannot connect to: %s",
-                      text_of(row, "listener"), text_of(row, "address"), text_of(row, "error"));
+                      text_of(probe, "listener"), text_of(probe, "address"),
+                      text_of(probe, "error"));
         }
     }
 
-    json_array_extend(d->kafka, rows);
-    json_decref(rows);
+    json_array_extend(d->kafka, probes);
+    json_decref(probes);
 }
 
 /* Collect the conditions and the clock of one node. Returns true if *out is valid. */
@@ -371,8 +379,9 @@ static void check_voters(struct doctor *d, const struct losses *losses)
     }
 
     for (const struct loss *loss = losses->items; loss < losses->items + losses->count; loss++) {
-        if (loss->whole_rack && losses->racks > 1 && loss->voters > 1 &&
-            2 * loss->voters >= voters) {
+        /* A majority is more than half, so losing exactly half of the voters is too much. */
+        bool loses_majority = loss->voters > 1 && 2 * loss->voters >= voters;
+        if (loss->whole_rack && losses->racks > 1 && loses_majority) {
             (void)add(d, "voters_in_one_rack", "the rack \"%s\" has %d of the %d voters",
                       loss->node->rack, loss->voters, voters);
         }
@@ -416,8 +425,8 @@ static void check_partitions(struct doctor *d, const struct sti_admin_cluster *c
     if (c->controller < 0) {
         (void)add(d, "no_controller", "the cluster has no controller");
     }
-    if (c->offline > 0 && d->found[row_of("no_leader")] == NULL &&
-        d->found[row_of("no_complete_replica")] == NULL) {
+    if (c->offline > 0 && d->found[kind_of("no_leader")] == NULL &&
+        d->found[kind_of("no_complete_replica")] == NULL) {
         (void)add(d, "no_leader", "%d %s no leader", c->offline, partitions_have(c->offline));
     }
     if (c->below_min_insync > 0) {
@@ -595,7 +604,7 @@ static void note_oldest(struct doctor *d, const struct sti_admin_transactions *a
     }
 }
 
-/* Report those causes of a group's lag that have a row in `advice`. */
+/* Report those causes of a group's lag that have an entry in `advice`. */
 static void check_group(struct doctor *d, const struct sti_admin_group_description *group,
                         const struct sti_admin_transactions *open)
 {
@@ -604,9 +613,9 @@ static void check_group(struct doctor *d, const struct sti_admin_group_descripti
 
     json_array_foreach(causes, i, cause)
     {
-        size_t row = row_of(text_of(cause, "cause"));
-        if (row < advice_count) {
-            json_t *finding = add_row(d, row, advice[row].name, text_of(cause, "what"));
+        size_t kind = kind_of(text_of(cause, "cause"));
+        if (kind < advice_count) {
+            json_t *finding = add_finding(d, kind, advice[kind].name, text_of(cause, "what"));
             json_object_set_new(finding, "group", cli_json_name(group->name));
         }
     }
@@ -772,12 +781,12 @@ static int check_cluster(struct doctor *d)
     }
 
     /* Skip the topics if nodes are unreachable: each topic would wait for its leaders. */
-    bool answers = cluster->controller >= 0 && d->found[row_of("node_unreachable")] == NULL;
-    if (!answers) {
+    bool responsive = cluster->controller >= 0 && d->found[kind_of("node_unreachable")] == NULL;
+    if (!responsive) {
         fprintf(stderr, "warning: topics are not checked while nodes do not respond\n");
     }
-    int status = answers ? check_topics(d, &losses) : CLI_OK;
-    if (answers && status == CLI_OK) {
+    int status = responsive ? check_topics(d, &losses) : CLI_OK;
+    if (responsive && status == CLI_OK) {
         d->losses = losses_json(&losses);
         check_coordinators(d);
     }
@@ -853,26 +862,25 @@ static int check_machine(struct doctor *d, const char *config)
     return CLI_OK;
 }
 
-/* Print the findings of one row, followed by their common reason and remedy. */
+/* Print the findings of one kind, followed by their common reason and remedy. */
 static void print_findings(const json_t *findings, const struct advice *a)
 {
     enum { INDENT = 9 };
     const json_t *f;
     size_t i;
-    json_array_foreach(findings, i, f)
+    const char *severity = a->problem ? "problem" : "warning";
 
+    json_array_foreach(findings, i, f)
     {
-        char text[600], node[32] = "";
+        char text[600];
+        char node[32] = "";
         if (json_object_get(f, "node") != NULL) {
             snprintf(node, sizeof node,
                      "node %lld: ", (long long)json_integer_value(json_object_get(f, "node")));
         }
 
-        snprintf(text, sizeof text, "%-*s%s%s", INDENT,
-                 i > 0        ? ""
-                 : a->problem ? "problem"
-                              : "warning",
-                 node, json_string_value(json_object_get(f, "what")));
+        snprintf(text, sizeof text, "%-*s%s%s", INDENT, i == 0 ? severity : "", node,
+                 json_string_value(json_object_get(f, "what")));
         cli_print_wrapped(text, INDENT);
     }
 
@@ -883,17 +891,17 @@ static void print_findings(const json_t *findings, const struct advice *a)
     cli_print_wrapped(text, INDENT);
 }
 
-static void print_kafka(const json_t *rows)
+static void print_kafka(const json_t *probes)
 {
-    const json_t *row;
+    const json_t *probe;
     size_t i;
 
-    json_array_foreach(rows, i, row)
+    json_array_foreach(probes, i, probe)
     {
         cli_line(stdout, "node %lld: %s advertises %s%s",
-                 (long long)json_integer_value(json_object_get(row, "node")),
-                 text_of(row, "listener"), text_of(row, "address"),
-                 text_of(row, "error") == NULL ? "" : ", which is unreachable from this machine");
+                 (long long)json_integer_value(json_object_get(probe, "node")),
+                 text_of(probe, "listener"), text_of(probe, "address"),
+                 text_of(probe, "error") == NULL ? "" : ", which is unreachable from this machine");
     }
 }
 
@@ -945,7 +953,7 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
         config = optarg;
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
 

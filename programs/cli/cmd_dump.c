@@ -55,24 +55,33 @@ static int list_add(struct listing *list, const char *name)
 /* List the names in an open folder, sorted. Returns 0 or an errno value. */
 static int list_folder(int dir_fd, struct listing *list)
 {
-    int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    DIR *dir = fd < 0 ? NULL : fdopendir(fd);
-    int rc = dir == NULL ? errno : 0;
-
     *list = (struct listing){0};
-    if (dir == NULL && fd >= 0) {
-        (void)close(fd);
+
+    /* closedir closes the descriptor, so it must not be the caller's. */
+    int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (fd < 0) {
+        return errno;
     }
 
-    for (struct dirent *entry; dir != NULL && rc == 0 && (entry = readdir(dir)) != NULL;) {
+    DIR *dir = fdopendir(fd);
+    if (dir == NULL) {
+        int error = errno;
+        (void)close(fd);
+        return error;
+    }
+
+    int rc = 0;
+    while (rc == 0) {
+        const struct dirent *entry = readdir(dir);
+        if (entry == NULL) {
+            break;
+        }
         if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0) {
             rc = list_add(list, entry->d_name);
         }
     }
+    (void)closedir(dir);
 
-    if (dir != NULL) {
-        (void)closedir(dir);
-    }
     if (list->count > 1) {
         qsort(list->names, list->count, sizeof *list->names, by_name);
     }
@@ -155,11 +164,14 @@ static void dump_entry(struct dump *dump, int dir_fd, const char *path, const ch
         return;
     }
 
-    const char *kind = S_ISDIR(st.st_mode) && dump_ends_with(name, ".deleted")
-                           ? "a deleted partition, removed at the next start"
-                       : strcmp(name, "lock") == 0     ? "the lock of the data folder"
-                       : strcmp(name, "last-end") == 0 ? "how the last node ended"
-                                                       : "not a StreamIt file, skipped";
+    const char *kind = "not a StreamIt file, skipped";
+    if (S_ISDIR(st.st_mode) && dump_ends_with(name, ".deleted")) {
+        kind = "a deleted partition, removed at the next start";
+    } else if (strcmp(name, "lock") == 0) {
+        kind = "the lock of the data folder";
+    } else if (strcmp(name, "last-end") == 0) {
+        kind = "how the last node ended";
+    }
     dump_file_begin(dump, &file, path, name, kind, -1);
 }
 
@@ -255,7 +267,7 @@ static int run(struct cli *cli, int argc, char **argv)
         dump.quiet = dump.quiet || option == OPT_QUIET;
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
     if (optind == argc) {

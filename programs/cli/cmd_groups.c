@@ -33,7 +33,15 @@ static int run_list(struct cli *cli, int argc, char **argv)
     json_t *rows = json_array();
     for (size_t i = 0; i < groups->count; i++) {
         const struct sti_admin_group *g = &groups->groups[i];
-        const char *type = g->is_queue ? "queue" : cli->json ? NULL : "consumer";
+
+        /* In JSON, only a queue group has a type. */
+        const char *type = NULL;
+        if (g->is_queue) {
+            type = "queue";
+        } else if (!cli->json) {
+            type = "consumer";
+        }
+
         json_array_append_new(rows, json_pack("{s:s,s:s,s:i,s:s*}", "group", g->name, "state",
                                               g->state, "members", g->members, "type", type));
     }
@@ -76,7 +84,7 @@ static int parse_name(struct cli *cli, int argc, char **argv, const char **name,
         }
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
     if (*name == NULL && optind < argc) {
@@ -446,14 +454,16 @@ static int run_reset(struct cli *cli, int argc, char **argv)
         given = given || option == OPT_TO;
         dry_run = dry_run || option == OPT_DRY_RUN;
 
-        if ((option == OPT_TO && !cli_start(cli, "to", optarg, &to)) ||
-            (option == OPT_PARTITION &&
-             !cli_number(cli, "partition", optarg, 0, INT32_MAX, &partition))) {
+        if (option == OPT_TO && !cli_start(cli, "to", optarg, &to)) {
+            return CLI_USAGE;
+        }
+        if (option == OPT_PARTITION &&
+            !cli_number(cli, "partition", optarg, 0, INT32_MAX, &partition)) {
             return CLI_USAGE;
         }
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
     if (group == NULL || !given) {

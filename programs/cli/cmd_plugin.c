@@ -27,12 +27,21 @@ struct word {
  * @param words  ends with an element whose `from` is NULL */
 static int copy(const char *from, const char *to, const struct word *words, struct sti_err *err)
 {
+    FILE *in = fopen(from, "re");
+    if (in == NULL) {
+        return sti_err_set(err, STI_E_IO, "%s: %s", from, strerror(errno));
+    }
+
+    FILE *out = fopen(to, "wxe"); /* "x": never overwrite the user's work */
+    if (out == NULL) {
+        int rc = sti_err_set(err, STI_E_IO, "%s: %s", to, strerror(errno));
+        (void)fclose(in);
+        return rc;
+    }
+
     char *line = NULL;
     size_t size = 0;
-    FILE *in = fopen(from, "re"), *out = in == NULL ? NULL : fopen(to, "wxe");
-    const char *failed = in == NULL ? from : out == NULL ? to : NULL;
-
-    while (failed == NULL && getline(&line, &size, in) > 0) {
+    while (getline(&line, &size, in) > 0) {
         for (const char *at = line; *at != '\0';) {
             const struct word *word = words;
             while (word->from != NULL && strncmp(at, word->from, strlen(word->from)) != 0) {
@@ -48,18 +57,15 @@ static int copy(const char *from, const char *to, const struct word *words, stru
         }
     }
 
-    if (failed == NULL && ferror(in)) {
-        failed = from;
+    int rc = STI_OK;
+    if (ferror(in)) {
+        rc = sti_err_set(err, STI_E_IO, "%s: %s", from, strerror(errno));
     }
-
-    int rc =
-        failed == NULL ? STI_OK : sti_err_set(err, STI_E_IO, "%s: %s", failed, strerror(errno));
     free(line);
+    (void)fclose(in);
 
-    if (in != NULL) {
-        (void)fclose(in);
-    }
-    if (out != NULL && fclose(out) != 0 && rc == STI_OK) {
+    /* The output is buffered, so a full disk may show only now. */
+    if (fclose(out) != 0 && rc == STI_OK) {
         rc = sti_err_set(err, STI_E_IO, "%s: %s", to, strerror(errno));
     }
 
@@ -69,7 +75,6 @@ static int copy(const char *from, const char *to, const struct word *words, stru
 /* Find the installation prefix: the parent of this program's folder. */
 static int find_prefix(char prefix[PATH_MAX], struct sti_err *err)
 {
-    int up = 0;
     ssize_t len = readlink("/proc/self/exe", prefix, PATH_MAX - 1);
     if (len < 0) {
         return sti_err_set(err, STI_E_IO, "cannot find the program's own folder: %s",
@@ -77,7 +82,13 @@ static int find_prefix(char prefix[PATH_MAX], struct sti_err *err)
     }
 
     prefix[len] = '\0';
-    for (char *slash; up < 2 && (slash = strrchr(prefix, '/')) != NULL; up++) {
+
+    /* Remove the name of the program, then that of its folder. */
+    for (int up = 0; up < 2; up++) {
+        char *slash = strrchr(prefix, '/');
+        if (slash == NULL) {
+            break;
+        }
         *slash = '\0';
     }
     return STI_OK;
@@ -182,7 +193,7 @@ static int run_new(struct cli *cli, int argc, char **argv)
         }
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
     if (interface < 0 || name == NULL) {
@@ -238,7 +249,7 @@ static int run_check(struct cli *cli, int argc, char **argv)
     int status;
 
     cli->arguments = 1;
-    if (cli_next_option(cli, argc, argv, &status) == -2) {
+    if (cli_next_option(cli, argc, argv, &status) == CLI_MUST_EXIT) {
         return status;
     }
     if (optind == argc) {

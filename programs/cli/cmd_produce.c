@@ -192,9 +192,13 @@ static int send_one(struct produce *p, struct sti_producer_record *record, uint6
 /* Return true if another record should be sent. */
 static bool should_send(const struct produce *p, uint64_t started_us)
 {
-    return !cli_interrupted && p->status == STI_OK &&
-           (p->count < 0 || p->sent < (uint64_t)p->count) &&
-           (p->duration_s < 0 || cli_now_us() < started_us + (uint64_t)p->duration_s * 1000000u);
+    if (cli_interrupted || p->status != STI_OK) {
+        return false;
+    }
+    if (p->count >= 0 && p->sent >= (uint64_t)p->count) {
+        return false;
+    }
+    return p->duration_s < 0 || cli_now_us() < started_us + (uint64_t)p->duration_s * 1000000u;
 }
 
 /* With --rate, wait until the next record is due. Returns false if the run ends first. */
@@ -374,8 +378,10 @@ static int produce_run(struct produce *p)
             fputs("Type records, one per line. Ctrl-D ends.\n", stderr);
         }
 
-        struct cli_progress *progress =
-            typed ? NULL : cli_progress_start("acknowledged", &p->acked, &p->acked_bytes);
+        struct cli_progress *progress = NULL;
+        if (!typed) {
+            progress = cli_progress_start("acknowledged", &p->acked, &p->acked_bytes);
+        }
 
         if (p->size >= 0) {
             produce_generated(p);
@@ -399,17 +405,17 @@ static int produce_run(struct produce *p)
 
     rc = p->status;
     if (p->config.transactional_id != NULL && !committed) {
+        /* Without the commit, even the acknowledged records do not count as delivered. */
         p->failed += p->acked;
         p->acked = p->acked_bytes = 0;
     }
 
+    uint64_t elapsed_us = p->last_ack_us > p->first_due_us ? p->last_ack_us - p->first_due_us : 0;
     struct cli_summary summary = {.verb = "sent",
                                   .records = p->acked,
                                   .bytes = p->acked_bytes,
                                   .errors = p->failed,
-                                  .seconds = p->last_ack_us > p->first_due_us
-                                                 ? (double)(p->last_ack_us - p->first_due_us) / 1e6
-                                                 : 0,
+                                  .seconds = (double)elapsed_us / 1e6,
                                   .latency_us = &p->latency_us};
 
     if (rc != STI_OK) {
@@ -417,7 +423,12 @@ static int produce_run(struct produce *p)
     }
 
     cli_print_summary(cli, &summary);
-    return cli_interrupted && !committed ? CLI_INTERRUPTED : rc == STI_OK ? CLI_OK : CLI_FAILED;
+
+    /* A committed transaction is a success despite a signal, or a script would send it again. */
+    if (cli_interrupted && !committed) {
+        return CLI_INTERRUPTED;
+    }
+    return rc == STI_OK ? CLI_OK : CLI_FAILED;
 }
 
 /* Parse --header NAME=VALUE. Returns false after printing a usage error. */
@@ -540,8 +551,11 @@ static bool take_option(struct produce *p, int option, char *value)
 static const char *conflict_of(const struct produce *p)
 {
     const struct input_options *in = &p->input;
-    bool json = in->form == INPUT_JSON, text = in->separator != NULL || in->null_value != NULL;
-    if (p->size >= 0 && (in->path != NULL || text || json || p->whole_file)) {
+    bool json = in->form == INPUT_JSON;
+    bool text = in->separator != NULL || in->null_value != NULL;
+    bool reads_input = in->path != NULL || text || json || p->whole_file;
+
+    if (p->size >= 0 && reads_input) {
         return "--size generates records: it cannot be used with --file, --format, --whole-file, "
                "--key-separator or --null-value";
     }
@@ -554,9 +568,10 @@ static const char *conflict_of(const struct produce *p)
         return "--keep-partitions needs --format json, and no --partition";
     }
     if (p->config.transactional_id == NULL) {
-        return p->config.transaction_timeout_ms != 0
-                   ? "--transaction-timeout needs --transactional-id"
-                   : NULL;
+        if (p->config.transaction_timeout_ms != 0) {
+            return "--transaction-timeout needs --transactional-id";
+        }
+        return NULL;
     }
     if (p->config.acks != STI_PRODUCER_ACKS_QUORUM ||
         p->config.idempotence == STI_IDEMPOTENCE_OFF || p->skip_refused) {
@@ -579,7 +594,7 @@ static int run(struct cli *cli, int argc, char **argv)
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (!take_option(p, option, optarg)) {
             status = CLI_USAGE;
-            option = -2;
+            option = CLI_MUST_EXIT;
             break;
         }
     }
@@ -587,11 +602,11 @@ static int run(struct cli *cli, int argc, char **argv)
     const char *conflict = conflict_of(p);
     p->topic = cli->topic;
 
-    if (option != -2 && !cli_topic_given(cli)) {
+    if (option != CLI_MUST_EXIT && !cli_topic_given(cli)) {
         status = CLI_USAGE;
-    } else if (option != -2 && conflict != NULL) {
+    } else if (option != CLI_MUST_EXIT && conflict != NULL) {
         status = cli_usage(cli, "%s", conflict);
-    } else if (option != -2) {
+    } else if (option != CLI_MUST_EXIT) {
         if (p->whole_file) {
             p->input.form = INPUT_WHOLE;
         }

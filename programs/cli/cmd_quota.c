@@ -89,13 +89,17 @@ static int parse_rate(const struct cli *cli, char *text, double rates[STI_ADMIN_
 
     if (cli->command == &cli_quota_remove) {
         rates[k] = STI_ADMIN_RATE_REMOVE;
-        return text == NULL ? -1 : cli_usage(cli, "expected %s without a value", key);
+        if (text != NULL) {
+            return cli_usage(cli, "expected %s without a value", key);
+        }
+        return -1;
     }
 
     if (text == NULL) {
         return cli_usage(cli, "expected %s=VALUE", key);
     }
 
+    /* Text that cannot be parsed becomes 0, and gets the same message as that value. */
     bool of_bytes = k <= STI_ADMIN_CONSUMER_BYTE_RATE;
     if (of_bytes) {
         int64_t bytes;
@@ -106,9 +110,11 @@ static int parse_rate(const struct cli *cli, char *text, double rates[STI_ADMIN_
         rates[k] = *end == '\0' && isfinite(value) ? value : 0;
     }
 
-    return rates[k] > 0 ? -1
-                        : cli_usage(cli, "%s: expected a positive number such as %s, found \"%s\"",
-                                    key, of_bytes ? "500k or 10M" : "0.5 or 20", text);
+    if (rates[k] > 0) {
+        return -1;
+    }
+    return cli_usage(cli, "%s: expected a positive number such as %s, found \"%s\"", key,
+                     of_bytes ? "500k or 10M" : "0.5 or 20", text);
 }
 
 static int run_change(struct cli *cli, int argc, char **argv)

@@ -59,7 +59,7 @@ static int parse(struct cli *cli, int argc, char **argv, struct args *args)
         args->from_standalone = args->from_standalone || option == OPT_FROM_STANDALONE;
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status < 0 ? CLI_USAGE : status;
     }
     return args->config != NULL ? -1 : cli_usage(cli, "--config is missing");
@@ -77,8 +77,11 @@ static int become_owner(const char *path)
         return CLI_OK;
     }
 
-    bool done = setgroups(0, NULL) == 0 && setgid(st.st_gid) == 0 && setuid(st.st_uid) == 0;
-    return done ? CLI_OK : failed(path, "becoming its owner");
+    /* The user changes last, because only root may change its groups. */
+    if (setgroups(0, NULL) != 0 || setgid(st.st_gid) != 0 || setuid(st.st_uid) != 0) {
+        return failed(path, "becoming its owner");
+    }
+    return CLI_OK;
 }
 
 static int folder_open(struct folder *f, const char *config)
@@ -136,19 +139,30 @@ static bool is_log(const char *name)
 /* Count the metadata logs and snapshots, and optionally remove them. Returns -1 on failure. */
 static int logs_of(const struct folder *f, bool remove)
 {
-    int count = 0, fd = dup(f->dir_fd);
-    DIR *dir = fd < 0 ? NULL : fdopendir(fd);
-    for (const struct dirent *entry; dir != NULL && (entry = readdir(dir)) != NULL;) {
-        if (is_log(entry->d_name)) {
-            count++;
-            if (remove && unlinkat(f->dir_fd, entry->d_name, 0) != 0) {
-                count = -1;
-                break;
-            }
+    int fd = dup(f->dir_fd); /* closedir closes it */
+    if (fd < 0) {
+        return -1;
+    }
+
+    DIR *dir = fdopendir(fd);
+    if (dir == NULL) {
+        return -1;
+    }
+
+    int count = 0;
+    for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
+        if (!is_log(entry->d_name)) {
+            continue;
+        }
+
+        count++;
+        if (remove && unlinkat(f->dir_fd, entry->d_name, 0) != 0) {
+            count = -1;
+            break;
         }
     }
 
-    if (dir == NULL || closedir(dir) != 0) {
+    if (closedir(dir) != 0) {
         return -1;
     }
     return count;

@@ -51,7 +51,7 @@ static int run_reload(struct cli *cli, int argc, char **argv)
         dry_run = true;
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {
@@ -87,7 +87,7 @@ static int run_list(struct cli *cli, int argc, char **argv)
     struct sti_err err;
     int status;
 
-    if (cli_next_option(cli, argc, argv, &status) == -2) {
+    if (cli_next_option(cli, argc, argv, &status) == CLI_MUST_EXIT) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {

@@ -81,7 +81,7 @@ static int parse(struct cli *cli, int argc, char **argv, struct remote_args *arg
         }
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
     if (cli->command != &cli_list_remote && !cli_topic_given(cli)) {
@@ -259,17 +259,17 @@ static void print_partitions(const struct cli *cli, const struct sti_admin_remot
  * @param level  "error" or "warning" */
 static bool print_corruption(const struct sti_admin_remote *remote, const char *level)
 {
-    bool damaged = false;
+    bool corrupt = false;
 
     fflush(stdout);
     for (size_t i = 0; i < remote->partition_count; i++) {
         const struct sti_admin_remote_partition *p = &remote->partitions[i];
         if (p->status != STI_OK) {
             cli_line(stderr, "%s: %s: %s", level, sti_status_name(p->status), p->status_message);
-            damaged = true;
+            corrupt = true;
         }
     }
-    return damaged;
+    return corrupt;
 }
 
 static int run_verify(struct cli *cli, int argc, char **argv)
@@ -389,9 +389,9 @@ static int run_restore(struct cli *cli, int argc, char **argv)
 
     print_restored(cli, &args.restore, remote);
     bool dry_run = (args.restore.flags & STI_RESTORE_DRY_RUN) != 0;
-    bool damaged = print_corruption(remote, dry_run ? "error" : "warning");
+    bool corrupt = print_corruption(remote, dry_run ? "error" : "warning");
     sti_admin_remote_free(remote);
-    return damaged && dry_run ? CLI_FAILED : CLI_OK;
+    return corrupt && dry_run ? CLI_FAILED : CLI_OK;
 }
 
 /* ---- the commands ---------------------------------------------------------------------------- */

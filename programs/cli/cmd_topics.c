@@ -65,7 +65,7 @@ static int parse(struct cli *cli, int argc, char **argv, struct topic_args *args
         }
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
 

@@ -155,7 +155,7 @@ static int run_list(struct cli *cli, int argc, char **argv)
         }
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {
@@ -195,7 +195,7 @@ static int parse_id(struct cli *cli, int argc, char **argv, const char **id)
         cli->arguments = 0;
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
     if (optind < argc) {

@@ -306,7 +306,7 @@ static int run_watch(struct cli *cli, int argc, char **argv)
         }
     }
 
-    if (option == -2) {
+    if (option == CLI_MUST_EXIT) {
         return status;
     }
 

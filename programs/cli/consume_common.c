@@ -22,8 +22,9 @@ static void warn_of_open_transaction(const char *topic, const struct sti_admin_d
 {
     for (size_t i = 0; i < d->partition_count; i++) {
         const struct sti_admin_partition *p = &d->partitions[i];
-        if ((partition < 0 || partition == p->partition) && p->last_stable >= 0 &&
-            p->last_stable < p->high_watermark) {
+        bool is_read = partition < 0 || partition == p->partition;
+        bool has_open_transaction = p->last_stable >= 0 && p->last_stable < p->high_watermark;
+        if (is_read && has_open_transaction) {
             cli_line(stderr,
                      "warning: %s-%d: --until-end stops before an open transaction; see "
                      "`streamit list-transactions --topic %s`",
@@ -109,15 +110,24 @@ int cli_source_caught_up(const struct cli *cli, const struct cli_source *source,
         return rc == STI_E_NOT_FOUND ? STI_OK : rc; /* NOT_FOUND: no member has joined yet */
     }
 
+    /* A partition that ends at offset 0 needs no committed offset. */
     for (int32_t p = 0; p < source->partition_count; p++) {
-        left += source->ends[p] > 0;
+        if (source->ends[p] > 0) {
+            left++;
+        }
     }
 
     for (size_t i = 0; i < group->offset_count; i++) {
-        const struct sti_admin_group_offset *row = &group->offsets[i];
-        left -= strcmp(row->topic, source->topic) == 0 &&
-                row->partition < source->partition_count && source->ends[row->partition] > 0 &&
-                row->committed >= source->ends[row->partition];
+        const struct sti_admin_group_offset *offset = &group->offsets[i];
+        if (strcmp(offset->topic, source->topic) != 0 ||
+            offset->partition >= source->partition_count) {
+            continue;
+        }
+
+        int64_t end = source->ends[offset->partition];
+        if (end > 0 && offset->committed >= end) {
+            left--;
+        }
     }
 
     /* The offsets of a queue group are not this consumer's. Its join will be refused. */
@@ -134,8 +144,12 @@ int cli_rewind(struct sti_consumer *consumer, const struct sti_records *records,
                               .epoch = records->epoch,
                               .offset = records->records[count].offset,
                               .timestamp_ms = -1};
+
     int rc = sti_consumer_pause(consumer, to.topic, to.partition, err);
-    return rc == STI_OK ? sti_consumer_seek(consumer, &to, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return sti_consumer_seek(consumer, &to, err);
 }
 
 void cli_warn_lost(const struct sti_records *records)

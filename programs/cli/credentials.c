@@ -105,15 +105,19 @@ int cli_secret_read(enum cli_secret kind, const char *file, const char *user, ch
                                 out, err);
     }
 
-    char *secret = value != NULL
-                       ? xstrdup(value)
-                       : prompt(kind == CLI_NEW_PASSWORD ? "New password" : "Password", user);
+    if (value != NULL) {
+        *out = xstrdup(value);
+        return STI_OK;
+    }
+
+    char *secret = prompt(kind == CLI_NEW_PASSWORD ? "New password" : "Password", user);
     if (secret == NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the %s is missing: use %s or $%s",
                            secrets[kind].what, secrets[kind].option, secrets[kind].variable);
     }
 
-    if (value == NULL && kind == CLI_NEW_PASSWORD) {
+    /* The terminal does not echo, so a typing error would go unnoticed. */
+    if (kind == CLI_NEW_PASSWORD) {
         char *again = prompt("Repeat the new password", user);
         bool same = again != NULL && strcmp(again, secret) == 0;
         secret_free(again);
@@ -189,8 +193,9 @@ bool cli_credentials_option(struct cli *cli, int option, const char *value, int 
 static int identity_apply(struct cli_credentials *given, struct sti_client_config *config,
                           struct sti_err *err)
 {
-    if (given->certificate != NULL && given->user == NULL && given->token_file == NULL &&
-        given->password_file == NULL) {
+    bool wants_login =
+        given->user != NULL || given->token_file != NULL || given->password_file != NULL;
+    if (given->certificate != NULL && !wants_login) {
         return STI_OK;
     }
 
@@ -204,13 +209,18 @@ static int identity_apply(struct cli_credentials *given, struct sti_client_confi
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "--password-file needs --user NAME");
     }
 
+    /* The secret is kept, so that a command with several clients asks for it only once. */
     if (given->secret == NULL && token) {
         rc = cli_secret_read(CLI_TOKEN, given->token_file, "", &given->secret, err);
     } else if (given->secret == NULL && config->user != NULL) {
         rc = cli_secret_read(CLI_PASSWORD, given->password_file, config->user, &given->secret, err);
     }
 
-    *(token ? &config->token : &config->password) = given->secret;
+    if (token) {
+        config->token = given->secret;
+    } else {
+        config->password = given->secret;
+    }
     return rc;
 }
 
@@ -225,9 +235,14 @@ int cli_credentials_apply(const struct cli *cli, struct sti_client_config *confi
     config->tls_key = cli_or_env(given->key, "STREAMIT_TLS_KEY");
 
     int rc = flag_from_env("STREAMIT_TLS", STI_CLIENT_TLS, &config->flags, err);
-    if (rc == STI_OK) {
-        rc = flag_from_env("STREAMIT_ALLOW_PLAINTEXT", STI_CLIENT_ALLOW_PLAINTEXT, &config->flags,
-                           err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc == STI_OK ? identity_apply(cli->credentials, config, err) : rc;
+
+    rc = flag_from_env("STREAMIT_ALLOW_PLAINTEXT", STI_CLIENT_ALLOW_PLAINTEXT, &config->flags, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return identity_apply(cli->credentials, config, err);
 }

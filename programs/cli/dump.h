@@ -65,7 +65,7 @@ void dump_file_begin(struct dump *dump, struct dump_file *file, const char *dir,
 /* Print a line about a file, and free `members`. In JSON, "type" and "file" come first. */
 void dump_line(const struct dump *dump, const struct dump_file *file, const char *type,
                json_t *members);
-/* Report damage at `pos`, unless the file already has some. */
+/* Report corruption at `pos`, unless the file already has some. */
 STI_PRINTF(4, 5)
 void dump_corruption(struct dump *dump, struct dump_file *file, uint64_t pos, const char *fmt, ...);
 /* Print a warning about position `pos` of a file. */
@@ -80,6 +80,9 @@ int dump_end(struct dump *dump);
 /* An sti_log_read_fn: read up to `len` bytes at `pos` from the descriptor that `ctx` points to.
  * @return 0 or an errno value; EINTR after an interrupt */
 int dump_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
+/* Get the size of an open file. After an error, *size is unchanged.
+ * @return 0 or an errno value; EINVAL: not a regular file */
+int dump_file_size(int fd, uint64_t *size);
 /* Read a whole file and add a terminating zero. The caller frees *data.
  * @return 0 or an errno value; EFBIG: over `max` bytes; EINVAL: not a regular file */
 int dump_read_small(int dir_fd, const char *name, size_t max, char **data, size_t *len);

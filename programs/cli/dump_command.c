@@ -22,11 +22,10 @@ enum { PIECE = 64 * 1024, TEXT_MAX = 4096 };
 static int open_file(struct dump *dump, struct dump_file *file, int dir_fd, const char *dir,
                      const char *name, const char *kind, uint64_t *size)
 {
-    struct stat st = {0};
-    int fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
-    int error = fd < 0 ? errno : fstat(fd, &st) != 0 ? errno : !S_ISREG(st.st_mode) ? EINVAL : 0;
+    *size = 0;
 
-    *size = error == 0 ? (uint64_t)st.st_size : 0;
+    int fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
+    int error = fd < 0 ? errno : dump_file_size(fd, size);
     dump_file_begin(dump, file, dir, name, kind, (int64_t)*size);
 
     if (error != 0) {
@@ -141,37 +140,39 @@ static void command_log(struct dump *dump, int dir_fd, const char *dir, const ch
                         uint64_t index)
 {
     struct dump_file file;
-    struct sti_err err;
-    uint64_t size, base;
-    size_t got = 0, pos = 0;
+    uint64_t size;
     int fd = open_file(dump, &file, dir_fd, dir, name, "metadata log", &size);
-    uint8_t *buf = fd < 0 ? NULL : xmalloc(STI_COMMAND_FRAME_LEN_MAX);
+    if (fd < 0) {
+        return;
+    }
 
-    int error = fd < 0 ? 0
-
-                       : dump_read(&fd, buf, STI_COMMAND_SECTOR, 0, &got);
+    uint8_t *buf = xmalloc(STI_COMMAND_FRAME_LEN_MAX);
+    size_t got = 0;
+    int error = dump_read(&fd, buf, STI_COMMAND_SECTOR, 0, &got);
     if (error != 0) {
         dump_failure(dump, &file, error);
+        goto done;
     }
 
-    if (fd >= 0 && error == 0) {
-        int rc = sti_command_log_header_get(buf, got, &base, &pos, &err);
-        if (rc == STI_E_UNSUPPORTED) {
-            dump_warning(dump, &file, pos, "%s", err.msg);
-        } else if (rc != STI_OK) {
-            dump_corruption(dump, &file, pos, "%s", err.msg);
-        } else if (base != index) {
-            dump_corruption(dump, &file, 16, "the header says index %" PRIu64 ", its name %" PRIu64,
-                            base, index);
-        } else {
-            walk_frames(dump, &file, fd, base, size, buf);
-        }
+    /* An unknown format may come from a newer version, so it does not count as corruption. */
+    struct sti_err err;
+    uint64_t base;
+    size_t pos = 0;
+    int rc = sti_command_log_header_get(buf, got, &base, &pos, &err);
+    if (rc == STI_E_UNSUPPORTED) {
+        dump_warning(dump, &file, pos, "%s", err.msg);
+    } else if (rc != STI_OK) {
+        dump_corruption(dump, &file, pos, "%s", err.msg);
+    } else if (base != index) {
+        dump_corruption(dump, &file, 16, "the header says index %" PRIu64 ", its name %" PRIu64,
+                        base, index);
+    } else {
+        walk_frames(dump, &file, fd, base, size, buf);
     }
 
+done:
     free(buf);
-    if (fd >= 0) {
-        (void)close(fd);
-    }
+    (void)close(fd);
 }
 
 /* ---- snapshots ----------------------------------------------------------------------------- */
@@ -262,7 +263,9 @@ static void checksummed_text(struct dump *dump, int dir_fd, const char *dir, con
     char *sum = strstr(text, key);
     unsigned long stored = sum == NULL ? 0 : strtoul(sum + sizeof key - 1, &end, 16);
 
-    if (sum == NULL || end != sum + sizeof key - 1 + 8 || *end != '\n' || end + 1 != text + len) {
+    bool has_eight_digits = sum != NULL && end == sum + sizeof key - 1 + 8;
+    bool ends_file = has_eight_digits && *end == '\n' && end + 1 == text + len;
+    if (!ends_file) {
         dump_corruption(dump, &file, sum == NULL ? len : (uint64_t)(sum - text),
                         "there is no checksum at its end");
     } else if (datadir_identity_sum(text, (size_t)(sum - text)) != stored) {

@@ -171,6 +171,9 @@ void dump_cursor_skip(struct dump *dump, struct dump_cursor *cursor, uint64_t po
 
 void dump_cursor_end(struct dump *dump, struct dump_cursor *cursor, bool lenient, bool closed)
 {
+    bool lacks_newest = cursor->by_time && cursor->max_timestamp >= 0 &&
+                        cursor->time_before.timestamp != cursor->max_timestamp;
+
     if (!cursor->present) {
         dump_warning(dump, &cursor->file, 0, "it is missing; the node rebuilds it");
     } else if (cursor->more && lenient) {
@@ -182,9 +185,7 @@ void dump_cursor_end(struct dump *dump, struct dump_cursor *cursor, bool lenient
         dump_corruption(dump, &cursor->file, cursor->at,
                         "%" PRIu64 " bytes of an entry of %" PRIu64, cursor->size - cursor->at,
                         entry_len(cursor));
-    } else if (closed && cursor->by_time && !cursor->file.corrupt &&
-               cursor->time_before.timestamp != cursor->max_timestamp &&
-               cursor->max_timestamp >= 0) {
+    } else if (closed && lacks_newest && !cursor->file.corrupt) {
         dump_warning(dump, &cursor->file, cursor->size,
                      "its last entry does not tell the newest timestamp of the segment, %" PRId64,
                      cursor->max_timestamp);

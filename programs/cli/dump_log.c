@@ -131,10 +131,14 @@ static void follow_transaction(struct pass *p, const struct sti_batch_header *h)
         part->open[at] = part->open[--part->open_count];
     }
 
-    print_transaction(p->dump, &p->file, &span,
-                      h->base_sequence == 0   ? "aborted"
-                      : h->base_sequence == 1 ? "committed"
-                                              : "unknown");
+    /* The header of a marker has the outcome in the place of the sequence number. */
+    const char *outcome = "unknown";
+    if (h->base_sequence == 0) {
+        outcome = "aborted";
+    } else if (h->base_sequence == 1) {
+        outcome = "committed";
+    }
+    print_transaction(p->dump, &p->file, &span, outcome);
 }
 
 void dump_open_transactions(struct dump *dump, const struct dump_partition *part)
@@ -240,8 +244,13 @@ static void feed(struct pass *p, struct dump_cursor *cursor, uint64_t pos,
 static void check_listed(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
 {
     const struct sti_log_segment *listed = p->listed;
-    if (listed != NULL && ((pos == 0 && header->crc != listed->first_crc) ||
-                           (pos == listed->last_pos && header->crc != listed->last_crc))) {
+    if (listed == NULL) {
+        return;
+    }
+
+    bool first_differs = pos == 0 && header->crc != listed->first_crc;
+    bool last_differs = pos == listed->last_pos && header->crc != listed->last_crc;
+    if (first_differs || last_differs) {
         dump_corruption(p->dump, &p->file, pos,
                         "the batch has CRC %08" PRIx32 ", but %s lists %08" PRIx32
                         " there: this is not the segment that the node has written",
@@ -294,12 +303,16 @@ static bool unfinished(struct pass *p, uint64_t pos)
     if (left < STI_BATCH_HEADER_LEN) {
         return true;
     }
-    if (sti_log_walk_bytes(&p->walk, pos, STI_BATCH_HEADER_LEN, &data, NULL) == STI_OK &&
-        sti_batch_header_decode(data, STI_BATCH_HEADER_LEN, &header, NULL) == STI_OK &&
-        header.total_len > left) {
-        return true;
+
+    /* The header may have been written without all of its records. */
+    if (sti_log_walk_bytes(&p->walk, pos, STI_BATCH_HEADER_LEN, &data, NULL) == STI_OK) {
+        int rc = sti_batch_header_decode(data, STI_BATCH_HEADER_LEN, &header, NULL);
+        if (rc == STI_OK && header.total_len > left) {
+            return true;
+        }
     }
 
+    /* A file can grow before its data reaches the disk. Then the rest reads as zeros. */
     while (left > 0) {
         size_t len = left < WINDOW ? (size_t)left : WINDOW;
         if (sti_log_walk_bytes(&p->walk, pos, len, &data, NULL) != STI_OK) {
@@ -458,25 +471,21 @@ static uint64_t walk_log(struct pass *p)
 
 static int open_log(struct pass *p, const char *name, uint64_t *size)
 {
-    struct stat st = {0};
-
-    p->fd = openat(p->part->dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
     *size = 0;
-
+    p->fd = openat(p->part->dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
     if (p->fd < 0) {
         return errno;
     }
 
-    int rc = fstat(p->fd, &st) != 0 ? errno : !S_ISREG(st.st_mode) ? EINVAL : 0;
-    *size = rc == 0 ? (uint64_t)st.st_size : 0;
-
-    p->window = rc == 0 ? xmalloc(WINDOW) : NULL;
-
-    if (rc == 0) {
-        (void)posix_fadvise(p->fd, 0, 0, POSIX_FADV_SEQUENTIAL);
-        sti_log_walk_init(&p->walk, dump_read, &p->fd, p->window, WINDOW, *size);
+    int rc = dump_file_size(p->fd, size);
+    if (rc != 0) {
+        return rc;
     }
-    return rc;
+
+    p->window = xmalloc(WINDOW);
+    (void)posix_fadvise(p->fd, 0, 0, POSIX_FADV_SEQUENTIAL);
+    sti_log_walk_init(&p->walk, dump_read, &p->fd, p->window, WINDOW, *size);
+    return 0;
 }
 
 static void close_log(struct pass *p)
@@ -514,8 +523,9 @@ void dump_log(struct dump *dump, struct dump_partition *part, const char *name,
         dump_failure(dump, &p.file, rc);
     } else {
         (void)walk_log(&p);
-        if (!cli_interrupted && seg->last && seg->expected >= 0 && !p.file.corrupt &&
-            seg->expected < part->synced_end) {
+
+        bool ends_early = seg->last && seg->expected >= 0 && seg->expected < part->synced_end;
+        if (!cli_interrupted && ends_early && !p.file.corrupt) {
             dump_corruption(dump, &p.file, p.walk.limit,
                             "the log ends with offset %" PRId64
                             ", but everything below offset %" PRId64 " was synced",

@@ -203,29 +203,48 @@ int dump_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
     return 0;
 }
 
-int dump_read_small(int dir_fd, const char *name, size_t max, char **data, size_t *len)
+int dump_file_size(int fd, uint64_t *size)
 {
     struct stat st;
+    if (fstat(fd, &st) != 0) {
+        return errno;
+    }
+    if (!S_ISREG(st.st_mode)) {
+        return EINVAL;
+    }
 
+    *size = (uint64_t)st.st_size;
+    return 0;
+}
+
+int dump_read_small(int dir_fd, const char *name, size_t max, char **data, size_t *len)
+{
     *data = NULL;
     *len = 0;
 
+    /* Without O_NONBLOCK, opening a FIFO of this name would hang. */
     int fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
     if (fd < 0) {
         return errno;
     }
 
-    int rc = fstat(fd, &st) != 0 ? errno : !S_ISREG(st.st_mode) ? EINVAL : 0;
-    if (rc == 0 && (uint64_t)st.st_size > max) {
+    uint64_t size = 0;
+    int rc = dump_file_size(fd, &size);
+    if (rc != 0) {
+        goto done;
+    }
+    if (size > max) {
         rc = EFBIG;
-    }
-    if (rc == 0 && (*data = malloc((size_t)st.st_size + 1)) == NULL) {
-        rc = ENOMEM;
-    }
-    if (rc == 0) {
-        rc = dump_read(&fd, *data, (size_t)st.st_size, 0, len);
+        goto done;
     }
 
+    *data = malloc((size_t)size + 1);
+    if (*data == NULL) {
+        rc = ENOMEM;
+        goto done;
+    }
+
+    rc = dump_read(&fd, *data, (size_t)size, 0, len);
     if (rc == 0) {
         (*data)[*len] = '\0';
     } else {
@@ -233,6 +252,7 @@ int dump_read_small(int dir_fd, const char *name, size_t max, char **data, size_
         *data = NULL;
     }
 
+done:
     (void)close(fd);
     return rc;
 }

@@ -78,7 +78,12 @@ bool dump_epoch_matches(struct dump_partition *part, int64_t base_offset, int32_
     const struct sti_epoch_entry *last =
         part->epoch_count > 0 ? &part->epochs[part->epoch_count - 1] : NULL;
 
-    if (!part->epochs_known || (*expected = epoch_at(part, base_offset)) == epoch) {
+    if (!part->epochs_known) {
+        return true;
+    }
+
+    *expected = epoch_at(part, base_offset);
+    if (*expected == epoch) {
         return true;
     }
     if (last != NULL && epoch > last->epoch && base_offset > last->start_offset) {
@@ -92,7 +97,8 @@ bool dump_epoch_matches(struct dump_partition *part, int64_t base_offset, int32_
         }
     }
 
-    return (*expected = epoch_at(part, base_offset)) == epoch;
+    *expected = epoch_at(part, base_offset);
+    return *expected == epoch;
 }
 
 /* ---- small files --------------------------------------------------------------------------- */
@@ -230,8 +236,8 @@ static void load_offset(struct dump *dump, const struct dump_partition *part, co
     free(text);
 }
 
-/* Print the corrupt ranges that the node has recorded. The check of the log reports current damage.
- */
+/* Print the corrupt ranges that the node has recorded. The check of the log reports what is
+ * corrupt now. */
 static void show_corruption(struct dump *dump, const struct dump_partition *part)
 {
     struct dump_file file;
@@ -251,9 +257,14 @@ static void show_corruption(struct dump *dump, const struct dump_partition *part
         return;
     }
 
-    int found = rc == EFBIG ? sti_err_set(&err, STI_E_DATA_LOSS, "it is larger than it can be") : 0;
-    while (found == STI_OK && (found = sti_damage_next(text, len, &at, &range, &err)) == STI_OK) {
-        if (!dump->quiet) {
+    int found = STI_OK;
+    if (rc == EFBIG) {
+        found = sti_err_set(&err, STI_E_DATA_LOSS, "it is larger than it can be");
+    }
+
+    while (found == STI_OK) {
+        found = sti_damage_next(text, len, &at, &range, &err);
+        if (found == STI_OK && !dump->quiet) {
             dump_line(dump, &file, "range",
                       json_pack("{s:I,s:I,s:I,s:I,s:I,s:I}", "segment",
                                 (json_int_t)range.base_offset, "from_position",
@@ -420,7 +431,8 @@ static void segments(struct dump *dump, struct dump_partition *part, char *const
                         part->log_start, end);
     }
 
-    if (first < 0 && part->synced_end > 0 && part->log_start < part->synced_end && !part->clean) {
+    bool had_synced_records = part->synced_end > 0 && part->log_start < part->synced_end;
+    if (first < 0 && had_synced_records && !part->clean) {
         dump_file_begin(dump, &file, part->dir, STI_FILE_RECOVERY, NULL, -1);
         dump_corruption(dump, &file, 0,
                         "everything below offset %" PRId64 " was synced, and there is no segment",
@@ -480,6 +492,20 @@ static bool is_last(int dir_fd, const struct dump_segment *seg)
     return seg->base_offset < 0 || !dump_has_later_log(dir_fd, seg->base_offset);
 }
 
+static int kind_by_suffix(const char *name)
+{
+    if (dump_ends_with(name, ".log") || dump_ends_with(name, ".log.swap")) {
+        return STI_LOG_FILE_LOG;
+    }
+    if (dump_ends_with(name, ".timeindex")) {
+        return STI_LOG_FILE_TIME_INDEX;
+    }
+    if (dump_ends_with(name, ".index")) {
+        return STI_LOG_FILE_INDEX;
+    }
+    return STI_LOG_FILE_OTHER;
+}
+
 bool dump_partition_file(struct dump *dump, int dir_fd, const char *dir, const char *name)
 {
     struct dump_partition part;
@@ -488,10 +514,7 @@ bool dump_partition_file(struct dump *dump, int dir_fd, const char *dir, const c
     bool named = kind != STI_LOG_FILE_OTHER;
 
     if (!named) { /* a copy under another name */
-        kind = dump_ends_with(name, ".log") || dump_ends_with(name, ".log.swap") ? STI_LOG_FILE_LOG
-               : dump_ends_with(name, ".timeindex") ? STI_LOG_FILE_TIME_INDEX
-               : dump_ends_with(name, ".index")     ? STI_LOG_FILE_INDEX
-                                                    : STI_LOG_FILE_OTHER;
+        kind = kind_by_suffix(name);
         base = -1;
     }
 

@@ -63,23 +63,35 @@ struct cli_format *cli_format_parse(const struct cli *cli, const char *text, con
 {
     struct cli_format *format = xcalloc(1, sizeof *format);
 
-    format->kind = strcmp(text, "value") == 0  ? FORMAT_VALUE
-                   : strcmp(text, "json") == 0 ? FORMAT_JSON
-                                               : FORMAT_PATTERN;
+    if (strcmp(text, "value") == 0) {
+        format->kind = FORMAT_VALUE;
+    } else if (strcmp(text, "json") == 0) {
+        format->kind = FORMAT_JSON;
+    } else {
+        format->kind = FORMAT_PATTERN;
+    }
     format->terminal = isatty(STDOUT_FILENO) != 0;
-    format->pattern = unescaped(cli, "format", text, &format->pattern_len);
 
-    format->delimiter = format->pattern == NULL
-                            ? NULL
-                            : unescaped(cli, "delimiter", delimiter == NULL ? "\n" : delimiter,
-                                        &format->delimiter_len);
-    if (format->delimiter == NULL || (format->kind == FORMAT_PATTERN &&
-                                      !pattern_check(cli, format->pattern, format->pattern_len))) {
-        cli_format_free(format);
-        return NULL;
+    format->pattern = unescaped(cli, "format", text, &format->pattern_len);
+    if (format->pattern == NULL) {
+        goto invalid;
     }
 
+    format->delimiter =
+        unescaped(cli, "delimiter", delimiter == NULL ? "\n" : delimiter, &format->delimiter_len);
+    if (format->delimiter == NULL) {
+        goto invalid;
+    }
+
+    if (format->kind == FORMAT_PATTERN &&
+        !pattern_check(cli, format->pattern, format->pattern_len)) {
+        goto invalid;
+    }
     return format;
+
+invalid:
+    cli_format_free(format);
+    return NULL;
 }
 
 void cli_format_free(struct cli_format *format)

@@ -36,7 +36,10 @@ static void print_filled(const char *text)
     int column = 0, indent = 0; /* of the current paragraph; column 0: none */
     for (const char *end; *text != '\0' && strncmp(text, "Example", 7) != 0; text = end + 1) {
         end = strchrnul(text, '\n');
-        size_t blanks = strspn(text, " "), len = (size_t)(end - text);
+        size_t blanks = strspn(text, " ");
+        size_t len = (size_t)(end - text);
+
+        /* An option is indented by two, and two blanks precede its description at INDENT. */
         bool option = blanks == 2 && len > INDENT && text[INDENT - 1] == ' ' &&
                       text[INDENT - 2] == ' ' && text[INDENT] != ' ';
 

@@ -209,10 +209,11 @@ static int json_number(const json_t *object, const char *name, int64_t min, int6
     }
 
     *out = json_integer_value(number);
-    return json_is_integer(number) && *out >= min && *out <= max
-               ? STI_OK
-               : sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%s\" must be a whole number%s", name,
-                             min == 0 ? " from 0" : "");
+    if (json_is_integer(number) && *out >= min && *out <= max) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%s\" must be a whole number%s", name,
+                       min == 0 ? " from 0" : "");
 }
 
 /* Return true if the object is the summary that `consume --json` prints last. */

@@ -31,12 +31,15 @@ static json_t *wait_json(const struct sti_admin_group_description *group,
 {
     const struct sti_admin_transaction *t = NULL;
     for (size_t i = 0; open != NULL && i < open->count; i++) {
-        t = open->transactions[i].producer_id == wait->producer_id ? &open->transactions[i] : t;
+        if (open->transactions[i].producer_id == wait->producer_id) {
+            t = &open->transactions[i];
+        }
     }
 
     bool ahead = strcmp(wait->kind, "ahead") == 0;
     double age_s = (double)MAX(wait->age_ms, t == NULL ? 0 : t->age_ms) / 1000;
-    char where[400] = "has uncommitted offsets of the group", more[48] = "", what[1200];
+    char where[400] = "has uncommitted offsets of the group";
+    char more[48] = "";
 
     if (wait->partition_count > 1) {
         snprintf(more, sizeof more, ", and %u more partition%s", wait->partition_count - 1,
@@ -47,16 +50,23 @@ static json_t *wait_json(const struct sti_admin_group_description *group,
                  wait->partition, (long long)wait->offset, more);
     }
 
+    const char *caveat = "";
+    if (sti_admin_group_queue(group) == NULL && position_is_unknown(group, wait)) {
+        caveat = ", unless the group reads uncommitted records";
+    }
+
+    const char *why_no_id = "";
+    if (open == NULL) {
+        why_no_id = "; its id could not be looked up";
+    } else if (t == NULL) {
+        why_no_id = "; its id is not among those that you may describe";
+    }
+
+    char what[1200];
     snprintf(what, sizeof what, "group %s %s %s%s, which began %.0f s ago and %s%s%s", group->name,
              ahead ? "has not committed up to" : "waits for",
              t == NULL ? "an open transaction" : "the open transaction ", t == NULL ? "" : t->id,
-             age_s, where,
-             sti_admin_group_queue(group) == NULL && position_is_unknown(group, wait)
-                 ? ", unless the group reads uncommitted records"
-                 : "",
-             t != NULL      ? ""
-             : open == NULL ? "; its id could not be looked up"
-                            : "; its id is not among those that you may describe");
+             age_s, where, caveat, why_no_id);
 
     json_t *out =
         json_pack("{s:s,s:o,s:o?,s:f}", "cause", ahead ? "transaction_ahead" : "open_transaction",

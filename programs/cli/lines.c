@@ -23,12 +23,16 @@ int lines_open(struct lines *lines, const char *path, size_t line_max, struct st
 
     lines->fd = standard ? STDIN_FILENO : open(path, O_RDONLY | O_CLOEXEC);
     if (lines->fd < 0) {
-        int code = errno == ENOENT   ? STI_E_NOT_FOUND
-                   : errno == EACCES ? STI_E_PERMISSION_DENIED
-                                     : STI_E_IO;
+        int code = STI_E_IO;
+        if (errno == ENOENT) {
+            code = STI_E_NOT_FOUND;
+        } else if (errno == EACCES) {
+            code = STI_E_PERMISSION_DENIED;
+        }
         return sti_err_set(err, code, "%s: %s", path, strerror(errno));
     }
 
+    /* Opening a directory succeeds; only the first read would fail. */
     if (fstat(lines->fd, &st) == 0 && S_ISDIR(st.st_mode)) {
         lines_close(lines);
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: is a directory", path);
@@ -123,7 +127,9 @@ int lines_next(struct lines *lines, const uint8_t **line, size_t *len, struct st
             return lines_wrap_error(lines, STI_E_MESSAGE_TOO_LARGE, err);
         }
 
-        if (newline != NULL || (lines->eof && (have > 0 || (lines->whole && lines->number == 0)))) {
+        /* The last line needs no newline, and a whole file is a record even if it is empty. */
+        bool has_rest = have > 0 || (lines->whole && lines->number == 0);
+        if (newline != NULL || (lines->eof && has_rest)) {
             *line = from;
             *len = found;
             lines->begin += found + (newline != NULL ? 1u : 0u);

@@ -160,8 +160,13 @@ static const struct cli_command *command_find(int argc, char **argv, int *words)
             return commands[i].command;
         }
 
-        if (space != NULL && argc > 1 && strncmp(argv[0], name, (size_t)(space - name)) == 0 &&
-            argv[0][space - name] == '\0' && strcmp(argv[1], space + 1) == 0) {
+        if (space == NULL || argc < 2) {
+            continue;
+        }
+
+        size_t len = (size_t)(space - name);
+        bool first_matches = strncmp(argv[0], name, len) == 0 && argv[0][len] == '\0';
+        if (first_matches && strcmp(argv[1], space + 1) == 0) {
             *words = 2;
             return commands[i].command;
         }
@@ -272,7 +277,10 @@ static int run(struct cli *cli, int argc, char **argv)
     }
 
     if (cli->command == NULL) {
-        help = help || (argc > 1 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0));
+        if (argc > 1 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0)) {
+            help = true;
+        }
+
         status = missing_subcommand(cli, argv[0], help);
         return status >= 0 ? status : unknown_command(cli, argv[0]);
     }
@@ -314,7 +322,8 @@ int main(int argc, char **argv)
     secret_free(credentials.secret);
 
     /* ferror also detects the failure of an earlier flush. */
-    if ((fflush(stdout) != 0 || ferror(stdout) != 0) && status == CLI_OK && !cli_reader_gone()) {
+    bool output_failed = fflush(stdout) != 0 || ferror(stdout) != 0;
+    if (output_failed && status == CLI_OK && !cli_reader_gone()) {
         fprintf(stderr, "error: IO: standard output: cannot be written\n");
         status = CLI_FAILED;
     }

@@ -32,14 +32,14 @@ static bool server_is_default; /* neither --server nor STREAMIT_SERVER has named
 
 int cli_error(int code, const struct sti_err *err)
 {
-    bool worded = err != NULL && err->msg[0] != '\0';
+    bool has_message = err != NULL && err->msg[0] != '\0';
 
     fflush(stdout);
     cli_line(stderr, "error: %s: %s", sti_status_name(code),
-             worded ? err->msg : sti_status_text(code));
+             has_message ? err->msg : sti_status_text(code));
 
-    if (server_is_default && code == STI_E_UNAVAILABLE && worded &&
-        strstr(err->msg, cli_default_server) != NULL) {
+    bool default_unavailable = server_is_default && code == STI_E_UNAVAILABLE;
+    if (default_unavailable && has_message && strstr(err->msg, cli_default_server) != NULL) {
         cli_line(stderr,
                  "hint: %s is the default server. In a cluster, name several nodes, so that one "
                  "can be down: export STREAMIT_SERVER=HOST:PORT,HOST:PORT,HOST:PORT",
@@ -114,7 +114,7 @@ int cli_connect(struct cli *cli)
 
 bool cli_begin(struct cli *cli, int argc, char **argv, int *status)
 {
-    if (cli_next_option(cli, argc, argv, status) == -2) {
+    if (cli_next_option(cli, argc, argv, status) == CLI_MUST_EXIT) {
         return false;
     }
     *status = cli_connect(cli);

@@ -32,6 +32,19 @@ const char *cli_no_effect(const struct sti_admin_config *config)
                : NULL;
 }
 
+/* Return the unit that ends the name of a setting, or NULL. */
+static const char *unit_of(const char *key)
+{
+    size_t len = strlen(key);
+    if (len > 3 && strcmp(key + len - 3, ".ms") == 0) {
+        return "ms";
+    }
+    if (len > 6 && strcmp(key + len - 6, ".bytes") == 0) {
+        return "bytes";
+    }
+    return NULL;
+}
+
 void cli_print_settings(const struct sti_admin_config *config, size_t count)
 {
     static const struct cli_column columns[] = {{"SETTING", "key", 0},
@@ -42,10 +55,7 @@ void cli_print_settings(const struct sti_admin_config *config, size_t count)
 
     for (size_t i = 0; i < count; i++) {
         const struct sti_admin_config *c = &config[i];
-        size_t len = strlen(c->key);
-        const char *unit = len > 3 && strcmp(c->key + len - 3, ".ms") == 0      ? "ms"
-                           : len > 6 && strcmp(c->key + len - 6, ".bytes") == 0 ? "bytes"
-                                                                                : NULL;
+        const char *unit = unit_of(c->key);
         char text[UNITS_TEXT_MAX];
         int64_t number;
 
@@ -57,10 +67,9 @@ void cli_print_settings(const struct sti_admin_config *config, size_t count)
             explain = strlen(text) < strlen(c->value);
         }
 
-        json_array_append_new(rows, json_pack("{s:s,s:o,s:s}", "key", c->key, "value",
-                                              explain ? json_sprintf("%s (%s)", c->value, text)
-                                                      : json_string(c->value),
-                                              "source", c->source));
+        json_t *value = explain ? json_sprintf("%s (%s)", c->value, text) : json_string(c->value);
+        json_array_append_new(
+            rows, json_pack("{s:s,s:o,s:s}", "key", c->key, "value", value, "source", c->source));
     }
 
     cli_print_table(rows, columns);

@@ -76,8 +76,16 @@ static char *cell_text(const json_t *value, unsigned flags)
         part = "";
         break;
 
+    case JSON_TRUE:
+        part = "yes";
+        break;
+
+    case JSON_FALSE:
+        part = "no";
+        break;
+
     default:
-        part = json_is_true(value) ? "yes" : json_is_false(value) ? "no" : "-";
+        part = "-";
         break;
     }
 
@@ -88,6 +96,7 @@ static char *cell_text(const json_t *value, unsigned flags)
         cli_buffer_add(&text, "-", 1);
     }
 
+    /* Other clients choose these names, so control characters must not reach the terminal. */
     cli_buffer_add(&text, "", 1);
     char *shown = escape_copy((const char *)text.data);
     free(text.data);
@@ -261,8 +270,8 @@ static void fit(struct column *columns, const struct cli_column *specs, size_t c
     while (total > width_max) { /* narrow the widest column by one */
         size_t widest = count;
         for (size_t i = 0; i < count; i++) {
-            if ((specs[i].flags & CLI_COLUMN_CUT) != 0 && columns[i].width > CUT_MIN &&
-                (widest == count || columns[i].width > columns[widest].width)) {
+            bool can_shrink = (specs[i].flags & CLI_COLUMN_CUT) != 0 && columns[i].width > CUT_MIN;
+            if (can_shrink && (widest == count || columns[i].width > columns[widest].width)) {
                 widest = i;
             }
         }

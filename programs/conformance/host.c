@@ -168,11 +168,15 @@ static const char **make_sets(const char *dir, const char *const *more, size_t *
         char *text;
         const char *set = i < running->set_count ? running->sets[i] : more[i - running->set_count];
 
-        int key_len = (int)strcspn(set, "=");
-        if ((names_dir(set)
-                 ? asprintf(&text, "plugins." CONFORM_SUBJECT ".%.*s=%s/data/" CONFORM_SUBJECT,
-                            key_len, set, dir)
-                 : asprintf(&text, "plugins." CONFORM_SUBJECT ".%s", set)) < 0) {
+        int len;
+        if (names_dir(set)) {
+            int key_len = (int)strcspn(set, "=");
+            len = asprintf(&text, "plugins." CONFORM_SUBJECT ".%.*s=%s/data/" CONFORM_SUBJECT,
+                           key_len, set, dir);
+        } else {
+            len = asprintf(&text, "plugins." CONFORM_SUBJECT ".%s", set);
+        }
+        if (len < 0) {
             abort();
         }
         sets[i] = text;
@@ -200,7 +204,9 @@ static int node_open(struct conform_host *host, const char *dir, const char *dat
         abort();
     }
 
-    host->stop_ms = host->stop_ms == 0 ? DRAIN_MS : host->stop_ms;
+    if (host->stop_ms == 0) {
+        host->stop_ms = DRAIN_MS;
+    }
     host->log = kernel_log_new(log_fd, KERNEL_LOG_TEXT, STI_LOG_DEBUG);
 
     host->sets = make_sets(dir, more, &set_count);
@@ -246,17 +252,21 @@ static int node_start(struct conform_host *host, const char *dir, const char *da
                       struct sti_err *err)
 {
     int rc = node_open(host, dir, data_dir, node_id, more, err);
-    rc = rc == STI_OK ? kernel_node_start(host->node, err) : rc;
+    if (rc == STI_OK) {
+        rc = kernel_node_start(host->node, err);
+    }
+
     if (rc == STI_E_CONFIG && more != NULL) {
         conform_skip("the case needs an option of the plugin: %s", err->msg);
     }
-
-    if (rc == STI_OK) {
-        int bound = own_host->bind(own_host->ctx, need.iface, CONFORM_SUBJECT, need.major,
-                                   need.minor, subject, err);
-        CONFORM_EXPECT(bound == STI_OK, "the instance does not start: %s", err->msg);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc;
+
+    int bound = own_host->bind(own_host->ctx, need.iface, CONFORM_SUBJECT, need.major, need.minor,
+                               subject, err);
+    CONFORM_EXPECT(bound == STI_OK, "the instance does not start: %s", err->msg);
+    return STI_OK;
 }
 
 static void must_start(int rc, const struct sti_err *err)

@@ -81,7 +81,10 @@ static bool parse_number(const char *text, uint64_t *out)
     char *end;
     errno = 0;
     *out = strtoull(text, &end, 10);
-    return text[0] >= '0' && text[0] <= '9' && *end == '\0' && errno == 0;
+
+    /* strtoull also accepts leading blanks and a sign. */
+    bool starts_with_digit = text[0] >= '0' && text[0] <= '9';
+    return starts_with_digit && *end == '\0' && errno == 0;
 }
 
 static bool is_suite(const char *name)
@@ -255,8 +258,13 @@ static int take_value(struct conform_args *args, int opt, const char **sets, con
 static int parse_args(int argc, char **argv, struct conform_args *args, const char **sets,
                       const char **cases, const char **file)
 {
-    int opt, status = -1;
-    while (status < 0 && (opt = getopt_long(argc, argv, "h", options, NULL)) != -1) {
+    int status = -1;
+    while (status < 0) {
+        int opt = getopt_long(argc, argv, "h", options, NULL);
+        if (opt == -1) {
+            break;
+        }
+
         switch (opt) {
         case 'h':
             print_help();

@@ -76,7 +76,7 @@ struct move {
 /* The results that the child processes report to the parent, in shared memory. */
 struct outcome {
     bool over, has_files;
-    char doubt[400];
+    char skip_reason[400];
 };
 
 static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
@@ -183,13 +183,22 @@ static struct power_object *entry_object(const struct power_object *folder,
         object = find_inode(entry->d_ino, entry->d_type == DT_DIR);
     }
 
-    if (object == NULL && fstatat(folder->fd, entry->d_name, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
-        (S_ISREG(st.st_mode) || S_ISDIR(st.st_mode))) {
-        object = find(&st);
-        object = object == NULL ? add(&st, folder->fd, S_ISDIR(st.st_mode) ? entry->d_name : NULL)
-                                : object;
+    if (object != NULL) {
+        return object;
     }
 
+    /* The entry is new, or the file system does not report types in its listings. */
+    if (fstatat(folder->fd, entry->d_name, &st, AT_SYMLINK_NOFOLLOW) != 0) {
+        return NULL;
+    }
+    if (!S_ISREG(st.st_mode) && !S_ISDIR(st.st_mode)) {
+        return NULL;
+    }
+
+    object = find(&st);
+    if (object == NULL) {
+        object = add(&st, folder->fd, S_ISDIR(st.st_mode) ? entry->d_name : NULL);
+    }
     return object;
 }
 
@@ -200,10 +209,14 @@ static void list(struct power_object *folder)
     struct listing *l = xmalloc(sizeof *l + capacity * sizeof l->names[0]);
     int fd = openat(folder->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
-    const struct dirent *entry;
 
     *l = (struct listing){.number = ++listings};
-    while (dir != NULL && (entry = readdir(dir)) != NULL) {
+    while (dir != NULL) {
+        const struct dirent *entry = readdir(dir);
+        if (entry == NULL) {
+            break;
+        }
+
         struct power_object *object = entry_object(folder, entry);
         if (object == NULL) {
             continue;
@@ -214,7 +227,9 @@ static void list(struct power_object *folder)
             l = xrealloc(l, sizeof *l + capacity * sizeof l->names[0]);
         }
 
-        outcome->has_files = outcome->has_files || (folder != root && !object->is_folder);
+        if (folder != root && !object->is_folder) {
+            outcome->has_files = true;
+        }
         l->names[l->count++] = (struct name){.text = xstrdup(entry->d_name), .object = object};
     }
 
@@ -267,15 +282,19 @@ void power_leave(void)
 
 struct power_object *power_enter_fd(int fd)
 {
-    struct stat st;
-    struct power_object *object = NULL;
-
-    if (!watching || inside || fstat(fd, &st) != 0 ||
-        (!S_ISREG(st.st_mode) && !S_ISDIR(st.st_mode)) || !enter()) {
+    if (!watching || inside) {
         return NULL;
     }
 
-    object = find(&st);
+    struct stat st;
+    if (fstat(fd, &st) != 0 || (!S_ISREG(st.st_mode) && !S_ISDIR(st.st_mode))) {
+        return NULL;
+    }
+    if (!enter()) {
+        return NULL;
+    }
+
+    struct power_object *object = find(&st);
     if (object == NULL) {
         power_leave();
     }
@@ -378,7 +397,7 @@ static void sync_range(struct power_object *file, int fd, off_t pos, off_t end, 
         kept = (size_t)file->cut;
     }
 
-    size_t size = whole || (size_t)end > kept ? (size_t)(whole ? st.st_size : end) : kept;
+    size_t size = whole ? (size_t)st.st_size : MAX((size_t)end, kept);
     kept = MIN(kept, size);
     file->data = xrealloc(file->data, size + 1);
     memset(file->data + kept, 0, size - kept);
@@ -463,14 +482,20 @@ int power_names_end(struct power_names *names, long result)
     if (from == NULL && to == NULL) {
         return (int)result;
     }
-    if (result == 0 && from != NULL) {
+    if (result != 0) {
+        power_leave();
+        return (int)result;
+    }
+
+    if (from != NULL) {
         list(from);
     }
-    if (result == 0 && to != NULL && to != from) {
+    if (to != NULL && to != from) {
         list(to);
     }
 
-    if (result == 0 && from != NULL && to != NULL && to != from) {
+    /* Folders lose their changes independently, but a moved name must survive in one of them. */
+    if (from != NULL && to != NULL && to != from) {
         struct move *move = xmalloc(sizeof *move);
         *move = (struct move){.next = moves,
                               .from = from,
@@ -480,9 +505,13 @@ int power_names_end(struct power_names *names, long result)
         moves = move;
     }
 
-    if (result == 0 && victim != NULL && (from == NULL || !has(from->newest, victim)) &&
-        (to == NULL || !has(to->newest, victim))) {
-        victim->inode = 0;
+    /* A new file may get the inode number of a deleted one, and must not be mistaken for it. */
+    if (victim != NULL) {
+        bool has_name =
+            (from != NULL && has(from->newest, victim)) || (to != NULL && has(to->newest, victim));
+        if (!has_name) {
+            victim->inode = 0;
+        }
     }
 
     power_leave();
@@ -503,7 +532,8 @@ static void sync_map(const char *line, uintptr_t from, uintptr_t to)
     uintptr_t pos = shared ? strtoul(at + 5, &at, 16) : 0;
 
     const char *path = strchr(at, '/');
-    if (!shared || path == NULL || end <= from || start >= to) {
+    bool overlaps = start < to && end > from;
+    if (!shared || path == NULL || !overlaps) {
         return;
     }
 
@@ -600,7 +630,15 @@ static uint32_t below(size_t n)
 static enum mood mood_of(enum mood mood)
 {
     uint32_t n = below(4);
-    return mood != MIXED ? mood : n == 0 ? NOTHING : n == 1 ? EVERYTHING : MIXED;
+    if (mood != MIXED) {
+        return mood;
+    }
+
+    /* Independent random choices would almost never keep nothing, or everything. */
+    if (n == 0) {
+        return NOTHING;
+    }
+    return n == 1 ? EVERYTHING : MIXED;
 }
 
 /* Copy the part of a sector that lies below `size`. */
@@ -710,10 +748,14 @@ static void choose(struct power_object *folder, uint64_t least, enum mood mood)
     }
 
     mood = mood_of(mood);
-    for (uint32_t skip = mood == NOTHING      ? 0
-                         : mood == EVERYTHING ? count
-                                              : below(count + 1);
-         skip > 0; skip--) {
+    uint32_t skip = 0;
+    if (mood == EVERYTHING) {
+        skip = count;
+    } else if (mood != NOTHING) {
+        skip = below(count + 1);
+    }
+
+    for (; skip > 0; skip--) {
         l = l->next;
     }
 
@@ -745,21 +787,22 @@ static bool changed_unseen(const struct power_object *file, const char *path)
     }
 
     uint8_t *now = read_all(fd, &size);
-    size_t both = size < file->size ? size : file->size, most = size + file->size - both;
-    bool differs = (both > 0 && memcmp(now, file->data, from < both ? from : both) != 0) ||
-                   (to < both && memcmp(now + to, file->data + to, both - to) != 0) ||
-                   (size != file->size && to < most);
+    size_t both = MIN(size, file->size);
+    bool differs_before = both > 0 && memcmp(now, file->data, MIN(from, both)) != 0;
+    bool differs_after = to < both && memcmp(now + to, file->data + to, both - to) != 0;
+    bool resized = size != file->size && to < MAX(size, file->size);
+
     free(now);
     (void)close(fd);
-    return differs;
+    return differs_before || differs_after || resized;
 }
 
 static void note_path(struct power_object *object, const char *path)
 {
     free(object->path);
     object->path = xstrdup(path);
-    if (!object->is_folder && outcome->doubt[0] == '\0' && changed_unseen(object, path)) {
-        (void)snprintf(outcome->doubt, sizeof outcome->doubt,
+    if (!object->is_folder && outcome->skip_reason[0] == '\0' && changed_unseen(object, path)) {
+        (void)snprintf(outcome->skip_reason, sizeof outcome->skip_reason,
                        "%s was changed by calls that cannot be observed",
                        path + strlen(root_path) + 1);
     }
@@ -769,20 +812,21 @@ static void note_path(struct power_object *object, const char *path)
 static void detect_io_uring(void)
 {
     DIR *dir = opendir("/proc/self/fd");
-    const struct dirent *entry;
+    if (dir == NULL) {
+        return;
+    }
 
-    while (dir != NULL && (entry = readdir(dir)) != NULL) {
+    const struct dirent *entry;
+    while ((entry = readdir(dir)) != NULL) {
         char target[64] = "";
         if (readlinkat(dirfd(dir), entry->d_name, target, sizeof target - 1) > 0 &&
             strstr(target, "io_uring") != NULL) {
-            (void)snprintf(outcome->doubt, sizeof outcome->doubt,
+            (void)snprintf(outcome->skip_reason, sizeof outcome->skip_reason,
                            "the plugin uses io_uring, whose syncs cannot be observed");
         }
     }
 
-    if (dir != NULL) {
-        (void)closedir(dir);
-    }
+    (void)closedir(dir);
 }
 
 void conform_power_cut(void)
@@ -886,8 +930,8 @@ void conform_power_back(struct conform *conform)
     CONFORM_EXPECT(outcome->over, "the process died before the power went");
     outcome->over = false;
 
-    if (outcome->doubt[0] != '\0') {
-        conform_skip("durability cannot be proved: %s", outcome->doubt);
+    if (outcome->skip_reason[0] != '\0') {
+        conform_skip("durability cannot be proved: %s", outcome->skip_reason);
     }
 
     conform_remove_dir(conform->data_dir);

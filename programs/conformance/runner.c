@@ -383,7 +383,10 @@ static void print_json_text(const char *text)
 
 static const char *word_of(int outcome)
 {
-    return outcome == PASSED ? "PASS" : outcome == SKIPPED ? "SKIP" : "FAIL";
+    if (outcome == PASSED) {
+        return "PASS";
+    }
+    return outcome == SKIPPED ? "SKIP" : "FAIL";
 }
 
 /* The diagnostics that are collected from the folder of a failed case. */
@@ -409,9 +412,12 @@ static void read_log(struct remains *r)
 
     FILE *log = fopen(path, "re");
     while (log != NULL && getline(&line, &capacity, log) > 0) {
-        if (sscanf(line, "%*s %7s %15s", level, component) == 2 &&
-            strcmp(component, CONFORM_SUBJECT) == 0 &&
-            (strcmp(level, "warn") == 0 || strcmp(level, "error") == 0)) {
+        if (sscanf(line, "%*s %7s %15s", level, component) != 2) {
+            continue;
+        }
+
+        bool is_problem = strcmp(level, "warn") == 0 || strcmp(level, "error") == 0;
+        if (is_problem && strcmp(component, CONFORM_SUBJECT) == 0) {
             line[strcspn(line, "\n")] = '\0';
             free(r->log[0]);
             memmove(r->log, r->log + 1, sizeof r->log - sizeof r->log[0]);
@@ -741,7 +747,11 @@ static int run_all(const struct conform_args *args, const char *base)
     if (tally.failed > 0) {
         fprintf(stderr, "streamit-conform: replay with --seed %" PRIu64 "\n", args->seed);
     }
-    return tally.interrupted ? EXIT_INTERRUPTED : tally.failed > 0 ? EXIT_FAILED : EXIT_PASSED;
+
+    if (tally.interrupted) {
+        return EXIT_INTERRUPTED;
+    }
+    return tally.failed > 0 ? EXIT_FAILED : EXIT_PASSED;
 }
 
 int conform_run(const struct conform_args *args)

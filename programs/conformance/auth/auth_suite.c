@@ -184,9 +184,12 @@ static bool accepts(const char *token, size_t len)
     struct sti_err err = {0};
     int rc = auth->authenticate(self, &from, principal, sizeof principal, &err);
 
-    CONFORM_EXPECT(rc == STI_OK ? strcmp(principal, ALICE) == 0
-                                : rc == STI_E_UNAUTHENTICATED || rc == STI_E_UNSUPPORTED,
-                   "a token gave %s and the principal \"%s\"", sti_status_name(rc), principal);
+    bool is_alice = rc == STI_OK && strcmp(principal, ALICE) == 0;
+    bool refused = rc == STI_E_UNAUTHENTICATED || rc == STI_E_UNSUPPORTED;
+    CONFORM_EXPECT(is_alice || refused, "a token gave %s and the principal \"%s\"",
+                   sti_status_name(rc), principal);
+
+    /* A short token could be a part of the message by chance. */
     CONFORM_EXPECT(len < 16 || memmem(err.msg, strlen(err.msg), token, len) == NULL,
                    "an error contains the token");
     return rc == STI_OK;

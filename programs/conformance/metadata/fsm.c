@@ -188,7 +188,7 @@ static void on_done(struct sti_proposal *base, int status, const struct sti_err 
     struct fixture *m = p->machine;
 
     pthread_mutex_lock(&m->mu);
-    p->answers++;
+    p->completions++;
     p->status = status;
 
     if (err != NULL) {
@@ -228,11 +228,11 @@ void metadata_wait(struct metadata_proposal *p)
     struct fixture *m = p->machine;
 
     pthread_mutex_lock(&m->mu);
-    while (p->answers == 0) {
+    while (p->completions == 0) {
         wait_change(m, "`done` was not called");
     }
 
-    CONFORM_EXPECT(p->answers == 1, "`done` of a proposal was called twice");
+    CONFORM_EXPECT(p->completions == 1, "`done` of a proposal was called twice");
     uint64_t index = p->base.index;
     CONFORM_EXPECT(index > 0 && index <= m->index && m->numbers[index] == p->number,
                    "`done` ran before command %u was applied, or names another index", p->number);

@@ -32,7 +32,7 @@ struct metadata_proposal {
     struct sti_proposal base; /* must be the first member */
     struct fixture *machine;
     uint32_t number;
-    unsigned answers;
+    unsigned completions;
     int status;
     struct sti_err err;
     uint8_t *bytes; /* the command; owned by the proposal */

@@ -198,7 +198,7 @@ static void case_close(struct conform *conform)
 
         m->api->close(m->self);
         for (uint32_t i = 0; i < BURST; i++) {
-            CONFORM_EXPECT(p[i].answers == 1, "close returned before a proposal was answered");
+            CONFORM_EXPECT(p[i].completions == 1, "close returned before a proposal was answered");
             if (p[i].status == metadata_verdict(i)) {
                 known = p[i].base.index;
             }

@@ -474,11 +474,14 @@ static void case_outage(struct conform *conform)
         struct objects_store down = objects_through(&store, &node);
 
         for (int op = 0; op < OBJECTS_OPS; op++) {
-            struct objects_call *call = objects_new(&down, (enum objects_op)op,
-                                                    op == OBJECTS_LIST  ? ""
-                                                    : op == OBJECTS_PUT ? "b"
-                                                                        : "a",
-                                                    0, 1);
+            const char *name = "a";
+            if (op == OBJECTS_LIST) {
+                name = "";
+            } else if (op == OBJECTS_PUT) {
+                name = "b";
+            }
+
+            struct objects_call *call = objects_new(&down, (enum objects_op)op, name, 0, 1);
             char start[41];
 
             CONFORM_STATUS(objects_wait(objects_begin(call)), STI_E_UNAVAILABLE);

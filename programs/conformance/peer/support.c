@@ -9,11 +9,11 @@
 
 #include "lib/base/timespec.h"
 
-enum { QUICK_TURNS = 50, SLOW_US = 100000 };
+enum { QUICK_ATTEMPTS = 50, SLOW_US = 100000 };
 
-void peer_pause(unsigned turn)
+void peer_pause(unsigned attempt)
 {
-    (void)usleep(turn < QUICK_TURNS ? 100 : 1000);
+    (void)usleep(attempt < QUICK_ATTEMPTS ? 100 : 1000);
 }
 
 uint64_t peer_now_ms(void)
@@ -143,7 +143,7 @@ static uint32_t number_of(const struct sti_peer_incoming *incoming)
     return number;
 }
 
-static void answer_twice(struct peer_service *s, struct sti_peer_incoming *incoming)
+static void respond_twice(struct peer_service *s, struct sti_peer_incoming *incoming)
 {
     uint32_t count = incoming->request_count;
     struct sti_slice *slices = calloc(count == 0 ? 1 : (size_t)count * 2, sizeof *slices);
@@ -182,7 +182,7 @@ static void respond(struct peer_service *s, struct sti_peer_incoming *incoming)
     } else if (strcmp(incoming->method, "drop") == 0) {
         s->vt->respond(incoming, STI_OK, NULL, NULL, 0);
     } else if (strcmp(incoming->method, "twice") == 0) {
-        answer_twice(s, incoming);
+        respond_twice(s, incoming);
     } else if (strcmp(incoming->method, "size") == 0) {
         respond_with_size(s, incoming);
     } else if (strcmp(incoming->method, "hold") == 0) {
@@ -443,8 +443,8 @@ void peer_echo_again(struct conform *conform, struct peer_link *link)
 {
     struct peer_call call = {0};
     int rc = STI_E_UNAVAILABLE;
-    for (unsigned turn = 0; rc != STI_OK && turn < conform->response_s * 1000u; turn++) {
-        peer_pause(turn);
+    for (unsigned attempt = 0; rc != STI_OK && attempt < conform->response_s * 1000u; attempt++) {
+        peer_pause(attempt);
         rc = peer_begin(link, &call, "echo", "again", 5, 0);
         if (rc == STI_OK) {
             rc = peer_wait(conform, &call);

@@ -30,8 +30,8 @@ static struct replication_replica *enter(void *ctx, const char *operation)
 
 static bool takes_turn(void)
 {
-    static _Atomic unsigned turn;
-    return atomic_fetch_add(&turn, 1) % 3 == 0;
+    static _Atomic unsigned calls;
+    return atomic_fetch_add(&calls, 1) % 3 == 0;
 }
 
 /* Run an operation on the strand, and release the lock.

@@ -438,16 +438,16 @@ void replication_await_equal(struct replication_partition *part)
 
 static void tell_nodes(void)
 {
-    struct sti_replication_node rows[REPLICATION_NODES];
+    struct sti_replication_node infos[REPLICATION_NODES];
     const struct sti_replication_node *list[REPLICATION_NODES];
 
     for (int32_t node = 1; node <= node_count; node++) {
-        rows[node - 1] = (struct sti_replication_node){.struct_size = sizeof rows[0],
-                                                       .node_id = node,
-                                                       .address = known[node].address,
-                                                       .incarnation = known[node].incarnation,
-                                                       .up = replication_nodes[node].host != NULL};
-        list[node - 1] = &rows[node - 1];
+        infos[node - 1] = (struct sti_replication_node){.struct_size = sizeof infos[0],
+                                                        .node_id = node,
+                                                        .address = known[node].address,
+                                                        .incarnation = known[node].incarnation,
+                                                        .up = replication_nodes[node].host != NULL};
+        list[node - 1] = &infos[node - 1];
     }
 
     for (int32_t node = 1; node <= node_count; node++) {

@@ -28,7 +28,7 @@ struct storage_call {
     const char *what;
     int rc, status;
     struct sti_err err;
-    _Atomic int answers;
+    _Atomic int completions;
     bool due;                        /* the call returned STI_OK */
     struct storage_pending *pending; /* set for an asynchronous call; else NULL */
     struct pending_bytes *bytes;
@@ -42,9 +42,9 @@ static pthread_mutex_t kept_mu = PTHREAD_MUTEX_INITIALIZER;
 static void call_free(struct storage_call *call)
 {
     if (call != NULL) {
-        CONFORM_EXPECT(atomic_load(&call->answers) == (call->due ? 1 : 0),
+        CONFORM_EXPECT(atomic_load(&call->completions) == (call->due ? 1 : 0),
                        "%s returned %s, and `done` was called %d times", call->what,
-                       sti_status_name(call->rc), atomic_load(&call->answers));
+                       sti_status_name(call->rc), atomic_load(&call->completions));
         storage_waiter_fini(&call->w);
         free(call);
     }
@@ -70,9 +70,9 @@ static struct storage_call *call_new(struct storage_part *p, const char *what)
     return call;
 }
 
-static void call_answered(struct storage_call *call, int status, const struct sti_err *err)
+static void call_completed(struct storage_call *call, int status, const struct sti_err *err)
 {
-    if (atomic_fetch_add(&call->answers, 1) != 0) {
+    if (atomic_fetch_add(&call->completions, 1) != 0) {
         CONFORM_FAIL("`done` of %s was called twice", call->what);
     }
 
@@ -126,7 +126,7 @@ void storage_calls_end(void)
 
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
-    call_answered((struct storage_call *)(void *)op, status, err);
+    call_completed((struct storage_call *)(void *)op, status, err);
 }
 
 static void append_run(void *arg)
@@ -138,7 +138,7 @@ static void append_run(void *arg)
 /* The bytes of an append. Each batch is split into two slices. */
 struct append_bytes {
     uint8_t *data;
-    struct sti_append_batch *rows;
+    struct sti_append_batch *batches;
     struct sti_append_batch **ptrs;
     struct sti_slice *slices;
 };
@@ -151,7 +151,7 @@ static void bytes_make(struct append_bytes *a, const struct storage_batch *batch
     }
 
     a->data = xmalloc(total + 1);
-    a->rows = xcalloc(count + 1, sizeof *a->rows);
+    a->batches = xcalloc(count + 1, sizeof *a->batches);
     a->ptrs = xcalloc(count + 1, sizeof(*a->ptrs));
     a->slices = xcalloc(2 * (size_t)count + 1, sizeof *a->slices);
 
@@ -162,16 +162,16 @@ static void bytes_make(struct append_bytes *a, const struct storage_batch *batch
         storage_encode(b, data);
         a->slices[2 * i] = sti_slice_borrow(data + STI_BATCH_PATCH_LEN, half - STI_BATCH_PATCH_LEN);
         a->slices[2 * i + 1] = sti_slice_borrow(data + half, b->len - half);
-        a->rows[i] = (struct sti_append_batch){.struct_size = sizeof *a->rows,
-                                               .slice_count = 2,
-                                               .slices = &a->slices[2 * i],
-                                               .len = b->len,
-                                               .base_offset = b->base,
-                                               .last_offset = storage_last(b),
-                                               .max_timestamp = b->timestamp,
-                                               .leader_epoch = b->epoch};
-        memcpy(a->rows[i].head, data, STI_BATCH_PATCH_LEN);
-        a->ptrs[i] = &a->rows[i];
+        a->batches[i] = (struct sti_append_batch){.struct_size = sizeof *a->batches,
+                                                  .slice_count = 2,
+                                                  .slices = &a->slices[2 * i],
+                                                  .len = b->len,
+                                                  .base_offset = b->base,
+                                                  .last_offset = storage_last(b),
+                                                  .max_timestamp = b->timestamp,
+                                                  .leader_epoch = b->epoch};
+        memcpy(a->batches[i].head, data, STI_BATCH_PATCH_LEN);
+        a->ptrs[i] = &a->batches[i];
         data += b->len;
     }
 }
@@ -216,7 +216,7 @@ int storage_append_flags(struct storage_part *p, const struct storage_batch *bat
     }
 
     free(bytes.data);
-    free(bytes.rows);
+    free(bytes.batches);
     free(bytes.ptrs);
     free(bytes.slices);
     call->op.append.batches = NULL;
@@ -252,7 +252,7 @@ int storage_append_like(struct storage_part *p, int64_t base, uint32_t records, 
 
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
-    call_answered((struct storage_call *)(void *)op, status, err);
+    call_completed((struct storage_call *)(void *)op, status, err);
 }
 
 static void read_run(void *arg)
@@ -298,7 +298,7 @@ int storage_read_max(struct storage_part *p, int64_t offset, int64_t end_offset,
                                               .done = read_done};
     if ((flags & STI_READ_NO_WAIT) != 0) {
         read_run(call);
-        CONFORM_EXPECT(call->rc != STI_OK || atomic_load(&call->answers) == 1,
+        CONFORM_EXPECT(call->rc != STI_OK || atomic_load(&call->completions) == 1,
                        "a read without waiting has no answer when it returns");
     } else {
         storage_run(p->fixture, NULL, read_run, call);
@@ -422,7 +422,7 @@ int64_t storage_walk(const struct storage_read *read, int64_t offset)
 
 static void sync_done(struct sti_storage_sync *op, int status, const struct sti_err *err)
 {
-    call_answered((struct storage_call *)(void *)op, status, err);
+    call_completed((struct storage_call *)(void *)op, status, err);
 }
 
 static void sync_run(void *arg)
@@ -531,9 +531,9 @@ void storage_pending_begun(const struct storage_pending *op)
                    "%s did not return within %u s", op->call->what, storage_response_s);
 }
 
-bool storage_pending_answered(const struct storage_pending *op)
+bool storage_pending_completed(const struct storage_pending *op)
 {
-    return op->call->rc != STI_OK || atomic_load(&op->call->answers) > 0;
+    return op->call->rc != STI_OK || atomic_load(&op->call->completions) > 0;
 }
 
 int storage_pending_end(struct storage_pending *op)
@@ -553,7 +553,7 @@ int storage_pending_end(struct storage_pending *op)
     call->pending = NULL;
     storage_waiter_fini(&bytes->begin.returned);
     free(bytes->append.data);
-    free(bytes->append.rows);
+    free(bytes->append.batches);
     free(bytes->append.ptrs);
     free(bytes->append.slices);
     free(bytes);

@@ -478,7 +478,9 @@ static void check_recovered(struct storage_part *p, const struct sti_batch_heade
     }
 
     for (uint32_t k = 0; b == NULL && k < s->batch_count; k++) {
-        b = s->batches[k].base == header->base_offset ? &s->batches[k] : NULL;
+        if (s->batches[k].base == header->base_offset) {
+            b = &s->batches[k];
+        }
     }
 
     i = storage_model_find(&s->old, header->base_offset);
@@ -524,9 +526,10 @@ static void settle_loss(struct story *s, const struct sti_storage_state *state)
 
     m->log_start = MIN(m->log_start, end);
     size_t i = storage_model_find(m, end);
-    CONFORM_EXPECT(
-        end <= m->end && (i == m->count || m->batches[i].base == end || end == m->log_start),
-        "the log ends at %" PRId64 " after a loss of power, where no batch has ended", end);
+    bool at_boundary = i == m->count || m->batches[i].base == end || end == m->log_start;
+    CONFORM_EXPECT(end <= m->end && at_boundary,
+                   "the log ends at %" PRId64 " after a loss of power, where no batch has ended",
+                   end);
 
     storage_model_truncate(m, end);
 }
@@ -675,9 +678,10 @@ static void check_life(struct story *s)
     struct sti_storage_state state = p->opened;
     settle_replaced(s, p);
     settle_ends(s, &state);
-    CONFORM_EXPECT(state.truncated_bytes == 0 || s->power || s->under_way.kind == NOTE_APPEND ||
-                       s->batch_count > 0 || s->under_way.kind == NOTE_TRUNCATE ||
-                       s->under_way.kind == NOTE_RESET,
+
+    bool appending = s->under_way.kind == NOTE_APPEND || s->batch_count > 0;
+    bool truncating = s->under_way.kind == NOTE_TRUNCATE || s->under_way.kind == NOTE_RESET;
+    CONFORM_EXPECT(state.truncated_bytes == 0 || s->power || appending || truncating,
                    "open has cut %" PRIu64 " bytes, though no append was under way",
                    state.truncated_bytes);
 

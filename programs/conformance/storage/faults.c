@@ -448,17 +448,21 @@ static bool check_corrupt(const struct storage_model *m, struct storage_part *p,
         uint8_t *got = storage_bytes(&read, &len), *want = xmalloc(b->len);
         storage_encode(b, want);
 
-        bool seems = sti_batch_header_decode(got, len, &header, NULL) == STI_OK &&
-                     header.total_len <= len && header.base_offset == b->base &&
-                     sti_crc32c(0, got + 21, (size_t)header.total_len - 21) == header.crc;
-        if (seems) {
-            memcpy(got + 12, want + 12, 4);
+        /* Corrupt bytes may be returned, as long as the reader can tell that they are corrupt. */
+        enum { EPOCH_POS = 12, CHECKSUMMED_POS = 21 };
+        bool looks_valid = sti_batch_header_decode(got, len, &header, NULL) == STI_OK &&
+                           header.total_len <= len && header.base_offset == b->base &&
+                           sti_crc32c(0, got + CHECKSUMMED_POS,
+                                      (size_t)header.total_len - CHECKSUMMED_POS) == header.crc;
+        if (looks_valid) {
+            /* Kafka's checksum does not cover the leader epoch. */
+            memcpy(got + EPOCH_POS, want + EPOCH_POS, sizeof(int32_t));
             CONFORM_EXPECT(header.total_len == b->len && memcmp(got, want, b->len) == 0,
                            "a read at %" PRId64 " returned wrong bytes under a sound checksum",
                            offset);
         }
 
-        sound = sound && seems;
+        sound = sound && looks_valid;
         free(got);
         free(want);
         storage_release(&read);
@@ -467,10 +471,10 @@ static bool check_corrupt(const struct storage_model *m, struct storage_part *p,
     return sound;
 }
 
-/* Damage a random file: flip a bit, or, unless `flips_only`, perhaps truncate or delete the file.
+/* Corrupt a random file: flip a bit, or, unless `flips_only`, perhaps truncate or delete the file.
  * Describe the corruption in `what`. */
-static void damage(struct conform *conform, const char *root, const struct tree *tree,
-                   bool flips_only, char *what, size_t what_len)
+static void corrupt_file(struct conform *conform, const char *root, const struct tree *tree,
+                         bool flips_only, char *what, size_t what_len)
 {
     unsigned i = conform_below(conform, tree->count);
     char path[4096];
@@ -504,7 +508,7 @@ static void damage(struct conform *conform, const char *root, const struct tree 
     (void)close(fd);
 }
 
-/* Check that lookups by time return the right offsets in an undamaged log. */
+/* Check that lookups by time return the right offsets in an intact log. */
 static void check_times(const struct storage_model *m, struct storage_part *p, const char *what)
 {
     int64_t offset, found;
@@ -612,7 +616,7 @@ void storage_case_damage(struct conform *conform)
     copy_tree(conform->instance_dir, kept);
 
     for (uint32_t round = 0; round < 40 * conform->rounds; round++) {
-        damage(conform, conform->instance_dir, &tree, shared, what, sizeof what);
+        corrupt_file(conform, conform->instance_dir, &tree, shared, what, sizeof what);
         check_after_corruption(&fixture, &m, &n, shared, what);
         copy_tree(kept, conform->instance_dir);
     }

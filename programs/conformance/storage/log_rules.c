@@ -227,7 +227,12 @@ void storage_case_headers(struct conform *conform)
         for (int64_t end = from; end < m.end + 200; end += 97) {
             struct seen seen = {.m = &m, .next = storage_model_find(&m, from)};
             size_t after = storage_model_find(&m, end - 1) + 1;
-            after = end <= from ? seen.next : after < m.count ? after : m.count;
+            if (end <= from) {
+                after = seen.next; /* an empty range visits no batch */
+            } else if (after > m.count) {
+                after = m.count;
+            }
+
             CONFORM_STATUS(storage_headers(p, from, end, see_header, &seen), STI_OK);
             CONFORM_EQ(seen.next, after);
         }

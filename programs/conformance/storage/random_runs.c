@@ -87,14 +87,24 @@ static void step_append(struct world *w, struct member *v)
 {
     struct conform *conform = w->conform;
     struct storage_batch batches[40];
-    uint32_t count = conform_one_in(conform, 10) ? 1 + conform_below(conform, 40)
-                                                 : 1 + conform_below(conform, 6);
+    uint32_t count_max = conform_one_in(conform, 10) ? 40 : 6;
+    uint32_t count = 1 + conform_below(conform, count_max);
     int64_t next = v->m.end;
 
-    v->epoch += conform_one_in(conform, 10) ? 1 : 0;
+    if (conform_one_in(conform, 10)) {
+        v->epoch++;
+    }
+
     for (uint32_t i = 0; i < count; i++) {
-        uint32_t records = 1 + conform_below(conform, 5), least = storage_len_min(records);
-        uint32_t more = conform_one_in(conform, 30) ? 20000 : conform_one_in(conform, 3) ? 20 : 900;
+        uint32_t records = 1 + conform_below(conform, 5);
+        uint32_t least = storage_len_min(records);
+        uint32_t more = 900;
+        if (conform_one_in(conform, 30)) {
+            more = 20000;
+        } else if (conform_one_in(conform, 3)) {
+            more = 20;
+        }
+
         batches[i] = (struct storage_batch){
             .base = next,
             .records = records,
@@ -103,7 +113,8 @@ static void step_append(struct world *w, struct member *v)
             .epoch = v->epoch};
 
         if (conform_one_in(conform, 20)) {
-            batches[i] = storage_gap(next, records = 1 + conform_below(conform, 300), v->epoch);
+            records = 1 + conform_below(conform, 300);
+            batches[i] = storage_gap(next, records, v->epoch);
         }
         next += records;
     }

@@ -177,7 +177,7 @@ void storage_read_begin(struct storage_part *p, int64_t offset, int64_t end_offs
 void storage_sync_begin(struct storage_part *p, struct storage_pending *op);
 /* Wait until the call has returned. Its completion may come later. */
 void storage_pending_begun(const struct storage_pending *op);
-bool storage_pending_answered(const struct storage_pending *op);
+bool storage_pending_completed(const struct storage_pending *op);
 /* Wait for the completion, and release the slices of a read. @return the status */
 int storage_pending_end(struct storage_pending *op);
 

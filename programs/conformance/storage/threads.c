@@ -677,7 +677,7 @@ void storage_case_close_ends_calls(struct conform *conform)
 
         storage_closed(p);
         for (unsigned i = 0; i < count; i++) {
-            CONFORM_EXPECT(storage_pending_answered(&syncs[i]),
+            CONFORM_EXPECT(storage_pending_completed(&syncs[i]),
                            "close returned before a sync had its answer");
             CONFORM_STATUS(storage_pending_end(&syncs[i]), STI_OK);
         }

@@ -63,9 +63,15 @@ static int local_address(int fd, union address *out)
 
     memset(out, 0, sizeof *out);
     (void)getsockname(fd, &out->any, &len);
-    return out->any.sa_family == AF_INET    ? ntohs(out->v4.sin_port)
-           : out->any.sa_family == AF_INET6 ? ntohs(out->v6.sin6_port)
-                                            : -1;
+
+    switch (out->any.sa_family) {
+    case AF_INET:
+        return ntohs(out->v4.sin_port);
+    case AF_INET6:
+        return ntohs(out->v6.sin6_port);
+    default:
+        return -1;
+    }
 }
 
 int transport_port_of(int fd)
@@ -86,8 +92,12 @@ static int socket_option(int fd, int name)
 static int find_listener(void)
 {
     for (int fd = 0; fd < DESCRIPTORS_MAX; fd++) {
-        if (!is_client[fd] && transport_port_of(fd) == listener_port &&
-            (socket_option(fd, SO_TYPE) == SOCK_DGRAM || socket_option(fd, SO_ACCEPTCONN) != 0)) {
+        if (is_client[fd] || transport_port_of(fd) != listener_port) {
+            continue;
+        }
+
+        /* Accepted connections have the same local port as their listener. */
+        if (socket_option(fd, SO_TYPE) == SOCK_DGRAM || socket_option(fd, SO_ACCEPTCONN) != 0) {
             return fd;
         }
     }

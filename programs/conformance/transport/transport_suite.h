@@ -2,7 +2,7 @@
  *
  * The suite does not know the plugin's protocol. Its clients send random bytes, or the one produce
  * request that the option --request names. They only notice that bytes arrive, or that the
- * connection ends. The broker answers produce calls as the case says, and refuses all others.
+ * connection ends. The broker completes produce calls as the case says, and refuses all others.
  *
  * Functions run on the main thread, unless their comment says otherwise.
  */
@@ -45,9 +45,8 @@ struct transport_broker {
     void (*stopped)(void); /* the same for its stop; it is not destroyed yet */
 
     /* What the transport has done. */
-    _Atomic unsigned produced; /* calls of produce */
-    struct sti_produce
-        *held[TRANSPORT_HELD_MAX]; /* the first held_count; NULL once it is answered */
+    _Atomic unsigned produced;                    /* calls of produce */
+    struct sti_produce *held[TRANSPORT_HELD_MAX]; /* the first held_count; NULL once it completes */
     _Atomic unsigned held_count;
     unsigned offer_calls, listener_calls;
     uint32_t offers;
