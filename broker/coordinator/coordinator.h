@@ -105,9 +105,8 @@ struct coordinator_operation {
 
 /* ---- on any thread ---- */
 
-/* Initialize a zeroed coordinator, except for its topic. coordinator_fini releases both.
- * @return false if memory has run out; call coordinator_fini then too */
-bool coordinator_init(struct coordinator *coordinator, struct broker *broker,
+/* Initialize a zeroed coordinator, except for its topic. coordinator_fini releases both. */
+void coordinator_init(struct coordinator *coordinator, struct broker *broker,
                       const struct coordinator_ops *ops);
 void coordinator_fini(struct coordinator *coordinator);
 /* Unload all shards. Waiting and later calls fail with STI_E_UNAVAILABLE. */
@@ -115,7 +114,7 @@ void coordinator_drain(struct coordinator *coordinator);
 /* Start to stop all shards. Wait for `pending` after the partitions are closed. */
 void coordinator_stop(struct coordinator *coordinator);
 /* Find or create a shard.
- * @return NULL if the node is stopping or memory has run out
+ * @return NULL if the node is stopping, or `index` is out of range
  * @locks mu held */
 struct coordinator_shard *coordinator_shard_get(struct coordinator *coordinator, int32_t index);
 /* Post a task that follows a change of leadership, and then calls `check`. @locks mu held */
@@ -147,8 +146,8 @@ bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uin
 void coordinator_operation_begin(struct coordinator_shard *shard,
                                  struct coordinator_operation *operation,
                                  void (*done)(struct coordinator_operation *operation));
-/* Initialize a further writer of the shard: see `is_idle`. @return false if memory has run out */
-bool coordinator_writer_init(struct coordinator_shard *shard, struct state_topic_writer *writer,
+/* Initialize a further writer of the shard: see `is_idle`. */
+void coordinator_writer_init(struct coordinator_shard *shard, struct state_topic_writer *writer,
                              void (*done)(struct state_topic_writer *writer));
 /* Make the timer fire at `due_us` or earlier, but not before `rest_us`. */
 void coordinator_schedule(struct coordinator_shard *shard, uint64_t due_us);

@@ -10,6 +10,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/coordinator/coordinator.h"
+#include "lib/base/xalloc.h"
 
 enum { FLYING_MAX = 128 /* an eighth of the default calls_in_flight_max of a peer plugin */ };
 
@@ -75,7 +76,7 @@ static void send_run(struct sti_task *task)
     }
 }
 
-/* Find or add a subqueue. @return NULL if memory has run out @locks coordinator.mu held */
+/* Find or add a subqueue. @locks coordinator.mu held */
 static struct subqueue *subqueue_get(struct coordinator *coordinator, int32_t node_id,
                                      uint64_t owner, const char *method)
 {
@@ -86,11 +87,9 @@ static struct subqueue *subqueue_get(struct coordinator *coordinator, int32_t no
         }
     }
 
-    struct subqueue *subqueue = malloc(sizeof *subqueue);
-    if (subqueue != NULL) {
-        *subqueue = (struct subqueue){.node_id = node_id, .owner = owner, .method = method};
-        list_push_back(&coordinator->subqueues, &subqueue->node);
-    }
+    struct subqueue *subqueue = xmalloc(sizeof *subqueue);
+    *subqueue = (struct subqueue){.node_id = node_id, .owner = owner, .method = method};
+    list_push_back(&coordinator->subqueues, &subqueue->node);
     return subqueue;
 }
 

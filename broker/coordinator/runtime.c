@@ -1,6 +1,8 @@
 /* runtime.c -- loads and unloads the shards of a coordinator, runs their tasks, and stops them. */
 #include "broker/coordinator/coordinator.h"
 
+#include "lib/base/xalloc.h"
+
 #include <stdlib.h>
 
 static const struct sti_host *host_of(const struct coordinator_shard *shard)
@@ -72,11 +74,11 @@ static void written(struct state_topic_writer *writer)
     shard->coordinator->ops->written(shard);
 }
 
-bool coordinator_writer_init(struct coordinator_shard *shard, struct state_topic_writer *writer,
+void coordinator_writer_init(struct coordinator_shard *shard, struct state_topic_writer *writer,
                              void (*done)(struct state_topic_writer *writer))
 {
     writer->task_end = task_end;
-    return state_topic_writer_init(writer, &shard->strand, done);
+    state_topic_writer_init(writer, &shard->strand, done);
 }
 
 /* ---- leadership ------------------------------------------------------------------------------ */
@@ -344,12 +346,8 @@ struct coordinator_shard *coordinator_shard_get(struct coordinator *coordinator,
         return coordinator->shards[index];
     }
 
-    struct coordinator_shard *shard = calloc(1, coordinator->ops->shard_size);
-    if (shard == NULL || !coordinator_writer_init(shard, &shard->writer, written)) {
-        free(shard);
-        return NULL;
-    }
-
+    struct coordinator_shard *shard = xcalloc(1, coordinator->ops->shard_size);
+    coordinator_writer_init(shard, &shard->writer, written);
     shard->coordinator = coordinator;
     shard->index = index;
     shard->backlog.broker = coordinator->broker;
@@ -369,14 +367,13 @@ struct coordinator_shard *coordinator_shard_get(struct coordinator *coordinator,
     return shard;
 }
 
-bool coordinator_init(struct coordinator *coordinator, struct broker *broker,
+void coordinator_init(struct coordinator *coordinator, struct broker *broker,
                       const struct coordinator_ops *ops)
 {
     coordinator->broker = broker;
     coordinator->ops = ops;
     pthread_mutex_init(&coordinator->mu, NULL);
-    coordinator->pending = sti_work_new();
-    return coordinator->pending != NULL;
+    coordinator->pending = xcheck(sti_work_new());
 }
 
 void coordinator_drain(struct coordinator *coordinator)

@@ -90,8 +90,8 @@ struct state_topic_writer {
     _Atomic int handoff;
 };
 
-/* A part of coordinator_writer_init. `done` runs on the strand. @return false if out of memory */
-bool state_topic_writer_init(struct state_topic_writer *writer, struct sti_strand *strand,
+/* A part of coordinator_writer_init. `done` runs on the strand. */
+void state_topic_writer_init(struct state_topic_writer *writer, struct sti_strand *strand,
                              void (*done)(struct state_topic_writer *writer));
 void state_topic_writer_fini(struct state_topic_writer *writer);
 /* Append the records of the builder.

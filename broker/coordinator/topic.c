@@ -9,6 +9,7 @@
 #include "broker/coordinator/state_topic.h"
 #include "broker/limits/limits.h"
 #include "broker/topics/admin.h"
+#include "lib/base/xalloc.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -131,12 +132,7 @@ static void create(struct state_topic *state_topic)
         return;
     }
 
-    struct creation *creation = calloc(1, sizeof *creation);
-    if (creation == NULL) {
-        atomic_store(&state_topic->create_us, allowed_us);
-        return;
-    }
-
+    struct creation *creation = xcalloc(1, sizeof *creation);
     creation->state_topic = state_topic;
     const struct catalog_image *image = catalog_get(broker->catalog);
     int32_t replication = broker_topic_default_replication(broker, image);

@@ -1,17 +1,25 @@
 /* writer.c -- appends the batches of a coordinator to its partition, one at a time. */
 #include "broker/coordinator/state_topic.h"
 
+#include "lib/base/xalloc.h"
+
 enum { KEPT_BYTES_MAX = 64 << 10 };
+
+static struct sti_batch_builder *builder_new(void)
+{
+    struct sti_batch_builder *builder;
+    if (sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL) != STI_OK) {
+        xalloc_fail();
+    }
+    return builder;
+}
 
 /* A builder never shrinks, and no client pays for it. So replace it after a large batch. */
 static void write_end(struct state_topic_writer *writer)
 {
-    struct sti_batch_builder *fresh;
-
-    if (sti_batch_builder_len(writer->builder) > KEPT_BYTES_MAX &&
-        sti_batch_builder_new(&fresh, STI_CODEC_NONE, 0, NULL) == STI_OK) {
+    if (sti_batch_builder_len(writer->builder) > KEPT_BYTES_MAX) {
         sti_batch_builder_free(writer->builder);
-        writer->builder = fresh;
+        writer->builder = builder_new();
     }
 
     broker_partition_unref(writer->batch.part);
@@ -124,13 +132,13 @@ bool state_topic_cancel(struct state_topic_writer *writer)
     return true;
 }
 
-bool state_topic_writer_init(struct state_topic_writer *writer, struct sti_strand *strand,
+void state_topic_writer_init(struct state_topic_writer *writer, struct sti_strand *strand,
                              void (*done)(struct state_topic_writer *writer))
 {
     writer->strand = strand;
     writer->done = done;
     writer->task.run = done_run;
-    return sti_batch_builder_new(&writer->builder, STI_CODEC_NONE, 0, NULL) == STI_OK;
+    writer->builder = builder_new();
 }
 
 void state_topic_writer_fini(struct state_topic_writer *writer)

@@ -21,6 +21,7 @@
 #include <sys/param.h>
 
 #include "broker/topics/topics.h"
+#include "lib/base/xalloc.h"
 
 enum {
     OFFSET_RECORD_BYTES = 64,
@@ -51,12 +52,10 @@ void group_set_cause(struct consumer_group *group, const struct sti_request *req
         size_t client_id = strnlen(request->client_id, GROUP_NAME_MAX);
         size_t peer = strnlen(request->peer, GROUP_NAME_MAX);
 
-        group->cause = calloc(1, principal + client_id + peer + 2);
-        if (group->cause != NULL) {
-            memcpy(group->cause, request->principal, principal);
-            memcpy(group->cause + principal, request->client_id, client_id);
-            memcpy(group->cause + principal + client_id + 1, request->peer, peer);
-        }
+        group->cause = xcalloc(1, principal + client_id + peer + 2);
+        memcpy(group->cause, request->principal, principal);
+        memcpy(group->cause + principal, request->client_id, client_id);
+        memcpy(group->cause + principal + client_id + 1, request->peer, peer);
     }
 }
 
@@ -199,7 +198,7 @@ int group_admit_group(struct group_shard *shard, const char *name, struct pool_a
     *group = group_get(&shard->groups, name, payer);
     /* The timer frees the group if the call fails. */
     coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GROUP_TICK_US);
-    return *group != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+    return STI_OK;
 }
 
 int group_admit_commit(struct group_shard *shard, struct sti_group_call *call, struct sti_err *err)

@@ -141,19 +141,14 @@ static int join_admitted(struct group_shard *shard, struct consumer_group *group
                                         .new_id = id,
                                         .payer = payer};
 
-    if (!group_classic_begin(group)) {
-        return no_memory(err);
-    }
-
+    group_classic_begin(group);
     new_id(broker, call, id);
     group->active_ms = broker_clock_stamp(broker);
 
     if (call->member_id[0] == '\0' && call->instance_id[0] == '\0' &&
         (call->flags & STI_CLASSIC_ID_FIRST) != 0) {
         uint64_t due_us = joiner.now_us + (uint64_t)call->session_timeout_ms * 1000;
-        if (!group_pending_add(group, id, due_us, payer)) {
-            return no_memory(err);
-        }
+        group_pending_add(group, id, due_us, payer);
         call->refusal = STI_CLASSIC_NEEDS_ID;
         call->result.member = group->classic->pending->id;
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "join again with the new member id");

@@ -7,6 +7,7 @@
 #include "broker/common/regex.h"
 #include "broker/groups/admission.h"
 #include "broker/groups/requests.h"
+#include "lib/base/xalloc.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -134,11 +135,7 @@ static int regex_entry(struct beat *beat, const char *text, struct sti_err *err)
         return rc;
     }
 
-    beat->regex = malloc(GROUP_ENTRY_SIZE);
-    if (beat->regex == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-
+    beat->regex = xmalloc(GROUP_ENTRY_SIZE);
     (void)snprintf(beat->regex, GROUP_ENTRY_SIZE, "%c%.255s%c%s", GROUP_REGEX_MARK, principal,
                    GROUP_REGEX_MARK, text);
     return STI_OK;

@@ -19,6 +19,7 @@
 #include "broker/groups/queue_groups.h"
 #include "broker/groups/requests.h"
 #include "broker/users/users.h"
+#include "lib/base/xalloc.h"
 
 enum {
     VIEW_GROUPS_MIN = 64,      /* a smaller shard needs no views */
@@ -125,8 +126,7 @@ static bool is_repeated(const struct consumer_group *group, uint32_t i)
 static size_t subscribed_count(const struct consumer_group *group)
 {
     size_t count = 0;
-    for (uint32_t i = 0; group != NULL && group->kind != GROUP_CLASSIC && i < group->member_count;
-         i++) {
+    for (uint32_t i = 0; group->kind != GROUP_CLASSIC && i < group->member_count; i++) {
         count += is_repeated(group, i) ? 0 : group->members[i]->subscription->topic_count;
     }
     return count;
@@ -247,65 +247,60 @@ static void describe_resolved(struct group_offset_query *query)
     int32_t leader;
     int rc = coordinator_check_serving(&shard->base, &leader, &err);
 
-    const struct consumer_group *group =
-        rc == STI_OK ? group_find(&shard->groups, call->group) : NULL;
-    if (rc == STI_OK && group == NULL) {
-        rc = sti_err_set(&err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
-    }
-
-    uint32_t members = group == NULL ? 0 : group->member_count;
-    struct sti_group_row *rows = calloc(query->count + 1u, sizeof *rows + sizeof(void *));
-    struct sti_group_member *infos = calloc(members + 1u, sizeof *infos + sizeof(void *));
-
-    const char **names = calloc(subscribed_count(group) + 1, sizeof *names);
-    if (rc == STI_OK && (rows == NULL || infos == NULL || names == NULL)) {
-        rc = sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
-    }
-
-    if (group != NULL && rows != NULL && infos != NULL && names != NULL) {
-        const struct sti_group_row **row_ptrs = (void *)(rows + query->count + 1);
-        const struct sti_group_member **member_ptrs = (void *)(infos + members + 1);
-
-        for (uint32_t i = 0; i < members; i++) {
-            const struct group_member *member = group->members[i];
-            infos[i] = (struct sti_group_member){.struct_size = sizeof *infos,
-                                                 .id = member->id,
-                                                 .instance_id = member->instance_id,
-                                                 .client_id = member->client_id,
-                                                 .host = member->host};
-            shard->kinds[group->kind]->describe_member(group, member, &infos[i]);
-            member_ptrs[i] = &infos[i];
+    const struct consumer_group *group = NULL;
+    if (rc == STI_OK) {
+        group = group_find(&shard->groups, call->group);
+        if (group == NULL) {
+            rc = sti_err_set(&err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
         }
-
-        subscriptions_fill(shard->broker, call->request, group, infos, names);
-        uint64_t now_us = sti_now_us(shard->broker->host);
-        struct sti_group_info info = info_of(shard, group, now_us);
-        struct causes causes = {.count = 0};
-        causes_fill(query, group, now_us, &causes, &info);
-        info.row_count = rows_fill(query, group, rows, row_ptrs);
-        info.assignor = shard->kinds[group->kind]->rebalances
-                            ? assignor_name(shard->broker->groups, group)
-                            : "";
-        info.members = member_ptrs;
-        info.rows = row_ptrs;
-
-        bool is_queue = group->kind == GROUP_QUEUE;
-        void *assignments =
-            is_queue ? group_queue_describe_assignments(shard, group, &info, infos) : NULL;
-        const struct sti_group_info *const groups[] = {&info};
-
-        if (is_queue && assignments == NULL) {
-            group_call_end(call, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), -1, &err);
-        } else {
-            call->groups = groups;
-            call->group_count = 1;
-            group_call_end(call, STI_OK, -1, NULL);
-        }
-        free(assignments);
-    } else {
+    }
+    if (group == NULL) {
         group_call_end(call, rc, leader, &err);
+        group_query_free(query);
+        return;
     }
 
+    /* Each array is followed by the pointers to its elements, which the plugin API takes. */
+    uint32_t members = group->member_count;
+    struct sti_group_row *rows = xcalloc(query->count + 1u, sizeof *rows + sizeof(void *));
+    struct sti_group_member *infos = xcalloc(members + 1u, sizeof *infos + sizeof(void *));
+    const char **names = xcalloc(subscribed_count(group) + 1, sizeof *names);
+    const struct sti_group_row **row_ptrs = (void *)(rows + query->count + 1);
+    const struct sti_group_member **member_ptrs = (void *)(infos + members + 1);
+
+    for (uint32_t i = 0; i < members; i++) {
+        const struct group_member *member = group->members[i];
+        infos[i] = (struct sti_group_member){.struct_size = sizeof *infos,
+                                             .id = member->id,
+                                             .instance_id = member->instance_id,
+                                             .client_id = member->client_id,
+                                             .host = member->host};
+        shard->kinds[group->kind]->describe_member(group, member, &infos[i]);
+        member_ptrs[i] = &infos[i];
+    }
+
+    subscriptions_fill(shard->broker, call->request, group, infos, names);
+    uint64_t now_us = sti_now_us(shard->broker->host);
+    struct sti_group_info info = info_of(shard, group, now_us);
+    struct causes causes = {.count = 0};
+    causes_fill(query, group, now_us, &causes, &info);
+    info.row_count = rows_fill(query, group, rows, row_ptrs);
+    info.assignor =
+        shard->kinds[group->kind]->rebalances ? assignor_name(shard->broker->groups, group) : "";
+    info.members = member_ptrs;
+    info.rows = row_ptrs;
+
+    void *assignments = NULL;
+    if (group->kind == GROUP_QUEUE) {
+        assignments = group_queue_describe_assignments(shard, group, &info, infos);
+    }
+
+    const struct sti_group_info *const groups[] = {&info};
+    call->groups = groups;
+    call->group_count = 1;
+    group_call_end(call, STI_OK, -1, NULL);
+
+    free(assignments);
     free(rows);
     free(infos);
     free((void *)names);
@@ -385,18 +380,14 @@ static void list_end(struct sti_task *task)
     struct quota_timer timer;
 
     quota_timer_start(&timer, &list->broker->limits->quota, call->request);
-    const struct sti_group_info **pointers = calloc(list->count + 1u, sizeof(*pointers));
+    const struct sti_group_info **pointers = xcalloc(list->count + 1u, sizeof(*pointers));
 
     if (list->count > 0) {
         qsort(list->groups, list->count, sizeof *list->groups, by_name);
     }
 
-    for (uint32_t i = 0; pointers != NULL && i < list->count; i++) {
+    for (uint32_t i = 0; i < list->count; i++) {
         pointers[i] = &list->groups[i];
-    }
-
-    if (pointers == NULL) {
-        list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE, "out of memory");
     }
 
     call->groups = pointers;
@@ -461,21 +452,12 @@ static void list_add(struct listing *list, const struct consumer_group *group)
     }
 
     if (list->count == list->capacity) {
-        uint32_t capacity = list->capacity * 2 + 16;
-        struct sti_group_info *grown = realloc(list->groups, capacity * sizeof *grown);
-        if (grown != NULL) {
-            list->groups = grown;
-            list->capacity = capacity;
-        }
+        list->capacity = list->capacity * 2 + 16;
+        list->groups = xrealloc(list->groups, list->capacity * sizeof *list->groups);
     }
 
     size_t name_len = strlen(info.name) + 1, type_len = strlen(info.protocol_type) + 1;
-    char *name = list->count < list->capacity ? malloc(name_len + type_len) : NULL;
-    if (name == NULL) {
-        list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE, "out of memory");
-        return;
-    }
-
+    char *name = xmalloc(name_len + type_len);
     info.name = memcpy(name, info.name, name_len);
     info.protocol_type = memcpy(name + name_len, info.protocol_type, type_len);
     info.protocol = "";
@@ -632,14 +614,7 @@ static void list_begin(struct sti_task *task)
 
 void group_list(struct broker *broker, struct sti_group_call *call)
 {
-    struct sti_err err;
-    struct listing *list = calloc(1, sizeof *list);
-    if (list == NULL) {
-        sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
-        group_call_end(call, STI_E_UNAVAILABLE, -1, &err);
-        return;
-    }
-
+    struct listing *list = xcalloc(1, sizeof *list);
     list->broker = broker;
     list->call = call;
 

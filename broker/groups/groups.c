@@ -1,6 +1,7 @@
 /* groups.c -- starts and stops the group coordinator, and passes role changes to the shards. */
 #include "broker/cluster/cluster.h"
 #include "broker/groups/shard.h"
+#include "lib/base/xalloc.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -37,9 +38,9 @@ bool broker_groups_init(struct broker *broker, const void *options)
     broker_periodic_task_init(&groups->polling, broker->host, group_reports_poll, groups);
     state_topic_init(&groups->coordinator.topic, broker, BROKER_OFFSETS_TOPIC,
                      (int32_t)conf->partitions, "offsets_in_memory");
-    groups->entering = sti_work_new();
-    return coordinator_init(&groups->coordinator, broker, &group_coordinator_ops) &&
-           groups->entering != NULL;
+    groups->entering = xcheck(sti_work_new());
+    coordinator_init(&groups->coordinator, broker, &group_coordinator_ops);
+    return true;
 }
 
 void broker_groups_fini(struct broker *broker)
@@ -100,11 +101,7 @@ int broker_groups_bind(struct broker *broker, const char *name, struct sti_err *
         return STI_OK;
     }
 
-    struct group_assignors *set = malloc(sizeof *set);
-    if (set == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
-    }
-
+    struct group_assignors *set = xmalloc(sizeof *set);
     *set = found;
     broker->groups->assignors = set;
     return STI_OK;

@@ -72,8 +72,7 @@ bool broker_groups_init(struct broker *broker, const void *options);
 void broker_groups_fini(struct broker *broker);
 /* Bind the assignment plugins, at the start and after a reload. Groups use them from their next
  * assignment on. @param name  the default instance; NULL: the only one, if there is one
- * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION (there are several), STI_E_ABI_MISMATCH,
- * STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION (there are several), STI_E_ABI_MISMATCH */
 int broker_groups_bind(struct broker *broker, const char *name, struct sti_err *err);
 /* Check that the groups could do with plugins that have `caps` together, or with none.
  * @return STI_OK, STI_E_CONFIG */

@@ -12,6 +12,7 @@
 
 #include "broker/groups/requests.h"
 #include "broker/limits/limits.h"
+#include "lib/base/xalloc.h"
 
 enum { TOPIC_STEPS = 64 /* the work of finding a topic by name: see group_spend */ };
 
@@ -56,14 +57,11 @@ void group_classic_fail(struct group_shard *shard, struct group_member *member, 
     }
 }
 
-/* The metadata of all members. The caller frees *entries. @return NULL if memory has run out */
+/* The metadata of all members. The caller frees *entries. */
 static const struct sti_classic_entry *const *list_members(const struct consumer_group *group,
                                                            struct sti_classic_entry **entries)
 {
-    *entries = calloc(group->member_count + 1u, sizeof **entries + sizeof(void *));
-    if (*entries == NULL) {
-        return NULL;
-    }
+    *entries = xcalloc(group->member_count + 1u, sizeof **entries + sizeof(void *));
 
     const struct sti_classic_entry **pointers = (void *)(*entries + group->member_count + 1);
     for (uint32_t i = 0; i < group->member_count; i++) {
@@ -110,10 +108,7 @@ static void send_generation(struct group_shard *shard, const struct consumer_gro
     } else if (classic->leader == member) {
         result->skip_assignment = former_id != NULL;
         result->members = list_members(group, &entries);
-        result->member_count = entries == NULL ? 0 : group->member_count;
-        if (entries == NULL) {
-            sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
-        }
+        result->member_count = group->member_count;
     }
 
     call_end(shard, member, err.code, &err);

@@ -20,6 +20,7 @@
 #include "broker/groups/admission.h"
 #include "broker/groups/state/queue.h"
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 enum {
     WAIT_US = 3000000,       /* the longest wait of a heartbeat */
@@ -221,10 +222,7 @@ void *group_queue_describe_assignments(struct group_shard *shard,
     /* Workers with the same leaders share one bitmap. */
     uint32_t capacity = MIN(group->member_count, 2u * GROUP_LEADERS_MAX), count = 0;
     uint32_t len = (info->row_count + 7) / 8;
-    struct group_node_range *ranges = calloc(capacity + 1u, sizeof *ranges + len);
-    if (ranges == NULL) {
-        return NULL;
-    }
+    struct group_node_range *ranges = xcalloc(capacity + 1u, sizeof *ranges + len);
     uint8_t *bitmaps = (uint8_t *)(ranges + capacity);
 
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
@@ -292,7 +290,6 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
                             const struct group_config *config, const struct assignment *a)
 {
     struct sti_group_poll *call = member->poll;
-    struct sti_err err;
 
     member->leaders = a->leaders;
     if (member->epoch == 0 || member->assignment_hash != a->hash) {
@@ -308,12 +305,7 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
     /* After an error a worker sends its topics again, and expects its whole assignment. */
     call->unchanged = member->epoch == call->member_epoch && call->topics == NULL;
     uint32_t count = call->unchanged ? 0 : a->count;
-    struct sti_group_row *rows = calloc(count + 1u, sizeof *rows + sizeof(void *));
-    if (rows == NULL) {
-        group_poll_end(shard, member, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), &err);
-        return;
-    }
-
+    struct sti_group_row *rows = xcalloc(count + 1u, sizeof *rows + sizeof(void *));
     const struct sti_group_row **pointers = (void *)(rows + count + 1);
     if (count > 0) {
         (void)list_partitions(group, member->subscription, image, config, a->leaders, rows);
@@ -425,10 +417,9 @@ static struct group_member *subscribe(struct group_shard *shard, struct consumer
         member = group_add_member(group, view->member_id, "", request->client_id, request->peer);
     }
 
-    s = member == NULL ? NULL
-                       : group_subscribe(group, member, view->topics, view->topic_count, payer);
+    s = group_subscribe(group, member, view->topics, view->topic_count, payer);
     if (s == NULL) {
-        if (member != NULL && member->subscription == NULL) {
+        if (member->subscription == NULL) {
             group_remove_member(group, member);
         }
         sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");

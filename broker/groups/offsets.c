@@ -2,6 +2,7 @@
 #include "broker/groups/admission.h"
 #include "broker/groups/commits.h"
 #include "broker/groups/requests.h"
+#include "lib/base/xalloc.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -175,22 +176,16 @@ static void rows_find(const struct group_shard *shard, const struct consumer_gro
     }
 }
 
-/* Complete the call with all offsets that the caller may see.
- * @return STI_OK, STI_E_UNAVAILABLE */
-static int send_all(const struct group_shard *shard, const struct consumer_group *group,
-                    const struct catalog_image *image, struct sti_group_call *call, bool strict,
-                    struct sti_err *err)
+/* Complete the call with all offsets that the caller may see. */
+static void send_all(const struct group_shard *shard, const struct consumer_group *group,
+                     const struct catalog_image *image, struct sti_group_call *call, bool strict)
 {
     size_t max = 1;
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
         max += (size_t)group->topics[t]->count;
     }
 
-    struct sti_group_row *rows = calloc(max, sizeof *rows + sizeof(void *));
-    if (rows == NULL) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
-    }
-
+    struct sti_group_row *rows = xcalloc(max, sizeof *rows + sizeof(void *));
     const struct sti_group_row **pointers = (void *)(rows + max);
     struct sti_group_info info = {
         .struct_size = sizeof info, .name = call->group, .rows = pointers};
@@ -216,7 +211,6 @@ static int send_all(const struct group_shard *shard, const struct consumer_group
     call->group_count = 1;
     group_call_end(call, STI_OK, -1, NULL);
     free(rows);
-    return STI_OK;
 }
 
 /* Check the rows that rows_find has filled in. The response is encoded on the strand, so repeated
@@ -251,7 +245,7 @@ int group_fetch_offsets(struct group_shard *shard, struct sti_group_call *call, 
 
     int rc = kafka ? reader_check(group, call, err) : STI_OK;
     if (rc == STI_OK && kafka && call->rows == NULL) {
-        rc = send_all(shard, group, image, call, strict, err);
+        send_all(shard, group, image, call, strict);
     } else if (rc == STI_OK) {
         rows_find(shard, group, image, call, strict);
         rc = repeats_check(group, call, err);

@@ -59,7 +59,7 @@ int group_queue_heartbeat(struct group_shard *shard, struct consumer_group *grou
                           struct pool_account *payer, struct sti_err *err);
 /* Set `assignment` in the description of each worker that lacks some leaders.
  * @param info  with its rows @param workers  in the order of the group's members
- * @return the memory of the assignments, which the caller frees; NULL if memory has run out */
+ * @return the memory of the assignments, which the caller frees */
 void *group_queue_describe_assignments(struct group_shard *shard,
                                        const struct consumer_group *group,
                                        const struct sti_group_info *info,

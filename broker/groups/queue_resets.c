@@ -13,6 +13,7 @@
 #include "broker/groups/admission.h"
 #include "broker/groups/broadcast.h"
 #include "broker/groups/commits.h"
+#include "lib/base/xalloc.h"
 
 /* ---- kinds ---------------------------------------------------------------------------------- */
 
@@ -252,14 +253,7 @@ static void on_dropped(struct group_broadcast *broadcast)
 
 void group_queue_drop(struct group_shard *shard, struct sti_group_call *call)
 {
-    struct drop *drop = malloc(sizeof *drop);
-    struct sti_err err;
-
-    if (drop == NULL) {
-        group_call_end(call, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), -1, &err);
-        return;
-    }
-
+    struct drop *drop = xmalloc(sizeof *drop);
     *drop = (struct drop){.call = call,
                           .broadcast = {.broker = shard->broker,
                                         .drop_group = call->group,

@@ -11,6 +11,7 @@
 #include "broker/cluster/cluster.h"
 #include "broker/groups/queue_groups.h"
 #include "broker/groups/state/queue.h"
+#include "lib/base/xalloc.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum { INTERVAL_US = 5000000, TIMEOUT_MS = 2000 };
@@ -53,10 +54,7 @@ static void remind(struct broker *broker, const struct consumer_group *group,
     m.partition = partition;
     m.principal = (char *)(uintptr_t)payer;
 
-    struct sti_peer_call *call = malloc(sizeof *call);
-    if (call == NULL) {
-        return;
-    }
+    struct sti_peer_call *call = xmalloc(sizeof *call);
     *call = (struct sti_peer_call){
         .timeout_ms = TIMEOUT_MS, .method = "queue_resume", .done = on_response};
 

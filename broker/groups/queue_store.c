@@ -18,6 +18,7 @@
 #include "broker/groups/admission.h"
 #include "broker/groups/commits.h"
 #include "broker/groups/queue_groups.h"
+#include "lib/base/xalloc.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum {
@@ -311,17 +312,16 @@ void broker_groups_serve_queue_store(struct broker *broker, struct sti_peer_inco
     wanted.request = broker_peer_unpack(&streamit__internal__queue_store_request__descriptor,
                                         incoming->request, incoming->request_count);
 
-    struct store *store = wanted.request == NULL ? NULL : malloc(sizeof *store);
-    if (store == NULL) {
+    if (wanted.request == NULL) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "the request is malformed, or memory has run out");
     } else if (coordinator_route(&broker->groups->coordinator, wanted.request->group, &index,
                                  &leader, &err) == STI_OK) {
+        struct store *store = xmalloc(sizeof *store);
         *store = wanted;
         store_submit(store, index);
         return;
     }
 
-    free(store);
     respond_to_peer(&wanted, &err, no_state);
 }
 
@@ -395,11 +395,7 @@ static void answered_there(struct sti_peer_call *sent, int status, const struct 
 static bool ask_there(struct broker *broker, struct group_queue_store *call,
                       const Streamit__Internal__QueueStoreRequest *request, int32_t node)
 {
-    struct sti_peer_call *sent = malloc(sizeof *sent);
-    if (sent == NULL) {
-        return false;
-    }
-
+    struct sti_peer_call *sent = xmalloc(sizeof *sent);
     *sent = (struct sti_peer_call){
         .timeout_ms = TIMEOUT_MS, .method = "queue_store", .done = answered_there, .user = call};
     if (!coordinator_peer_send(&broker->groups->coordinator, node, client_key_of(call->payer), sent,

@@ -1,6 +1,8 @@
 /* response.c -- completes the polls and the other group calls of clients. */
 #include "broker/groups/admission.h"
 
+#include "lib/base/xalloc.h"
+
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -58,7 +60,6 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
 {
     STI_ASSERT(member->epoch <= group->stored_epoch);
     struct sti_group_poll *call = member->poll;
-    struct sti_err err;
     uint32_t count = 0;
 
     for (uint32_t t = 0; t < group->topic_count; t++) {
@@ -68,13 +69,7 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
         }
     }
 
-    struct sti_group_row *rows = calloc(count + 1u, sizeof *rows + sizeof(struct sti_group_row *));
-    if (rows == NULL) {
-        sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
-        group_poll_end(shard, member, STI_E_UNAVAILABLE, &err);
-        return;
-    }
-
+    struct sti_group_row *rows = xcalloc(count + 1u, sizeof *rows + sizeof(struct sti_group_row *));
     const struct sti_group_row **pointers =
         (const struct sti_group_row **)(void *)(rows + count + 1);
     count = 0;

@@ -13,6 +13,7 @@
 #include "broker/coordinator/record_fields.h"
 #include "broker/limits/limits.h"
 #include "broker/topics/topics.h"
+#include "lib/base/xalloc.h"
 
 /* What a change counts for in broker.inflight_bytes_max. So a limited client has few proposals in
  * flight, and cannot make one step of the state machine long. */
@@ -169,11 +170,7 @@ static int change_propose(struct broker *broker, struct sti_group_settings *call
         return broker_quota_refused(call->request, &refusal, &call->err);
     }
 
-    struct alteration *alteration = malloc(sizeof *alteration);
-    if (alteration == NULL) {
-        return sti_err_set(&call->err, STI_E_NO_MEMORY, "out of memory");
-    }
-
+    struct alteration *alteration = xmalloc(sizeof *alteration);
     *alteration = (struct alteration){
         .proposal.done = on_committed, .call = call, .limited = change->owner[0] != '\0'};
 

@@ -1,6 +1,8 @@
 /* shard.c -- queues groups for a write or a refresh. */
 #include "broker/groups/shard.h"
 
+#include "lib/base/xalloc.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -80,12 +82,7 @@ void group_refresh_later(struct group_shard *shard, struct consumer_group *group
     }
 
     size_t len = strlen(group->name) + 1;
-    struct refresh *refresh = malloc(sizeof *refresh + len);
-    if (refresh == NULL) {
-        group_set_unfinished(group);
-        return;
-    }
-
+    struct refresh *refresh = xmalloc(sizeof *refresh + len);
     *refresh = (struct refresh){.task.run = refresh_run, .shard = shard};
     memcpy(refresh->group, group->name, len);
     group->refresh_queued = true;

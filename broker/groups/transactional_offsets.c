@@ -23,6 +23,7 @@
 #include <sys/param.h>
 
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 enum {
     WAIT_US = 5000000,   /* the longest wait for a write, and for the end of transactions */
@@ -101,16 +102,15 @@ static void on_refused(struct sti_group_call *copy)
     commit_free(commit);
 }
 
-/* @param copy  given; may be NULL @return NULL if memory has run out */
+/* @param copy  given @return NULL if `copy` is NULL */
 static struct group_txn_commit *commit_new(struct group_shard *shard, struct consumer_group *group,
                                            struct sti_group_call *copy)
 {
-    struct group_txn_commit *commit = copy == NULL ? NULL : calloc(1, sizeof *commit);
-    if (commit == NULL) {
-        free(copy);
+    if (copy == NULL) {
         return NULL;
     }
 
+    struct group_txn_commit *commit = xcalloc(1, sizeof *commit);
     commit->shard = shard;
     commit->generation = shard->base.generation;
     commit->serial = ++shard->txn_serial;
@@ -277,9 +277,9 @@ static int fill_batch(struct group_txn_commit *commit, int64_t now_ms, struct st
     const struct sti_group_call *copy = commit->copy;
     const struct consumer_group *group = group_find(&commit->shard->groups, copy->group);
 
-    int rc = coordinator_writer_init(&commit->shard->base, &commit->writer, on_written)
-                 ? STI_OK
-                 : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    coordinator_writer_init(&commit->shard->base, &commit->writer, on_written);
+
+    int rc = STI_OK;
     for (uint32_t i = 0; rc == STI_OK && i < copy->row_count; i++) {
         const struct sti_group_row *row = copy->rows[i];
         /* The tombstones of a deleted topic may already be in the log. */
@@ -495,13 +495,7 @@ static void wait_begin(struct group_shard *shard, struct waiter wanted)
         return;
     }
 
-    struct waiter *w = malloc(sizeof *w);
-    if (w == NULL) {
-        group_charge_end(&wanted.charge);
-        wanted.resume(shard, call, false);
-        return;
-    }
-
+    struct waiter *w = xmalloc(sizeof *w);
     *w = wanted;
     w->due_us = group_response_due(call->request, sti_now_us(shard->broker->host), WAIT_US);
     list_push_back(&shard->waiters, &w->node);
@@ -657,7 +651,7 @@ static bool is_idle(const struct group_caller *caller, uint64_t now)
 
 /* Find or add the entry of a producer, and make it the last one. A producer whose entry was
  * replaced only has to repeat one call.
- * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
 static int caller_touch(struct consumer_group *group, int64_t producer_id, uint64_t now,
                         struct pool_account *payer, struct sti_err *err)
 {
@@ -672,14 +666,12 @@ static int caller_touch(struct consumer_group *group, int64_t producer_id, uint6
     } else if (at == count) {
         size_t bytes = ++count * sizeof caller;
         int rc = group_check_room(&group->callers_charge, payer, bytes, err);
-
-        struct group_caller *callers = rc == STI_OK ? realloc(group->callers, bytes) : NULL;
-        if (callers == NULL) {
-            return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+        if (rc != STI_OK) {
+            return rc;
         }
 
         group_charge_set(&group->callers_charge, payer, bytes);
-        group->callers = callers;
+        group->callers = xrealloc(group->callers, bytes);
         group->caller_count = count;
     }
 

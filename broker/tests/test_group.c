@@ -199,7 +199,7 @@ static void work(struct world *w)
         for (struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
             if (s->members > 0 &&
                 group_matches((const char *const *)s->topics, s->topic_count, names[t])) {
-                assert_true(group_match_add(s, topic));
+                group_match_add(s, topic);
             }
         }
     }

@@ -6,6 +6,7 @@
 #include "broker/coordinator/charge.h"
 #include "broker/transactions/shard.h"
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 enum {
     ID_BYTES = sizeof(struct txn) + 64, /* with the allocator and the table; plus the name */
@@ -49,7 +50,7 @@ static uint64_t partitions_cost(uint32_t count)
     return (uint64_t)count * ROW_BYTES;
 }
 
-/* Find or add a client, and count one more id for it. Returns NULL if memory has run out. */
+/* Find or add a client, and count one more id for it. */
 static struct txn_client *owner_open(struct txn_shard *shard, const char *name)
 {
     struct list *list = &shard->owners[hash_of(shard, name) % TXN_INDEX_SIZE];
@@ -60,13 +61,8 @@ static struct txn_client *owner_open(struct txn_shard *shard, const char *name)
         }
     }
 
-    struct txn_client *owner = calloc(1, sizeof *owner);
-    if (owner == NULL ||
-        (owner->account = pool_open(&shard->broker->transactions->state, name)) == NULL) {
-        free(owner);
-        return NULL;
-    }
-
+    struct txn_client *owner = xcalloc(1, sizeof *owner);
+    owner->account = xcheck(pool_open(&shard->broker->transactions->state, name));
     owner->count = 1;
     list_push_back(list, &owner->node);
     return owner;
@@ -74,7 +70,7 @@ static struct txn_client *owner_open(struct txn_shard *shard, const char *name)
 
 static void owner_close(struct txn_client *owner)
 {
-    if (owner != NULL && --owner->count == 0) {
+    if (--owner->count == 0) {
         list_remove(&owner->node);
         pool_close(owner->account);
         free(owner);
@@ -167,10 +163,8 @@ int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct 
     }
 
     struct txn_client *payer = owner_open(shard, owner);
-    if (payer == NULL || !hash_table_add(&shard->ids, &txn->by_id, hash_of(shard, txn->id))) {
-        owner_close(payer);
-        txn_free(txn);
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    if (!hash_table_add(&shard->ids, &txn->by_id, hash_of(shard, txn->id))) {
+        xalloc_fail();
     }
 
     set_owner(txn, payer);
@@ -269,9 +263,6 @@ int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request 
     }
 
     struct txn_client *owner = owner_open(shard, name);
-    if (owner == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
     int rc = check_room(owner, id, txn, err);
     if (rc != STI_OK) {
         owner_close(owner);
@@ -280,10 +271,8 @@ int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request 
 
     if (txn == NULL) {
         txn = txn_new(id);
-        if (txn == NULL || !hash_table_add(&shard->ids, &txn->by_id, hash_of(shard, id))) {
-            free(txn);
-            owner_close(owner);
-            return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+        if (!hash_table_add(&shard->ids, &txn->by_id, hash_of(shard, id))) {
+            xalloc_fail();
         }
     }
 

@@ -17,6 +17,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/transactions/shard.h"
+#include "lib/base/xalloc.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum {
@@ -253,14 +254,8 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
 {
     Streamit__Internal__MarkersRequest m = STREAMIT__INTERNAL__MARKERS_REQUEST__INIT;
     int32_t node = targets->leader;
-    struct delivery *delivery = calloc(1, sizeof *delivery + count * sizeof *delivery->rows);
-
-    m.rows = catalog_alloc_repeated(count, sizeof **m.rows);
-    if (delivery == NULL || m.rows == NULL) {
-        free(delivery);
-        free((void *)m.rows);
-        return;
-    }
+    struct delivery *delivery = xcalloc(1, sizeof *delivery + count * sizeof *delivery->rows);
+    m.rows = xcheck(catalog_alloc_repeated(count, sizeof **m.rows));
 
     /* Before the rows: the padding of the struct overlaps the first one. */
     *delivery = (struct delivery){

@@ -5,6 +5,7 @@
 
 #include "broker/coordinator/record_fields.h"
 #include "broker/transactions/shard.h"
+#include "lib/base/xalloc.h"
 
 enum {
     KEY_VERSION = 1000 /* not one of Kafka's */,
@@ -17,11 +18,9 @@ enum {
 struct txn *txn_new(const char *id)
 {
     size_t size = strlen(id) + 1;
-    struct txn *txn = calloc(1, sizeof *txn + size);
-    if (txn != NULL) {
-        txn->current.id = txn->previous.id = txn->writer.id = -1;
-        memcpy(txn->id, id, size);
-    }
+    struct txn *txn = xcalloc(1, sizeof *txn + size);
+    txn->current.id = txn->previous.id = txn->writer.id = -1;
+    memcpy(txn->id, id, size);
     return txn;
 }
 
@@ -145,8 +144,7 @@ int txn_record_read(const struct sti_record *record, struct txn **out, char owne
 
     get_text(&key, (int16_t)cursor_get16(&key), id, sizeof id);
     struct txn *txn = *out = txn_new(id);
-    int rc = txn == NULL             ? STI_E_NO_MEMORY
-             : !known                ? STI_E_UNSUPPORTED
+    int rc = !known                  ? STI_E_UNSUPPORTED
              : key.failed            ? STI_E_CORRUPT_BATCH
              : record->value == NULL ? STI_OK
                                      : get_value(&value, txn, owner);

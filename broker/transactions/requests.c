@@ -9,6 +9,7 @@
 #include "broker/common/regex.h"
 #include "broker/coordinator/record_fields.h"
 #include "broker/transactions/shard.h"
+#include "lib/base/xalloc.h"
 
 enum { TIMEOUT_DEFAULT_MS = 60000, STARTED = 1 /* the call completes later */ };
 
@@ -122,11 +123,11 @@ static int list(struct broker *broker, struct sti_transaction_call *call)
     const char *pattern = call->transaction.id;
     int rc = broker_audit_unrestricted(broker, call->request, "list transactions",
                                        STI_RESOURCE_TRANSACTIONAL_ID, &call->err);
-
-    struct txn_request *request = rc == STI_OK ? request_new(broker, call, 0) : NULL;
-    if (request == NULL) {
-        return rc != STI_OK ? rc : no_memory(call);
+    if (rc != STI_OK) {
+        return rc;
     }
+
+    struct txn_request *request = xcheck(request_new(broker, call, 0));
     if (pattern != NULL && pattern[0] != '\0') {
         (void)broker_regex_new(pattern, &request->listing.regex, &request->err);
     }
@@ -160,16 +161,15 @@ static int abort_producer(struct broker *broker, struct sti_transaction_call *ca
 {
     int rc = broker_authorize_action(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "",
                                      "abort transaction", &call->err);
-    if (rc == STI_OK && (!broker_has_transactions(broker) ||
-                         !producer_id_is_transactional(call->transaction.producer_id))) {
-        rc = sti_err_set(&call->err, STI_E_NO_TRANSACTION, "no such transaction is open");
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (!broker_has_transactions(broker) ||
+        !producer_id_is_transactional(call->transaction.producer_id)) {
+        return sti_err_set(&call->err, STI_E_NO_TRANSACTION, "no such transaction is open");
     }
 
-    struct detached_call *detached = rc == STI_OK ? malloc(sizeof *detached) : NULL;
-    if (detached == NULL) {
-        return rc != STI_OK ? rc : no_memory(call);
-    }
-
+    struct detached_call *detached = xmalloc(sizeof *detached);
     *detached =
         (struct detached_call){.verification = {.kind = BROKER_ASK_ABORT,
                                                 .producer_id = call->transaction.producer_id,
@@ -220,8 +220,8 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
                                       &epoch, &call->err);
     }
 
-    struct detached_call *detached = rc == STI_OK ? malloc(sizeof *detached) : NULL;
-    if (detached != NULL) {
+    if (rc == STI_OK) {
+        struct detached_call *detached = xmalloc(sizeof *detached);
         *detached =
             (struct detached_call){.verification = {.part = part, .task.run = producers_run},
                                    .broker = broker,
@@ -231,13 +231,13 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
             return STARTED;
         }
         call->retry_after_ms = BROKER_RETRY_AFTER_MS;
+        free(detached);
     }
 
-    free(detached);
     if (part != NULL) {
         broker_partition_unref(part);
     }
-    return rc != STI_OK ? rc : no_memory(call);
+    return rc;
 }
 
 /* ---- calls about an id ----------------------------------------------------------------------- */
@@ -441,13 +441,7 @@ static void inquiry_run(struct sti_task *task)
 
 static void inquiry_enter(struct broker *broker, struct sti_transaction_call *call)
 {
-    struct inquiry *inquiry = malloc(sizeof *inquiry);
-    if (inquiry == NULL) {
-        (void)no_memory(call);
-        respond(call);
-        return;
-    }
-
+    struct inquiry *inquiry = xmalloc(sizeof *inquiry);
     *inquiry = (struct inquiry){
         .turn = {.task.run = inquiry_run, .client_key = client_key_of(call->request)},
         .broker = broker,

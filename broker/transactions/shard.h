@@ -188,7 +188,7 @@ int txn_record_write(struct sti_batch_builder *builder, const struct txn *txn, i
  * @return STI_OK, STI_E_UNSUPPORTED, STI_E_CORRUPT_BATCH, STI_E_NO_MEMORY */
 int txn_record_read(const struct sti_record *record, struct txn **out, char owner[CLIENT_NAME_SIZE],
                     struct sti_err *err);
-/* Allocate an id without a producer. Returns NULL if memory has run out. */
+/* Allocate an id without a producer. */
 struct txn *txn_new(const char *id);
 
 /* ---- ids.c ---- */
@@ -197,7 +197,7 @@ struct txn *txn_find(const struct txn_shard *shard, const char *id);
 /* Apply a record of the log. @return as txn_record_read */
 int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct sti_err *err);
 /* Find or add an id for an init, and charge it to the client.
- * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
 int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request *request,
               struct txn **out, struct sti_err *err);
 /* Make room for `count` rows, and charge them. 0 frees the rows.

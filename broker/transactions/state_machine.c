@@ -8,6 +8,7 @@
 #include "broker/common/regex.h"
 #include "broker/partition/partition.h"
 #include "broker/transactions/shard.h"
+#include "lib/base/xalloc.h"
 
 enum {
     /* The work of a listing, in the steps of a regular expression. */
@@ -486,13 +487,13 @@ static int abort_open(struct txn_shard *shard, struct txn *txn, int kind, struct
     return STI_OK;
 }
 
-/* Show an id to a client. @return STI_OK, STI_E_NO_MEMORY */
-static int show(struct txn_shard *shard, struct sti_transaction_call *call, const struct txn *txn,
-                struct sti_err *err)
+/* Show an id to a client. */
+static void show(struct txn_shard *shard, struct sti_transaction_call *call, const struct txn *txn)
 {
     struct broker *broker = shard->broker;
     bool idle = txn->state == STI_TRANSACTION_IDLE;
-    struct sti_transaction_row **rows = catalog_alloc_repeated(txn->partition_count, sizeof **rows);
+    struct sti_transaction_row **rows =
+        xcheck(catalog_alloc_repeated(txn->partition_count, sizeof **rows));
 
     struct sti_transaction_info info = {
         .struct_size = sizeof info,
@@ -505,9 +506,6 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
         .age_ms = idle ? -1 : MAX(sti_now_ms(broker->host) - txn->started_ms, 0),
         .timeout_ms = txn->timeout_ms,
         .rows = (const struct sti_transaction_row *const *)rows};
-    if (rows == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
 
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *topic = NULL;
@@ -534,7 +532,6 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
 
     catalog_unref(image);
     free((void *)rows);
-    return STI_OK;
 }
 
 /* The next bucket of a listing, or 0 after the last one. It counts with the bits in reverse order.
@@ -579,7 +576,7 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
 
             if (shown) {
                 steps += SHOW_STEPS + (uint64_t)txn->partition_count * ROW_STEPS;
-                rc = show(shard, call, txn, &request->err);
+                show(shard, call, txn);
             }
         }
 
@@ -613,12 +610,15 @@ static int apply_call(struct txn_shard *shard, struct txn_request *request, stru
         broker_caller_set(&txn->caller, call->request);
         return add(shard, request, txn, request->partitions, request->partition_count);
     default:
-        return txn == NULL
-                   ? sti_err_set(&request->err, STI_E_NOT_FOUND,
-                                 "transactional id %.120s does not exist", call->transaction.id)
-               : call->operation == STI_TRANSACTION_ABORT
-                   ? abort_open(shard, txn, BROKER_ASK_ABORT, &request->err)
-                   : show(shard, call, txn, &request->err);
+        if (txn == NULL) {
+            return sti_err_set(&request->err, STI_E_NOT_FOUND,
+                               "transactional id %.120s does not exist", call->transaction.id);
+        }
+        if (call->operation == STI_TRANSACTION_ABORT) {
+            return abort_open(shard, txn, BROKER_ASK_ABORT, &request->err);
+        }
+        show(shard, call, txn);
+        return STI_OK;
     }
 }
 

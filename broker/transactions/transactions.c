@@ -29,7 +29,8 @@ bool broker_transactions_init(struct broker *broker, const void *options)
     fair_queue_init(&all->inquiring, broker->host, INQUIRIES_MAX, 1);
     state_topic_init(&all->coordinator.topic, broker, CATALOG_TRANSACTIONS_TOPIC,
                      PRODUCER_ID_COORDINATORS, "transactions_in_memory");
-    return coordinator_init(&all->coordinator, broker, &txn_coordinator_ops);
+    coordinator_init(&all->coordinator, broker, &txn_coordinator_ops);
+    return true;
 }
 
 void broker_transactions_fini(struct broker *broker)

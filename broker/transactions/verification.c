@@ -6,6 +6,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/transactions/shard.h"
+#include "lib/base/xalloc.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum {
@@ -44,12 +45,7 @@ static void answered_here(struct txn_request *request)
 
 static void ask_here(struct broker *broker, struct broker_verification *v)
 {
-    struct txn_request *request = calloc(1, sizeof *request);
-    if (request == NULL) {
-        complete(v, STI_E_NO_MEMORY, NULL);
-        return;
-    }
-
+    struct txn_request *request = xcalloc(1, sizeof *request);
     *request = (struct txn_request){.broker = broker,
                                     .verification = v,
                                     .client = broker_verification_request(v),
@@ -79,7 +75,7 @@ static void answered_there(struct sti_peer_call *call, int status, const struct 
 static void ask_there(struct broker *broker, struct broker_verification *v, int32_t node)
 {
     Streamit__Internal__Question m = STREAMIT__INTERNAL__QUESTION__INIT;
-    struct sti_peer_call *call = malloc(sizeof *call);
+    struct sti_peer_call *call = xmalloc(sizeof *call);
     const struct sti_request client = broker_verification_request(v);
 
     m.principal = v->principal;
@@ -97,13 +93,10 @@ static void ask_there(struct broker *broker, struct broker_verification *v, int3
     m.added = v->participant.added;
     m.is_volatile = v->participant.is_volatile;
 
-    if (call != NULL) {
-        *call = (struct sti_peer_call){
-            .timeout_ms = TIMEOUT_MS, .method = "question", .done = answered_there, .user = v};
-    }
-
-    if (call == NULL || !coordinator_peer_send(&broker->transactions->coordinator, node,
-                                               client_key_of(&client), call, &m.base)) {
+    *call = (struct sti_peer_call){
+        .timeout_ms = TIMEOUT_MS, .method = "question", .done = answered_there, .user = v};
+    if (!coordinator_peer_send(&broker->transactions->coordinator, node, client_key_of(&client),
+                               call, &m.base)) {
         free(call);
         complete(v, STI_E_UNAVAILABLE, NULL);
     }
@@ -199,10 +192,10 @@ void broker_transactions_serve_verification(struct broker *broker,
     bool valid = m != NULL && m->topic_id.len == 16 && m->partition >= 0 &&
                  producer_id_is_transactional(m->producer_id);
 
-    struct incoming *in = valid ? malloc(sizeof *in) : NULL;
-    if (in == NULL) {
+    if (!valid) {
         sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
     } else {
+        struct incoming *in = xmalloc(sizeof *in);
         *in =
             (struct incoming){.verification = {.kind = m->kind,
                                                .producer_id = m->producer_id,

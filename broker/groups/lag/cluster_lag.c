@@ -16,6 +16,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/groups/shard.h"
+#include "lib/base/xalloc.h"
 
 enum {
     POLL_US = 2000000,
@@ -60,11 +61,7 @@ static void respond_run(struct sti_task *task)
 
 void broker_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming)
 {
-    struct response *response = malloc(sizeof *response);
-    if (response == NULL) {
-        sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_NO_MEMORY, NULL, NULL, 0);
-        return;
-    }
+    struct response *response = xmalloc(sizeof *response);
 
     /* The peer's thread must not wait for lags_mu while the metrics are read. */
     *response = (struct response){.task.run = respond_run, .broker = broker, .incoming = incoming};
@@ -137,11 +134,7 @@ static void report_received(struct sti_peer_call *call, int status, const struct
 
 static void report_request(struct broker *broker, int32_t coordinator)
 {
-    struct report *report = malloc(sizeof *report);
-    if (report == NULL) {
-        return;
-    }
-
+    struct report *report = xmalloc(sizeof *report);
     *report = (struct report){.call = {.struct_size = sizeof report->call,
                                        .timeout_ms = TIMEOUT_MS,
                                        .service = BROKER_CLUSTER_SERVICE,

@@ -15,6 +15,8 @@
  */
 #include "broker/groups/shard.h"
 
+#include "lib/base/xalloc.h"
+
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -87,7 +89,7 @@ static void lag_add(struct group_lag *to, const struct group_lag *from)
 
 /* ---- owners -------------------------------------------------------------------------------- */
 
-/* Find or add the owner of an account. @return NULL if memory has run out */
+/* Find or add the owner of an account. */
 static struct lag_owner *owner_get(struct group_shard *shard, struct pool_account *account)
 {
     struct broker_groups *groups = shard->broker->groups;
@@ -98,14 +100,11 @@ static struct lag_owner *owner_get(struct group_shard *shard, struct pool_accoun
         }
     }
 
-    struct lag_owner *owner = calloc(1, sizeof *owner), *sibling = NULL;
-    if (owner == NULL) {
-        return NULL;
-    }
-
+    struct lag_owner *owner = xcalloc(1, sizeof *owner);
     owner->account = account == NULL ? NULL : pool_ref(account);
     list_push_back(&shard->lag.owners, &owner->in_shard);
 
+    struct lag_owner *sibling = NULL;
     pthread_mutex_lock(&groups->lags_mu);
     LIST_FOR_EACH (other, &groups->lags, struct lag_owner, in_node) {
         sibling = other->account == account ? other : sibling;
@@ -209,17 +208,16 @@ static size_t result_fill(struct lag_result *result, const struct lag_owner *own
     return len;
 }
 
-/* Copy the known lags of the visited groups. @return NULL if memory has run out */
+/* Copy the known lags of the visited groups. */
 static struct lag_result *result_new(const struct lag_owner *owner, int64_t now_ms,
                                      uint32_t rows_max)
 {
     struct lag_result size = {.count = 0};
     size_t len = result_fill(&size, owner, now_ms, rows_max, NULL);
 
-    struct lag_result *result = calloc(1, sizeof *result + size.count * sizeof *result->rows + len);
-    if (result != NULL) {
-        (void)result_fill(result, owner, now_ms, rows_max, (char *)(result->rows + size.count));
-    }
+    struct lag_result *result =
+        xcalloc(1, sizeof *result + size.count * sizeof *result->rows + len);
+    (void)result_fill(result, owner, now_ms, rows_max, (char *)(result->rows + size.count));
     return result;
 }
 
@@ -406,9 +404,8 @@ void group_lag_refresh(struct group_shard *shard, uint64_t now_us)
     STI_ASSERT_ON_STRAND(&shard->base.strand);
 
     GROUP_FOR_EACH (group, &shard->groups) {
-        struct lag_owner *owner =
-            list_is_linked(&group->lag_node) ? NULL : owner_get(shard, group->charge.account);
-        if (owner != NULL) {
+        if (!list_is_linked(&group->lag_node)) {
+            struct lag_owner *owner = owner_get(shard, group->charge.account);
             list_push_back(&owner->unvisited, &group->lag_node);
         }
     }

@@ -16,6 +16,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "lib/base/xalloc.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum {
@@ -553,17 +554,21 @@ static void query_node(struct group_offset_query *query, int32_t *leaders, int32
         count += leaders[i] == node;
     }
 
-    bool self = node == broker->host->node->node_id;
-    struct lookup *lookup = self ? lookup_new(broker, count, local_lookup_done) : NULL;
-    struct peer_request *req = self ? NULL : calloc(1, sizeof *req + count * sizeof req->rows[0]);
+    struct lookup *lookup = NULL;
+    struct peer_request *req = NULL;
+    struct group_log_offset **rows;
+    if (node == broker->host->node->node_id) {
+        lookup = xcheck(lookup_new(broker, count, local_lookup_done));
+        rows = lookup->rows;
+    } else {
+        req = xcalloc(1, sizeof *req + count * sizeof req->rows[0]);
+        rows = req->rows;
+    }
 
-    struct group_log_offset **rows = lookup != NULL ? lookup->rows : req != NULL ? req->rows : NULL;
     for (uint32_t i = 0, at = 0; i < query->count; i++) {
         if (leaders[i] == node) {
             leaders[i] = -1;
-            if (rows != NULL) {
-                rows[at++] = &query->offsets[i];
-            }
+            rows[at++] = &query->offsets[i];
         }
     }
 
@@ -572,7 +577,7 @@ static void query_node(struct group_offset_query *query, int32_t *leaders, int32
         lookup->request.principal = group_charged_client(&query->place);
         atomic_fetch_add(&query->pending, 1);
         lookup_start(lookup, query->request != NULL ? query->request : &lookup->request);
-    } else if (req != NULL) {
+    } else {
         req->query = query;
         req->count = count;
         atomic_fetch_add(&query->pending, 1);
@@ -585,7 +590,7 @@ static void query_node(struct group_offset_query *query, int32_t *leaders, int32
 
 void group_query_send(struct group_offset_query *query)
 {
-    int32_t *leaders = calloc(query->count + 1u, sizeof *leaders);
+    int32_t *leaders = xcalloc(query->count + 1u, sizeof *leaders);
     const struct catalog_image *image = catalog_get(query->shard->broker->catalog);
 
     for (uint32_t i = 0; i < query->count; i++) {
@@ -595,16 +600,13 @@ void group_query_send(struct group_offset_query *query)
 
         row->status = exists ? STI_E_UNAVAILABLE : STI_E_UNKNOWN_TOPIC;
         row->start = row->end = row->offset = row->time_ms = row->last_epoch = -1;
-
-        if (leaders != NULL) {
-            leaders[i] = exists ? topic->partitions[row->partition].leader : -1;
-        }
+        leaders[i] = exists ? topic->partitions[row->partition].leader : -1;
     }
 
     catalog_unref(image);
     coordinator_operation_begin(&query->shard->base, &query->operation, query_done);
 
-    for (uint32_t i = 0; leaders != NULL && i < query->count; i++) {
+    for (uint32_t i = 0; i < query->count; i++) {
         if (leaders[i] >= 0) {
             query_node(query, leaders, leaders[i]);
         }

@@ -1,6 +1,7 @@
 /* assign.c -- calls the assignment plugin for a group, and moves partitions to their targets. */
 #include "broker/groups/state/internal.h"
 #include "broker/groups/state/topics.h"
+#include "lib/base/xalloc.h"
 
 #include <stdlib.h>
 
@@ -87,7 +88,7 @@ static void input_add_members(struct assignor_input *in, const struct consumer_g
     }
 }
 
-static bool input_init(struct assignor_input *in, const struct consumer_group *group)
+static void input_init(struct assignor_input *in, const struct consumer_group *group)
 {
     size_t members = group->member_count + 1u, topics = group->topic_count + 1u, partitions = 1;
     size_t match_count = 1;
@@ -99,25 +100,20 @@ static bool input_init(struct assignor_input *in, const struct consumer_group *g
         partitions += (size_t)group->topics[t]->count;
     }
 
-    *in = (struct assignor_input){.topics = calloc(topics, sizeof *in->topics),
-                                  .members = calloc(members, sizeof *in->members),
-                                  .topic_rows = calloc(topics, sizeof(*in->topic_rows)),
-                                  .member_rows = calloc(members, sizeof(*in->member_rows)),
-                                  .from = calloc(topics, sizeof(*in->from)),
-                                  .topic_indexes = calloc(match_count, sizeof *in->topic_indexes),
-                                  .current = calloc(partitions, sizeof *in->current),
-                                  .assignees = calloc(partitions, sizeof *in->assignees)};
+    *in = (struct assignor_input){.topics = xcalloc(topics, sizeof *in->topics),
+                                  .members = xcalloc(members, sizeof *in->members),
+                                  .topic_rows = xcalloc(topics, sizeof(*in->topic_rows)),
+                                  .member_rows = xcalloc(members, sizeof(*in->member_rows)),
+                                  .from = xcalloc(topics, sizeof(*in->from)),
+                                  .topic_indexes = xcalloc(match_count, sizeof *in->topic_indexes),
+                                  .current = xcalloc(partitions, sizeof *in->current),
+                                  .assignees = xcalloc(partitions, sizeof *in->assignees)};
 
     in->input = (struct sti_assignment_input){.struct_size = sizeof in->input,
                                               .member_count = group->member_count,
                                               .members = in->member_rows,
                                               .topics = in->topic_rows,
                                               .current = in->current};
-    if (in->topics == NULL || in->members == NULL || in->topic_rows == NULL ||
-        in->member_rows == NULL || in->from == NULL || in->topic_indexes == NULL ||
-        in->current == NULL || in->assignees == NULL) {
-        return false;
-    }
 
     for (uint32_t t = 0; t < group->topic_count; t++) {
         if (group->topics[t]->subscribed) {
@@ -130,18 +126,16 @@ static bool input_init(struct assignor_input *in, const struct consumer_group *g
     }
 
     input_add_members(in, group);
-    return true;
 }
 
 int group_assign(struct consumer_group *group, const struct sti_binding *assignment,
                  struct sti_err *err)
 {
     struct assignor_input in;
-    int rc = STI_OK;
+    input_init(&in, group);
 
-    if (!input_init(&in, group)) {
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
-    } else if (group->member_count > 0) {
+    int rc = STI_OK;
+    if (group->member_count > 0) {
         const struct sti_assignment *vt = (const void *)assignment->vtable;
         rc = vt->assign(assignment->self, &in.input, in.assignees, err);
     }

@@ -8,6 +8,7 @@
 
 #include "lib/base/cursor.h"
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 enum {
     STORE_WAIT_US = 5000000,  /* how long calls wait for a write of the group */
@@ -17,36 +18,26 @@ enum {
 
 /* ---- parts --------------------------------------------------------------------------------- */
 
-bool group_classic_begin(struct consumer_group *group)
+void group_classic_begin(struct consumer_group *group)
 {
-    if (group->classic == NULL) {
-        STI_ASSERT(group->member_count == 0);
-        group->classic = calloc(1, sizeof *group->classic);
-        if (group->classic == NULL) {
-            return false;
-        }
-
-        group_charge_set(&group->charge, group->charge.account,
-                         group->charge.bytes + GROUP_CLASSIC_BYTES);
-        group->kind = GROUP_CLASSIC;
-        group_classic_set_phase(group, GROUP_EMPTY, 0);
+    if (group->classic != NULL) {
+        return;
     }
-    return true;
+
+    STI_ASSERT(group->member_count == 0);
+    group->classic = xcalloc(1, sizeof *group->classic);
+    group_charge_set(&group->charge, group->charge.account,
+                     group->charge.bytes + GROUP_CLASSIC_BYTES);
+    group->kind = GROUP_CLASSIC;
+    group_classic_set_phase(group, GROUP_EMPTY, 0);
 }
 
 struct group_member *group_classic_add(struct consumer_group *group, const char *id,
                                        const char *instance_id, const char *client_id,
                                        const char *host)
 {
-    struct group_classic_member *classic = calloc(1, sizeof *classic);
-    struct group_member *member =
-        classic == NULL ? NULL : group_add_member(group, id, instance_id, client_id, host);
-    if (member == NULL) {
-        free(classic);
-        return NULL;
-    }
-
-    member->classic = classic;
+    struct group_member *member = group_add_member(group, id, instance_id, client_id, host);
+    member->classic = xcalloc(1, sizeof *member->classic);
     return member;
 }
 
@@ -124,22 +115,17 @@ size_t group_classic_len(const struct consumer_group *group)
     return len;
 }
 
-bool group_pending_add(struct consumer_group *group, const char *id, uint64_t due_us,
+void group_pending_add(struct consumer_group *group, const char *id, uint64_t due_us,
                        struct pool_account *payer)
 {
     size_t len = strlen(id) + 1;
-    struct group_pending *pending = calloc(1, sizeof *pending + len);
-    if (pending == NULL) {
-        return false;
-    }
-
+    struct group_pending *pending = xcalloc(1, sizeof *pending + len);
     memcpy(pending->id, id, len);
     pending->due_us = due_us;
     group_charge_set(&pending->charge, payer, GROUP_MEMBER_BYTES);
     pending->next = group->classic->pending;
     group->classic->pending = pending;
     group->classic->pending_count++;
-    return true;
 }
 
 struct group_pending **group_pending_find(const struct consumer_group *group, const char *id)
@@ -415,8 +401,8 @@ static bool has_protocols(const struct group_classic_member *member,
 static bool member_update(struct consumer_group *group, struct group_member *member, const char *id,
                           const struct sti_group_classic *call, const struct group_joiner *joiner)
 {
-    if (!group_rename_member(group, member, id, call->request->client_id, call->request->peer) ||
-        !group_classic_set_protocols(member, call->entries, call->entry_count, joiner->payer)) {
+    group_rename_member(group, member, id, call->request->client_id, call->request->peer);
+    if (!group_classic_set_protocols(member, call->entries, call->entry_count, joiner->payer)) {
         return false;
     }
 
@@ -435,10 +421,6 @@ static struct group_member *join_new(struct consumer_group *group,
     const char *id = call->member_id[0] == '\0' ? joiner->new_id : call->member_id;
 
     struct group_member *member = group_classic_add(group, id, call->instance_id, "", "");
-    if (member == NULL) {
-        return NULL;
-    }
-
     if (!member_update(group, member, id, call, joiner)) {
         group_remove_released(group, member);
         return NULL;
@@ -497,9 +479,8 @@ static bool join_replacing(struct consumer_group *group, struct group_member *me
     struct group_classic *classic = group->classic;
     uint64_t subscribed = subscription_hash(classic, member);
 
-    if (classic->leader == member && member->classic->former_id == NULL &&
-        (member->classic->former_id = strdup(member->id)) == NULL) {
-        return false;
+    if (classic->leader == member && member->classic->former_id == NULL) {
+        member->classic->former_id = xstrdup(member->id);
     }
     if (!member_update(group, member, joiner->new_id, call, joiner)) {
         return false;
@@ -625,14 +606,11 @@ bool group_classic_assign(struct consumer_group *group, const struct sti_group_c
 {
     struct group_classic *classic = group->classic;
     size_t count = group->member_count, len = 0;
-    struct group_member **sorted = malloc(count * sizeof(*sorted));
-    bool ok = sorted != NULL;
+    struct group_member **sorted = xmalloc(count * sizeof(*sorted));
+    memcpy(sorted, group->members, count * sizeof(*sorted));
+    qsort(sorted, count, sizeof(*sorted), by_id);
 
-    if (ok) {
-        qsort(memcpy(sorted, group->members, count * sizeof(*sorted)), count, sizeof(*sorted),
-              by_id);
-    }
-
+    bool ok = true;
     for (uint32_t i = 0; ok && i < call->entry_count; i++) {
         const struct sti_classic_entry *entry = call->entries[i];
         struct group_member **found = bsearch(entry->name, sorted, count, sizeof(*sorted), has_id);

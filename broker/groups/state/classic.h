@@ -70,9 +70,9 @@ struct group_joiner {
     struct pool_account *payer;
 };
 
-/* Make a group without members classic. @return false if memory has run out */
-bool group_classic_begin(struct consumer_group *group);
-/* Add a member without protocols. @return NULL if memory has run out */
+/* Make a group without members classic. */
+void group_classic_begin(struct consumer_group *group);
+/* Add a member without protocols. */
 struct group_member *group_classic_add(struct consumer_group *group, const char *id,
                                        const char *instance_id, const char *client_id,
                                        const char *host);
@@ -99,8 +99,8 @@ const struct sti_classic_entry *group_classic_metadata(const struct group_member
 /* True if the assignments of this generation are stored, so that members may see them. */
 bool group_classic_is_stable(const struct consumer_group *group);
 
-/* Note an id that a client will join with. @return false if memory has run out */
-bool group_pending_add(struct consumer_group *group, const char *id, uint64_t due_us,
+/* Note an id that a client will join with. */
+void group_pending_add(struct consumer_group *group, const char *id, uint64_t due_us,
                        struct pool_account *payer);
 /* Find such an id. @return the link that points to it, or NULL */
 struct group_pending **group_pending_find(const struct consumer_group *group, const char *id);

@@ -76,7 +76,7 @@ static int read_member(struct consumer_group *group, struct cursor *in, struct s
                                    *const protocols[] = {&protocol};
 
     struct group_member *member = group_classic_add(group, id, instance_id, client_id, host);
-    if (member == NULL || !group_classic_set_protocols(member, protocols, 1, NULL) ||
+    if (!group_classic_set_protocols(member, protocols, 1, NULL) ||
         !group_classic_set_assignment(member, assignment.at, (uint32_t)assignment.left)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -130,9 +130,7 @@ int group_classic_decode(const struct group_table *table, struct consumer_group 
                          struct sti_err *err)
 {
     char leader[GROUP_NAME_MAX + 1];
-    if (!group_classic_begin(group)) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
+    group_classic_begin(group);
 
     struct group_classic *classic = group->classic;
     (void)snprintf(classic->protocol_type, sizeof classic->protocol_type, "%s", protocol_type);

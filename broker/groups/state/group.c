@@ -9,6 +9,7 @@
 #include "broker/groups/state/topics.h"
 #include "lib/base/assert.h"
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 /* ---- the table ----------------------------------------------------------------------------- */
 
@@ -35,16 +36,10 @@ struct consumer_group *group_get(struct group_table *table, const char *name,
         return group;
     }
 
-    group = calloc(1, sizeof *group);
-    if (group == NULL || (group->name = strdup(name)) == NULL) {
-        free(group);
-        return NULL;
-    }
-
+    group = xcalloc(1, sizeof *group);
+    group->name = xstrdup(name);
     if (!hash_table_add(&table->by_name, &group->by_name, hash_of(name))) {
-        free(group->name);
-        free(group);
-        return NULL;
+        xalloc_fail();
     }
 
     group_charge_retained(&group->charge, payer, GROUP_BYTES + strlen(name));
@@ -53,10 +48,10 @@ struct consumer_group *group_get(struct group_table *table, const char *name,
     return group;
 }
 
-/* Copy a string of a client, cut to GROUP_NAME_MAX bytes. @return NULL if memory has run out */
+/* Copy a string of a client, cut to GROUP_NAME_MAX bytes. */
 static char *text_copy(const char *text)
 {
-    return strndup(text, MIN(strlen(text), GROUP_NAME_MAX));
+    return xcheck(strndup(text, MIN(strlen(text), GROUP_NAME_MAX)));
 }
 
 void group_free_loaded(struct group_member *member)
@@ -99,11 +94,15 @@ void group_set_offset(struct group_partition *partition, const struct sti_group_
                       int64_t at)
 {
     size_t len = group_metadata_len(row);
-    char *copy = len == 0 ? NULL : calloc(1, len + 1);
+    char *copy = NULL;
+    if (len > 0) {
+        copy = xcalloc(1, len + 1);
+        memcpy(copy, row->metadata, len);
+    }
 
     free(partition->metadata);
-    partition->metadata = copy == NULL ? NULL : memcpy(copy, row->metadata, len);
-    partition->metadata_len = copy == NULL ? 0 : (uint32_t)len;
+    partition->metadata = copy;
+    partition->metadata_len = (uint32_t)len;
     partition->offset = row->offset;
     partition->last_epoch = row->last_epoch;
     partition->stored_at = at;
@@ -287,12 +286,8 @@ static struct group_subscription *subscription_get(struct consumer_group *group,
     }
 
     size_t bytes = group_topics_len(topics, count);
-    made = calloc(1, sizeof *made);
-
     char **copy = malloc(count * sizeof(*copy) + bytes + 1);
-    if (made == NULL || copy == NULL) {
-        free(made);
-        free(copy);
+    if (copy == NULL) {
         return NULL;
     }
 
@@ -303,6 +298,7 @@ static struct group_subscription *subscription_get(struct consumer_group *group,
         text += len;
     }
 
+    made = xcalloc(1, sizeof *made);
     made->topics = copy;
     made->topic_count = count;
     made->len = bytes;
@@ -403,54 +399,37 @@ struct group_member *group_add_member(struct consumer_group *group, const char *
                                       const char *instance_id, const char *client_id,
                                       const char *host)
 {
-    struct group_member **members =
-        realloc(group->members, (group->member_count + 1u) * sizeof(*members));
-    if (members == NULL) {
-        return NULL;
-    }
+    group->members = xrealloc(group->members, (group->member_count + 1u) * sizeof(*group->members));
+    group_index_fit(group);
 
-    group->members = members;
-    struct group_member *member = group_index_fit(group) ? calloc(1, sizeof *member) : NULL;
-    if (member == NULL) {
-        return NULL;
-    }
-
+    struct group_member *member = xcalloc(1, sizeof *member);
     member->id = text_copy(id);
     member->instance_id = text_copy(instance_id);
     member->client_id = text_copy(client_id);
-
     member->host = text_copy(host);
-    if (member->id == NULL || member->instance_id == NULL || member->client_id == NULL ||
-        member->host == NULL) {
-        member_free(member);
-        return NULL;
-    }
-
     member->session_due_us = member->revoke_due_us = GROUP_NEVER;
+
     member->index = group->member_count++;
-    members[member->index] = member;
+    group->members[member->index] = member;
     group_index_add(group, member);
     group->stale = true;
     return member;
 }
 
-bool group_rename_member(struct consumer_group *group, struct group_member *member, const char *id,
+void group_rename_member(struct consumer_group *group, struct group_member *member, const char *id,
                          const char *client_id, const char *host)
 {
+    /* Copy first: `id` may be the member's own string. */
     char *copies[] = {text_copy(id), text_copy(client_id), text_copy(host)};
     char **fields[] = {&member->id, &member->client_id, &member->host};
-    bool ok = copies[0] != NULL && copies[1] != NULL && copies[2] != NULL;
 
     group_index_remove(group, member);
     for (int i = 0; i < 3; i++) {
-        free(ok ? *fields[i] : copies[i]);
-        if (ok) {
-            *fields[i] = copies[i];
-        }
+        free(*fields[i]);
+        *fields[i] = copies[i];
     }
 
     group_index_add(group, member);
-    return ok;
 }
 
 void group_set_rack(struct group_member *member, const char *rack)
@@ -595,52 +574,42 @@ static bool keeps_revoked(const struct consumer_group *group, const struct group
 }
 
 /* Give a member a new id, and the client ID and host of the caller. */
-static int rename_member(struct consumer_group *group, struct group_member *member,
-                         const struct sti_group_poll *call, const char *id, struct sti_err *err)
+static void rename_member(struct consumer_group *group, struct group_member *member,
+                          const struct sti_group_poll *call, const char *id)
 {
-    return group_rename_member(group, member, id,
-                               call->request == NULL ? "" : call->request->client_id,
-                               call->request == NULL ? "" : call->request->peer)
-               ? STI_OK
-               : sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
+    const char *client_id = call->request == NULL ? "" : call->request->client_id;
+    const char *host = call->request == NULL ? "" : call->request->peer;
+    group_rename_member(group, member, id, client_id, host);
 }
 
 /* Give a restarted static member a new id. Its revoked partitions are released at once. It gets
  * those with a commit in an open transaction again when their offsets are known. */
-static int replace_static_member(struct consumer_group *group, struct group_member *member,
-                                 const struct sti_group_poll *call, const char *new_id,
-                                 struct sti_err *err)
+static void replace_static_member(struct consumer_group *group, struct group_member *member,
+                                  const struct sti_group_poll *call, const char *new_id)
 {
-    int rc = rename_member(group, member, call, new_id, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-
+    rename_member(group, member, call, new_id);
     member->epoch = member->join_epoch = group_raise_epoch(group);
     member->paused = false;
     release_revoked(group, member, INT32_MAX, !group_is_heartbeat(call));
-    return STI_OK;
 }
 
-/* Set *out to the member for a join request: a new one, or the existing static member. */
-static int join(struct consumer_group *group, const struct sti_group_poll *call, const char *new_id,
-                struct group_member **out, struct sti_err *err)
+/* Return the member for a join request: a new one, or the existing static member. */
+static struct group_member *join(struct consumer_group *group, const struct sti_group_poll *call,
+                                 const char *new_id)
 {
-    *out = group_find_instance(group, call->instance_id);
-    if (*out != NULL) {
-        return replace_static_member(group, *out, call, new_id, err);
+    struct group_member *member = group_find_instance(group, call->instance_id);
+    if (member != NULL) {
+        replace_static_member(group, member, call, new_id);
+        return member;
     }
 
-    *out = group_add_member(group, new_id, call->instance_id,
-                            call->request == NULL ? "" : call->request->client_id,
-                            call->request == NULL ? "" : call->request->peer);
-    if (*out == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
-    }
+    const char *client_id = call->request == NULL ? "" : call->request->client_id;
+    const char *host = call->request == NULL ? "" : call->request->peer;
+    member = group_add_member(group, new_id, call->instance_id, client_id, host);
 
     group_classic_end(group);
-    (*out)->epoch = (*out)->join_epoch = group_raise_epoch(group);
-    return STI_OK;
+    member->epoch = member->join_epoch = group_raise_epoch(group);
+    return member;
 }
 
 /* Set *out to the member with the id in the poll. Fails if it was removed or replaced. */
@@ -669,19 +638,22 @@ int group_member_poll(struct consumer_group *group, const struct sti_group_poll 
                       struct pool_account *payer, struct group_member **out, struct sti_err *err)
 {
     struct group_member *member;
-    int rc = call->member_id[0] == '\0' ? join(group, call, new_id, &member, err)
-                                        : check_caller(group, call, &member, err);
-    if (rc == STI_OK && member->subscription != NULL && member->charge.account != payer) {
-        rc = rename_member(group, member, call, member->id, err);
-        if (rc == STI_OK) {
-            group_charge_set(&member->charge, payer, member->charge.bytes);
-            member->join_epoch = group_raise_epoch(group);
+    if (call->member_id[0] == '\0') {
+        member = join(group, call, new_id);
+    } else {
+        int rc = check_caller(group, call, &member, err);
+        if (rc != STI_OK) {
+            *out = NULL;
+            return rc;
         }
     }
+    *out = member;
 
-    *out = rc == STI_OK ? member : NULL;
-    if (rc != STI_OK) {
-        return rc;
+    /* Another client pays for the member from now on. The new epoch gets that stored. */
+    if (member->subscription != NULL && member->charge.account != payer) {
+        rename_member(group, member, call, member->id);
+        group_charge_set(&member->charge, payer, member->charge.bytes);
+        member->join_epoch = group_raise_epoch(group);
     }
 
     member->kafka = group_is_heartbeat(call);
@@ -760,7 +732,7 @@ void group_remove_released(struct consumer_group *group, struct group_member *me
     }
 
     group_index_remove(group, member);
-    (void)group_index_fit(group);
+    group_index_fit(group);
     group->stale = true;
     subscription_set(group, member, NULL);
 

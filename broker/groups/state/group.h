@@ -350,7 +350,7 @@ static inline bool group_is_past(const struct group_subscription *subscription)
 
 /* Find a group. @return NULL if there is none */
 struct consumer_group *group_find(const struct group_table *table, const char *name);
-/* Find a group, or create it at the cost of `payer`. @return NULL if memory has run out */
+/* Find a group, or create it at the cost of `payer`. */
 struct consumer_group *group_get(struct group_table *table, const char *name,
                                  struct pool_account *payer);
 /* Note that the group is stored up to `epoch`, and free the members removed until then. */
@@ -389,7 +389,7 @@ struct group_member *group_find_caller(const struct consumer_group *group,
 int group_member_poll(struct consumer_group *group, const struct sti_group_poll *call,
                       const struct group_times *times, const char *new_id,
                       struct pool_account *payer, struct group_member **out, struct sti_err *err);
-/* Replace the rack of a member. It has none if `rack` is "", or if memory has run out. */
+/* Replace the rack of a member. It has none if `rack` is "". */
 void group_set_rack(struct group_member *member, const char *rack);
 /* The regular expression of a subscription, or NULL. */
 const char *group_regex_of(const struct group_subscription *subscription);
@@ -405,8 +405,7 @@ bool group_has_topics(const struct group_subscription *subscription, const char 
 /* Find the subscription with exactly these names. @return NULL if there is none */
 struct group_subscription *group_find_subscription(const struct consumer_group *group,
                                                    const char *const *topics, uint32_t count);
-/* Add a member without changing the epoch. Strings are cut to GROUP_NAME_MAX bytes.
- * @return NULL if memory has run out */
+/* Add a member without changing the epoch. Strings are cut to GROUP_NAME_MAX bytes. */
 struct group_member *group_add_member(struct consumer_group *group, const char *id,
                                       const char *instance_id, const char *client_id,
                                       const char *host);

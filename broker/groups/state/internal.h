@@ -47,8 +47,8 @@ static inline struct pool_account *get_owner(const struct group_table *table, st
 
 /* Make a group server-driven, if it is classic. It must have no members then. */
 void group_classic_end(struct consumer_group *group);
-/* Resize the index of the members, with room for one more. @return false if there is no index */
-bool group_index_fit(struct consumer_group *group);
+/* Resize the index of the members, with room for one more. */
+void group_index_fit(struct consumer_group *group);
 /* Add a member to the index, or remove it. Its ids must not change in between. */
 void group_index_add(struct consumer_group *group, struct group_member *member);
 void group_index_remove(struct consumer_group *group, const struct group_member *member);
@@ -58,8 +58,8 @@ void group_index_remove_subscription(struct consumer_group *group,
                                      const struct group_subscription *s);
 /* A hash of the names of a subscription. It differs from run to run. */
 uint64_t group_topics_hash(const char *const *topics, uint32_t count);
-/* Replace the id, client ID and host of a member. @return false if memory has run out */
-bool group_rename_member(struct consumer_group *group, struct group_member *member, const char *id,
+/* Replace the id, client ID and host of a member. */
+void group_rename_member(struct consumer_group *group, struct group_member *member, const char *id,
                          const char *client_id, const char *host);
 /* Take a partition from its assignee. */
 void group_release(const struct consumer_group *group, struct group_partition *p);

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 enum key { BY_ID, BY_INSTANCE, KEYS };
 
@@ -137,21 +138,17 @@ void group_index_remove_subscription(struct consumer_group *group,
 
 /* ---- the table ----------------------------------------------------------------------------- */
 
-bool group_index_fit(struct consumer_group *group)
+void group_index_fit(struct consumer_group *group)
 {
     uint32_t count = group->slot_count;
     if (group->member_count < count && group->member_count >= count / 8) {
-        return true;
+        return;
     }
 
     count = group->member_count < count ? count / 2 : count == 0 ? 2 : count * 2;
-    struct group_slot *slots = calloc(count, sizeof *slots);
-    if (slots == NULL) {
-        return group->slot_count > 0; /* a full table still works, with longer chains */
-    }
 
     free(group->slots);
-    group->slots = slots;
+    group->slots = xcalloc(count, sizeof *group->slots);
     group->slot_count = count;
 
     for (uint32_t i = 0; i < group->member_count; i++) {
@@ -163,8 +160,6 @@ bool group_index_fit(struct consumer_group *group)
             group_index_add_subscription(group, s);
         }
     }
-
-    return true;
 }
 
 /* ---- sets of names ------------------------------------------------------------------------- */
@@ -196,8 +191,7 @@ void group_names_seal(struct group_names *names, struct pool_account *payer)
         group_names_free(names);
         names->any = true;
     } else if (bytes > 0) {
-        uint32_t *fitted = realloc(names->hashes, bytes);
-        names->hashes = fitted != NULL ? fitted : names->hashes;
+        names->hashes = xrealloc(names->hashes, bytes);
         qsort(names->hashes, names->count, sizeof *names->hashes, compare_hashes);
         group_charge_set(&names->charge, payer, bytes);
     }

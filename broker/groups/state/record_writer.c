@@ -6,6 +6,7 @@
 
 #include "lib/base/assert.h"
 #include "lib/base/encoding.h"
+#include "lib/base/xalloc.h"
 
 /* Reserve a 32-bit length, which block_end fills in. @return the position after the length */
 static size_t block_begin(struct buffer *out)
@@ -127,15 +128,10 @@ struct holdings {
     } * rows;
 };
 
-/* Sort the partitions by counting. The caller frees both arrays. @return false if out of memory */
-static bool holdings_init(struct holdings *h, const struct consumer_group *group)
+/* Sort the partitions by counting. The caller frees both arrays. */
+static void holdings_init(struct holdings *h, const struct consumer_group *group)
 {
-    h->rows = NULL;
-    h->first = calloc(group->member_count + 2u, sizeof *h->first);
-    if (h->first == NULL) {
-        return false;
-    }
-
+    h->first = xcalloc(group->member_count + 2u, sizeof *h->first);
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             const struct group_member *member = group->topics[t]->partitions[i].assignee;
@@ -149,8 +145,8 @@ static bool holdings_init(struct holdings *h, const struct consumer_group *group
         h->first[m + 2] += h->first[m + 1];
     }
 
-    h->rows = calloc(h->first[group->member_count + 1] + 1u, sizeof *h->rows);
-    for (uint32_t t = 0; h->rows != NULL && t < group->topic_count; t++) {
+    h->rows = xcalloc(h->first[group->member_count + 1] + 1u, sizeof *h->rows);
+    for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             const struct group_member *member = group->topics[t]->partitions[i].assignee;
             if (member != NULL) {
@@ -158,8 +154,6 @@ static bool holdings_init(struct holdings *h, const struct consumer_group *group
             }
         }
     }
-
-    return h->rows != NULL;
 }
 
 static void put_assignment(struct buffer *out, const struct holdings *h,
@@ -354,11 +348,7 @@ int group_write_group(struct sti_batch_builder *builder, struct consumer_group *
 {
     struct writing w = {.builder = builder, .group = group, .now_ms = now_ms, .err = err};
     struct holdings h;
-
-    if (!holdings_init(&h, group)) {
-        free(h.first);
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
+    holdings_init(&h, group);
 
     if (!group->split) {
         STI_ASSERT(group->epoch > group->stored_epoch);

@@ -125,8 +125,7 @@ static struct group_topic *offset_topic(struct group_table *table, const char *n
     struct pool_account *payer = account_of(table, tags->topic_owner);
     struct consumer_group *group = group_get(table, name, payer);
 
-    struct group_topic *topic =
-        group == NULL ? NULL : topic_of(table, group, topic_name, tags->id, 0, payer);
+    struct group_topic *topic = topic_of(table, group, topic_name, tags->id, 0, payer);
     if (topic != NULL) {
         group_charge_retained(&topic->charge, payer, topic->charge.bytes);
     }
@@ -384,10 +383,6 @@ static int read_member(struct group_table *table, struct consumer_group *group, 
     }
 
     struct group_member *member = group_add_member(group, id, instance_id, client_id, host);
-    if (member == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-
     member->rebalance_ms = (uint32_t)rebalance_ms;
     member->session_ms = (uint32_t)session_ms;
     member->embedded = true;
@@ -574,10 +569,6 @@ static int read_group(struct group_table *table, const char *name, struct cursor
     group = group_get(table, name, nobody);
     pool_close(nobody);
 
-    if (group == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-
     return strcmp(protocol, GROUP_SERVER_TYPE) == 0
                ? read_server_driven(table, group, value, err)
                : read_classic(table, group, protocol, value, err);
@@ -602,12 +593,8 @@ static int read_split_member(const struct group_table *table, struct consumer_gr
 
     if (member == NULL) {
         member = group_add_member(group, id, instance_id, client_id, host);
-    } else if (!group_rename_member(group, member, id, client_id, host)) {
-        member = NULL;
-    }
-
-    if (member == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    } else {
+        group_rename_member(group, member, id, client_id, host);
     }
 
     member->embedded = false;
@@ -667,7 +654,7 @@ static int read_part(struct group_table *table, const char *name, int64_t kind, 
     bool creates = !gone && kind != KEY_ASSIGNED;
     struct consumer_group *group = creates ? group_get(table, name, NULL) : group_find(table, name);
     if (group == NULL) {
-        return creates ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
+        return STI_OK;
     }
 
     if (group->kind != GROUP_SERVER_DRIVEN && kind != KEY_PAST) {

@@ -9,6 +9,7 @@
 #include "broker/groups/state/classic.h"
 #include "broker/groups/state/topics.h"
 #include "lib/base/hash.h"
+#include "lib/base/xalloc.h"
 
 enum { SPARSE_MAX = 64 }; /* at this many sparse partitions, a topic gets its full array */
 
@@ -23,8 +24,7 @@ void *group_pointers_fit(void *array, uint32_t count)
         return NULL;
     }
 
-    void *smaller = realloc(array, count * sizeof(void *));
-    return smaller == NULL ? array : smaller;
+    return xrealloc(array, count * sizeof(void *));
 }
 
 void group_topic_free(struct group_topic *topic)
@@ -167,11 +167,7 @@ struct group_partition *group_partition_add(struct group_topic *topic, int32_t i
     }
 
     struct group_sparse *sparse =
-        realloc(topic->sparse, (topic->sparse_count + 1u) * sizeof *sparse);
-    if (sparse == NULL) {
-        return NULL;
-    }
-
+        xrealloc(topic->sparse, (topic->sparse_count + 1u) * sizeof *sparse);
     topic->sparse = sparse;
     sparse[topic->sparse_count++] =
         (struct group_sparse){.index = index, .partition = empty_partition};
@@ -205,15 +201,13 @@ struct group_topic *group_topic_put(struct consumer_group *group, const char *na
     }
 
     struct group_topic **topics =
-        realloc(group->topics, (group->topic_count + 1u) * sizeof(*topics));
-    if (topics == NULL) {
-        return NULL;
-    }
-
+        xrealloc(group->topics, (group->topic_count + 1u) * sizeof(*topics));
     group->topics = topics;
-    topic = calloc(1, sizeof *topic);
-    if (topic == NULL || (topic->name = strdup(name)) == NULL || !topic_grow(topic, count, payer)) {
-        free(topic == NULL ? NULL : topic->name);
+
+    topic = xcalloc(1, sizeof *topic);
+    topic->name = xstrdup(name);
+    if (!topic_grow(topic, count, payer)) {
+        free(topic->name);
         free(topic);
         return NULL;
     }
@@ -265,23 +259,20 @@ bool group_is_matched(const struct group_subscription *subscription,
     return found;
 }
 
-bool group_match_add(struct group_subscription *subscription, struct group_topic *topic)
+void group_match_add(struct group_subscription *subscription, struct group_topic *topic)
 {
     bool found;
     uint32_t count = subscription->match_count;
     uint32_t at = group_topic_index(subscription->matches, count, topic->name, &found);
 
     if (found) {
-        return true;
+        return;
     }
 
     if (count == subscription->match_capacity) {
         uint32_t capacity = count * 2 + 1;
-        struct group_topic **matches = realloc(subscription->matches, capacity * sizeof(*matches));
-        if (matches == NULL) {
-            return false;
-        }
-        subscription->matches = matches;
+        subscription->matches =
+            xrealloc(subscription->matches, capacity * sizeof(*subscription->matches));
         subscription->match_capacity = capacity;
     }
 
@@ -289,7 +280,6 @@ bool group_match_add(struct group_subscription *subscription, struct group_topic
             (count - at) * sizeof(*subscription->matches));
     subscription->matches[at] = topic;
     subscription->match_count++;
-    return true;
 }
 
 bool group_subscribed_before(const struct consumer_group *group, const struct group_topic *topic,

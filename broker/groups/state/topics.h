@@ -25,8 +25,8 @@ void group_topic_unmatch(struct consumer_group *group, const struct group_topic 
 /* Free a deleted topic with its offsets, and take its partitions from their assignees. No
  * subscription may match it. */
 void group_topic_drop(struct consumer_group *group, struct group_topic *topic);
-/* Add a topic to the matches of a subscription. @return false if memory has run out */
-bool group_match_add(struct group_subscription *subscription, struct group_topic *topic);
+/* Add a topic to the matches of a subscription. */
+void group_match_add(struct group_subscription *subscription, struct group_topic *topic);
 /* True if the topic is among the matches of the subscription. */
 bool group_is_matched(const struct group_subscription *subscription,
                       const struct group_topic *topic);
@@ -53,7 +53,7 @@ void group_mark_subscribed(struct consumer_group *group);
 /* The assignor that most members ask for. */
 enum group_assignor group_assignor_of(const struct consumer_group *group);
 /* Call the assignment plugin, and set the target of every partition.
- * @return STI_OK, STI_E_NO_MEMORY, or the error of the plugin */
+ * @return STI_OK, or the error of the plugin */
 int group_assign(struct consumer_group *group, const struct sti_binding *assignment,
                  struct sti_err *err);
 /* Move partitions towards their targets: revoke them, and assign those that are free. */

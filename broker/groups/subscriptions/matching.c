@@ -32,9 +32,13 @@ static int add_match(struct consumer_group *group, const struct group_member *me
 
     struct group_topic *topic =
         group_topic_put(group, catalog->name, catalog->id, catalog->partition_count, payer);
-    group->stale =
-        group->stale || (topic != NULL && !group_is_matched(member->subscription, topic));
-    return topic != NULL && group_match_add(member->subscription, topic) ? STI_OK : STI_E_NO_MEMORY;
+    if (topic == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+
+    group->stale = group->stale || !group_is_matched(member->subscription, topic);
+    group_match_add(member->subscription, topic);
+    return STI_OK;
 }
 
 /* Check that a topic matches the regular expression of a member, and that it may describe the

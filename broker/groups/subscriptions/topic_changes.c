@@ -9,6 +9,8 @@
  */
 #include "broker/groups/shard.h"
 
+#include "lib/base/xalloc.h"
+
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -42,11 +44,12 @@ static bool list_changes(struct group_changes *c)
     size_t max = (size_t)c->image->topic_count + left + 1;
     struct catalog_cursor at = {0};
 
-    c->changed = c->since_index == 0 ? NULL : malloc(2 * max * sizeof *c->changed);
-    if (c->changed == NULL) {
+    if (c->since_index == 0) {
+        c->changed = NULL;
         return false;
     }
 
+    c->changed = xmalloc(2 * max * sizeof *c->changed);
     c->created = c->changed + max;
     for (const struct catalog_topic *catalog;
          (catalog = catalog_next_since(c->image, c->since_index, &at)) != NULL;) {
