@@ -116,25 +116,27 @@ bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uin
     r->due_us = sti_now_us(coordinator->broker->host) + call->timeout_ms * UINT64_C(1000);
 
     pthread_mutex_lock(&coordinator->mu);
-    struct subqueue *subqueue = r->subqueue =
-        coordinator->stopping ? NULL : subqueue_get(coordinator, node_id, owner, call->method);
-    bool sends = subqueue != NULL && subqueue->flying < FLYING_MAX;
-
-    if (subqueue != NULL) {
-        sti_work_begin(coordinator->pending);
-        subqueue->flying += sends;
+    if (coordinator->stopping) {
+        pthread_mutex_unlock(&coordinator->mu);
+        free(r);
+        return false;
     }
 
-    if (subqueue != NULL && !sends) {
+    struct subqueue *subqueue = subqueue_get(coordinator, node_id, owner, call->method);
+    r->subqueue = subqueue;
+    sti_work_begin(coordinator->pending);
+
+    bool sends = subqueue->flying < FLYING_MAX;
+    if (sends) {
+        subqueue->flying++;
+    } else {
         list_push_back(&subqueue->waiting, &r->node);
     }
     pthread_mutex_unlock(&coordinator->mu);
 
+    /* Outside the lock, because a call that fails at once completes on this thread. */
     if (sends) {
         send_run(&r->task);
-    } else if (subqueue == NULL) {
-        free(r);
     }
-
-    return subqueue != NULL;
+    return true;
 }

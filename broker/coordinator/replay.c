@@ -72,7 +72,12 @@ static int replay_batch(struct coordinator_replay *replay, const uint8_t *data, 
         rc = sti_batch_iter_init(&iter, data, len, STI_BATCH_INFLATED_MAX, err);
     }
 
-    while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, &record, err)) == STI_OK) {
+    while (rc == STI_OK) {
+        rc = sti_batch_iter_next(&iter, &record, err);
+        if (rc != STI_OK) {
+            break;
+        }
+
         replay->records++;
         rc = replay->apply(replay, &header, &record, err);
         if (rc == STI_E_UNSUPPORTED || rc == STI_E_CORRUPT_BATCH) {

@@ -47,6 +47,8 @@ static void task_end(struct sti_strand *strand)
     struct coordinator_shard *shard = STI_CONTAINER_OF(strand, struct coordinator_shard, strand);
 
     flush(shard);
+
+    /* The strand must outlive everything that can still post a task to it. */
     if (shard->ending && !is_writing(shard) && shard->replay.part == NULL &&
         shard->operations == 0 && shard->timer_us == BROKER_NEVER &&
         !atomic_load(&shard->calls.busy)) {
@@ -176,11 +178,13 @@ static void follow_role(struct coordinator_shard *shard)
         broker_partition_unref(part);
     }
 
-    if (shard->state == COORDINATOR_LOADING && !shard->replay.active &&
-        (now < shard->load_us || is_writing(shard) ||
-         (ops->may_load != NULL && !ops->may_load(shard)) ||
-         !coordinator_replay_start(&shard->replay, shard->part))) {
-        coordinator_schedule(shard, MAX(now + STATE_TOPIC_WAIT_US, shard->load_us));
+    if (shard->state == COORDINATOR_LOADING && !shard->replay.active) {
+        /* The replay could miss a batch that is still being written. */
+        bool must_wait = now < shard->load_us || is_writing(shard) ||
+                         (ops->may_load != NULL && !ops->may_load(shard));
+        if (must_wait || !coordinator_replay_start(&shard->replay, shard->part)) {
+            coordinator_schedule(shard, MAX(now + STATE_TOPIC_WAIT_US, shard->load_us));
+        }
     }
 }
 
@@ -276,16 +280,22 @@ int coordinator_submit(struct coordinator *coordinator, int32_t index,
     STI_ASSERT(!quick || coordinator->ops->writes_after_each_call);
 
     pthread_mutex_lock(&coordinator->mu);
-    struct coordinator_shard *found = *shard = coordinator_shard_get(coordinator, index);
+    struct coordinator_shard *found = coordinator_shard_get(coordinator, index);
+    *shard = found;
     if (found != NULL && !quick) {
         state_topic_enqueue(&found->calls, request, task);
     }
     pthread_mutex_unlock(&coordinator->mu);
 
-    if (found != NULL && quick && !state_topic_try_run(&found->calls, request, task)) {
+    if (found == NULL) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
+    }
+
+    /* A quick task may run on this thread, so the lock must be free by now. */
+    if (quick && !state_topic_try_run(&found->calls, request, task)) {
         coordinator_enqueue(found, request, task);
     }
-    return found != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
+    return STI_OK;
 }
 
 static void operation_run(struct sti_task *task)

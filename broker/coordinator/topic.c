@@ -77,17 +77,24 @@ static void created(struct sti_topic_change *call)
     struct creation *creation = call->user;
     struct state_topic *state_topic = creation->state_topic;
     const struct sti_host *host = state_topic->broker->host;
+
+    /* Several nodes may try to create the topic at once. */
     bool ok = call->status == STI_OK || call->status == STI_E_ALREADY_EXISTS;
 
-    sti_log(host,
-            ok                                  ? STI_LOG_INFO
-            : call->status == STI_E_UNAVAILABLE ? STI_LOG_WARN
-                                                : STI_LOG_ERROR,
-            ok ? "internal_topic_created" : "internal_topic_failed",
+    int level = STI_LOG_ERROR;
+    if (ok) {
+        level = STI_LOG_INFO;
+    } else if (call->status == STI_E_UNAVAILABLE) {
+        level = STI_LOG_WARN;
+    }
+    sti_log(host, level, ok ? "internal_topic_created" : "internal_topic_failed",
             ok ? "created an internal topic" : call->err.msg, STI_F_STR("topic", state_topic->name),
             STI_F_INT("partitions", call->partitions), STI_F_INT("replication", call->replication),
             STI_F_STR("code", sti_status_name(call->status)));
-    state_topic->minimal_config = state_topic->minimal_config || call->status == STI_E_UNSUPPORTED;
+
+    if (call->status == STI_E_UNSUPPORTED) {
+        state_topic->minimal_config = true;
+    }
     atomic_store(&state_topic->create_us, sti_now_us(host) + (ok ? 0 : RETRY_US));
     free(creation);
 }
@@ -127,8 +134,12 @@ static void create(struct state_topic *state_topic)
 {
     struct broker *broker = state_topic->broker;
     uint64_t allowed_us = atomic_load(&state_topic->create_us);
-    if (sti_now_us(broker->host) < allowed_us || atomic_load(&broker->state) == BROKER_STOPPED ||
-        !atomic_compare_exchange_strong(&state_topic->create_us, &allowed_us, BROKER_NEVER)) {
+    if (sti_now_us(broker->host) < allowed_us || atomic_load(&broker->state) == BROKER_STOPPED) {
+        return;
+    }
+
+    /* Of several threads, only the one that wins this exchange goes on. */
+    if (!atomic_compare_exchange_strong(&state_topic->create_us, &allowed_us, BROKER_NEVER)) {
         return;
     }
 
@@ -165,7 +176,11 @@ static int32_t partition_of(const char *key, int32_t count)
     }
 
     int32_t code = (int32_t)hash;
-    return (code == INT32_MIN ? 0 : code < 0 ? -code : code) % count;
+    if (code == INT32_MIN) {
+        /* It has no absolute value, and Kafka maps it to 0. */
+        return 0;
+    }
+    return abs(code) % count;
 }
 
 int state_topic_find(struct state_topic *state_topic, const char *key, int32_t *index,

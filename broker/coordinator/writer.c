@@ -109,6 +109,7 @@ bool state_topic_write(struct state_topic_writer *writer, struct broker_partitio
         rc = broker_log_append(part, &writer->batch, BROKER_APPEND_INLINE, &writer->err);
     }
 
+    /* append_done may run before or after this point. Whichever is second ends the write. */
     if (rc != STI_OK) {
         writer->status = rc;
     } else if (atomic_exchange(&writer->handoff, 1) == 0) {

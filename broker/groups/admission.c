@@ -38,8 +38,10 @@ int group_quota_check(struct group_shard *shard, const struct sti_request *reque
                       uint32_t *retry_after_ms, struct sti_err *err)
 {
     int rc = broker_backlog_admit(&shard->base.backlog, request, retry_after_ms, err);
-    return rc != STI_OK ? rc
-                        : broker_write_quota_check(shard->broker, request, retry_after_ms, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return broker_write_quota_check(shard->broker, request, retry_after_ms, err);
 }
 
 void group_set_cause(struct consumer_group *group, const struct sti_request *request)
@@ -78,9 +80,13 @@ static struct sti_request owner_request(const char *owner)
 /* The client that pays for the work of a group: its cause, or else a member, or else its owner. */
 static struct sti_request payer_request(const struct consumer_group *group)
 {
-    return group->cause != NULL      ? group_cause_request(group->cause)
-           : group->member_count > 0 ? group_member_request(group->members[0])
-                                     : owner_request(group_charged_client(&group->charge));
+    if (group->cause != NULL) {
+        return group_cause_request(group->cause);
+    }
+    if (group->member_count > 0) {
+        return group_member_request(group->members[0]);
+    }
+    return owner_request(group_charged_client(&group->charge));
 }
 
 void group_charge_change(struct broker *broker, const struct consumer_group *group, size_t bytes)
@@ -407,36 +413,58 @@ int group_admit_join(struct group_shard *shard, struct consumer_group *group,
                      const struct group_member *member, struct sti_group_classic *call,
                      struct pool_account *payer, struct sti_err *err)
 {
+    /* A client that joins with an id that it was given has already paid for a member. */
     struct group_pending **pending = group_pending_find(group, call->member_id);
-    const struct group_charge *paid = member != NULL    ? &member->charge
-                                      : pending != NULL ? &(*pending)->charge
-                                                        : NULL;
+    const struct group_charge *paid = NULL;
+    if (member != NULL) {
+        paid = &member->charge;
+    } else if (pending != NULL) {
+        paid = &(*pending)->charge;
+    }
+
     size_t len = group_entries_len(call->entries, call->entry_count);
     size_t stored = group_metadata_len_max(call->entries, call->entry_count);
     size_t old = member == NULL ? 0 : member->classic->metadata_len;
     size_t assigned = group->classic == NULL ? 0 : group->classic->charge.bytes;
 
-    int rc = paid == NULL ? check_member_count(shard->broker, group, payer, err) : STI_OK;
-    if (rc == STI_OK && member == NULL) {
+    int rc;
+    if (paid == NULL) {
+        rc = check_member_count(shard->broker, group, payer, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
+
+    /* A classic group is stored as one record, with all metadata and assignments. */
+    if (member == NULL) {
         rc = check_record_len(group, stored, GROUP_WRITE_MAX, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
-    if (rc == STI_OK && (member == NULL || stored > old)) {
+    if (member == NULL || stored > old) {
         rc = check_record_len(group, assigned + stored - old, GROUP_CLASSIC_RECORD_MAX, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
-    if (rc == STI_OK) {
-        rc = group_check_room(paid, payer, GROUP_MEMBER_BYTES + len, err);
+
+    rc = group_check_room(paid, payer, GROUP_MEMBER_BYTES + len, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
     /* A member that follows a rebalance has not caused it. */
     bool follows = member != NULL && call->member_id[0] != '\0' && group->classic != NULL &&
                    group->classic->phase == GROUP_JOINING;
-    if (rc == STI_OK && !follows) {
-        rc = group_quota_check(shard, call->request, &call->retry_after_ms, err);
-        if (rc == STI_OK) {
-            group_set_cause(group, call->request);
-        }
+    if (follows) {
+        return STI_OK;
     }
 
+    rc = group_quota_check(shard, call->request, &call->retry_after_ms, err);
+    if (rc == STI_OK) {
+        group_set_cause(group, call->request);
+    }
     return rc;
 }
 
@@ -450,12 +478,16 @@ int group_admit_assignments(struct broker *broker, struct consumer_group *group,
     }
 
     int rc = check_record_len(group, len, GROUP_CLASSIC_RECORD_MAX, err);
-    if (rc == STI_OK) {
-        rc = group_check_room(&group->classic->charge, payer, len, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc == STI_OK ? check_rebalance(broker, group, call->request, &call->retry_after_ms, err)
-                        : rc;
+    rc = group_check_room(&group->classic->charge, payer, len, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return check_rebalance(broker, group, call->request, &call->retry_after_ms, err);
 }
 
 /* ---- the time to match and to assign -------------------------------------------------------- */

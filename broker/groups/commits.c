@@ -360,12 +360,14 @@ int group_write_error(struct group_shard *shard, const struct state_topic_writer
                       int32_t *leader, struct sti_err *err)
 {
     int rc = coordinator_check_serving(&shard->base, leader, err);
-    if (rc == STI_OK && writer->status == STI_E_NOT_ENOUGH_REPLICAS) {
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (writer->status == STI_E_NOT_ENOUGH_REPLICAS) {
         *err = writer->err;
         return writer->status;
     }
 
-    return rc != STI_OK
-               ? rc
-               : sti_err_set(err, STI_E_UNAVAILABLE, "not stored: %.200s", writer->err.msg);
+    return sti_err_set(err, STI_E_UNAVAILABLE, "not stored: %.200s", writer->err.msg);
 }

@@ -82,9 +82,13 @@ static int joiner_find(struct beat *beat, struct sti_err *err)
 static int member_find(struct beat *beat, struct sti_err *err)
 {
     const struct sti_group_poll *call = beat->call;
-    struct group_member *member = call->instance_id[0] != '\0'
-                                      ? group_find_instance(beat->group, call->instance_id)
-                                      : group_find_member(beat->group, call->member_id);
+    struct group_member *member;
+    if (call->instance_id[0] != '\0') {
+        member = group_find_instance(beat->group, call->instance_id);
+    } else {
+        member = group_find_member(beat->group, call->member_id);
+    }
+
     if (member == NULL || !member->kafka) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
@@ -103,10 +107,14 @@ static int member_find(struct beat *beat, struct sti_err *err)
 
     beat->member = member;
 
-    /* Without `owned`, epoch 0 keeps the view from releasing partitions. */
-    beat->view.member_epoch = call->member_epoch < 0 ? member->notified_epoch
-                              : call->owned == NULL  ? 0
-                                                     : call->member_epoch;
+    if (call->member_epoch < 0) {
+        beat->view.member_epoch = member->notified_epoch;
+    } else if (call->owned == NULL) {
+        /* Epoch 0 keeps the view from releasing partitions. */
+        beat->view.member_epoch = 0;
+    } else {
+        beat->view.member_epoch = call->member_epoch;
+    }
     return STI_OK;
 }
 
@@ -146,6 +154,8 @@ static int view_subscribe(struct beat *beat, struct sti_err *err)
 {
     const char *regex = beat->fields->regex;
     const struct group_subscription *old = is_known(beat) ? beat->member->subscription : NULL;
+
+    /* A heartbeat omits the fields that have not changed. */
     if (old != NULL && beat->view.topics == NULL) {
         beat->view.topics = (const char *const *)old->topics;
         beat->view.topic_count = old->topic_count;
@@ -154,9 +164,11 @@ static int view_subscribe(struct beat *beat, struct sti_err *err)
         }
     }
 
-    int rc = regex == NULL || regex[0] == '\0' ? STI_OK : regex_entry(beat, regex, err);
-    if (rc != STI_OK) {
-        return rc;
+    if (regex != NULL && regex[0] != '\0') {
+        int rc = regex_entry(beat, regex, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
 
     beat->topics = calloc(beat->view.topic_count + 1u, sizeof *beat->topics);

@@ -84,7 +84,8 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
     uint64_t now = sti_now_us(shard->broker->host);
     struct sti_err end_err;
 
-    if (status == STI_OK && (status = group_read_end(&shard->groups, &end_err)) != STI_OK) {
+    if (status == STI_OK) {
+        status = group_read_end(&shard->groups, &end_err);
         err = &end_err;
     }
 

@@ -191,6 +191,13 @@ static uint32_t rows_fill(const struct group_offset_query *query,
             continue;
         }
 
+        bool has_response = from->status == STI_OK;
+        int64_t start = 0;
+        if (has_response) {
+            /* The leader has skipped what was deleted or aborted at the committed offset. */
+            start = from->offset > from->from.offset ? from->offset : from->start;
+        }
+
         struct sti_group_row *row = &rows[count];
         *row = (struct sti_group_row){
             .struct_size = sizeof *row,
@@ -201,14 +208,11 @@ static uint32_t rows_fill(const struct group_offset_query *query,
             .status = from->status,
             .metadata = p->metadata,
             .metadata_len = p->metadata_len,
-            .message =
-                from->status == STI_OK ? NULL : "the leader of the partition has not answered",
+            .message = has_response ? NULL : "the leader of the partition has not answered",
             .member_id = p->assignee == NULL ? NULL : p->assignee->id,
-            .end = from->status == STI_OK ? from->end : -1,
+            .end = has_response ? from->end : -1,
             .lag_ms = group_lag_ms(from, now_ms),
-            .start = from->status != STI_OK             ? 0
-                     : from->offset > from->from.offset ? from->offset
-                                                        : from->start,
+            .start = start,
             .read_status = p->read_status,
             .member_index = p->assignee == NULL ? -1 : (int32_t)p->assignee->index,
             .target_index = p->target == NULL ? -1 : (int32_t)p->target->index};
@@ -260,7 +264,7 @@ static void describe_resolved(struct group_offset_query *query)
         return;
     }
 
-    /* Each array is followed by the pointers to its elements, which the plugin API takes. */
+    /* The plugin API takes arrays of pointers. They follow the structs in the same allocation. */
     uint32_t members = group->member_count;
     struct sti_group_row *rows = xcalloc(query->count + 1u, sizeof *rows + sizeof(void *));
     struct sti_group_member *infos = xcalloc(members + 1u, sizeof *infos + sizeof(void *));
@@ -280,6 +284,7 @@ static void describe_resolved(struct group_offset_query *query)
     }
 
     subscriptions_fill(shard->broker, call->request, group, infos, names);
+
     uint64_t now_us = sti_now_us(shard->broker->host);
     struct sti_group_info info = info_of(shard, group, now_us);
     struct causes causes = {.count = 0};
@@ -391,10 +396,12 @@ static void list_end(struct sti_task *task)
     }
 
     call->groups = pointers;
-    call->group_count = list->status == STI_OK ? list->count : 0;
-    int32_t next = list->status == STI_OK
-                       ? state_topic_next_node(&list->broker->groups->coordinator.topic)
-                       : -1;
+    call->group_count = 0;
+    int32_t next = -1;
+    if (list->status == STI_OK) {
+        call->group_count = list->count;
+        next = state_topic_next_node(&list->broker->groups->coordinator.topic);
+    }
     group_call_end(call, list->status, next, &list->err);
 
     for (uint32_t i = 0; i < list->count; i++) {
@@ -441,8 +448,9 @@ static bool lag_fill(const struct listing *list, const struct consumer_group *gr
 
 static void list_add(struct listing *list, const struct consumer_group *group)
 {
-    if (list->status != STI_OK ||
-        (group->epoch == 0 && group->topic_count == 0 && group->kind == GROUP_SERVER_DRIVEN)) {
+    bool was_never_used =
+        group->epoch == 0 && group->topic_count == 0 && group->kind == GROUP_SERVER_DRIVEN;
+    if (list->status != STI_OK || was_never_used) {
         return;
     }
 
@@ -456,7 +464,9 @@ static void list_add(struct listing *list, const struct consumer_group *group)
         list->groups = xrealloc(list->groups, list->capacity * sizeof *list->groups);
     }
 
-    size_t name_len = strlen(info.name) + 1, type_len = strlen(info.protocol_type) + 1;
+    /* The group may be gone before the listing ends, so its strings are copied. */
+    size_t name_len = strlen(info.name) + 1;
+    size_t type_len = strlen(info.protocol_type) + 1;
     char *name = xmalloc(name_len + type_len);
     info.name = memcpy(name, info.name, name_len);
     info.protocol_type = memcpy(name + name_len, info.protocol_type, type_len);

@@ -219,6 +219,7 @@ static uint64_t tick(struct group_shard *shard, struct consumer_group *group, ui
     struct sti_err not_stored;
     uint64_t due = expire_pending(group, now);
 
+    /* Members cannot renew their deadlines while the shard refuses their calls. */
     if (not_serving != NULL) {
         restart_deadlines(group, now);
     }
@@ -228,8 +229,11 @@ static uint64_t tick(struct group_shard *shard, struct consumer_group *group, ui
         classic->phase_due_us = GROUP_NEVER;
     }
 
+    /* Backwards, because an eviction moves the last member to the free index. */
     for (uint32_t i = group->member_count, removed = 0; i > 0; i--) {
         struct group_member *member = group->members[i - 1];
+
+        /* As in Kafka, a session does not expire while its JOIN or SYNC waits. */
         bool waits = member->classic->call != NULL;
         uint64_t session_us = waits ? GROUP_NEVER : group_session_due(shard, member, now);
 
@@ -384,6 +388,7 @@ static bool refresh(struct group_shard *shard, struct consumer_group *group,
         }
     }
 
+    /* A new topic may be one that a member has named, so all members are read again. */
     if (classic->parsed_index <= group->created_index) {
         classic->parsed_index = image->index + 1;
         classic->parsed_count = 0;

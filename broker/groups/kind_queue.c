@@ -605,6 +605,7 @@ static bool refresh(struct group_shard *shard, struct consumer_group *group,
         return false;
     }
 
+    /* Workers do not choose where to start: that is a setting of the group. */
     group_config_get(image, group->name, &config);
     if (config.offset_reset == GROUP_RESET_EARLIEST) {
         start.timestamp_ms = STI_OFFSET_EARLIEST;
@@ -620,6 +621,7 @@ static bool refresh(struct group_shard *shard, struct consumer_group *group,
     group->stale = false;
     *left = group_init_offsets(shard, group, image);
 
+    /* A start at the end refers to this time, so that a slow lookup skips no records. */
     for (uint32_t t = 0; t < group->topic_count; t++) {
         struct group_topic *topic = group->topics[t];
         if (!topic->subscribed || topic->ready) {

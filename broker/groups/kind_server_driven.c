@@ -96,7 +96,10 @@ static bool match_and_assign(struct group_shard *shard, struct consumer_group *g
         group_may_assign(shard, group) && group_match_members(shard, group, image, false);
     bool done = settled && group_match_members(shard, group, image, true);
     bool assigns = group->stale && (done || (settled && group->epoch != group->assigned_epoch));
-    bool failed = assigns && !assign(shard, group, image);
+    bool failed = false;
+    if (assigns) {
+        failed = !assign(shard, group, image);
+    }
 
     *left = done ? group_init_offsets(shard, group, image) : GROUP_REFRESH_UNFINISHED_TOPICS;
     if (!settled || failed) {
@@ -135,6 +138,8 @@ uint64_t group_polling_tick(struct group_shard *shard, struct consumer_group *gr
     uint64_t due = GROUP_NEVER;
     for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
         struct group_member *member = group->members[i];
+
+        /* Members cannot renew their deadlines while the shard refuses their polls. */
         if (not_serving != NULL) {
             uint64_t session = now + member->session_ms * UINT64_C(1000);
             member->session_due_us = MAX(member->session_due_us, session);
@@ -145,11 +150,14 @@ uint64_t group_polling_tick(struct group_shard *shard, struct consumer_group *gr
 
         uint64_t session_us = group_session_due(shard, member, now);
         if (MIN(session_us, member->revoke_due_us) <= now && group_may_evict(shard, &removed)) {
-            group_evict(
-                shard, group, member,
-                session_us <= now
-                    ? "the member has not polled within its session timeout"
-                    : "the member has not released a partition within its rebalance timeout");
+            const char *reason =
+                "the member has not released a partition within its rebalance timeout";
+            if (session_us <= now) {
+                reason = "the member has not polled within its session timeout";
+            }
+            group_evict(shard, group, member, reason);
+
+            /* The last member has moved to this index. */
             i--;
             continue;
         }
@@ -225,9 +233,13 @@ static void remove_member(struct consumer_group *group, struct group_member *mem
 
 static void describe(const struct consumer_group *group, struct sti_group_info *info)
 {
-    info->state = group_is_stalled(group)             ? STI_GROUP_STALLED
-                  : group->moving > 0 || group->stale ? STI_GROUP_REBALANCING
-                                                      : STI_GROUP_STABLE;
+    if (group_is_stalled(group)) {
+        info->state = STI_GROUP_STALLED;
+    } else if (group->moving > 0 || group->stale) {
+        info->state = STI_GROUP_REBALANCING;
+    } else {
+        info->state = STI_GROUP_STABLE;
+    }
     info->epoch = group->epoch;
 
     /* As in Kafka, a group that has only offsets counts as classic. */

@@ -102,9 +102,11 @@ int group_kafka_committer_check(const struct consumer_group *group,
     bool in_txn = group_transaction_of(call) != NULL;
 
     *limited = NULL;
-    if (call->member_epoch < 0 &&
-        (group == NULL || group->member_count == 0 ||
-         (in_txn && call->member_id[0] == '\0' && instance_id[0] == '\0'))) {
+
+    /* A consumer that assigns its own partitions has no epoch, and may use an empty group. */
+    bool is_empty = group == NULL || group->member_count == 0;
+    bool is_anonymous_txn = in_txn && call->member_id[0] == '\0' && instance_id[0] == '\0';
+    if (call->member_epoch < 0 && (is_empty || is_anonymous_txn)) {
         return STI_OK;
     }
     if (group == NULL) {
@@ -136,8 +138,11 @@ static int reader_check(const struct consumer_group *group, const struct sti_gro
                         struct sti_err *err)
 {
     const struct group_member *member;
-    if (group == NULL || group->member_count == 0 || group->kind != GROUP_SERVER_DRIVEN ||
-        (call->member_id[0] == '\0' && call->member_epoch < 0)) {
+    if (group == NULL || group->member_count == 0 || group->kind != GROUP_SERVER_DRIVEN) {
+        return STI_OK;
+    }
+    if (call->member_id[0] == '\0' && call->member_epoch < 0) {
+        /* An admin client reads offsets without being a member. */
         return STI_OK;
     }
 
@@ -166,11 +171,19 @@ static void rows_find(const struct group_shard *shard, const struct consumer_gro
             group == NULL ? NULL : group_find_topic(group, row->topic);
 
         group_offset_clear_result(row);
-        if (row->status == STI_OK && topic != NULL && row->partition >= 0 &&
-            row->partition < topic->count &&
-            (broker_id_is_zero(row->topic_id)
-                 ? is_current(image, topic)
-                 : memcmp(row->topic_id, topic->id, sizeof topic->id) == 0)) {
+        bool has_partition = topic != NULL && row->partition >= 0 && row->partition < topic->count;
+        if (row->status != STI_OK || !has_partition) {
+            continue;
+        }
+
+        /* The group may still have the offsets of a deleted topic with the same name. */
+        bool is_same_topic;
+        if (broker_id_is_zero(row->topic_id)) {
+            is_same_topic = is_current(image, topic);
+        } else {
+            is_same_topic = memcmp(row->topic_id, topic->id, sizeof topic->id) == 0;
+        }
+        if (is_same_topic) {
             row_fill(shard->kinds[group->kind], row, topic, strict);
         }
     }
@@ -274,7 +287,9 @@ static bool may_repeat_tombstones(const struct consumer_group *group,
                     ? group_find_partition(group, row->topic, row->topic_id, row->partition)
                     : NULL;
             if (p != NULL) {
-                repeats = repeats || (marks && (p->reported || p->commits_pending > 0));
+                if (marks && (p->reported || p->commits_pending > 0)) {
+                    repeats = true;
+                }
                 p->reported = marks;
             }
         }
@@ -290,6 +305,8 @@ int group_delete_partitions(struct group_shard *shard, struct sti_group_call *ca
     if (group == NULL || group->deleting) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
+
+    /* The topics that members read are known only if they use Kafka's consumer protocol. */
     if (group->classic != NULL && group->member_count > 0 &&
         strcmp(group->classic->protocol_type, GROUP_CONSUMER_TYPE) != 0) {
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has members: stop them first",
@@ -314,7 +331,8 @@ int group_delete_partitions(struct group_shard *shard, struct sti_group_call *ca
         const struct group_topic *topic = group_find_topic(group, row->topic);
         const struct group_partition *p =
             group_find_partition(group, row->topic, row->topic_id, row->partition);
-        if ((topic != NULL && topic->subscribed) || (p != NULL && p->assignee != NULL)) {
+        bool in_use = (topic != NULL && topic->subscribed) || (p != NULL && p->assignee != NULL);
+        if (in_use) {
             group_offset_fail(row, STI_E_IN_USE, "a member of the group subscribes to the topic");
         } else if (p == NULL || (p->offset < 0 && p->commits_pending == 0)) {
             group_offset_fail(row, STI_E_NOT_FOUND, "the partition has no offset");

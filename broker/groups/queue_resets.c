@@ -20,8 +20,12 @@
 int group_check_kind(const struct consumer_group *group, bool of_queue, int refusal,
                      struct sti_err *err)
 {
-    if (group == NULL || (group->kind == GROUP_QUEUE) == of_queue ||
-        (group->kind == GROUP_SERVER_DRIVEN && group->member_count == 0 && group_is_empty(group))) {
+    if (group == NULL || (group->kind == GROUP_QUEUE) == of_queue) {
+        return STI_OK;
+    }
+
+    /* A new group is server-driven, and can get any kind until it is used. */
+    if (group->kind == GROUP_SERVER_DRIVEN && group->member_count == 0 && group_is_empty(group)) {
         return STI_OK;
     }
 

@@ -129,8 +129,11 @@ static int take_over(const struct sti_host *host, const struct group_partition *
 
     free(ranges);
     record->state.ranges = NULL;
-    return rc == STI_OK && !out->failed ? STI_OK
-                                        : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+
+    if (rc != STI_OK || out->failed) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+    }
+    return STI_OK;
 }
 
 static void committed(struct sti_group_call *commit)
@@ -235,8 +238,12 @@ static void store_run(struct sti_task *task)
     int32_t leader;
 
     state_topic_measure(&store->shard->calls, &store->payer);
-    if (coordinator_check_serving(store->shard, &leader, &err) != STI_OK ||
-        store_begin(group_shard_of(store->shard), store, &err) != STI_OK) {
+
+    int rc = coordinator_check_serving(store->shard, &leader, &err);
+    if (rc == STI_OK) {
+        rc = store_begin(group_shard_of(store->shard), store, &err);
+    }
+    if (rc != STI_OK) {
         store->respond(store, &err, no_state);
         free(store);
     }
@@ -334,19 +341,21 @@ static void complete(struct group_queue_store *call, int status, const struct st
     struct group_queue_range *ranges = NULL;
     struct group_queue_record record;
 
-    if (status == STI_OK && call->operation == GROUP_QUEUE_LOAD &&
-        (status = group_queue_decode(state.data, state.len, &record, &ranges)) == STI_OK) {
-        call->version = record.version;
-        call->state = record.state;
+    if (status == STI_OK && call->operation == GROUP_QUEUE_LOAD) {
+        status = group_queue_decode(state.data, state.len, &record, &ranges);
+        if (status == STI_OK) {
+            call->version = record.version;
+            call->state = record.state;
+        }
     }
 
     call->status = status;
     sti_err_clear(&call->err);
 
     if (status != STI_OK) {
+        bool has_reason = reason != NULL && reason->msg[0] != '\0';
         sti_err_set(&call->err, status, "group coordinator: %.220s",
-                    reason != NULL && reason->msg[0] != '\0' ? reason->msg
-                                                             : sti_status_text(status));
+                    has_reason ? reason->msg : sti_status_text(status));
     }
 
     call->done(call);
@@ -439,9 +448,14 @@ void group_queue_store(struct broker *broker, struct group_queue_store *call)
         m.peer = (char *)(uintptr_t)call->payer->peer;
     }
 
-    bool asked =
-        !state.failed && (node == broker->host->node->node_id ? ask_here(broker, call, &m, index)
-                                                              : ask_there(broker, call, &m, node));
+    bool asked;
+    if (state.failed) {
+        asked = false;
+    } else if (node == broker->host->node->node_id) {
+        asked = ask_here(broker, call, &m, index);
+    } else {
+        asked = ask_there(broker, call, &m, node);
+    }
     free(state.data);
 
     if (!asked) {

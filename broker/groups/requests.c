@@ -31,8 +31,11 @@ int group_dispatch(struct broker *broker, const struct sti_request *request, con
     struct coordinator *coordinator = &broker->groups->coordinator;
     int32_t index;
     int rc = coordinator_route(coordinator, group, &index, leader, err);
-    return rc != STI_OK ? rc
-                        : coordinator_submit(coordinator, index, request, task, quick, shard, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return coordinator_submit(coordinator, index, request, task, quick, shard, err);
 }
 
 /* ---- polls --------------------------------------------------------------------------------- */
@@ -141,15 +144,18 @@ static void poll_run(struct sti_task *task)
     state_topic_measure(&shard->base.calls, call->request);
     const struct broker_groups_conf *conf = shard->broker->groups->conf;
     uint64_t now = sti_now_us(shard->broker->host);
-    int64_t session_ms = conf->session_timeout_ms != 0 ? conf->session_timeout_ms
-                         : group_is_heartbeat(call)    ? HEARTBEAT_SESSION_MS
-                                                       : SESSION_MS;
+
+    int64_t session_ms = conf->session_timeout_ms;
+    if (session_ms == 0) {
+        session_ms = group_is_heartbeat(call) ? HEARTBEAT_SESSION_MS : SESSION_MS;
+    }
     const struct group_times times = {
         .now_us = now,
         .session_ms = timeout_of(call->session_timeout_ms, session_ms, conf->session_timeout_min_ms,
                                  conf->session_timeout_max_ms),
         .rebalance_ms =
             timeout_of(call->rebalance_timeout_ms, conf->rebalance_timeout_ms, 1, INT32_MAX)};
+
     struct consumer_group *group = NULL;
     struct sti_err err;
     struct pool_account *payer = NULL;
@@ -164,13 +170,17 @@ static void poll_run(struct sti_task *task)
         rc = group_payer_open(shard->broker, call->request, &payer, &err);
     }
 
+    /* Only a join creates the group. */
     bool joins = group_is_heartbeat(call) ? call->member_epoch == 0 : call->member_id[0] == '\0';
     if (rc == STI_OK && joins) {
         rc = group_admit_group(shard, call->group, payer, &group, &err);
-    } else if (rc == STI_OK && (group = group_find(&shard->groups, call->group)) == NULL) {
-        bool is_fatal = group_is_heartbeat(call) && !group_is_queue_heartbeat(call);
-        rc = sti_err_set(&err, is_fatal ? STI_E_PRECONDITION : STI_E_UNKNOWN_MEMBER,
-                         "there is no group %.80s", call->group);
+    } else if (rc == STI_OK) {
+        group = group_find(&shard->groups, call->group);
+        if (group == NULL) {
+            bool is_fatal = group_is_heartbeat(call) && !group_is_queue_heartbeat(call);
+            rc = sti_err_set(&err, is_fatal ? STI_E_PRECONDITION : STI_E_UNKNOWN_MEMBER,
+                             "there is no group %.80s", call->group);
+        }
     }
 
     if (rc == STI_OK && group != NULL && group->deleting) {
@@ -182,7 +192,9 @@ static void poll_run(struct sti_task *task)
     }
 
     pool_close(payer);
+
     if (rc == STI_E_THROTTLED) {
+        /* A member that is told to wait must not be evicted for waiting. */
         keep_session(shard, call, now);
     }
     if (rc != STI_OK) {
@@ -250,42 +262,55 @@ static int heartbeat_check(struct broker *broker, const struct sti_group_poll *c
 static int refuse_without_assignment(struct broker *broker, struct sti_group_poll *call,
                                      struct sti_err *err)
 {
-    int32_t index;
-    int rc = broker->clustered ? coordinator_route(&broker->groups->coordinator, call->group,
-                                                   &index, &call->leader_hint, err)
-                               : STI_OK;
+    if (broker->clustered) {
+        int32_t index;
+        int rc = coordinator_route(&broker->groups->coordinator, call->group, &index,
+                                   &call->leader_hint, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
 
-    return rc != STI_OK ? rc
-                        : sti_err_set(err, STI_E_UNSUPPORTED,
-                                      "this node has no plugin that assigns partitions to members: "
-                                      "add coordinator_sticky to its configuration");
+    return sti_err_set(err, STI_E_UNSUPPORTED,
+                       "this node has no plugin that assigns partitions to members: "
+                       "add coordinator_sticky to its configuration");
 }
 
 static int poll_check(struct broker *broker, const struct sti_group_poll *call, struct sti_err *err)
 {
-    bool idle = call->topic_count == 0 && !group_is_heartbeat(call);
     int rc = broker_group_name_check(call->group, err);
-    if (rc == STI_OK && (idle || call->member_id == NULL || call->instance_id == NULL ||
-                         !broker_is_text(call->member_id, GROUP_NAME_MAX) ||
-                         !broker_is_text(call->instance_id, GROUP_NAME_MAX))) {
-        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                         idle ? "a member must subscribe to at least one topic"
-                              : "the id of a member has at most 255 bytes");
-    }
-    if (rc == STI_OK && call->topic_count > group_names_max(broker)) {
-        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                         "a member subscribes to at most %u topics by name: use a pattern",
-                         group_names_max(broker));
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    if (rc == STI_OK) {
-        rc = broker_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
-                                     call->group, NULL, err);
+    /* A heartbeat of Kafka omits its topics if they have not changed. */
+    if (call->topic_count == 0 && !group_is_heartbeat(call)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a member must subscribe to at least one topic");
     }
 
-    return rc != STI_OK               ? rc
-           : group_is_heartbeat(call) ? heartbeat_check(broker, call, err)
-                                      : topics_check(broker, call, err);
+    bool has_valid_ids = call->member_id != NULL && call->instance_id != NULL &&
+                         broker_is_text(call->member_id, GROUP_NAME_MAX) &&
+                         broker_is_text(call->instance_id, GROUP_NAME_MAX);
+    if (!has_valid_ids) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the id of a member has at most 255 bytes");
+    }
+    if (call->topic_count > group_names_max(broker)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a member subscribes to at most %u topics by name: use a pattern",
+                           group_names_max(broker));
+    }
+
+    rc = broker_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
+                                 call->group, NULL, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (group_is_heartbeat(call)) {
+        return heartbeat_check(broker, call, err);
+    }
+    return topics_check(broker, call, err);
 }
 
 int broker_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
@@ -371,12 +396,11 @@ static int row_admit(struct consumer_group *group, const struct group_member *me
                      const struct sti_group_row *row, struct pool_account *payer,
                      struct sti_err *err)
 {
-    int rc = member != NULL ? STI_OK
-                            : group_topic_check(group, row->topic, row->partition + 1, payer, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
     if (member == NULL) {
+        int rc = group_topic_check(group, row->topic, row->partition + 1, payer, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
         (void)group_topic_put(group, row->topic, row->topic_id, row->partition + 1, payer);
     }
 
@@ -386,13 +410,17 @@ static int row_admit(struct consumer_group *group, const struct group_member *me
         return STI_E_FENCED;
     }
 
+    if (p == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+
     size_t cost = group_metadata_cost(group_metadata_len(row));
-    if (p == NULL || cost == 0) {
-        return p == NULL ? STI_E_NO_MEMORY : STI_OK;
+    if (cost == 0) {
+        return STI_OK;
     }
 
     cost = MAX(cost, p->charge.bytes); /* until no commit is pending */
-    rc = group_check_retained(&p->charge, payer, cost, group->member_count > 0, err);
+    int rc = group_check_retained(&p->charge, payer, cost, group->member_count > 0, err);
     if (rc == STI_OK) {
         group_charge_retained(&p->charge, payer, cost);
     }
@@ -407,7 +435,8 @@ static size_t rows_admit(struct group_shard *shard, struct consumer_group *group
                          struct pool_account *payer)
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
-    size_t len = 0, owner_len = strlen(payer->owner);
+    size_t len = 0;
+    size_t owner_len = strlen(payer->owner);
 
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
@@ -428,11 +457,11 @@ static size_t rows_admit(struct group_shard *shard, struct consumer_group *group
             /* librdkafka would repeat a stale commit forever, and not join again meanwhile. */
             group_offset_fail(row, STI_E_UNKNOWN_TOPIC,
                               "the topic of this offset may have been deleted");
+        } else if (rc == STI_E_FENCED) {
+            group_offset_fail(row, is_kafka(call) ? STI_E_STALE_EPOCH : rc,
+                              "the partition is not this member's");
         } else {
-            group_offset_fail(row, rc == STI_E_FENCED && is_kafka(call) ? STI_E_STALE_EPOCH : rc,
-                              rc == STI_E_FENCED      ? "the partition is not this member's"
-                              : rc == STI_E_NO_MEMORY ? "out of memory"
-                                                      : call->err.msg);
+            group_offset_fail(row, rc, rc == STI_E_NO_MEMORY ? "out of memory" : call->err.msg);
         }
     }
 
@@ -590,8 +619,13 @@ static void connection_lost(struct group_shard *shard, const struct sti_group_ca
     struct group_member *member = group == NULL ? NULL : group_find_member(group, call->member_id);
 
     uint64_t due_us = sti_now_us(shard->broker->host) + GROUP_RECONNECT_US;
-    if (member != NULL && group->kind == GROUP_SERVER_DRIVEN && member->poll == NULL &&
-        member->instance_id[0] == '\0' && !member->kafka && member->session_due_us > due_us) {
+    if (member == NULL || group->kind != GROUP_SERVER_DRIVEN || member->poll != NULL) {
+        return;
+    }
+
+    /* A static member may be restarting, and a Kafka member expects its whole session timeout. */
+    bool keeps_session = member->instance_id[0] != '\0' || member->kafka;
+    if (!keeps_session && member->session_due_us > due_us) {
         member->session_due_us = due_us;
         coordinator_schedule(&shard->base, due_us);
     }
@@ -698,33 +732,49 @@ static void call_execute(struct group_shard *shard, struct sti_group_call *call,
     struct sti_err err;
     int32_t leader;
     int rc = coordinator_check_serving(&shard->base, &leader, &err);
-    bool reads = call->operation == STI_GROUP_DESCRIBE || call->operation == STI_GROUP_OFFSETS;
-
-    if (rc == STI_OK && reads &&
-        (rc = broker_request_check_alive(shard->broker, call->request)) != STI_OK) {
-        sti_err_set(&err, rc, "the call waited too long for its turn");
+    if (rc != STI_OK) {
+        group_call_end(call, rc, leader, &err);
+        return;
     }
 
-    int operation = rc == STI_OK ? call->operation : 0;
-    bool ends = false; /* otherwise a successful operation completes the call itself */
+    /* A read that nobody waits for any longer is not worth its work. */
+    int operation = call->operation;
+    if (operation == STI_GROUP_DESCRIBE || operation == STI_GROUP_OFFSETS) {
+        rc = broker_request_check_alive(shard->broker, call->request);
+        if (rc != STI_OK) {
+            sti_err_set(&err, rc, "the call waited too long for its turn");
+            group_call_end(call, rc, leader, &err);
+            return;
+        }
+    }
+
     bool counts_members = operation == STI_GROUP_DESCRIBE || operation == STI_GROUP_RESET ||
                           operation == STI_GROUP_DELETE;
-
     struct consumer_group *group = counts_members ? group_find(&shard->groups, call->group) : NULL;
     if (group != NULL) {
         group_evict_denied(shard, group); /* do not wait for the next tick */
     }
 
-    if (rc != STI_OK || (rc = group_queue_check_call(shard, call, &err)) != STI_OK) {
-        ends = true;
-    } else if (operation == STI_GROUP_COMMIT) {
+    rc = group_queue_check_call(shard, call, &err);
+    if (rc != STI_OK) {
+        group_call_end(call, rc, leader, &err);
+        return;
+    }
+
+    /* Unless it sets `ends`, a successful operation completes the call itself. */
+    bool ends = false;
+    if (operation == STI_GROUP_COMMIT) {
         rc = commit_begin(shard, call, &leader, &err);
     } else if (operation == STI_GROUP_DELETE) {
         rc = delete_begin(shard, call, &err);
     } else if (operation == STI_GROUP_DELETE_OFFSETS) {
-        rc = group_is_of_queue(call) ? group_queue_delete_offsets(shard, call, &err)
-             : is_kafka(call)        ? group_delete_partitions(shard, call, &err)
-                                     : delete_offsets_begin(shard, call, &err);
+        if (group_is_of_queue(call)) {
+            rc = group_queue_delete_offsets(shard, call, &err);
+        } else if (is_kafka(call)) {
+            rc = group_delete_partitions(shard, call, &err);
+        } else {
+            rc = delete_offsets_begin(shard, call, &err);
+        }
     } else if (operation == STI_GROUP_DESCRIBE) {
         group_describe(shard, call);
     } else if (operation == STI_GROUP_RESET) {
@@ -773,7 +823,11 @@ static void call_prepare(struct group_shard *shard, struct sti_group_call *call,
         shard->on_executor = deletes; /* see broker_group_call */
         /* Work that other clients have caused stays in its own tasks, or the caller would pay. */
         bool is_following = group->refresh == GROUP_REFRESH_UNFINISHED_TOPICS && group->stale;
-        refreshed = is_following ? false : group_refresh(shard, group);
+        if (is_following) {
+            refreshed = false;
+        } else {
+            refreshed = group_refresh(shard, group);
+        }
         shard->on_executor = false;
         group_mark_dirty(shard, group);
     }
@@ -878,44 +932,58 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
                                        call->group, NULL, err);
     }
 
+    if (group_transaction_of(call) != NULL) {
+        int rc = transaction_check(broker, call, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
+
+    int rc = broker_group_name_check(call->group, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    rc = broker_authorize_action(broker, call->request, operations[call->operation],
+                                 STI_RESOURCE_GROUP, call->group,
+                                 call->operation == STI_GROUP_RESET ? "reset offsets" : NULL, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
     bool deletes = call->operation == STI_GROUP_DELETE_OFFSETS;
-    int rc = group_transaction_of(call) == NULL ? STI_OK : transaction_check(broker, call, err);
-    if (rc == STI_OK) {
-        rc = broker_group_name_check(call->group, err);
-    }
-    if (rc == STI_OK) {
-        rc = broker_authorize_action(
-            broker, call->request, operations[call->operation], STI_RESOURCE_GROUP, call->group,
-            call->operation == STI_GROUP_RESET ? "reset offsets" : NULL, err);
-    }
+    if (deletes && !is_kafka(call) && !group_is_of_queue(call)) {
+        if (call->row_count != 1) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "offsets are deleted in one topic at a time");
+        }
 
-    if (rc == STI_OK && deletes && !is_kafka(call) && !group_is_of_queue(call)) {
         /* The result tells whether the group uses the topic, and so that it exists. */
-        return call->row_count == 1
-                   ? broker_authorize_action(broker, call->request, STI_OP_DESCRIBE,
-                                             STI_RESOURCE_TOPIC, call->rows[0]->topic, NULL, err)
-                   : sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                                 "offsets are deleted in one topic at a time");
+        return broker_authorize_action(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                       call->rows[0]->topic, NULL, err);
     }
 
+    /* As in Kafka, deleting an offset needs READ on its topic. */
+    int topic_operation = deletes ? STI_OP_READ : operations[call->operation];
     const char *allowed = NULL; /* the rows of a topic often share its name: check it once */
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
         struct sti_err reason;
         row->message = NULL;
-        row->status = allowed != NULL && row->topic == allowed
-                          ? STI_OK
-                          : broker_authorize(broker, call->request,
-                                             deletes ? STI_OP_READ : operations[call->operation],
-                                             row->topic, &reason);
+        if (allowed != NULL && row->topic == allowed) {
+            row->status = STI_OK;
+        } else {
+            row->status =
+                broker_authorize(broker, call->request, topic_operation, row->topic, &reason);
+        }
         allowed = row->status == STI_OK ? row->topic : NULL;
 
+        /* A reset fails as a whole. The other operations have a status for each partition. */
         if (row->status != STI_OK && call->operation == STI_GROUP_RESET) {
             rc = sti_err_set(err, row->status, "%s", reason.msg);
-        } else if (row->status != STI_OK) {
-            row->message =
-                row->status == STI_E_PERMISSION_DENIED ? "no permission for the topic" : NULL;
-        } else if (call->operation == STI_GROUP_COMMIT) {
+        } else if (row->status == STI_E_PERMISSION_DENIED) {
+            row->message = "no permission for the topic";
+        } else if (row->status == STI_OK && call->operation == STI_GROUP_COMMIT) {
             value_check(broker, call, row);
         }
     }

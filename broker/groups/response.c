@@ -12,11 +12,16 @@ enum { INTERVAL_MS = 1000, INTERVAL_MOVING_MS = 100 /* between the heartbeats of
 /* The wait before a retry. A call that is throttled already has its own. */
 static uint32_t retry_after(int status, uint32_t own_ms)
 {
-    return status == STI_E_UNAVAILABLE || status == STI_E_CONCURRENT_TRANSACTIONS ||
-                   status == STI_E_UNSTABLE_OFFSET
-               ? BROKER_RETRY_AFTER_MS
-           : status == STI_E_THROTTLED ? own_ms
-                                       : 0;
+    switch (status) {
+    case STI_E_UNAVAILABLE:
+    case STI_E_CONCURRENT_TRANSACTIONS:
+    case STI_E_UNSTABLE_OFFSET:
+        return BROKER_RETRY_AFTER_MS;
+    case STI_E_THROTTLED:
+        return own_ms;
+    default:
+        return 0;
+    }
 }
 
 void group_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
@@ -185,9 +190,15 @@ void group_notify_member(struct group_shard *shard, const struct consumer_group 
 uint64_t group_response_due(const struct sti_request *request, uint64_t now_us, uint64_t wait_us)
 {
     uint64_t deadline = broker_deadline_us(request);
-    return now_us + wait_us <= deadline ? now_us + wait_us
-           : deadline > now_us          ? deadline - (deadline - now_us) / 8
-                                        : now_us;
+    if (now_us + wait_us <= deadline) {
+        return now_us + wait_us;
+    }
+    if (deadline <= now_us) {
+        return now_us;
+    }
+
+    /* Leave an eighth of the time for the response to reach the client. */
+    return deadline - (deadline - now_us) / 8;
 }
 
 void group_call_end(struct sti_group_call *call, int status, int32_t leader,

@@ -36,9 +36,11 @@ static const char *principal_of(const struct sti_request *request)
 static int group_authorize(struct broker *broker, struct sti_group_settings *call, int operation)
 {
     int rc = broker_group_name_check(call->group, &call->err);
-    return rc != STI_OK ? rc
-                        : broker_authorize_resource(broker, call->request, operation,
-                                                    STI_RESOURCE_GROUP, call->group, &call->err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return broker_authorize_resource(broker, call->request, operation, STI_RESOURCE_GROUP,
+                                     call->group, &call->err);
 }
 
 static int settings_describe(struct broker *broker, const struct catalog_image *image,
@@ -67,17 +69,21 @@ static int settings_describe(struct broker *broker, const struct catalog_image *
 static int settings_list(struct broker *broker, const struct catalog_image *image,
                          struct sti_group_settings *call)
 {
-    struct catalog_cursor at = {0};
     int rc =
         broker_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_GROUP, &call->err);
-    for (const struct catalog_group *group;
-         rc == STI_OK && (group = catalog_group_next(image, &at)) != NULL;) {
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    struct catalog_cursor at = {0};
+    const struct catalog_group *group;
+    while ((group = catalog_group_next(image, &at)) != NULL) {
         if (broker_is_authorized(broker, call->request, STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_GROUP,
                                  group->name)) {
             call->visit_group(call->user, group->name);
         }
     }
-    return rc;
+    return STI_OK;
 }
 
 /* Add the entries of a call to `change` in their stored form, for which it borrows `numbers`. */
@@ -174,14 +180,14 @@ static int change_propose(struct broker *broker, struct sti_group_settings *call
     *alteration = (struct alteration){
         .proposal.done = on_committed, .call = call, .limited = change->owner[0] != '\0'};
 
-    int rc = alteration->limited
-                 ? broker_budget_enter(&broker->limits->produce_budget, call->request,
-                                       CHANGE_COST_BYTES, &alteration->reservation, &call->err)
-                 : STI_OK;
-    if (rc != STI_OK) {
-        call->retry_after_ms = BROKER_RETRY_AFTER_MS;
-        free(alteration);
-        return rc;
+    if (alteration->limited) {
+        int rc = broker_budget_enter(&broker->limits->produce_budget, call->request,
+                                     CHANGE_COST_BYTES, &alteration->reservation, &call->err);
+        if (rc != STI_OK) {
+            call->retry_after_ms = BROKER_RETRY_AFTER_MS;
+            free(alteration);
+            return rc;
+        }
     }
 
     uint8_t *command = catalog_encode_group(change, &len);

@@ -115,8 +115,10 @@ static void expire(struct group_shard *shard, uint64_t now)
         }
 
         group_expire_callers(group, now);
-        if (group->member_count > 0 || group->deleting || list_is_linked(&group->turn) ||
-            !list_is_empty(&group->txn_commits)) {
+
+        bool is_busy =
+            group->deleting || list_is_linked(&group->turn) || !list_is_empty(&group->txn_commits);
+        if (group->member_count > 0 || is_busy) {
             continue;
         }
 
@@ -143,11 +145,16 @@ static void expire(struct group_shard *shard, uint64_t now)
 uint64_t group_tick(struct coordinator_shard *base, uint64_t *visited)
 {
     struct group_shard *shard = group_shard_of(base);
-    uint64_t now = sti_now_us(shard->broker->host), due = now + GROUP_TICK_US;
+    uint64_t now = sti_now_us(shard->broker->host);
+    uint64_t due = now + GROUP_TICK_US;
+
     struct sti_err err;
     int32_t leader;
-    const struct sti_err *not_serving =
-        coordinator_check_serving(base, &leader, &err) == STI_OK ? NULL : &err;
+    const struct sti_err *not_serving = NULL;
+    if (coordinator_check_serving(base, &leader, &err) != STI_OK) {
+        not_serving = &err;
+    }
+
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     bool is_round = now >= shard->round_us;
     bool expires = now >= shard->expire_us;
@@ -171,6 +178,8 @@ uint64_t group_tick(struct coordinator_shard *base, uint64_t *visited)
         if (checks_rights && not_serving == NULL) {
             group_evict_denied(shard, group);
         }
+
+        /* A late tick means that this node has stalled, which is not the fault of the members. */
         if (now > base->tick_due_us + LATE_US) {
             excuse_pause(group, now, now - base->tick_due_us);
         }

@@ -183,12 +183,18 @@ static void settle(struct group_txn_commit *first, struct broker_log *log)
     struct group_shard *shard = first == NULL ? NULL : first->shard;
     enum sti_outcome outcome;
 
-    /* In a later leader epoch, the log may have another batch at that offset. */
-    while (first != NULL && broker_has_transactions(shard->broker) &&
-           broker_transaction_outcome(shard->base.part, log, first->transaction.producer_id,
-                                      first->offset, &first->since, &outcome) == STI_OK &&
-           outcome != STI_OUTCOME_NONE &&
-           broker_partition_snapshot(shard->base.part).leader_epoch == shard->base.leader_epoch) {
+    while (first != NULL && broker_has_transactions(shard->broker)) {
+        int rc = broker_transaction_outcome(shard->base.part, log, first->transaction.producer_id,
+                                            first->offset, &first->since, &outcome);
+        if (rc != STI_OK || outcome == STI_OUTCOME_NONE) {
+            break;
+        }
+
+        /* In a later leader epoch, the log may have another batch at that offset. */
+        if (broker_partition_snapshot(shard->base.part).leader_epoch != shard->base.leader_epoch) {
+            break;
+        }
+
         first = finish(first, outcome == STI_OUTCOME_COMMIT, broker_clock_stamp(shard->broker));
     }
 }
@@ -201,11 +207,14 @@ int group_txn_commit_offsets(struct group_shard *shard, struct consumer_group *g
 {
     size_t cost = cost_of(call->row_count, len) + WRITER_BYTES;
     int rc = group_check_room(NULL, payer, cost, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
 
-    struct group_txn_commit *commit =
-        rc == STI_OK ? commit_new(shard, group, group_call_copy(call)) : NULL;
+    /* The offsets wait for the marker of the transaction, and so outlive the client's call. */
+    struct group_txn_commit *commit = commit_new(shard, group, group_call_copy(call));
     if (commit == NULL) {
-        return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+        return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
 
     group_charge_set(&commit->charge, payer, cost);
@@ -599,6 +608,7 @@ void group_txn_settle(struct group_shard *shard, bool all)
         cancel(commit);
     }
 
+    /* Take the producers that broker_groups_on_marker has noted from other threads. */
     pthread_mutex_lock(&shard->broker->groups->coordinator.mu);
     const struct group_ended ended = shard->ended;
     shard->ended.all = false;
@@ -655,16 +665,19 @@ static bool is_idle(const struct group_caller *caller, uint64_t now)
 static int caller_touch(struct consumer_group *group, int64_t producer_id, uint64_t now,
                         struct pool_account *payer, struct sti_err *err)
 {
-    uint32_t count = group->caller_count, at = 0;
+    uint32_t count = group->caller_count;
+    uint32_t at = 0;
     while (at < count && group->callers[at].producer_id != producer_id) {
         at++;
     }
 
     struct group_caller caller = at < count ? group->callers[at] : (struct group_caller){0};
     if (at == count && count > 0 && (count == CALLERS_MAX || is_idle(group->callers, now))) {
+        /* Replace the entry that was used least recently. */
         at = 0;
     } else if (at == count) {
-        size_t bytes = ++count * sizeof caller;
+        count++;
+        size_t bytes = count * sizeof caller;
         int rc = group_check_room(&group->callers_charge, payer, bytes, err);
         if (rc != STI_OK) {
             return rc;

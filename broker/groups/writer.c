@@ -154,17 +154,22 @@ static int send_call(struct group_shard *shard, struct consumer_group *group,
 static int fill_batch(struct group_shard *shard, int64_t now_ms, struct sti_err *err)
 {
     struct sti_group_call **sent_end = &shard->sent;
-    struct list_node *node;
     int rc = STI_OK;
-    while (rc == STI_OK && state_topic_has_room(&shard->base.writer) &&
-           (node = broker_backlog_next(&shard->base.backlog)) != NULL) {
+    while (rc == STI_OK && state_topic_has_room(&shard->base.writer)) {
+        struct list_node *node = broker_backlog_next(&shard->base.backlog);
+        if (node == NULL) {
+            break;
+        }
+
         struct consumer_group *group = STI_CONTAINER_OF(node, struct consumer_group, turn);
         size_t len = sti_batch_builder_len(shard->base.writer.builder);
 
         if (group->cleared != NULL) {
             rc = send_call(shard, group, &sent_end, now_ms, err);
         } else {
-            rc = group->dirty ? send_change(shard, group, now_ms, err) : STI_OK;
+            if (group->dirty) {
+                rc = send_change(shard, group, now_ms, err);
+            }
             group->cleared = group->dirty || group->calls == NULL ? NULL : group->last_call;
         }
 

@@ -300,17 +300,19 @@ int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
     }
 
     int rc = charge(txn->client, bytes - txn->charged, err);
-    struct txn_participant *rows =
-        rc == STI_OK ? realloc(txn->partitions, count * sizeof *rows) : NULL;
-    if (rows != NULL) {
-        txn->partitions = rows;
-        txn->charged = bytes;
-    } else if (rc == STI_OK) {
-        pool_give(txn->account, bytes - txn->charged);
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc;
+    struct txn_participant *partitions = realloc(txn->partitions, count * sizeof *partitions);
+    if (partitions == NULL) {
+        pool_give(txn->account, bytes - txn->charged);
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+
+    txn->partitions = partitions;
+    txn->charged = bytes;
+    return STI_OK;
 }
 
 /* ---- producer IDs ---------------------------------------------------------------------------- */

@@ -266,8 +266,8 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     m.producer_id = txn->writer.id;
 
     /* As in Kafka, the marker has the raised epoch. */
-    m.epoch = txn->writer.epoch +
-              (txn->current.id != txn->writer.id || txn->current.epoch != txn->writer.epoch);
+    bool was_raised = txn->current.id != txn->writer.id || txn->current.epoch != txn->writer.epoch;
+    m.epoch = txn->writer.epoch + (was_raised ? 1 : 0);
     m.coordinator_epoch = shard->base.leader_epoch;
     m.number = txn->number;
     m.commit = txn->state == STI_TRANSACTION_COMMITTING;
@@ -290,10 +290,14 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     txn->client->flying += delivery->count;
     coordinator_operation_begin(&shard->base, &delivery->operation, delivery_done);
 
-    if (node == shard->broker->host->node->node_id
-            ? !append_all(shard->broker, &m, delivered_here, delivery)
-            : !coordinator_peer_send(&shard->broker->transactions->coordinator, node,
-                                     txn_client_key(txn), &delivery->call, &m.base)) {
+    bool started;
+    if (node == shard->broker->host->node->node_id) {
+        started = append_all(shard->broker, &m, delivered_here, delivery);
+    } else {
+        started = coordinator_peer_send(&shard->broker->transactions->coordinator, node,
+                                        txn_client_key(txn), &delivery->call, &m.base);
+    }
+    if (!started) {
         delivered(delivery, NULL, 0);
     }
 

@@ -84,10 +84,15 @@ int txn_record_write(struct sti_batch_builder *builder, const struct txn *txn, i
         put_value(&out, txn);
     }
 
-    int rc = out.failed ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-                        : sti_batch_builder_append(builder, now_ms, out.data, key_len,
-                                                   has_value ? out.data + key_len : NULL,
-                                                   out.len - key_len, NULL, 0, err);
+    int rc;
+    if (out.failed) {
+        rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    } else {
+        rc = sti_batch_builder_append(builder, now_ms, out.data, key_len,
+                                      has_value ? out.data + key_len : NULL, out.len - key_len,
+                                      NULL, 0, err);
+    }
+
     free(out.data);
     return rc;
 }
@@ -116,8 +121,12 @@ static int get_value(struct cursor *in, struct txn *txn, char owner[CLIENT_NAME_
         txn->state > STI_TRANSACTION_ABORTING || txn->started_ms < 0 || txn->used_ms < 0) {
         return STI_E_CORRUPT_BATCH;
     }
-    if (count > 0 && (txn->partitions = calloc(count, sizeof *txn->partitions)) == NULL) {
-        return STI_E_NO_MEMORY;
+
+    if (count > 0) {
+        txn->partitions = calloc(count, sizeof *txn->partitions);
+        if (txn->partitions == NULL) {
+            return STI_E_NO_MEMORY;
+        }
     }
 
     for (; txn->partition_count < count; txn->partition_count++) {
@@ -144,10 +153,15 @@ int txn_record_read(const struct sti_record *record, struct txn **out, char owne
 
     get_text(&key, (int16_t)cursor_get16(&key), id, sizeof id);
     struct txn *txn = *out = txn_new(id);
-    int rc = !known                  ? STI_E_UNSUPPORTED
-             : key.failed            ? STI_E_CORRUPT_BATCH
-             : record->value == NULL ? STI_OK
-                                     : get_value(&value, txn, owner);
+
+    int rc = STI_OK;
+    if (!known) {
+        rc = STI_E_UNSUPPORTED;
+    } else if (key.failed) {
+        rc = STI_E_CORRUPT_BATCH;
+    } else if (record->value != NULL) {
+        rc = get_value(&value, txn, owner);
+    }
     if (rc != STI_OK) {
         free(txn); /* it has no rows */
         *out = NULL;

@@ -59,11 +59,6 @@ static void request_end(struct txn_request *request)
     call_end(broker, call);
 }
 
-static int no_memory(struct sti_transaction_call *call)
-{
-    return sti_err_set(&call->err, STI_E_NO_MEMORY, "out of memory");
-}
-
 /* Return NULL if memory has run out. */
 static struct txn_request *request_new(struct broker *broker, struct sti_transaction_call *call,
                                        uint32_t rows)
@@ -205,8 +200,10 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
 
     const struct sti_transaction_row *row = call->rows[0];
     int rc = broker_authorize(broker, call->request, STI_OP_READ, row->topic, &call->err);
-    if (rc == STI_OK && (rc = broker_lookup(broker, row->topic, any, row->partition, &part,
-                                            &call->err)) == STI_OK) {
+    if (rc == STI_OK) {
+        rc = broker_lookup(broker, row->topic, any, row->partition, &part, &call->err);
+    }
+    if (rc == STI_OK) {
         struct broker_partition_snapshot now;
         rc = broker_partition_check_serving(part, -1, &now, &call->err);
         /* Kafka's find-hanging asks a node about all its replicas, and ends at any error. */
@@ -226,8 +223,8 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
             (struct detached_call){.verification = {.part = part, .task.run = producers_run},
                                    .broker = broker,
                                    .call = call};
-        if ((rc = broker_producers_pause_appends(part, &detached->verification.task, &call->err)) ==
-            STI_OK) {
+        rc = broker_producers_pause_appends(part, &detached->verification.task, &call->err);
+        if (rc == STI_OK) {
             return STARTED;
         }
         call->retry_after_ms = BROKER_RETRY_AFTER_MS;
@@ -254,22 +251,29 @@ static bool resolve_rows(struct broker *broker, const struct catalog_image *imag
         int rc = broker_authorize_action(broker, call->request, STI_OP_WRITE, STI_RESOURCE_TOPIC,
                                          row->topic, NULL, NULL);
 
-        row->status = rc != STI_OK                        ? rc
-                      : sti_topic_is_internal(row->topic) ? STI_E_INVALID_ARGUMENT
-                      : topic == NULL                     ? STI_E_UNKNOWN_TOPIC
-                      : row->partition < 0 || row->partition >= topic->partition_count
-                          ? STI_E_UNKNOWN_PARTITION
-                          : STI_OK;
-        if (row->status == STI_OK) {
+        if (rc != STI_OK) {
+            /* This comes first, so that the error does not reveal whether the topic exists. */
+            row->status = rc;
+        } else if (sti_topic_is_internal(row->topic)) {
+            row->status = STI_E_INVALID_ARGUMENT;
+        } else if (topic == NULL) {
+            row->status = STI_E_UNKNOWN_TOPIC;
+        } else if (row->partition < 0 || row->partition >= topic->partition_count) {
+            row->status = STI_E_UNKNOWN_PARTITION;
+        } else {
+            row->status = STI_OK;
             request->partitions[count++] = txn_partition_of(topic, row->partition);
         }
     }
 
+    /* As in Kafka, all partitions are added or none. */
     for (uint32_t i = 0; count < call->row_count && i < call->row_count; i++) {
-        call->rows[i]->status =
-            call->rows[i]->status == STI_OK ? STI_E_CANCELLED : call->rows[i]->status;
+        if (call->rows[i]->status == STI_OK) {
+            call->rows[i]->status = STI_E_CANCELLED;
+        }
     }
 
+    /* The shard merges them into its own list, and needs them sorted and distinct. */
     qsort(request->partitions, count, sizeof *request->partitions, txn_partition_compare);
     for (uint32_t i = 0; i < count; i++) {
         if (i == 0 || txn_partition_compare(&request->partitions[request->partition_count - 1],
@@ -317,20 +321,23 @@ static int check_call(struct broker *broker, const struct catalog_image *image,
     const char *id = call->transaction.id;
     int operation = call->operation;
     int64_t max_ms = broker->transactions->conf->timeout_max_ms;
-    bool describes = operation == STI_TRANSACTION_FIND || operation == STI_TRANSACTION_DESCRIBE;
 
     if (broker_transactional_id_check(id, &call->err) != STI_OK) {
         return call->err.code;
     }
 
-    int rc = broker_authorize_action(broker, call->request,
-                                     describes                            ? STI_OP_DESCRIBE
-                                     : operation == STI_TRANSACTION_ABORT ? STI_OP_DELETE
-                                                                          : STI_OP_WRITE,
+    int permission = STI_OP_WRITE;
+    if (operation == STI_TRANSACTION_FIND || operation == STI_TRANSACTION_DESCRIBE) {
+        permission = STI_OP_DESCRIBE;
+    } else if (operation == STI_TRANSACTION_ABORT) {
+        permission = STI_OP_DELETE;
+    }
+    int rc = broker_authorize_action(broker, call->request, permission,
                                      STI_RESOURCE_TRANSACTIONAL_ID, id, NULL, &call->err);
     if (rc != STI_OK) {
         return rc;
     }
+
     if (!broker_has_transactions(broker) &&
         (operation == STI_TRANSACTION_DESCRIBE || operation == STI_TRANSACTION_ABORT)) {
         return sti_err_set(&call->err, STI_E_NOT_FOUND, "transactional id %.120s does not exist",
@@ -384,14 +391,20 @@ static int route(struct broker *broker, const struct catalog_image *image,
 
     struct txn_request *request = request_new(broker, call, adds ? call->row_count : 1);
     if (request == NULL) {
-        return no_memory(call);
+        return sti_err_set(&call->err, STI_E_NO_MEMORY, "out of memory");
     }
 
-    if ((adds && !resolve_rows(broker, image, request)) ||
-        (call->operation == STI_TRANSACTION_ADD_GROUP &&
-         (rc = resolve_group(broker, image, request)) != STI_OK)) {
+    if (adds && !resolve_rows(broker, image, request)) {
+        /* The call itself succeeds: the errors are in its partitions. */
         free(request);
-        return rc;
+        return STI_OK;
+    }
+    if (call->operation == STI_TRANSACTION_ADD_GROUP) {
+        rc = resolve_group(broker, image, request);
+        if (rc != STI_OK) {
+            free(request);
+            return rc;
+        }
     }
 
     txn_submit(request, index);
@@ -404,12 +417,19 @@ static void call_run(struct broker *broker, struct sti_transaction_call *call)
 {
     int operation = call->operation;
     const struct catalog_image *image = catalog_get(broker->catalog);
-    int rc = operation == STI_TRANSACTION_LIST             ? list(broker, call)
-             : operation == STI_TRANSACTION_ABORT_PRODUCER ? abort_producer(broker, call)
-             : operation == STI_TRANSACTION_PRODUCERS      ? producers(broker, call)
-             : operation >= STI_TRANSACTION_FIND && operation <= STI_TRANSACTION_ABORT
-                 ? route(broker, image, call)
-                 : sti_err_set(&call->err, STI_E_UNSUPPORTED, "unknown operation %d", operation);
+
+    int rc;
+    if (operation == STI_TRANSACTION_LIST) {
+        rc = list(broker, call);
+    } else if (operation == STI_TRANSACTION_ABORT_PRODUCER) {
+        rc = abort_producer(broker, call);
+    } else if (operation == STI_TRANSACTION_PRODUCERS) {
+        rc = producers(broker, call);
+    } else if (operation >= STI_TRANSACTION_FIND && operation <= STI_TRANSACTION_ABORT) {
+        rc = route(broker, image, call);
+    } else {
+        rc = sti_err_set(&call->err, STI_E_UNSUPPORTED, "unknown operation %d", operation);
+    }
 
     catalog_unref(image);
     if (rc != STARTED) {

@@ -77,10 +77,14 @@ static int check_quota(struct txn_shard *shard, struct txn_request *request)
     }
 
     const struct sti_request *client = txn_client(request);
-    uint32_t unused, *retry_ms = request->call != NULL ? &request->call->retry_after_ms : &unused;
+    uint32_t unused;
+    uint32_t *retry_ms = request->call != NULL ? &request->call->retry_after_ms : &unused;
+
     int rc = broker_backlog_admit(&shard->base.backlog, client, retry_ms, &request->err);
-    return rc != STI_OK ? rc
-                        : broker_overdraft_check(shard->broker, client, retry_ms, &request->err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return broker_overdraft_check(shard->broker, client, retry_ms, &request->err);
 }
 
 /* Charge the client for the record that its request has queued, and in advance for its markers.
@@ -105,14 +109,17 @@ static void run(struct txn_shard *shard, struct txn_request *request)
     struct txn *txn;
 
     sti_err_clear(&request->err);
-    if (check_serving(shard, !reads, &request->leader, &request->err) != STI_OK ||
-        (!reads && check_quota(shard, request) != STI_OK)) {
+    int rc = check_serving(shard, !reads, &request->leader, &request->err);
+    if (rc == STI_OK && !reads) {
+        rc = check_quota(shard, request);
+    }
+    if (rc != STI_OK) {
         respond(request);
         return;
     }
 
     uint64_t changes = shard->changes;
-    int rc = txn_apply(shard, request, &txn);
+    rc = txn_apply(shard, request, &txn);
     STI_ASSERT(rc == TXN_BLOCKED || rc == request->err.code);
     coordinator_schedule(&shard->base, request->arrived_us + TXN_BLOCKED_US);
 
@@ -232,18 +239,23 @@ static bool fill_batch(struct coordinator_shard *base)
     struct txn_shard *shard = txn_shard_of(base);
     struct state_topic_writer *writer = &base->writer;
     struct list gone = {0};
-    struct list_node *node;
 
     broker_backlog_watch(&base->backlog, base->part);
     bool changes = broker_backlog_begin(&base->backlog);
     sti_batch_builder_reset(writer->builder);
     writer->status = STI_OK;
 
-    while (has_room(shard) && (node = list_pop_front(&shard->dropped)) != NULL) {
+    while (has_room(shard) && !list_is_empty(&shard->dropped)) {
+        struct list_node *node = list_pop_front(&shard->dropped);
         add_record(shard, STI_CONTAINER_OF(node, struct txn, unstored), &gone);
     }
 
-    while (changes && has_room(shard) && (node = broker_backlog_next(&base->backlog)) != NULL) {
+    while (changes && has_room(shard)) {
+        struct list_node *node = broker_backlog_next(&base->backlog);
+        if (node == NULL) {
+            break;
+        }
+
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, unstored);
         add_record(shard, txn, &shard->writing);
         broker_backlog_charge(&base->backlog, txn_record_len(txn));
@@ -264,6 +276,7 @@ static bool fill_batch(struct coordinator_shard *base)
         return false;
     }
 
+    /* Responses wait, but nothing has changed. A write proves that this node still leads. */
     writer->status =
         txn_record_write(writer->builder, NULL, sti_now_ms(shard->broker->host), &writer->err);
     return true;

@@ -34,8 +34,9 @@ static bool is_current(const struct txn *txn, struct txn_producer producer)
 /* Return the error for a producer that is not the current one of its id. */
 static int refuse(const struct txn *txn, struct txn_producer producer, struct sti_err *err)
 {
-    if (txn == NULL || producer.id < 0 ||
-        (producer.id != txn->current.id && producer.id != txn->previous.id)) {
+    bool is_known = txn != NULL && producer.id >= 0 &&
+                    (producer.id == txn->current.id || producer.id == txn->previous.id);
+    if (!is_known) {
         return sti_err_set(
             err, STI_E_UNKNOWN_PRODUCER,
             "producer id %lld does not belong to this transactional id, or the id has "
@@ -43,12 +44,16 @@ static int refuse(const struct txn *txn, struct txn_producer producer, struct st
             (long long)producer.id);
     }
 
+    const char *reason;
+    if (!is_same(txn->previous, producer)) {
+        reason = "another producer has taken the id";
+    } else if (txn->previous_outcome != STI_OUTCOME_NONE) {
+        reason = "its transaction has ended";
+    } else {
+        reason = "its transaction was aborted, for example after its timeout";
+    }
     return sti_err_set(err, STI_E_FENCED, "transactional id %.80s: epoch %d is over: %s", txn->id,
-                       producer.epoch,
-                       !is_same(txn->previous, producer) ? "another producer has taken the id"
-                       : txn->previous_outcome != STI_OUTCOME_NONE
-                           ? "its transaction has ended"
-                           : "its transaction was aborted, for example after its timeout");
+                       producer.epoch, reason);
 }
 
 static int block(struct list *list, struct txn_request *request)
@@ -322,8 +327,8 @@ static int init(struct txn_shard *shard, struct txn_request *request, struct txn
 
     /* The epoch of this producer was already raised, by a timeout or by an earlier attempt. */
     bool resumes = txn != NULL && is_same(txn->previous, producer);
-    if (!request->applied && txn != NULL && producer.id >= 0 && !resumes &&
-        !is_current(txn, producer)) {
+    bool is_fenced = txn != NULL && producer.id >= 0 && !resumes && !is_current(txn, producer);
+    if (!request->applied && is_fenced) {
         return sti_err_set(&request->err, STI_E_FENCED,
                            "another producer has taken transactional id %.120s", txn->id);
     }
@@ -512,6 +517,8 @@ static void show(struct txn_shard *shard, struct sti_transaction_call *call, con
     bool allowed = false;
     for (uint32_t i = 0; i < txn->partition_count; i++) {
         const uint8_t *topic_id = txn->partitions[i].participant.topic_id;
+
+        /* The partitions are sorted, so each topic is authorized once. */
         if (topic == NULL || memcmp(topic->id, topic_id, sizeof topic->id) != 0) {
             topic = catalog_find_id(image, topic_id);
             allowed = topic != NULL && broker_is_authorized(broker, call->request, STI_OP_DESCRIBE,
@@ -550,9 +557,11 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
 {
     struct sti_transaction_call *call = request->call;
     struct txn_listing *listing = &request->listing;
-    uint64_t steps = 0, before = broker_regex_steps(listing->regex);
+    uint64_t steps = 0;
+    uint64_t before = broker_regex_steps(listing->regex);
     int rc = STI_OK;
 
+    /* The position of the last slice means nothing in a table that was built again. */
     if (listing->bucket != 0 && listing->generation != shard->base.generation) {
         return sti_err_set(&request->err, STI_E_UNAVAILABLE,
                            "the ids were loaded again; try again");
@@ -683,30 +692,41 @@ static int apply_verification(struct txn_shard *shard, struct txn_request *reque
 {
     struct broker_verification *v = request->verification;
     uint64_t now = sti_now_us(shard->broker->host);
-    struct txn *txn = *subject =
-        v->kind == BROKER_ASK_ADD
-            ? txn_find(shard, v->id)
-            : find_writer(shard, (struct txn_producer){v->producer_id, v->epoch});
-    int rc = v->kind == BROKER_ASK_ADD ? verify_partition(shard, request, txn)
-             : v->kind == BROKER_ASK_ABORT || v->kind == BROKER_ASK_EVICT
-                 ? abort_open(shard, txn, v->kind, &request->err)
-                 : STI_OK;
 
-    struct txn_participant *row =
-        rc == STI_OK && txn != NULL ? row_find(txn, &v->participant) : NULL;
-    if (row != NULL) {
-        if (txn->state == STI_TRANSACTION_OPEN && v->participant.is_volatile &&
-            !row->participant.is_volatile) {
-            set_volatile(shard, txn, row, v->participant.leader_epoch);
-        }
+    struct txn *txn;
+    if (v->kind == BROKER_ASK_ADD) {
+        txn = txn_find(shard, v->id);
+    } else {
+        txn = find_writer(shard, (struct txn_producer){v->producer_id, v->epoch});
+    }
+    *subject = txn;
 
-        v->number = txn->number;
-        v->client_key = txn_client_key(txn);
-        v->outcome = txn_is_ending(txn) ? (int)txn->outcome : STI_OUTCOME_NONE;
-        v->left_ms = txn->due_us > now ? (uint32_t)((txn->due_us - now) / 1000) : 0;
+    int rc = STI_OK;
+    if (v->kind == BROKER_ASK_ADD) {
+        rc = verify_partition(shard, request, txn);
+    } else if (v->kind == BROKER_ASK_ABORT || v->kind == BROKER_ASK_EVICT) {
+        rc = abort_open(shard, txn, v->kind, &request->err);
+    }
+    if (rc != STI_OK || txn == NULL) {
+        return rc;
     }
 
-    return rc;
+    struct txn_participant *row = row_find(txn, &v->participant);
+    if (row == NULL) {
+        return STI_OK;
+    }
+
+    /* The partition moves to memory, where a change of leader can lose the records. */
+    if (txn->state == STI_TRANSACTION_OPEN && v->participant.is_volatile &&
+        !row->participant.is_volatile) {
+        set_volatile(shard, txn, row, v->participant.leader_epoch);
+    }
+
+    v->number = txn->number;
+    v->client_key = txn_client_key(txn);
+    v->outcome = txn_is_ending(txn) ? (int)txn->outcome : STI_OUTCOME_NONE;
+    v->left_ms = txn->due_us > now ? (uint32_t)((txn->due_us - now) / 1000) : 0;
+    return STI_OK;
 }
 
 bool txn_is_exempt(const struct txn_shard *shard, const struct txn_request *request)

@@ -56,10 +56,15 @@ static void ask_here(struct broker *broker, struct broker_verification *v)
 static void answered_there(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct broker_verification *v = call->user;
-    Streamit__Internal__QuestionResponse *m =
-        status != STI_OK ? NULL
-                         : broker_peer_unpack(&streamit__internal__question_response__descriptor,
-                                              call->response, call->response_count);
+    Streamit__Internal__QuestionResponse *m = NULL;
+    if (status == STI_OK) {
+        m = broker_peer_unpack(&streamit__internal__question_response__descriptor, call->response,
+                               call->response_count);
+        if (m == NULL) {
+            status = STI_E_NO_MEMORY;
+        }
+    }
+
     if (m != NULL) {
         v->number = m->number;
         v->outcome = m->outcome;
@@ -67,7 +72,7 @@ static void answered_there(struct sti_peer_call *call, int status, const struct 
         v->client_key = m->owner;
     }
 
-    complete(v, status == STI_OK && m == NULL ? STI_E_NO_MEMORY : status, err);
+    complete(v, status, err);
     streamit__internal__question_response__free_unpacked(m, NULL);
     free(call);
 }

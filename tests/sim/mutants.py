@@ -475,7 +475,7 @@ MUTANTS = [
     # The following need --consumer-protocol. A member keeps a revoked partition while it lists it as owned.
     (115, HEARTBEAT, "mark_owned(beat, true);", "mark_owned(beat, !MUTANT(115));"),
     # A heartbeat without that list releases nothing.
-    (116, HEARTBEAT, ": call->owned == NULL ? 0", ": call->owned == NULL && !MUTANT(116) ? 0"),
+    (116, HEARTBEAT, "else if (call->owned == NULL)", "else if (call->owned == NULL && !MUTANT(116))"),
     # The following need --full-disks. The sequence numbers of a batch that did not fit are not used up.
     (
         120,

@@ -77,7 +77,12 @@ int64_t group_lag_ms(const struct group_log_offset *row, int64_t now_ms)
     if (lag <= 0) {
         return lag;
     }
-    return row->time_ms < 0 ? -1 : now_ms > row->time_ms ? now_ms - row->time_ms : 0;
+    if (row->time_ms < 0) {
+        return -1;
+    }
+
+    /* A producer can give its records a time in the future. */
+    return now_ms > row->time_ms ? now_ms - row->time_ms : 0;
 }
 
 static void lag_add(struct group_lag *to, const struct group_lag *from)
@@ -104,10 +109,13 @@ static struct lag_owner *owner_get(struct group_shard *shard, struct pool_accoun
     owner->account = account == NULL ? NULL : pool_ref(account);
     list_push_back(&shard->lag.owners, &owner->in_shard);
 
+    /* The entries that one account has in different shards stay next to each other. */
     struct lag_owner *sibling = NULL;
     pthread_mutex_lock(&groups->lags_mu);
     LIST_FOR_EACH (other, &groups->lags, struct lag_owner, in_node) {
-        sibling = other->account == account ? other : sibling;
+        if (other->account == account) {
+            sibling = other;
+        }
     }
 
     if (sibling != NULL) {

@@ -75,11 +75,16 @@ static bool is_hidden(struct broker_partition *part, const struct sti_batch_head
 {
     enum sti_outcome outcome;
 
-    return (header->attributes & STI_BATCH_CONTROL) != 0 || header->record_count == 0 ||
-           ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0 &&
-            broker_transaction_outcome(part, NULL, header->producer_id, header->base_offset, NULL,
-                                       &outcome) == STI_OK &&
-            outcome == STI_OUTCOME_ABORT);
+    if ((header->attributes & STI_BATCH_CONTROL) != 0 || header->record_count == 0) {
+        return true;
+    }
+    if ((header->attributes & STI_BATCH_TRANSACTIONAL) == 0) {
+        return false;
+    }
+
+    int rc = broker_transaction_outcome(part, NULL, header->producer_id, header->base_offset, NULL,
+                                        &outcome);
+    return rc == STI_OK && outcome == STI_OUTCOME_ABORT;
 }
 
 /* Move the offset of a row to the first batch that a reader gets, and find its time. Otherwise the
@@ -118,8 +123,11 @@ static void resolve_row(const struct lookup *lookup, struct group_log_offset *ro
     struct sti_err err;
     struct sti_batch_header header;
 
-    row->status =
-        found == NULL ? broker_request_check_alive(broker, lookup->list.request) : found->status;
+    if (found == NULL) {
+        row->status = broker_request_check_alive(broker, lookup->list.request);
+    } else {
+        row->status = found->status;
+    }
     row->time_ms = -1;
     row->last_epoch = -1;
 
@@ -142,11 +150,16 @@ static void resolve_row(const struct lookup *lookup, struct group_log_offset *ro
     int32_t end_epoch = row->end == snapshot.written_end ? snapshot.last_epoch : -1;
     bool to_end = found != NULL ? found->offset < 0 : row->from.timestamp_ms == STI_OFFSET_LATEST;
 
-    /* A group that starts at the end gets the transactions that are open now. */
-    row->offset = row->from.offset >= 0 ? row->from.offset
-                  : to_end              ? broker_stable_offset_load(part)
-                  : found != NULL       ? found->offset
-                                        : row->start;
+    if (row->from.offset >= 0) {
+        row->offset = row->from.offset;
+    } else if (to_end) {
+        /* A group that starts at the end gets the transactions that are open now. */
+        row->offset = broker_stable_offset_load(part);
+    } else if (found != NULL) {
+        row->offset = found->offset;
+    } else {
+        row->offset = row->start;
+    }
     if (row->status == STI_OK && row->offset < 0) {
         row->status = STI_E_UNAVAILABLE;
     }
@@ -157,6 +170,7 @@ static void resolve_row(const struct lookup *lookup, struct group_log_offset *ro
         find_unread(part, row);
     }
 
+    /* With the epoch of the record before the offset, a consumer can detect a truncation. */
     if (row->offset == row->end && end_epoch >= 0) {
         row->last_epoch = end_epoch;
     } else if (row->status == STI_OK && !row->with_time && row->offset > row->start &&
@@ -491,10 +505,16 @@ int group_query_open(struct group_shard *shard, const struct sti_request *reques
     int rc = group_admit_query(shard->broker, request, (rows + 1) * ROW_BYTES + text_len, &charge,
                                retry_after_ms, err);
 
-    *query = rc == STI_OK ? group_query_new(shard, rows, text_len, done) : NULL;
+    if (rc != STI_OK) {
+        *query = NULL;
+        group_charge_end(&charge);
+        return rc;
+    }
+
+    *query = group_query_new(shard, rows, text_len, done);
     if (*query == NULL) {
         group_charge_end(&charge);
-        return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+        return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
 
     (*query)->charge = charge;

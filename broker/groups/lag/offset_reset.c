@@ -111,8 +111,10 @@ static bool is_answered(const struct group_offset_query *query, const struct gro
     for (uint32_t i = 0; catalog != NULL && i < query->count; i++) {
         const struct group_log_offset *row = &query->offsets[i];
         any = any || row->status == STI_OK;
-        waits = waits || (row->status != STI_OK && row->partition < catalog->partition_count &&
-                          catalog->partitions[row->partition].leader >= 0);
+        if (row->status != STI_OK && row->partition < catalog->partition_count &&
+            catalog->partitions[row->partition].leader >= 0) {
+            waits = true;
+        }
     }
 
     catalog_unref(image);
@@ -222,9 +224,13 @@ static bool start_topic(struct group_shard *shard, struct consumer_group *group,
     }
 
     for (int32_t i = 0; i < topic->count; i++) {
-        const struct sti_group_start *start = i >= topic->start_count ? &beginning
-                                              : topic->ready          ? &topic->start
-                                                                      : from;
+        const struct sti_group_start *start = from;
+        if (i >= topic->start_count) {
+            start = &beginning;
+        } else if (topic->ready) {
+            start = &topic->start;
+        }
+
         if (group_needs_start(&topic->partitions[i])) {
             group_query_add(query, topic_name, topic->id, i, *start)->group = group_name;
         }
@@ -443,10 +449,12 @@ static void reset_resolved(struct group_offset_query *query)
         rc = results_check(query, &err);
     }
 
-    struct sti_group_call *stored =
-        rc == STI_OK ? commit_of(query, call->group, reset_stored) : NULL;
-    if (rc == STI_OK && stored == NULL) {
-        rc = sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
+    struct sti_group_call *stored = NULL;
+    if (rc == STI_OK) {
+        stored = commit_of(query, call->group, reset_stored);
+        if (stored == NULL) {
+            rc = sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
+        }
     }
 
     bool writes = (call->flags & STI_GROUP_VALIDATE_ONLY) == 0;
@@ -470,25 +478,29 @@ void group_reset(struct group_shard *shard, struct sti_group_call *call)
     struct consumer_group *group;
     struct group_offset_query *query = NULL;
     struct sti_err err;
-    size_t rows = 0, text = 0, len = 0;
+    size_t rows = 0;
+    size_t text = 0;
+    size_t len = 0;
 
+    /* Check and measure the request first. Partition -1 stands for all of a topic. */
     int rc = reset_check(shard, call->group, &group, &err);
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
         const struct catalog_topic *topic = catalog_find(image, row->topic);
-        if (topic != NULL && row->partition >= -1 && row->partition < topic->partition_count) {
+        if (topic == NULL) {
+            rc = sti_err_set(&err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist", row->topic);
+        } else if (row->partition >= -1 && row->partition < topic->partition_count) {
             size_t count = row->partition == -1 ? (size_t)topic->partition_count : 1;
             rows += count;
             len += count * group_offset_len(call->group, row->topic);
         } else {
-            rc = sti_err_set(&err, topic == NULL ? STI_E_UNKNOWN_TOPIC : STI_E_UNKNOWN_PARTITION,
-                             topic == NULL ? "topic %.249s does not exist"
-                                           : "topic %.249s has no partition %d",
+            rc = sti_err_set(&err, STI_E_UNKNOWN_PARTITION, "topic %.249s has no partition %d",
                              row->topic, row->partition);
         }
         text += strlen(row->topic) + 1;
     }
 
+    /* Otherwise a small request that repeats a large topic would make a huge query. */
     if (rc == STI_OK && rows > MAX(image->partition_count, (uint32_t)RESET_ROWS_MIN)) {
         rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT, "the request names partitions repeatedly");
     }

@@ -14,9 +14,13 @@ enum group_assignor group_assignor_of(const struct consumer_group *group)
         votes[group->members[i]->assignor]++;
     }
 
-    return votes[GROUP_ASSIGNOR_RANGE] > votes[GROUP_ASSIGNOR_UNIFORM] ? GROUP_ASSIGNOR_RANGE
-           : votes[GROUP_ASSIGNOR_UNIFORM] > 0                         ? GROUP_ASSIGNOR_UNIFORM
-                                                                       : GROUP_ASSIGNOR_DEFAULT;
+    if (votes[GROUP_ASSIGNOR_RANGE] > votes[GROUP_ASSIGNOR_UNIFORM]) {
+        return GROUP_ASSIGNOR_RANGE;
+    }
+    if (votes[GROUP_ASSIGNOR_UNIFORM] > 0) {
+        return GROUP_ASSIGNOR_UNIFORM;
+    }
+    return GROUP_ASSIGNOR_DEFAULT;
 }
 
 /* The input of the assignment plugin, the arrays that it points to, and the output. */
@@ -57,9 +61,12 @@ static void input_add_topic(struct assignor_input *in, uint32_t t)
 
     for (int32_t i = 0; i < topic->count; i++) {
         const struct group_partition *p = &topic->partitions[i];
-        const struct group_member *current = p->target != NULL      ? p->target
-                                             : p->revoke_epoch == 0 ? p->assignee
-                                                                    : NULL;
+
+        /* A partition that is moving counts for its target, so that it does not move back. */
+        const struct group_member *current = p->target;
+        if (current == NULL && p->revoke_epoch == 0) {
+            current = p->assignee;
+        }
         in->current[first + (uint32_t)i] = current == NULL ? STI_ASSIGNMENT_NOBODY : current->index;
     }
 
@@ -90,7 +97,9 @@ static void input_add_members(struct assignor_input *in, const struct consumer_g
 
 static void input_init(struct assignor_input *in, const struct consumer_group *group)
 {
-    size_t members = group->member_count + 1u, topics = group->topic_count + 1u, partitions = 1;
+    size_t members = group->member_count + 1u;
+    size_t topics = group->topic_count + 1u;
+    size_t partitions = 1;
     size_t match_count = 1;
     for (const struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         match_count += s->match_count;
@@ -134,19 +143,24 @@ int group_assign(struct consumer_group *group, const struct sti_binding *assignm
     struct assignor_input in;
     input_init(&in, group);
 
-    int rc = STI_OK;
     if (group->member_count > 0) {
         const struct sti_assignment *vt = (const void *)assignment->vtable;
-        rc = vt->assign(assignment->self, &in.input, in.assignees, err);
+        int rc = vt->assign(assignment->self, &in.input, in.assignees, err);
+        if (rc != STI_OK) {
+            /* The group keeps its old targets. */
+            input_free(&in);
+            return rc;
+        }
     }
 
-    for (uint32_t t = 0; rc == STI_OK && t < group->topic_count; t++) {
+    /* Topics without subscribers are not in the input, and lose their targets too. */
+    for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             group->topics[t]->partitions[i].target = NULL;
         }
     }
 
-    for (uint32_t t = 0; rc == STI_OK && group->member_count > 0 && t < in.input.topic_count; t++) {
+    for (uint32_t t = 0; group->member_count > 0 && t < in.input.topic_count; t++) {
         for (int32_t i = 0; i < in.from[t]->count; i++) {
             uint32_t assignee = in.assignees[in.topics[t].first + (uint32_t)i];
             in.from[t]->partitions[i].target =
@@ -154,9 +168,9 @@ int group_assign(struct consumer_group *group, const struct sti_binding *assignm
         }
     }
 
-    group->stale = group->stale && rc != STI_OK;
+    group->stale = false;
     input_free(&in);
-    return rc;
+    return STI_OK;
 }
 
 /* ---- moving partitions --------------------------------------------------------------------- */

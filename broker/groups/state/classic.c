@@ -228,14 +228,20 @@ void group_classic_remove(struct consumer_group *group, struct group_member *mem
 int group_find_named(const struct consumer_group *group, const char *member_id,
                      const char *instance_id, struct group_member **out, struct sti_err *err)
 {
-    *out = group == NULL            ? NULL
-           : instance_id[0] != '\0' ? group_find_instance(group, instance_id)
-                                    : group_find_member(group, member_id);
+    if (group == NULL) {
+        *out = NULL;
+    } else if (instance_id[0] != '\0') {
+        *out = group_find_instance(group, instance_id);
+    } else {
+        *out = group_find_member(group, member_id);
+    }
+
     if (*out == NULL) {
         sti_err_set(err, STI_E_UNKNOWN_MEMBER, "the group has no member %.80s", member_id);
         return STI_E_UNKNOWN_MEMBER;
     }
 
+    /* A static member gets a new id at each restart, which fences its predecessor. */
     if (strcmp((*out)->id, member_id) != 0) {
         *out = NULL;
         sti_err_set(err, STI_E_FENCED, "another member has taken over the instance id %.80s",
@@ -318,25 +324,32 @@ static enum support support_of(const struct consumer_group *group,
 int group_classic_check_protocols(const struct consumer_group *group,
                                   const struct sti_group_classic *call, struct sti_err *err)
 {
-    bool empty = group == NULL || group->member_count == 0, maybe = false;
+    bool empty = group == NULL || group->member_count == 0;
     if (!empty && group->classic == NULL) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "the server assigns the partitions of group %.80s: stop its members "
                            "before classic members join",
                            call->group);
     }
-    if (call->protocol_type[0] == '\0' || strcmp(call->protocol_type, GROUP_SERVER_TYPE) == 0 ||
-        (!empty && strcmp(call->protocol_type, group->classic->protocol_type) != 0)) {
+
+    /* The record of a group with the type of the server would be loaded as server-driven. */
+    bool is_invalid =
+        call->protocol_type[0] == '\0' || strcmp(call->protocol_type, GROUP_SERVER_TYPE) == 0;
+    if (is_invalid || (!empty && strcmp(call->protocol_type, group->classic->protocol_type) != 0)) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "the protocol type \"%.80s\" does not fit group %.80s",
                            call->protocol_type, call->group);
     }
 
-    const struct group_member *self = empty ? NULL
-                                      : call->instance_id[0] != '\0'
-                                          ? group_find_instance(group, call->instance_id)
-                                          : group_find_member(group, call->member_id);
+    /* The old protocols of a member that joins again do not count. */
+    const struct group_member *self = NULL;
+    if (!empty && call->instance_id[0] != '\0') {
+        self = group_find_instance(group, call->instance_id);
+    } else if (!empty) {
+        self = group_find_member(group, call->member_id);
+    }
 
+    bool maybe = false;
     for (uint32_t i = 0; i < call->entry_count; i++) {
         enum support support = empty ? COMMON : support_of(group, self, call->entries[i]->name);
         if (support == COMMON) {
@@ -345,12 +358,14 @@ int group_classic_check_protocols(const struct consumer_group *group,
         maybe = maybe || support == MAYBE_COMMON;
     }
 
-    return maybe
-               ? sti_err_set(err, STI_E_UNAVAILABLE,
-                             "the members of group %.80s must join again first; try again",
-                             call->group)
-               : sti_err_set(err, STI_E_PRECONDITION,
-                             "the member has no protocol in common with group %.80s", call->group);
+    if (maybe) {
+        /* After a load, only the chosen protocol of each member is known. */
+        return sti_err_set(err, STI_E_UNAVAILABLE,
+                           "the members of group %.80s must join again first; try again",
+                           call->group);
+    }
+    return sti_err_set(err, STI_E_PRECONDITION,
+                       "the member has no protocol in common with group %.80s", call->group);
 }
 
 /* Each member votes for the first of its protocols that all offer. A tie goes to the preference of
@@ -517,9 +532,16 @@ static bool join_again(struct consumer_group *group, struct group_member *member
 bool group_classic_join(struct consumer_group *group, const struct sti_group_classic *call,
                         const struct group_joiner *joiner, struct group_member **member)
 {
-    bool ok = *member == NULL              ? (*member = join_new(group, call, joiner)) != NULL
-              : call->member_id[0] == '\0' ? join_replacing(group, *member, call, joiner)
-                                           : join_again(group, *member, call, joiner);
+    bool ok;
+    if (*member == NULL) {
+        *member = join_new(group, call, joiner);
+        ok = *member != NULL;
+    } else if (call->member_id[0] == '\0') {
+        ok = join_replacing(group, *member, call, joiner);
+    } else {
+        ok = join_again(group, *member, call, joiner);
+    }
+
     if (ok) {
         (*member)->classic->joined = true;
     }
@@ -550,11 +572,14 @@ static struct group_member *elect_leader(const struct consumer_group *group)
     int best_rank = 0;
     for (uint32_t i = 0; i < group->member_count; i++) {
         struct group_member *member = group->members[i];
-        int rank = !member->classic->joined           ? 0
-                   : member->classic->call == NULL    ? 1
-                   : member != group->classic->leader ? 2
-                                                      : 3;
+        if (!member->classic->joined) {
+            continue;
+        }
 
+        int rank = 1;
+        if (member->classic->call != NULL) {
+            rank = member == group->classic->leader ? 3 : 2;
+        }
         if (rank > best_rank) {
             best = member;
             best_rank = rank;
@@ -605,31 +630,36 @@ bool group_classic_assign(struct consumer_group *group, const struct sti_group_c
                           struct pool_account *payer, uint64_t now_us)
 {
     struct group_classic *classic = group->classic;
-    size_t count = group->member_count, len = 0;
+    size_t count = group->member_count;
     struct group_member **sorted = xmalloc(count * sizeof(*sorted));
     memcpy(sorted, group->members, count * sizeof(*sorted));
     qsort(sorted, count, sizeof(*sorted), by_id);
 
+    /* As in Kafka, an assignment for an unknown member is ignored. */
     bool ok = true;
     for (uint32_t i = 0; ok && i < call->entry_count; i++) {
         const struct sti_classic_entry *entry = call->entries[i];
         struct group_member **found = bsearch(entry->name, sorted, count, sizeof(*sorted), has_id);
-        ok = found == NULL || group_classic_set_assignment(*found, entry->data, entry->len);
+        if (found != NULL) {
+            ok = group_classic_set_assignment(*found, entry->data, entry->len);
+        }
     }
-
     free(sorted);
-    for (uint32_t i = 0; i < group->member_count; i++) {
-        if (!ok) {
+
+    if (!ok) {
+        for (uint32_t i = 0; i < group->member_count; i++) {
             (void)group_classic_set_assignment(group->members[i], NULL, 0);
         }
+        return false;
+    }
+
+    size_t len = 0;
+    for (uint32_t i = 0; i < group->member_count; i++) {
         len += group->members[i]->classic->assignment_len;
     }
 
-    if (ok) {
-        group_charge_set(&classic->charge, payer, len);
-        group_classic_set_phase(group, GROUP_STABLE, now_us);
-        classic->assigned_epoch = store(group, now_us);
-    }
-
-    return ok;
+    group_charge_set(&classic->charge, payer, len);
+    group_classic_set_phase(group, GROUP_STABLE, now_us);
+    classic->assigned_epoch = store(group, now_us);
+    return true;
 }

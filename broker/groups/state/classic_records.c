@@ -43,6 +43,7 @@ void group_classic_encode(struct buffer *out, const struct consumer_group *group
         put_bytes(out, member->classic->assignment, member->classic->assignment_len);
     }
 
+    /* Kafka's record ends here. The following fields are our own. */
     buffer_put32(out, (uint32_t)group->epoch);
     buffer_put8(out, classic->phase == GROUP_JOINING || classic->phase == GROUP_SYNCING);
     put_text(out, group_charged_client(&group->charge));

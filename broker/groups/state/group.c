@@ -110,9 +110,10 @@ void group_set_offset(struct group_partition *partition, const struct sti_group_
 
 size_t group_metadata_len(const struct sti_group_row *row)
 {
-    return row->metadata == NULL   ? 0
-           : row->metadata_len > 0 ? row->metadata_len
-                                   : strlen(row->metadata);
+    if (row->metadata == NULL) {
+        return 0;
+    }
+    return row->metadata_len > 0 ? row->metadata_len : strlen(row->metadata);
 }
 
 void group_charge_metadata(struct group_partition *partition, struct pool_account *payer)
@@ -564,8 +565,8 @@ static bool keeps_revoked(const struct consumer_group *group, const struct group
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             const struct group_partition *p = &group->topics[t]->partitions[i];
-            if (p->assignee == member && p->revoke_epoch != 0 && p->revoke_epoch <= epoch &&
-                p->reported) {
+            bool revoked = p->revoke_epoch != 0 && p->revoke_epoch <= epoch;
+            if (p->assignee == member && revoked && p->reported) {
                 return true;
             }
         }
@@ -657,7 +658,9 @@ int group_member_poll(struct consumer_group *group, const struct sti_group_poll 
     }
 
     member->kafka = group_is_heartbeat(call);
-    member->dropped = member->kafka ? member->dropped : 0;
+    if (!member->kafka) {
+        member->dropped = 0;
+    }
 
     if (member->subscription == NULL ||
         !group_has_topics(member->subscription, call->topics, call->topic_count)) {

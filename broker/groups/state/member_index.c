@@ -140,12 +140,19 @@ void group_index_remove_subscription(struct consumer_group *group,
 
 void group_index_fit(struct consumer_group *group)
 {
+    /* Shrink late, so that a member that comes and goes does not resize the index each time. */
     uint32_t count = group->slot_count;
     if (group->member_count < count && group->member_count >= count / 8) {
         return;
     }
 
-    count = group->member_count < count ? count / 2 : count == 0 ? 2 : count * 2;
+    if (count == 0) {
+        count = 2;
+    } else if (group->member_count < count) {
+        count /= 2;
+    } else {
+        count *= 2;
+    }
 
     free(group->slots);
     group->slots = xcalloc(count, sizeof *group->slots);

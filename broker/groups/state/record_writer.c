@@ -25,10 +25,13 @@ static void block_end(struct buffer *out, size_t from)
 static int append_record(struct sti_batch_builder *builder, struct buffer *key,
                          struct buffer *value, int64_t now_ms, struct sti_err *err)
 {
-    int rc = key->failed || value->failed
-                 ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-                 : sti_batch_builder_append(builder, now_ms, key->data, key->len, value->data,
-                                            value->len, NULL, 0, err);
+    int rc;
+    if (key->failed || value->failed) {
+        rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    } else {
+        rc = sti_batch_builder_append(builder, now_ms, key->data, key->len, value->data, value->len,
+                                      NULL, 0, err);
+    }
 
     free(key->data);
     free(value->data);
@@ -160,13 +163,17 @@ static void put_assignment(struct buffer *out, const struct holdings *h,
                            const struct group_member *member)
 {
     const struct holding *rows = h->rows + h->first[member->index];
-    uint32_t count = h->first[member->index + 1] - h->first[member->index], topics = 0;
+    uint32_t count = h->first[member->index + 1] - h->first[member->index];
     size_t from = block_begin(out);
 
+    uint32_t topics = 0;
     for (uint32_t i = 0; i < count; i++) {
-        topics += i == 0 || rows[i].topic != rows[i - 1].topic;
+        if (i == 0 || rows[i].topic != rows[i - 1].topic) {
+            topics++;
+        }
     }
 
+    /* Version 0 of an assignment in Kafka's consumer protocol. */
     buffer_put16(out, 0);
     buffer_put32(out, topics);
 
@@ -181,6 +188,7 @@ static void put_assignment(struct buffer *out, const struct holdings *h,
         buffer_put32(out, (uint32_t)rows[i].partition);
     }
 
+    /* That format has no topic ids or epochs, so they go into its user data. */
     size_t data = block_begin(out);
     buffer_put16(out, DATA_VERSION);
     buffer_put32(out, (uint32_t)member->epoch);

@@ -160,28 +160,47 @@ static int read_offset(struct group_table *table, const char *name, struct curso
         return sti_err_set(err, STI_E_UNSUPPORTED, "an offset of version %lld", (long long)version);
     }
 
-    int64_t offset = gone ? -1 : (int64_t)cursor_get64(value);
-    int32_t last_epoch = version >= 3 ? (int32_t)cursor_get32(value) : -1;
-    int64_t len = gone           ? 0
-                  : version >= 4 ? (int64_t)get_varint(value) - 1
-                                 : (int16_t)cursor_get16(value);
-    const uint8_t *metadata = len <= 0 ? NULL : cursor_get_bytes(value, (size_t)len);
-    int64_t commit_ms = gone ? 0 : (int64_t)cursor_get64(value);
-
+    int64_t offset = -1;
+    int32_t last_epoch = -1;
+    int64_t len = 0;
+    const uint8_t *metadata = NULL;
+    int64_t commit_ms = 0;
+    if (!gone) {
+        /* Kafka's format: version 3 adds the leader epoch, and 4 has compact strings and tags. */
+        offset = (int64_t)cursor_get64(value);
+        if (version >= 3) {
+            last_epoch = (int32_t)cursor_get32(value);
+        }
+        if (version >= 4) {
+            len = (int64_t)get_varint(value) - 1;
+        } else {
+            len = (int16_t)cursor_get16(value);
+        }
+        if (len > 0) {
+            metadata = cursor_get_bytes(value, (size_t)len);
+        }
+        commit_ms = (int64_t)cursor_get64(value);
+    }
     if (version >= 4) {
         get_offset_tags(value, offset, &tags);
     }
-    if (key->failed || (value->failed && !gone) || !is_partition(table, i) || offset < -1 ||
-        len > INT16_MAX) {
+
+    bool is_unreadable = key->failed || (value->failed && !gone);
+    if (is_unreadable || !is_partition(table, i) || offset < -1 || len > INT16_MAX) {
         return malformed(err, "an offset");
     }
 
+    /* In memory, the state of a queue takes the place of the metadata. */
     if (tags.queue_state != NULL) {
         metadata = tags.queue_state;
         len = tags.queue_state_len;
     }
 
-    struct group_topic *topic = gone ? NULL : offset_topic(table, name, topic_name, i, &tags);
+    /* A tombstone creates nothing. */
+    struct group_topic *topic = NULL;
+    if (!gone) {
+        topic = offset_topic(table, name, topic_name, i, &tags);
+    }
     struct consumer_group *group = group_find(table, name);
     if (gone && group != NULL) {
         topic = group_find_topic(group, topic_name);
@@ -192,8 +211,10 @@ static int read_offset(struct group_table *table, const char *name, struct curso
         return gone ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
 
-    struct pool_account *other =
-        tags.metadata_owner[0] == '\0' ? NULL : account_of(table, tags.metadata_owner);
+    struct pool_account *other = NULL;
+    if (tags.metadata_owner[0] != '\0') {
+        other = account_of(table, tags.metadata_owner);
+    }
     struct pool_account *payer = other == NULL ? topic->charge.account : other;
     struct sti_group_row row = {.partition = i,
                                 .topic = topic->name,
@@ -337,16 +358,18 @@ static int read_subscription(const struct group_table *table, struct consumer_gr
     bool ok = topics != NULL;
     for (int64_t i = 0; ok && i < count; i++) {
         get_text(&in, (int16_t)cursor_get16(&in), name, sizeof name);
-        ok = (topics[i] = strdup(name)) != NULL;
+        topics[i] = strdup(name);
+        ok = topics[i] != NULL;
     }
 
     struct cursor data = get_block(&in);
     uint64_t since_index = cursor_get64(&data);
     struct pool_account *payer = get_owner(table, &data);
-    struct group_subscription *subscription =
-        ok && !in.failed
-            ? group_subscribe(group, member, (const char *const *)topics, (uint32_t)count, payer)
-            : NULL;
+    struct group_subscription *subscription = NULL;
+    if (ok && !in.failed) {
+        subscription =
+            group_subscribe(group, member, (const char *const *)topics, (uint32_t)count, payer);
+    }
     pool_close(payer);
 
     if (subscription != NULL && subscription->since_index == 0) {
@@ -356,11 +379,15 @@ static int read_subscription(const struct group_table *table, struct consumer_gr
     for (int64_t i = 0; topics != NULL && i < count; i++) {
         free(topics[i]);
     }
-
     free(topics);
-    return in.failed              ? malformed(err, "a subscription")
-           : subscription == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-                                  : STI_OK;
+
+    if (in.failed) {
+        return malformed(err, "a subscription");
+    }
+    if (subscription == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    return STI_OK;
 }
 
 static int read_member(struct group_table *table, struct consumer_group *group, struct cursor *in,
@@ -386,8 +413,12 @@ static int read_member(struct group_table *table, struct consumer_group *group, 
     member->rebalance_ms = (uint32_t)rebalance_ms;
     member->session_ms = (uint32_t)session_ms;
     member->embedded = true;
+
     int rc = read_subscription(table, group, member, subscription, err);
-    return rc == STI_OK ? read_assignment(table, group, member, assignment, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return read_assignment(table, group, member, assignment, err);
 }
 
 /* Forget the past subscriptions. */
@@ -569,9 +600,10 @@ static int read_group(struct group_table *table, const char *name, struct cursor
     group = group_get(table, name, nobody);
     pool_close(nobody);
 
-    return strcmp(protocol, GROUP_SERVER_TYPE) == 0
-               ? read_server_driven(table, group, value, err)
-               : read_classic(table, group, protocol, value, err);
+    if (strcmp(protocol, GROUP_SERVER_TYPE) == 0) {
+        return read_server_driven(table, group, value, err);
+    }
+    return read_classic(table, group, protocol, value, err);
 }
 
 /* Read the own record of a member. @param member  the member with that key, or NULL */
@@ -700,8 +732,8 @@ static int read_any(struct group_table *table, const struct sti_record *record,
     get_name(&key, name);
 
     bool is_part = version >= KEY_MEMBER && version <= KEY_PAST;
-    if ((!is_part && (version < 0 || version > KEY_GROUP)) ||
-        (txn != NULL && version > KEY_OFFSET)) {
+    bool is_known = is_part || (version >= 0 && version <= KEY_GROUP);
+    if (!is_known || (txn != NULL && version > KEY_OFFSET)) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "a record with a key of version %lld",
                            (long long)version);
     }

@@ -127,19 +127,21 @@ static void topic_charge(struct group_topic *topic, struct pool_account *payer)
 
 static bool topic_grow(struct group_topic *topic, int32_t count, struct pool_account *payer)
 {
-    struct group_partition *partitions =
-        count <= topic->count ? topic->partitions
-                              : realloc(topic->partitions, (size_t)count * sizeof *partitions);
-    if (partitions == NULL) {
-        return count == 0;
-    }
     if (count <= topic->count) {
         return true;
     }
 
-    payer =
-        topic->sparse_count > 0 ? topic->charge.account : payer; /* as stored with its offsets */
+    struct group_partition *partitions =
+        realloc(topic->partitions, (size_t)count * sizeof *partitions);
+    if (partitions == NULL) {
+        return false;
+    }
     topic->partitions = partitions;
+
+    if (topic->sparse_count > 0) {
+        /* During a load, the topic keeps the payer that was stored with its offsets. */
+        payer = topic->charge.account;
+    }
 
     for (; topic->count < count; topic->count++) {
         partitions[topic->count] = empty_partition;
@@ -162,8 +164,10 @@ bool group_topic_fill(struct group_topic *topic)
 struct group_partition *group_partition_add(struct group_topic *topic, int32_t index)
 {
     if (index == topic->count) {
-        return topic_grow(topic, index + 1, topic->charge.account) ? &topic->partitions[index]
-                                                                   : NULL;
+        if (!topic_grow(topic, index + 1, topic->charge.account)) {
+            return NULL;
+        }
+        return &topic->partitions[index];
     }
 
     struct group_sparse *sparse =
@@ -172,9 +176,11 @@ struct group_partition *group_partition_add(struct group_topic *topic, int32_t i
     sparse[topic->sparse_count++] =
         (struct group_sparse){.index = index, .partition = empty_partition};
     topic_charge(topic, topic->charge.account);
-    return topic->sparse_count < SPARSE_MAX || group_topic_fill(topic)
-               ? group_partition_of(topic, index)
-               : NULL;
+
+    if (topic->sparse_count >= SPARSE_MAX && !group_topic_fill(topic)) {
+        return NULL;
+    }
+    return group_partition_of(topic, index);
 }
 
 int group_topic_check(const struct consumer_group *group, const char *name, int32_t count,

@@ -85,13 +85,17 @@ static int search_slice(struct group_shard *shard, struct consumer_group *group,
     struct group_subscription *s = member->subscription;
     struct catalog_cursor at = {s->search.page, s->search.slot};
     bool has_regex = group_regex_of(s) != NULL;
-    const struct catalog_topic *catalog;
     struct broker_regex *regex = NULL;
     uint64_t steps = CATALOG_PAGES;
     int rc = STI_OK;
 
     *work = steps;
-    while (rc == STI_OK && (catalog = catalog_next_since(image, s->checked_index, &at)) != NULL) {
+    while (rc == STI_OK) {
+        const struct catalog_topic *catalog = catalog_next_since(image, s->checked_index, &at);
+        if (catalog == NULL) {
+            break;
+        }
+
         bool is_new = catalog_created_index(catalog) > s->checked_index;
         bool matches = is_new && group_patterns_match(patterns, catalog->name);
         steps += VISIT_STEPS;
@@ -107,9 +111,12 @@ static int search_slice(struct group_shard *shard, struct consumer_group *group,
         }
 
         *work = steps + patterns->steps + broker_regex_steps(regex);
-        rc = rc == STI_OK && shard->steps + *work >= GROUP_SLICE_STEPS ? STI_E_THROTTLED : rc;
+        if (rc == STI_OK && shard->steps + *work >= GROUP_SLICE_STEPS) {
+            rc = STI_E_THROTTLED;
+        }
     }
 
+    /* The next slice continues here. */
     s->search.page = at.page;
     s->search.slot = at.slot;
     broker_regex_free(regex);
@@ -182,6 +189,7 @@ static int find_matches(struct group_shard *shard, struct consumer_group *group,
         return STI_E_THROTTLED;
     }
 
+    /* A regular expression can be slow, so it must not run on the thread of a caller. */
     if (has_regex && !shard->on_executor) {
         group_refresh_later(shard, group, group_charged_client(&member->charge));
         return STI_E_THROTTLED;
@@ -227,6 +235,8 @@ static int authorize_again(struct group_shard *shard, struct group_member *membe
     const struct group_allowance now = {.rules = group_rules_version(shard->broker),
                                         .client_key = client_key_of(&request),
                                         .operation = member->kafka ? STI_OP_DESCRIBE : STI_OP_READ};
+
+    /* The members of one client that share a subscription need only one check. */
     bool is_known = s->allowed.rules == now.rules && s->allowed.client_key == now.client_key &&
                     s->allowed.operation == now.operation;
 
@@ -239,6 +249,8 @@ static int authorize_again(struct group_shard *shard, struct group_member *membe
 
     for (uint32_t i = 0; !is_known && i < s->topic_count; i++) {
         char name[STI_TOPIC_NAME_MAX + 1];
+
+        /* A pattern needs the permission for the prefix before its first wildcard. */
         int len = (int)strcspn(s->topics[i], "*?");
         int resource = s->topics[i][len] == '\0' ? STI_RESOURCE_TOPIC : STI_RESOURCE_TOPIC_PREFIX;
 

@@ -19,10 +19,13 @@
 
 uint64_t group_last_created(struct group_shard *shard, const struct catalog_image *image)
 {
+    if (shard->topics_index == image->index) {
+        return shard->topics_added;
+    }
+
     struct catalog_cursor at = {0};
-    for (const struct catalog_topic *catalog = NULL;
-         shard->topics_index != image->index &&
-         (catalog = catalog_next_since(image, shard->topics_index, &at)) != NULL;) {
+    const struct catalog_topic *catalog;
+    while ((catalog = catalog_next_since(image, shard->topics_index, &at)) != NULL) {
         shard->topics_added = MAX(shard->topics_added, catalog_created_index(catalog));
     }
 
@@ -40,7 +43,8 @@ static int compare_names(const void *a, const void *b)
 static bool list_changes(struct group_changes *c)
 {
     const struct catalog_page *deleted = c->image->deleted;
-    uint32_t left = deleted == NULL ? 0 : deleted->count, expected = c->topic_count;
+    uint32_t left = deleted == NULL ? 0 : deleted->count;
+    uint32_t expected = c->topic_count;
     size_t max = (size_t)c->image->topic_count + left + 1;
     struct catalog_cursor at = {0};
 
@@ -71,8 +75,9 @@ static bool list_changes(struct group_changes *c)
     qsort(c->changed, c->changed_count, sizeof *c->changed, compare_names);
     qsort(c->created, c->created_count, sizeof *c->created, compare_names);
     group_names_seal(&c->hashes, NULL);
-    return (left > 0 || deleted == NULL || deleted->count < CATALOG_DELETED_MAX) &&
-           expected + c->created_count == c->image->topic_count;
+
+    bool has_all_deletions = left > 0 || deleted == NULL || deleted->count < CATALOG_DELETED_MAX;
+    return has_all_deletions && expected + c->created_count == c->image->topic_count;
 }
 
 /* @return the changes up to `image`, or NULL if they are not known */
