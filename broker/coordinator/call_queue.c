@@ -12,9 +12,9 @@
  * them, so each small write of another client can take this much longer. */
 enum { SLICE_US = 100 };
 
-static struct state_topic_subqueue *subqueue_of(struct state_topic_queue *queue, uint64_t owner)
+static struct state_topic_subqueue *subqueue_of(struct state_topic_queue *queue, uint64_t client)
 {
-    return &queue->subqueues[client_key_slot(queue->owners, STATE_TOPIC_SUBQUEUES, owner)];
+    return &queue->subqueues[client_key_slot(queue->client_keys, STATE_TOPIC_SUBQUEUES, client)];
 }
 
 /* @locks queue->mu held */
@@ -93,9 +93,9 @@ static void run(struct sti_task *task)
 }
 
 /* @locks queue->mu held */
-static void push(struct state_topic_queue *queue, uint64_t owner, struct sti_task *task)
+static void push(struct state_topic_queue *queue, uint64_t client, struct sti_task *task)
 {
-    struct state_topic_subqueue *subqueue = subqueue_of(queue, owner);
+    struct state_topic_subqueue *subqueue = subqueue_of(queue, client);
 
     task->next = NULL;
     if (subqueue->first == NULL) {
@@ -122,19 +122,19 @@ void state_topic_enqueue(struct state_topic_queue *queue, const struct sti_reque
 struct attempt {
     struct sti_task task, *call;
     struct state_topic_queue *queue;
-    uint64_t owner;
+    uint64_t client;
 };
 
 static void attempt_run(struct sti_task *task)
 {
     const struct attempt *attempt = STI_CONTAINER_OF(task, struct attempt, task);
     struct state_topic_queue *queue = attempt->queue;
-    struct state_topic_subqueue *subqueue = subqueue_of(queue, attempt->owner);
+    struct state_topic_subqueue *subqueue = subqueue_of(queue, attempt->client);
 
     pthread_mutex_lock(queue->mu);
     bool waits = subqueue->first != NULL;
     if (waits) {
-        push(queue, attempt->owner, attempt->call);
+        push(queue, attempt->client, attempt->call);
     }
     pthread_mutex_unlock(queue->mu);
 
@@ -148,13 +148,13 @@ bool state_topic_try_run(struct state_topic_queue *queue, const struct sti_reque
                          struct sti_task *task)
 {
     struct attempt attempt = {
-        .task.run = attempt_run, .call = task, .queue = queue, .owner = client_key_of(request)};
+        .task.run = attempt_run, .call = task, .queue = queue, .client = client_key_of(request)};
     return queue->host->strand_try_run(queue->host->ctx, queue->strand, &attempt.task);
 }
 
-bool state_topic_is_behind(struct state_topic_queue *queue, uint64_t owner, uint64_t at_us)
+bool state_topic_is_behind(struct state_topic_queue *queue, uint64_t client, uint64_t at_us)
 {
-    const struct state_topic_subqueue *subqueue = subqueue_of(queue, owner);
+    const struct state_topic_subqueue *subqueue = subqueue_of(queue, client);
     pthread_mutex_lock(queue->mu);
     bool behind = subqueue->first != NULL && subqueue->served_us < at_us;
     pthread_mutex_unlock(queue->mu);
@@ -171,6 +171,6 @@ void state_topic_queue_init(struct state_topic_queue *queue, struct broker *brok
     queue->task.run = run;
     queue->host->strand_init(queue->host->ctx, strand);
 
-    /* As one owner, all coordinators together leave some threads for other work. */
+    /* As one client, all coordinators together leave some threads for other work. */
     strand_set_client_key(strand, client_key("(coordinators)", sizeof "(coordinators)" - 1));
 }

@@ -136,9 +136,9 @@ void coordinator_enqueue(struct coordinator_shard *shard, const struct sti_reque
 void coordinator_operation_end(struct coordinator_operation *operation,
                                const struct sti_request *request);
 
-/* Like broker_query_send, but the call may first wait for others of the same owner. `done` may run
+/* Like broker_query_send, but the call may first wait for others of the same client. `done` may run
  * before this returns. @return false if it never runs @thread any */
-bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uint64_t owner,
+bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uint64_t client,
                            struct sti_peer_call *call, const struct ProtobufCMessage *message);
 
 /* ---- on the strand ---- */

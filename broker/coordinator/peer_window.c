@@ -17,7 +17,7 @@ enum { FLYING_MAX = 128 /* an eighth of the default calls_in_flight_max of a pee
 struct subqueue {
     struct list_node node; /* in coordinator->subqueues */
     int32_t node_id;
-    uint64_t owner;
+    uint64_t client;
     const char *method;
     uint32_t flying; /* never 0 */
     struct list waiting;
@@ -78,22 +78,22 @@ static void send_run(struct sti_task *task)
 
 /* Find or add a subqueue. @locks coordinator.mu held */
 static struct subqueue *subqueue_get(struct coordinator *coordinator, int32_t node_id,
-                                     uint64_t owner, const char *method)
+                                     uint64_t client, const char *method)
 {
     LIST_FOR_EACH (subqueue, &coordinator->subqueues, struct subqueue, node) {
-        if (subqueue->owner == owner && subqueue->node_id == node_id &&
+        if (subqueue->client == client && subqueue->node_id == node_id &&
             strcmp(subqueue->method, method) == 0) {
             return subqueue;
         }
     }
 
     struct subqueue *subqueue = xmalloc(sizeof *subqueue);
-    *subqueue = (struct subqueue){.node_id = node_id, .owner = owner, .method = method};
+    *subqueue = (struct subqueue){.node_id = node_id, .client = client, .method = method};
     list_push_back(&coordinator->subqueues, &subqueue->node);
     return subqueue;
 }
 
-bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uint64_t owner,
+bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uint64_t client,
                            struct sti_peer_call *call, const struct ProtobufCMessage *message)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
@@ -122,7 +122,7 @@ bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uin
         return false;
     }
 
-    struct subqueue *subqueue = subqueue_get(coordinator, node_id, owner, call->method);
+    struct subqueue *subqueue = subqueue_get(coordinator, node_id, client, call->method);
     r->subqueue = subqueue;
     sti_work_begin(coordinator->pending);
 

@@ -43,7 +43,7 @@ int state_topic_find(struct state_topic *state_topic, const char *key, int32_t *
  * cluster. */
 int32_t state_topic_next_node(const struct state_topic *state_topic);
 
-/* ---- replay.c: on the strand of the coordinator ------------------------------------------------ */
+/* ---- replay.c: on the strand of the coordinator ---------------------------------------------- */
 
 /* The replay of one partition. The caller sets the first three fields, and zeroes the others. */
 struct coordinator_replay {
@@ -116,7 +116,7 @@ static inline bool state_topic_is_appended(const struct state_topic_writer *writ
     return writer->batch.stamps.written != 0;
 }
 
-/* ---- call_queue.c --------------------------------------------------------------------------------- */
+/* ---- call_queue.c ---------------------------------------------------------------------------- */
 
 enum { STATE_TOPIC_SUBQUEUES = 512 };
 
@@ -145,7 +145,7 @@ struct state_topic_queue {
     void (*call_ended)(struct state_topic_queue *queue); /* after each call, in its measured time */
     void (*ran)(struct state_topic_queue *queue);        /* at the end of `task` */
     _Atomic bool busy;                                   /* the strand must not end */
-    _Atomic uint64_t owners[STATE_TOPIC_SUBQUEUES];      /* of the subqueues: see client_key_slot */
+    _Atomic uint64_t client_keys[STATE_TOPIC_SUBQUEUES]; /* of the subqueues: see client_key_slot */
     pthread_mutex_t *mu; /* protects the fields from here to `posted` */
     struct state_topic_subqueue subqueues[STATE_TOPIC_SUBQUEUES];
     struct list waiting;       /* subqueues, in the order of their turns */
@@ -171,17 +171,17 @@ bool state_topic_try_run(struct state_topic_queue *queue, const struct sti_reque
 /* Count the time of the running task for the quota of a client. A task calls this when it begins.
  * In state_topic_try_run it has no effect, because the transport measures that thread. */
 void state_topic_measure(struct state_topic_queue *queue, const struct sti_request *request);
-/* True if a call of an owner that has arrived before `at_us` may still be waiting.
+/* True if a call of a client that has arrived before `at_us` may still be waiting.
  * @thread any @locks none */
-bool state_topic_is_behind(struct state_topic_queue *queue, uint64_t owner, uint64_t at_us);
+bool state_topic_is_behind(struct state_topic_queue *queue, uint64_t client, uint64_t at_us);
 
-/* ---- write_queue.c: on the strand of the coordinator --------------------------------------------- */
+/* ---- write_queue.c: on the strand of the coordinator ----------------------------------------- */
 
-/* The entries that a coordinator has to write. Those of one owner keep their order. The caller sets
- * `broker` and `topic`, and zeroes the other fields. */
+/* The entries that a coordinator has to write. Those of one client keep their order. The caller
+ * sets `broker` and `topic`, and zeroes the other fields. */
 struct broker_backlog {
     struct broker *broker;
-    _Atomic uint64_t owners[STATE_TOPIC_SUBQUEUES]; /* of the subqueues: see client_key_slot */
+    _Atomic uint64_t client_keys[STATE_TOPIC_SUBQUEUES]; /* of the subqueues: see client_key_slot */
     struct broker_backlog_subqueue {
         struct list entries;
         struct list_node node;
@@ -202,7 +202,8 @@ struct broker_backlog {
 };
 
 /* Queue an entry that is in no list. list_remove takes it out again. */
-void broker_backlog_add(struct broker_backlog *backlog, const char *owner, struct list_node *entry);
+void broker_backlog_add(struct broker_backlog *backlog, const char *client,
+                        struct list_node *entry);
 /* Call this before a batch. The log is long while over broker.coordinator_log_bytes_max of the
  * coordinator's partition are not compacted. At half of that, the partition is due for
  * compaction. */
@@ -212,7 +213,7 @@ int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_reques
                          uint32_t *retry_after_ms, struct sti_err *err);
 /* Begin a batch. @return false if there is no entry */
 bool broker_backlog_begin(struct broker_backlog *backlog);
-/* Take the next entry for this batch. @return NULL if all owners have had their turns */
+/* Take the next entry for this batch. @return NULL if all clients have had their turns */
 struct list_node *broker_backlog_next(struct broker_backlog *backlog);
 /* Count the bytes that were written for that entry. */
 void broker_backlog_charge(struct broker_backlog *backlog, size_t bytes);

@@ -27,7 +27,7 @@ struct creation {
     struct sti_topic_change call;
     struct state_topic *state_topic;
     struct sti_config_entry entries[SETTINGS];
-    const struct sti_config_entry *rows[SETTINGS];
+    const struct sti_config_entry *pointers[SETTINGS];
 };
 
 static bool is_durable(const struct broker_disk *disk)
@@ -121,7 +121,7 @@ static uint32_t creation_settings(struct creation *creation, const struct catalo
         if (all[i].value != NULL) {
             creation->entries[count] =
                 (struct sti_config_entry){.key = all[i].key, .value = all[i].value};
-            creation->rows[count] = &creation->entries[count];
+            creation->pointers[count] = &creation->entries[count];
             count++;
         }
     }
@@ -155,7 +155,7 @@ static void create(struct state_topic *state_topic)
         .partitions = state_topic->partitions,
         .replication = replication,
         .name = state_topic->name,
-        .config = creation->rows,
+        .config = creation->pointers,
         .config_count = state_topic->minimal_config ? SETTINGS_MINIMAL : count,
         .done = created,
         .user = creation};

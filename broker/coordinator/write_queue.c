@@ -1,9 +1,9 @@
-/* write_queue.c -- lets owners take turns by bytes in the batches of a coordinator.
+/* write_queue.c -- lets clients take turns by bytes in the batches of a coordinator.
  *
- * Each batch is the next range of a virtual position, and gives each owner the bytes of that range.
- * An entry cannot be divided, so an owner can get beyond the range. It then misses the batches of
- * other owners until they have caught up. The writer never rests for that: a range begins no
- * earlier than the position of the owner that is furthest behind.
+ * Each batch is the next range of a virtual position, and gives each client the bytes of that
+ * range. An entry cannot be divided, so a client can get beyond the range. It then misses the
+ * batches of other clients until they have caught up. The writer never rests for that: a range
+ * begins no earlier than the position of the client that is furthest behind.
  *
  * A new coordinator must replay all that is not compacted. So while the log is too long, each
  * client may add only a part of the limit, and then gets THROTTLED until compaction advances.
@@ -17,8 +17,8 @@
 #include "lib/limits/client_key.h"
 
 enum {
-    SHARED_BYTES = 128 << 10, /* a turn, while several owners write */
-    SHARED_US = 1000000,      /* that lasts this long after the writing owner has changed */
+    SHARED_BYTES = 128 << 10, /* a turn, while several clients write */
+    SHARED_US = 1000000,      /* that lasts this long after the writing client has changed */
     WATCH_US = 500000,        /* the length of the log is checked this often */
     WATCH_BYTES = 4 << 20,    /* and after this many bytes */
     EXCESS_PART = 4,          /* a client may add this part of the limit to a long log */
@@ -40,10 +40,10 @@ static void subqueue_rest(struct broker_backlog *backlog, struct broker_backlog_
 }
 
 static struct broker_backlog_subqueue *subqueue_of(struct broker_backlog *backlog,
-                                                   const char *owner)
+                                                   const char *client)
 {
-    uint64_t key = client_key(owner, strlen(owner));
-    return &backlog->subqueues[client_key_slot(backlog->owners, STATE_TOPIC_SUBQUEUES, key)];
+    uint64_t key = client_key(client, strlen(client));
+    return &backlog->subqueues[client_key_slot(backlog->client_keys, STATE_TOPIC_SUBQUEUES, key)];
 }
 
 int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_request *request,
@@ -54,9 +54,9 @@ int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_reques
     }
 
     struct broker *broker = backlog->broker;
-    char owner[CLIENT_NAME_SIZE];
-    client_name_of(request, owner);
-    struct broker_backlog_subqueue *subqueue = subqueue_of(backlog, owner);
+    char client[CLIENT_NAME_SIZE];
+    client_name_of(request, client);
+    struct broker_backlog_subqueue *subqueue = subqueue_of(backlog, client);
 
     uint64_t max = (uint64_t)broker->partitions->conf->coordinator_log_bytes_max;
     if (subqueue->excess <= max / EXCESS_PART || sti_now_us(broker->host) >= backlog->excess_us) {
@@ -64,7 +64,7 @@ int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_reques
     }
 
     sti_metric_add(broker->metrics.coordinator_writes_delayed, 1);
-    sti_limit_reached(broker->host, "broker.coordinator_log_bytes_max", owner);
+    sti_limit_reached(broker->host, "broker.coordinator_log_bytes_max", client);
 
     if (!subqueue->warned) {
         subqueue->warned = true;
@@ -72,19 +72,19 @@ int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_reques
                 "over broker.coordinator_log_bytes_max are not compacted, so this client is "
                 "throttled: if this repeats, raise that option or broker.compaction_parallel",
                 STI_F_STR("topic", backlog->topic), STI_F_INT("partition", backlog->partition),
-                STI_F_STR("principal", owner));
+                STI_F_STR("principal", client));
     }
 
     *retry_after_ms = WATCH_US / 1000;
     return sti_err_set(err, STI_E_THROTTLED,
                        "%s-%d exceeds broker.coordinator_log_bytes_max, so the writes of %.80s "
                        "wait for its compaction",
-                       backlog->topic, backlog->partition, owner);
+                       backlog->topic, backlog->partition, client);
 }
 
-void broker_backlog_add(struct broker_backlog *backlog, const char *owner, struct list_node *entry)
+void broker_backlog_add(struct broker_backlog *backlog, const char *client, struct list_node *entry)
 {
-    struct broker_backlog_subqueue *subqueue = subqueue_of(backlog, owner);
+    struct broker_backlog_subqueue *subqueue = subqueue_of(backlog, client);
     list_push_back(&subqueue->entries, entry);
     if (!list_is_linked(&subqueue->node)) {
         list_push_back(&backlog->due, &subqueue->node);

@@ -43,7 +43,8 @@ static void new_id(const struct broker *broker, const struct sti_group_classic *
     }
 }
 
-/* Let a call wait. An earlier call of the member, or of its predecessor, is answered first. */
+/* Let a call wait. An earlier call of the member, or of its predecessor, gets its response
+ * first. */
 static void call_wait(struct group_shard *shard, struct consumer_group *group,
                       struct group_member *member, struct sti_group_classic *call)
 {

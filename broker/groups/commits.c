@@ -5,17 +5,17 @@
 #include <string.h>
 
 struct group_partition *group_offset_partition(const struct consumer_group *group,
-                                               const struct sti_group_row *row)
+                                               const struct sti_group_row *entry)
 {
-    return row->status == STI_OK
-               ? group_find_partition(group, row->topic, row->topic_id, row->partition)
+    return entry->status == STI_OK
+               ? group_find_partition(group, entry->topic, entry->topic_id, entry->partition)
                : NULL;
 }
 
-void group_offset_fail(struct sti_group_row *row, int status, const char *reason)
+void group_offset_fail(struct sti_group_row *entry, int status, const char *reason)
 {
-    row->status = status;
-    row->message = reason;
+    entry->status = status;
+    entry->message = reason;
 }
 
 static void calls_push(struct group_shard *shard, struct consumer_group *group,
@@ -67,10 +67,10 @@ static void calls_fail(struct sti_group_call *call, int status, int32_t leader,
     }
 }
 
-void group_hold_offset(const struct consumer_group *group, const struct sti_group_row *row,
+void group_hold_offset(const struct consumer_group *group, const struct sti_group_row *entry,
                        bool in_txn)
 {
-    struct group_partition *p = group_offset_partition(group, row);
+    struct group_partition *p = group_offset_partition(group, entry);
     if (p != NULL) {
         p->commits_pending++;
         p->txn_pending += in_txn;
@@ -83,16 +83,16 @@ void group_hold_offset(const struct consumer_group *group, const struct sti_grou
 static void set_last_epochs(struct broker *broker, struct sti_group_call *call)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_group_row *row = call->rows[i];
-        if (row->status != STI_OK || row->offset <= 0 || row->last_epoch >= 0 ||
-            group_metadata_len(row) > 0) {
+        struct sti_group_row *entry = call->rows[i];
+        if (entry->status != STI_OK || entry->offset <= 0 || entry->last_epoch >= 0 ||
+            group_metadata_len(entry) > 0) {
             continue;
         }
 
         const struct catalog_image *image = catalog_get(broker->catalog);
-        const struct catalog_topic *topic = catalog_find_id(image, row->topic_id);
-        if (topic != NULL && row->partition < topic->partition_count) {
-            row->last_epoch = topic->partitions[row->partition].leader_epoch;
+        const struct catalog_topic *topic = catalog_find_id(image, entry->topic_id);
+        if (topic != NULL && entry->partition < topic->partition_count) {
+            entry->last_epoch = topic->partitions[entry->partition].leader_epoch;
         }
         catalog_unref(image);
     }
@@ -158,19 +158,20 @@ struct sti_group_call *group_internal_call(const char *group, const char *topic,
 {
     struct internal {
         struct sti_group_call call;
-        struct sti_group_row rows[];
+        struct sti_group_row entries[];
     };
 
-    size_t rows = (size_t)count, group_len = strlen(group) + 1, topic_len = strlen(topic) + 1;
-    struct internal *internal =
-        calloc(1, sizeof *internal + rows * (sizeof *internal->rows + sizeof internal->call.rows) +
-                      group_len + topic_len + text_len);
+    size_t entries = (size_t)count, group_len = strlen(group) + 1, topic_len = strlen(topic) + 1;
+    struct internal *internal = calloc(
+        1, sizeof *internal + entries * (sizeof *internal->entries + sizeof internal->call.rows) +
+               group_len + topic_len + text_len);
     if (internal == NULL) {
         return NULL;
     }
 
-    struct sti_group_row **pointers = (struct sti_group_row **)(void *)(internal->rows + rows);
-    char *text = (char *)(pointers + rows);
+    struct sti_group_row **pointers =
+        (struct sti_group_row **)(void *)(internal->entries + entries);
+    char *text = (char *)(pointers + entries);
     internal->call = (struct sti_group_call){.struct_size = sizeof internal->call,
                                              .operation = STI_GROUP_COMMIT,
                                              .group = memcpy(text, group, group_len),
@@ -181,22 +182,22 @@ struct sti_group_call *group_internal_call(const char *group, const char *topic,
                                              .user = text + group_len + topic_len};
     memcpy(text + group_len, topic, topic_len);
 
-    for (size_t i = 0; i < rows; i++) {
-        pointers[i] = &internal->rows[i];
-        internal->rows[i] = (struct sti_group_row){.struct_size = sizeof internal->rows[i],
-                                                   .partition = (int32_t)i,
-                                                   .topic = text + group_len,
-                                                   .offset = -1,
-                                                   .last_epoch = -1};
-        memcpy(internal->rows[i].topic_id, id, sizeof internal->rows[i].topic_id);
+    for (size_t i = 0; i < entries; i++) {
+        pointers[i] = &internal->entries[i];
+        internal->entries[i] = (struct sti_group_row){.struct_size = sizeof internal->entries[i],
+                                                      .partition = (int32_t)i,
+                                                      .topic = text + group_len,
+                                                      .offset = -1,
+                                                      .last_epoch = -1};
+        memcpy(internal->entries[i].topic_id, id, sizeof internal->entries[i].topic_id);
     }
 
     return &internal->call;
 }
 
-size_t group_offset_text_len(const struct sti_group_row *row)
+size_t group_offset_text_len(const struct sti_group_row *entry)
 {
-    return strlen(row->topic) + group_metadata_len(row) + 2;
+    return strlen(entry->topic) + group_metadata_len(entry) + 2;
 }
 
 static const char *copy_text(char **at, const char *text, size_t len)
@@ -255,9 +256,9 @@ struct sti_group_call *group_tombstones(const struct consumer_group *group,
 
     struct sti_group_call *call =
         group_internal_call(group->name, topic->name, topic->id, count, 0, done);
-    for (int32_t i = 0, row = 0; call != NULL && i < topic->count; i++) {
+    for (int32_t i = 0, entry = 0; call != NULL && i < topic->count; i++) {
         if (needs_tombstone(&topic->partitions[i])) {
-            call->rows[row++]->partition = i;
+            call->rows[entry++]->partition = i;
         }
     }
     return call;
@@ -314,8 +315,8 @@ void group_apply_call(struct group_shard *shard, const struct sti_group_call *ca
     }
 
     for (uint32_t i = 0; i < call->row_count; i++) {
-        const struct sti_group_row *row = call->rows[i];
-        struct group_partition *p = group_offset_partition(group, row);
+        const struct sti_group_row *entry = call->rows[i];
+        struct group_partition *p = group_offset_partition(group, entry);
         if (p == NULL) {
             continue;
         }
@@ -324,12 +325,12 @@ void group_apply_call(struct group_shard *shard, const struct sti_group_call *ca
         p->txn_pending -= p->txn_pending > 0 && group_transaction_of(call) != NULL;
 
         if (stored && at >= p->stored_at) { /* the later record wins, as in compaction */
-            group_set_offset(p, row, at);
+            group_set_offset(p, entry, at);
             sti_metric_add(shard->broker->groups->commits, serves);
-            struct group_topic *topic = group_find_topic(group, row->topic);
+            struct group_topic *topic = group_find_topic(group, entry->topic);
             group->active_ms = topic->used_ms = now_ms;
             /* After a deletion, the start position of the next subscriber applies again. */
-            topic->ready = topic->ready && row->offset >= 0;
+            topic->ready = topic->ready && entry->offset >= 0;
         }
 
         if (p->commits_pending == 0) {

@@ -7,13 +7,14 @@
 
 /* ---- commits.c ---- */
 
-/* Queue a call in its group, which must exist. Rows with status STI_OK are written; then `done`
+/* Queue a call in its group, which must exist. Entries with status STI_OK are written; then `done`
  * runs. */
 void group_commit(struct group_shard *shard, struct sti_group_call *call);
-/* Count a pending commit in the partition of a row, if the row is valid. */
-void group_hold_offset(const struct consumer_group *group, const struct sti_group_row *row,
+/* Count a pending commit in the partition of an entry, if the entry is valid. */
+void group_hold_offset(const struct consumer_group *group, const struct sti_group_row *entry,
                        bool in_txn);
-/* Like group_commit, for rows that a client has named. Their `len` bytes count while they wait. */
+/* Like group_commit, for entries that a client has named. Their `len` bytes count while they
+ * wait. */
 void group_commit_offsets(struct group_shard *shard, struct sti_group_call *call, size_t len);
 /* Allocate a commit for partitions 0 to `count` - 1. Its offsets are -1, which deletes the stored
  * ones. `done` must free the call, and may be NULL. `user` points to `text_len` spare bytes.
@@ -21,9 +22,9 @@ void group_commit_offsets(struct group_shard *shard, struct sti_group_call *call
 struct sti_group_call *group_internal_call(const char *group, const char *topic,
                                            const uint8_t id[16], int32_t count, size_t text_len,
                                            void (*done)(struct sti_group_call *call));
-/* The bytes that group_offset_copy needs for the strings of a row. */
-size_t group_offset_text_len(const struct sti_group_row *row);
-/* Copy a row of a commit. Its strings go to the zeroed memory at *text, which advances. */
+/* The bytes that group_offset_copy needs for the strings of an entry. */
+size_t group_offset_text_len(const struct sti_group_row *entry);
+/* Copy an entry of a commit. Its strings go to the zeroed memory at *text, which advances. */
 void group_offset_copy(struct sti_group_row *to, const struct sti_group_row *from, char **text);
 /* Copy a commit or deletion into an internal call. @return NULL if memory has run out */
 struct sti_group_call *group_call_copy(const struct sti_group_call *call);
@@ -44,11 +45,11 @@ void group_apply_call(struct group_shard *shard, const struct sti_group_call *ca
  * @param leader  as with coordinator_check_serving */
 int group_write_error(struct group_shard *shard, const struct state_topic_writer *writer,
                       int32_t *leader, struct sti_err *err);
-/* The partition of a row. NULL if the row has failed, or if its topic was deleted. */
+/* The partition of an entry. NULL if the entry has failed, or if its topic was deleted. */
 struct group_partition *group_offset_partition(const struct consumer_group *group,
-                                               const struct sti_group_row *row);
-/* Set the error of a row. `reason` must outlive the call. */
-void group_offset_fail(struct sti_group_row *row, int status, const char *reason);
+                                               const struct sti_group_row *entry);
+/* Set the error of an entry. `reason` must outlive the call. */
+void group_offset_fail(struct sti_group_row *entry, int status, const char *reason);
 /* Take the first call of a group that has one. */
 struct sti_group_call *group_calls_pop(struct consumer_group *group);
 /* Queue tombstones for the offsets of a topic. If memory runs out, the next load finds the offsets
@@ -65,7 +66,7 @@ void group_fail_commits(struct group_shard *shard, int status, int32_t leader,
 
 /* ---- transactional_offsets.c ---- */
 
-/* Like group_commit_offsets, for a commit in a transaction whose rows are all valid.
+/* Like group_commit_offsets, for a commit in a transaction whose entries are all valid.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
 int group_txn_commit_offsets(struct group_shard *shard, struct consumer_group *group,
                              struct sti_group_call *call, size_t len, struct pool_account *payer,

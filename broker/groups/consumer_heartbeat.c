@@ -226,16 +226,16 @@ static void mark_owned(const struct beat *beat, bool reported)
     const struct catalog_image *image = catalog_get(beat->shard->broker->catalog);
     const struct catalog_topic *catalog = NULL;
     for (uint32_t i = 0; i < beat->call->owned_count; i++) {
-        const struct sti_group_row *row = beat->call->owned[i];
-        if (i == 0 || memcmp(row->topic_id, beat->call->owned[i - 1]->topic_id, 16) != 0) {
-            catalog = catalog_find_id(image, row->topic_id);
+        const struct sti_group_row *entry = beat->call->owned[i];
+        if (i == 0 || memcmp(entry->topic_id, beat->call->owned[i - 1]->topic_id, 16) != 0) {
+            catalog = catalog_find_id(image, entry->topic_id);
         }
 
         /* A topic that this node does not have is dropped from the group with its partitions. */
         struct group_partition *p =
-            catalog == NULL || row->partition < 0
+            catalog == NULL || entry->partition < 0
                 ? NULL
-                : group_find_partition(beat->group, catalog->name, catalog->id, row->partition);
+                : group_find_partition(beat->group, catalog->name, catalog->id, entry->partition);
         if (p != NULL) {
             p->reported = reported;
         }

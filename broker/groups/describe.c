@@ -93,11 +93,11 @@ static void causes_fill(const struct group_offset_query *query, const struct con
     wait_add(causes, STI_WAIT_OFFSETS, group_txn_oldest(group, now_us), "", 0);
     for (int32_t kind = STI_WAIT_RECORDS; kind <= STI_WAIT_AHEAD; kind++) {
         for (uint32_t i = 0; i < query->count; i++) {
-            const struct group_log_offset *row = &query->offsets[i];
-            bool ahead = row->from.offset >= 0 && row->offset < row->open.offset;
-            if (row->status == STI_OK && row->offset <= row->open.offset &&
+            const struct group_log_offset *entry = &query->offsets[i];
+            bool ahead = entry->from.offset >= 0 && entry->offset < entry->open.offset;
+            if (entry->status == STI_OK && entry->offset <= entry->open.offset &&
                 ahead == (kind == STI_WAIT_AHEAD)) {
-                wait_add(causes, kind, row->open, row->topic, row->partition);
+                wait_add(causes, kind, entry->open, entry->topic, entry->partition);
             }
         }
     }
@@ -176,9 +176,9 @@ static int64_t partition_lag(const struct group_kind *kind, const struct group_p
     return described->end - first;
 }
 
-static uint32_t rows_fill(const struct group_offset_query *query,
-                          const struct consumer_group *group, struct sti_group_row *rows,
-                          const struct sti_group_row **pointers)
+static uint32_t offsets_fill(const struct group_offset_query *query,
+                             const struct consumer_group *group, struct sti_group_row *entries,
+                             const struct sti_group_row **pointers)
 {
     const struct group_kind *kind = query->shard->kinds[group->kind];
     int64_t now_ms = sti_now_ms(query->shard->broker->host);
@@ -198,9 +198,9 @@ static uint32_t rows_fill(const struct group_offset_query *query,
             start = from->offset > from->from.offset ? from->offset : from->start;
         }
 
-        struct sti_group_row *row = &rows[count];
-        *row = (struct sti_group_row){
-            .struct_size = sizeof *row,
+        struct sti_group_row *entry = &entries[count];
+        *entry = (struct sti_group_row){
+            .struct_size = sizeof *entry,
             .partition = from->partition,
             .topic = from->topic,
             .offset = from->from.offset,
@@ -216,14 +216,14 @@ static uint32_t rows_fill(const struct group_offset_query *query,
             .read_status = p->read_status,
             .member_index = p->assignee == NULL ? -1 : (int32_t)p->assignee->index,
             .target_index = p->target == NULL ? -1 : (int32_t)p->target->index};
-        memcpy(row->topic_id, from->topic_id, sizeof row->topic_id);
+        memcpy(entry->topic_id, from->topic_id, sizeof entry->topic_id);
 
         if (kind->describe_offset != NULL) {
-            kind->describe_offset(p, row);
+            kind->describe_offset(p, entry);
         }
 
-        row->lag_records = partition_lag(kind, p, row);
-        pointers[count++] = row;
+        entry->lag_records = partition_lag(kind, p, entry);
+        pointers[count++] = entry;
     }
 
     return count;
@@ -266,10 +266,10 @@ static void describe_resolved(struct group_offset_query *query)
 
     /* The plugin API takes arrays of pointers. They follow the structs in the same allocation. */
     uint32_t members = group->member_count;
-    struct sti_group_row *rows = xcalloc(query->count + 1u, sizeof *rows + sizeof(void *));
+    struct sti_group_row *entries = xcalloc(query->count + 1u, sizeof *entries + sizeof(void *));
     struct sti_group_member *infos = xcalloc(members + 1u, sizeof *infos + sizeof(void *));
     const char **names = xcalloc(subscribed_count(group) + 1, sizeof *names);
-    const struct sti_group_row **row_ptrs = (void *)(rows + query->count + 1);
+    const struct sti_group_row **entry_ptrs = (void *)(entries + query->count + 1);
     const struct sti_group_member **member_ptrs = (void *)(infos + members + 1);
 
     for (uint32_t i = 0; i < members; i++) {
@@ -289,11 +289,11 @@ static void describe_resolved(struct group_offset_query *query)
     struct sti_group_info info = info_of(shard, group, now_us);
     struct causes causes = {.count = 0};
     causes_fill(query, group, now_us, &causes, &info);
-    info.row_count = rows_fill(query, group, rows, row_ptrs);
+    info.row_count = offsets_fill(query, group, entries, entry_ptrs);
     info.assignor =
         shard->kinds[group->kind]->rebalances ? assignor_name(shard->broker->groups, group) : "";
     info.members = member_ptrs;
-    info.rows = row_ptrs;
+    info.rows = entry_ptrs;
 
     void *assignments = NULL;
     if (group->kind == GROUP_QUEUE) {
@@ -306,7 +306,7 @@ static void describe_resolved(struct group_offset_query *query)
     group_call_end(call, STI_OK, -1, NULL);
 
     free(assignments);
-    free(rows);
+    free(entries);
     free(infos);
     free((void *)names);
     group_query_free(query);
@@ -316,25 +316,25 @@ void group_describe(struct group_shard *shard, struct sti_group_call *call)
 {
     const struct consumer_group *group = group_find(&shard->groups, call->group);
     struct sti_err err;
-    size_t rows = 0, text = 0;
+    size_t entries = 0, text = 0;
 
-    /* Kafka's description of a classic group has no rows, so it need not wait for leaders. */
-    bool with_rows =
+    /* Kafka's description of a classic group has no entries, so it need not wait for leaders. */
+    bool with_offsets =
         group != NULL && (group->kind != GROUP_CLASSIC || (call->flags & STI_GROUP_KAFKA) == 0);
-    for (uint32_t t = 0; with_rows && t < group->topic_count; t++) {
-        rows += (size_t)group->topics[t]->count;
+    for (uint32_t t = 0; with_offsets && t < group->topic_count; t++) {
+        entries += (size_t)group->topics[t]->count;
         text += strlen(group->topics[t]->name) + 1;
     }
 
     struct group_offset_query *query = NULL;
-    int rc = group_query_for(shard, call, rows, text, describe_resolved, &query, &err);
+    int rc = group_query_for(shard, call, entries, text, describe_resolved, &query, &err);
 
     if (query == NULL) {
         group_call_end(call, rc, -1, &err);
         return;
     }
 
-    for (uint32_t t = 0; with_rows && t < group->topic_count; t++) {
+    for (uint32_t t = 0; with_offsets && t < group->topic_count; t++) {
         const struct group_topic *topic = group->topics[t];
         if (!broker_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
                                   topic->name)) {
@@ -359,7 +359,7 @@ void group_describe(struct group_shard *shard, struct sti_group_call *call)
 /* ---- all groups ---------------------------------------------------------------------------- */
 
 struct listing {
-    struct fair_task turn; /* its task then visits the shards */
+    struct fair_task fair_task; /* its task then visits the shards */
     struct broker *broker;
     struct sti_group_call *call;
     struct group_shard *shard; /* the shard being visited */
@@ -380,7 +380,7 @@ static int by_name(const void *a, const void *b)
 
 static void list_end(struct sti_task *task)
 {
-    struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
+    struct listing *list = STI_CONTAINER_OF(task, struct listing, fair_task.task);
     struct sti_group_call *call = list->call;
     struct quota_timer timer;
 
@@ -412,8 +412,8 @@ static void list_end(struct sti_task *task)
     free(list->groups);
     group_charge_end(&list->charge);
     quota_timer_stop(&timer);
-    fair_queue_leave(&list->broker->fair_queues.cpu, list->turn.client_key);
-    fair_queue_leave(&list->broker->groups->listing, list->turn.client_key);
+    fair_queue_leave(&list->broker->fair_queues.cpu, list->fair_task.client_key);
+    fair_queue_leave(&list->broker->groups->listing, list->fair_task.client_key);
     sti_work_end(list->broker->groups->coordinator.pending);
     free(list);
 }
@@ -576,19 +576,19 @@ static void listing_next(struct listing *list)
 
     list->shard = shard;
     if (shard != NULL) { /* after the post, the other strand owns the listing */
-        state_topic_enqueue(&shard->base.calls, list->call->request, &list->turn.task);
+        state_topic_enqueue(&shard->base.calls, list->call->request, &list->fair_task.task);
     }
     pthread_mutex_unlock(&groups->coordinator.mu);
 
     if (shard == NULL) { /* the calls of the last shard must not wait for the response */
-        list->turn.task.run = list_end;
-        fair_queue_enter(&list->broker->fair_queues.cpu, &list->turn);
+        list->fair_task.task.run = list_end;
+        fair_queue_enter(&list->broker->fair_queues.cpu, &list->fair_task);
     }
 }
 
 static void list_run(struct sti_task *task)
 {
-    struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
+    struct listing *list = STI_CONTAINER_OF(task, struct listing, fair_task.task);
     struct group_shard *shard = list->shard;
 
     state_topic_measure(&shard->base.calls, list->call->request);
@@ -610,7 +610,7 @@ static void list_run(struct sti_task *task)
 
 static void list_begin(struct sti_task *task)
 {
-    struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
+    struct listing *list = STI_CONTAINER_OF(task, struct listing, fair_task.task);
     struct sti_group_call *call = list->call;
 
     int rc = broker_request_check_alive(list->broker, call->request);
@@ -618,7 +618,7 @@ static void list_begin(struct sti_task *task)
         list->status = sti_err_set(&list->err, rc, "the listing waited too long");
     }
 
-    list->turn.task.run = list_run;
+    list->fair_task.task.run = list_run;
     listing_next(list);
 }
 
@@ -635,8 +635,8 @@ void group_list(struct broker *broker, struct sti_group_call *call)
         return;
     }
 
-    list->turn =
+    list->fair_task =
         (struct fair_task){.task.run = list_begin, .client_key = client_key_of(call->request)};
     sti_work_begin(broker->groups->coordinator.pending);
-    fair_queue_enter(&broker->groups->listing, &list->turn);
+    fair_queue_enter(&broker->groups->listing, &list->fair_task);
 }

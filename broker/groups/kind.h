@@ -1,7 +1,7 @@
 /* kind.h -- what a shard does differently for each kind of group.
  *
- * A new kind needs a value of enum group_kind_id, this struct, a row in the table of coordinator.c,
- * and its requests. If it stores more than offsets, it also needs its records.
+ * A new kind needs a value of enum group_kind_id, this struct, a line in the table of
+ * coordinator.c, and its requests. If it stores more than offsets, it also needs its records.
  */
 #ifndef STREAMIT_BROKER_GROUPS_KIND_H
 #define STREAMIT_BROKER_GROUPS_KIND_H
@@ -16,7 +16,7 @@ struct group_kind {
     bool rebalances; /* partitions move between its members */
     /* Give the members their full timeouts, after a load. */
     void (*loaded)(struct consumer_group *group, uint64_t now);
-    /* Evict the members that have missed a deadline, and answer the calls that have timed out.
+    /* Evict the members that have missed a deadline, and respond to the calls that have timed out.
      * @param not_serving  the error for calls if the shard cannot serve, else NULL; deadlines
      *                     restart
      * @return the next deadline in the group */
@@ -44,9 +44,9 @@ struct group_kind {
     void (*describe_member)(const struct consumer_group *group, const struct group_member *member,
                             struct sti_group_member *info);
     /* These two are NULL if an offset says all about the progress in a partition. The first
-     * corrects a row that has the offset and its metadata. The second counts the records from
+     * corrects an entry that has the offset and its metadata. The second counts the records from
      * `from` to before `end` that the group has not finished. */
-    void (*describe_offset)(const struct group_partition *p, struct sti_group_row *row);
+    void (*describe_offset)(const struct group_partition *p, struct sti_group_row *entry);
     int64_t (*lag_records)(const struct group_partition *p, int64_t from, int64_t end);
 };
 

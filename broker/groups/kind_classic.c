@@ -1,4 +1,4 @@
-/* kind_classic.c -- runs a classic group in its shard: answers the waiting calls, keeps the
+/* kind_classic.c -- runs a classic group in its shard: responds to the waiting calls, keeps the
  * deadlines, and notes which member reads which partition.
  *
  * A member has at most one waiting call, a JOIN or a SYNC. Its session does not end meanwhile. No
@@ -116,7 +116,7 @@ static void send_generation(struct group_shard *shard, const struct consumer_gro
     free(former_id);
 }
 
-/* True if the waiting call of a member can be answered once the group is stored. */
+/* True if the waiting call of a member can complete once the group is stored. */
 static bool awaits_write(const struct consumer_group *group, const struct group_member *member)
 {
     const struct group_classic *classic = group->classic;

@@ -109,9 +109,9 @@ struct assignment {
     bool has_dead_letters; /* the dead-letter topic is subscribed to, and was left out */
 };
 
-/* @param topic  NULL if the group does not have it yet @param rows  as with list_partitions */
+/* @param topic  NULL if the group does not have it yet @param entries  as with list_partitions */
 static void add_topic(struct assignment *a, const struct catalog_topic *catalog,
-                      const struct group_topic *topic, struct sti_group_row *rows)
+                      const struct group_topic *topic, struct sti_group_row *entries)
 {
     int32_t known = topic == NULL ? 0 : topic->count;
     uint32_t before = a->count;
@@ -126,15 +126,16 @@ static void add_topic(struct assignment *a, const struct catalog_topic *catalog,
             continue;
         }
 
-        if (rows != NULL) {
-            rows[a->count] = (struct sti_group_row){.struct_size = sizeof *rows,
-                                                    .partition = i,
-                                                    .topic = topic->name,
-                                                    .offset = topic->partitions[i].offset,
-                                                    .last_epoch = topic->partitions[i].last_epoch,
-                                                    .end = -1,
-                                                    .lag_ms = -1};
-            memcpy(rows[a->count].topic_id, topic->id, sizeof topic->id);
+        if (entries != NULL) {
+            entries[a->count] =
+                (struct sti_group_row){.struct_size = sizeof *entries,
+                                       .partition = i,
+                                       .topic = topic->name,
+                                       .offset = topic->partitions[i].offset,
+                                       .last_epoch = topic->partitions[i].last_epoch,
+                                       .end = -1,
+                                       .lag_ms = -1};
+            memcpy(entries[a->count].topic_id, topic->id, sizeof topic->id);
         }
         a->count++;
         a->hash = (a->hash + (uint64_t)i + 1) * UINT64_C(0x9e3779b97f4a7c15);
@@ -145,11 +146,11 @@ static void add_topic(struct assignment *a, const struct catalog_topic *catalog,
     }
 }
 
-/* @param rows  NULL, or room for all partitions of the result */
+/* @param entries  NULL, or room for all partitions of the result */
 static struct assignment
 list_partitions(const struct consumer_group *group, const struct group_subscription *s,
                 const struct catalog_image *image, const struct group_config *config,
-                struct group_node_range leaders, struct sti_group_row *rows)
+                struct group_node_range leaders, struct sti_group_row *entries)
 {
     struct assignment a = {.leaders = leaders};
     for (uint32_t t = 0; t < s->topic_count; t++) {
@@ -162,7 +163,7 @@ list_partitions(const struct consumer_group *group, const struct group_subscript
             bool matched = topic != NULL &&
                            memcmp(topic->id, catalog->id, sizeof catalog->id) == 0 &&
                            group_is_matched(s, topic);
-            add_topic(&a, catalog, matched ? topic : NULL, rows);
+            add_topic(&a, catalog, matched ? topic : NULL, entries);
         }
     }
 
@@ -202,13 +203,13 @@ static void mark_partitions(const struct catalog_image *image, const struct sti_
 {
     const struct catalog_topic *catalog = NULL;
     for (uint32_t i = 0; i < info->row_count; i++) {
-        const struct sti_group_row *row = info->rows[i];
-        if (i == 0 || row->topic != info->rows[i - 1]->topic) {
-            catalog = catalog_find(image, row->topic);
+        const struct sti_group_row *entry = info->rows[i];
+        if (i == 0 || entry->topic != info->rows[i - 1]->topic) {
+            catalog = catalog_find(image, entry->topic);
         }
 
-        bool exists = catalog != NULL && row->partition < catalog->partition_count;
-        if (exists && group_range_has(leaders, leader_of(&catalog->partitions[row->partition]))) {
+        bool exists = catalog != NULL && entry->partition < catalog->partition_count;
+        if (exists && group_range_has(leaders, leader_of(&catalog->partitions[entry->partition]))) {
             bits[i / 8] |= (uint8_t)(1u << i % 8);
         }
     }
@@ -305,13 +306,13 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
     /* After an error a worker sends its topics again, and expects its whole assignment. */
     call->unchanged = member->epoch == call->member_epoch && call->topics == NULL;
     uint32_t count = call->unchanged ? 0 : a->count;
-    struct sti_group_row *rows = xcalloc(count + 1u, sizeof *rows + sizeof(void *));
-    const struct sti_group_row **pointers = (void *)(rows + count + 1);
+    struct sti_group_row *entries = xcalloc(count + 1u, sizeof *entries + sizeof(void *));
+    const struct sti_group_row **pointers = (void *)(entries + count + 1);
     if (count > 0) {
-        (void)list_partitions(group, member->subscription, image, config, a->leaders, rows);
+        (void)list_partitions(group, member->subscription, image, config, a->leaders, entries);
     }
     for (uint32_t i = 0; i < count; i++) {
-        pointers[i] = &rows[i];
+        pointers[i] = &entries[i];
     }
     shard->steps += (uint64_t)count * GROUP_FIND_STEPS;
 
@@ -323,7 +324,7 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
     call->assigned = pointers;
     call->assigned_count = count;
     group_poll_complete(shard->broker, call, STI_OK, NULL);
-    free(rows);
+    free(entries);
 }
 
 /* Respond to the waiting heartbeat of a worker, unless it must wait longer.
@@ -346,7 +347,7 @@ static struct assignment try_respond(struct group_shard *shard, const struct con
     return a;
 }
 
-/* A later task answers the heartbeats that do not fit into the slice. */
+/* A later task responds to the heartbeats that do not fit into the slice. */
 static void notify(struct group_shard *shard, struct consumer_group *group)
 {
     const struct group_subscription *starting = NULL; /* its other workers must wait too */
@@ -491,7 +492,7 @@ static int heartbeat_check(const struct consumer_group *group, const struct grou
     return STI_OK;
 }
 
-/* Renew the session of a worker, and answer its heartbeat now or later. */
+/* Renew the session of a worker, and respond to its heartbeat now or later. */
 static void respond(struct group_shard *shard, struct consumer_group *group,
                     struct group_member *member, struct sti_group_poll *call)
 {
@@ -668,18 +669,18 @@ static void describe(const struct consumer_group *group, struct sti_group_info *
     info->protocol_type = info->protocol = "";
 }
 
-static void describe_offset(const struct group_partition *p, struct sti_group_row *row)
+static void describe_offset(const struct group_partition *p, struct sti_group_row *entry)
 {
-    row->offset = p->offset;
-    row->metadata = NULL;
-    row->metadata_len = 0;
+    entry->offset = p->offset;
+    entry->metadata = NULL;
+    entry->metadata_len = 0;
 
-    if (row->struct_size >= offsetof(struct sti_group_row, dead) + sizeof row->dead) {
+    if (entry->struct_size >= offsetof(struct sti_group_row, dead) + sizeof entry->dead) {
         const struct group_queue_counts counts = group_queue_count(p, 0);
-        row->delivered_end = counts.end;
-        row->unfinished = counts.unfinished;
-        row->dead_waiting = counts.dead_waiting;
-        row->dead = counts.dead;
+        entry->delivered_end = counts.end;
+        entry->unfinished = counts.unfinished;
+        entry->dead_waiting = counts.dead_waiting;
+        entry->dead = counts.dead;
     }
 }
 

@@ -197,7 +197,7 @@ void group_polling_end_cancelled(struct group_shard *shard, struct consumer_grou
     }
 }
 
-/* A later task answers the polls that do not fit into the slice. */
+/* A later task responds to the polls that do not fit into the slice. */
 static void notify(struct group_shard *shard, struct consumer_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);

@@ -9,40 +9,40 @@
 
 enum { REPEATED_MAX = 1 << 20 /* bytes of metadata that a response may repeat */ };
 
-/* ---- rows ---------------------------------------------------------------------------------- */
+/* ---- entries ------------------------------------------------------------------------------- */
 
-void group_offset_clear_result(struct sti_group_row *row)
+void group_offset_clear_result(struct sti_group_row *entry)
 {
-    row->offset = -1;
-    row->last_epoch = -1;
-    row->metadata = NULL;
-    row->metadata_len = 0;
+    entry->offset = -1;
+    entry->last_epoch = -1;
+    entry->metadata = NULL;
+    entry->metadata_len = 0;
 }
 
 bool group_offset_check(const struct consumer_group *group, const struct catalog_image *image,
-                        struct sti_group_row *row)
+                        struct sti_group_row *entry)
 {
-    const struct catalog_topic *catalog = catalog_find(image, row->topic);
-    bool known = broker_id_is_zero(row->topic_id);
+    const struct catalog_topic *catalog = catalog_find(image, entry->topic);
+    bool known = broker_id_is_zero(entry->topic_id);
     if (catalog == NULL ||
-        (!known && memcmp(catalog->id, row->topic_id, sizeof catalog->id) != 0)) {
+        (!known && memcmp(catalog->id, entry->topic_id, sizeof catalog->id) != 0)) {
         group_offset_fail(
-            row, STI_E_UNKNOWN_TOPIC,
+            entry, STI_E_UNKNOWN_TOPIC,
             catalog == NULL
                 ? "the topic does not exist"
                 : "the topic was deleted and created again: the request refers to the old one");
         return false;
     }
 
-    if (row->partition < 0 || row->partition >= catalog->partition_count) {
-        group_offset_fail(row, STI_E_UNKNOWN_PARTITION, "the topic has no such partition");
+    if (entry->partition < 0 || entry->partition >= catalog->partition_count) {
+        group_offset_fail(entry, STI_E_UNKNOWN_PARTITION, "the topic has no such partition");
         return false;
     }
 
-    memcpy(row->topic_id, catalog->id, sizeof catalog->id);
-    const struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, row->topic);
+    memcpy(entry->topic_id, catalog->id, sizeof catalog->id);
+    const struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, entry->topic);
     if (topic != NULL && memcmp(topic->id, catalog->id, sizeof catalog->id) != 0) {
-        group_offset_fail(row, STI_E_UNKNOWN_TOPIC,
+        group_offset_fail(entry, STI_E_UNKNOWN_TOPIC,
                           "the topic has just been created again; try again");
         return false;
     }
@@ -51,26 +51,26 @@ bool group_offset_check(const struct consumer_group *group, const struct catalog
 }
 
 /* @param strict  a pending partition is an error */
-static void row_fill(const struct group_kind *kind, struct sti_group_row *row,
-                     const struct group_topic *topic, bool strict)
+static void offset_fill(const struct group_kind *kind, struct sti_group_row *entry,
+                        const struct group_topic *topic, bool strict)
 {
-    const struct group_partition *p = &topic->partitions[row->partition];
+    const struct group_partition *p = &topic->partitions[entry->partition];
 
-    memcpy(row->topic_id, topic->id, sizeof topic->id);
+    memcpy(entry->topic_id, topic->id, sizeof topic->id);
     if (strict && p->txn_pending > 0) {
-        group_offset_clear_result(row);
-        group_offset_fail(row, STI_E_UNSTABLE_OFFSET,
+        group_offset_clear_result(entry);
+        group_offset_fail(entry, STI_E_UNSTABLE_OFFSET,
                           "an open transaction has committed an offset; try again");
         return;
     }
 
-    row->offset = p->offset;
-    row->last_epoch = p->last_epoch;
-    row->metadata = p->metadata;
-    row->metadata_len = p->metadata_len;
+    entry->offset = p->offset;
+    entry->last_epoch = p->last_epoch;
+    entry->metadata = p->metadata;
+    entry->metadata_len = p->metadata_len;
 
     if (kind->describe_offset != NULL) {
-        kind->describe_offset(p, row);
+        kind->describe_offset(p, entry);
     }
 }
 
@@ -162,29 +162,31 @@ static bool is_current(const struct catalog_image *image, const struct group_top
                                memcmp(catalog->id, topic->id, sizeof catalog->id) == 0);
 }
 
-static void rows_find(const struct group_shard *shard, const struct consumer_group *group,
-                      const struct catalog_image *image, struct sti_group_call *call, bool strict)
+static void offsets_find(const struct group_shard *shard, const struct consumer_group *group,
+                         const struct catalog_image *image, struct sti_group_call *call,
+                         bool strict)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_group_row *row = call->rows[i];
+        struct sti_group_row *entry = call->rows[i];
         const struct group_topic *topic =
-            group == NULL ? NULL : group_find_topic(group, row->topic);
+            group == NULL ? NULL : group_find_topic(group, entry->topic);
 
-        group_offset_clear_result(row);
-        bool has_partition = topic != NULL && row->partition >= 0 && row->partition < topic->count;
-        if (row->status != STI_OK || !has_partition) {
+        group_offset_clear_result(entry);
+        bool has_partition =
+            topic != NULL && entry->partition >= 0 && entry->partition < topic->count;
+        if (entry->status != STI_OK || !has_partition) {
             continue;
         }
 
         /* The group may still have the offsets of a deleted topic with the same name. */
         bool is_same_topic;
-        if (broker_id_is_zero(row->topic_id)) {
+        if (broker_id_is_zero(entry->topic_id)) {
             is_same_topic = is_current(image, topic);
         } else {
-            is_same_topic = memcmp(row->topic_id, topic->id, sizeof topic->id) == 0;
+            is_same_topic = memcmp(entry->topic_id, topic->id, sizeof topic->id) == 0;
         }
         if (is_same_topic) {
-            row_fill(shard->kinds[group->kind], row, topic, strict);
+            offset_fill(shard->kinds[group->kind], entry, topic, strict);
         }
     }
 }
@@ -198,8 +200,8 @@ static void send_all(const struct group_shard *shard, const struct consumer_grou
         max += (size_t)group->topics[t]->count;
     }
 
-    struct sti_group_row *rows = xcalloc(max, sizeof *rows + sizeof(void *));
-    const struct sti_group_row **pointers = (void *)(rows + max);
+    struct sti_group_row *entries = xcalloc(max, sizeof *entries + sizeof(void *));
+    const struct sti_group_row **pointers = (void *)(entries + max);
     struct sti_group_info info = {
         .struct_size = sizeof info, .name = call->group, .rows = pointers};
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
@@ -210,11 +212,11 @@ static void send_all(const struct group_shard *shard, const struct consumer_grou
         for (int32_t i = 0; shown && i < topic->count; i++) {
             if (topic->partitions[i].offset >= 0 ||
                 (strict && topic->partitions[i].txn_pending > 0)) {
-                struct sti_group_row *row = &rows[info.row_count];
-                *row = (struct sti_group_row){
-                    .struct_size = sizeof *row, .partition = i, .topic = topic->name};
-                row_fill(shard->kinds[group->kind], row, topic, strict);
-                pointers[info.row_count++] = row;
+                struct sti_group_row *entry = &entries[info.row_count];
+                *entry = (struct sti_group_row){
+                    .struct_size = sizeof *entry, .partition = i, .topic = topic->name};
+                offset_fill(shard->kinds[group->kind], entry, topic, strict);
+                pointers[info.row_count++] = entry;
             }
         }
     }
@@ -223,11 +225,12 @@ static void send_all(const struct group_shard *shard, const struct consumer_grou
     call->groups = groups;
     call->group_count = 1;
     group_call_end(call, STI_OK, -1, NULL);
-    free(rows);
+    free(entries);
 }
 
-/* Check the rows that rows_find has filled in. The response is encoded on the strand, so repeated
- * rows must not make it far larger than the group. @return STI_OK, STI_E_INVALID_ARGUMENT */
+/* Check the entries that offsets_find has filled in. The response is encoded on the strand, so
+ * repeated entries must not make it far larger than the group. @return STI_OK,
+ * STI_E_INVALID_ARGUMENT */
 static int repeats_check(const struct consumer_group *group, const struct sti_group_call *call,
                          struct sti_err *err)
 {
@@ -260,7 +263,7 @@ int group_fetch_offsets(struct group_shard *shard, struct sti_group_call *call, 
     if (rc == STI_OK && kafka && call->rows == NULL) {
         send_all(shard, group, image, call, strict);
     } else if (rc == STI_OK) {
-        rows_find(shard, group, image, call, strict);
+        offsets_find(shard, group, image, call, strict);
         rc = repeats_check(group, call, err);
         if (rc == STI_OK) {
             group_call_end(call, STI_OK, -1, NULL);
@@ -273,7 +276,7 @@ int group_fetch_offsets(struct group_shard *shard, struct sti_group_call *call, 
 
 /* ---- deleting ------------------------------------------------------------------------------ */
 
-/* True if the valid rows name a partition twice, or one that is being written. Otherwise each
+/* True if the valid entries name a partition twice, or one that is being written. Otherwise each
  * tombstone replaces a record that was paid for. */
 static bool may_repeat_tombstones(const struct consumer_group *group,
                                   const struct sti_group_call *call)
@@ -281,10 +284,10 @@ static bool may_repeat_tombstones(const struct consumer_group *group,
     bool repeats = false;
     for (int marks = 1; marks >= 0; marks--) { /* the second pass clears the marks */
         for (uint32_t i = 0; i < call->row_count; i++) {
-            const struct sti_group_row *row = call->rows[i];
+            const struct sti_group_row *entry = call->rows[i];
             struct group_partition *p =
-                row->status == STI_OK
-                    ? group_find_partition(group, row->topic, row->topic_id, row->partition)
+                entry->status == STI_OK
+                    ? group_find_partition(group, entry->topic, entry->topic_id, entry->partition)
                     : NULL;
             if (p != NULL) {
                 if (marks && (p->reported || p->commits_pending > 0)) {
@@ -321,25 +324,25 @@ int group_delete_partitions(struct group_shard *shard, struct sti_group_call *ca
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     size_t len = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_group_row *row = call->rows[i];
-        group_offset_clear_result(row);
+        struct sti_group_row *entry = call->rows[i];
+        group_offset_clear_result(entry);
 
-        if (row->status != STI_OK || !group_offset_check(group, image, row)) {
+        if (entry->status != STI_OK || !group_offset_check(group, image, entry)) {
             continue;
         }
 
-        const struct group_topic *topic = group_find_topic(group, row->topic);
+        const struct group_topic *topic = group_find_topic(group, entry->topic);
         const struct group_partition *p =
-            group_find_partition(group, row->topic, row->topic_id, row->partition);
+            group_find_partition(group, entry->topic, entry->topic_id, entry->partition);
         bool in_use = (topic != NULL && topic->subscribed) || (p != NULL && p->assignee != NULL);
         if (in_use) {
-            group_offset_fail(row, STI_E_IN_USE, "a member of the group subscribes to the topic");
+            group_offset_fail(entry, STI_E_IN_USE, "a member of the group subscribes to the topic");
         } else if (p == NULL || (p->offset < 0 && p->commits_pending == 0)) {
-            group_offset_fail(row, STI_E_NOT_FOUND, "the partition has no offset");
+            group_offset_fail(entry, STI_E_NOT_FOUND, "the partition has no offset");
         } else if (len > GROUP_WRITE_MAX) {
-            group_offset_fail(row, STI_E_RESOURCE_EXHAUSTED, "delete fewer offsets at once");
+            group_offset_fail(entry, STI_E_RESOURCE_EXHAUSTED, "delete fewer offsets at once");
         } else {
-            len += group_offset_len(group->name, row->topic);
+            len += group_offset_len(group->name, entry->topic);
         }
     }
 

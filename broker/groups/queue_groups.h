@@ -52,13 +52,13 @@ void group_queue_drop(struct group_shard *shard, struct sti_group_call *call);
 
 /* ---- kind_queue.c ---- */
 
-/* Run the heartbeat of a worker. After STI_OK it is answered or waits.
+/* Run the heartbeat of a worker. After STI_OK it has completed or waits.
  * @param new_id  the id for a joining worker that has not chosen one */
 int group_queue_heartbeat(struct group_shard *shard, struct consumer_group *group,
                           struct sti_group_poll *call, const char *new_id,
                           struct pool_account *payer, struct sti_err *err);
 /* Set `assignment` in the description of each worker that lacks some leaders.
- * @param info  with its rows @param workers  in the order of the group's members
+ * @param info  with its entries @param workers  in the order of the group's members
  * @return the memory of the assignments, which the caller frees */
 void *group_queue_describe_assignments(struct group_shard *shard,
                                        const struct consumer_group *group,

@@ -1,8 +1,8 @@
 /* queue_resets.c -- keeps queue groups and consumer groups apart, and resets and deletes queues.
  *
  * A reset is a commit without a state, so the coordinator refuses the next write of each leader.
- * But a delivery waits for no write. So the client is answered only when each node that can lead
- * has dropped its state.
+ * But a delivery waits for no write. So the client gets its response only when each node that can
+ * lead has dropped its state.
  */
 #include "broker/groups/queue_groups.h"
 
@@ -137,7 +137,7 @@ static void offsets_deleted(struct sti_group_call *tombstones)
     free(tombstones);
 }
 
-/* Set the status of each row, and `matched` in the topics that lose their offsets.
+/* Set the status of each entry, and `matched` in the topics that lose their offsets.
  * @param len  out: about the bytes of the tombstones @return the number of their partitions */
 static int32_t mark_deleted(struct group_shard *shard, struct consumer_group *group,
                             struct sti_group_call *call, size_t *len)
@@ -151,24 +151,24 @@ static int32_t mark_deleted(struct group_shard *shard, struct consumer_group *gr
     }
 
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_group_row *row = call->rows[i];
-        if (row->status != STI_OK) {
+        struct sti_group_row *entry = call->rows[i];
+        if (entry->status != STI_OK) {
             continue;
         }
 
-        const struct catalog_topic *catalog = catalog_find(image, row->topic);
-        struct group_topic *topic = group_find_topic(group, row->topic);
+        const struct catalog_topic *catalog = catalog_find(image, entry->topic);
+        struct group_topic *topic = group_find_topic(group, entry->topic);
 
         if (catalog == NULL) {
-            group_offset_fail(row, STI_E_UNKNOWN_TOPIC, "the topic does not exist");
+            group_offset_fail(entry, STI_E_UNKNOWN_TOPIC, "the topic does not exist");
             continue;
         }
 
-        memcpy(row->topic_id, catalog->id, sizeof row->topic_id);
+        memcpy(entry->topic_id, catalog->id, sizeof entry->topic_id);
         if (topic == NULL || !group_has_offsets(topic)) {
-            group_offset_fail(row, STI_E_NOT_FOUND, "the group has no offsets in the topic");
+            group_offset_fail(entry, STI_E_NOT_FOUND, "the group has no offsets in the topic");
         } else if (!topic->matched && *len > GROUP_WRITE_MAX) {
-            group_offset_fail(row, STI_E_RESOURCE_EXHAUSTED, "delete fewer offsets at once");
+            group_offset_fail(entry, STI_E_RESOURCE_EXHAUSTED, "delete fewer offsets at once");
         } else if (!topic->matched) {
             topic->matched = true;
             count += topic->count;
@@ -211,10 +211,10 @@ int group_queue_delete_offsets(struct group_shard *shard, struct sti_group_call 
 
         topic->matched = false;
         for (int32_t k = 0; k < topic->count; k++) {
-            struct sti_group_row *row = tombstones->rows[at++];
-            row->topic = name;
-            row->partition = k;
-            memcpy(row->topic_id, topic->id, sizeof row->topic_id);
+            struct sti_group_row *entry = tombstones->rows[at++];
+            entry->topic = name;
+            entry->partition = k;
+            memcpy(entry->topic_id, topic->id, sizeof entry->topic_id);
         }
 
         sti_log(shard->broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_offsets_deleted",

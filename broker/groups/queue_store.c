@@ -30,7 +30,7 @@ enum {
 /* A call at the coordinator. What it points to is borrowed until `respond`. */
 struct store {
     struct sti_task task;
-    struct list_node node; /* in shard->stores, from the start of its commit until it is answered */
+    struct list_node node; /* in shard->stores, from the start of its commit until the response */
     struct broker *broker;
     struct coordinator_shard *shard;
     Streamit__Internal__QueueStoreRequest *request;
@@ -139,9 +139,9 @@ static int take_over(const struct sti_host *host, const struct group_partition *
 static void committed(struct sti_group_call *commit)
 {
     struct store *store = commit->user;
-    const struct sti_group_row *row = commit->rows[0];
-    const ProtobufCBinaryData state = {.len = row->metadata_len,
-                                       .data = (uint8_t *)(uintptr_t)row->metadata};
+    const struct sti_group_row *entry = commit->rows[0];
+    const ProtobufCBinaryData state = {.len = entry->metadata_len,
+                                       .data = (uint8_t *)(uintptr_t)entry->metadata};
 
     if (list_is_linked(&store->node)) {
         list_remove(&store->node);
@@ -183,12 +183,12 @@ static int commit_state(struct group_shard *shard, struct store *store, struct g
         return rc;
     }
 
-    struct sti_group_row *row = commit->rows[0];
-    row->partition = store->request->partition;
-    row->offset = record->offset;
-    row->last_epoch = record->offset == record->state.end ? record->state.last_epoch : -1;
-    row->metadata = memcpy(commit->user, state.data, state.len);
-    row->metadata_len = (uint32_t)state.len;
+    struct sti_group_row *entry = commit->rows[0];
+    entry->partition = store->request->partition;
+    entry->offset = record->offset;
+    entry->last_epoch = record->offset == record->state.end ? record->state.last_epoch : -1;
+    entry->metadata = memcpy(commit->user, state.data, state.len);
+    entry->metadata_len = (uint32_t)state.len;
     store->due_us = sti_now_us(shard->broker->host) + TIMEOUT_MS * UINT64_C(1000);
     list_push_back(&shard->stores, &store->node);
     commit->user = store;
@@ -362,7 +362,8 @@ static void complete(struct group_queue_store *call, int status, const struct st
     free(ranges);
 }
 
-static void answered_here(struct store *store, const struct sti_err *err, ProtobufCBinaryData state)
+static void on_local_response(struct store *store, const struct sti_err *err,
+                              ProtobufCBinaryData state)
 {
     complete(store->caller, err->code, err, state);
 }
@@ -383,12 +384,12 @@ static bool ask_here(struct broker *broker, struct group_queue_store *call,
     local->request = *request;
     local->request.state.data = memcpy(local->state, request->state.data, request->state.len);
     local->store = (struct store){
-        .broker = broker, .request = &local->request, .respond = answered_here, .caller = call};
+        .broker = broker, .request = &local->request, .respond = on_local_response, .caller = call};
     store_submit(&local->store, index);
     return true;
 }
 
-static void answered_there(struct sti_peer_call *sent, int status, const struct sti_err *err)
+static void on_peer_response(struct sti_peer_call *sent, int status, const struct sti_err *err)
 {
     Streamit__Internal__QueueStoreResponse *m =
         status != STI_OK ? NULL
@@ -406,7 +407,7 @@ static bool ask_there(struct broker *broker, struct group_queue_store *call,
 {
     struct sti_peer_call *sent = xmalloc(sizeof *sent);
     *sent = (struct sti_peer_call){
-        .timeout_ms = TIMEOUT_MS, .method = "queue_store", .done = answered_there, .user = call};
+        .timeout_ms = TIMEOUT_MS, .method = "queue_store", .done = on_peer_response, .user = call};
     if (!coordinator_peer_send(&broker->groups->coordinator, node, client_key_of(call->payer), sent,
                                &request->base)) {
         free(sent);

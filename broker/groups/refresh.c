@@ -6,7 +6,7 @@
 #include <sys/param.h>
 
 /* The work for a tombstone or member of a deleted topic. */
-enum { ROW_STEPS = 256 };
+enum { PARTITION_STEPS = 256 };
 
 /* Remove a deleted topic from the group, and queue tombstones for its offsets. Its owner pays. */
 static void delete_topic(struct group_shard *shard, struct consumer_group *group,
@@ -21,8 +21,8 @@ static void delete_topic(struct group_shard *shard, struct consumer_group *group
     /* Keep a past subscription, so that a new topic with this name is read from its start. This
      * also covers a topic that the group only committed offsets for. */
     const char *name = topic->name;
-    uint64_t steps =
-        ((uint64_t)topic->count + group->member_count + 4) * ROW_STEPS + commits * GROUP_FIND_STEPS;
+    uint64_t steps = ((uint64_t)topic->count + group->member_count + 4) * PARTITION_STEPS +
+                     commits * GROUP_FIND_STEPS;
 
     struct group_subscription *subscription =
         group_subscribed_before(group, topic, UINT64_MAX, &steps)

@@ -17,9 +17,9 @@
 enum {
     SESSION_MS = 10000, /* the defaults of broker.group_session_timeout_ms */
     HEARTBEAT_SESSION_MS = 45000,
-    FINISHING_MS = 100,    /* longest wait of a poll while its member has revoked partitions */
-    QUICK_TOPICS_MAX = 32, /* with more topics, a poll does not run on the caller's thread */
-    QUICK_ROWS_MAX = 256   /* nor does another call with more rows */
+    FINISHING_MS = 100,        /* longest wait of a poll while its member has revoked partitions */
+    QUICK_TOPICS_MAX = 32,     /* with more topics, a poll does not run on the caller's thread */
+    QUICK_PARTITIONS_MAX = 256 /* nor does another call with more entries */
 };
 
 /* ---- routing -------------------------------------------------------------------------------- */
@@ -52,7 +52,7 @@ static uint32_t timeout_of(uint32_t requested, int64_t normal, int64_t min, int6
 }
 
 /* Delay a poll until the assignment changes or the wait ends. An earlier poll of the member, or of
- * its predecessor, is answered first. */
+ * its predecessor, gets its response first. */
 static void poll_wait(struct group_shard *shard, struct consumer_group *group,
                       struct group_member *member, struct sti_group_poll *call, uint64_t now)
 {
@@ -102,7 +102,7 @@ static void keep_session(struct group_shard *shard, struct sti_group_poll *call,
     }
 }
 
-/* Apply a poll to its group. After STI_OK it is answered or waits. */
+/* Apply a poll to its group. After STI_OK it has completed or waits. */
 static int poll_apply(struct group_shard *shard, struct consumer_group *group,
                       struct sti_group_poll *call, const struct group_times *times,
                       struct pool_account *payer, struct sti_err *err)
@@ -389,23 +389,23 @@ static bool is_kafka(const struct sti_group_call *call)
     return (call->flags & STI_GROUP_KAFKA) != 0;
 }
 
-/* Find the partition of a valid row, and charge what the commit adds. With a `member`, the
+/* Find the partition of a valid entry, and charge what the commit adds. With a `member`, the
  * partition must be assigned to it; only other commits add partitions.
  * @return STI_OK, STI_E_FENCED, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
-static int row_admit(struct consumer_group *group, const struct group_member *member, int32_t epoch,
-                     const struct sti_group_row *row, struct pool_account *payer,
-                     struct sti_err *err)
+static int offset_admit(struct consumer_group *group, const struct group_member *member,
+                        int32_t epoch, const struct sti_group_row *entry,
+                        struct pool_account *payer, struct sti_err *err)
 {
     if (member == NULL) {
-        int rc = group_topic_check(group, row->topic, row->partition + 1, payer, err);
+        int rc = group_topic_check(group, entry->topic, entry->partition + 1, payer, err);
         if (rc != STI_OK) {
             return rc;
         }
-        (void)group_topic_put(group, row->topic, row->topic_id, row->partition + 1, payer);
+        (void)group_topic_put(group, entry->topic, entry->topic_id, entry->partition + 1, payer);
     }
 
     struct group_partition *p =
-        group_find_partition(group, row->topic, row->topic_id, row->partition);
+        group_find_partition(group, entry->topic, entry->topic_id, entry->partition);
     if (member != NULL && (p == NULL || !group_is_assignee(p, member, epoch))) {
         return STI_E_FENCED;
     }
@@ -414,7 +414,7 @@ static int row_admit(struct consumer_group *group, const struct group_member *me
         return STI_E_NO_MEMORY;
     }
 
-    size_t cost = group_metadata_cost(group_metadata_len(row));
+    size_t cost = group_metadata_cost(group_metadata_len(entry));
     if (cost == 0) {
         return STI_OK;
     }
@@ -428,40 +428,41 @@ static int row_admit(struct consumer_group *group, const struct group_member *me
     return rc;
 }
 
-/* Set the status of the rows of a commit. The text of a refusal by a limit is kept in call->err.
- * @return the bytes that the valid rows will write */
-static size_t rows_admit(struct group_shard *shard, struct consumer_group *group,
-                         const struct group_member *member, struct sti_group_call *call,
-                         struct pool_account *payer)
+/* Set the status of the entries of a commit. The text of a refusal by a limit is kept in call->err.
+ * @return the bytes that the valid entries will write */
+static size_t offsets_admit(struct group_shard *shard, struct consumer_group *group,
+                            const struct group_member *member, struct sti_group_call *call,
+                            struct pool_account *payer)
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     size_t len = 0;
     size_t owner_len = strlen(payer->owner);
 
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_group_row *row = call->rows[i];
-        if (row->status != STI_OK || !group_offset_check(group, image, row)) {
+        struct sti_group_row *entry = call->rows[i];
+        if (entry->status != STI_OK || !group_offset_check(group, image, entry)) {
             continue;
         }
 
         if (len > GROUP_WRITE_MAX) {
-            group_offset_fail(row, STI_E_RESOURCE_EXHAUSTED,
+            group_offset_fail(entry, STI_E_RESOURCE_EXHAUSTED,
                               "a commit stores at most 8 MiB: commit fewer partitions at once");
             continue;
         }
 
-        int rc = row_admit(group, member, call->member_epoch, row, payer, &call->err);
+        int rc = offset_admit(group, member, call->member_epoch, entry, payer, &call->err);
         if (rc == STI_OK) {
-            len += group_offset_len(group->name, row->topic) + owner_len + group_metadata_len(row);
+            len +=
+                group_offset_len(group->name, entry->topic) + owner_len + group_metadata_len(entry);
         } else if (rc == STI_E_FENCED && member != NULL && member->dropped != 0) {
             /* librdkafka would repeat a stale commit forever, and not join again meanwhile. */
-            group_offset_fail(row, STI_E_UNKNOWN_TOPIC,
+            group_offset_fail(entry, STI_E_UNKNOWN_TOPIC,
                               "the topic of this offset may have been deleted");
         } else if (rc == STI_E_FENCED) {
-            group_offset_fail(row, is_kafka(call) ? STI_E_STALE_EPOCH : rc,
+            group_offset_fail(entry, is_kafka(call) ? STI_E_STALE_EPOCH : rc,
                               "the partition is not this member's");
         } else {
-            group_offset_fail(row, rc, rc == STI_E_NO_MEMORY ? "out of memory" : call->err.msg);
+            group_offset_fail(entry, rc, rc == STI_E_NO_MEMORY ? "out of memory" : call->err.msg);
         }
     }
 
@@ -487,7 +488,7 @@ static int committer_check(const struct consumer_group *group, const struct sti_
     return STI_OK;
 }
 
-/* Queue all rows of a commit in a transaction, or none. @param len  of the valid rows */
+/* Queue all entries of a commit in a transaction, or none. @param len  of the valid entries */
 static int commit_in_transaction(struct group_shard *shard, struct consumer_group *group,
                                  struct sti_group_call *call, size_t len,
                                  struct pool_account *payer, struct sti_err *err)
@@ -503,18 +504,19 @@ static int commit_in_transaction(struct group_shard *shard, struct consumer_grou
     }
 
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_group_row *row = call->rows[i];
-        if (row->status != STI_OK) {
+        struct sti_group_row *entry = call->rows[i];
+        if (entry->status != STI_OK) {
             continue;
         }
 
         struct group_partition *p =
-            group_find_partition(group, row->topic, row->topic_id, row->partition);
+            group_find_partition(group, entry->topic, entry->topic_id, entry->partition);
         if (p->commits_pending == 0) {
             group_charge_metadata(p, p->charge.account);
         }
         if (!valid) {
-            group_offset_fail(row, STI_E_CANCELLED, "another partition of the commit was refused");
+            group_offset_fail(entry, STI_E_CANCELLED,
+                              "another partition of the commit was refused");
         }
     }
 
@@ -580,7 +582,7 @@ static int commit_begin(struct group_shard *shard, struct sti_group_call *call, 
         rc = group_admit_caller(shard, group, call, payer, leader, err);
     }
     if (rc == STI_OK && group != NULL && payer != NULL) {
-        size_t len = rows_admit(shard, group, member, call, payer);
+        size_t len = offsets_admit(shard, group, member, call, payer);
         group->active_ms = broker_clock_stamp(shard->broker);
 
         if (len > 0 && group_is_of_queue(call)) {
@@ -857,9 +859,9 @@ static void call_run(struct sti_task *task)
 }
 
 /* False if older nodes would take the record of this offset for corrupt, and drop it. */
-static bool is_storable(struct broker *broker, const struct sti_group_row *row)
+static bool is_storable(struct broker *broker, const struct sti_group_row *entry)
 {
-    if (row->metadata == NULL || memchr(row->metadata, 0, row->metadata_len) == NULL) {
+    if (entry->metadata == NULL || memchr(entry->metadata, 0, entry->metadata_len) == NULL) {
         return true;
     }
 
@@ -869,25 +871,25 @@ static bool is_storable(struct broker *broker, const struct sti_group_row *row)
     return storable;
 }
 
-/* Check the offset and the metadata of a row of a commit. */
+/* Check the offset and the metadata of an entry of a commit. */
 static void value_check(struct broker *broker, const struct sti_group_call *call,
-                        struct sti_group_row *row)
+                        struct sti_group_row *entry)
 {
-    if (group_is_of_queue(call) && (row->offset < 0 || group_metadata_len(row) > 0)) {
-        group_offset_fail(row, STI_E_INVALID_ARGUMENT,
+    if (group_is_of_queue(call) && (entry->offset < 0 || group_metadata_len(entry) > 0)) {
+        group_offset_fail(entry, STI_E_INVALID_ARGUMENT,
                           "the offset of a queue group cannot be negative, and has no metadata");
-    } else if (is_kafka(call) && group_metadata_len(row) > GROUP_METADATA_MAX) {
-        group_offset_fail(row, STI_E_MESSAGE_TOO_LARGE, "metadata can have at most 4096 bytes");
-    } else if (is_kafka(call) && row->offset < 0) {
-        group_offset_clear_result(row);
-    } else if (row->offset < 0) {
-        group_offset_fail(row, STI_E_INVALID_ARGUMENT, "an offset cannot be negative");
-    } else if (!is_kafka(call) && row->metadata != NULL &&
-               !broker_is_text(row->metadata, GROUP_METADATA_MAX)) {
-        group_offset_fail(row, STI_E_INVALID_ARGUMENT,
+    } else if (is_kafka(call) && group_metadata_len(entry) > GROUP_METADATA_MAX) {
+        group_offset_fail(entry, STI_E_MESSAGE_TOO_LARGE, "metadata can have at most 4096 bytes");
+    } else if (is_kafka(call) && entry->offset < 0) {
+        group_offset_clear_result(entry);
+    } else if (entry->offset < 0) {
+        group_offset_fail(entry, STI_E_INVALID_ARGUMENT, "an offset cannot be negative");
+    } else if (!is_kafka(call) && entry->metadata != NULL &&
+               !broker_is_text(entry->metadata, GROUP_METADATA_MAX)) {
+        group_offset_fail(entry, STI_E_INVALID_ARGUMENT,
                           "metadata can have at most 4096 bytes and no control characters");
-    } else if (!is_storable(broker, row)) {
-        group_offset_fail(row, STI_E_UNSUPPORTED,
+    } else if (!is_storable(broker, entry)) {
+        group_offset_fail(entry, STI_E_UNSUPPORTED,
                           "metadata with a zero byte needs feature level 3");
     }
 }
@@ -965,26 +967,26 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
 
     /* As in Kafka, deleting an offset needs READ on its topic. */
     int topic_operation = deletes ? STI_OP_READ : operations[call->operation];
-    const char *allowed = NULL; /* the rows of a topic often share its name: check it once */
+    const char *allowed = NULL; /* the entries of a topic often share its name: check it once */
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
-        struct sti_group_row *row = call->rows[i];
+        struct sti_group_row *entry = call->rows[i];
         struct sti_err reason;
-        row->message = NULL;
-        if (allowed != NULL && row->topic == allowed) {
-            row->status = STI_OK;
+        entry->message = NULL;
+        if (allowed != NULL && entry->topic == allowed) {
+            entry->status = STI_OK;
         } else {
-            row->status =
-                broker_authorize(broker, call->request, topic_operation, row->topic, &reason);
+            entry->status =
+                broker_authorize(broker, call->request, topic_operation, entry->topic, &reason);
         }
-        allowed = row->status == STI_OK ? row->topic : NULL;
+        allowed = entry->status == STI_OK ? entry->topic : NULL;
 
         /* A reset fails as a whole. The other operations have a status for each partition. */
-        if (row->status != STI_OK && call->operation == STI_GROUP_RESET) {
-            rc = sti_err_set(err, row->status, "%s", reason.msg);
-        } else if (row->status == STI_E_PERMISSION_DENIED) {
-            row->message = "no permission for the topic";
-        } else if (row->status == STI_OK && call->operation == STI_GROUP_COMMIT) {
-            value_check(broker, call, row);
+        if (entry->status != STI_OK && call->operation == STI_GROUP_RESET) {
+            rc = sti_err_set(err, entry->status, "%s", reason.msg);
+        } else if (entry->status == STI_E_PERMISSION_DENIED) {
+            entry->message = "no permission for the topic";
+        } else if (entry->status == STI_OK && call->operation == STI_GROUP_COMMIT) {
+            value_check(broker, call, entry);
         }
     }
 
@@ -1034,7 +1036,7 @@ int broker_group_call(void *self, struct sti_group_call *call, struct sti_err *e
     if (rc == STI_OK) {
         /* A deletion of offsets may have to match a regular expression. */
         bool quick =
-            call->row_count <= QUICK_ROWS_MAX && call->operation != STI_GROUP_DELETE_OFFSETS;
+            call->row_count <= QUICK_PARTITIONS_MAX && call->operation != STI_GROUP_DELETE_OFFSETS;
         rc = group_dispatch(broker, call->request, call->group, &state->task, quick, &state->shard,
                             &leader, &reason);
     }

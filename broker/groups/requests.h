@@ -13,17 +13,17 @@ void group_classic_complete(struct broker *broker, struct sti_group_classic *cal
 /* Fail the waiting call of a member, if it has one. `leader` is a hint, or -1. */
 void group_classic_fail(struct group_shard *shard, struct group_member *member, int32_t leader,
                         const struct sti_err *err);
-/* After a change: start the next generation if it is due, and answer waiting calls. */
+/* After a change: start the next generation if it is due, and respond to waiting calls. */
 void group_classic_advance(struct group_shard *shard, struct consumer_group *group);
 
 /* ---- offsets.c ---- */
 
-/* Make a row say "no offset". */
-void group_offset_clear_result(struct sti_group_row *row);
-/* Validate a row against the cluster metadata, and fill in its topic id. `group` may be NULL.
- * @return false on failure; the row then holds the error */
+/* Make an entry say "no offset". */
+void group_offset_clear_result(struct sti_group_row *entry);
+/* Validate an entry against the cluster metadata, and fill in its topic id. `group` may be NULL.
+ * @return false on failure; the entry then holds the error */
 bool group_offset_check(const struct consumer_group *group, const struct catalog_image *image,
-                        struct sti_group_row *row);
+                        struct sti_group_row *entry);
 /* Check the caller of a commit with STI_GROUP_KAFKA. `group` may be NULL.
  * @param limited  out: the member if it may commit only its own partitions, else NULL
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNKNOWN_EPOCH, or as group_classic_check_commit */
@@ -40,7 +40,7 @@ int group_delete_partitions(struct group_shard *shard, struct sti_group_call *ca
 
 /* ---- consumer_heartbeat.c ---- */
 
-/* Run a poll that is a heartbeat of KIP-848. After STI_OK it is answered or waits.
+/* Run a poll that is a heartbeat of KIP-848. After STI_OK it has completed or waits.
  * @param new_id  the id for a joining member that has not chosen one */
 int group_heartbeat(struct group_shard *shard, struct consumer_group *group,
                     struct sti_group_poll *call, const struct group_times *times,

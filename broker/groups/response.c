@@ -74,9 +74,10 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
         }
     }
 
-    struct sti_group_row *rows = xcalloc(count + 1u, sizeof *rows + sizeof(struct sti_group_row *));
+    struct sti_group_row *entries =
+        xcalloc(count + 1u, sizeof *entries + sizeof(struct sti_group_row *));
     const struct sti_group_row **pointers =
-        (const struct sti_group_row **)(void *)(rows + count + 1);
+        (const struct sti_group_row **)(void *)(entries + count + 1);
     count = 0;
 
     for (uint32_t t = 0; t < group->topic_count; t++) {
@@ -94,17 +95,17 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
         for (int32_t i = 0; authorized && i < topic->count; i++) {
             const struct group_partition *p = &topic->partitions[i];
             if (p->assignee == member && p->revoke_epoch == 0) {
-                rows[count] = (struct sti_group_row){.struct_size = sizeof rows[count],
-                                                     .partition = i,
-                                                     .topic = topic->name,
-                                                     .offset = p->offset < 0 ? 0 : p->offset,
-                                                     .last_epoch = p->last_epoch,
-                                                     .metadata = p->metadata,
-                                                     .metadata_len = p->metadata_len,
-                                                     .end = -1,
-                                                     .lag_ms = -1};
-                memcpy(rows[count].topic_id, topic->id, sizeof topic->id);
-                pointers[count] = &rows[count];
+                entries[count] = (struct sti_group_row){.struct_size = sizeof entries[count],
+                                                        .partition = i,
+                                                        .topic = topic->name,
+                                                        .offset = p->offset < 0 ? 0 : p->offset,
+                                                        .last_epoch = p->last_epoch,
+                                                        .metadata = p->metadata,
+                                                        .metadata_len = p->metadata_len,
+                                                        .end = -1,
+                                                        .lag_ms = -1};
+                memcpy(entries[count].topic_id, topic->id, sizeof topic->id);
+                pointers[count] = &entries[count];
                 count++;
             }
         }
@@ -118,7 +119,7 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
     call->assigned = pointers;
     call->assigned_count = count;
     group_poll_complete(shard->broker, call, STI_OK, NULL);
-    free(rows);
+    free(entries);
 }
 
 /* True if a member would get a topic with the name of one that it still takes for its own. Clients

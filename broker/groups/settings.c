@@ -51,15 +51,15 @@ static int settings_describe(struct broker *broker, const struct catalog_image *
         rc == STI_OK ? catalog_group_find(image, call->group) : NULL;
 
     for (int i = 0; rc == STI_OK && i < GROUP_SETTING_COUNT; i++) {
-        const struct group_setting *row = &group_settings[i];
+        const struct group_setting *entry = &group_settings[i];
         const char *own = group == NULL ? NULL : group->values[i];
         const struct sti_topic_config config = {
             .struct_size = sizeof config,
             .source = own != NULL ? STI_CONFIG_TOPIC : STI_CONFIG_DEFAULT,
-            .key = row->key,
-            .value = own != NULL ? own : row->def,
-            .help = row->help,
-            .values = {[STI_CONFIG_DEFAULT] = row->def, [STI_CONFIG_TOPIC] = own}};
+            .key = entry->key,
+            .value = own != NULL ? own : entry->def,
+            .help = entry->help,
+            .values = {[STI_CONFIG_DEFAULT] = entry->def, [STI_CONFIG_TOPIC] = own}};
         call->visit_config(call->user, &config);
     }
 
@@ -163,7 +163,7 @@ static void on_committed(struct broker_proposal *proposal, int status, const str
     broker_barrier(broker, on_applied_everywhere, alteration);
 }
 
-/* Charge and propose a checked change. After STI_OK, alteration_end answers the call. */
+/* Charge and propose a checked change. After STI_OK, alteration_end responds to the call. */
 static int change_propose(struct broker *broker, struct sti_group_settings *call,
                           const struct catalog_group_change *change)
 {
@@ -195,7 +195,7 @@ static int change_propose(struct broker *broker, struct sti_group_settings *call
     return STI_OK;
 }
 
-/* @param proposed  out: the call is answered later, or has been answered */
+/* @param proposed  out: the call completes later, or has completed */
 static int settings_alter(struct broker *broker, const struct catalog_image *image,
                           struct sti_group_settings *call, bool *proposed)
 {

@@ -24,7 +24,7 @@ uint64_t group_session_due(struct group_shard *shard, const struct group_member 
 void group_enqueue_refresh(struct group_shard *shard, struct consumer_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
-    if (list_is_linked(&group->turn)) {
+    if (list_is_linked(&group->in_backlog)) {
         return;
     }
 
@@ -34,7 +34,7 @@ void group_enqueue_refresh(struct group_shard *shard, struct consumer_group *gro
     if (group->calls != NULL && group_call_state(group->calls)->queued.account != NULL) {
         payer = &group_call_state(group->calls)->queued;
     }
-    broker_backlog_add(&shard->base.backlog, group_charged_client(payer), &group->turn);
+    broker_backlog_add(&shard->base.backlog, group_charged_client(payer), &group->in_backlog);
 }
 
 void group_mark_dirty(struct group_shard *shard, struct consumer_group *group)

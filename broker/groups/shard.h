@@ -43,7 +43,7 @@ enum {
 /* What the broker keeps in the `state` of a poll, so that a poll needs no allocation. */
 struct group_poll_state {
     struct sti_task task;
-    struct coordinator_shard *shard; /* NULL once the poll is answered. @locks coordinator.mu */
+    struct coordinator_shard *shard; /* NULL after the response. @locks coordinator.mu */
     _Atomic bool cancelled;
     _Atomic bool client_gone; /* why a poll was cancelled; false: its listener drains */
 };

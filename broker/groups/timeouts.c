@@ -116,8 +116,8 @@ static void expire(struct group_shard *shard, uint64_t now)
 
         group_expire_callers(group, now);
 
-        bool is_busy =
-            group->deleting || list_is_linked(&group->turn) || !list_is_empty(&group->txn_commits);
+        bool is_busy = group->deleting || list_is_linked(&group->in_backlog) ||
+                       !list_is_empty(&group->txn_commits);
         if (group->member_count > 0 || is_busy) {
             continue;
         }

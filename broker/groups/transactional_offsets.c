@@ -4,7 +4,7 @@
  * ends. It takes effect when a commit marker is below the high watermark, in those partitions that
  * have no later record.
  *
- *     group->calls -> unwritten -> writing -> the client is answered -> unmarked -> the marker
+ *     group->calls -> unwritten -> writing -> the response -> unmarked -> the marker
  *
  * It passes through the queue of its group, so that it overtakes no earlier commit. Then it gets a
  * batch and a writer of its own, because that batch may wait for the coordinator of the
@@ -44,9 +44,9 @@ struct group_txn_commit {
     uint64_t serial;
     uint64_t created_us;
     struct sti_transaction transaction; /* `id` is borrowed from `client` */
-    struct sti_group_call *client;      /* NULL once it is answered */
-    struct sti_group_call *copy;        /* has the rows */
-    char *text, *text_end;              /* during a load: free space for the strings of rows */
+    struct sti_group_call *client;      /* NULL once it gets its response */
+    struct sti_group_call *copy;        /* has the entries */
+    char *text, *text_end;              /* during a load: free space for the strings of entries */
     int64_t offset;                     /* of its batch in the log */
     int64_t since;                      /* its marker is not below this offset */
     struct group_charge charge;
@@ -58,9 +58,9 @@ _Static_assert(sizeof(struct group_txn_commit) + sizeof(struct sti_group_call) <
                "the cost covers the memory");
 
 /* The cost of a commit whose records take `len` bytes. They are in its copy and its batch. */
-static size_t cost_of(uint32_t rows, size_t len)
+static size_t cost_of(uint32_t entries, size_t len)
 {
-    return GROUP_TXN_COMMIT_BYTES + rows * (sizeof(struct sti_group_row) + sizeof(void *)) +
+    return GROUP_TXN_COMMIT_BYTES + entries * (sizeof(struct sti_group_row) + sizeof(void *)) +
            2 * len;
 }
 
@@ -290,10 +290,10 @@ static int fill_batch(struct group_txn_commit *commit, int64_t now_ms, struct st
 
     int rc = STI_OK;
     for (uint32_t i = 0; rc == STI_OK && i < copy->row_count; i++) {
-        const struct sti_group_row *row = copy->rows[i];
+        const struct sti_group_row *entry = copy->rows[i];
         /* The tombstones of a deleted topic may already be in the log. */
-        if (group_find_partition(group, row->topic, row->topic_id, row->partition) != NULL) {
-            rc = group_write_offset(commit->writer.builder, copy->group, group, row,
+        if (group_find_partition(group, entry->topic, entry->topic_id, entry->partition) != NULL) {
+            rc = group_write_offset(commit->writer.builder, copy->group, group, entry,
                                     &commit->charge, now_ms, err);
         }
     }
@@ -388,13 +388,13 @@ static int replay_offset(struct group_shard *shard, const struct sti_batch_heade
 
     struct sti_group_call *copy = commit->copy;
     if (strcmp(copy->group, from.group->name) != 0 ||
-        group_offset_text_len(&from.row) > (size_t)(commit->text_end - commit->text)) {
+        group_offset_text_len(&from.entry) > (size_t)(commit->text_end - commit->text)) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "a transactional batch is compressed, or has several groups");
     }
 
-    group_offset_copy(copy->rows[copy->row_count++], &from.row, &commit->text);
-    group_hold_offset(from.group, &from.row, true);
+    group_offset_copy(copy->rows[copy->row_count++], &from.entry, &commit->text);
+    group_hold_offset(from.group, &from.entry, true);
     return STI_OK;
 }
 
@@ -424,7 +424,7 @@ struct waiter {
     struct sti_group_call *call;
     group_resume_fn *resume;
     uint64_t serial, due_us;
-    uint32_t row; /* each row before this one was stable at some time */
+    uint32_t entry; /* each entry before this one was stable at some time */
     struct group_charge charge;
     struct sti_task task; /* resumes the call in a turn of its client */
     uint32_t generation;  /* of the shard, at the end of the wait */
@@ -444,11 +444,11 @@ struct broker_open_transaction group_txn_oldest(const struct consumer_group *gro
     return oldest;
 }
 
-static bool is_pending(const struct consumer_group *group, const struct sti_group_row *row)
+static bool is_pending(const struct consumer_group *group, const struct sti_group_row *entry)
 {
-    const struct group_topic *topic = group_find_topic(group, row->topic);
-    return row->status == STI_OK && topic != NULL && row->partition >= 0 &&
-           row->partition < topic->count && topic->partitions[row->partition].txn_pending > 0;
+    const struct group_topic *topic = group_find_topic(group, entry->topic);
+    return entry->status == STI_OK && topic != NULL && entry->partition >= 0 &&
+           entry->partition < topic->count && topic->partitions[entry->partition].txn_pending > 0;
 }
 
 /* @param group  of the call; may be NULL */
@@ -470,11 +470,11 @@ static bool must_wait(const struct consumer_group *group, struct waiter *w)
         return group->member_count == 0 || call->operation == STI_GROUP_DELETE_OFFSETS;
     }
 
-    while (call->rows != NULL && w->row < call->row_count &&
-           !is_pending(group, call->rows[w->row])) {
-        w->row++;
+    while (call->rows != NULL && w->entry < call->row_count &&
+           !is_pending(group, call->rows[w->entry])) {
+        w->entry++;
     }
-    return call->rows == NULL || w->row < call->row_count;
+    return call->rows == NULL || w->entry < call->row_count;
 }
 
 static void waiter_delay(struct group_shard *shard, struct consumer_group *group, struct waiter *w)

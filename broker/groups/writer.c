@@ -136,11 +136,11 @@ static int send_call(struct group_shard *shard, struct consumer_group *group,
     }
 
     for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
-        const struct sti_group_row *row = call->rows[i];
+        const struct sti_group_row *entry = call->rows[i];
         /* In a load, an offset of a deleted topic would replace the new topic of that name. */
-        if (row->status == STI_OK &&
-            (row->offset < 0 || group_offset_partition(group, row) != NULL)) {
-            rc = group_write_offset(shard->base.writer.builder, call->group, group, row, NULL,
+        if (entry->status == STI_OK &&
+            (entry->offset < 0 || group_offset_partition(group, entry) != NULL)) {
+            rc = group_write_offset(shard->base.writer.builder, call->group, group, entry, NULL,
                                     now_ms, err);
         }
     }
@@ -161,7 +161,7 @@ static int fill_batch(struct group_shard *shard, int64_t now_ms, struct sti_err 
             break;
         }
 
-        struct consumer_group *group = STI_CONTAINER_OF(node, struct consumer_group, turn);
+        struct consumer_group *group = STI_CONTAINER_OF(node, struct consumer_group, in_backlog);
         size_t len = sti_batch_builder_len(shard->base.writer.builder);
 
         if (group->cleared != NULL) {

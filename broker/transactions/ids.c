@@ -10,8 +10,8 @@
 
 enum {
     ID_BYTES = sizeof(struct txn) + 64, /* with the allocator and the table; plus the name */
-    ROW_BYTES = 1024, /* with the leader's entry, and the marker while it is written */
-    VISITS_MAX = 1000 /* idle ids that one tick drops */
+    ENTRY_BYTES = 1024, /* with the leader's entry, and the marker while it is written */
+    VISITS_MAX = 1000   /* idle ids that one tick drops */
 };
 
 /* ---- the table ------------------------------------------------------------------------------- */
@@ -47,33 +47,33 @@ static uint64_t id_cost(const char *id)
 
 static uint64_t partitions_cost(uint32_t count)
 {
-    return (uint64_t)count * ROW_BYTES;
+    return (uint64_t)count * ENTRY_BYTES;
 }
 
 /* Find or add a client, and count one more id for it. */
-static struct txn_client *owner_open(struct txn_shard *shard, const char *name)
+static struct txn_client *txn_client_open(struct txn_shard *shard, const char *name)
 {
-    struct list *list = &shard->owners[hash_of(shard, name) % TXN_INDEX_SIZE];
-    LIST_FOR_EACH (owner, list, struct txn_client, node) {
-        if (strcmp(owner->account->owner, name) == 0) {
-            owner->count++;
-            return owner;
+    struct list *list = &shard->clients[hash_of(shard, name) % TXN_INDEX_SIZE];
+    LIST_FOR_EACH (client, list, struct txn_client, node) {
+        if (strcmp(client->account->owner, name) == 0) {
+            client->count++;
+            return client;
         }
     }
 
-    struct txn_client *owner = xcalloc(1, sizeof *owner);
-    owner->account = xcheck(pool_open(&shard->broker->transactions->state, name));
-    owner->count = 1;
-    list_push_back(list, &owner->node);
-    return owner;
+    struct txn_client *client = xcalloc(1, sizeof *client);
+    client->account = xcheck(pool_open(&shard->broker->transactions->state, name));
+    client->count = 1;
+    list_push_back(list, &client->node);
+    return client;
 }
 
-static void owner_close(struct txn_client *owner)
+static void txn_client_close(struct txn_client *client)
 {
-    if (--owner->count == 0) {
-        list_remove(&owner->node);
-        pool_close(owner->account);
-        free(owner);
+    if (--client->count == 0) {
+        list_remove(&client->node);
+        pool_close(client->account);
+        free(client);
     }
 }
 
@@ -83,19 +83,19 @@ static void uncharge(struct txn *txn)
         pool_give(txn->account, txn->charged);
         pool_give(broker_retained_account(txn->account), id_cost(txn->id));
         list_remove(&txn->by_client);
-        owner_close(txn->client);
+        txn_client_close(txn->client);
     }
 
     txn->client = NULL;
     txn->account = NULL;
 }
 
-/* Make `owner`, which is given, the owner of an id. It is charged even beyond its limits. */
-static void set_owner(struct txn *txn, struct txn_client *owner)
+/* Charge an id to `client`, which is given, even beyond its limits. */
+static void set_client(struct txn *txn, struct txn_client *client)
 {
     uncharge(txn);
-    txn->client = owner;
-    txn->account = owner->account;
+    txn->client = client;
+    txn->account = client->account;
 
     txn->charged = partitions_cost(txn->partition_count);
     pool_force(txn->account, txn->charged);
@@ -143,10 +143,10 @@ static void relink(struct txn_shard *shard, struct txn *txn)
 
 int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct sti_err *err)
 {
-    char owner[CLIENT_NAME_SIZE];
+    char client[CLIENT_NAME_SIZE];
     struct txn *txn;
 
-    int rc = txn_record_read(record, &txn, owner, err);
+    int rc = txn_record_read(record, &txn, client, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -162,12 +162,12 @@ int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct 
         return STI_OK;
     }
 
-    struct txn_client *payer = owner_open(shard, owner);
+    struct txn_client *payer = txn_client_open(shard, client);
     if (!hash_table_add(&shard->ids, &txn->by_id, hash_of(shard, txn->id))) {
         xalloc_fail();
     }
 
-    set_owner(txn, payer);
+    set_client(txn, payer);
     relink(shard, txn);
     return STI_OK;
 }
@@ -220,21 +220,21 @@ void txn_expire(struct txn_shard *shard)
 }
 
 /* Charge for partitions of an open transaction. */
-static int charge(const struct txn_client *owner, uint64_t bytes, struct sti_err *err)
+static int charge(const struct txn_client *client, uint64_t bytes, struct sti_err *err)
 {
-    enum pool_verdict verdict = state_topic_charge(owner->account, bytes);
+    enum pool_verdict verdict = state_topic_charge(client->account, bytes);
     if (verdict != POOL_OK) {
-        return pool_refusal(owner->account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
+        return pool_refusal(client->account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }
     return STI_OK;
 }
 
 /* Check that a client has room to take over `txn`, or for a new id if that is NULL. No id is
  * dropped to make room: its producer may still repeat a commit, and must get the outcome. */
-static int check_room(const struct txn_client *owner, const char *id, const struct txn *txn,
+static int check_room(const struct txn_client *client, const char *id, const struct txn *txn,
                       struct sti_err *err)
 {
-    struct pool_account *retained = broker_retained_account(owner->account);
+    struct pool_account *retained = broker_retained_account(client->account);
     uint64_t bytes = id_cost(id);
     enum pool_verdict verdict =
         txn != NULL ? broker_charge_in_use(retained, bytes) : state_topic_charge(retained, bytes);
@@ -244,9 +244,9 @@ static int check_room(const struct txn_client *owner, const char *id, const stru
     pool_give(retained, bytes);
 
     bytes = txn != NULL ? partitions_cost(txn->partition_count) : 0;
-    int rc = charge(owner, bytes, err);
+    int rc = charge(client, bytes, err);
     if (rc == STI_OK) {
-        pool_give(owner->account, bytes);
+        pool_give(client->account, bytes);
     }
     return rc;
 }
@@ -262,10 +262,10 @@ int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request 
         return STI_OK;
     }
 
-    struct txn_client *owner = owner_open(shard, name);
-    int rc = check_room(owner, id, txn, err);
+    struct txn_client *client = txn_client_open(shard, name);
+    int rc = check_room(client, id, txn, err);
     if (rc != STI_OK) {
-        owner_close(owner);
+        txn_client_close(client);
         return rc;
     }
 
@@ -276,7 +276,7 @@ int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request 
         }
     }
 
-    set_owner(txn, owner);
+    set_client(txn, client);
     *out = txn;
     return STI_OK;
 }

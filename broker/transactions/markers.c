@@ -1,13 +1,13 @@
 /* markers.c -- brings the markers of a decided transaction to the leaders of its partitions.
  *
- * A leader gets a request, and answers when its markers are acknowledged. What fails is sent
+ * A leader gets a request, and responds when its markers are acknowledged. What fails is sent
  * again, for as long as this node coordinates. The pauses grow, because a partition can be
  * unavailable for long, and the client has paid for only one attempt.
  *
  * A small END can cause thousands of markers. So each client has a *window* in a shard: while that
  * many of its markers are in flight, its transactions wait, and then take turns with one window
  * each. Markers count only in the *round* in which they were sent, so that a partition that does
- * not answer cannot block the others.
+ * not respond cannot block the others.
  *
  * Slow markers thus leave the window, and are sent again after a timeout. So the leader has a limit
  * too: once it holds TXN_MARKERS_HELD, it takes only one for each partition.
@@ -43,7 +43,7 @@ struct appends {
     struct append {
         struct broker_marker marker;
         struct appends *of;
-    } rows[];
+    } entries[];
 };
 
 static void appends_put(struct appends *appends)
@@ -56,10 +56,10 @@ static void appends_put(struct appends *appends)
 
 static void append_done(struct broker_marker *marker, int status)
 {
-    struct append *row = STI_CONTAINER_OF(marker, struct append, marker);
+    struct append *entry = STI_CONTAINER_OF(marker, struct append, marker);
     broker_marker_release(marker->batch.part);
-    row->of->written[row - row->of->rows] = status == STI_OK;
-    appends_put(row->of);
+    entry->of->written[entry - entry->of->entries] = status == STI_OK;
+    appends_put(entry->of);
 }
 
 /* Append the markers of a request. @return false if memory has run out; `done` then never runs */
@@ -72,8 +72,8 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
                                              .number = m->number,
                                              .commit = m->commit != 0};
 
-    struct appends *appends =
-        calloc(1, sizeof *appends + m->n_rows * (sizeof *appends->rows + sizeof *appends->written));
+    struct appends *appends = calloc(
+        1, sizeof *appends + m->n_rows * (sizeof *appends->entries + sizeof *appends->written));
     if (appends == NULL) {
         return false;
     }
@@ -83,7 +83,7 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
                          .done = done,
                          .user = user,
                          .pending = 1,
-                         .written = (protobuf_c_boolean *)(void *)(appends->rows + m->n_rows),
+                         .written = (protobuf_c_boolean *)(void *)(appends->entries + m->n_rows),
                          .count = m->n_rows};
 
     const struct catalog_image *image = catalog_get(broker->catalog);
@@ -91,7 +91,7 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
         const Streamit__Internal__ReplicaOf *of = m->rows[i];
         const struct catalog_topic *topic =
             of->topic_id.len == 16 ? catalog_find_id(image, of->topic_id.data) : NULL;
-        struct append *row = &appends->rows[i];
+        struct append *entry = &appends->entries[i];
         struct broker_partition *part;
         struct sti_err err;
 
@@ -105,12 +105,12 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
             continue;
         }
 
-        row->of = appends;
-        row->marker.done = append_done;
-        broker_marker_init(&row->marker, part, &decision);
+        entry->of = appends;
+        entry->marker.done = append_done;
+        broker_marker_init(&entry->marker, part, &decision);
         atomic_fetch_add(&appends->pending, 1);
 
-        if (broker_log_append(part, &row->marker.batch, BROKER_APPEND_NEW, &err) != STI_OK) {
+        if (broker_log_append(part, &entry->marker.batch, BROKER_APPEND_NEW, &err) != STI_OK) {
             broker_marker_release(part);
             broker_partition_unref(part);
             atomic_fetch_sub(&appends->pending, 1); /* this function still holds a count */
@@ -153,12 +153,13 @@ struct delivery {
     struct sti_peer_call call;
     uint32_t generation;
     uint64_t round;
-    struct txn *txn; /* valid within the generation; its rows stay until all markers are written */
+    struct txn
+        *txn; /* valid within the generation; its entries stay until all markers are written */
     uint32_t count;
     struct {
-        uint32_t index; /* in txn->rows */
+        uint32_t index; /* in txn->partitions */
         bool written;
-    } rows[];
+    } entries[];
 };
 
 static void send_waiting(struct txn_shard *shard, struct txn_client *owner);
@@ -203,8 +204,8 @@ static void delivery_done(struct coordinator_operation *operation)
     struct txn_shard *shard = txn_shard_of(operation->shard);
     if (delivery->generation == shard->base.generation) {
         for (uint32_t i = 0; i < delivery->count; i++) {
-            delivery->txn->partitions[delivery->rows[i].index].marker =
-                delivery->rows[i].written ? TXN_MARKER_WRITTEN : TXN_MARKER_DUE;
+            delivery->txn->partitions[delivery->entries[i].index].marker =
+                delivery->entries[i].written ? TXN_MARKER_WRITTEN : TXN_MARKER_DUE;
         }
 
         struct txn_client *owner = delivery->txn->client; /* it does not change before the end */
@@ -219,7 +220,7 @@ static void delivery_done(struct coordinator_operation *operation)
 static void delivered(struct delivery *delivery, const protobuf_c_boolean *written, size_t count)
 {
     for (size_t i = 0; count == delivery->count && i < count; i++) {
-        delivery->rows[i].written = written[i] != 0;
+        delivery->entries[i].written = written[i] != 0;
     }
     coordinator_operation_end(&delivery->operation, NULL);
 }
@@ -244,7 +245,7 @@ static void delivered_there(struct sti_peer_call *call, int status, const struct
 
 /* A marker that is about to be sent. */
 struct target {
-    uint32_t index; /* in txn->rows */
+    uint32_t index; /* in txn->partitions */
     int32_t leader; /* -1: it was sent */
 };
 
@@ -254,10 +255,10 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
 {
     Streamit__Internal__MarkersRequest m = STREAMIT__INTERNAL__MARKERS_REQUEST__INIT;
     int32_t node = targets->leader;
-    struct delivery *delivery = xcalloc(1, sizeof *delivery + count * sizeof *delivery->rows);
+    struct delivery *delivery = xcalloc(1, sizeof *delivery + count * sizeof *delivery->entries);
     m.rows = xcheck(catalog_alloc_repeated(count, sizeof **m.rows));
 
-    /* Before the rows: the padding of the struct overlaps the first one. */
+    /* Before the entries: the padding of the struct overlaps the first one. */
     *delivery = (struct delivery){
         .call = {.timeout_ms = TIMEOUT_MS, .method = "markers", .done = delivered_there},
         .generation = shard->base.generation,
@@ -275,14 +276,14 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     for (struct target *target = targets; target < targets + count; target++) {
         if (target->leader == node) {
             uint32_t i = target->index;
-            struct broker_participant *row = &txn->partitions[i].participant;
+            struct broker_participant *entry = &txn->partitions[i].participant;
             target->leader = -1;
             txn->partitions[i].marker = TXN_MARKER_SENT;
-            delivery->rows[m.n_rows].index = i;
+            delivery->entries[m.n_rows].index = i;
             streamit__internal__replica_of__init(m.rows[m.n_rows]);
             m.rows[m.n_rows]->topic_id =
-                (ProtobufCBinaryData){.len = sizeof row->topic_id, .data = row->topic_id};
-            m.rows[m.n_rows++]->partition = row->partition;
+                (ProtobufCBinaryData){.len = sizeof entry->topic_id, .data = entry->topic_id};
+            m.rows[m.n_rows++]->partition = entry->partition;
         }
     }
 
@@ -304,7 +305,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     free((void *)m.rows);
 }
 
-/* Send up to TXN_WINDOW markers that are due, from txn->next_row on. */
+/* Send up to TXN_WINDOW markers that are due, from txn->next_entry on. */
 static void send_some(struct txn_shard *shard, struct txn *txn)
 {
     struct target targets[TXN_WINDOW];
@@ -313,21 +314,21 @@ static void send_some(struct txn_shard *shard, struct txn *txn)
 
     for (; txn->next_partition < txn->partition_count && count < TXN_WINDOW;
          txn->next_partition++) {
-        struct txn_participant *row = &txn->partitions[txn->next_partition];
-        if (row->marker != TXN_MARKER_DUE) {
+        struct txn_participant *entry = &txn->partitions[txn->next_partition];
+        if (entry->marker != TXN_MARKER_DUE) {
             continue;
         }
 
-        const struct catalog_topic *topic = catalog_find_id(image, row->participant.topic_id);
+        const struct catalog_topic *topic = catalog_find_id(image, entry->participant.topic_id);
 
         /* The ID of a deleted topic can return, as a topic that takes no markers. */
-        if (topic != NULL && row->participant.partition < topic->partition_count &&
-            topic->partitions[row->participant.partition].added <= row->participant.added) {
+        if (topic != NULL && entry->participant.partition < topic->partition_count &&
+            topic->partitions[entry->participant.partition].added <= entry->participant.added) {
             targets[count++] =
                 (struct target){.index = txn->next_partition,
-                                .leader = topic->partitions[row->participant.partition].leader};
-        } else if (image->index >= row->participant.added) {
-            row->marker = TXN_MARKER_WRITTEN; /* the partition was deleted, and is not too new */
+                                .leader = topic->partitions[entry->participant.partition].leader};
+        } else if (image->index >= entry->participant.added) {
+            entry->marker = TXN_MARKER_WRITTEN; /* the partition was deleted, and is not too new */
         }
     }
 

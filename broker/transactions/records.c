@@ -54,13 +54,13 @@ static void put_value(struct buffer *out, const struct txn *txn)
     buffer_put32(out, txn->partition_count);
 
     for (uint32_t i = 0; i < txn->partition_count; i++) {
-        const struct broker_participant *row = &txn->partitions[i].participant;
-        buffer_put(out, row->topic_id, sizeof row->topic_id);
-        buffer_put32(out, (uint32_t)row->partition |
+        const struct broker_participant *entry = &txn->partitions[i].participant;
+        buffer_put(out, entry->topic_id, sizeof entry->topic_id);
+        buffer_put32(out, (uint32_t)entry->partition |
                               (txn->partitions[i].replicated ? REPLICATED_BIT : 0));
-        buffer_put32(out, (uint32_t)row->leader_epoch);
-        buffer_put64(out, row->added);
-        buffer_put8(out, row->is_volatile);
+        buffer_put32(out, (uint32_t)entry->leader_epoch);
+        buffer_put64(out, entry->added);
+        buffer_put8(out, entry->is_volatile);
     }
 }
 
@@ -130,14 +130,14 @@ static int get_value(struct cursor *in, struct txn *txn, char owner[CLIENT_NAME_
     }
 
     for (; txn->partition_count < count; txn->partition_count++) {
-        struct broker_participant *row = &txn->partitions[txn->partition_count].participant;
-        (void)cursor_copy(in, row->topic_id, sizeof row->topic_id);
+        struct broker_participant *entry = &txn->partitions[txn->partition_count].participant;
+        (void)cursor_copy(in, entry->topic_id, sizeof entry->topic_id);
         uint32_t partition = cursor_get32(in);
-        row->partition = (int32_t)(partition & ~REPLICATED_BIT);
+        entry->partition = (int32_t)(partition & ~REPLICATED_BIT);
         txn->partitions[txn->partition_count].replicated = (partition & REPLICATED_BIT) != 0;
-        row->leader_epoch = (int32_t)cursor_get32(in);
-        row->added = cursor_get64(in);
-        row->is_volatile = cursor_get8(in) != 0;
+        entry->leader_epoch = (int32_t)cursor_get32(in);
+        entry->added = cursor_get64(in);
+        entry->is_volatile = cursor_get8(in) != 0;
     }
 
     return STI_OK;
@@ -163,7 +163,7 @@ int txn_record_read(const struct sti_record *record, struct txn **out, char owne
         rc = get_value(&value, txn, owner);
     }
     if (rc != STI_OK) {
-        free(txn); /* it has no rows */
+        free(txn); /* it has no entries */
         *out = NULL;
         return sti_err_set(err, rc, "the record of a transactional id cannot be read: %s",
                            sti_status_name(rc));

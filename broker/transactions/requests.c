@@ -61,9 +61,10 @@ static void request_end(struct txn_request *request)
 
 /* Return NULL if memory has run out. */
 static struct txn_request *request_new(struct broker *broker, struct sti_transaction_call *call,
-                                       uint32_t rows)
+                                       uint32_t entries)
 {
-    struct txn_request *request = calloc(1, sizeof *request + rows * sizeof *request->partitions);
+    struct txn_request *request =
+        calloc(1, sizeof *request + entries * sizeof *request->partitions);
     if (request != NULL) {
         *request = (struct txn_request){.broker = broker, .call = call, .done = request_end};
     }
@@ -198,10 +199,10 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
         return sti_err_set(&call->err, STI_E_INVALID_ARGUMENT, "name exactly one partition");
     }
 
-    const struct sti_transaction_row *row = call->rows[0];
-    int rc = broker_authorize(broker, call->request, STI_OP_READ, row->topic, &call->err);
+    const struct sti_transaction_row *entry = call->rows[0];
+    int rc = broker_authorize(broker, call->request, STI_OP_READ, entry->topic, &call->err);
     if (rc == STI_OK) {
-        rc = broker_lookup(broker, row->topic, any, row->partition, &part, &call->err);
+        rc = broker_lookup(broker, entry->topic, any, entry->partition, &part, &call->err);
     }
     if (rc == STI_OK) {
         struct broker_partition_snapshot now;
@@ -213,7 +214,7 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
     }
 
     if (rc == STI_E_NOT_LEADER) {
-        (void)broker_not_leader_error(broker, row->topic, row->partition, &call->leader_hint,
+        (void)broker_not_leader_error(broker, entry->topic, entry->partition, &call->leader_hint,
                                       &epoch, &call->err);
     }
 
@@ -239,30 +240,30 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
 
 /* ---- calls about an id ----------------------------------------------------------------------- */
 
-/* Resolve the rows of an ADD. @return false if one is refused; all then have their statuses */
-static bool resolve_rows(struct broker *broker, const struct catalog_image *image,
-                         struct txn_request *request)
+/* Resolve the entries of an ADD. @return false if one is refused; all then have their statuses */
+static bool resolve_partitions(struct broker *broker, const struct catalog_image *image,
+                               struct txn_request *request)
 {
     struct sti_transaction_call *call = request->call;
     uint32_t count = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_transaction_row *row = call->rows[i];
-        const struct catalog_topic *topic = catalog_find(image, row->topic);
+        struct sti_transaction_row *entry = call->rows[i];
+        const struct catalog_topic *topic = catalog_find(image, entry->topic);
         int rc = broker_authorize_action(broker, call->request, STI_OP_WRITE, STI_RESOURCE_TOPIC,
-                                         row->topic, NULL, NULL);
+                                         entry->topic, NULL, NULL);
 
         if (rc != STI_OK) {
             /* This comes first, so that the error does not reveal whether the topic exists. */
-            row->status = rc;
-        } else if (sti_topic_is_internal(row->topic)) {
-            row->status = STI_E_INVALID_ARGUMENT;
+            entry->status = rc;
+        } else if (sti_topic_is_internal(entry->topic)) {
+            entry->status = STI_E_INVALID_ARGUMENT;
         } else if (topic == NULL) {
-            row->status = STI_E_UNKNOWN_TOPIC;
-        } else if (row->partition < 0 || row->partition >= topic->partition_count) {
-            row->status = STI_E_UNKNOWN_PARTITION;
+            entry->status = STI_E_UNKNOWN_TOPIC;
+        } else if (entry->partition < 0 || entry->partition >= topic->partition_count) {
+            entry->status = STI_E_UNKNOWN_PARTITION;
         } else {
-            row->status = STI_OK;
-            request->partitions[count++] = txn_partition_of(topic, row->partition);
+            entry->status = STI_OK;
+            request->partitions[count++] = txn_partition_of(topic, entry->partition);
         }
     }
 
@@ -394,7 +395,7 @@ static int route(struct broker *broker, const struct catalog_image *image,
         return sti_err_set(&call->err, STI_E_NO_MEMORY, "out of memory");
     }
 
-    if (adds && !resolve_rows(broker, image, request)) {
+    if (adds && !resolve_partitions(broker, image, request)) {
         /* The call itself succeeds: the errors are in its partitions. */
         free(request);
         return STI_OK;
@@ -438,14 +439,14 @@ static void call_run(struct broker *broker, struct sti_transaction_call *call)
 }
 
 struct inquiry {
-    struct fair_task turn;
+    struct fair_task fair_task;
     struct broker *broker;
     struct sti_transaction_call *call;
 };
 
 static void inquiry_run(struct sti_task *task)
 {
-    struct inquiry *inquiry = STI_CONTAINER_OF(task, struct inquiry, turn.task);
+    struct inquiry *inquiry = STI_CONTAINER_OF(task, struct inquiry, fair_task.task);
     struct sti_transaction_call *call = inquiry->call;
     struct broker *broker = inquiry->broker;
 
@@ -463,11 +464,11 @@ static void inquiry_enter(struct broker *broker, struct sti_transaction_call *ca
 {
     struct inquiry *inquiry = xmalloc(sizeof *inquiry);
     *inquiry = (struct inquiry){
-        .turn = {.task.run = inquiry_run, .client_key = client_key_of(call->request)},
+        .fair_task = {.task.run = inquiry_run, .client_key = client_key_of(call->request)},
         .broker = broker,
         .call = call};
     sti_work_begin(broker->transactions->coordinator.pending);
-    fair_queue_enter(&broker->transactions->inquiring, &inquiry->turn);
+    fair_queue_enter(&broker->transactions->inquiring, &inquiry->fair_task);
 }
 
 int broker_transaction(void *self, struct sti_transaction_call *call, struct sti_err *err)

@@ -37,8 +37,7 @@ enum txn_marker { TXN_MARKER_DUE = 0, TXN_MARKER_SENT = 1, TXN_MARKER_WRITTEN = 
 struct txn_participant {
     struct broker_participant participant; /* must be first */
     enum txn_marker marker;
-    bool
-        replicated; /* it had several replicas when it was added, so its batches may not be synced */
+    bool replicated; /* it had several replicas when added, so its batches may not be synced */
 };
 
 /* A client that has ids in a shard. */
@@ -49,7 +48,7 @@ struct txn_client {
     /* markers.c */
     struct list ending; /* ids whose markers wait for room in the window */
     uint64_t round;
-    uint32_t flying; /* markers that were sent in `round`, and are not answered */
+    uint32_t flying; /* markers that were sent in `round`, and have no response */
 };
 
 /* A transactional id. */
@@ -113,7 +112,7 @@ struct txn_request {
     uint64_t arrived_us;
     struct txn_listing listing;
     size_t marker_bytes;    /* result: what the partitions that it has added will cost */
-    struct list_node by_id; /* in the `answers` of an id, while it is in shard->waiting */
+    struct list_node by_id; /* in `awaiting_write` of an id, while in shard->waiting */
     bool applied;           /* an INIT has raised the epoch, and waits for the markers */
     int32_t leader;         /* result: the hint of a refusal, or -1 */
     struct sti_err err;     /* result */
@@ -134,7 +133,7 @@ struct txn_shard {
     uint64_t secret[2];
     struct list active; /* ids with a transaction, or with a completion that is not stored */
     struct list idle;   /* the others, the longest unused first */
-    struct list owners[TXN_INDEX_SIZE];  /* by a hash of their names */
+    struct list clients[TXN_INDEX_SIZE]; /* by a hash of their names */
     struct list writers[TXN_INDEX_SIZE]; /* ids with a transaction, by its producer ID */
     /* The producer ID for the next init. @locks coordinator.mu */
     int64_t spare_id; /* 0: none */
@@ -145,8 +144,8 @@ struct txn_shard {
     uint64_t changes;         /* counts the ids that have become dirty */
     struct list dropped;      /* ids whose tombstones go before the backlog */
     struct list writing;      /* ids in the current write */
-    struct list waiting;      /* answers that wait for the record of a dirty id */
-    struct list unsent, sent; /* answers that wait for the next write, and for the current one */
+    struct list waiting;      /* responses that wait for the record of a dirty id */
+    struct list unsent, sent; /* responses that wait for the next write, and for the current one */
 };
 
 static inline struct txn_shard *txn_shard_of(struct coordinator_shard *base)
@@ -200,7 +199,7 @@ int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct 
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
 int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request *request,
               struct txn **out, struct sti_err *err);
-/* Make room for `count` rows, and charge them. 0 frees the rows.
+/* Make room for `count` entries, and charge them. 0 frees the entries.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
 int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err);
 /* Queue an id for the next write. */

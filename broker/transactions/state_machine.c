@@ -14,8 +14,8 @@ enum {
     /* The work of a listing, in the steps of a regular expression. */
     SLICE_STEPS = 1 << 15, /* of one turn */
     BUCKET_STEPS = 2,
-    ID_STEPS = 64,  /* to check the rights on an id */
-    ROW_STEPS = 64, /* to show a partition */
+    ID_STEPS = 64,        /* to check the rights on an id */
+    PARTITION_STEPS = 64, /* to show a partition */
     SHOW_STEPS = 256
 };
 
@@ -181,8 +181,8 @@ struct broker_participant txn_partition_of(const struct catalog_topic *topic, in
     return participant;
 }
 
-static struct txn_participant *row_find(const struct txn *txn,
-                                        const struct broker_participant *participant)
+static struct txn_participant *participant_find(const struct txn *txn,
+                                                const struct broker_participant *participant)
 {
     return txn->partition_count == 0 ? NULL
                                      : bsearch(participant, txn->partitions, txn->partition_count,
@@ -199,25 +199,27 @@ static const struct catalog_partition *partition_in(const struct catalog_image *
                : NULL;
 }
 
-static struct txn_participant row_of(const struct catalog_image *image,
-                                     const struct broker_participant *participant)
+static struct txn_participant entry_of(const struct catalog_image *image,
+                                       const struct broker_participant *participant)
 {
     const struct catalog_partition *p = partition_in(image, participant);
     return (struct txn_participant){.participant = *participant,
                                     .replicated = p != NULL && p->replica_count > 1};
 }
 
-/* Merge sorted and distinct partitions into the rows, which have room for the resulting `total`. */
-static void merge_rows(struct txn_shard *shard, struct txn *txn,
-                       const struct broker_participant *rows, uint32_t count, uint32_t total)
+/* Merge sorted and distinct partitions into the entries, which have room for the resulting
+ * `total`. */
+static void merge_partitions(struct txn_shard *shard, struct txn *txn,
+                             const struct broker_participant *entries, uint32_t count,
+                             uint32_t total)
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
 
     for (uint32_t old = txn->partition_count, at = total; at > old;) {
         int order =
-            old == 0 ? -1 : txn_partition_compare(&txn->partitions[old - 1], &rows[count - 1]);
+            old == 0 ? -1 : txn_partition_compare(&txn->partitions[old - 1], &entries[count - 1]);
         txn->partitions[--at] =
-            order >= 0 ? txn->partitions[--old] : row_of(image, &rows[count - 1]);
+            order >= 0 ? txn->partitions[--old] : entry_of(image, &entries[count - 1]);
         count -= order <= 0;
     }
 
@@ -228,7 +230,7 @@ static void merge_rows(struct txn_shard *shard, struct txn *txn,
 /* Add sorted and distinct partitions to the transaction. A new one begins only after all markers of
  * the last. */
 static int add(struct txn_shard *shard, struct txn_request *request, struct txn *txn,
-               const struct broker_participant *rows, uint32_t count)
+               const struct broker_participant *entries, uint32_t count)
 {
     uint32_t total = txn->partition_count;
     if (txn_is_ending(txn)) {
@@ -236,7 +238,7 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     }
 
     for (uint32_t i = 0; i < count; i++) {
-        total += row_find(txn, &rows[i]) == NULL;
+        total += participant_find(txn, &entries[i]) == NULL;
     }
 
     if (total == txn->partition_count) {
@@ -260,7 +262,7 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
 
     request->marker_bytes +=
         (size_t)(total - txn->partition_count) * (STI_MARKER_LEN + TXN_PARTICIPANT_LEN);
-    merge_rows(shard, txn, rows, count, total);
+    merge_partitions(shard, txn, entries, count, total);
 
     if (txn->state == STI_TRANSACTION_IDLE) {
         txn->state = STI_TRANSACTION_OPEN;
@@ -497,8 +499,8 @@ static void show(struct txn_shard *shard, struct sti_transaction_call *call, con
 {
     struct broker *broker = shard->broker;
     bool idle = txn->state == STI_TRANSACTION_IDLE;
-    struct sti_transaction_row **rows =
-        xcheck(catalog_alloc_repeated(txn->partition_count, sizeof **rows));
+    struct sti_transaction_row **entries =
+        xcheck(catalog_alloc_repeated(txn->partition_count, sizeof **entries));
 
     struct sti_transaction_info info = {
         .struct_size = sizeof info,
@@ -510,7 +512,7 @@ static void show(struct txn_shard *shard, struct sti_transaction_call *call, con
         .started_ms = idle ? -1 : txn->started_ms,
         .age_ms = idle ? -1 : MAX(sti_now_ms(broker->host) - txn->started_ms, 0),
         .timeout_ms = txn->timeout_ms,
-        .rows = (const struct sti_transaction_row *const *)rows};
+        .rows = (const struct sti_transaction_row *const *)entries};
 
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *topic = NULL;
@@ -526,8 +528,8 @@ static void show(struct txn_shard *shard, struct sti_transaction_call *call, con
         }
 
         if (allowed) {
-            *rows[info.row_count++] =
-                (struct sti_transaction_row){.struct_size = sizeof **rows,
+            *entries[info.row_count++] =
+                (struct sti_transaction_row){.struct_size = sizeof **entries,
                                              .partition = txn->partitions[i].participant.partition,
                                              .topic = topic->name};
         }
@@ -538,7 +540,7 @@ static void show(struct txn_shard *shard, struct sti_transaction_call *call, con
     }
 
     catalog_unref(image);
-    free((void *)rows);
+    free((void *)entries);
 }
 
 /* The next bucket of a listing, or 0 after the last one. It counts with the bits in reverse order.
@@ -584,7 +586,7 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
             }
 
             if (shown) {
-                steps += SHOW_STEPS + (uint64_t)txn->partition_count * ROW_STEPS;
+                steps += SHOW_STEPS + (uint64_t)txn->partition_count * PARTITION_STEPS;
                 show(shard, call, txn);
             }
         }
@@ -641,9 +643,9 @@ static int verify_partition(struct txn_shard *shard, struct txn_request *request
         return refuse(txn, producer, &request->err);
     }
 
-    struct txn_participant *row =
-        txn->state == STI_TRANSACTION_OPEN ? row_find(txn, &v->participant) : NULL;
-    if (row == NULL) {
+    struct txn_participant *entry =
+        txn->state == STI_TRANSACTION_OPEN ? participant_find(txn, &v->participant) : NULL;
+    if (entry == NULL) {
         return v->must_be_added
                    ? sti_err_set(&request->err, STI_E_NO_TRANSACTION,
                                  "the partition was not added to an open transaction of %.120s",
@@ -652,8 +654,8 @@ static int verify_partition(struct txn_shard *shard, struct txn_request *request
     }
 
     if (v->participant.added >
-        row->participant.added) { /* it has taken the ID of a deleted topic */
-        row->participant = v->participant;
+        entry->participant.added) { /* it has taken the ID of a deleted topic */
+        entry->participant = v->participant;
         txn_changed(shard, txn);
     }
 
@@ -661,17 +663,17 @@ static int verify_partition(struct txn_shard *shard, struct txn_request *request
 }
 
 /* Store that a partition loses its records at a restart. Only its leader knows its storage. */
-static void set_volatile(struct txn_shard *shard, struct txn *txn, struct txn_participant *row,
+static void set_volatile(struct txn_shard *shard, struct txn *txn, struct txn_participant *entry,
                          int32_t leader_epoch)
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     bool survived_earlier_epochs =
-        !row->replicated && !participant_has_loss(image, &row->participant);
+        !entry->replicated && !participant_has_loss(image, &entry->participant);
     catalog_unref(image);
 
-    row->participant.is_volatile = true;
+    entry->participant.is_volatile = true;
     if (survived_earlier_epochs) {
-        row->participant.leader_epoch = leader_epoch;
+        entry->participant.leader_epoch = leader_epoch;
     }
     txn_changed(shard, txn);
 }
@@ -711,15 +713,15 @@ static int apply_verification(struct txn_shard *shard, struct txn_request *reque
         return rc;
     }
 
-    struct txn_participant *row = row_find(txn, &v->participant);
-    if (row == NULL) {
+    struct txn_participant *entry = participant_find(txn, &v->participant);
+    if (entry == NULL) {
         return STI_OK;
     }
 
     /* The partition moves to memory, where a change of leader can lose the records. */
     if (txn->state == STI_TRANSACTION_OPEN && v->participant.is_volatile &&
-        !row->participant.is_volatile) {
-        set_volatile(shard, txn, row, v->participant.leader_epoch);
+        !entry->participant.is_volatile) {
+        set_volatile(shard, txn, entry, v->participant.leader_epoch);
     }
 
     v->number = txn->number;

@@ -37,7 +37,7 @@ static void complete(struct broker_verification *v, int status, const struct sti
     v->done(v);
 }
 
-static void answered_here(struct txn_request *request)
+static void on_local_response(struct txn_request *request)
 {
     complete(request->verification, request->err.code, &request->err);
     free(request);
@@ -49,11 +49,11 @@ static void ask_here(struct broker *broker, struct broker_verification *v)
     *request = (struct txn_request){.broker = broker,
                                     .verification = v,
                                     .client = broker_verification_request(v),
-                                    .done = answered_here};
+                                    .done = on_local_response};
     txn_submit(request, (int32_t)(v->producer_id % PRODUCER_ID_COORDINATORS));
 }
 
-static void answered_there(struct sti_peer_call *call, int status, const struct sti_err *err)
+static void on_peer_response(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct broker_verification *v = call->user;
     Streamit__Internal__QuestionResponse *m = NULL;
@@ -99,7 +99,7 @@ static void ask_there(struct broker *broker, struct broker_verification *v, int3
     m.is_volatile = v->participant.is_volatile;
 
     *call = (struct sti_peer_call){
-        .timeout_ms = TIMEOUT_MS, .method = "question", .done = answered_there, .user = v};
+        .timeout_ms = TIMEOUT_MS, .method = "question", .done = on_peer_response, .user = v};
     if (!coordinator_peer_send(&broker->transactions->coordinator, node, client_key_of(&client),
                                call, &m.base)) {
         free(call);

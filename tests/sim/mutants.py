@@ -262,8 +262,8 @@ MUTANTS = [
     (
         72,
         MARKERS,
-        "delivery->rows[i].written ? TXN_MARKER_WRITTEN",
-        "delivery->rows[i].written || MUTANT(72) ? TXN_MARKER_WRITTEN",
+        "delivery->entries[i].written ? TXN_MARKER_WRITTEN",
+        "delivery->entries[i].written || MUTANT(72) ? TXN_MARKER_WRITTEN",
     ),
     # A marker must name the number of the open transaction.
     (73, VERIFICATION, "if (is_open && entry->number", "if (is_open && !MUTANT(73) && entry->number"),

@@ -2,10 +2,10 @@
  *
  * Such a node coordinates no group, but operators read its metrics to see the whole cluster. It
  * regularly makes the peer call "lags" to each broker, and keeps the last response of each for a
- * short time. A response has the rows that the broker itself exports, so lag.c limits and shares
+ * short time. A response has the entries that the broker itself exports, so lag.c limits and shares
  * them:
  *
- *     row: group, topic (each with a 16-bit length), records (64 bits), milliseconds (64 bits)
+ *     entry: group, topic (each with a 16-bit length), records (64 bits), milliseconds (64 bits)
  *
  * The label `coordinator` keeps the series apart while two brokers report a group that has moved.
  * A broker of an older version refuses the call, and its groups are missing
@@ -32,7 +32,7 @@ struct response {
     struct sti_peer_incoming *incoming;
 };
 
-static void row_put(void *arg, const char *group, const char *topic, const struct group_lag *lag)
+static void entry_put(void *arg, const char *group, const char *topic, const struct group_lag *lag)
 {
     put_text(arg, group);
     put_text(arg, topic);
@@ -44,17 +44,18 @@ static void respond_run(struct sti_task *task)
 {
     struct response *response = STI_CONTAINER_OF(task, struct response, task);
     struct broker *broker = response->broker;
-    struct buffer rows = {0};
+    struct buffer entries = {0};
 
     pthread_mutex_lock(&broker->groups->lags_mu);
-    group_lags_visit(broker->groups, row_put, &rows);
+    group_lags_visit(broker->groups, entry_put, &entries);
     pthread_mutex_unlock(&broker->groups->lags_mu);
 
-    const struct sti_slice slice = sti_slice_borrow(rows.data, rows.len); /* copied by respond */
+    const struct sti_slice slice =
+        sti_slice_borrow(entries.data, entries.len); /* copied by respond */
     sti_peer_of(&broker->cluster->peer)
-        ->respond(response->incoming, rows.failed ? STI_E_NO_MEMORY : STI_OK, NULL, &slice,
-                  !rows.failed && rows.len > 0);
-    free(rows.data);
+        ->respond(response->incoming, entries.failed ? STI_E_NO_MEMORY : STI_OK, NULL, &slice,
+                  !entries.failed && entries.len > 0);
+    free(entries.data);
     free(response);
     sti_work_end(broker->groups->coordinator.pending);
 }
@@ -79,13 +80,13 @@ struct report {
     struct broker *broker;
     int32_t coordinator;
     uint64_t received_us;
-    uint8_t *rows; /* NULL if the call has failed */
+    uint8_t *entries; /* NULL if the call has failed */
     size_t len;
 };
 
 static void report_free(struct report *report)
 {
-    free(report->rows);
+    free(report->entries);
     free(report);
 }
 
@@ -108,7 +109,7 @@ static void report_keep(struct sti_task *task)
     struct report *report = STI_CONTAINER_OF(task, struct report, task);
     struct broker_groups *groups = report->broker->groups;
 
-    if (report->rows == NULL) {
+    if (report->entries == NULL) {
         report_free(report);
     } else {
         report->received_us = sti_now_us(groups->broker->host);
@@ -127,7 +128,7 @@ static void report_received(struct sti_peer_call *call, int status, const struct
     (void)err;
 
     if (status == STI_OK) {
-        report->rows = slices_join(call->response, call->response_count, &report->len);
+        report->entries = slices_join(call->response, call->response_count, &report->len);
     }
     host->post(host->ctx, &report->task);
 }
@@ -181,11 +182,11 @@ void group_reports_clear(struct broker_groups *groups)
     pthread_mutex_unlock(&groups->lags_mu);
 }
 
-/* Export the rows of one response, up to the first one that is malformed. */
+/* Export the entries of one response, up to the first one that is malformed. */
 static void report_export(const struct report *report, bool seconds,
                           const struct sti_metrics_visitor *visitor, void *arg)
 {
-    struct cursor in = cursor_of_bytes(report->rows, report->len);
+    struct cursor in = cursor_of_bytes(report->entries, report->len);
     char group[GROUP_NAME_MAX + 1], topic[GROUP_NAME_MAX + 1], labels[GROUP_LABELS_MAX];
     int at = snprintf(labels, sizeof labels, "coordinator=\"%d\",", report->coordinator);
 

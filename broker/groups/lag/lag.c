@@ -1,16 +1,16 @@
 /* lag.c -- the metrics of groups: lag, rebalances and skipped records.
  *
- * Every five seconds a shard makes a round over the groups of each owner. It queries the leaders of
- * all partitions with committed offsets, and the result replaces the previous one. An unknown lag
- * has no series, because 0 would be wrong.
+ * Every five seconds a shard makes a round over the groups of each client. It queries the leaders
+ * of all partitions with committed offsets, and the result replaces the previous one. An unknown
+ * lag has no series, because 0 would be wrong.
  *
- * Fairness. A shard has one small query at a time, and owners take turns to add a topic to it. So
- * the memory does not grow with the offsets, and no round waits for that of another owner. An owner
- * with many offsets rests longer between its rounds. Unused groups are left out of most rounds, so
- * that they do not delay the others.
+ * Fairness. A shard has one small query at a time, and clients take turns to add a topic to it. So
+ * the memory does not grow with the offsets, and no round waits for that of another client. A
+ * client with many offsets rests longer between its rounds. Unused groups are left out of most
+ * rounds, so that they do not delay the others.
  *
  * At most broker.metrics_topics_max pairs of group and topic have their own series, in equal parts
- * for the owners that need them. Groups in use come first (enum rank).
+ * for the clients that need them. Groups in use come first (enum rank).
  * The others are combined under group="*", topic="*".
  */
 #include "broker/groups/shard.h"
@@ -24,11 +24,11 @@
 enum {
     REFRESH_US = 5000000,
     UNUSED_MS = 600000, /* without members or commits */
-    ROW_US = 100,       /* the least rest of an owner, for each offset that it has on this node */
-    QUERY_ROWS = 512    /* a query ends with the topic that reaches this many partitions */
+    OFFSET_US = 100,    /* the least rest of a client, for each offset that it has on this node */
+    QUERY_PARTITIONS = 512 /* a query ends with the topic that reaches this many partitions */
 };
 
-/* The order in which the groups of an owner get series. */
+/* The order in which the groups of a client get series. */
 enum rank {
     RANK_MEMBERS,
     RANK_RECENT, /* it commits without members, or they have just gone */
@@ -37,25 +37,25 @@ enum rank {
 };
 
 /* A pair of group and topic that can get its own series. */
-struct lag_row {
+struct lag_entry {
     const char *group, *topic;
     enum rank rank;
     struct group_lag lag;
 };
 
-/* The result of a round. The names follow the rows. */
+/* The result of a round. The names follow the entries. */
 struct lag_result {
     uint32_t groups, members, count;
     uint64_t used_offsets; /* of the groups that are not RANK_UNUSED */
     struct group_lag rest; /* of the pairs beyond broker.metrics_topics_max */
-    struct lag_row rows[];
+    struct lag_entry entries[];
 };
 
 /* The groups that one client has created in one shard. */
-struct lag_owner {
+struct lag_client {
     struct list_node in_node;       /* in groups->lags. @locks lags_mu */
-    struct list_node in_shard;      /* in shard->lag.owners */
-    struct list_node turn;          /* in shard->lag.turns */
+    struct list_node in_shard;      /* in shard->lag.clients */
+    struct list_node in_ready;      /* in shard->lag.ready */
     struct pool_account *account;   /* holds a reference; may be NULL */
     struct list unvisited, visited; /* of struct consumer_group */
     bool in_round;
@@ -65,24 +65,24 @@ struct lag_owner {
     struct lag_result *result; /* or NULL. @locks lags_mu */
 };
 
-int64_t group_lag_records(const struct group_log_offset *row)
+int64_t group_lag_records(const struct group_log_offset *entry)
 {
     /* What was deleted or aborted at the committed offset is no lag. */
-    return row->status != STI_OK || row->from.offset < 0 ? -1 : row->end - row->offset;
+    return entry->status != STI_OK || entry->from.offset < 0 ? -1 : entry->end - entry->offset;
 }
 
-int64_t group_lag_ms(const struct group_log_offset *row, int64_t now_ms)
+int64_t group_lag_ms(const struct group_log_offset *entry, int64_t now_ms)
 {
-    int64_t lag = group_lag_records(row);
+    int64_t lag = group_lag_records(entry);
     if (lag <= 0) {
         return lag;
     }
-    if (row->time_ms < 0) {
+    if (entry->time_ms < 0) {
         return -1;
     }
 
     /* A producer can give its records a time in the future. */
-    return now_ms > row->time_ms ? now_ms - row->time_ms : 0;
+    return now_ms > entry->time_ms ? now_ms - entry->time_ms : 0;
 }
 
 static void lag_add(struct group_lag *to, const struct group_lag *from)
@@ -92,65 +92,65 @@ static void lag_add(struct group_lag *to, const struct group_lag *from)
     to->ms = MAX(to->ms, from->ms);
 }
 
-/* ---- owners -------------------------------------------------------------------------------- */
+/* ---- clients ------------------------------------------------------------------------------- */
 
-/* Find or add the owner of an account. */
-static struct lag_owner *owner_get(struct group_shard *shard, struct pool_account *account)
+/* Find or add the client of an account. */
+static struct lag_client *client_get(struct group_shard *shard, struct pool_account *account)
 {
     struct broker_groups *groups = shard->broker->groups;
 
-    LIST_FOR_EACH (owner, &shard->lag.owners, struct lag_owner, in_shard) {
-        if (owner->account == account) {
-            return owner;
+    LIST_FOR_EACH (client, &shard->lag.clients, struct lag_client, in_shard) {
+        if (client->account == account) {
+            return client;
         }
     }
 
-    struct lag_owner *owner = xcalloc(1, sizeof *owner);
-    owner->account = account == NULL ? NULL : pool_ref(account);
-    list_push_back(&shard->lag.owners, &owner->in_shard);
+    struct lag_client *client = xcalloc(1, sizeof *client);
+    client->account = account == NULL ? NULL : pool_ref(account);
+    list_push_back(&shard->lag.clients, &client->in_shard);
 
     /* The entries that one account has in different shards stay next to each other. */
-    struct lag_owner *sibling = NULL;
+    struct lag_client *sibling = NULL;
     pthread_mutex_lock(&groups->lags_mu);
-    LIST_FOR_EACH (other, &groups->lags, struct lag_owner, in_node) {
+    LIST_FOR_EACH (other, &groups->lags, struct lag_client, in_node) {
         if (other->account == account) {
             sibling = other;
         }
     }
 
     if (sibling != NULL) {
-        list_insert_after(&sibling->in_node, &owner->in_node);
+        list_insert_after(&sibling->in_node, &client->in_node);
     } else {
-        list_push_back(&groups->lags, &owner->in_node);
+        list_push_back(&groups->lags, &client->in_node);
     }
     pthread_mutex_unlock(&groups->lags_mu);
-    return owner;
+    return client;
 }
 
-static bool has_groups(const struct lag_owner *owner)
+static bool has_groups(const struct lag_client *client)
 {
-    return !list_is_empty(&owner->unvisited) || !list_is_empty(&owner->visited);
+    return !list_is_empty(&client->unvisited) || !list_is_empty(&client->visited);
 }
 
-static void owner_free(struct broker_groups *groups, struct lag_owner *owner)
+static void client_free(struct broker_groups *groups, struct lag_client *client)
 {
-    STI_ASSERT(!has_groups(owner));
+    STI_ASSERT(!has_groups(client));
 
     pthread_mutex_lock(&groups->lags_mu);
-    list_remove(&owner->in_node);
+    list_remove(&client->in_node);
     pthread_mutex_unlock(&groups->lags_mu);
 
-    list_remove(&owner->in_shard);
-    list_remove(&owner->turn);
-    pool_close(owner->account);
-    free(owner->result);
-    free(owner);
+    list_remove(&client->in_shard);
+    list_remove(&client->in_ready);
+    pool_close(client->account);
+    free(client->result);
+    free(client);
 }
 
 void group_lags_clear(struct group_shard *shard)
 {
-    LIST_FOR_EACH_SAFE (owner, &shard->lag.owners, struct lag_owner, in_shard) {
-        owner_free(shard->broker->groups, owner);
+    LIST_FOR_EACH_SAFE (client, &shard->lag.clients, struct lag_client, in_shard) {
+        client_free(shard->broker->groups, client);
     }
 }
 
@@ -164,11 +164,11 @@ static enum rank rank_of(const struct consumer_group *group, int64_t now_ms)
     return group->active_ms > now_ms - UNUSED_MS ? RANK_RECENT : RANK_UNUSED;
 }
 
-/* Add a group to a result that has room for `rows_max` pairs.
+/* Add a group to a result that has room for `entries_max` pairs.
  * @param names  where the next names go; NULL: only count
  * @return the bytes of the names */
 static size_t result_add(struct lag_result *result, const struct consumer_group *group,
-                         enum rank rank, uint32_t rows_max, char *names)
+                         enum rank rank, uint32_t entries_max, char *names)
 {
     size_t len = 0;
     result->groups++;
@@ -182,7 +182,7 @@ static size_t result_add(struct lag_result *result, const struct consumer_group 
         if (!topic->lag.known) {
             continue;
         }
-        if (result->count == rows_max) {
+        if (result->count == entries_max) {
             lag_add(&result->rest, &topic->lag);
             result->rest.known = true;
             continue;
@@ -191,8 +191,8 @@ static size_t result_add(struct lag_result *result, const struct consumer_group 
         if (names != NULL) {
             char *topic_name = stpcpy(names + len, group->name) + 1;
             (void)stpcpy(topic_name, topic->name);
-            result->rows[result->count] =
-                (struct lag_row){names + len, topic_name, rank, topic->lag};
+            result->entries[result->count] =
+                (struct lag_entry){names + len, topic_name, rank, topic->lag};
         }
         result->count++;
         len += strlen(group->name) + strlen(topic->name) + 2;
@@ -201,15 +201,15 @@ static size_t result_add(struct lag_result *result, const struct consumer_group 
 }
 
 /* Call result_add for the visited groups, by rank. */
-static size_t result_fill(struct lag_result *result, const struct lag_owner *owner, int64_t now_ms,
-                          uint32_t rows_max, char *names)
+static size_t result_fill(struct lag_result *result, const struct lag_client *client,
+                          int64_t now_ms, uint32_t entries_max, char *names)
 {
     size_t len = 0;
     for (enum rank rank = 0; rank < RANKS; rank++) {
-        LIST_FOR_EACH (group, &owner->visited, struct consumer_group, lag_node) {
+        LIST_FOR_EACH (group, &client->visited, struct consumer_group, lag_node) {
             if (rank_of(group, now_ms) == rank) {
-                len +=
-                    result_add(result, group, rank, rows_max, names == NULL ? NULL : names + len);
+                len += result_add(result, group, rank, entries_max,
+                                  names == NULL ? NULL : names + len);
             }
         }
     }
@@ -217,32 +217,32 @@ static size_t result_fill(struct lag_result *result, const struct lag_owner *own
 }
 
 /* Copy the known lags of the visited groups. */
-static struct lag_result *result_new(const struct lag_owner *owner, int64_t now_ms,
-                                     uint32_t rows_max)
+static struct lag_result *result_new(const struct lag_client *client, int64_t now_ms,
+                                     uint32_t entries_max)
 {
     struct lag_result size = {.count = 0};
-    size_t len = result_fill(&size, owner, now_ms, rows_max, NULL);
+    size_t len = result_fill(&size, client, now_ms, entries_max, NULL);
 
     struct lag_result *result =
-        xcalloc(1, sizeof *result + size.count * sizeof *result->rows + len);
-    (void)result_fill(result, owner, now_ms, rows_max, (char *)(result->rows + size.count));
+        xcalloc(1, sizeof *result + size.count * sizeof *result->entries + len);
+    (void)result_fill(result, client, now_ms, entries_max, (char *)(result->entries + size.count));
     return result;
 }
 
 /* Export the result of a round, and prepare the next one. */
-static void round_end(struct group_shard *shard, struct lag_owner *owner)
+static void round_end(struct group_shard *shard, struct lag_client *client)
 {
     struct broker *broker = shard->broker;
-    struct lag_result *result = result_new(owner, sti_now_ms(broker->host),
+    struct lag_result *result = result_new(client, sti_now_ms(broker->host),
                                            (uint32_t)broker->topics->conf->metrics_topics_max);
 
     /* The offsets in all shards count, so it is no use to spread the groups over them. */
     uint64_t used_offsets = 0;
     pthread_mutex_lock(&broker->groups->lags_mu);
-    struct lag_result *old = owner->result;
-    owner->result = result;
-    LIST_FOR_EACH (other, &broker->groups->lags, struct lag_owner, in_node) {
-        if (other->account == owner->account && other->result != NULL) {
+    struct lag_result *old = client->result;
+    client->result = result;
+    LIST_FOR_EACH (other, &broker->groups->lags, struct lag_client, in_node) {
+        if (other->account == client->account && other->result != NULL) {
             used_offsets += other->result->used_offsets;
         }
     }
@@ -250,32 +250,33 @@ static void round_end(struct group_shard *shard, struct lag_owner *owner)
     free(old);
 
     uint64_t now_us = sti_now_us(broker->host);
-    owner->due_us = MAX(owner->due_us, now_us + used_offsets * ROW_US);
-    if (owner->with_unused && owner->account != NULL) {
-        owner->unused_due_us = now_us + pool_held(owner->account) / GROUP_PARTITION_BYTES * ROW_US;
+    client->due_us = MAX(client->due_us, now_us + used_offsets * OFFSET_US);
+    if (client->with_unused && client->account != NULL) {
+        client->unused_due_us =
+            now_us + pool_held(client->account) / GROUP_PARTITION_BYTES * OFFSET_US;
     }
 
-    owner->in_round = false;
-    list_move_all(&owner->visited, &owner->unvisited); /* new groups go last */
-    list_move_all(&owner->unvisited, &owner->visited);
+    client->in_round = false;
+    list_move_all(&client->visited, &client->unvisited); /* new groups go last */
+    list_move_all(&client->unvisited, &client->visited);
 }
 
 /* Count and log the records that retention has deleted before the group committed them. */
 static void report_skipped(struct group_shard *shard, struct group_topic *topic,
-                           const struct group_log_offset *row)
+                           const struct group_log_offset *entry)
 {
-    struct group_partition *p = &topic->partitions[row->partition];
-    int64_t skipped = row->start - row->from.offset;
-    if (row->status != STI_OK || skipped <= 0 || p->skipped_to == row->start) {
+    struct group_partition *p = &topic->partitions[entry->partition];
+    int64_t skipped = entry->start - entry->from.offset;
+    if (entry->status != STI_OK || skipped <= 0 || p->skipped_to == entry->start) {
         return;
     }
 
-    skipped -= p->skipped_to > row->from.offset ? p->skipped_to - row->from.offset : 0;
-    p->skipped_to = row->start;
+    skipped -= p->skipped_to > entry->from.offset ? p->skipped_to - entry->from.offset : 0;
+    p->skipped_to = entry->start;
     sti_metric_add(shard->broker->groups->skipped, (uint64_t)skipped);
     sti_log(shard->broker->host, STI_LOG_WARN, "group_records_skipped",
-            "records were deleted before the group had read them", STI_F_STR("group", row->group),
-            STI_F_STR("topic", row->topic), STI_F_INT("partition", row->partition),
+            "records were deleted before the group had read them", STI_F_STR("group", entry->group),
+            STI_F_STR("topic", entry->topic), STI_F_INT("partition", entry->partition),
             STI_F_INT("records", skipped),
             STI_F_STR("principal", group_charged_client(&topic->charge)));
 }
@@ -291,23 +292,23 @@ static void lag_resolved(struct group_offset_query *query)
     const struct group_kind *kind = NULL;
 
     for (uint32_t i = 0; query->generation == shard->base.generation && i < query->count; i++) {
-        const struct group_log_offset *row = &query->offsets[i];
-        if (i == 0 || row->topic != query->offsets[i - 1].topic) {
-            const struct consumer_group *group = group_find(&shard->groups, row->group);
-            topic = group == NULL ? NULL : group_find_topic(group, row->topic);
+        const struct group_log_offset *entry = &query->offsets[i];
+        if (i == 0 || entry->topic != query->offsets[i - 1].topic) {
+            const struct consumer_group *group = group_find(&shard->groups, entry->group);
+            topic = group == NULL ? NULL : group_find_topic(group, entry->topic);
             if (topic != NULL) {
                 topic->lag = (struct group_lag){.known = true};
                 kind = shard->kinds[group->kind];
             }
         }
 
-        if (topic != NULL && row->partition < topic->count) {
-            int64_t records = group_lag_records(row), ms = group_lag_ms(row, now_ms);
+        if (topic != NULL && entry->partition < topic->count) {
+            int64_t records = group_lag_records(entry), ms = group_lag_ms(entry, now_ms);
             if (kind->lag_records == NULL) {
-                report_skipped(shard, topic, row);
+                report_skipped(shard, topic, entry);
             } else if (records > 0) { /* the leader of a queue reports deleted records itself */
-                records =
-                    kind->lag_records(&topic->partitions[row->partition], row->offset, row->end);
+                records = kind->lag_records(&topic->partitions[entry->partition], entry->offset,
+                                            entry->end);
                 ms = records == 0 ? 0 : ms;
             }
 
@@ -319,9 +320,9 @@ static void lag_resolved(struct group_offset_query *query)
     free(query);
     shard->lag.querying = false;
 
-    LIST_FOR_EACH (owner, &shard->lag.owners, struct lag_owner, in_shard) {
-        if (owner->in_round && !list_is_linked(&owner->turn)) {
-            round_end(shard, owner);
+    LIST_FOR_EACH (client, &shard->lag.clients, struct lag_client, in_shard) {
+        if (client->in_round && !list_is_linked(&client->in_ready)) {
+            round_end(shard, client);
         }
     }
 
@@ -334,16 +335,17 @@ struct pair {
     struct group_topic *topic;
 };
 
-/* Take the next topic of the owner whose turn it is. The topic is NULL if its group has no more. */
-static struct pair take_turn(struct group_shard *shard, int64_t now_ms)
+/* Take the next topic of the client whose turn it is. The topic is NULL if its group has no
+ * more. */
+static struct pair next_pair(struct group_shard *shard, int64_t now_ms)
 {
-    struct lag_owner *owner =
-        LIST_OBJECT(list_pop_front(&shard->lag.turns), struct lag_owner, turn);
+    struct lag_client *client =
+        LIST_OBJECT(list_pop_front(&shard->lag.ready), struct lag_client, in_ready);
     struct consumer_group *group =
-        LIST_OBJECT(list_first(&owner->unvisited), struct consumer_group, lag_node);
+        LIST_OBJECT(list_first(&client->unvisited), struct consumer_group, lag_node);
     struct pair pair = {.group = group};
 
-    if (group != NULL && !owner->with_unused && rank_of(group, now_ms) == RANK_UNUSED) {
+    if (group != NULL && !client->with_unused && rank_of(group, now_ms) == RANK_UNUSED) {
         group->lag_topic = group->topic_count; /* it keeps its last lag */
     }
     if (group != NULL && group->lag_topic < group->topic_count) {
@@ -352,15 +354,16 @@ static struct pair take_turn(struct group_shard *shard, int64_t now_ms)
     if (group != NULL && group->lag_topic >= group->topic_count) {
         group->lag_topic = 0;
         list_remove(&group->lag_node);
-        list_push_back(&owner->visited, &group->lag_node);
+        list_push_back(&client->visited, &group->lag_node);
     }
-    if (!list_is_empty(&owner->unvisited)) {
-        list_push_back(&shard->lag.turns, &owner->turn);
+    if (!list_is_empty(&client->unvisited)) {
+        list_push_back(&shard->lag.ready, &client->in_ready);
     }
     return pair;
 }
 
-/* Add a row for each partition that has an offset. Listings show the old lag until the result. */
+/* Add an entry for each partition that has an offset. Listings show the old lag until the
+ * result. */
 static void query_add(struct group_offset_query *query, const struct pair *pair)
 {
     struct group_topic *topic = pair->topic;
@@ -371,9 +374,9 @@ static void query_add(struct group_offset_query *query, const struct pair *pair)
     for (int32_t i = 0; i < topic->count; i++) {
         const struct sti_group_start from = {.offset = topic->partitions[i].offset};
         if (from.offset >= 0) {
-            struct group_log_offset *row = group_query_add(query, name, topic->id, i, from);
-            row->group = group;
-            row->with_time = true;
+            struct group_log_offset *entry = group_query_add(query, name, topic->id, i, from);
+            entry->group = group;
+            entry->with_time = true;
         }
     }
     topic->lag.known = topic->lag.known && query->count > before;
@@ -382,22 +385,22 @@ static void query_add(struct group_offset_query *query, const struct pair *pair)
 /* Send the next query, unless one is in progress or all rounds have ended. */
 static void query_next(struct group_shard *shard)
 {
-    struct pair pairs[QUERY_ROWS];
-    size_t count = 0, rows = 0, text = 0;
-    if (shard->lag.querying || shard->base.ending || list_is_empty(&shard->lag.turns)) {
+    struct pair pairs[QUERY_PARTITIONS];
+    size_t count = 0, entries = 0, text = 0;
+    if (shard->lag.querying || shard->base.ending || list_is_empty(&shard->lag.ready)) {
         return;
     }
 
     int64_t now_ms = sti_now_ms(shard->broker->host);
-    while (MAX(rows, count) < QUERY_ROWS && !list_is_empty(&shard->lag.turns)) {
-        struct pair pair = take_turn(shard, now_ms);
+    while (MAX(entries, count) < QUERY_PARTITIONS && !list_is_empty(&shard->lag.ready)) {
+        struct pair pair = next_pair(shard, now_ms);
         if (pair.topic != NULL) {
             pairs[count++] = pair;
-            rows += (size_t)pair.topic->count;
+            entries += (size_t)pair.topic->count;
             text += strlen(pair.group->name) + strlen(pair.topic->name) + 2;
         }
     }
-    struct group_offset_query *query = group_query_new(shard, rows, text, lag_resolved);
+    struct group_offset_query *query = group_query_new(shard, entries, text, lag_resolved);
     for (size_t i = 0; query != NULL && i < count; i++) {
         query_add(query, &pairs[i]);
     }
@@ -413,22 +416,22 @@ void group_lag_refresh(struct group_shard *shard, uint64_t now_us)
 
     GROUP_FOR_EACH (group, &shard->groups) {
         if (!list_is_linked(&group->lag_node)) {
-            struct lag_owner *owner = owner_get(shard, group->charge.account);
-            list_push_back(&owner->unvisited, &group->lag_node);
+            struct lag_client *client = client_get(shard, group->charge.account);
+            list_push_back(&client->unvisited, &group->lag_node);
         }
     }
 
-    LIST_FOR_EACH_SAFE (owner, &shard->lag.owners, struct lag_owner, in_shard) {
-        /* Without a query, an owner is also in a round if memory has run out. */
-        bool is_idle = !owner->in_round || !shard->lag.querying;
+    LIST_FOR_EACH_SAFE (client, &shard->lag.clients, struct lag_client, in_shard) {
+        /* Without a query, a client is also in a round if memory has run out. */
+        bool is_idle = !client->in_round || !shard->lag.querying;
 
-        if (!has_groups(owner)) {
-            owner_free(shard->broker->groups, owner);
-        } else if (is_idle && now_us >= owner->due_us && !list_is_linked(&owner->turn)) {
-            owner->in_round = true;
-            owner->with_unused = now_us >= owner->unused_due_us;
-            owner->due_us = now_us + REFRESH_US;
-            list_push_back(&shard->lag.turns, &owner->turn);
+        if (!has_groups(client)) {
+            client_free(shard->broker->groups, client);
+        } else if (is_idle && now_us >= client->due_us && !list_is_linked(&client->in_ready)) {
+            client->in_round = true;
+            client->with_unused = now_us >= client->unused_due_us;
+            client->due_us = now_us + REFRESH_US;
+            list_push_back(&shard->lag.ready, &client->in_ready);
         }
     }
 
@@ -493,10 +496,10 @@ static uint64_t series_count(const struct broker_groups *groups, uint32_t each)
     uint64_t count = 0;
     uint32_t left = each;
 
-    LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
-        left = owner->account == account ? left : each;
-        account = owner->account;
-        uint32_t taken = owner->result == NULL ? 0 : MIN(owner->result->count, left);
+    LIST_FOR_EACH (client, &groups->lags, struct lag_client, in_node) {
+        left = client->account == account ? left : each;
+        account = client->account;
+        uint32_t taken = client->result == NULL ? 0 : MIN(client->result->count, left);
         count += taken;
         left -= taken;
     }
@@ -539,7 +542,7 @@ static void visit_rank(struct series_walk *walk, const struct lag_result *result
 {
     struct division *division = &walk->division;
     for (uint32_t i = 0; result != NULL && i < result->count; i++) {
-        const struct lag_row *pair = &result->rows[i];
+        const struct lag_entry *pair = &result->entries[i];
         if (pair->rank != rank) {
             continue;
         }
@@ -555,16 +558,16 @@ static void visit_rank(struct series_walk *walk, const struct lag_result *result
     }
 }
 
-/* Visit the pairs of one client by rank. Its owners in other shards follow `first` in the list. */
+/* Visit the pairs of one client by rank. Its parts in other shards follow `first` in the list. */
 static void visit_client(struct series_walk *walk, const struct list *all,
-                         const struct lag_owner *first)
+                         const struct lag_client *first)
 {
     walk->taken = 0;
     for (enum rank rank = 0; rank < RANKS; rank++) {
-        const struct lag_owner *owner = first;
-        while (owner != NULL && owner->account == first->account) {
-            visit_rank(walk, owner->result, rank);
-            owner = LIST_OBJECT(list_next(all, &owner->in_node), struct lag_owner, in_node);
+        const struct lag_client *client = first;
+        while (client != NULL && client->account == first->account) {
+            visit_rank(walk, client->result, rank);
+            client = LIST_OBJECT(list_next(all, &client->in_node), struct lag_client, in_node);
         }
     }
 }
@@ -573,18 +576,18 @@ void group_lags_visit(const struct broker_groups *groups, group_lag_fn *visit, v
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
     struct series_walk walk = {.visit = visit, .arg = arg, .division = divide(groups)};
-    const struct lag_owner *previous = NULL;
+    const struct lag_client *previous = NULL;
 
-    LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
-        if (previous == NULL || previous->account != owner->account) {
-            visit_client(&walk, &groups->lags, owner);
+    LIST_FOR_EACH (client, &groups->lags, struct lag_client, in_node) {
+        if (previous == NULL || previous->account != client->account) {
+            visit_client(&walk, &groups->lags, client);
         }
 
-        if (owner->result != NULL && owner->result->rest.known) {
-            lag_add(&walk.rest, &owner->result->rest);
+        if (client->result != NULL && client->result->rest.known) {
+            lag_add(&walk.rest, &client->result->rest);
             walk.rest.known = true;
         }
-        previous = owner;
+        previous = client;
     }
 
     if (walk.rest.known) {
@@ -601,7 +604,8 @@ struct gauge {
     void *arg;
 };
 
-static void gauge_row(void *arg, const char *group, const char *topic, const struct group_lag *lag)
+static void gauge_entry(void *arg, const char *group, const char *topic,
+                        const struct group_lag *lag)
 {
     const struct gauge *gauge = arg;
     char labels[GROUP_LABELS_MAX];
@@ -628,9 +632,9 @@ void group_lags_export(const struct broker_groups *groups,
          visitor, arg}};
     uint64_t count = 0, members = 0;
 
-    LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
-        count += owner->result == NULL ? 0 : owner->result->groups;
-        members += owner->result == NULL ? 0 : owner->result->members;
+    LIST_FOR_EACH (client, &groups->lags, struct lag_client, in_node) {
+        count += client->result == NULL ? 0 : client->result->groups;
+        members += client->result == NULL ? 0 : client->result->members;
     }
 
     visitor->value(arg, STI_METRIC_GAUGE, "streamit_groups", NULL,
@@ -639,6 +643,6 @@ void group_lags_export(const struct broker_groups *groups,
                    "Members of the consumer groups owned by this node", (double)members);
 
     for (size_t i = 0; i < sizeof gauges / sizeof gauges[0]; i++) {
-        group_lags_visit(groups, gauge_row, &gauges[i]);
+        group_lags_visit(groups, gauge_entry, &gauges[i]);
     }
 }

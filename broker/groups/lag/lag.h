@@ -7,14 +7,14 @@
 
 /* The measurement of the lag in one shard: see lag.c. */
 struct group_lag_rounds {
-    struct list owners; /* the clients that have created the groups */
-    struct list turns;  /* those of them that have topics left to query */
+    struct list clients; /* the clients that have created the groups */
+    struct list ready;   /* those of them that have topics left to query */
     bool querying;
 };
 
 /* ---- log_offsets.c ---- */
 
-/* One row of an offset query: a partition, a wanted position, and the response of the leader. */
+/* One entry of an offset query: a partition, a wanted position, and the response of the leader. */
 struct group_log_offset {
     const char *group, *topic; /* borrowed; `group` may be NULL */
     uint8_t topic_id[16];
@@ -46,29 +46,31 @@ struct group_offset_query {
     uint32_t count;
     struct group_log_offset offsets[];
 };
-/* Allocate a query for up to `rows` rows, and `text_len` bytes of names with their terminators.
+/* Allocate a query for up to `entries` partitions, and `text_len` bytes of names with their
+ * terminators.
  * @return NULL if memory has run out */
-struct group_offset_query *group_query_new(struct group_shard *shard, size_t rows, size_t text_len,
+struct group_offset_query *group_query_new(struct group_shard *shard, size_t entries,
+                                           size_t text_len,
                                            void (*done)(struct group_offset_query *query));
 /* Like group_query_new, for a query that counts for a client and takes its turns. After STI_OK the
  * query must be sent. @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
-int group_query_open(struct group_shard *shard, const struct sti_request *request, size_t rows,
+int group_query_open(struct group_shard *shard, const struct sti_request *request, size_t entries,
                      size_t text_len, void (*done)(struct group_offset_query *query),
                      struct group_offset_query **query, uint32_t *retry_after_ms,
                      struct sti_err *err);
 /* Like group_query_open for a call that waits for the query, and becomes its `user`. */
-int group_query_for(struct group_shard *shard, struct sti_group_call *call, size_t rows,
+int group_query_for(struct group_shard *shard, struct sti_group_call *call, size_t entries,
                     size_t text_len, void (*done)(struct group_offset_query *query),
                     struct group_offset_query **query, struct sti_err *err);
 /* Free a query of group_query_open or group_query_for. */
 void group_query_free(struct group_offset_query *query);
 /* Copy a name into the query, and return the copy. */
 const char *group_query_text(struct group_offset_query *query, const char *text);
-/* Add a row, and return it. `topic` must come from group_query_text. */
+/* Add an entry, and return it. `topic` must come from group_query_text. */
 struct group_log_offset *group_query_add(struct group_offset_query *query, const char *topic,
                                          const uint8_t topic_id[16], int32_t partition,
                                          struct sti_group_start from);
-/* Send the query. `done` always runs; each row then has its own status. */
+/* Send the query. `done` always runs; each entry then has its own status. */
 void group_query_send(struct group_offset_query *query);
 
 /* ---- offset_reset.c ---- */
@@ -89,13 +91,13 @@ void group_lag_refresh(struct group_shard *shard, uint64_t now_us);
 /* Remove the exported values, after group_clear. */
 void group_lags_clear(struct group_shard *shard);
 /* Return the lag of a partition in records or in milliseconds; -1 if it is not known. */
-int64_t group_lag_records(const struct group_log_offset *row);
-int64_t group_lag_ms(const struct group_log_offset *row, int64_t now_ms);
-/* Visit the rows that this node exports. @locks groups->lags_mu held */
+int64_t group_lag_records(const struct group_log_offset *entry);
+int64_t group_lag_ms(const struct group_log_offset *entry, int64_t now_ms);
+/* Visit the entries that this node exports. @locks groups->lags_mu held */
 typedef void group_lag_fn(void *arg, const char *group, const char *topic,
                           const struct group_lag *lag);
 void group_lags_visit(const struct broker_groups *groups, group_lag_fn *visit, void *arg);
-/* Write the labels of a row. GROUP_LABELS_MAX bytes hold them and one more short label. */
+/* Write the labels of an entry. GROUP_LABELS_MAX bytes hold them and one more short label. */
 enum { GROUP_LABELS_MAX = 4 * GROUP_NAME_MAX + 64 };
 void group_lag_labels(char *labels, const char *group, const char *topic);
 /* Write one label, with quotes and backslashes escaped. @return its end */

@@ -6,7 +6,7 @@
  *
  * Fairness. A lookup takes turns as the client that has caused it, and ends when that client no
  * longer waits. The open queries of a client are limited, so that it cannot fill the connection to
- * a leader. A query stays open until the leaders answer, however short the client's deadline is.
+ * a leader. A query stays open until the leaders respond, however short the client's deadline is.
  */
 #include "broker/cluster/cluster.h"
 #include "broker/groups/admission.h"
@@ -21,24 +21,24 @@
 
 enum {
     TIMEOUT_MS = 2000,
-    HIDDEN_MAX = 64, /* markers and aborted batches that the lag of one partition skips */
-    ROW_BYTES = 384  /* memory for one row of a client's query, with its lookup and its response */
+    HIDDEN_MAX = 64,  /* markers and aborted batches that the lag of one partition skips */
+    ENTRY_BYTES = 384 /* memory for one entry of a client's query, with lookup and response */
 };
 
 /* ---- lookups on the leader ------------------------------------------------------------------ */
 
 /* A lookup of partitions that this node leads. It shares one allocation with its arrays. */
 struct lookup {
-    struct fair_task turn;
+    struct fair_task fair_task;
     struct sti_request request; /* the owner and the deadline, if there is no client's request */
     struct broker *broker;
     void (*done)(struct lookup *lookup); /* runs on the executor, and frees the lookup */
     void *user;
-    struct group_log_offset **rows;
+    struct group_log_offset **entries;
     uint32_t count;
-    uint32_t resolved, found;     /* how many rows have their response, and how many had a search */
-    struct sti_list_offsets list; /* the search for the rows that have a timestamp */
-    struct sti_list_offsets_row *searches, **search_rows;
+    uint32_t resolved, found; /* how many entries have their response, and how many had a search */
+    struct sti_list_offsets list; /* the search for the entries that have a timestamp */
+    struct sti_list_offsets_row *searches, **search_pointers;
 };
 
 /* Read the header of the batch that holds an offset. @return false if it cannot be read */
@@ -87,9 +87,9 @@ static bool is_hidden(struct broker_partition *part, const struct sti_batch_head
     return rc == STI_OK && outcome == STI_OUTCOME_ABORT;
 }
 
-/* Move the offset of a row to the first batch that a reader gets, and find its time. Otherwise the
- * last marker would be the lag of an idle group forever. */
-static void find_unread(struct broker_partition *part, struct group_log_offset *row)
+/* Move the offset of an entry to the first batch that a reader gets, and find its time. Otherwise
+ * the last marker would be the lag of an idle group forever. */
+static void find_unread(struct broker_partition *part, struct group_log_offset *entry)
 {
     struct broker_log *log = broker_log_get(part);
     struct leading leading;
@@ -97,7 +97,7 @@ static void find_unread(struct broker_partition *part, struct group_log_offset *
 
     leading.count = 0;
     if (log != NULL) { /* after an error, the time is not known */
-        (void)log->vt->headers(log->store, row->offset, row->end, on_leading, &leading, &err);
+        (void)log->vt->headers(log->store, entry->offset, entry->end, on_leading, &leading, &err);
         broker_log_put(log);
     }
 
@@ -105,18 +105,18 @@ static void find_unread(struct broker_partition *part, struct group_log_offset *
         const struct sti_batch_header *header = &leading.headers[i];
         if (i == HIDDEN_MAX || !is_hidden(part, header)) {
             /* The base timestamp may be a delete horizon, or any number of a client. */
-            row->time_ms = (header->attributes & STI_BATCH_LOG_APPEND_TIME) != 0
-                               ? header->max_timestamp
-                               : MIN(header->base_timestamp, header->max_timestamp);
+            entry->time_ms = (header->attributes & STI_BATCH_LOG_APPEND_TIME) != 0
+                                 ? header->max_timestamp
+                                 : MIN(header->base_timestamp, header->max_timestamp);
             return;
         }
-        row->offset = MIN(sti_batch_last_offset(header) + 1, row->end);
+        entry->offset = MIN(sti_batch_last_offset(header) + 1, entry->end);
     }
 }
 
-/* Fill in the response of a row. @param found  the result of its timestamp search, or NULL */
-static void resolve_row(const struct lookup *lookup, struct group_log_offset *row,
-                        const struct sti_list_offsets_row *found)
+/* Fill in the response of an entry. @param found  the result of its timestamp search, or NULL */
+static void resolve_offset(const struct lookup *lookup, struct group_log_offset *entry,
+                           const struct sti_list_offsets_row *found)
 {
     struct broker *broker = lookup->broker;
     struct broker_partition *part;
@@ -124,90 +124,92 @@ static void resolve_row(const struct lookup *lookup, struct group_log_offset *ro
     struct sti_batch_header header;
 
     if (found == NULL) {
-        row->status = broker_request_check_alive(broker, lookup->list.request);
+        entry->status = broker_request_check_alive(broker, lookup->list.request);
     } else {
-        row->status = found->status;
+        entry->status = found->status;
     }
-    row->time_ms = -1;
-    row->last_epoch = -1;
+    entry->time_ms = -1;
+    entry->last_epoch = -1;
 
-    if (row->status == STI_OK) {
-        row->status = broker_lookup(broker, row->topic, row->topic_id, row->partition, &part, &err);
+    if (entry->status == STI_OK) {
+        entry->status =
+            broker_lookup(broker, entry->topic, entry->topic_id, entry->partition, &part, &err);
     }
-    if (row->status != STI_OK) {
+    if (entry->status != STI_OK) {
         return;
     }
 
     struct broker_partition_snapshot snapshot;
-    row->status = broker_partition_check_serving(part, -1, &snapshot, &err);
-    if (row->status == STI_OK && (!snapshot.readable || !snapshot.high_known)) {
-        row->status = STI_E_UNAVAILABLE;
+    entry->status = broker_partition_check_serving(part, -1, &snapshot, &err);
+    if (entry->status == STI_OK && (!snapshot.readable || !snapshot.high_known)) {
+        entry->status = STI_E_UNAVAILABLE;
     }
 
-    row->start = snapshot.log_start;
-    row->end = snapshot.high_watermark;
-    row->open = broker_oldest_transaction(part);
-    int32_t end_epoch = row->end == snapshot.written_end ? snapshot.last_epoch : -1;
-    bool to_end = found != NULL ? found->offset < 0 : row->from.timestamp_ms == STI_OFFSET_LATEST;
+    entry->start = snapshot.log_start;
+    entry->end = snapshot.high_watermark;
+    entry->open = broker_oldest_transaction(part);
+    int32_t end_epoch = entry->end == snapshot.written_end ? snapshot.last_epoch : -1;
+    bool to_end = found != NULL ? found->offset < 0 : entry->from.timestamp_ms == STI_OFFSET_LATEST;
 
-    if (row->from.offset >= 0) {
-        row->offset = row->from.offset;
+    if (entry->from.offset >= 0) {
+        entry->offset = entry->from.offset;
     } else if (to_end) {
         /* A group that starts at the end gets the transactions that are open now. */
-        row->offset = broker_stable_offset_load(part);
+        entry->offset = broker_stable_offset_load(part);
     } else if (found != NULL) {
-        row->offset = found->offset;
+        entry->offset = found->offset;
     } else {
-        row->offset = row->start;
+        entry->offset = entry->start;
     }
-    if (row->status == STI_OK && row->offset < 0) {
-        row->status = STI_E_UNAVAILABLE;
+    if (entry->status == STI_OK && entry->offset < 0) {
+        entry->status = STI_E_UNAVAILABLE;
     }
 
-    row->offset = MAX(row->offset, row->start);
-    row->offset = MIN(row->offset, row->end);
-    if (row->status == STI_OK && row->with_time && row->offset < row->end) {
-        find_unread(part, row);
+    entry->offset = MAX(entry->offset, entry->start);
+    entry->offset = MIN(entry->offset, entry->end);
+    if (entry->status == STI_OK && entry->with_time && entry->offset < entry->end) {
+        find_unread(part, entry);
     }
 
     /* With the epoch of the record before the offset, a consumer can detect a truncation. */
-    if (row->offset == row->end && end_epoch >= 0) {
-        row->last_epoch = end_epoch;
-    } else if (row->status == STI_OK && !row->with_time && row->offset > row->start &&
-               header_at(part, row->offset - 1, &header)) {
-        row->last_epoch = header.leader_epoch;
+    if (entry->offset == entry->end && end_epoch >= 0) {
+        entry->last_epoch = end_epoch;
+    } else if (entry->status == STI_OK && !entry->with_time && entry->offset > entry->start &&
+               header_at(part, entry->offset - 1, &header)) {
+        entry->last_epoch = header.leader_epoch;
     }
 
     broker_partition_unref(part);
 }
 
-static bool needs_search(const struct group_log_offset *row)
+static bool needs_search(const struct group_log_offset *entry)
 {
-    return row->from.offset < 0 && row->from.timestamp_ms >= 0;
+    return entry->from.offset < 0 && entry->from.timestamp_ms >= 0;
 }
 
 static void lookup_searched(struct sti_list_offsets *list)
 {
     struct lookup *lookup = list->user;
-    fair_queue_enter(&lookup->broker->fair_queues.cpu, &lookup->turn);
+    fair_queue_enter(&lookup->broker->fair_queues.cpu, &lookup->fair_task);
 }
 
 static void lookup_run(struct sti_task *task)
 {
-    struct lookup *lookup = STI_CONTAINER_OF(task, struct lookup, turn.task);
+    struct lookup *lookup = STI_CONTAINER_OF(task, struct lookup, fair_task.task);
     const struct sti_host *host = lookup->broker->host;
     uint64_t began_us = sti_now_us(host), now = began_us;
     struct quota_timer timer;
 
     quota_timer_start(&timer, &lookup->broker->limits->quota, lookup->list.request);
     while (now < began_us + FAIR_SLICE_US && lookup->resolved < lookup->count) {
-        struct group_log_offset *row = lookup->rows[lookup->resolved++];
-        resolve_row(lookup, row, needs_search(row) ? &lookup->searches[lookup->found++] : NULL);
+        struct group_log_offset *entry = lookup->entries[lookup->resolved++];
+        resolve_offset(lookup, entry,
+                       needs_search(entry) ? &lookup->searches[lookup->found++] : NULL);
         now = sti_now_us(host);
     }
 
     quota_timer_stop(&timer);
-    fair_queue_leave(&lookup->broker->fair_queues.cpu, lookup->turn.client_key);
+    fair_queue_leave(&lookup->broker->fair_queues.cpu, lookup->fair_task.client_key);
 
     if (lookup->resolved < lookup->count) {
         lookup_searched(&lookup->list);
@@ -216,7 +218,7 @@ static void lookup_run(struct sti_task *task)
     }
 }
 
-/* Allocate a lookup; the caller sets `rows` before lookup_start. @return NULL if memory has run
+/* Allocate a lookup; the caller sets `entries` before lookup_start. @return NULL if memory has run
  * out */
 static struct lookup *lookup_new(struct broker *broker, uint32_t count,
                                  void (*done)(struct lookup *lookup))
@@ -224,14 +226,15 @@ static struct lookup *lookup_new(struct broker *broker, uint32_t count,
     size_t search = sizeof(struct sti_list_offsets_row) + 2 * sizeof(void *);
     struct lookup *lookup = calloc(1, sizeof *lookup + count * search);
     if (lookup != NULL) {
-        lookup->turn.task.run = lookup_run;
+        lookup->fair_task.task.run = lookup_run;
         lookup->request = broker_internal_request;
         lookup->broker = broker;
         lookup->done = done;
         lookup->count = count;
         lookup->searches = (struct sti_list_offsets_row *)(void *)(lookup + 1);
-        lookup->search_rows = (struct sti_list_offsets_row **)(void *)(lookup->searches + count);
-        lookup->rows = (struct group_log_offset **)(void *)(lookup->search_rows + count);
+        lookup->search_pointers =
+            (struct sti_list_offsets_row **)(void *)(lookup->searches + count);
+        lookup->entries = (struct group_log_offset **)(void *)(lookup->search_pointers + count);
     }
     return lookup;
 }
@@ -242,24 +245,24 @@ static void lookup_start(struct lookup *lookup, const struct sti_request *reques
     struct sti_err err;
     uint32_t searches = 0;
     for (uint32_t i = 0; i < lookup->count; i++) {
-        const struct group_log_offset *row = lookup->rows[i];
-        if (needs_search(row)) {
+        const struct group_log_offset *entry = lookup->entries[i];
+        if (needs_search(entry)) {
             struct sti_list_offsets_row *search = &lookup->searches[searches];
             *search = (struct sti_list_offsets_row){.struct_size = sizeof *search,
-                                                    .partition = row->partition,
-                                                    .topic = row->topic,
-                                                    .timestamp_ms = row->from.timestamp_ms,
+                                                    .partition = entry->partition,
+                                                    .topic = entry->topic,
+                                                    .timestamp_ms = entry->from.timestamp_ms,
                                                     .status = STI_E_UNAVAILABLE};
-            memcpy(search->topic_id, row->topic_id, sizeof search->topic_id);
-            lookup->search_rows[searches++] = search;
+            memcpy(search->topic_id, entry->topic_id, sizeof search->topic_id);
+            lookup->search_pointers[searches++] = search;
         }
     }
 
-    lookup->turn.client_key = client_key_of(request);
+    lookup->fair_task.client_key = client_key_of(request);
     lookup->list = (struct sti_list_offsets){.struct_size = sizeof lookup->list,
                                              .row_count = searches,
                                              .request = request,
-                                             .rows = lookup->search_rows,
+                                             .rows = lookup->search_pointers,
                                              .done = lookup_searched,
                                              .user = lookup};
     if (searches == 0 || broker_search_offsets(lookup->broker, &lookup->list, &err) != STI_OK) {
@@ -269,12 +272,12 @@ static void lookup_start(struct lookup *lookup, const struct sti_request *reques
 
 /* ---- requests from other nodes -------------------------------------------------------------- */
 
-/* The request of another node. The rows borrow their topic names from `image`. */
+/* The request of another node. The entries borrow their topic names from `image`. */
 struct peer_query {
     struct sti_peer_incoming *incoming;
     const struct catalog_image *image;
     char owner[CLIENT_NAME_SIZE];
-    struct group_log_offset rows[];
+    struct group_log_offset entries[];
 };
 
 static void peer_query_done(struct lookup *lookup)
@@ -284,19 +287,20 @@ static void peer_query_done(struct lookup *lookup)
     Streamit__Internal__PositionsResponse m = STREAMIT__INTERNAL__POSITIONS_RESPONSE__INIT;
 
     m.rows = catalog_alloc_repeated(lookup->count, sizeof **m.rows);
-    m.n_rows = m.rows == NULL ? 0 : lookup->count; /* the sender ignores a response without rows */
+    m.n_rows =
+        m.rows == NULL ? 0 : lookup->count; /* the sender ignores a response without entries */
     for (uint32_t i = 0; i < m.n_rows; i++) {
-        const struct group_log_offset *row = lookup->rows[i];
+        const struct group_log_offset *entry = lookup->entries[i];
         streamit__internal__position__init(m.rows[i]);
-        m.rows[i]->status = row->status;
-        m.rows[i]->start = row->start;
-        m.rows[i]->end = row->end;
-        m.rows[i]->offset = row->offset;
-        m.rows[i]->time_ms = row->time_ms;
-        m.rows[i]->epoch = (uint32_t)row->last_epoch + 1u;
-        m.rows[i]->open_ms = row->open.age_ms;
-        m.rows[i]->open_producer_id = row->open.producer_id;
-        m.rows[i]->open_offset = row->open.offset;
+        m.rows[i]->status = entry->status;
+        m.rows[i]->start = entry->start;
+        m.rows[i]->end = entry->end;
+        m.rows[i]->offset = entry->offset;
+        m.rows[i]->time_ms = entry->time_ms;
+        m.rows[i]->epoch = (uint32_t)entry->last_epoch + 1u;
+        m.rows[i]->open_ms = entry->open.age_ms;
+        m.rows[i]->open_producer_id = entry->open.producer_id;
+        m.rows[i]->open_offset = entry->open.offset;
     }
 
     broker_peer_respond(broker, peer_query->incoming, &m.base);
@@ -314,7 +318,7 @@ void broker_groups_serve_log_offsets(struct broker *broker, struct sti_peer_inco
                            incoming->request_count);
     size_t count = request == NULL ? 0 : request->n_rows;
     struct peer_query *peer_query =
-        calloc(1, sizeof *peer_query + count * sizeof *peer_query->rows);
+        calloc(1, sizeof *peer_query + count * sizeof *peer_query->entries);
 
     struct lookup *lookup = lookup_new(broker, (uint32_t)count, peer_query_done);
     if (request == NULL || peer_query == NULL || lookup == NULL) {
@@ -330,20 +334,20 @@ void broker_groups_serve_log_offsets(struct broker *broker, struct sti_peer_inco
 
     for (size_t i = 0; i < count; i++) {
         const Streamit__Internal__PositionOf *from = request->rows[i];
-        struct group_log_offset *row = &peer_query->rows[i];
+        struct group_log_offset *entry = &peer_query->entries[i];
         const struct catalog_topic *topic =
             from->topic_id.len == 16 ? catalog_find_id(peer_query->image, from->topic_id.data)
                                      : NULL;
 
-        *row = (struct group_log_offset){
+        *entry = (struct group_log_offset){
             .topic = topic == NULL ? "" : topic->name,
             .partition = from->partition,
             .with_time = from->with_time,
             .from = {.timestamp_ms = from->timestamp_ms, .offset = from->offset}};
         if (topic != NULL) {
-            memcpy(row->topic_id, topic->id, sizeof row->topic_id);
+            memcpy(entry->topic_id, topic->id, sizeof entry->topic_id);
         }
-        lookup->rows[i] = row;
+        lookup->entries[i] = entry;
     }
 
     uint64_t timeout_ms = request->timeout_ms != 0 ? request->timeout_ms : TIMEOUT_MS;
@@ -363,7 +367,7 @@ struct peer_request {
     struct sti_peer_call call;
     struct group_offset_query *query;
     uint32_t count;
-    struct group_log_offset *rows[];
+    struct group_log_offset *entries[];
 };
 
 /* Count one part of a query as complete. The last part posts the query to its strand. If a client
@@ -404,15 +408,16 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
     for (uint32_t i = 0; response != NULL && response->n_rows == req->count && i < req->count;
          i++) {
         const Streamit__Internal__Position *from = response->rows[i];
-        req->rows[i]->status = from->status;
-        req->rows[i]->start = from->start;
-        req->rows[i]->end = from->end;
-        req->rows[i]->offset = from->offset;
-        req->rows[i]->time_ms = from->time_ms;
-        req->rows[i]->last_epoch = (int32_t)(from->epoch - 1u);
-        req->rows[i]->open = (struct broker_open_transaction){.producer_id = from->open_producer_id,
-                                                              .offset = from->open_offset,
-                                                              .age_ms = from->open_ms};
+        req->entries[i]->status = from->status;
+        req->entries[i]->start = from->start;
+        req->entries[i]->end = from->end;
+        req->entries[i]->offset = from->offset;
+        req->entries[i]->time_ms = from->time_ms;
+        req->entries[i]->last_epoch = (int32_t)(from->epoch - 1u);
+        req->entries[i]->open =
+            (struct broker_open_transaction){.producer_id = from->open_producer_id,
+                                             .offset = from->open_offset,
+                                             .age_ms = from->open_ms};
     }
 
     streamit__internal__positions_response__free_unpacked(response, NULL);
@@ -428,7 +433,7 @@ static uint32_t remaining_ms(const struct group_offset_query *query)
     return (uint32_t)MIN(left_us / 1000u + 1u, (uint64_t)TIMEOUT_MS);
 }
 
-/* Send a request to another node. @return false on failure; the rows keep STI_E_UNAVAILABLE */
+/* Send a request to another node. @return false on failure; the entries keep STI_E_UNAVAILABLE */
 static bool peer_request_send(struct peer_request *req, int32_t node)
 {
     Streamit__Internal__PositionsRequest m = STREAMIT__INTERNAL__POSITIONS_REQUEST__INIT;
@@ -440,12 +445,12 @@ static bool peer_request_send(struct peer_request *req, int32_t node)
 
     for (uint32_t i = 0; m.rows != NULL && i < req->count; i++) {
         streamit__internal__position_of__init(m.rows[i]);
-        m.rows[i]->topic_id = (ProtobufCBinaryData){.len = sizeof req->rows[i]->topic_id,
-                                                    .data = req->rows[i]->topic_id};
-        m.rows[i]->partition = req->rows[i]->partition;
-        m.rows[i]->timestamp_ms = req->rows[i]->from.timestamp_ms;
-        m.rows[i]->offset = req->rows[i]->from.offset;
-        m.rows[i]->with_time = req->rows[i]->with_time;
+        m.rows[i]->topic_id = (ProtobufCBinaryData){.len = sizeof req->entries[i]->topic_id,
+                                                    .data = req->entries[i]->topic_id};
+        m.rows[i]->partition = req->entries[i]->partition;
+        m.rows[i]->timestamp_ms = req->entries[i]->from.timestamp_ms;
+        m.rows[i]->offset = req->entries[i]->from.offset;
+        m.rows[i]->with_time = req->entries[i]->with_time;
     }
 
     req->call = (struct sti_peer_call){
@@ -456,17 +461,18 @@ static bool peer_request_send(struct peer_request *req, int32_t node)
     return sent;
 }
 
-struct group_offset_query *group_query_new(struct group_shard *shard, size_t rows, size_t text_len,
+struct group_offset_query *group_query_new(struct group_shard *shard, size_t entries,
+                                           size_t text_len,
                                            void (*done)(struct group_offset_query *query))
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct group_offset_query *query =
-        calloc(1, sizeof *query + rows * sizeof *query->offsets + text_len);
+        calloc(1, sizeof *query + entries * sizeof *query->offsets + text_len);
     if (query != NULL) {
         query->shard = shard;
         query->generation = shard->base.generation;
         query->done = done;
-        query->text = (char *)(query->offsets + rows);
+        query->text = (char *)(query->offsets + entries);
         atomic_init(&query->pending, 1);
     }
     return query;
@@ -496,14 +502,14 @@ static int place_take(struct group_offset_query *query, const struct sti_request
     return STI_OK;
 }
 
-int group_query_open(struct group_shard *shard, const struct sti_request *request, size_t rows,
+int group_query_open(struct group_shard *shard, const struct sti_request *request, size_t entries,
                      size_t text_len, void (*done)(struct group_offset_query *query),
                      struct group_offset_query **query, uint32_t *retry_after_ms,
                      struct sti_err *err)
 {
     struct group_charge charge;
-    int rc = group_admit_query(shard->broker, request, (rows + 1) * ROW_BYTES + text_len, &charge,
-                               retry_after_ms, err);
+    int rc = group_admit_query(shard->broker, request, (entries + 1) * ENTRY_BYTES + text_len,
+                               &charge, retry_after_ms, err);
 
     if (rc != STI_OK) {
         *query = NULL;
@@ -511,7 +517,7 @@ int group_query_open(struct group_shard *shard, const struct sti_request *reques
         return rc;
     }
 
-    *query = group_query_new(shard, rows, text_len, done);
+    *query = group_query_new(shard, entries, text_len, done);
     if (*query == NULL) {
         group_charge_end(&charge);
         return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
@@ -527,11 +533,11 @@ int group_query_open(struct group_shard *shard, const struct sti_request *reques
     return rc;
 }
 
-int group_query_for(struct group_shard *shard, struct sti_group_call *call, size_t rows,
+int group_query_for(struct group_shard *shard, struct sti_group_call *call, size_t entries,
                     size_t text_len, void (*done)(struct group_offset_query *query),
                     struct group_offset_query **query, struct sti_err *err)
 {
-    int rc = group_query_open(shard, call->request, rows, text_len, done, query,
+    int rc = group_query_open(shard, call->request, entries, text_len, done, query,
                               &call->retry_after_ms, err);
 
     if (*query != NULL) {
@@ -559,13 +565,13 @@ struct group_log_offset *group_query_add(struct group_offset_query *query, const
                                          const uint8_t topic_id[16], int32_t partition,
                                          struct sti_group_start from)
 {
-    struct group_log_offset *row = &query->offsets[query->count++];
-    *row = (struct group_log_offset){.topic = topic, .partition = partition, .from = from};
-    memcpy(row->topic_id, topic_id, sizeof row->topic_id);
-    return row;
+    struct group_log_offset *entry = &query->offsets[query->count++];
+    *entry = (struct group_log_offset){.topic = topic, .partition = partition, .from = from};
+    memcpy(entry->topic_id, topic_id, sizeof entry->topic_id);
+    return entry;
 }
 
-/* Query a node for all rows that it leads, and set their entries in `leaders` to -1. */
+/* Query a node for all partitions that it leads, and set their entries in `leaders` to -1. */
 static void query_node(struct group_offset_query *query, int32_t *leaders, int32_t node)
 {
     struct broker *broker = query->shard->broker;
@@ -576,19 +582,19 @@ static void query_node(struct group_offset_query *query, int32_t *leaders, int32
 
     struct lookup *lookup = NULL;
     struct peer_request *req = NULL;
-    struct group_log_offset **rows;
+    struct group_log_offset **entries;
     if (node == broker->host->node->node_id) {
         lookup = xcheck(lookup_new(broker, count, local_lookup_done));
-        rows = lookup->rows;
+        entries = lookup->entries;
     } else {
-        req = xcalloc(1, sizeof *req + count * sizeof req->rows[0]);
-        rows = req->rows;
+        req = xcalloc(1, sizeof *req + count * sizeof req->entries[0]);
+        entries = req->entries;
     }
 
     for (uint32_t i = 0, at = 0; i < query->count; i++) {
         if (leaders[i] == node) {
             leaders[i] = -1;
-            rows[at++] = &query->offsets[i];
+            entries[at++] = &query->offsets[i];
         }
     }
 
@@ -614,13 +620,13 @@ void group_query_send(struct group_offset_query *query)
     const struct catalog_image *image = catalog_get(query->shard->broker->catalog);
 
     for (uint32_t i = 0; i < query->count; i++) {
-        struct group_log_offset *row = &query->offsets[i];
-        const struct catalog_topic *topic = catalog_find_id(image, row->topic_id);
-        bool exists = topic != NULL && row->partition < topic->partition_count;
+        struct group_log_offset *entry = &query->offsets[i];
+        const struct catalog_topic *topic = catalog_find_id(image, entry->topic_id);
+        bool exists = topic != NULL && entry->partition < topic->partition_count;
 
-        row->status = exists ? STI_E_UNAVAILABLE : STI_E_UNKNOWN_TOPIC;
-        row->start = row->end = row->offset = row->time_ms = row->last_epoch = -1;
-        leaders[i] = exists ? topic->partitions[row->partition].leader : -1;
+        entry->status = exists ? STI_E_UNAVAILABLE : STI_E_UNKNOWN_TOPIC;
+        entry->start = entry->end = entry->offset = entry->time_ms = entry->last_epoch = -1;
+        leaders[i] = exists ? topic->partitions[entry->partition].leader : -1;
     }
 
     catalog_unref(image);

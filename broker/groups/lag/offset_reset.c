@@ -18,8 +18,8 @@
 #include <sys/param.h>
 
 enum {
-    PATIENCE_US = 10000000, /* how long a start waits for leaders that do not respond */
-    RESET_ROWS_MIN = 4096   /* a reset may have this many rows even in a smaller cluster */
+    PATIENCE_US = 10000000,     /* how long a start waits for leaders that do not respond */
+    RESET_PARTITIONS_MIN = 4096 /* a reset may have this many entries even in a smaller cluster */
 };
 
 /* Build a commit from the results of a query. The query must live until the commit completes. */
@@ -30,15 +30,15 @@ static struct sti_group_call *commit_of(struct group_offset_query *query, const 
     struct sti_group_call *call =
         group_internal_call(group, "", any, (int32_t)query->count, 0, done);
     for (uint32_t i = 0; call != NULL && i < query->count; i++) {
-        struct sti_group_row *row = call->rows[i];
-        row->topic = query->offsets[i].topic;
-        row->partition = query->offsets[i].partition;
-        row->offset = query->offsets[i].offset;
-        row->last_epoch = query->offsets[i].last_epoch;
-        row->end = query->offsets[i].end;
-        row->lag_ms = -1;
-        row->status = query->offsets[i].status;
-        memcpy(row->topic_id, query->offsets[i].topic_id, sizeof row->topic_id);
+        struct sti_group_row *entry = call->rows[i];
+        entry->topic = query->offsets[i].topic;
+        entry->partition = query->offsets[i].partition;
+        entry->offset = query->offsets[i].offset;
+        entry->last_epoch = query->offsets[i].last_epoch;
+        entry->end = query->offsets[i].end;
+        entry->lag_ms = -1;
+        entry->status = query->offsets[i].status;
+        memcpy(entry->topic_id, query->offsets[i].topic_id, sizeof entry->topic_id);
     }
 
     if (call != NULL) {
@@ -101,7 +101,7 @@ static void init_stored(struct sti_group_call *call)
 
 /* True if the results are worth storing. A group gets all partitions of a topic at once, unless
  * leaders are missing or have not responded for long. */
-static bool is_answered(const struct group_offset_query *query, const struct group_topic *topic)
+static bool has_responses(const struct group_offset_query *query, const struct group_topic *topic)
 {
     struct broker *broker = query->shard->broker;
     const struct catalog_image *image = catalog_get(broker->catalog);
@@ -109,10 +109,10 @@ static bool is_answered(const struct group_offset_query *query, const struct gro
     bool any = false, waits = false;
 
     for (uint32_t i = 0; catalog != NULL && i < query->count; i++) {
-        const struct group_log_offset *row = &query->offsets[i];
-        any = any || row->status == STI_OK;
-        if (row->status != STI_OK && row->partition < catalog->partition_count &&
-            catalog->partitions[row->partition].leader >= 0) {
+        const struct group_log_offset *entry = &query->offsets[i];
+        any = any || entry->status == STI_OK;
+        if (entry->status != STI_OK && entry->partition < catalog->partition_count &&
+            catalog->partitions[entry->partition].leader >= 0) {
             waits = true;
         }
     }
@@ -128,7 +128,7 @@ static void init_resolved(struct group_offset_query *query)
     struct group_shard *shard = query->shard;
     struct consumer_group *group;
     struct group_topic *topic = topic_of(query, &group);
-    bool known = topic != NULL && !group->deleting && is_answered(query, topic);
+    bool known = topic != NULL && !group->deleting && has_responses(query, topic);
     struct sti_group_call *call = known ? commit_of(query, group->name, init_stored) : NULL;
 
     /* skip partitions with a newer commit */
@@ -390,13 +390,13 @@ static int reset_admit(const struct group_offset_query *query, struct sti_group_
     }
 
     for (uint32_t i = query->count; rc == STI_OK && i > 0; i--) { /* the highest partition first */
-        const struct group_log_offset *row = &query->offsets[i - 1];
-        rc = group_topic_check(group, row->topic, row->partition + 1, payer, err);
-        if (rc == STI_OK &&
-            group_topic_put(group, row->topic, row->topic_id, row->partition + 1, payer) == NULL) {
+        const struct group_log_offset *entry = &query->offsets[i - 1];
+        rc = group_topic_check(group, entry->topic, entry->partition + 1, payer, err);
+        if (rc == STI_OK && group_topic_put(group, entry->topic, entry->topic_id,
+                                            entry->partition + 1, payer) == NULL) {
             rc = sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
         }
-        len += group_offset_len(call->group, row->topic);
+        len += group_offset_len(call->group, entry->topic);
     }
 
     if (rc == STI_OK) {
@@ -410,19 +410,19 @@ static int reset_admit(const struct group_offset_query *query, struct sti_group_
     return rc;
 }
 
-/* Check that every row has a response, and that its topic was not deleted since. */
+/* Check that every entry has a response, and that its topic was not deleted since. */
 static int results_check(const struct group_offset_query *query, struct sti_err *err)
 {
     const struct catalog_image *image = catalog_get(query->shard->broker->catalog);
     int rc = STI_OK;
     for (uint32_t i = 0; rc == STI_OK && i < query->count; i++) {
-        const struct group_log_offset *row = &query->offsets[i];
-        if (catalog_find_id(image, row->topic_id) == NULL) {
+        const struct group_log_offset *entry = &query->offsets[i];
+        if (catalog_find_id(image, entry->topic_id) == NULL) {
             rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.200s was deleted in the meantime",
-                             row->topic);
-        } else if (row->status != STI_OK) {
+                             entry->topic);
+        } else if (entry->status != STI_OK) {
             rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: its leader does not answer: %s",
-                             row->topic, row->partition, sti_status_text(row->status));
+                             entry->topic, entry->partition, sti_status_text(entry->status));
         }
     }
 
@@ -478,30 +478,31 @@ void group_reset(struct group_shard *shard, struct sti_group_call *call)
     struct consumer_group *group;
     struct group_offset_query *query = NULL;
     struct sti_err err;
-    size_t rows = 0;
+    size_t entries = 0;
     size_t text = 0;
     size_t len = 0;
 
     /* Check and measure the request first. Partition -1 stands for all of a topic. */
     int rc = reset_check(shard, call->group, &group, &err);
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
-        const struct sti_group_row *row = call->rows[i];
-        const struct catalog_topic *topic = catalog_find(image, row->topic);
+        const struct sti_group_row *entry = call->rows[i];
+        const struct catalog_topic *topic = catalog_find(image, entry->topic);
         if (topic == NULL) {
-            rc = sti_err_set(&err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist", row->topic);
-        } else if (row->partition >= -1 && row->partition < topic->partition_count) {
-            size_t count = row->partition == -1 ? (size_t)topic->partition_count : 1;
-            rows += count;
-            len += count * group_offset_len(call->group, row->topic);
+            rc =
+                sti_err_set(&err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist", entry->topic);
+        } else if (entry->partition >= -1 && entry->partition < topic->partition_count) {
+            size_t count = entry->partition == -1 ? (size_t)topic->partition_count : 1;
+            entries += count;
+            len += count * group_offset_len(call->group, entry->topic);
         } else {
             rc = sti_err_set(&err, STI_E_UNKNOWN_PARTITION, "topic %.249s has no partition %d",
-                             row->topic, row->partition);
+                             entry->topic, entry->partition);
         }
-        text += strlen(row->topic) + 1;
+        text += strlen(entry->topic) + 1;
     }
 
     /* Otherwise a small request that repeats a large topic would make a huge query. */
-    if (rc == STI_OK && rows > MAX(image->partition_count, (uint32_t)RESET_ROWS_MIN)) {
+    if (rc == STI_OK && entries > MAX(image->partition_count, (uint32_t)RESET_PARTITIONS_MIN)) {
         rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT, "the request names partitions repeatedly");
     }
     if (rc == STI_OK && len > GROUP_WRITE_MAX) {
@@ -509,15 +510,15 @@ void group_reset(struct group_shard *shard, struct sti_group_call *call)
                          "a reset stores at most 8 MiB: reset fewer topics at once");
     }
     if (rc == STI_OK) {
-        rc = group_query_for(shard, call, rows, text, reset_resolved, &query, &err);
+        rc = group_query_for(shard, call, entries, text, reset_resolved, &query, &err);
     }
 
     for (uint32_t i = 0; query != NULL && i < call->row_count; i++) {
-        const struct sti_group_row *row = call->rows[i];
-        const struct catalog_topic *topic = catalog_find(image, row->topic);
-        const char *name = group_query_text(query, row->topic);
-        int32_t end = row->partition == -1 ? topic->partition_count : row->partition + 1;
-        for (int32_t p = MAX(row->partition, 0); p < end; p++) {
+        const struct sti_group_row *entry = call->rows[i];
+        const struct catalog_topic *topic = catalog_find(image, entry->topic);
+        const char *name = group_query_text(query, entry->topic);
+        int32_t end = entry->partition == -1 ? topic->partition_count : entry->partition + 1;
+        for (int32_t p = MAX(entry->partition, 0); p < end; p++) {
             (void)group_query_add(query, name, topic->id, p, call->start);
         }
     }

@@ -28,8 +28,8 @@ struct assignor_input {
     struct sti_assignment_input input;
     struct sti_assignment_topic *topics;
     struct sti_assignment_member *members;
-    const struct sti_assignment_topic **topic_rows;
-    const struct sti_assignment_member **member_rows;
+    const struct sti_assignment_topic **topic_pointers;
+    const struct sti_assignment_member **member_pointers;
     struct group_topic **from; /* the subscribed topics */
     uint32_t *topic_indexes;   /* the topic lists of all subscriptions */
     uint32_t *current, *assignees;
@@ -39,8 +39,8 @@ static void input_free(struct assignor_input *in)
 {
     free(in->topics);
     free(in->members);
-    free((void *)in->topic_rows);
-    free((void *)in->member_rows);
+    free((void *)in->topic_pointers);
+    free((void *)in->member_pointers);
     free(in->from);
     free(in->topic_indexes);
     free(in->current);
@@ -57,7 +57,7 @@ static void input_add_topic(struct assignor_input *in, uint32_t t)
                                                   .first = first,
                                                   .partition_count = (uint32_t)topic->count,
                                                   .name = topic->name};
-    in->topic_rows[t] = &in->topics[t];
+    in->topic_pointers[t] = &in->topics[t];
 
     for (int32_t i = 0; i < topic->count; i++) {
         const struct group_partition *p = &topic->partitions[i];
@@ -91,7 +91,7 @@ static void input_add_members(struct assignor_input *in, const struct consumer_g
                                            .instance_id = member->instance_id,
                                            .topics = member->subscription->topic_indexes,
                                            .topic_count = member->subscription->match_count};
-        in->member_rows[i] = &in->members[i];
+        in->member_pointers[i] = &in->members[i];
     }
 }
 
@@ -111,8 +111,8 @@ static void input_init(struct assignor_input *in, const struct consumer_group *g
 
     *in = (struct assignor_input){.topics = xcalloc(topics, sizeof *in->topics),
                                   .members = xcalloc(members, sizeof *in->members),
-                                  .topic_rows = xcalloc(topics, sizeof(*in->topic_rows)),
-                                  .member_rows = xcalloc(members, sizeof(*in->member_rows)),
+                                  .topic_pointers = xcalloc(topics, sizeof(*in->topic_pointers)),
+                                  .member_pointers = xcalloc(members, sizeof(*in->member_pointers)),
                                   .from = xcalloc(topics, sizeof(*in->from)),
                                   .topic_indexes = xcalloc(match_count, sizeof *in->topic_indexes),
                                   .current = xcalloc(partitions, sizeof *in->current),
@@ -120,8 +120,8 @@ static void input_init(struct assignor_input *in, const struct consumer_group *g
 
     in->input = (struct sti_assignment_input){.struct_size = sizeof in->input,
                                               .member_count = group->member_count,
-                                              .members = in->member_rows,
-                                              .topics = in->topic_rows,
+                                              .members = in->member_pointers,
+                                              .topics = in->topic_pointers,
                                               .current = in->current};
 
     for (uint32_t t = 0; t < group->topic_count; t++) {

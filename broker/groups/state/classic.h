@@ -34,7 +34,7 @@ struct group_classic_member {
     uint32_t assignment_len;
     bool joined;     /* it has joined for the next generation */
     bool synced;     /* it has asked for its assignment in this generation */
-    char *former_id; /* of a leader that has restarted in this generation, until it is answered */
+    char *former_id; /* of a leader that has restarted in this generation, until the response */
     struct group_names missing;     /* the subscribed names for which the group got no topic */
     struct sti_group_classic *call; /* the waiting JOIN or SYNC; the shard sets it */
 };

@@ -90,30 +90,30 @@ static void subscription_free(struct group_subscription *subscription)
     free(subscription);
 }
 
-void group_set_offset(struct group_partition *partition, const struct sti_group_row *row,
+void group_set_offset(struct group_partition *partition, const struct sti_group_row *entry,
                       int64_t at)
 {
-    size_t len = group_metadata_len(row);
+    size_t len = group_metadata_len(entry);
     char *copy = NULL;
     if (len > 0) {
         copy = xcalloc(1, len + 1);
-        memcpy(copy, row->metadata, len);
+        memcpy(copy, entry->metadata, len);
     }
 
     free(partition->metadata);
     partition->metadata = copy;
     partition->metadata_len = (uint32_t)len;
-    partition->offset = row->offset;
-    partition->last_epoch = row->last_epoch;
+    partition->offset = entry->offset;
+    partition->last_epoch = entry->last_epoch;
     partition->stored_at = at;
 }
 
-size_t group_metadata_len(const struct sti_group_row *row)
+size_t group_metadata_len(const struct sti_group_row *entry)
 {
-    if (row->metadata == NULL) {
+    if (entry->metadata == NULL) {
         return 0;
     }
-    return row->metadata_len > 0 ? row->metadata_len : strlen(row->metadata);
+    return entry->metadata_len > 0 ? entry->metadata_len : strlen(entry->metadata);
 }
 
 void group_charge_metadata(struct group_partition *partition, struct pool_account *payer)
@@ -188,7 +188,7 @@ void group_drop(struct group_table *table, struct consumer_group *group)
 {
     hash_table_remove(&table->by_name, &group->by_name);
     list_remove(&group->node);
-    list_remove(&group->turn);
+    list_remove(&group->in_backlog);
     list_remove(&group->lag_node);
 
     for (uint32_t i = 0; i < group->member_count; i++) {
@@ -476,12 +476,12 @@ static void read_statuses_update(struct consumer_group *group, const struct grou
     }
 
     for (uint32_t i = 0; i < call->owned_count; i++) {
-        const struct sti_group_row *row = call->owned[i];
+        const struct sti_group_row *entry = call->owned[i];
         const struct group_topic *topic =
-            row->status == STI_OK ? NULL : group_find_topic(group, row->topic);
-        if (topic != NULL && row->partition >= 0 && row->partition < topic->count &&
-            topic->partitions[row->partition].assignee == member) {
-            read_status_set(&topic->partitions[row->partition], row->status);
+            entry->status == STI_OK ? NULL : group_find_topic(group, entry->topic);
+        if (topic != NULL && entry->partition >= 0 && entry->partition < topic->count &&
+            topic->partitions[entry->partition].assignee == member) {
+            read_status_set(&topic->partitions[entry->partition], entry->status);
         }
     }
 }
@@ -516,10 +516,10 @@ static void mark_reported(struct consumer_group *group, const struct sti_group_p
                           bool reported)
 {
     for (uint32_t i = 0; i < call->owned_count; i++) {
-        const struct sti_group_row *row = call->owned[i];
-        const struct group_topic *topic = group_find_topic(group, row->topic);
-        if (topic != NULL && row->partition >= 0 && row->partition < topic->count) {
-            topic->partitions[row->partition].reported = reported;
+        const struct sti_group_row *entry = call->owned[i];
+        const struct group_topic *topic = group_find_topic(group, entry->topic);
+        if (topic != NULL && entry->partition >= 0 && entry->partition < topic->count) {
+            topic->partitions[entry->partition].reported = reported;
         }
     }
 }

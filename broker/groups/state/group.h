@@ -139,7 +139,7 @@ struct group_member {
     bool paused; /* a static member has stopped; another one may take its place */
     enum group_assignor assignor;
     char *rack;            /* or NULL */
-    int32_t awaited_epoch; /* the waiting heartbeat is answered when this epoch is stored */
+    int32_t awaited_epoch; /* the waiting heartbeat gets its response when this epoch is stored */
     /* It has lost partitions of deleted topics, and has not reported their release yet: one
      * group_name_bit for each such topic. */
     uint64_t dropped;
@@ -269,7 +269,7 @@ struct consumer_group {
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
     bool deleting;               /* the tombstone of the group is queued or being written */
     /* writer.c */
-    struct list_node turn;       /* in shard->base.backlog, while it is dirty or has calls */
+    struct list_node in_backlog; /* in shard->base.backlog, while it is dirty or has calls */
     struct list_node committing; /* in shard->committing, while it has calls */
     struct sti_group_call *calls, *last_call; /* commits and deletions that wait for a batch */
     struct sti_group_call *cleared; /* the last of them that waits for no change, or NULL */
@@ -383,7 +383,7 @@ struct group_member *group_find_caller(const struct consumer_group *group,
                                        const struct sti_group_poll *call);
 /* Process a poll: add a new member, release revoked partitions and renew the session.
  * @param new_id  the id for a joining member. A static member replaces its predecessor, whose id
- * becomes unknown; the caller answers a waiting poll of the predecessor
+ * becomes unknown; the caller responds to a waiting poll of the predecessor
  * @param payer  the caller, who becomes the owner of the member
  * @return STI_OK, STI_E_UNKNOWN_MEMBER, STI_E_FENCED, STI_E_NO_MEMORY */
 int group_member_poll(struct consumer_group *group, const struct sti_group_poll *call,

@@ -38,7 +38,7 @@ enum {
     GROUP_MATCH_BYTES = 16,         /* for each member and each topic that it subscribes to */
     GROUP_TOPIC_BYTES = 256,        /* plus the name */
     GROUP_PARTITION_BYTES = 96,
-    GROUP_TXN_COMMIT_BYTES = 2048 /* for a commit in a transaction, plus its rows */
+    GROUP_TXN_COMMIT_BYTES = 2048 /* for a commit in a transaction, plus its entries */
 };
 
 /* What one piece of state is charged. It holds a reference to the account. */

@@ -45,58 +45,58 @@ static void put_tag(struct buffer *out, uint32_t tag, const void *data, size_t l
     buffer_put(out, data, len);
 }
 
-/* The length of the metadata of a row, if that is the state of a queue; else 0. */
-static size_t queue_state_len(const struct consumer_group *group, const struct sti_group_row *row)
+/* The length of the metadata of an entry, if that is the state of a queue; else 0. */
+static size_t queue_state_len(const struct consumer_group *group, const struct sti_group_row *entry)
 {
-    return group != NULL && group->kind == GROUP_QUEUE ? group_metadata_len(row) : 0;
+    return group != NULL && group->kind == GROUP_QUEUE ? group_metadata_len(entry) : 0;
 }
 
 static void put_offset_tags(struct buffer *out, const struct consumer_group *group,
-                            const struct sti_group_row *row, const struct group_charge *txn)
+                            const struct sti_group_row *entry, const struct group_charge *txn)
 {
-    const struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, row->topic);
+    const struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, entry->topic);
     const char *owner = topic == NULL ? "" : group_charged_client(&topic->charge), *other = owner;
 
     if (txn != NULL) {
         other = group_charged_client(txn);
-    } else if (topic != NULL && row->partition < topic->count && group_metadata_len(row) > 0) {
-        other = group_charged_client(&topic->partitions[row->partition].charge);
+    } else if (topic != NULL && entry->partition < topic->count && group_metadata_len(entry) > 0) {
+        other = group_charged_client(&topic->partitions[entry->partition].charge);
     }
 
     bool differs = strcmp(owner, other) != 0;
-    size_t state_len = queue_state_len(group, row);
+    size_t state_len = queue_state_len(group, entry);
     buffer_put_uvarint(out, 2u + differs + (state_len > 0));
-    put_tag(out, TAG_TOPIC_ID, row->topic_id, sizeof row->topic_id);
+    put_tag(out, TAG_TOPIC_ID, entry->topic_id, sizeof entry->topic_id);
     put_tag(out, TAG_TOPIC_OWNER, owner, strlen(owner));
 
     if (differs) {
         put_tag(out, TAG_METADATA_OWNER, other, strlen(other));
     }
     if (state_len > 0) {
-        put_tag(out, TAG_QUEUE_STATE, row->metadata, state_len);
+        put_tag(out, TAG_QUEUE_STATE, entry->metadata, state_len);
     }
 }
 
 int group_write_offset(struct sti_batch_builder *builder, const char *name,
-                       const struct consumer_group *group, const struct sti_group_row *row,
+                       const struct consumer_group *group, const struct sti_group_row *entry,
                        const struct group_charge *txn, int64_t now_ms, struct sti_err *err)
 {
     struct buffer key = {.len = 0}, value = {.len = 0};
 
     buffer_put16(&key, KEY_OFFSET);
     put_text(&key, name);
-    put_text(&key, row->topic);
-    buffer_put32(&key, (uint32_t)row->partition);
+    put_text(&key, entry->topic);
+    buffer_put32(&key, (uint32_t)entry->partition);
 
-    if (row->offset >= 0) {
-        size_t metadata_len = group_metadata_len(row) - queue_state_len(group, row);
+    if (entry->offset >= 0) {
+        size_t metadata_len = group_metadata_len(entry) - queue_state_len(group, entry);
         buffer_put16(&value, OFFSET_VERSION);
-        buffer_put64(&value, (uint64_t)row->offset);
-        buffer_put32(&value, (uint32_t)row->last_epoch);
+        buffer_put64(&value, (uint64_t)entry->offset);
+        buffer_put32(&value, (uint32_t)entry->last_epoch);
         buffer_put_uvarint(&value, metadata_len + 1);
-        buffer_put(&value, row->metadata, metadata_len);
+        buffer_put(&value, entry->metadata, metadata_len);
         buffer_put64(&value, (uint64_t)now_ms);
-        put_offset_tags(&value, group, row, txn);
+        put_offset_tags(&value, group, entry, txn);
     }
 
     return append_record(builder, &key, &value, now_ms, err);
@@ -122,13 +122,13 @@ static void put_subscription(struct buffer *out, const struct group_subscription
 }
 
 /* The assigned partitions of a group, sorted by member, topic and number. Those of the member with
- * index m are rows[first[m]] to rows[first[m + 1] - 1]. */
+ * index m are entries[first[m]] to entries[first[m + 1] - 1]. */
 struct holdings {
     uint32_t *first;
     struct holding {
         const struct group_topic *topic;
         int32_t partition;
-    } * rows;
+    } * entries;
 };
 
 /* Sort the partitions by counting. The caller frees both arrays. */
@@ -148,12 +148,12 @@ static void holdings_init(struct holdings *h, const struct consumer_group *group
         h->first[m + 2] += h->first[m + 1];
     }
 
-    h->rows = xcalloc(h->first[group->member_count + 1] + 1u, sizeof *h->rows);
+    h->entries = xcalloc(h->first[group->member_count + 1] + 1u, sizeof *h->entries);
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             const struct group_member *member = group->topics[t]->partitions[i].assignee;
             if (member != NULL) {
-                h->rows[h->first[member->index + 1]++] = (struct holding){group->topics[t], i};
+                h->entries[h->first[member->index + 1]++] = (struct holding){group->topics[t], i};
             }
         }
     }
@@ -162,13 +162,13 @@ static void holdings_init(struct holdings *h, const struct consumer_group *group
 static void put_assignment(struct buffer *out, const struct holdings *h,
                            const struct group_member *member)
 {
-    const struct holding *rows = h->rows + h->first[member->index];
+    const struct holding *entries = h->entries + h->first[member->index];
     uint32_t count = h->first[member->index + 1] - h->first[member->index];
     size_t from = block_begin(out);
 
     uint32_t topics = 0;
     for (uint32_t i = 0; i < count; i++) {
-        if (i == 0 || rows[i].topic != rows[i - 1].topic) {
+        if (i == 0 || entries[i].topic != entries[i - 1].topic) {
             topics++;
         }
     }
@@ -179,13 +179,13 @@ static void put_assignment(struct buffer *out, const struct holdings *h,
 
     for (uint32_t i = 0, end = 0; i < count; i++) {
         if (i == end) {
-            while (end < count && rows[end].topic == rows[i].topic) {
+            while (end < count && entries[end].topic == entries[i].topic) {
                 end++;
             }
-            put_text(out, rows[i].topic->name);
+            put_text(out, entries[i].topic->name);
             buffer_put32(out, end - i);
         }
-        buffer_put32(out, (uint32_t)rows[i].partition);
+        buffer_put32(out, (uint32_t)entries[i].partition);
     }
 
     /* That format has no topic ids or epochs, so they go into its user data. */
@@ -194,9 +194,9 @@ static void put_assignment(struct buffer *out, const struct holdings *h,
     buffer_put32(out, (uint32_t)member->epoch);
 
     for (uint32_t i = 0; i < count; i++) {
-        const struct group_partition *p = &rows[i].topic->partitions[rows[i].partition];
-        if (i == 0 || rows[i].topic != rows[i - 1].topic) {
-            buffer_put(out, rows[i].topic->id, sizeof rows[i].topic->id);
+        const struct group_partition *p = &entries[i].topic->partitions[entries[i].partition];
+        if (i == 0 || entries[i].topic != entries[i - 1].topic) {
+            buffer_put(out, entries[i].topic->id, sizeof entries[i].topic->id);
         }
         buffer_put32(out, (uint32_t)p->assign_epoch);
         buffer_put32(out, (uint32_t)p->revoke_epoch);
@@ -377,6 +377,6 @@ int group_write_group(struct sti_batch_builder *builder, struct consumer_group *
     }
 
     free(h.first);
-    free(h.rows);
+    free(h.entries);
     return w.rc;
 }

@@ -216,24 +216,24 @@ static int read_offset(struct group_table *table, const char *name, struct curso
         other = account_of(table, tags.metadata_owner);
     }
     struct pool_account *payer = other == NULL ? topic->charge.account : other;
-    struct sti_group_row row = {.partition = i,
-                                .topic = topic->name,
-                                .offset = offset,
-                                .last_epoch = last_epoch,
-                                .metadata = (const char *)metadata,
-                                .metadata_len = metadata == NULL ? 0 : (uint32_t)len};
+    struct sti_group_row entry = {.partition = i,
+                                  .topic = topic->name,
+                                  .offset = offset,
+                                  .last_epoch = last_epoch,
+                                  .metadata = (const char *)metadata,
+                                  .metadata_len = metadata == NULL ? 0 : (uint32_t)len};
 
     if (txn == NULL) {
-        group_set_offset(p, &row, at);
+        group_set_offset(p, &entry, at);
         group_charge_metadata(p, payer);
     } else {
         if (metadata != NULL) { /* until no commit is pending */
-            size_t cost = group_metadata_cost(row.metadata_len);
+            size_t cost = group_metadata_cost(entry.metadata_len);
             group_charge_retained(&p->charge, payer, MAX(cost, p->charge.bytes));
         }
 
-        memcpy(row.topic_id, topic->id, sizeof row.topic_id);
-        *txn = (struct group_txn_offset){.group = group, .row = row};
+        memcpy(entry.topic_id, topic->id, sizeof entry.topic_id);
+        *txn = (struct group_txn_offset){.group = group, .entry = entry};
         (void)snprintf(txn->owner, sizeof txn->owner, "%s",
                        other == NULL ? tags.topic_owner : tags.metadata_owner);
     }
@@ -771,8 +771,8 @@ static void keep_queue_states(struct group_topic *topic)
     for (int32_t i = 0; i < topic->count; i++) {
         struct group_partition *p = &topic->partitions[i];
         if (p->metadata != NULL && !group_queue_is_valid(p->metadata, p->metadata_len, p->offset)) {
-            const struct sti_group_row row = {.offset = p->offset, .last_epoch = p->last_epoch};
-            group_set_offset(p, &row, p->stored_at);
+            const struct sti_group_row entry = {.offset = p->offset, .last_epoch = p->last_epoch};
+            group_set_offset(p, &entry, p->stored_at);
             group_charge_metadata(p, NULL);
         }
     }

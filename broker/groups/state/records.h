@@ -67,12 +67,12 @@ static inline void get_name(struct cursor *in, char name[GROUP_NAME_MAX + 1])
     get_text(in, (int16_t)cursor_get16(in), name, GROUP_NAME_MAX + 1);
 }
 
-/* Append the record of a committed offset, or a tombstone if the offset of the row is -1.
+/* Append the record of a committed offset, or a tombstone if the offset of the entry is -1.
  * @param group  the group of that name, for the owners; may be NULL
  * @param txn  the charge of a commit in a transaction, else NULL
  * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_batch_builder_append */
 int group_write_offset(struct sti_batch_builder *builder, const char *name,
-                       const struct consumer_group *group, const struct sti_group_row *row,
+                       const struct consumer_group *group, const struct sti_group_row *entry,
                        const struct group_charge *txn, int64_t now_ms, struct sti_err *err);
 /* Append the record of a group that has changed, and those of its parts that are not stored yet.
  * @return as group_write_offset */
@@ -96,7 +96,7 @@ int group_read_end(struct group_table *table, struct sti_err *err);
 struct group_txn_offset {
     struct consumer_group *group;   /* NULL: it deletes an offset that does not exist */
     char owner[GROUP_NAME_MAX + 1]; /* of the commit; "" for a tombstone, which names none */
-    struct sti_group_row row;
+    struct sti_group_row entry;
 };
 /* Decode such a record, and create its partition. The offset of the partition stays.
  * @return as group_read_record */

@@ -58,11 +58,11 @@ int group_assign(struct consumer_group *group, const struct sti_binding *assignm
                  struct sti_err *err);
 /* Move partitions towards their targets: revoke them, and assign those that are free. */
 void group_reconcile(struct consumer_group *group, uint64_t now_us);
-/* Copy the offset, epoch and metadata of a row, whose record is at offset `at` of the log. */
-void group_set_offset(struct group_partition *partition, const struct sti_group_row *row,
+/* Copy the offset, epoch and metadata of an entry, whose record is at offset `at` of the log. */
+void group_set_offset(struct group_partition *partition, const struct sti_group_row *entry,
                       int64_t at);
-/* The bytes of the metadata of a row. */
-size_t group_metadata_len(const struct sti_group_row *row);
+/* The bytes of the metadata of an entry. */
+size_t group_metadata_len(const struct sti_group_row *entry);
 /* Charge exactly the metadata that the partition has, to `payer`. */
 void group_charge_metadata(struct group_partition *partition, struct pool_account *payer);
 /* True if a member has reported that it cannot read one of its partitions. */
