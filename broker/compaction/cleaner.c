@@ -27,6 +27,7 @@
 #include "broker/compaction/compaction.h"
 #include "broker/limits/diskspace.h"
 #include "lib/base/assert.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/pool_sizes.h"
 
 enum {
@@ -678,16 +679,12 @@ static void query_horizon(struct broker_job *job)
     broker_horizon_query(job->part, &run->horizon);
 }
 
-bool broker_compact_begin(const struct broker_compact_plan *plan)
+void broker_compact_begin(const struct broker_compact_plan *plan)
 {
     struct broker_partition *part = plan->part;
     atomic_store(&broker_cleaner_of(part)->wanted, false);
     struct broker *broker = part->broker;
-    struct run *run = calloc(1, sizeof *run);
-    if (run == NULL) {
-        return false;
-    }
-
+    struct run *run = xcalloc(1, sizeof *run);
     run->job = (struct broker_job){.check = check, .end = run_end};
     run->broker = broker;
     run->slot = plan->slot;
@@ -713,5 +710,4 @@ bool broker_compact_begin(const struct broker_compact_plan *plan)
 
     broker_job_init(&run->job, broker_log_ref(plan->log));
     broker_job_next(&run->job, query_horizon, 0);
-    return true;
 }

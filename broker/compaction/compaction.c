@@ -225,8 +225,8 @@ static struct broker_cleaner_slot *free_slot(struct broker_compaction *all)
     return NULL;
 }
 
-/* Start a run in the slot of the plan. @return false if memory has run out */
-static bool start(struct broker_compaction *all, struct candidate *candidate)
+/* Start a run in the slot of the plan. */
+static void start(struct broker_compaction *all, struct candidate *candidate)
 {
     struct broker_partition *part = candidate->plan.part;
     struct broker_cleaner_slot *slot = candidate->plan.slot;
@@ -237,14 +237,7 @@ static bool start(struct broker_compaction *all, struct candidate *candidate)
     atomic_store(&broker_cleaner_of(part)->running, true);
     atomic_fetch_add(&all->running, 1);
 
-    if (broker_compact_begin(&candidate->plan)) {
-        return true;
-    }
-
-    atomic_store(&slot->taken, false);
-    atomic_fetch_sub(&all->running, 1);
-    atomic_store(&broker_cleaner_of(part)->running, false);
-    return false;
+    broker_compact_begin(&candidate->plan);
 }
 
 static uint64_t tick(void *ctx)
@@ -280,7 +273,8 @@ static uint64_t tick(void *ctx)
     atomic_store(&all->crowded, found && full);
     sti_metric_set(broker->metrics.compaction_dirty, candidate.all_dirty);
 
-    if (found && !full && start(all, &candidate)) {
+    if (found && !full) {
+        start(all, &candidate);
         next = sti_now_us(broker->host); /* look for another partition at once */
     }
 

@@ -124,7 +124,7 @@ struct broker_compact_plan {
     int64_t retention_ms; /* -1: segments are not deleted by age */
     struct broker_cleaner_slot *slot;
 };
-/* Start a run, which takes its own references. Returns false if memory has run out. */
-bool broker_compact_begin(const struct broker_compact_plan *plan);
+/* Start a run, which takes its own references. */
+void broker_compact_begin(const struct broker_compact_plan *plan);
 
 #endif /* STREAMIT_BROKER_COMPACTION_COMPACTION_H */

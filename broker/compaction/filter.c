@@ -5,6 +5,8 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "lib/base/xalloc.h"
+
 enum { RETRY_MS = 10000 };
 
 void filter_fini(struct filter *filter)
@@ -143,7 +145,6 @@ static int rewrite(struct filter *filter, const struct sti_batch_header *header,
 {
     struct sti_batch_header now = *header;
     struct sti_record record;
-    int rc = STI_OK;
 
     if (tombstones) {
         now.attributes |= STI_BATCH_DELETE_HORIZON;
@@ -153,14 +154,14 @@ static int rewrite(struct filter *filter, const struct sti_batch_header *header,
     if (!is_marker(header)) {
         now.attributes &= ~STI_BATCH_TRANSACTIONAL;
     }
-    if (filter->builder == NULL) {
-        rc = sti_batch_builder_new(&filter->builder, STI_CODEC_NONE, 0, err);
-    }
 
-    if (rc == STI_OK) {
-        sti_batch_builder_rewrite(filter->builder, &now);
-        rc = kept == 0 ? STI_E_END : open_batch(filter, data, (size_t)header->total_len, err);
+    if (filter->builder == NULL &&
+        sti_batch_builder_new(&filter->builder, STI_CODEC_NONE, 0, NULL) != STI_OK) {
+        xalloc_fail();
     }
+    sti_batch_builder_rewrite(filter->builder, &now);
+
+    int rc = kept == 0 ? STI_E_END : open_batch(filter, data, (size_t)header->total_len, err);
 
     while (rc == STI_OK && (rc = sti_batch_iter_next(&filter->iter, &record, err)) == STI_OK) {
         if (is_kept(filter, header, &record)) {

@@ -18,6 +18,7 @@
 #include "broker/catalog/catalog.h"
 #include "broker/cluster/cluster.h"
 #include "broker/compaction/compaction.h"
+#include "lib/base/xalloc.h"
 
 enum {
     DELAY_US = 5000, /* lets a burst of new roles pass first */
@@ -83,12 +84,7 @@ static void query_send(struct broker *broker, struct list *checks)
     struct broker_replica_id ids[QUERY_ROWS_MAX];
     uint32_t count = 0;
 
-    struct query *query = calloc(1, sizeof *query);
-    if (query == NULL) {
-        check_free(LIST_OBJECT(list_pop_front(checks), struct check, node));
-        return;
-    }
-
+    struct query *query = xcalloc(1, sizeof *query);
     int32_t leader = LIST_OBJECT(list_first(checks), struct check, node)->leader;
     LIST_FOR_EACH_SAFE (check, checks, struct check, node) {
         if (check->leader == leader && count < QUERY_ROWS_MAX) {
@@ -115,8 +111,8 @@ static bool check_begin(struct broker_partition *part, struct list *checks)
     bool needed = needs_check(&snapshot);
     bool begins = needed && !atomic_load(&broker_cleaner_of(part)->checking);
 
-    struct check *check = begins ? calloc(1, sizeof *check) : NULL;
-    if (check != NULL) {
+    if (begins) {
+        struct check *check = xcalloc(1, sizeof *check);
         atomic_store(&broker_cleaner_of(part)->checking, true);
         broker_partition_ref(part);
         check->part = part;

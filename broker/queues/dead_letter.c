@@ -21,6 +21,7 @@
 #include "broker/queues/forward.h"
 #include "broker/requests/requests.h"
 #include "lib/base/cursor.h"
+#include "lib/base/xalloc.h"
 
 #define TOPIC_KEY     "errors.deadletterqueue.topic.name"
 #define HEADER_PREFIX "__dlq.errors."
@@ -484,20 +485,20 @@ void queue_dead_letters_write(struct broker *broker, struct queue_dead_letters *
     call->written = call->dropped = 0;
     sti_err_clear(&call->err);
 
-    bool drops = config.dead_letter_topic[0] == '\0';
-    for (uint32_t i = 0; drops && i < call->range_count; i++) {
-        call->end = call->ranges[i].last + 1;
-        call->dropped += (uint32_t)(call->end - call->ranges[i].first);
-    }
+    /* A group without a dead-letter topic only counts the records. */
+    if (config.dead_letter_topic[0] == '\0') {
+        for (uint32_t i = 0; i < call->range_count; i++) {
+            call->end = call->ranges[i].last + 1;
+            call->dropped += (uint32_t)(call->end - call->ranges[i].first);
+        }
 
-    struct job *job = drops ? NULL : malloc(sizeof *job);
-    if (job == NULL) {
         catalog_unref(image);
-        call->status = drops ? STI_OK : sti_err_set(&call->err, STI_E_NO_MEMORY, "out of memory");
+        call->status = STI_OK;
         call->done(call);
         return;
     }
 
+    struct job *job = xmalloc(sizeof *job);
     *job = (struct job){.call = call,
                         .forward.done = on_appended,
                         .copies = config.dead_letter_copies,
@@ -510,14 +511,13 @@ void queue_dead_letters_write(struct broker *broker, struct queue_dead_letters *
 
     int rc = target_find(job, image, &call->err);
     catalog_unref(image);
-
-    if (rc == STI_OK) {
-        rc = sti_batch_builder_new(&job->builder, STI_CODEC_NONE, 0, &call->err);
-    }
-
-    if (rc == STI_OK) {
-        job_start(job);
-    } else {
+    if (rc != STI_OK) {
         job_end(job, rc);
+        return;
     }
+
+    if (sti_batch_builder_new(&job->builder, STI_CODEC_NONE, 0, NULL) != STI_OK) {
+        xalloc_fail();
+    }
+    job_start(job);
 }

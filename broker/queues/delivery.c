@@ -14,6 +14,7 @@
 
 #include "broker/queues/internal.h"
 #include "broker/requests/fetch.h"
+#include "lib/base/xalloc.h"
 
 enum {
     RESULTS_MAX = 32, /* partitions in one response */
@@ -431,20 +432,17 @@ static void read_start(struct queue_read *read)
 
 /* ---- choosing partitions --------------------------------------------------------------------- */
 
-/* Add a partition to the read of its session. Returns NULL if memory has run out. */
+/* Add a partition to the read of its session. */
 static struct sti_fetch_row *row_add(struct queue_attachment *attachment)
 {
     struct sti_queue_session *session = attachment->session;
-    if (session->read == NULL && (session->read = calloc(1, sizeof *session->read)) != NULL) {
+    if (session->read == NULL) {
+        session->read = xcalloc(1, sizeof *session->read);
         session->read->session = session;
         read_charge(session->read, sizeof *session->read);
     }
 
-    struct result *result = session->read == NULL ? NULL : calloc(1, sizeof *result);
-    if (result == NULL) {
-        return NULL;
-    }
-
+    struct result *result = xcalloc(1, sizeof *result);
     read_charge(session->read, sizeof *result);
     session->read->results[session->read->count++] = result;
     result->attachment = attachment;
@@ -549,11 +547,6 @@ static void choose(struct sti_queue_session *session)
         }
 
         struct sti_fetch_row *row = row_add(attachment);
-        if (row == NULL) {
-            session->fetches = false;
-            return;
-        }
-
         if (rc == STI_OK) {
             row->offset = view.offset;
             row->max_bytes =

@@ -18,6 +18,7 @@
 #include "broker/partition/batch.h"
 #include "broker/queues/dead_letter.h"
 #include "broker/requests/requests.h"
+#include "lib/base/xalloc.h"
 
 enum {
     APPEND_TIMEOUT_MS = 4000,
@@ -188,12 +189,7 @@ static void received_run(struct sti_task *task)
 
 void queue_dead_letters_serve(struct broker *broker, struct sti_peer_incoming *incoming)
 {
-    struct received *received = malloc(sizeof *received);
-    if (received == NULL) {
-        sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_NO_MEMORY, NULL, NULL, 0);
-        return;
-    }
-
+    struct received *received = xmalloc(sizeof *received);
     *received = (struct received){.forward = {.broker = broker, .done = received_respond},
                                   .task.run = received_run,
                                   .incoming = incoming};

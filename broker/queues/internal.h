@@ -260,8 +260,7 @@ void queue_client_unref(struct queue_client *client);
 
 /* ---- metrics.c */
 
-/* Returns false if memory has run out. */
-bool queue_metrics_init(struct broker_queues *queues);
+void queue_metrics_init(struct broker_queues *queues);
 void queue_metrics_fini(struct broker_queues *queues);
 /* Find the series for a new group, and give it up. @locks queues->mu held */
 struct queue_series *queue_series_acquire(struct broker_queues *queues, const char *name);

@@ -8,6 +8,7 @@
 
 #include "broker/queues/dead_letter.h"
 #include "broker/queues/internal.h"
+#include "lib/base/xalloc.h"
 
 enum {
     PAUSE_MIN_US = 10000,
@@ -353,14 +354,9 @@ static void pace_writes(const struct queue_job *job)
     }
 }
 
-/* Returns false if memory has run out. */
-static bool job_start(struct queue_partition *queue, enum queue_runner_kind kind)
+static void job_start(struct queue_partition *queue, enum queue_runner_kind kind)
 {
-    struct queue_job *job = calloc(1, sizeof *job);
-    if (job == NULL) {
-        return false;
-    }
-
+    struct queue_job *job = xcalloc(1, sizeof *job);
     job->task.run = job_end;
     job->queue = queue;
     job->kind = kind;
@@ -384,8 +380,6 @@ static bool job_start(struct queue_partition *queue, enum queue_runner_kind kind
         job->apply = epochs_apply;
         epochs_start(job);
     }
-
-    return true;
 }
 
 /* Start a job if it is needed and has its turn. @return as queue_jobs_start */
@@ -409,10 +403,7 @@ static uint64_t runner_run(struct queue_partition *queue, enum queue_runner_kind
 
     if (list_first(waiting) == &runner->node && group->runners[kind].running < running_max[kind]) {
         list_remove(&runner->node);
-        if (!job_start(queue, kind)) {
-            runner_pause(runner, group->now_us);
-            return runner->retry_us;
-        }
+        job_start(queue, kind);
     }
 
     return BROKER_NEVER;

@@ -10,6 +10,7 @@
 
 #include "broker/groups/lag/lag.h"
 #include "broker/queues/internal.h"
+#include "lib/base/xalloc.h"
 
 enum { LOSS_QUIET_US = 5000000, LABELS_SIZE = 2 * BROKER_GROUP_NAME_MAX + 16 };
 
@@ -66,21 +67,18 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     }
 }
 
-/* Returns NULL if memory has run out. */
 static struct queue_series *series_add(struct broker_queues *queues, const char *name)
 {
-    struct queue_series *series = calloc(1, sizeof *series);
-    if (series != NULL) {
-        (void)group_label(series->labels, "group", name);
-        list_push_back(&queues->series, &series->node);
-    }
+    struct queue_series *series = xcalloc(1, sizeof *series);
+    (void)group_label(series->labels, "group", name);
+    list_push_back(&queues->series, &series->node);
     return series;
 }
 
-bool queue_metrics_init(struct broker_queues *queues)
+void queue_metrics_init(struct broker_queues *queues)
 {
     queues->collector.collect = collect;
-    return series_add(queues, "*") != NULL;
+    (void)series_add(queues, "*");
 }
 
 void queue_metrics_fini(struct broker_queues *queues)
@@ -114,11 +112,15 @@ struct queue_series *queue_series_acquire(struct broker_queues *queues, const ch
         queues->series_count--;
     }
 
-    struct queue_series *added = queues->series_count < max ? series_add(queues, name) : NULL;
-    queues->series_count += added != NULL ? 1 : 0;
-    added = added != NULL ? added : others;
-    added->users++;
-    return added;
+    /* Groups beyond the limit are summed up in the series "*". */
+    struct queue_series *chosen = others;
+    if (queues->series_count < max) {
+        chosen = series_add(queues, name);
+        queues->series_count++;
+    }
+
+    chosen->users++;
+    return chosen;
 }
 
 void queue_series_release(struct queue_series *series)

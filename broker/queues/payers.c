@@ -7,6 +7,7 @@
  * Payers are not stored. After a load, the client that pays for the state takes their place.
  */
 #include "broker/queues/internal.h"
+#include "lib/base/xalloc.h"
 
 static struct queue_client *client_of(const struct queue_partition *queue, uint32_t holder)
 {
@@ -18,8 +19,7 @@ static struct queue_client *client_of(const struct queue_partition *queue, uint3
     return queue->activity->payer;
 }
 
-/* Find or add the payer for a session. The sessions of a client share one, and so share batches.
- * @return NULL if memory has run out */
+/* Find or add the payer for a session. The sessions of a client share one, and so share batches. */
 static struct queue_payer *payer_of(struct queue_partition *queue, uint32_t holder)
 {
     struct queue_client *client = client_of(queue, holder);
@@ -29,18 +29,14 @@ static struct queue_payer *payer_of(struct queue_partition *queue, uint32_t hold
         }
     }
 
-    struct queue_payer *added = malloc(sizeof *added);
-    if (added == NULL) {
-        return NULL;
-    }
+    struct queue_payer *added = xmalloc(sizeof *added);
     *added = (struct queue_payer){.client = queue_client_ref(client), .id = holder};
     pool_force(client->account, sizeof *added);
     list_push_back(&queue->activity->letter_payers, &added->node);
     return added;
 }
 
-/* @return false if memory has run out */
-static bool assign(struct queue_partition *queue)
+static void assign(struct queue_partition *queue)
 {
     struct queue_records *records = &queue->activity->records;
     struct queue_payer *payer = NULL;
@@ -56,21 +52,17 @@ static bool assign(struct queue_partition *queue)
             holder = record->holder;
             payer = payer_of(queue, holder);
         }
-        if (payer == NULL) {
-            return false;
-        }
 
         record->holder = payer->id;
         record->has_payer = true;
         payer->records++;
     }
-    return true;
 }
 
 void queue_payers_assign(struct queue_partition *queue)
 {
     if (queue->activity != NULL && queue->phase == QUEUE_READY) {
-        (void)assign(queue); /* queue_payers_next tries again */
+        assign(queue);
     }
 }
 
@@ -83,11 +75,10 @@ struct queue_payer *queue_payers_next(struct queue_partition *queue, uint32_t ma
     bool is_limited =
         group->dead_letter_topic[0] != '\0' && quota_active(quota, QUOTA_PRODUCE_BYTES);
 
-    (void)queue_no_memory(err);
-    if (!assign(queue)) {
-        return NULL;
-    }
+    assign(queue);
 
+    /* Unless a quota refuses, the only way to find no payer is that `ranges` cannot grow. */
+    (void)queue_no_memory(err);
     LIST_FOR_EACH (payer, &activity->letter_payers, struct queue_payer, node) {
         const struct sti_request *request = &payer->client->request;
         struct quota_refusal refusal;

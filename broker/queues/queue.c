@@ -4,6 +4,7 @@
  * the timer, and frees what is no longer needed. Nothing else frees a queue or its activity.
  */
 #include "broker/queues/internal.h"
+#include "lib/base/xalloc.h"
 
 enum {
     SERVED_MAX = 32,     /* calls that one task continues */
@@ -23,12 +24,7 @@ static void timer_run(struct sti_task *task)
 static int activate(struct queue_partition *queue, struct queue_view *view)
 {
     if (queue->activity == NULL) {
-        struct queue_activity *activity = calloc(1, sizeof *activity);
-        if (activity == NULL) {
-            *view = (struct queue_view){.leader_hint = -1, .leader_epoch = -1};
-            return queue_no_memory(&view->err);
-        }
-
+        struct queue_activity *activity = xcalloc(1, sizeof *activity);
         pool_force(queue->client->account, sizeof *activity);
         activity->records = (struct queue_records){.end = queue->idle_end, .due_us = BROKER_NEVER};
         activity->timer.timer.task.run = timer_run;

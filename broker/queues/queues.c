@@ -3,6 +3,7 @@
 
 #include "broker/queues/internal.h"
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 static uint64_t name_hash(const char *name)
 {
@@ -155,10 +156,11 @@ bool broker_queues_init(struct broker *broker, const void *options)
     (void)options;
 
     queues->broker = broker;
-    queues->work = sti_work_new();
+    queues->work = xcheck(sti_work_new());
     pthread_mutex_init(&queues->mu, NULL);
     pthread_mutex_init(&queues->calls_mu, NULL);
-    return queues->work != NULL && queue_metrics_init(queues);
+    queue_metrics_init(queues);
+    return true;
 }
 
 void broker_queues_start(struct broker *broker)

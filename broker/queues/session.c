@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "broker/queues/internal.h"
+#include "lib/base/xalloc.h"
 
 enum {
     INLINE_ROWS_MAX = 8,      /* of a call that may begin on the caller's thread */
@@ -459,11 +460,7 @@ static void reminder_run(struct sti_task *task)
 static void reminder_post(struct broker *broker, const char *name, struct broker_partition *part,
                           const char *payer)
 {
-    struct reminder *reminder = calloc(1, sizeof *reminder);
-    if (reminder == NULL) {
-        return;
-    }
-
+    struct reminder *reminder = xcalloc(1, sizeof *reminder);
     struct sti_request request = broker_internal_request;
     struct sti_err err = {0};
     request.principal = payer;

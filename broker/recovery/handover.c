@@ -10,6 +10,7 @@
 #include "broker/catalog/catalog.h"
 #include "broker/recovery/recovery.h"
 #include "lib/base/buffer.h"
+#include "lib/base/xalloc.h"
 
 enum {
     ALONE_CHECKS = 3 * BROKER_CHECKS_PER_SESSION / 2,
@@ -83,12 +84,7 @@ static void proposal_free(struct broker_proposal *proposal, int status, const st
 
 static void propose(struct broker *broker, uint8_t *command, size_t len)
 {
-    struct broker_proposal *proposal = calloc(1, sizeof *proposal);
-    if (proposal == NULL) {
-        free(command);
-        return;
-    }
-
+    struct broker_proposal *proposal = xcalloc(1, sizeof *proposal);
     proposal->done = proposal_free;
     broker_propose(broker, proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }

@@ -18,6 +18,7 @@
 #include <string.h>
 
 #include "broker/recovery/recovery.h"
+#include "lib/base/xalloc.h"
 
 /* The most bytes in one request to the leader. */
 enum { FETCH_BYTES = 1 << 20 };
@@ -294,14 +295,16 @@ bool broker_repair_if_due(struct broker_partition *part)
         return false;
     }
 
-    struct repair *repair = is_allowed(&now) ? calloc(1, sizeof *repair) : NULL;
-    struct broker_log *log = repair == NULL ? NULL : broker_repair_begin(part);
+    if (!is_allowed(&now)) {
+        return true;
+    }
+
+    struct broker_log *log = broker_repair_begin(part);
     if (log != NULL) {
+        struct repair *repair = xcalloc(1, sizeof *repair);
         repair->job.end = repair_end;
         broker_job_init(&repair->job, log);
         broker_job_next(&repair->job, range_next, 0);
-    } else {
-        free(repair);
     }
 
     return true;

@@ -25,6 +25,7 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/storage_moves/storage_moves.h"
+#include "lib/base/xalloc.h"
 #include "streamit/fault.h"
 
 enum {
@@ -152,10 +153,11 @@ static void result_store(struct broker_partition *part, const struct sti_err *fa
     delay_ms = MIN(delay_ms, (uint64_t)conf->reopen_max_ms);
     result->failures = failed ? (uint8_t)MIN(result->failures + 1, FAILURES_MAX) : 0;
     result->retry_us = failed ? sti_now_us(part->broker->host) + delay_ms * 1000u : 0;
-    free(result->failure);
 
-    result->failure = failed ? malloc(sizeof *result->failure) : NULL;
-    if (result->failure != NULL) {
+    free(result->failure);
+    result->failure = NULL;
+    if (failed) {
+        result->failure = xmalloc(sizeof *result->failure);
         *result->failure = *failure;
     }
     pthread_mutex_unlock(&moves->mu);
@@ -602,14 +604,16 @@ void broker_move_begin(struct broker_partition *part)
     /* This also protects the two copies that an undecided move has left. */
     bool possible =
         broker_partition_snapshot(part).state == BROKER_PART_ONLINE && !is_stopping(part->broker);
-    struct move *move = possible ? calloc(1, sizeof *move) : NULL;
-
-    struct broker_log *log = move == NULL ? NULL : broker_log_get(part);
-    if (log == NULL) {
-        free(move);
+    if (!possible) {
         return;
     }
 
+    struct broker_log *log = broker_log_get(part);
+    if (log == NULL) {
+        return;
+    }
+
+    struct move *move = xcalloc(1, sizeof *move);
     move->job = (struct broker_job){.check = check, .end = move_end, .skips_deleted = true};
     move->unused.run = on_unused;
     move->started_us = sti_now_us(part->broker->host);

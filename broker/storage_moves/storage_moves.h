@@ -61,7 +61,7 @@ static inline uint64_t broker_move_copied(const struct broker_partition *part)
 /* ---- for this folder ------------------------------------------------------------------------- */
 
 /* Start to remove the other copy of an online replica, and then to move it if it must. The end
- * schedules the periodic task. Does nothing if memory has run out. @thread the periodic task */
+ * schedules the periodic task. @thread the periodic task */
 void broker_move_begin(struct broker_partition *part);
 /* End the pause of a move, if it has this reason. Returns true if so. Any thread. */
 bool broker_move_release(struct broker_partition *part, enum broker_pause_reason reason);

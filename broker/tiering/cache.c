@@ -19,6 +19,7 @@
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 
 enum {
@@ -48,30 +49,24 @@ static struct tier_partition *partition_find(struct tier_cache *cache,
     return node == NULL ? NULL : *node;
 }
 
-bool tier_cache_lock(struct tier_lookup *lookup)
+void tier_cache_lock(struct tier_lookup *lookup)
 {
     struct tier_cache *cache = &lookup->tiering->cache;
 
     pthread_mutex_lock(&cache->mu);
-    if ((lookup->cached = partition_find(cache, lookup->part)) != NULL) {
-        return true;
+    lookup->cached = partition_find(cache, lookup->part);
+    if (lookup->cached != NULL) {
+        return;
     }
 
-    struct tier_partition *cached = malloc(sizeof *cached);
-    if (cached != NULL) {
-        *cached = (struct tier_partition){.part = lookup->part};
-    }
-
-    if (cached == NULL || tsearch(cached, &cache->tree, partition_compare) == NULL) {
-        free(cached);
-        return false;
-    }
+    struct tier_partition *cached = xmalloc(sizeof *cached);
+    *cached = (struct tier_partition){.part = lookup->part};
+    (void)xcheck(tsearch(cached, &cache->tree, partition_compare));
 
     broker_partition_ref(cached->part);
     list_push_back(&cache->partitions, &cached->node);
     broker_periodic_task_schedule(&cache->periodic_task, lookup->now_us + IDLE_US);
     lookup->cached = cached;
-    return true;
 }
 
 static void partition_free_if_empty(struct tier_cache *cache, struct tier_partition *cached)
@@ -121,19 +116,17 @@ struct tier_reader *tier_reader_get(const struct tier_lookup *lookup, int64_t of
         reader_free(cache, STI_CONTAINER_OF(list_first(list), struct tier_reader, node));
     }
 
-    if (found == NULL && (found = malloc(sizeof *found)) != NULL) {
+    if (found == NULL) {
+        found = xmalloc(sizeof *found);
         *found = (struct tier_reader){.from = offset, .next = offset};
         cache->reader_count++;
         list_push_back(&lookup->cached->readers, &found->partition_node);
     }
 
-    if (found != NULL) {
-        found->wanted = -1;
-        found->client_key = lookup->client_key;
-        found->used_us = lookup->now_us;
-        reader_set_active(cache, found, true);
-    }
-
+    found->wanted = -1;
+    found->client_key = lookup->client_key;
+    found->used_us = lookup->now_us;
+    reader_set_active(cache, found, true);
     return found;
 }
 
@@ -379,12 +372,14 @@ static void readers_continue(struct tier_lookup *lookup, const struct tier_entry
 }
 
 /* Free all of a manifest or a page that no read needs: only its objects and the folders of a
- * manifest stay. Returns false if memory has run out. */
-static bool list_shrink(struct tier_manifest *list, enum tier_kind kind)
+ * manifest stay. */
+static void list_shrink(struct tier_manifest *list, enum tier_kind kind)
 {
     Streamit__Internal__Manifest *all = list->message;
-    list->message = kind == TIER_MANIFEST ? malloc(sizeof *all) : NULL;
-    if (list->message != NULL) {
+    list->message = NULL;
+
+    if (kind == TIER_MANIFEST) {
+        list->message = xmalloc(sizeof *all);
         streamit__internal__manifest__init(list->message);
         list->message->folders = all->folders;
         list->message->n_folders = all->n_folders;
@@ -393,7 +388,6 @@ static bool list_shrink(struct tier_manifest *list, enum tier_kind kind)
     }
 
     streamit__internal__manifest__free_unpacked(all, NULL);
-    return list->message != NULL || kind != TIER_MANIFEST;
 }
 
 /* The memory of a decoded index, or of what list_shrink has left. */
@@ -420,9 +414,8 @@ static void download_done(struct tier_io *io)
     struct tier_entry *entry = STI_CONTAINER_OF(io, struct tier_entry, io);
     struct broker_tiering *tiering = io->tiering;
 
-    if (io->status == STI_OK && entry->kind <= TIER_PAGE &&
-        !list_shrink(&io->manifest, entry->kind)) {
-        io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
+    if (io->status == STI_OK && entry->kind <= TIER_PAGE) {
+        list_shrink(&io->manifest, entry->kind);
     }
 
     bool outdated = io->status != STI_OK && download_failed(entry);
@@ -525,37 +518,36 @@ struct tier_entry *tier_cache_download(struct tier_lookup *lookup, struct tier_e
 {
     struct broker_tiering *tiering = lookup->tiering;
     struct tier_cache *cache = &tiering->cache;
-    struct tier_entry *entry = calloc(1, sizeof *entry);
+    struct tier_entry *entry = xcalloc(1, sizeof *entry);
 
     broker_periodic_task_schedule(&cache->periodic_task, lookup->now_us + TICK_US);
-    if (entry != NULL) {
-        sti_shared_init(&entry->shared, entry_free);
-        broker_partition_ref(lookup->part);
-        entry->part = lookup->part;
-        entry->generation = lookup->view.generation;
-        entry->client_key_slot =
-            client_key_slot(cache->owners, TIER_CLIENT_SLOTS, lookup->client_key);
-        entry->unread = !lookup->ahead;
-        entry->io.tiering = tiering;
 
-        entry->parent = parent;
-        if (parent != NULL) {
-            sti_shared_ref(&parent->shared);
-            tier_cache_use(lookup, parent, true);
-        }
+    sti_shared_init(&entry->shared, entry_free);
+    broker_partition_ref(lookup->part);
+    entry->part = lookup->part;
+    entry->generation = lookup->view.generation;
+    entry->client_key_slot = client_key_slot(cache->owners, TIER_CLIENT_SLOTS, lookup->client_key);
+    entry->unread = !lookup->ahead;
+    entry->io.tiering = tiering;
 
-        uint64_t cost = ENTRY_COST + entry_plan(entry, lookup, offset, bytes);
-        if (make_room(lookup, entry->client_key_slot, cost)) {
-            list_push_back(&lookup->cached->entries, &entry->partition_node);
-            entry_place(entry, cost, lookup->now_us);
-            sti_shared_ref(&entry->shared); /* for the download */
-            sti_work_begin(tiering->work);
-            entry_start(entry);
-            return entry;
-        }
-        sti_shared_unref(&entry->shared);
+    entry->parent = parent;
+    if (parent != NULL) {
+        sti_shared_ref(&parent->shared);
+        tier_cache_use(lookup, parent, true);
     }
 
+    uint64_t cost = ENTRY_COST + entry_plan(entry, lookup, offset, bytes);
+    if (make_room(lookup, entry->client_key_slot, cost)) {
+        list_push_back(&lookup->cached->entries, &entry->partition_node);
+        entry_place(entry, cost, lookup->now_us);
+        sti_shared_ref(&entry->shared); /* for the download */
+        sti_work_begin(tiering->work);
+        entry_start(entry);
+        return entry;
+    }
+
+    /* There is no room. A client that waits is woken later; a read-ahead is simply dropped. */
+    sti_shared_unref(&entry->shared);
     if (!lookup->ahead && !list_is_linked(&lookup->cached->starved_node)) {
         list_push_back(&cache->starved, &lookup->cached->starved_node);
         cache->starved_count++;

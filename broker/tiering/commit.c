@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
+#include "lib/base/xalloc.h"
 
 enum { ROWS_MAX = 4096 /* of one command: about half of STI_METADATA_COMMAND_MAX */ };
 
@@ -57,17 +58,14 @@ static void commits_done(struct broker *broker, struct list *commits, int status
 
 static uint8_t *commits_encode(struct list *commits, uint32_t count, size_t *len)
 {
-    const struct catalog_commit **rows = calloc(count, sizeof(void *)), **row = rows;
-    if (rows == NULL) {
-        return NULL;
-    }
-
+    const struct catalog_commit **values = xcalloc(count, sizeof(void *));
+    size_t used = 0;
     LIST_FOR_EACH (commit, commits, struct tier_commit, node) {
-        *row++ = &commit->value;
+        values[used++] = &commit->value;
     }
 
-    uint8_t *command = catalog_encode_commit(rows, count, len);
-    free((void *)rows);
+    uint8_t *command = catalog_encode_commit(values, count, len);
+    free((void *)values);
     return command;
 }
 

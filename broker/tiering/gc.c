@@ -14,6 +14,7 @@
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
+#include "lib/base/xalloc.h"
 #include "streamit/fault.h"
 
 enum { KEYS_MAX = 20000 /* the most keys that one garbage collection removes */ };
@@ -192,11 +193,10 @@ static void partition_begin(struct tier_io *io)
     const struct catalog_image *image = catalog_get(io->tiering->broker->catalog);
     const struct catalog_topic *topic = catalog_find_id(image, gc->part->topic_id);
 
-    gc->taken = strdup(topic != NULL ? topic->taken : "");
+    gc->taken = xstrdup(topic != NULL ? topic->taken : "");
     tier_folder_of(gc->part, gc->view.generation, gc->folder);
 
-    for (struct catalog_cursor at = {0};
-         gc->taken != NULL && (topic = catalog_next(image, &at)) != NULL;) {
+    for (struct catalog_cursor at = {0}; (topic = catalog_next(image, &at)) != NULL;) {
         if (topic->remotes != NULL && gc->part->index < topic->partition_count &&
             is_copy(gc, topic)) {
             gc->copied_end = MAX(gc->copied_end, topic->remotes[gc->part->index].end);
@@ -204,11 +204,7 @@ static void partition_begin(struct tier_io *io)
     }
 
     catalog_unref(image);
-    if (gc->taken == NULL) {
-        tier_continue(io, STI_E_NO_MEMORY, gc_end);
-    } else {
-        tier_fetch(io, TIER_MANIFEST, gc->folder, gc->part->index, &name, manifest_downloaded);
-    }
+    tier_fetch(io, TIER_MANIFEST, gc->folder, gc->part->index, &name, manifest_downloaded);
 }
 
 /* ---- a deleted log --------------------------------------------------------------------------- */

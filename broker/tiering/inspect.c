@@ -3,6 +3,7 @@
 
 #include "broker/tiering/internal.h"
 #include "broker/topics/topics.h"
+#include "lib/base/xalloc.h"
 
 enum {
     CALLS_MAX = 8,  /* at a time; a client that may not alter the cluster gets half of them */
@@ -61,16 +62,15 @@ static void summary_downloaded(struct tier_io *io)
         return;
     }
 
-    Streamit__Internal__Manifest *m = io->status == STI_OK ? malloc(sizeof *m) : NULL;
-    if (m != NULL) { /* only what tier_describe reads is kept */
+    if (io->status == STI_OK) {
+        /* Only what tier_describe reads is kept. */
+        Streamit__Internal__Manifest *m = xmalloc(sizeof *m);
         streamit__internal__manifest__init(m);
         m->partition_count = io->manifest.message->partition_count;
         m->topic = io->manifest.message->topic;
         io->manifest.message->topic = NULL;
         found_of(worker)->manifest =
             (struct tier_manifest){.message = m, .remote = io->manifest.remote};
-    } else if (io->status == STI_OK) {
-        io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
 
     tier_work_done(worker, io->status);
@@ -355,18 +355,18 @@ int broker_remote_call(void *self, struct sti_remote_call *call, struct sti_err 
         broker_is_authorized(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
     bool has_room = atomic_fetch_add(&tiering->calls, 1) < (is_admin ? CALLS_MAX : CALLS_MAX / 2);
 
-    struct tier_call *job = has_room ? calloc(1, sizeof *job) : NULL;
-    if (job == NULL) {
+    if (!has_room) {
         atomic_fetch_sub(&tiering->calls, 1);
         broker_retry_after(call->request, TIER_SECOND_US / 1000);
-        return has_room ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-                        : sti_err_set(err, STI_E_THROTTLED,
-                                      "too many calls work on the object store; try again");
+        return sti_err_set(err, STI_E_THROTTLED,
+                           "too many calls work on the object store; try again");
     }
 
     call->status = STI_OK;
     memset(call->topic_id, 0, sizeof call->topic_id);
     sti_err_clear(&call->err);
+
+    struct tier_call *job = xcalloc(1, sizeof *job);
     job->call = call;
     job->io.tiering = tiering;
     job->io.request = call->request;

@@ -296,9 +296,8 @@ struct tier_lookup {
     int64_t blocks_at; /* set by tier_cache_find: the next cached blocks begin here */
 };
 
-/* Take cache.mu, and set lookup->cached. Returns false if memory has run out; it is held then
- * too. */
-bool tier_cache_lock(struct tier_lookup *lookup);
+/* Take cache.mu, and set lookup->cached. */
+void tier_cache_lock(struct tier_lookup *lookup);
 /* Return the entry that serves `offset` and has the highest kind up to `kind_max`, or NULL.
  * @locks cache.mu held, also for the next four */
 struct tier_entry *tier_cache_find(struct tier_lookup *lookup, int64_t offset,
@@ -315,8 +314,7 @@ struct tier_entry *tier_cache_blocks(struct tier_lookup *lookup, int64_t offset,
 /* Note that a client has got the content or the error of an entry. A failed entry may be freed.
  * @param consumed  the client does not need it again */
 void tier_cache_use(const struct tier_lookup *lookup, struct tier_entry *entry, bool consumed);
-/* Return the reader that continues at `offset`, or repeats its last read; else a new one or
- * NULL. */
+/* Return the reader that continues at `offset`, or repeats its last read; else a new one. */
 struct tier_reader *tier_reader_get(const struct tier_lookup *lookup, int64_t offset);
 /* The bytes of one request of a reader, which may be NULL. */
 static inline uint64_t tier_reader_piece(const struct tier_reader *reader)

@@ -31,12 +31,6 @@ static int entry_status(const struct tier_lookup *lookup, struct tier_entry *ent
     return entry != NULL && entry->state == TIER_READY ? STI_OK : STI_E_WOULD_BLOCK;
 }
 
-/* Take cache.mu, also if this fails. @return STI_OK, STI_E_NO_MEMORY */
-static int cache_lock(struct tier_lookup *lookup, struct sti_err *err)
-{
-    return tier_cache_lock(lookup) ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-}
-
 /* ---- reading ahead --------------------------------------------------------------------------- */
 
 /* The bytes of records that an entry of blocks has, or that an index describes. */
@@ -168,20 +162,18 @@ static int range_check(const struct tier_lookup *lookup, bool tiered, int64_t of
 static int blocks_acquire(struct tier_lookup *lookup, int64_t offset, bool searches,
                           struct tier_entry **out, struct sti_err *err)
 {
-    int rc = cache_lock(lookup, err);
-    if (rc == STI_OK) {
-        struct tier_reader *reader = searches ? NULL : tier_reader_get(lookup, offset);
-        struct tier_entry *entry = tier_cache_blocks(lookup, offset, reader);
+    tier_cache_lock(lookup);
+    struct tier_reader *reader = searches ? NULL : tier_reader_get(lookup, offset);
+    struct tier_entry *entry = tier_cache_blocks(lookup, offset, reader);
 
-        rc = entry_status(lookup, entry, err);
-        if (rc == STI_OK) {
-            sti_shared_ref(&entry->shared);
-            *out = entry;
-        } else if (rc == STI_E_WOULD_BLOCK && reader != NULL && entry != NULL) {
-            reader->wanted = offset;
-            if (entry->kind >= TIER_INDEX) {
-                read_ahead(lookup, reader, entry);
-            }
+    int rc = entry_status(lookup, entry, err);
+    if (rc == STI_OK) {
+        sti_shared_ref(&entry->shared);
+        *out = entry;
+    } else if (rc == STI_E_WOULD_BLOCK && reader != NULL && entry != NULL) {
+        reader->wanted = offset;
+        if (entry->kind >= TIER_INDEX) {
+            read_ahead(lookup, reader, entry);
         }
     }
     pthread_mutex_unlock(&lookup->tiering->cache.mu);
@@ -213,11 +205,12 @@ int broker_remote_read(struct broker_partition *part, struct sti_storage_read *o
     more->has_empty = entry->parent->io.index->has_empty;
     sti_metric_add(lookup.tiering->metrics.served, op->bytes);
     bool finished = more->searches || op->next_offset >= entry->end;
-    bool has_reader = tier_cache_lock(&lookup) && !more->searches;
+
+    tier_cache_lock(&lookup);
     tier_cache_use(&lookup, entry, finished);
 
-    struct tier_reader *reader = has_reader ? tier_reader_get(&lookup, op->offset) : NULL;
-    if (reader != NULL) {
+    if (!more->searches) {
+        struct tier_reader *reader = tier_reader_get(&lookup, op->offset);
         reader_advance(&lookup, reader, op);
         read_ahead(&lookup, reader, entry);
     }
@@ -261,7 +254,8 @@ int broker_remote_find_time(struct broker_partition *part, uint64_t owner, int64
         return STI_OK;
     }
 
-    int rc = cache_lock(&lookup, err);
+    int rc = STI_OK;
+    tier_cache_lock(&lookup);
     while (rc == STI_OK && *offset < end) {
         struct tier_entry *entry = tier_cache_find(&lookup, *offset, TIER_INDEX);
         int64_t before = *offset;

@@ -11,6 +11,7 @@
 
 #include "broker/tiering/internal.h"
 #include "broker/topics/topics.h"
+#include "lib/base/xalloc.h"
 
 enum { SETTINGS_MAX = TOPIC_SETTINGS_MAX, LIST_SIZE = 16 * CATALOG_FOLDER_SIZE };
 
@@ -585,14 +586,14 @@ static int log_choose(struct tier_call *job, struct tier_restore *restore, struc
 void tier_restore(struct tier_io *io)
 {
     struct tier_call *job = job_of(io);
-    job->restore = calloc(1, sizeof *job->restore);
-    if (job->restore == NULL) {
-        io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
+    job->restore = xcalloc(1, sizeof *job->restore);
+
+    io->status = log_choose(job, job->restore, &io->err);
+    if (io->status != STI_OK) {
         tier_call_end(io);
-    } else if ((io->status = log_choose(job, job->restore, &io->err)) != STI_OK) {
-        tier_call_end(io);
-    } else {
-        job->restore->job = job;
-        tier_fan_out(job, job->restore->count, TIER_PARALLEL, candidate_next, manifests_chosen);
+        return;
     }
+
+    job->restore->job = job;
+    tier_fan_out(job, job->restore->count, TIER_PARALLEL, candidate_next, manifests_chosen);
 }

@@ -8,6 +8,7 @@
 
 #include "broker/tiering/internal.h"
 #include "broker/topics/topics.h"
+#include "lib/base/xalloc.h"
 
 enum { FOUND_MAX = 100000, ID_DIGITS = 32 };
 
@@ -76,17 +77,13 @@ static struct tier_found *found_get(struct tier_call *job, const struct tier_fou
         return *node;
     }
 
-    struct tier_found *found =
-        job->found.len / sizeof(void *) < FOUND_MAX ? malloc(sizeof *found) : NULL;
-    if (found != NULL) {
-        *found = *key;
-    }
-
-    if (found == NULL || tsearch(found, &job->tree, found_compare) == NULL) {
-        free(found);
+    if (job->found.len / sizeof(void *) >= FOUND_MAX) {
         return NULL;
     }
 
+    struct tier_found *found = xmalloc(sizeof *found);
+    *found = *key;
+    (void)xcheck(tsearch(found, &job->tree, found_compare));
     buffer_put(&job->found, (const void *)&found, sizeof(void *));
     return found;
 }
@@ -231,28 +228,22 @@ void tier_work_done(struct tier_worker *worker, int status)
 void tier_fan_out(struct tier_call *job, uint32_t count, uint32_t parallel,
                   void (*work)(struct tier_worker *worker), tier_step *after)
 {
-    struct tier_worker *workers[TIER_PARALLEL];
-    uint32_t made = 0;
-    while (made < MIN(MAX(count, 1), parallel) &&
-           (workers[made] = calloc(1, sizeof **workers)) != NULL) {
-        made++;
-    }
+    /* Even without items, one worker must run, so that `after` is called. */
+    uint32_t workers = MIN(MAX(count, 1), parallel);
 
     job->io.status = STI_OK;
     job->next_item = 0;
     job->item_count = count;
-    job->workers = made;
+    job->workers = workers;
     job->work = work;
     job->after = after;
 
-    if (made == 0) {
-        tier_continue(&job->io, sti_err_set(&job->io.err, STI_E_NO_MEMORY, "out of memory"), after);
-    }
-
-    for (uint32_t i = 0; i < made; i++) { /* the job lives until its last worker has started */
-        workers[i]->job = job;
-        workers[i]->listing.io.tiering = job->io.tiering;
-        workers[i]->listing.io.request = job->io.request;
-        tier_continue(&workers[i]->listing.io, STI_OK, item_next);
+    /* The job lives until its last worker has started. */
+    for (uint32_t i = 0; i < workers; i++) {
+        struct tier_worker *worker = xcalloc(1, sizeof *worker);
+        worker->job = job;
+        worker->listing.io.tiering = job->io.tiering;
+        worker->listing.io.request = job->io.request;
+        tier_continue(&worker->listing.io, STI_OK, item_next);
     }
 }

@@ -14,6 +14,7 @@
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
+#include "lib/base/xalloc.h"
 
 enum operation { PUT, GET, LIST, REMOVE };
 
@@ -573,7 +574,7 @@ static void marker_create(struct tier_io *io)
     host->random(host->ctx, &store->candidate, sizeof store->candidate);
     store->candidate |= 1;
     marker_key(io->key, sizeof io->key, store->candidate);
-    tier_put_data(io, (uint8_t *)strdup(text), strlen(text), marker_written);
+    tier_put_data(io, (uint8_t *)xstrdup(text), strlen(text), marker_written);
 }
 
 void tier_store_probe_now(struct broker_tiering *tiering)

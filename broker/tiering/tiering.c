@@ -11,6 +11,7 @@
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
+#include "lib/base/xalloc.h"
 #include "streamit/fault.h"
 
 enum {
@@ -111,10 +112,12 @@ static void publish_collect(struct round *round, struct tier_log *log)
 
     log->failures = status == STI_OK ? 0 : MIN(log->failures + 1, RETRY_DOUBLINGS);
     log->retry_us = status == STI_OK ? 0 : round->now_us + ((uint64_t)RETRY_US << log->failures);
-    free(log->failure);
 
-    log->failure = is_error ? malloc(sizeof *log->failure) : NULL;
-    if (log->failure != NULL) {
+    free(log->failure);
+    log->failure = NULL;
+    if (is_error) {
+        log->failure = xmalloc(sizeof *log->failure);
+
         /* For a client, TIMED_OUT would mean that its upload goes on. */
         bool is_final = status == STI_E_DATA_LOSS || status == STI_E_PRECONDITION;
         sti_err_set(log->failure, is_final ? status : STI_E_UNAVAILABLE, "%s", publish->io.err.msg);
@@ -217,8 +220,7 @@ static void publish_try(struct round *round, struct tier_log *log,
 {
     struct broker_tiering *tiering = round->tiering;
     _Atomic uint32_t *slot = upload_end >= 0 ? &tiering->uploads : &tiering->downloads;
-    if (atomic_load(slot) >= (upload_end >= 0 ? tiering->conf->uploads_max : DOWNLOADS_MAX) ||
-        (log->publish = malloc(sizeof *log->publish)) == NULL) {
+    if (atomic_load(slot) >= (upload_end >= 0 ? tiering->conf->uploads_max : DOWNLOADS_MAX)) {
         return;
     }
 
@@ -228,6 +230,7 @@ static void publish_try(struct round *round, struct tier_log *log,
     log->term.attempted = view->committed.version;
 
     /* A deletion comes alone: it may be the way around what makes the upload fail. */
+    log->publish = xmalloc(sizeof *log->publish);
     *log->publish = (struct tier_publish){
         .io.tiering = tiering,
         .part = log->part,
@@ -348,10 +351,11 @@ static void gc_consider(struct round *round, struct tier_log *log,
     }
 
     if (round->now_us < term->gc_us || round->store != STI_OK || tiering->gc_jobs >= GC_JOBS_MAX ||
-        log->failure != NULL || (log->gc = calloc(1, sizeof *log->gc)) == NULL) {
+        log->failure != NULL) {
         return;
     }
 
+    log->gc = xcalloc(1, sizeof *log->gc);
     log->gc->listing.io.tiering = tiering;
     log->gc->part = log->part;
     log->gc->view = *view;
@@ -370,11 +374,9 @@ static struct emptied *emptied_get(struct broker_tiering *tiering, const char *f
         }
     }
 
-    struct emptied *emptied = calloc(1, sizeof *emptied);
-    if (emptied != NULL) {
-        (void)snprintf(emptied->folder, sizeof emptied->folder, "%s", folder);
-        list_push_back(&tiering->emptied, &emptied->node);
-    }
+    struct emptied *emptied = xcalloc(1, sizeof *emptied);
+    (void)snprintf(emptied->folder, sizeof emptied->folder, "%s", folder);
+    list_push_back(&tiering->emptied, &emptied->node);
     return emptied;
 }
 
@@ -393,18 +395,16 @@ static void removal_collect(struct round *round)
     struct emptied *emptied = emptied_get(tiering, gc->folder);
     bool ok = gc->listing.io.status == STI_OK;
 
-    if (emptied != NULL) {
-        emptied->was_empty = ok && gc->count == 0;
-        emptied->due_us = round->now_us + (emptied->was_empty ? round->delay_us * DELAYS_PER_HOUR
-                                           : ok               ? 0
-                                                : MIN(round->delay_us, 10u * TIER_SECOND_US));
-        list_remove(&emptied->node);
+    emptied->was_empty = ok && gc->count == 0;
+    emptied->due_us = round->now_us + (emptied->was_empty ? round->delay_us * DELAYS_PER_HOUR
+                                       : ok               ? 0
+                                            : MIN(round->delay_us, 10u * TIER_SECOND_US));
+    list_remove(&emptied->node);
 
-        if (emptied->was_empty && gc->forgets) {
-            free(emptied);
-        } else {
-            list_push_back(&tiering->emptied, &emptied->node);
-        }
+    if (emptied->was_empty && gc->forgets) {
+        free(emptied);
+    } else {
+        list_push_back(&tiering->emptied, &emptied->node);
     }
 
     gc_log(gc);
@@ -427,8 +427,8 @@ static void removal_consider(struct round *round, const struct catalog_image *im
     LIST_FOR_EACH (emptied, &tiering->emptied, struct emptied, node) {
         if (emptied->due_us <= round->now_us && catalog_is_in_use(image, emptied->folder)) {
             emptied->due_us = round->now_us + round->delay_us;
-        } else if (emptied->due_us <= round->now_us &&
-                   (tiering->removal = calloc(1, sizeof *tiering->removal)) != NULL) {
+        } else if (emptied->due_us <= round->now_us) {
+            tiering->removal = xcalloc(1, sizeof *tiering->removal);
             tiering->removal->listing.io.tiering = tiering;
             tiering->removal->forgets = emptied->was_empty;
             memcpy(tiering->removal->folder, emptied->folder, sizeof emptied->folder);
@@ -620,11 +620,7 @@ void broker_tiering_changed(struct broker_partition *part, bool attach)
     struct broker_tiering *tiering = part->broker->tiering;
 
     if (attach) {
-        struct tier_log *log = calloc(1, sizeof *log);
-        if (log == NULL) {
-            broker_fatal(part->broker, "out of memory while applying a committed remote log");
-        }
-
+        struct tier_log *log = xcalloc(1, sizeof *log);
         broker_partition_ref(part);
         log->part = part;
         atomic_fetch_add(&tiering->log_count, 1);
@@ -645,10 +641,8 @@ void broker_tiering_on_removals(struct broker *broker)
 bool broker_tiering_init(struct broker *broker, const void *options)
 {
     const struct broker_tiering_conf *conf = options;
-    struct broker_tiering *tiering = broker->tiering = calloc(1, sizeof *tiering);
-    if (tiering == NULL) {
-        return false;
-    }
+    struct broker_tiering *tiering = xcalloc(1, sizeof *tiering);
+    broker->tiering = tiering;
 
     tiering->broker = broker;
     tiering->conf = conf;
@@ -663,8 +657,8 @@ bool broker_tiering_init(struct broker *broker, const void *options)
     broker_periodic_task_init(&tiering->cache.periodic_task, broker->host, tier_cache_tick,
                               tiering);
     broker_proposals_init(&tiering->commits, broker, &tier_commit_proposals);
-    tiering->work = sti_work_new();
-    return tiering->work != NULL;
+    tiering->work = xcheck(sti_work_new());
+    return true;
 }
 
 void broker_tiering_fini(struct broker *broker)

@@ -21,6 +21,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/topics/admin.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 
 /* A client's next change waits while those in flight cost this much: 30 small ones, or a large
@@ -534,16 +535,15 @@ static int change_reserve(struct broker *broker, struct broker_change *change, s
     return rc;
 }
 
-/* Allocate a change. `command` is given, and may be NULL. Returns NULL if out of memory. */
+/* Allocate a change. `command` is given, and may be NULL: the result is then NULL too. */
 static struct broker_change *change_new(struct broker *broker, const uint8_t id[16],
                                         uint8_t *command, size_t len, enum broker_change_kind kind)
 {
-    struct broker_change *change = command == NULL ? NULL : calloc(1, sizeof *change);
-    if (change == NULL) {
-        free(command);
+    if (command == NULL) {
         return NULL;
     }
 
+    struct broker_change *change = xcalloc(1, sizeof *change);
     change->broker = broker;
     change->command = command;
     change->creation = kind == BROKER_CHANGE_CREATE;
@@ -658,7 +658,7 @@ int32_t broker_topic_default_replication(const struct broker *broker,
 
 /* Copy the replica lists of the changes in progress, in the form that catalog_place takes. Without
  * them, all topics of one request would get the same leader.
- * @return the caller frees it; NULL if there are none, or memory has run out
+ * @return the caller frees it; NULL if there are none
  * @locks admin_mu held */
 static int32_t *pending_replicas(struct broker *broker)
 {
@@ -667,11 +667,7 @@ static int32_t *pending_replicas(struct broker *broker)
         return NULL;
     }
 
-    int32_t *lists = calloc(PENDING_REPLICAS_MAX, sizeof *lists);
-    if (lists == NULL) {
-        return NULL;
-    }
-
+    int32_t *lists = xcalloc(PENDING_REPLICAS_MAX, sizeof *lists);
     size_t used = 0;
     LIST_FOR_EACH (change, &broker->topics->reserved, struct broker_change, node) {
         const struct broker_growth *growth = &change->growth;

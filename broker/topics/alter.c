@@ -4,6 +4,7 @@
 #include <sys/param.h>
 
 #include "broker/topics/admin.h"
+#include "lib/base/xalloc.h"
 
 /* What an alteration needs to know of its topic. */
 struct target {
@@ -15,23 +16,22 @@ struct target {
     struct catalog_limits limits;
 };
 
-/* Returns the settings that a topic would have after `changes`, or NULL if out of memory. The
- * caller frees them. */
+/* Returns the settings that a topic would have after `changes`. The caller frees them. */
 static struct catalog_setting *settings_merge(const struct catalog_topic *topic,
                                               const struct catalog_setting *changes,
                                               uint32_t change_count, uint32_t *count)
 {
     uint32_t old_count = topic == NULL ? 0 : topic->setting_count;
-    struct catalog_setting *merged = calloc(old_count + change_count + 1u, sizeof *merged);
+    struct catalog_setting *merged = xcalloc(old_count + change_count, sizeof *merged);
 
     *count = 0;
-    for (uint32_t i = 0; merged != NULL && i < change_count; i++) {
+    for (uint32_t i = 0; i < change_count; i++) {
         if (changes[i].value != NULL) {
             merged[(*count)++] = changes[i];
         }
     }
 
-    for (uint32_t i = 0; merged != NULL && i < old_count; i++) {
+    for (uint32_t i = 0; i < old_count; i++) {
         bool changed = false;
         for (uint32_t j = 0; j < change_count; j++) {
             changed = changed || strcmp(changes[j].key, topic->settings[i].key) == 0;
@@ -108,10 +108,6 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
 
     struct catalog_setting *merged =
         settings_merge(catalog, settings->entries, settings->count, &draft.setting_count);
-    if (merged == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-
     draft.settings = merged;
     topic_config_of(broker->defaults, &draft, &values);
 
@@ -153,11 +149,12 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
     struct sti_err cause;
     struct catalog_setting *merged = settings_merge(image->defaults, settings->entries,
                                                     settings->count, &defaults.setting_count);
-    int rc = merged == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-             : call->partitions != -1
-                 ? sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                               "the number of partitions cannot be set as a default of all topics")
-                 : STI_OK;
+
+    int rc = STI_OK;
+    if (call->partitions != -1) {
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                         "the number of partitions cannot be set as a default of all topics");
+    }
 
     defaults.settings = merged;
     while (rc == STI_OK && (topic = catalog_next(image, &at)) != NULL) {

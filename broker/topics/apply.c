@@ -27,6 +27,7 @@
 #include "broker/topics/admin.h"
 #include "broker/topics/validators.h"
 #include "broker/users/users.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 
 /* ---- local topics --------------------------------------------------------------------------- */
@@ -40,12 +41,10 @@ static bool has_local_replica(const struct broker *broker, const struct catalog_
 static struct broker_topic *topic_new(struct broker *broker, const struct catalog_topic *from)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    struct broker_local_topic *local = calloc(1, sizeof *local);
-    struct broker_topic *topic = local != NULL ? &local->topic : NULL;
-    if (topic == NULL || (topic->name = strdup(from->name)) == NULL) {
-        broker_fatal(broker, "out of memory while applying a committed topic");
-    }
+    struct broker_local_topic *local = xcalloc(1, sizeof *local);
+    struct broker_topic *topic = &local->topic;
 
+    topic->name = xstrdup(from->name);
     atomic_init(&topic->refs, 1);
     topic->broker = broker;
     memcpy(topic->id, from->id, sizeof topic->id);
@@ -74,11 +73,8 @@ static struct broker_partition *partition_new(struct broker_topic *topic,
     bool create = may_create(topic->broker, from, i);
     struct broker_watermarks_entry checkpoint;
 
-    struct broker_partition *part =
-        broker_partition_new(topic, i, broker_role_new(&from->partitions[i]), values, create);
-    if (part == NULL) {
-        broker_fatal(topic->broker, "out of memory while applying committed partitions");
-    }
+    struct broker_partition *part = xcheck(
+        broker_partition_new(topic, i, broker_role_new(&from->partitions[i]), values, create));
 
     broker_remote_update(part, from);
     bool stored = !topic->broker->topics->booted &&
@@ -100,11 +96,7 @@ static void topic_grow(struct broker_topic *topic, const struct catalog_topic *f
     int32_t old_count = topic->partition_count;
     struct topic_config values;
 
-    struct broker_partition **grown = calloc((size_t)count, sizeof(*grown));
-    if (grown == NULL) {
-        broker_fatal(broker, "out of memory while applying committed partitions");
-    }
-
+    struct broker_partition **grown = xcalloc((size_t)count, sizeof(*grown));
     topic_config_of(broker->defaults, from, &values);
     for (int32_t i = 0; i < count; i++) {
         grown[i] = i < old_count ? topic->partitions[i]

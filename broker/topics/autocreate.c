@@ -16,6 +16,7 @@
 
 #include "broker/topics/admin.h"
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 enum {
     MISSING_PROBES = 16,
@@ -91,7 +92,7 @@ static void auto_done(struct sti_topic_change *call)
 }
 
 /* Register a creation. Returns NULL and sets *rc if the topic exists or is being created or
- * deleted, if too many creations are in progress, or if out of memory. */
+ * deleted, or if too many creations are in progress. */
 static struct broker_auto_creation *auto_begin(struct broker *broker, const char *name,
                                                const char *owner, int *rc, struct sti_err *err)
 {
@@ -106,9 +107,8 @@ static struct broker_auto_creation *auto_begin(struct broker *broker, const char
                           "topic %s: other topics are being created at the moment, as many as "
                           "broker.auto_create_parallel allows; try again",
                           name);
-    } else if ((entry = calloc(1, sizeof *entry)) == NULL) {
-        *rc = sti_err_set(err, STI_E_NO_MEMORY, "topic %s: out of memory", name);
     } else {
+        entry = xcalloc(1, sizeof *entry);
         entry->broker = broker;
         memcpy(entry->name, name, strlen(name) + 1);
         memcpy(entry->owner, owner, strlen(owner) + 1);

@@ -16,6 +16,7 @@
 #include <time.h>
 
 #include "broker/topics/admin.h"
+#include "lib/base/xalloc.h"
 #include "streamit/fault.h"
 
 enum { TEXT_MAX = 96, PURGE_POLL_MS = 5, PURGE_WAIT_MS = 10000, RETRY_MS = 1000 };
@@ -57,7 +58,7 @@ static void call_fini(struct declared_call *d)
 }
 
 /* Parse a declaration. The caller must call call_fini even after an error.
- * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_CONFIG */
 static int call_init(struct declared_call *d, const struct broker_declared *row,
                      struct sti_err *err)
 {
@@ -66,16 +67,12 @@ static int call_init(struct declared_call *d, const struct broker_declared *row,
         bytes += strlen(row->config.items[i]) + 1;
     }
 
-    *d = (struct declared_call){.entries = calloc(count + 1, sizeof *d->entries),
-                                .settings = calloc(count + 1, sizeof *d->settings),
-                                .rows = calloc(count + 1, sizeof(*d->rows)),
-                                .texts = malloc(bytes)};
+    *d = (struct declared_call){.entries = xcalloc(count + 1, sizeof *d->entries),
+                                .settings = xcalloc(count + 1, sizeof *d->settings),
+                                .rows = xcalloc(count + 1, sizeof(*d->rows)),
+                                .texts = xmalloc(bytes)};
     pthread_mutex_init(&d->mu, NULL);
     pthread_cond_init(&d->responded, NULL);
-
-    if (d->entries == NULL || d->settings == NULL || d->rows == NULL || d->texts == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", row->where);
-    }
 
     d->call = (struct sti_topic_change){
         .struct_size = sizeof d->call,
@@ -350,11 +347,7 @@ uint64_t broker_declared_run(void *ctx)
         return BROKER_NEVER;
     }
 
-    struct background_call *background = calloc(1, sizeof *background);
-    if (background == NULL) {
-        return sti_now_us(broker->host) + RETRY_MS * UINT64_C(1000);
-    }
-
+    struct background_call *background = xcalloc(1, sizeof *background);
     background->broker = broker;
     background->row = row_at(conf, broker->topics->declared);
     bool ok = call_init(&background->d, background->row, &err) == STI_OK;

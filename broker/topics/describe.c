@@ -10,6 +10,7 @@
 #include "broker/cluster/cluster.h"
 #include "broker/storage_moves/storage_moves.h"
 #include "broker/topics/admin.h"
+#include "lib/base/xalloc.h"
 
 static int by_name(const void *a, const void *b)
 {
@@ -52,8 +53,9 @@ int broker_list_topics(void *self, const struct sti_request *request,
     }
 
     const struct catalog_image *image = catalog_get(broker->catalog);
-    const struct catalog_topic **topics = calloc(image->topic_count + 1u, sizeof *topics), *topic;
-    while (topics != NULL && (topic = catalog_next(image, &at)) != NULL) {
+    const struct catalog_topic **topics = xcalloc(image->topic_count, sizeof *topics);
+    const struct catalog_topic *topic;
+    while ((topic = catalog_next(image, &at)) != NULL) {
         /* Omit the topics that the caller may not describe. */
         if (broker_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
                                  topic->name)) {
@@ -61,12 +63,7 @@ int broker_list_topics(void *self, const struct sti_request *request,
         }
     }
 
-    if (topics == NULL) {
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "list topics: out of memory");
-    } else {
-        qsort(topics, count, sizeof *topics, by_name);
-    }
-
+    qsort(topics, count, sizeof *topics, by_name);
     for (size_t i = 0; i < count; i++) {
         const struct sti_topic_info info = info_of(topics[i]);
         visit(arg, &info);
@@ -74,7 +71,7 @@ int broker_list_topics(void *self, const struct sti_request *request,
 
     free(topics);
     catalog_unref(image);
-    return rc;
+    return STI_OK;
 }
 
 /* The memory that the visitor of describe borrows, apart from the image. */
@@ -171,23 +168,19 @@ static void partitions_fill(struct broker *broker, const struct catalog_topic *t
     }
 }
 
-static int description_fill(struct broker *broker, const struct catalog_topic *topic,
-                            struct description *d, struct sti_err *err)
+static void description_fill(struct broker *broker, const struct catalog_topic *topic,
+                             struct description *d)
 {
     size_t count = (size_t)topic->partition_count, replicas = 0;
     for (size_t i = 0; i < count; i++) {
         replicas += topic->partitions[i].replica_count;
     }
 
-    d->partitions = calloc(count + 1, sizeof *d->partitions);
-    d->partition_rows = calloc(count + 1, sizeof(void *));
-
-    d->isr = calloc(replicas + 1, sizeof *d->isr);
-    if (d->partitions == NULL || d->partition_rows == NULL || d->isr == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "describe: out of memory");
-    }
-
+    d->partitions = xcalloc(count, sizeof *d->partitions);
+    d->partition_rows = xcalloc(count, sizeof(void *));
+    d->isr = xcalloc(replicas, sizeof *d->isr);
     partitions_fill(broker, topic, d);
+
     uint32_t shown = 0;
     for (int i = 0; i < topic_setting_count; i++) {
         topic_config_describe(i, broker->defaults, topic, d->values[i], BROKER_VALUE_SIZE,
@@ -209,7 +202,6 @@ static int description_fill(struct broker *broker, const struct catalog_topic *t
     d->info.config_count = shown;
     d->info.partitions = d->partition_rows;
     d->info.config = d->config_rows;
-    return STI_OK;
 }
 
 /* Returns NULL and sets `err` if the topic does not exist. */
@@ -228,7 +220,6 @@ int broker_describe_topic(void *self, const struct sti_request *request, const c
                           struct sti_err *err)
 {
     struct broker *broker = self;
-    struct description *d = NULL;
     uint32_t retry_after_ms;
 
     int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
@@ -247,30 +238,26 @@ int broker_describe_topic(void *self, const struct sti_request *request, const c
 
     const struct catalog_topic *topic = name[0] == '\0' ? &any : find_topic(image, name, err);
     if (topic == NULL) {
-        rc = STI_E_UNKNOWN_TOPIC;
-    } else if ((d = calloc(1, sizeof *d)) == NULL) {
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "describe: out of memory");
-    } else {
-        rc = description_fill(broker, topic, d, err);
-        int resource = name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC;
-        if (!broker_is_authorized(broker, request, STI_OP_DESCRIBE_CONFIGS, resource, name)) {
-            d->info.config_count = 0;
-        }
+        catalog_unref(image);
+        return STI_E_UNKNOWN_TOPIC;
     }
 
-    if (rc == STI_OK) {
-        visit(arg, &d->info);
-    }
+    struct description *d = xcalloc(1, sizeof *d);
+    description_fill(broker, topic, d);
 
-    if (d != NULL) {
-        free(d->partitions);
-        free(d->partition_rows);
-        free(d->isr);
-        free(d);
+    /* As in Kafka, the settings need a permission of their own. */
+    int resource = name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC;
+    if (!broker_is_authorized(broker, request, STI_OP_DESCRIBE_CONFIGS, resource, name)) {
+        d->info.config_count = 0;
     }
+    visit(arg, &d->info);
 
+    free(d->partitions);
+    free(d->partition_rows);
+    free(d->isr);
+    free(d);
     catalog_unref(image);
-    return rc;
+    return STI_OK;
 }
 
 int broker_describe_settings(void *self, const struct sti_request *request, const char *name,

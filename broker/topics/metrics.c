@@ -16,6 +16,7 @@
 #include <string.h>
 
 #include "broker/topics/admin.h"
+#include "lib/base/xalloc.h"
 
 #define OTHERS "*"
 
@@ -93,10 +94,10 @@ void broker_topic_metrics_add(struct broker *broker, struct broker_topic *topic,
 
     pthread_mutex_lock(&series->mu);
     if (series->own == NULL) {
-        series->own = calloc(max + 1, sizeof *series->own);
+        series->own = xcalloc(max + 1, sizeof *series->own);
     }
 
-    bool possible = account != NULL && series->own != NULL;
+    bool possible = account != NULL;
     if (possible && series->own_count == max) {
         make_room(series, pool_held(account));
     }
@@ -187,12 +188,8 @@ static void collect_topics(struct broker *broker, struct broker_topic **topics, 
                            const struct sti_metrics_visitor *visitor, void *arg)
 {
     STI_ASSERT_LOCKED(&broker->topics->series.mu);
-    struct sums *rows = calloc(broker->topics->series.own_count + 1, sizeof *rows);
+    struct sums *rows = xcalloc(broker->topics->series.own_count + 1, sizeof *rows);
     size_t count = 1;
-
-    if (rows == NULL) {
-        return; /* out of memory: skip this collection */
-    }
 
     (void)snprintf(rows[0].labels, sizeof rows[0].labels, "topic=\"" OTHERS "\"");
     rows[0].counts = broker->topics->series.gone;

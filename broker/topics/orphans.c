@@ -23,6 +23,7 @@
 
 #include "broker/topics/admin.h"
 #include "lib/base/buffer.h"
+#include "lib/base/xalloc.h"
 
 enum {
     OPEN_POLL_MS = 10, /* the interval between checks whether all partitions are open */
@@ -96,8 +97,8 @@ static int on_partition(void *arg, const struct sti_partition_id *id)
         return STI_OK;
     }
 
-    if (s->found == NULL && (s->found = calloc(TOPICS_MAX, sizeof *s->found)) == NULL) {
-        return STI_E_NO_MEMORY;
+    if (s->found == NULL) {
+        s->found = xcalloc(TOPICS_MAX, sizeof *s->found);
     }
 
     if (i == s->count && i < TOPICS_MAX) {

@@ -13,6 +13,7 @@
 
 #include "broker/topics/admin.h"
 #include "broker/topics/validators.h"
+#include "lib/base/xalloc.h"
 
 enum { TEXT_SIZE = TOPIC_CONFIG_VALUE_MAX + 1 };
 
@@ -304,13 +305,8 @@ int broker_topic_settings_prepare(struct broker *broker, const struct catalog_im
                                   struct broker_settings **out, struct sti_err *err)
 {
     size_t texts = MIN(call->config_count, (size_t)topic_setting_count);
-    struct broker_settings *settings = calloc(1, sizeof *settings + texts * TEXT_SIZE);
-
+    struct broker_settings *settings = xcalloc(1, sizeof *settings + texts * TEXT_SIZE);
     *out = settings;
-    if (settings == NULL) {
-        (void)sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-        return STI_E_NO_MEMORY;
-    }
 
     bool lenient = (call->flags & STI_TOPIC_LENIENT) != 0;
     int rc = lenient ? settings_rewrite(broker, image, call, alter, settings, err)

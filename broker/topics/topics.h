@@ -169,11 +169,11 @@ struct broker_restoration {
 void broker_topic_restore(struct broker *broker, struct broker_restoration *restoration);
 
 /* Check the topics that the configuration declares, without the metadata (declared.c).
- * @return STI_OK, STI_E_CONFIG (the message begins with the location), STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_CONFIG (the message begins with the location) */
 int broker_declared_check(const struct sti_host *host, const struct topic_config_defaults *defaults,
                           const struct broker_topics_conf *conf, struct sti_err *err);
 /* Create the missing declared topics on a standalone node, and wait for them.
- * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_CONFIG */
 int broker_declared_start(struct broker *broker, struct sti_err *err);
 /* Create the missing declared topics on a clustered node, in the background. Temporary failures are
  * retried, and others are logged. */
@@ -211,7 +211,7 @@ int broker_create_topic(void *self, struct sti_topic_change *call, struct sti_er
 int broker_alter_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
 int broker_delete_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
 /* These four return STI_OK, an error of broker_request_enter, or one of STI_E_PERMISSION_DENIED,
- * STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION and STI_E_NO_MEMORY. broker_find_leader may also
+ * STI_E_UNKNOWN_TOPIC and STI_E_UNKNOWN_PARTITION. broker_find_leader may also
  * return an error of broker_auto_create. */
 int broker_list_topics(void *self, const struct sti_request *request,
                        void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
