@@ -369,10 +369,17 @@ static int write_batch(struct run *run, const uint8_t *data, const struct sti_ba
 
     run->offset = sti_batch_last_offset(header) + 1;
     run->kept = run->kept || rc != FILTER_DROP;
-    return rc == FILTER_KEEP      ? output_add(&run->output, data, (size_t)header->total_len)
-           : rc == FILTER_REWRITE ? output_add(&run->output, rewritten, len)
-           : rc == FILTER_DROP    ? output_skip(&run->output, run->offset, header->leader_epoch)
-                                  : rc;
+
+    switch (rc) {
+    case FILTER_KEEP:
+        return output_add(&run->output, data, (size_t)header->total_len);
+    case FILTER_REWRITE:
+        return output_add(&run->output, rewritten, len);
+    case FILTER_DROP:
+        return output_skip(&run->output, run->offset, header->leader_epoch);
+    default:
+        return rc;
+    }
 }
 
 static void write_batches(struct broker_job *job)
@@ -510,9 +517,13 @@ static int scan_batch(struct run *run, const uint8_t *data, const struct sti_bat
 
     run->offset = sti_batch_last_offset(header) + 1;
     run->kept = run->kept || rc != FILTER_DROP;
-    return rc == FILTER_REWRITE || (rc == FILTER_DROP && header->record_count > 0) ? STI_E_END
-           : rc > 0                                                                ? STI_OK
-                                                                                   : rc;
+    if (rc < 0) {
+        return rc;
+    }
+
+    /* To drop a batch that is already empty is not worth a rewrite. */
+    bool changes = rc == FILTER_REWRITE || (rc == FILTER_DROP && header->record_count > 0);
+    return changes ? STI_E_END : STI_OK;
 }
 
 static void scan_segment(struct broker_job *job)
@@ -630,7 +641,13 @@ static int on_header(void *arg, const struct sti_batch_header *header)
     struct run *run = arg;
     run->offset = sti_batch_last_offset(header) + 1;
     int rc = track_producer(run, header);
-    return rc != STI_OK ? rc : --run->headers > 0 ? 0 : 1;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* A result of 1 ends the walk: this step has seen its number of headers. */
+    run->headers--;
+    return run->headers > 0 ? 0 : 1;
 }
 
 static void load_producers(struct broker_job *job)
@@ -684,12 +701,14 @@ void broker_compact_begin(const struct broker_compact_plan *plan)
     struct broker_partition *part = plan->part;
     atomic_store(&broker_cleaner_of(part)->wanted, false);
     struct broker *broker = part->broker;
+
     struct run *run = xcalloc(1, sizeof *run);
     run->job = (struct broker_job){.check = check, .end = run_end};
     run->broker = broker;
     run->slot = plan->slot;
     run->started_us = sti_now_us(broker->host);
     run->filter.large_mu = &broker->compaction->large_mu;
+
     /* A node with more memory may have accepted a batch. Its rewrite holds it twice. */
     run->filter.decompressed_max = pool_decompressed_max(broker->host, 50);
     run->filter.end = plan->end;

@@ -231,7 +231,8 @@ static void start(struct broker_compaction *all, struct candidate *candidate)
     struct broker_partition *part = candidate->plan.part;
     struct broker_cleaner_slot *slot = candidate->plan.slot;
 
-    slot->client_key = all->last_owner = candidate->owner;
+    all->last_owner = candidate->owner;
+    slot->client_key = candidate->owner;
     slot->dirty = candidate->dirty;
     atomic_store(&slot->taken, true);
     atomic_store(&broker_cleaner_of(part)->running, true);
@@ -260,16 +261,20 @@ static uint64_t tick(void *ctx)
     }
 
     candidate.rolls = began_us >= all->roll_us;
-    all->roll_us = candidate.rolls ? next : all->roll_us;
+    if (candidate.rolls) {
+        all->roll_us = next;
+    }
     choose(broker, &candidate);
 
+    /* The search visits every partition. After a long one, leave the CPU to others for a while. */
     uint64_t took_us = sti_now_us(broker->host) - began_us;
     if (took_us > CHECK_FREE_US) {
         all->rest_us = began_us + took_us + MIN(took_us * REST_FACTOR, (uint64_t)REST_MAX_US);
     }
 
     candidate.plan.slot = free_slot(all);
-    bool found = candidate.plan.part != NULL, full = candidate.plan.slot == NULL;
+    bool found = candidate.plan.part != NULL;
+    bool full = candidate.plan.slot == NULL;
     atomic_store(&all->crowded, found && full);
     sti_metric_set(broker->metrics.compaction_dirty, candidate.all_dirty);
 

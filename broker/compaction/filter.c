@@ -86,7 +86,12 @@ int filter_map_batch(struct filter *filter, const struct sti_batch_header *heade
     }
 
     int rc = open_batch(filter, data, (size_t)header->total_len, err);
-    while (rc == STI_OK && (rc = sti_batch_iter_next(&filter->iter, &record, err)) == STI_OK) {
+    while (rc == STI_OK) {
+        rc = sti_batch_iter_next(&filter->iter, &record, err);
+        if (rc != STI_OK) {
+            break;
+        }
+
         if (record.key != NULL &&
             !offset_map_put(&filter->map, record.key, record.key_len, record.offset)) {
             return STI_E_RESOURCE_EXHAUSTED;
@@ -130,10 +135,14 @@ static int count(struct filter *filter, const struct sti_batch_header *header, c
     }
 
     int rc = open_batch(filter, data, (size_t)header->total_len, err);
-    while (rc == STI_OK && (rc = sti_batch_iter_next(&filter->iter, &record, err)) == STI_OK) {
-        bool keep = is_kept(filter, header, &record);
-        *kept += keep;
-        *tombstones += keep && (record.value == NULL || is_marker(header));
+    while (rc == STI_OK) {
+        rc = sti_batch_iter_next(&filter->iter, &record, err);
+        if (rc == STI_OK && is_kept(filter, header, &record)) {
+            (*kept)++;
+            if (record.value == NULL || is_marker(header)) {
+                (*tombstones)++;
+            }
+        }
     }
     return rc == STI_E_END ? STI_OK : rc;
 }
@@ -146,6 +155,7 @@ static int rewrite(struct filter *filter, const struct sti_batch_header *header,
     struct sti_batch_header now = *header;
     struct sti_record record;
 
+    /* As in Kafka (KIP-534), the base timestamp then says when the tombstones may be removed. */
     if (tombstones) {
         now.attributes |= STI_BATCH_DELETE_HORIZON;
         now.base_timestamp = horizon_of(filter, header);
@@ -161,10 +171,14 @@ static int rewrite(struct filter *filter, const struct sti_batch_header *header,
     }
     sti_batch_builder_rewrite(filter->builder, &now);
 
-    int rc = kept == 0 ? STI_E_END : open_batch(filter, data, (size_t)header->total_len, err);
-
-    while (rc == STI_OK && (rc = sti_batch_iter_next(&filter->iter, &record, err)) == STI_OK) {
-        if (is_kept(filter, header, &record)) {
+    /* If no record stays, the batch need not be decompressed. */
+    int rc = STI_E_END;
+    if (kept != 0) {
+        rc = open_batch(filter, data, (size_t)header->total_len, err);
+    }
+    while (rc == STI_OK) {
+        rc = sti_batch_iter_next(&filter->iter, &record, err);
+        if (rc == STI_OK && is_kept(filter, header, &record)) {
             rc = sti_batch_builder_keep(filter->builder, &record, err);
         }
     }
@@ -172,7 +186,11 @@ static int rewrite(struct filter *filter, const struct sti_batch_header *header,
     if (filter->large) { /* make room for the compressor's output */
         sti_batch_iter_fini(&filter->iter);
     }
-    return rc == STI_E_END ? sti_batch_builder_finish(filter->builder, out, out_len, err) : rc;
+
+    if (rc != STI_E_END) {
+        return rc;
+    }
+    return sti_batch_builder_finish(filter->builder, out, out_len, err);
 }
 
 int filter_batch(struct filter *filter, const struct sti_batch_header *header, const uint8_t *data,

@@ -101,13 +101,25 @@ int output_add(struct output *out, const uint8_t *data, size_t len)
 {
     struct sti_batch_header header;
     int rc = sti_batch_header_decode(data, len, &header, NULL);
-    if (rc == STI_OK && header.base_offset > out->gap_end) { /* the log starts inside a segment */
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* This happens if the log starts inside a segment. */
+    if (header.base_offset > out->gap_end) {
         rc = output_skip(out, header.base_offset, header.leader_epoch);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
-    if (rc == STI_OK) {
-        rc = output_close(out);
+
+    /* Offsets must be contiguous, so the gap before the batch is written first. */
+    rc = output_close(out);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc == STI_OK ? put(out, data, &header) : rc;
+
+    return put(out, data, &header);
 }
 
 bool output_append(struct output *out)

@@ -70,11 +70,12 @@ static void job_end(struct job *job, int status)
         sti_err_clear(&call->err);
     } else {
         const struct sti_err cause = call->err;
-        const char *remedy = status == STI_E_PERMISSION_DENIED ? "; allow that, or set " TOPIC_KEY
-                                                                 " again as a principal that may"
-                             : status == STI_E_INVALID_ARGUMENT
-                                 ? "; use a topic without a validator or append.mode"
-                                 : "";
+        const char *remedy = "";
+        if (status == STI_E_PERMISSION_DENIED) {
+            remedy = "; allow that, or set " TOPIC_KEY " again as a principal that may";
+        } else if (status == STI_E_INVALID_ARGUMENT) {
+            remedy = "; use a topic without a validator or append.mode";
+        }
 
         (void)sti_err_set(&call->err, status, "dead-letter topic %.60s: %s%s", job->topic,
                           cause.msg, remedy);
@@ -216,13 +217,18 @@ static int batch_copy(struct job *job, const struct sti_slice *slices, size_t co
     struct sti_batch_header header;
     struct sti_record record;
     uint64_t inflated = 0;
+
     int rc = sti_batch_check_and_iter(slices, count, checks, sti_slices_len(slices, count), &header,
                                       &inflated, &records, &job->call->err);
-    bool corrupted =
-        rc != STI_OK && rc != STI_E_NO_MEMORY && (rc != STI_E_MESSAGE_TOO_LARGE || is_large);
+    bool may_retry = rc == STI_E_NO_MEMORY || (rc == STI_E_MESSAGE_TOO_LARGE && !is_large);
+    bool corrupted = rc != STI_OK && !may_retry;
 
-    while (rc == STI_OK && !job->full && job->next < end &&
-           sti_batch_iter_next(&records, &record, NULL) == STI_OK) {
+    while (rc == STI_OK && !job->full && job->next < end) {
+        if (sti_batch_iter_next(&records, &record, NULL) != STI_OK) {
+            break;
+        }
+
+        /* Offsets before this record are no longer in the log. Their letters have no copy. */
         rc = letters_add_bare(job, record.offset, DELETED);
         if (rc == STI_OK && !job->full && record.offset == job->next) {
             rc = letter_add(job, &record, NULL);
@@ -233,8 +239,15 @@ static int batch_copy(struct job *job, const struct sti_slice *slices, size_t co
     }
 
     sti_batch_iter_fini(&records);
-    return rc == STI_OK || corrupted ? letters_add_bare(job, end, corrupted ? CORRUPTED : DELETED)
-                                     : rc;
+
+    /* A corrupt batch must not block the queue, so its letters are written without copies. */
+    if (corrupted) {
+        return letters_add_bare(job, end, CORRUPTED);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return letters_add_bare(job, end, DELETED);
 }
 
 /* Add the dead letters for the fetched batches, until the turn is over. @return as batch_copy */
@@ -305,7 +318,9 @@ static void on_appended(struct queue_forward *forward, int status, const struct 
 
     if (status == STI_E_MESSAGE_TOO_LARGE && job->bytes_max > 0) {
         job->letters_max = (letters + 1) / 2;
-        job->bytes_max = letters > 1 ? job->bytes_max : 0;
+        if (letters <= 1) {
+            job->bytes_max = 0;
+        }
         job_start(job);
     } else {
         job->call->err = *err;

@@ -103,9 +103,12 @@ struct queue_series *queue_series_acquire(struct broker_queues *queues, const ch
             series->users++;
             return series;
         }
-        unused = unused == NULL && series->users == 0 && series != others ? series : unused;
+        if (unused == NULL && series->users == 0 && series != others) {
+            unused = series;
+        }
     }
 
+    /* A series outlives its group until another group needs the place. */
     if (queues->series_count >= max && unused != NULL) {
         list_remove(&unused->node);
         free(unused);

@@ -68,11 +68,13 @@ static bool is_idle(const struct queue_partition *queue)
         return false;
     }
 
-    return queue->attachment_count == 0
-               ? queue->phase != QUEUE_READY ||
-                     queue_records_unfinished(records) == records->in_state[QUEUE_AVAILABLE]
-               : queue->phase == QUEUE_READY && queue_records_unfinished(records) == 0 &&
-                     activity->reading == NULL;
+    if (queue->phase != QUEUE_READY) {
+        return queue->attachment_count == 0;
+    }
+    if (queue->attachment_count == 0) {
+        return queue_records_unfinished(records) == records->in_state[QUEUE_AVAILABLE];
+    }
+    return queue_records_unfinished(records) == 0 && activity->reading == NULL;
 }
 
 static void deactivate(struct queue_partition *queue)

@@ -113,7 +113,11 @@ bool queue_group_join(struct broker *broker, const char *name, struct sti_queue_
 
     pthread_mutex_lock(&queues->mu);
     struct queue_group *group = find_queue_group(queues, name);
-    if (group != NULL || (group = group_new(queues, name, session->client, err)) != NULL) {
+    if (group == NULL) {
+        group = group_new(queues, name, session->client, err);
+    }
+
+    if (group != NULL) {
         group->session_count++;
         session->group = group;
         session->holder = ++group->last_holder;

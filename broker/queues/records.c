@@ -281,8 +281,10 @@ static int check_acks(const struct queue_records *records, struct sti_queue_row 
 {
     for (uint32_t i = 0; i < row->ack_count; i++) {
         const struct sti_queue_ack *ack = &row->acks[i];
-        if (ack->type < STI_QUEUE_GAP || ack->type > STI_QUEUE_RENEW || ack->last < ack->first ||
-            ack->first <= (i == 0 ? -1 : ack[-1].last)) {
+        int64_t previous_last = i == 0 ? -1 : ack[-1].last;
+        bool is_known = ack->type >= STI_QUEUE_GAP && ack->type <= STI_QUEUE_RENEW;
+        bool is_ordered = previous_last < ack->first && ack->first <= ack->last;
+        if (!is_known || !is_ordered) {
             return sti_err_set(&row->err, STI_E_INVALID_ARGUMENT,
                                "acknowledgements need a known type and ascending offsets");
         }

@@ -105,6 +105,7 @@ static int call_prepare(struct sti_queue_session *session, struct sti_queue_call
         pending_acks[i] = (struct queue_pending_ack){.session = session, .data = call->rows[i]};
     }
 
+    /* After sorting, a partition that is listed twice is next to its duplicate. */
     qsort(pending_acks, call->row_count, sizeof *pending_acks, ack_compare);
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         const struct sti_queue_row *row = pending_acks[i].data;
@@ -428,11 +429,17 @@ int broker_queue_open(void *self, const struct sti_request *request, const char 
                       struct sti_queue_session **out, struct sti_err *err)
 {
     struct sti_err own;
-    err = err != NULL ? err : &own;
+    if (err == NULL) {
+        err = &own;
+    }
     *out = NULL;
 
     int rc = open_check(self, request, name, err);
-    return rc == STI_OK ? session_new(self, request, name, out, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return session_new(self, request, name, out, err);
 }
 
 /* ---- dead letters without a worker ----------------------------------------------------------- */

@@ -420,13 +420,14 @@ int queue_refresh(struct queue_partition *queue, struct queue_view *view)
 {
     struct broker_range range;
     int rc = read_range(queue, -1, &range, view);
-    if (rc == STI_E_NOT_LEADER ||
-        (rc != STI_OK && broker_partition_snapshot(queue->part).closing) ||
-        broker_node_check_serving(queue->group->broker, &view->err) != STI_OK) {
+    bool has_left =
+        rc == STI_E_NOT_LEADER || (rc != STI_OK && broker_partition_snapshot(queue->part).closing);
+    if (has_left || broker_node_check_serving(queue->group->broker, &view->err) != STI_OK) {
         queue_unload(queue, view);
         return view->err.code;
     }
 
+    /* Another leader may have changed the stored state in between, so it is loaded again. */
     if (view->leader_epoch != queue->leader_epoch) {
         queue_unload(queue, NULL);
         queue->leader_epoch = view->leader_epoch;
@@ -443,12 +444,19 @@ int queue_refresh(struct queue_partition *queue, struct queue_view *view)
         return STI_OK;
     }
 
-    if (rc == STI_OK && queue->activity->load_status == STI_E_PRECONDITION) {
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (queue->activity->load_status == STI_E_PRECONDITION) {
         return sti_err_set(&view->err, STI_E_NOT_FOUND,
                            "%.100s is a consumer group, not a queue group", queue->group->name);
     }
-    if (rc == STI_OK && range.stable < 0 &&
-        (range.stable = broker_stable_offset_load(queue->part)) < 0) {
+
+    if (range.stable < 0) {
+        range.stable = broker_stable_offset_load(queue->part);
+    }
+    if (range.stable < 0) {
         rc = broker_stable_check(queue->part, &view->err);
     }
     if (rc == STI_OK && queue->phase == QUEUE_READY) {

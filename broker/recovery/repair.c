@@ -25,10 +25,10 @@ enum { FETCH_BYTES = 1 << 20 };
 
 struct repair {
     struct broker_job job;
-    int64_t damage;   /* the first corrupted offset */
-    int64_t from, to; /* the offsets of the segments that contain the corruption */
-    int64_t next;     /* the end offset of the staged log */
-    uint64_t bytes;   /* bytes fetched for these segments */
+    int64_t corrupt_from; /* the first corrupted offset */
+    int64_t from, to;     /* the offsets of the segments that contain the corruption */
+    int64_t next;         /* the end offset of the staged log */
+    uint64_t bytes;       /* bytes fetched for these segments */
     struct sti_replica_part request;
     struct sti_slice *slices; /* the response that is being appended; holds references */
     uint32_t slice_count;
@@ -134,7 +134,7 @@ static void truncate_at_corruption(struct broker_job *job)
     struct broker_partition *part = job->part;
     struct broker_partition_snapshot now = broker_partition_snapshot(part);
     const struct broker_log_change change = {
-        .kind = BROKER_TRUNCATE, .reason = BROKER_CHANGE_REPAIR, .offset = repair->damage};
+        .kind = BROKER_TRUNCATE, .reason = BROKER_CHANGE_REPAIR, .offset = repair->corrupt_from};
 
     if (job->staged != NULL) {
         (void)job->log->vt->close(job->staged, NULL);
@@ -142,13 +142,17 @@ static void truncate_at_corruption(struct broker_job *job)
     }
 
     bool enough = is_allowed(&now) && (int64_t)now.isr_count >= now.min_insync;
-    int rc = enough ? broker_log_change(part, &change, &job->err) : STI_E_UNAVAILABLE;
+    int rc = STI_E_UNAVAILABLE;
+    if (enough) {
+        rc = broker_log_change(part, &change, &job->err);
+    }
     if (rc == STI_OK) {
         sti_log(part->broker->host, STI_LOG_WARN, "log_cut_at_damage",
                 "the log of this replica was truncated at the start of the corruption: copying the "
                 "rest from the leader",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("from_offset", repair->damage), STI_F_INT("to_offset", now.written_end));
+                STI_F_INT("from_offset", repair->corrupt_from),
+                STI_F_INT("to_offset", now.written_end));
     }
 
     broker_job_continue(job, rc, range_next);
@@ -211,12 +215,16 @@ static int response_take(struct repair *repair, const struct sti_replica_part *o
 
     repair->slice_count = op->slice_count;
     int rc = broker_replicated_set_parse(repair->slices, repair->slice_count, &repair->set);
-    if (rc == STI_OK) {
-        repair->entries = calloc(repair->set->count, sizeof(*repair->entries));
-        rc = repair->entries == NULL ? STI_E_NO_MEMORY : collect_batches(repair);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc;
+    repair->entries = calloc(repair->set->count, sizeof(*repair->entries));
+    if (repair->entries == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+
+    return collect_batches(repair);
 }
 
 static void fetch_done(struct sti_replica_part *op, int status, const struct sti_err *err)
@@ -224,13 +232,18 @@ static void fetch_done(struct sti_replica_part *op, int status, const struct sti
     struct repair *repair = op->user;
     struct broker_job *job = &repair->job;
 
-    int rc = status == STI_OK ? response_take(repair, op) : status;
+    int rc = status;
+    if (rc == STI_OK) {
+        rc = response_take(repair, op);
+    }
+
     if (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start >= repair->to) {
         broker_retention_follow(job->part,
                                 op->log_start); /* the leader has deleted these segments */
         broker_job_continue(job, STI_E_CANCELLED, NULL);
     } else if (rc == STI_E_PRECONDITION ||
                (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start > repair->next)) {
+        /* The batches of the leader cannot replace exactly this range. */
         broker_job_exclusive(job, truncate_at_corruption);
     } else if (broker_job_ok(job, rc, err)) {
         broker_job_append(job, NULL, &repair->append, fetch_next);
@@ -265,12 +278,12 @@ static void range_next(struct broker_job *job)
 {
     struct repair *repair = repair_of(job);
     struct broker_log *log = job->log;
-    if (log->vt->damage(log->store, &repair->damage, &repair->to) != STI_OK) {
+    if (log->vt->damage(log->store, &repair->corrupt_from, &repair->to) != STI_OK) {
         broker_job_next(job, NULL, 0);
         return;
     }
 
-    repair->from = repair->damage;
+    repair->from = repair->corrupt_from;
     repair->bytes = 0;
     broker_compacted_load(log);
     int rc = log->vt->stage(log->store, &repair->from, &repair->to, &job->staged, &job->err);

@@ -76,15 +76,22 @@ static int check(struct broker_job *job, const struct broker_partition_snapshot 
 {
     const struct topic_config values = broker_partition_config(job->part);
     const char *to = move_of(job)->to.name;
-    if (is_stopping(job->part->broker) ||
-        (to != NULL &&
-         (strcmp(values.storage, to) != 0 || broker_disk_find(job->part->broker, to) == NULL))) {
+    if (is_stopping(job->part->broker)) {
         return STI_E_CANCELLED;
     }
 
-    return snapshot->state == BROKER_PART_ONLINE
-               ? STI_OK
-               : sti_err_set(&job->err, STI_E_UNAVAILABLE, "the replica is offline");
+    /* A job without a target only removes the other copy. */
+    if (to != NULL) {
+        bool is_wanted = strcmp(values.storage, to) == 0;
+        if (!is_wanted || broker_disk_find(job->part->broker, to) == NULL) {
+            return STI_E_CANCELLED;
+        }
+    }
+
+    if (snapshot->state != BROKER_PART_ONLINE) {
+        return sti_err_set(&job->err, STI_E_UNAVAILABLE, "the replica is offline");
+    }
+    return STI_OK;
 }
 
 bool broker_move_release(struct broker_partition *part, enum broker_pause_reason reason)
@@ -121,9 +128,8 @@ static void batches_free(struct move *move)
 static int other_remove(struct broker_partition *part, struct sti_err *err)
 {
     struct sti_partition_id id = broker_partition_id(part);
-    struct sti_binding current = broker_partition_snapshot(part).storage, other;
+    struct sti_binding current = broker_partition_snapshot(part).storage;
     struct broker_location location;
-    int rc = STI_OK;
 
     if (!broker_location_get(part->broker, part->topic_id, part->index, &location) ||
         location.other[0] == '\0') {
@@ -131,13 +137,18 @@ static int other_remove(struct broker_partition *part, struct sti_err *err)
     }
 
     STI_ASSERT(strcmp(location.storage, current.name) == 0);
+    struct sti_binding other;
     if (broker_storage_bind(part->broker, location.other, &other, NULL) == STI_OK) {
         STI_CRASH_POINT("move.before_remove");
-        rc = sti_storage_of(&other)->remove(other.self, &id, err);
+        int rc = sti_storage_of(&other)->remove(other.self, &id, err);
         STI_CRASH_POINT("move.after_remove");
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
 
-    return rc == STI_OK ? broker_location_set(part, &current, "", err) : rc;
+    /* The location changes last, so that a restart repeats an interrupted removal. */
+    return broker_location_set(part, &current, "", err);
 }
 
 /* Store the result of a move; NULL if it has not failed. move_queue.c reports a failure. */
@@ -228,9 +239,12 @@ static int blob_copy(const struct move *move, const char *name, struct sti_err *
     size_t len = 0, old_len = 0;
 
     int rc = from->blob_get(move->job.log->store, name, &data, &len, err);
-    if (rc == STI_OK && (to->blob_get(move->copy->store, name, &old, &old_len, NULL) != STI_OK ||
-                         old_len != len || (len > 0 && memcmp(old, data, len) != 0))) {
-        rc = to->blob_put(move->copy->store, name, len > 0 ? data : "", len, err);
+    if (rc == STI_OK) {
+        bool exists = to->blob_get(move->copy->store, name, &old, &old_len, NULL) == STI_OK;
+        bool is_equal = exists && old_len == len && (len == 0 || memcmp(old, data, len) == 0);
+        if (!is_equal) {
+            rc = to->blob_put(move->copy->store, name, len > 0 ? data : "", len, err);
+        }
     } else if (rc == STI_E_NOT_FOUND) {
         rc = STI_OK;
     }
@@ -429,12 +443,18 @@ static int append_prepare(struct move *move, struct sti_err *err)
                            (long long)move->next);
     }
 
-    if (rc != STI_OK || (move->entries = calloc(move->set->count, sizeof(void *))) == NULL) {
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    move->entries = calloc(move->set->count, sizeof(void *));
+    if (move->entries == NULL) {
         return STI_E_NO_MEMORY;
     }
 
     for (uint32_t i = 0; i < move->set->count; i++) {
-        struct sti_append_batch *entry = move->entries[i] = &move->set->batches[i].batch.entry;
+        struct sti_append_batch *entry = &move->set->batches[i].batch.entry;
+        move->entries[i] = entry;
         sti_batch_patch(entry->head, entry->base_offset, entry->len, entry->leader_epoch);
     }
 
@@ -445,6 +465,7 @@ static int append_prepare(struct move *move, struct sti_err *err)
         return move->job.status;
     }
 
+    /* A move must not take the last space from the partitions that are already there. */
     rc = broker_disk_check_append(move->copy->disk, move->job.read.bytes, err);
     if (rc == STI_OK && move->copy->disk != NULL &&
         atomic_load(&move->copy->disk->level) != BROKER_DISK_NORMAL) {
@@ -589,10 +610,11 @@ static void begin_run(struct broker_job *job)
     struct move *move = move_of(job);
     const struct topic_config values = broker_partition_config(job->part);
     int rc = STI_OK;
-    if (strcmp(values.storage, job->log->storage.name) != 0 &&
-        (rc = broker_storage_bind(job->part->broker, values.storage, &move->to, &job->err)) ==
-            STI_OK) {
-        target_set(job->part, &move->to);
+    if (strcmp(values.storage, job->log->storage.name) != 0) {
+        rc = broker_storage_bind(job->part->broker, values.storage, &move->to, &job->err);
+        if (rc == STI_OK) {
+            target_set(job->part, &move->to);
+        }
     }
 
     topic_config_for_storage(&values, &move->settings);

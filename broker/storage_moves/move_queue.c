@@ -216,10 +216,14 @@ static bool is_wanted(struct broker *broker, const char *name)
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
     struct catalog_cursor at = {0};
-    const struct catalog_topic *topic;
     bool wanted = false;
 
-    while (!wanted && (topic = catalog_next(image, &at)) != NULL) {
+    while (!wanted) {
+        const struct catalog_topic *topic = catalog_next(image, &at);
+        if (topic == NULL) {
+            break;
+        }
+
         const char *storage = catalog_setting(topic, "storage", NULL);
         bool names = strcmp(storage != NULL ? storage : broker->defaults->storage, name) == 0;
         for (int32_t i = 0; names && !wanted && i < topic->partition_count; i++) {
@@ -266,9 +270,13 @@ bool broker_storage_is_used(struct broker *broker, const char *name)
     struct sti_binding storage;
 
     broker_table_visit(broker, note_use, &use);
+    if (use.found || broker_locations_use(broker, name)) {
+        return true;
+    }
 
     /* Only storage knows the logs that are not open yet, or are being deleted. */
-    return use.found || broker_locations_use(broker, name) ||
-           (broker_storage_bind(broker, name, &storage, NULL) == STI_OK &&
-            sti_storage_of(&storage)->list(storage.self, refuse_any, NULL, NULL) != STI_OK);
+    if (broker_storage_bind(broker, name, &storage, NULL) != STI_OK) {
+        return false;
+    }
+    return sti_storage_of(&storage)->list(storage.self, refuse_any, NULL, NULL) != STI_OK;
 }

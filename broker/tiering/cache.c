@@ -104,8 +104,9 @@ struct tier_reader *tier_reader_get(const struct tier_lookup *lookup, int64_t of
     struct tier_cache *cache = &lookup->tiering->cache;
     struct tier_reader *found = NULL;
     LIST_FOR_EACH (reader, &lookup->cached->readers, struct tier_reader, partition_node) {
-        if (reader->from <= offset && offset <= reader->next &&
-            (found == NULL || found->next != offset)) {
+        bool covers = reader->from <= offset && offset <= reader->next;
+        bool has_exact = found != NULL && found->next == offset;
+        if (covers && !has_exact) {
             found = reader;
         }
     }
@@ -160,15 +161,25 @@ static void entry_account(struct tier_entry *entry, uint64_t cost, bool pinned)
     sti_metric_set(tiering->metrics.cache_bytes, cache->bytes);
 }
 
+/* Entries of a lower rank are evicted first. */
+static enum tier_rank rank_of(const struct tier_entry *entry, uint64_t now_us)
+{
+    if (entry->state == TIER_DOWNLOADING) {
+        return TIER_RANK_DOWNLOADING;
+    }
+    if (!entry->consumed && now_us < entry->used_us + PIN_US) {
+        return TIER_RANK_PINNED;
+    }
+    if (entry->unread) {
+        return TIER_RANK_UNREAD;
+    }
+    return entry->kind == TIER_BLOCKS ? TIER_RANK_BLOCKS : TIER_RANK_METADATA;
+}
+
 /* Set the cost of an entry, and move it to the end of the list for its present state. */
 static void entry_place(struct tier_entry *entry, uint64_t cost, uint64_t now_us)
 {
-    bool pinned = !entry->consumed && now_us < entry->used_us + PIN_US;
-    enum tier_rank rank = entry->state == TIER_DOWNLOADING ? TIER_RANK_DOWNLOADING
-                          : pinned                         ? TIER_RANK_PINNED
-                          : entry->unread                  ? TIER_RANK_UNREAD
-                          : entry->kind == TIER_BLOCKS     ? TIER_RANK_BLOCKS
-                                                           : TIER_RANK_METADATA;
+    enum tier_rank rank = rank_of(entry, now_us);
 
     entry_account(entry, cost, rank >= TIER_RANK_PINNED);
     list_remove(&entry->node);
@@ -185,10 +196,17 @@ static void entry_evict(struct tier_entry *entry)
 
 static bool entry_is_expired(const struct tier_entry *entry, uint64_t now_us)
 {
-    uint64_t keep_us = entry->state == TIER_FAILED                     ? FAILURE_US
-                       : entry->kind == TIER_BLOCKS && entry->consumed ? IDLE_US
-                                                                       : KEEP_US;
-    return entry->state != TIER_DOWNLOADING && !entry->unread && now_us > entry->used_us + keep_us;
+    if (entry->state == TIER_DOWNLOADING || entry->unread) {
+        return false;
+    }
+
+    uint64_t keep_us = KEEP_US;
+    if (entry->state == TIER_FAILED) {
+        keep_us = FAILURE_US;
+    } else if (entry->kind == TIER_BLOCKS && entry->consumed) {
+        keep_us = IDLE_US;
+    }
+    return now_us > entry->used_us + keep_us;
 }
 
 void tier_cache_use(const struct tier_lookup *lookup, struct tier_entry *entry, bool consumed)
@@ -265,20 +283,32 @@ static bool make_room(const struct tier_lookup *lookup, size_t slot, uint64_t co
     uint64_t capacity = lookup->tiering->cache_bytes_max;
 
     cost = MIN(cost, capacity / 2); /* a batch may be larger than the cache */
+
+    /* Entries whose pin has expired can be evicted from now on. */
     while ((entry = oldest_of(cache, TIER_RANK_PINNED)) != NULL &&
            lookup->now_us >= entry->used_us + PIN_US) {
         entry_place(entry, entry->cost, lookup->now_us);
     }
 
+    /* A client that has pinned something must leave a quarter of the rest to others. */
     uint64_t own = cache->client_pinned[slot];
     uint64_t left = capacity - MIN(capacity, cache->pinned - own);
-    if (own + cost > (own == 0 ? left : left / 4 * 3) ||
-        (lookup->ahead && cache->pinned + cost > capacity / 8 * 5)) {
+    uint64_t own_max = own == 0 ? left : left / 4 * 3;
+    if (own + cost > own_max) {
+        return false;
+    }
+
+    /* Read-ahead stops earlier, to leave room for the downloads that clients wait for. */
+    if (lookup->ahead && cache->pinned + cost > capacity / 8 * 5) {
         return false;
     }
 
     for (enum tier_rank rank = TIER_RANK_BLOCKS; rank < TIER_RANK_PINNED; rank++) {
-        while (cache->bytes + cost > capacity && (entry = oldest_of(cache, rank)) != NULL) {
+        while (cache->bytes + cost > capacity) {
+            entry = oldest_of(cache, rank);
+            if (entry == NULL) {
+                break;
+            }
             entry_evict(entry);
         }
     }
@@ -432,9 +462,11 @@ static void download_done(struct tier_io *io)
         entry->end = entry->parent->io.index->ends[entry->block + entry->block_count - 1];
     }
 
-    uint64_t cost = io->status != STI_OK         ? ENTRY_COST
-                    : entry->kind == TIER_BLOCKS ? entry->cost
-                                                 : ENTRY_COST + decoded_bytes(io);
+    /* The cost of blocks was known in advance. That of the others is known only now. */
+    uint64_t cost = ENTRY_COST;
+    if (io->status == STI_OK) {
+        cost = entry->kind == TIER_BLOCKS ? entry->cost : ENTRY_COST + decoded_bytes(io);
+    }
     entry_place(entry, cost, lookup.now_us);
 
     if (outdated && entry->parent != NULL && list_is_linked(&entry->parent->node)) {
@@ -611,13 +643,16 @@ uint64_t tier_cache_tick(void *ctx)
 {
     struct broker_tiering *tiering = ctx;
     struct tier_cache *cache = &tiering->cache;
-    bool stopped = atomic_load(&tiering->broker->state) == BROKER_STOPPED, busy = false;
+    bool stopped = atomic_load(&tiering->broker->state) == BROKER_STOPPED;
+    bool busy = false;
 
     pthread_mutex_lock(&cache->mu);
     uint64_t now_us = sti_now_us(tiering->broker->host);
 
     LIST_FOR_EACH_SAFE (cached, &cache->partitions, struct tier_partition, node) {
-        busy = partition_expire(cache, cached, now_us, stopped) || busy;
+        if (partition_expire(cache, cached, now_us, stopped)) {
+            busy = true;
+        }
     }
 
     bool empty = list_is_empty(&cache->partitions);
@@ -627,5 +662,9 @@ uint64_t tier_cache_tick(void *ctx)
     for (; starved > 0; starved--) {
         tier_cache_wake_one(cache);
     }
-    return empty || stopped ? BROKER_NEVER : now_us + (busy ? TICK_US : IDLE_US / 2);
+
+    if (empty || stopped) {
+        return BROKER_NEVER;
+    }
+    return now_us + (busy ? TICK_US : IDLE_US / 2);
 }

@@ -23,11 +23,11 @@ static int verdict_of(const struct catalog_image *image, const struct catalog_co
         return STI_OK;
     }
 
-    return row->version == commit->replaces && row->start <= commit->remote.start &&
-                   row->end <= commit->remote.end &&
-                   topic->partitions[commit->partition].leader_epoch == commit->remote.epoch
-               ? STI_E_WOULD_BLOCK
-               : STI_E_STALE_EPOCH;
+    /* The commit may still be applied while its predecessor and its leader are current. */
+    bool follows = row->version == commit->replaces && row->start <= commit->remote.start &&
+                   row->end <= commit->remote.end;
+    bool same_leader = topic->partitions[commit->partition].leader_epoch == commit->remote.epoch;
+    return follows && same_leader ? STI_E_WOULD_BLOCK : STI_E_STALE_EPOCH;
 }
 
 static void commit_end(struct tier_commit *commit, int status)

@@ -150,8 +150,10 @@ static void page_next(struct tier_listing *listing)
 
     listing->next = 0;
     listing->found = calloc(manifest->count + 1u, 1);
-    io->status =
-        listing->found != NULL ? STI_OK : sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
+    io->status = STI_OK;
+    if (listing->found == NULL) {
+        io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
+    }
     folder_next(io);
 }
 

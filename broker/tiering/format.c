@@ -216,15 +216,33 @@ static bool manifest_is_valid(const struct tier_manifest *manifest, const struct
     const Streamit__Internal__Manifest *m = manifest->message;
     const struct catalog_remote *row = &manifest->remote;
 
-    return row->version == name->version && row->epoch == name->epoch &&
-           row_is_valid(row, bytes_sum(manifest)) &&
-           (name->end == 0 || (row->start == name->start && row->end == name->end)) &&
-           names_are_valid(m) && m->partition >= 0 && m->partition < m->partition_count &&
-           broker_remote_state_is_valid(m->state) && m->state->end == row->end &&
-           m->state->epochs[m->state->n_epochs - 1] <= EPOCH_MAX &&
-           (manifest->count == 0 ? row->start == row->end
-                                 : row->start < manifest->objects[0].end &&
-                                       manifest->objects[manifest->count - 1].end == row->end);
+    /* It must be the manifest that was asked for. A name from a listing has no range. */
+    bool same_version = row->version == name->version && row->epoch == name->epoch;
+    bool same_range = name->end == 0 || (row->start == name->start && row->end == name->end);
+    if (!same_version || !same_range) {
+        return false;
+    }
+
+    if (!row_is_valid(row, bytes_sum(manifest)) || !names_are_valid(m)) {
+        return false;
+    }
+    if (m->partition < 0 || m->partition >= m->partition_count) {
+        return false;
+    }
+
+    if (!broker_remote_state_is_valid(m->state)) {
+        return false;
+    }
+    if (m->state->end != row->end || m->state->epochs[m->state->n_epochs - 1] > EPOCH_MAX) {
+        return false;
+    }
+
+    /* The first object must not be obsolete, and the last one must end where the log does. */
+    if (manifest->count == 0) {
+        return row->start == row->end;
+    }
+    return row->start < manifest->objects[0].end &&
+           manifest->objects[manifest->count - 1].end == row->end;
 }
 
 bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, const uint8_t *data,
@@ -233,19 +251,29 @@ bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, c
     *out = (struct tier_manifest){
         .message = broker_frame_unpack(&streamit__internal__manifest__descriptor, data, len)};
 
-    bool valid = out->message != NULL && out->message->row != NULL &&
-                 out->message->row->nonce == name->nonce && objects_take(out);
-    if (valid) {
-        out->remote = catalog_remote_of(out->message->row);
-        valid = kind == TIER_PAGE ? page_is_valid(out, name)
-                                  : manifest_is_valid(out, name) &&
-                                        len - out->message->state->producers.len <= TIER_LIST_BYTES;
+    const Streamit__Internal__Manifest *m = out->message;
+    if (m == NULL || m->row == NULL || m->row->nonce != name->nonce) {
+        goto corrupt;
+    }
+    if (!objects_take(out)) {
+        goto corrupt;
     }
 
+    out->remote = catalog_remote_of(m->row);
+    bool valid = kind == TIER_PAGE ? page_is_valid(out, name) : manifest_is_valid(out, name);
     if (!valid) {
-        tier_manifest_clear(out);
+        goto corrupt;
     }
-    return valid;
+
+    /* Only the state of the producers may make a manifest larger than a page. */
+    if (kind != TIER_PAGE && len - m->state->producers.len > TIER_LIST_BYTES) {
+        goto corrupt;
+    }
+    return true;
+
+corrupt:
+    tier_manifest_clear(out);
+    return false;
 }
 
 uint8_t *tier_manifest_encode(const Streamit__Internal__Manifest *head,
@@ -303,30 +331,52 @@ const char *tier_object_folder(const struct tier_manifest *manifest,
 
 /* ---- indexes and blocks ---------------------------------------------------------------------- */
 
+static bool index_is_valid(const tier_index *index, const struct tier_object *object)
+{
+    size_t count = index->n_ends;
+    if (count == 0 || index->nonce != object->nonce) {
+        return false;
+    }
+
+    /* Each array has one value for each block, and the last block ends with the object. */
+    if (index->n_positions != count || index->n_max_timestamps != count || index->n_crcs != count) {
+        return false;
+    }
+    if (index->ends[count - 1] != object->end || index->positions[count - 1] != object->bytes) {
+        return false;
+    }
+
+    for (size_t i = 0; i < count; i++) {
+        int64_t start = i == 0 ? object->start : index->ends[i - 1];
+        if (index->ends[i] <= start || index->positions[i] <= tier_block_pos(index, i)) {
+            return false;
+        }
+    }
+
+    /* An aborted transaction has three values: its producer and two offsets. */
+    if (index->n_aborted % 3 != 0) {
+        return false;
+    }
+    for (size_t i = 0; i < index->n_aborted; i += 3) {
+        if (!is_within(index->aborted[i + 1], -1, NUMBER_MAX) ||
+            !is_within(index->aborted[i + 2], 0, NUMBER_MAX)) {
+            return false;
+        }
+    }
+
+    return true;
+}
+
 tier_index *tier_index_decode(const struct tier_object *object, const uint8_t *data, size_t len)
 {
     tier_index *index =
         broker_frame_unpack(&streamit__internal__remote_index__descriptor, data, len);
-    size_t count = index == NULL ? 0 : index->n_ends;
-    bool valid = count > 0 && index->nonce == object->nonce && index->n_positions == count &&
-                 index->n_max_timestamps == count && index->n_crcs == count &&
-                 index->n_aborted % 3 == 0 && index->ends[count - 1] == object->end &&
-                 index->positions[count - 1] == object->bytes;
-
-    for (size_t i = 0; valid && i < count; i++) {
-        valid = index->ends[i] > (i == 0 ? object->start : index->ends[i - 1]) &&
-                index->positions[i] > tier_block_pos(index, i);
-    }
-
-    for (size_t i = 0; valid && i < index->n_aborted; i += 3) {
-        valid = is_within(index->aborted[i + 1], -1, NUMBER_MAX) &&
-                is_within(index->aborted[i + 2], 0, NUMBER_MAX);
-    }
-
-    if (!valid) {
+    if (index == NULL || !index_is_valid(index, object)) {
         streamit__internal__remote_index__free_unpacked(index, NULL);
+        return NULL;
     }
-    return valid ? index : NULL;
+
+    return index;
 }
 
 size_t tier_blocks_within(const tier_index *index, size_t first, uint64_t bytes)

@@ -113,10 +113,16 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
 static void corruption_report(struct tier_gc *gc, int64_t from, int64_t to, bool is_list)
 {
     struct broker_remote_view now;
-    if (broker_remote_view(gc->part, false, &now) && now.generation == gc->view.generation &&
-        now.leader_epoch == gc->view.leader_epoch && to > now.committed.start &&
-        (!is_list || from > now.committed.start ||
-         now.committed.nonce == gc->view.committed.nonce)) {
+    if (!broker_remote_view(gc->part, false, &now)) {
+        return;
+    }
+
+    bool same_leader =
+        now.generation == gc->view.generation && now.leader_epoch == gc->view.leader_epoch;
+    bool deleted = to <= now.committed.start;
+    bool replaced =
+        is_list && from <= now.committed.start && now.committed.nonce != gc->view.committed.nonce;
+    if (same_leader && !deleted && !replaced) {
         tier_report_corruption(&gc->listing.io, gc->part->topic, gc->part->index,
                                MAX(from, now.committed.start), to);
     }
@@ -196,6 +202,7 @@ static void partition_begin(struct tier_io *io)
     gc->taken = xstrdup(topic != NULL ? topic->taken : "");
     tier_folder_of(gc->part, gc->view.generation, gc->folder);
 
+    /* A topic that was restored from this log still reads its objects. */
     for (struct catalog_cursor at = {0}; (topic = catalog_next(image, &at)) != NULL;) {
         if (topic->remotes != NULL && gc->part->index < topic->partition_count &&
             is_copy(gc, topic)) {

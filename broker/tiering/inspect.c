@@ -351,6 +351,7 @@ int broker_remote_call(void *self, struct sti_remote_call *call, struct sti_err 
             broker->host->node->node_id);
     }
 
+    /* Half of the places are kept for administrators. */
     bool is_admin =
         broker_is_authorized(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
     bool has_room = atomic_fetch_add(&tiering->calls, 1) < (is_admin ? CALLS_MAX : CALLS_MAX / 2);

@@ -77,9 +77,13 @@ static inline struct tier_object tier_name_of(const struct catalog_remote *row)
 /* True if manifest `a` is newer than `b`. */
 static inline bool tier_is_newer(const struct tier_object *a, const struct tier_object *b)
 {
-    return a->version != b->version ? a->version > b->version
-           : a->epoch != b->epoch   ? a->epoch > b->epoch
-                                    : a->nonce > b->nonce;
+    if (a->version != b->version) {
+        return a->version > b->version;
+    }
+    if (a->epoch != b->epoch) {
+        return a->epoch > b->epoch;
+    }
+    return a->nonce > b->nonce;
 }
 /* Decode the manifest or page `name`. Returns false if it is corrupted; *out is then empty. */
 bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, const uint8_t *data,

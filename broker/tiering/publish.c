@@ -515,6 +515,9 @@ static void upload_next(struct tier_io *io)
         return;
     }
 
+    bool range_changed = row->start != publish->old_start || row->end != publish->old_end;
+    bool needs_version = publish->adopted || publish->kept.last > 0 || publish->view.outdated;
+
     if (row->end < row->start) { /* a deletion has split this batch */
         tier_upload(publish, row->start, upload_next);
     } else if (row->end < publish->view.committed.end) { /* the remote end never moves back */
@@ -523,9 +526,7 @@ static void upload_next(struct tier_io *io)
                (publish->uploads_all ||
                 tier_segment_is_closed(publish->part, row->end, publish->upload_end))) {
         tier_upload(publish, publish->upload_end, upload_next);
-    } else if (row->start != publish->old_start || row->end != publish->old_end ||
-               (publish->epochs.len > 0 &&
-                (publish->adopted || publish->kept.last > 0 || publish->view.outdated))) {
+    } else if (range_changed || (publish->epochs.len > 0 && needs_version)) {
         page_write(publish);
     } else {
         publish_end(io);
@@ -535,10 +536,19 @@ static void upload_next(struct tier_io *io)
 bool tier_is_expired(const struct broker_remote_view *view, const struct catalog_remote *row,
                      int64_t now_ms)
 {
-    return row->bytes > 0 && ((view->retention_bytes >= 0 &&
-                               row->bytes - row->first_bytes >= (uint64_t)view->retention_bytes) ||
-                              (view->retention_ms >= 0 && now_ms >= 0 &&
-                               now_ms - row->first_timestamp > view->retention_ms));
+    if (row->bytes == 0) {
+        return false;
+    }
+
+    /* As in Kafka, the oldest part goes only if the rest still has retention.bytes. */
+    if (view->retention_bytes >= 0 &&
+        row->bytes - row->first_bytes >= (uint64_t)view->retention_bytes) {
+        return true;
+    }
+
+    /* now_ms is negative while the clock cannot be trusted. */
+    return view->retention_ms >= 0 && now_ms >= 0 &&
+           now_ms - row->first_timestamp > view->retention_ms;
 }
 
 static bool needs_page(const struct tier_publish *publish, const struct tier_object *object)
@@ -688,9 +698,15 @@ static int version_check(struct tier_publish *publish, struct sti_err *err)
     int rc = catalog_level_require(image, CATALOG_LEVEL_KEPT_OBJECTS,
                                    "uploads that set records aside", err);
     catalog_unref(image);
-    return rc == STI_OK ? rc
-                        : sti_err_wrap(err, rc == STI_E_UNSUPPORTED ? STI_E_PRECONDITION : rc,
-                                       "%.80s-%d", part->topic, part->index);
+    if (rc == STI_OK) {
+        return STI_OK;
+    }
+
+    /* Of the two, only STI_E_PRECONDITION reaches a waiting client as a final error. */
+    if (rc == STI_E_UNSUPPORTED) {
+        rc = STI_E_PRECONDITION;
+    }
+    return sti_err_wrap(err, rc, "%.80s-%d", part->topic, part->index);
 }
 
 static void version_plan(struct tier_io *io)
@@ -916,13 +932,22 @@ static bool retention_is_old(const struct broker_remote_view *view,
                              const struct tier_manifest *newer)
 {
     const Streamit__Internal__Manifest *m = newer->message;
-    for (size_t i = 0; m != NULL && !view->outdated && i < m->n_settings; i++) {
+    if (m == NULL || view->outdated) {
+        return false;
+    }
+
+    for (size_t i = 0; i < m->n_settings; i++) {
         const char *key = m->settings[i]->key;
         int64_t theirs = strtoll(m->settings[i]->value, NULL, 10);
 
-        int64_t ours = strcmp(key, "retention.ms") == 0      ? view->retention_ms
-                       : strcmp(key, "retention.bytes") == 0 ? view->retention_bytes
-                                                             : -1;
+        int64_t ours = -1;
+        if (strcmp(key, "retention.ms") == 0) {
+            ours = view->retention_ms;
+        } else if (strcmp(key, "retention.bytes") == 0) {
+            ours = view->retention_bytes;
+        }
+
+        /* A negative value means unlimited. */
         if (ours >= 0 && (theirs < 0 || theirs > ours)) {
             return true;
         }

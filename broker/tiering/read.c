@@ -260,21 +260,26 @@ int broker_remote_find_time(struct broker_partition *part, uint64_t owner, int64
         struct tier_entry *entry = tier_cache_find(&lookup, *offset, TIER_INDEX);
         int64_t before = *offset;
 
-        if (entry != NULL && (rc = entry_status(&lookup, entry, err)) != STI_OK) {
-            break;
-        }
-
         if (entry != NULL) {
+            rc = entry_status(&lookup, entry, err);
+            if (rc != STI_OK) {
+                break;
+            }
+
             tier_cache_use(&lookup, entry, true);
             *offset = skip_older(entry, *offset, timestamp_ms);
         }
 
-        if (*offset == before && entry != NULL && entry->kind == TIER_INDEX) {
+        if (*offset != before) {
+            continue;
+        }
+
+        /* Nothing more can be skipped at this level. An index is the finest one; otherwise download
+         * the next level. */
+        if (entry != NULL && entry->kind == TIER_INDEX) {
             break;
         }
-        if (*offset == before) {
-            rc = entry_status(&lookup, tier_cache_download(&lookup, entry, *offset, 0), err);
-        }
+        rc = entry_status(&lookup, tier_cache_download(&lookup, entry, *offset, 0), err);
     }
     pthread_mutex_unlock(&lookup.tiering->cache.mu);
     return rc;

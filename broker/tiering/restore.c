@@ -250,11 +250,16 @@ static bool is_kept(struct broker *broker, const Streamit__Internal__Setting *se
         }
     }
 
-    return topic_config_check(setting->key, setting->value, NULL) == STI_OK &&
-           (strcmp(setting->key, "storage") != 0 ||
-            broker_disk_find(broker, setting->value) != NULL) &&
-           (strcmp(setting->key, "min.insync.replicas") != 0 ||
-            strtoll(setting->value, NULL, 10) <= replication);
+    if (topic_config_check(setting->key, setting->value, NULL) != STI_OK) {
+        return false;
+    }
+    if (strcmp(setting->key, "storage") == 0) {
+        return broker_disk_find(broker, setting->value) != NULL;
+    }
+    if (strcmp(setting->key, "min.insync.replicas") == 0) {
+        return strtoll(setting->value, NULL, 10) <= replication;
+    }
+    return true;
 }
 
 static void config_add(struct tier_restore *restore, const char *key, const char *value)
@@ -424,13 +429,17 @@ static void manifests_chosen(struct tier_io *io)
         io->status = use_check(job, &topic, &io->err);
     }
 
+    if (io->status != STI_OK) {
+        tier_call_end(io);
+        return;
+    }
+
+    /* A manifest in the store has chosen this size, so the allocation may fail. */
     size_t rows_len =
         (size_t)topic.partition_count * (sizeof(struct catalog_remote) + sizeof(bool));
-    struct tier_restore *grown =
-        io->status == STI_OK ? realloc(job->restore, sizeof *grown + rows_len) : NULL;
+    struct tier_restore *grown = realloc(job->restore, sizeof *grown + rows_len);
     if (grown == NULL) {
-        io->status = io->status != STI_OK ? io->status
-                                          : sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
+        io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
         tier_call_end(io);
         return;
     }
@@ -565,7 +574,9 @@ static int log_choose(struct tier_call *job, struct tier_restore *restore, struc
                 restore->count = length;
             }
             matches++;
-            unknown += topic.use == STI_REMOTE_UNKNOWN;
+            if (topic.use == STI_REMOTE_UNKNOWN) {
+                unknown++;
+            }
         }
     }
 
@@ -578,9 +589,12 @@ static int log_choose(struct tier_call *job, struct tier_restore *restore, struc
 
     char location[TIER_LOCATION_SIZE];
     (void)tier_store_get(job->io.tiering, location);
-    return matches > 0 ? STI_OK
-                       : sti_err_set(err, STI_E_NOT_FOUND, "%.100s has no topic %.100s%s", location,
-                                     call->topic, count > 0 ? " with this id" : "");
+    if (matches == 0) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "%.100s has no topic %.100s%s", location,
+                           call->topic, count > 0 ? " with this id" : "");
+    }
+
+    return STI_OK;
 }
 
 void tier_restore(struct tier_io *io)

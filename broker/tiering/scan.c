@@ -97,18 +97,29 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     enum tier_kind kind;
     (void)len;
 
-    size_t length = tier_key_parse(key, &kind, wanted.folder, &wanted.partition, &name)
-                        ? name_length(wanted.folder)
-                        : 0;
-    if (length == 0 || (topic[0] != '\0' && (length != strnlen(topic, CATALOG_FOLDER_NAME_MAX) ||
-                                             strncmp(wanted.folder, topic, length) != 0))) {
+    if (!tier_key_parse(key, &kind, wanted.folder, &wanted.partition, &name)) {
+        return;
+    }
+    size_t length = name_length(wanted.folder);
+    if (length == 0) {
+        return;
+    }
+
+    bool wants_all = topic[0] == '\0';
+    bool matches = length == strnlen(topic, CATALOG_FOLDER_NAME_MAX) &&
+                   strncmp(wanted.folder, topic, length) == 0;
+    if (!wants_all && !matches) {
         return;
     }
 
     struct tier_found *found = found_get(job, &wanted);
-    job->too_many |= found == NULL;
+    if (found == NULL) {
+        job->too_many = true;
+        return;
+    }
 
-    for (uint32_t i = 0; found != NULL && i < TIER_CANDIDATES; i++) {
+    /* Keep the newest names, newest first. The older ones help if a manifest is corrupt. */
+    for (uint32_t i = 0; i < TIER_CANDIDATES; i++) {
         if (i == found->count) {
             found->names[found->count++] = name;
             break;
@@ -160,14 +171,19 @@ void tier_describe(struct broker *broker, struct tier_found *const *found, uint3
     const char *folder = found[0]->folder;
     size_t length = name_length(folder);
     const struct catalog_image *image = catalog_get(broker->catalog);
-    int32_t use = catalog_is_in_use(image, folder)          ? STI_REMOTE_IN_USE
-                  : catalog_is_being_removed(image, folder) ? STI_REMOTE_DELETING
-                                                            : STI_REMOTE_UNKNOWN;
+
+    int32_t use = STI_REMOTE_UNKNOWN;
+    if (catalog_is_in_use(image, folder)) {
+        use = STI_REMOTE_IN_USE;
+    } else if (catalog_is_being_removed(image, folder)) {
+        use = STI_REMOTE_DELETING;
+    }
 
     *out = (struct sti_remote_topic){.struct_size = sizeof *out, .use = use, .name = name};
     catalog_unref(image);
     (void)snprintf(name, CATALOG_FOLDER_SIZE, "%.*s", (int)length, folder);
 
+    /* The name of the folder ends with a dot and the ID in hexadecimal. */
     for (size_t i = 0; i < sizeof out->id; i++) {
         const char digits[] = {folder[length + 1 + 2 * i], folder[length + 2 + 2 * i], '\0'};
         out->id[i] = (uint8_t)strtoul(digits, NULL, 16);
@@ -176,6 +192,7 @@ void tier_describe(struct broker *broker, struct tier_found *const *found, uint3
     for (uint32_t i = 0; i < count; i++) {
         const struct tier_manifest *manifest = &found[i]->manifest;
         if (manifest->message != NULL) {
+            /* A folder has only the beginning of a long name. The manifest has all of it. */
             bool is_cut = length == CATALOG_FOLDER_NAME_MAX &&
                           broker_topic_name_check(manifest->message->topic, NULL) == STI_OK;
             out->name = is_cut ? manifest->message->topic : name;

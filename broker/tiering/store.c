@@ -88,6 +88,7 @@ static void call_start(struct tier_io *io, enum operation operation, tier_step *
     struct tier_store *store = &tiering->store;
     uint64_t now_us = sti_now_us(tiering->broker->host);
 
+    /* Work for a client must not outlast the deadline of its request. */
     int rc = io->request == NULL ? STI_OK : broker_request_status_at(io->request, now_us);
     if (rc == STI_OK) {
         uint64_t left_ms = (broker_deadline_us(io->request) - now_us) / 1000 + 1;
@@ -111,11 +112,14 @@ static void call_start(struct tier_io *io, enum operation operation, tier_step *
         rc = sti_err_set(&io->err, STI_E_UNAVAILABLE,
                          "node %d has no object store: add the plugin objects_s3 or objects_folder",
                          tiering->broker->host->node->node_id);
+    } else if (operation == PUT) {
+        rc = vt->put(store->objects.self, &io->call, &io->err);
+    } else if (operation == GET) {
+        rc = vt->get(store->objects.self, &io->call, &io->err);
+    } else if (operation == LIST) {
+        rc = vt->list(store->objects.self, &io->call, &io->err);
     } else {
-        rc = (operation == PUT    ? vt->put
-              : operation == GET  ? vt->get
-              : operation == LIST ? vt->list
-                                  : vt->remove)(store->objects.self, &io->call, &io->err);
+        rc = vt->remove(store->objects.self, &io->call, &io->err);
     }
 
     if (rc == STI_OK) {
@@ -611,7 +615,11 @@ int tier_store_check(struct broker_tiering *tiering, bool needed, struct sti_err
         tier_continue(&store->probe, STI_OK, creates ? marker_create : probe_again);
     }
 
-    return ready                                        ? STI_OK
-           : tier_store_failure(tiering, err) != STI_OK ? err->code
-                                                        : STI_E_WOULD_BLOCK;
+    if (ready) {
+        return STI_OK;
+    }
+    if (tier_store_failure(tiering, err) != STI_OK) {
+        return err->code;
+    }
+    return STI_E_WOULD_BLOCK;
 }

@@ -82,36 +82,49 @@ struct round {
 
 static uint32_t waits_of(const struct broker_remote_view *view)
 {
-    return (view->wait_offsets[BROKER_WAIT_UPLOAD] > (view->outdated ? 0 : view->committed.end)
-                ? 1u << BROKER_WAIT_UPLOAD
-                : 0) |
-           (view->wait_offsets[BROKER_WAIT_DELETE] > view->committed.start
-                ? 1u << BROKER_WAIT_DELETE
-                : 0);
+    int64_t uploaded_end = view->outdated ? 0 : view->committed.end;
+    uint32_t waits = 0;
+
+    if (view->wait_offsets[BROKER_WAIT_UPLOAD] > uploaded_end) {
+        waits |= 1u << BROKER_WAIT_UPLOAD;
+    }
+    if (view->wait_offsets[BROKER_WAIT_DELETE] > view->committed.start) {
+        waits |= 1u << BROKER_WAIT_DELETE;
+    }
+    return waits;
 }
 
 static void publish_collect(struct round *round, struct tier_log *log)
 {
     const struct tier_publish *publish = log->publish;
     int status = publish->io.status;
-    bool is_error =
-        status == STI_E_WOULD_BLOCK
-            ? publish->view.leads && log->failures >= REFUSALS_MAX
-            : status != STI_OK && status != STI_E_STALE_EPOCH && status != STI_E_CANCELLED;
+
+    /* A change of leader or a shutdown is no failure. A refusal is one only if it repeats. */
+    bool is_error = status != STI_OK && status != STI_E_STALE_EPOCH && status != STI_E_CANCELLED;
+    if (status == STI_E_WOULD_BLOCK) {
+        is_error = publish->view.leads && log->failures >= REFUSALS_MAX;
+    }
 
     if (publish->view.leader_epoch == log->term.leader_epoch &&
         publish->view.generation == log->term.generation) {
         log->term.checked = publish->checked;
         log->term.quiet_high = -1;
-        log->term.gc_us = publish->adopted ? 0 : log->term.gc_us;
+        if (publish->adopted) {
+            log->term.gc_us = 0;
+        }
     }
 
     if ((publish->checked && !publish->adopted) || status == STI_E_PRECONDITION) {
         broker_remote_absent(log->part, publish->view.generation);
     }
 
-    log->failures = status == STI_OK ? 0 : MIN(log->failures + 1, RETRY_DOUBLINGS);
-    log->retry_us = status == STI_OK ? 0 : round->now_us + ((uint64_t)RETRY_US << log->failures);
+    if (status == STI_OK) {
+        log->failures = 0;
+        log->retry_us = 0;
+    } else {
+        log->failures = MIN(log->failures + 1, RETRY_DOUBLINGS);
+        log->retry_us = round->now_us + ((uint64_t)RETRY_US << log->failures);
+    }
 
     free(log->failure);
     log->failure = NULL;
@@ -224,9 +237,11 @@ static void publish_try(struct round *round, struct tier_log *log,
         return;
     }
 
-    log->term.attempt = log->term.attempted == view->committed.version
-                            ? (uint16_t)MIN(log->term.attempt + 1, UINT16_MAX)
-                            : 0;
+    if (log->term.attempted == view->committed.version) {
+        log->term.attempt = (uint16_t)MIN(log->term.attempt + 1, UINT16_MAX);
+    } else {
+        log->term.attempt = 0;
+    }
     log->term.attempted = view->committed.version;
 
     /* A deletion comes alone: it may be the way around what makes the upload fail. */
@@ -298,13 +313,14 @@ static void gc_log(const struct tier_gc *gc)
                 STI_F_STR("folder", gc->folder), STI_F_INT("partition", gc->part->index),
                 STI_F_UINT("objects", gc->kept));
     }
-    if (failed || (io->status == STI_OK && gc->count > 0)) {
-        sti_log(io->tiering->broker->host,
-                failed             ? STI_LOG_WARN
-                : gc->part == NULL ? STI_LOG_INFO
-                                   : STI_LOG_DEBUG,
-                failed ? "remote_sweep_failed" : "remote_objects_removed",
-                failed ? io->err.msg : "removed objects that are no longer needed",
+
+    if (failed) {
+        sti_log(io->tiering->broker->host, STI_LOG_WARN, "remote_sweep_failed", io->err.msg,
+                STI_F_STR("folder", gc->folder), STI_F_UINT("objects", gc->count));
+    } else if (io->status == STI_OK && gc->count > 0) {
+        /* For a live partition, this is routine. */
+        sti_log(io->tiering->broker->host, gc->part == NULL ? STI_LOG_INFO : STI_LOG_DEBUG,
+                "remote_objects_removed", "removed objects that are no longer needed",
                 STI_F_STR("folder", gc->folder), STI_F_UINT("objects", gc->count));
     }
 }
@@ -317,9 +333,14 @@ static void gc_take_result(struct round *round, struct tier_log *log)
 
     if (gc->view.committed.nonce == term->collected.nonce && term->gc_us != 0) {
         term->is_daily = status == STI_E_DATA_LOSS || (status == STI_OK && !gc->has_more);
-        term->gc_us = round->now_us + (term->is_daily     ? round->delay_us * DELAYS_PER_DAY
-                                       : status == STI_OK ? 0
-                                                          : round->delay_us);
+
+        /* A successful run that has left garbage continues at once. */
+        term->gc_us = round->now_us;
+        if (term->is_daily) {
+            term->gc_us += round->delay_us * DELAYS_PER_DAY;
+        } else if (status != STI_OK) {
+            term->gc_us += round->delay_us;
+        }
     }
 
     gc_log(gc);
@@ -396,11 +417,15 @@ static void removal_collect(struct round *round)
     bool ok = gc->listing.io.status == STI_OK;
 
     emptied->was_empty = ok && gc->count == 0;
-    emptied->due_us = round->now_us + (emptied->was_empty ? round->delay_us * DELAYS_PER_HOUR
-                                       : ok               ? 0
-                                            : MIN(round->delay_us, 10u * TIER_SECOND_US));
-    list_remove(&emptied->node);
+    emptied->due_us = round->now_us;
+    if (emptied->was_empty) {
+        /* Look once more much later, because a put of an old leader may still arrive. */
+        emptied->due_us += round->delay_us * DELAYS_PER_HOUR;
+    } else if (!ok) {
+        emptied->due_us += MIN(round->delay_us, 10u * TIER_SECOND_US);
+    }
 
+    list_remove(&emptied->node);
     if (emptied->was_empty && gc->forgets) {
         free(emptied);
     } else {
@@ -457,9 +482,12 @@ static void trim_consider(const struct round *round, struct tier_log *log,
                           const struct broker_remote_view *view)
 {
     bool tight = broker_disk_is_tight(broker_partition_disk(log->part));
-    uint64_t every_us = tight                ? TIGHT_TRIM_US
-                        : view->local_ms < 0 ? UINT64_MAX
-                                             : (uint64_t)MIN(view->local_ms / 4, INT32_MAX) * 1000u;
+    uint64_t every_us = UINT64_MAX;
+    if (tight) {
+        every_us = TIGHT_TRIM_US;
+    } else if (view->local_ms >= 0) {
+        every_us = (uint64_t)MIN(view->local_ms / 4, INT32_MAX) * 1000u;
+    }
 
     bool has_records = view->local_start < (tight ? view->high_watermark : view->committed.end);
     if (tight != log->tight ||
@@ -586,8 +614,8 @@ static uint64_t tick(void *ctx)
     bool is_controller =
         sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &controller);
 
-    bool needed = !list_is_empty(&tiering->logs) ||
-                  (is_controller && image->removals != NULL && image->removals->count > 0);
+    bool removes = is_controller && image->removals != NULL && image->removals->count > 0;
+    bool needed = !list_is_empty(&tiering->logs) || removes;
     if (needed || tier_store_get(tiering, NULL).vtable != NULL) {
         round.store = tier_store_check(tiering, needed, &round.store_err);
     } else {
@@ -602,15 +630,22 @@ static uint64_t tick(void *ctx)
         log_visit(&round, log);
     }
 
+    /* Partitions that have started a job go last in the next round. */
     list_move_all(&tiering->logs, &round.started);
-    needed = removals_visit(&round, image, is_controller) || needed;
+    if (removals_visit(&round, image, is_controller)) {
+        needed = true;
+    }
     catalog_unref(image);
     round_report(&round);
 
     bool has_alarm = tier_alarms_expire(tiering, round.now_us);
-    return round.active || round.store == STI_E_WOULD_BLOCK ? round.now_us + ACTIVE_TICK_US
-           : needed || round.store != STI_OK || has_alarm   ? round.now_us + TIER_SECOND_US
-                                                            : BROKER_NEVER;
+    if (round.active || round.store == STI_E_WOULD_BLOCK) {
+        return round.now_us + ACTIVE_TICK_US;
+    }
+    if (needed || round.store != STI_OK || has_alarm) {
+        return round.now_us + TIER_SECOND_US;
+    }
+    return BROKER_NEVER;
 }
 
 /* ---- lifecycle ------------------------------------------------------------------------------- */

@@ -211,16 +211,27 @@ static int batch_add(struct tier_publish *publish, struct cursor *at)
 
     size_t count = cursor_get_slices(at, header.total_len, false, slices, STEP_SLICES);
 
-    /* The checksum of a batch does not cover its offset and its epoch. */
-    if (count == 0 ||
-        sti_batch_check(slices, count, STI_CHECK_CRC, UINT64_MAX, &header, NULL) != STI_OK ||
-        header.base_offset > row->end || sti_batch_last_offset(&header) < row->end ||
-        (object->bytes > 0 && header.base_offset != row->end) ||
-        header.leader_epoch < MAX(row->last_epoch, 0) || header.leader_epoch > row->epoch) {
+    if (count == 0) {
+        return STI_E_DATA_LOSS;
+    }
+    if (sti_batch_check(slices, count, STI_CHECK_CRC, UINT64_MAX, &header, NULL) != STI_OK) {
         return STI_E_DATA_LOSS;
     }
 
-    object->start = object->bytes == 0 ? header.base_offset : object->start;
+    /* The checksum of a batch does not cover its offset and its epoch. Only the first batch of an
+     * object may begin before the remote end. */
+    bool is_first = object->bytes == 0;
+    bool covers_end = header.base_offset <= row->end && row->end <= sti_batch_last_offset(&header);
+    bool continues = covers_end && (is_first || header.base_offset == row->end);
+    bool epoch_fits =
+        header.leader_epoch >= MAX(row->last_epoch, 0) && header.leader_epoch <= row->epoch;
+    if (!continues || !epoch_fits) {
+        return STI_E_DATA_LOSS;
+    }
+
+    if (is_first) {
+        object->start = header.base_offset;
+    }
     object->end = sti_batch_last_offset(&header) + 1;
     object->bytes += header.total_len;
     object->max_timestamp = MAX(object->max_timestamp, header.max_timestamp);
@@ -269,11 +280,17 @@ static int batches_read(struct tier_publish *publish, struct broker_log *log, st
                 publish->part->index);
 
     int rc = sti_storage_read_wait(log->vt->read, log->store, &op, err);
-    if (rc != STI_OK || op.bytes == 0) {
-        return rc != STI_OK ? rc : STI_E_UNAVAILABLE;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (op.bytes == 0) {
+        return STI_E_UNAVAILABLE;
     }
 
-    rc = upload->object.bytes > 0 && op.bytes > room ? STI_E_END : STI_OK;
+    /* A read returns at least one whole batch. If that does not fit, it begins the next object. */
+    if (upload->object.bytes > 0 && op.bytes > room) {
+        rc = STI_E_END;
+    }
     for (struct cursor at = cursor_of_slices(slices, op.slice_count);
          rc == STI_OK && at.left > 0;) {
         rc = batch_add(publish, &at);
@@ -288,9 +305,13 @@ static int batches_read(struct tier_publish *publish, struct broker_log *log, st
         sti_slice_release(&slices[i]);
     }
 
-    return rc == STI_E_DATA_LOSS   ? corruption_report(publish->part, log, row->end, err)
-           : rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory")
-                                   : rc;
+    if (rc == STI_E_DATA_LOSS) {
+        return corruption_report(publish->part, log, row->end, err);
+    }
+    if (rc == STI_E_NO_MEMORY) {
+        return sti_err_set(err, rc, "out of memory");
+    }
+    return rc;
 }
 
 /* List the aborted transactions that overlap the object. Their outcomes are final. A marker that is
@@ -307,10 +328,11 @@ static int aborted_list(struct tier_publish *publish, struct broker_log *log, st
         rc = STI_E_UNAVAILABLE;
     }
 
-    return rc == STI_OK
-               ? rc
-               : sti_err_set(err, rc, "%.80s-%d: its aborted transactions are not known: %s",
-                             part->topic, part->index, sti_status_text(rc));
+    if (rc != STI_OK) {
+        return sti_err_set(err, rc, "%.80s-%d: its aborted transactions are not known: %s",
+                           part->topic, part->index, sti_status_text(rc));
+    }
+    return STI_OK;
 }
 
 static void read_step(struct tier_io *io)

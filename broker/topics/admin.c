@@ -620,13 +620,18 @@ static bool roll_back(struct broker_topic *topic, struct broker_change *waiting,
         created = created || change->creation;
     }
 
-    for (int32_t at = 0; created && unused && (part = broker_partition_next(topic, &at)) != NULL;) {
-        unused = broker_partition_suspend_if_empty(part, failure);
-        broker_partition_unref(part);
-    }
-
     if (!created || !unused) {
         return false;
+    }
+
+    /* Each partition is suspended, so that no record arrives between this check and the
+     * deletion. */
+    for (int32_t at = 0; (part = broker_partition_next(topic, &at)) != NULL;) {
+        bool is_empty = broker_partition_suspend_if_empty(part, failure);
+        broker_partition_unref(part);
+        if (!is_empty) {
+            return false;
+        }
     }
 
     size_t len = 0;
@@ -690,7 +695,12 @@ int32_t *broker_topic_place(struct broker *broker, const struct sti_topic_change
                             struct sti_err *err)
 {
     int32_t *replicas = calloc((size_t)partitions * (size_t)replication + 1u, sizeof *replicas);
-    if (replicas != NULL && partitions > 0 && call->replicas != NULL) {
+    if (replicas == NULL) {
+        (void)sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+        return NULL;
+    }
+
+    if (partitions > 0 && call->replicas != NULL) {
         return memcpy(replicas, call->replicas, call->replica_count * sizeof *replicas);
     }
 
@@ -700,13 +710,12 @@ int32_t *broker_topic_place(struct broker *broker, const struct sti_topic_change
     int32_t *pending = pending_replicas(broker);
     pthread_mutex_unlock(&broker->admin_mu);
 
-    int rc = replicas == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-                              : catalog_place(image, call->name, broker->host->node->node_id,
-                                              partitions, replication, pending, replicas, err);
+    int rc = catalog_place(image, call->name, broker->host->node->node_id, partitions, replication,
+                           pending, replicas, err);
     free(pending);
 
     /* If any chosen node is down, all partitions have the same nodes. So the first one decides. */
-    if (rc == STI_OK && replicas != NULL && partitions > 0 && image->nodes != NULL) {
+    if (rc == STI_OK && partitions > 0 && image->nodes != NULL) {
         uint32_t up = 0;
         for (int32_t i = 0; i < replication; i++) {
             up += catalog_node_is_up(image, replicas[i]);

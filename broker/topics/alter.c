@@ -145,7 +145,6 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
     const struct catalog_image *image = catalog_get(broker->catalog);
     struct catalog_topic defaults = {.name = ""};
     struct catalog_cursor at = {0};
-    const struct catalog_topic *topic;
     struct sti_err cause;
     struct catalog_setting *merged = settings_merge(image->defaults, settings->entries,
                                                     settings->count, &defaults.setting_count);
@@ -157,20 +156,28 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
     }
 
     defaults.settings = merged;
-    while (rc == STI_OK && (topic = catalog_next(image, &at)) != NULL) {
+    while (rc == STI_OK) {
+        const struct catalog_topic *topic = catalog_next(image, &at);
+        if (topic == NULL) {
+            break;
+        }
+
         struct catalog_topic draft = draft_of(topic);
         struct topic_config values;
         draft.defaults = &defaults;
         topic_config_of(broker->defaults, &draft, &values);
 
         /* A missing storage instance is no error: it may exist on other nodes only. */
-        if (broker_topic_storage_check(broker->host, &values, &cause) == STI_E_UNSUPPORTED) {
-            rc = broker_is_authorized(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
-                                      topic->name)
-                     ? sti_err_set(err, STI_E_UNSUPPORTED, "topic %s: %.180s", topic->name,
-                                   cause.msg)
-                     : sti_err_set(err, STI_E_UNSUPPORTED,
-                                   "a topic that you may not describe: %.180s", cause.msg);
+        if (broker_topic_storage_check(broker->host, &values, &cause) != STI_E_UNSUPPORTED) {
+            continue;
+        }
+
+        if (broker_is_authorized(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                 topic->name)) {
+            rc = sti_err_set(err, STI_E_UNSUPPORTED, "topic %s: %.180s", topic->name, cause.msg);
+        } else {
+            rc = sti_err_set(err, STI_E_UNSUPPORTED, "a topic that you may not describe: %.180s",
+                             cause.msg);
         }
     }
 
@@ -213,18 +220,26 @@ static int growth_check(struct broker *broker, const struct sti_topic_change *ca
     bool foreign = caller[0] != '\0' && strcmp(caller, catalog->owner) != 0;
     int rc = broker_topic_limits_check(broker, call, foreign ? "" : catalog->owner, target->more,
                                        false, err);
-    if (rc == STI_OK && foreign &&
-        (rc = broker_owner_limits_check(broker, catalog->owner, 0, target->more, err)) ==
-            STI_E_RESOURCE_EXHAUSTED) {
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (foreign) {
+        rc = broker_owner_limits_check(broker, catalog->owner, 0, target->more, err);
+    }
+    if (rc == STI_E_RESOURCE_EXHAUSTED) {
+        /* Replace the message, which names the owner. */
         return sti_err_set(err, rc,
                            "the owner of the topic has no room for more partitions "
                            "(broker.partitions_per_client_max = %lld)",
                            (long long)broker->topics->owners.partitions.limits.per_client);
     }
 
-    return rc != STI_OK || owned ? rc
-                                 : catalog_check_limits(image, &target->limits, catalog->name, "",
-                                                        0, (uint32_t)target->more, err);
+    if (rc != STI_OK || owned) {
+        return rc;
+    }
+    return catalog_check_limits(image, &target->limits, catalog->name, "", 0,
+                                (uint32_t)target->more, err);
 }
 
 /* Check an alteration against the current state of the topic. */

@@ -99,12 +99,14 @@ static void topic_grow(struct broker_topic *topic, const struct catalog_topic *f
     struct broker_partition **grown = xcalloc((size_t)count, sizeof(*grown));
     topic_config_of(broker->defaults, from, &values);
     for (int32_t i = 0; i < count; i++) {
-        grown[i] = i < old_count ? topic->partitions[i]
-                   : topic->deleted || has_local_replica(topic->broker, &from->partitions[i])
-                       ? partition_new(topic, from, i, &values)
-                       : NULL;
+        if (i < old_count) {
+            grown[i] = topic->partitions[i];
+        } else if (topic->deleted || has_local_replica(broker, &from->partitions[i])) {
+            grown[i] = partition_new(topic, from, i, &values);
+        }
     }
 
+    /* Lookups hold only the lock of the shard, so the array and its size change under it. */
     pthread_rwlock_wrlock(&shard->lock);
     struct broker_partition **old = topic->partitions;
     topic->partitions = grown;
@@ -328,11 +330,12 @@ void broker_purge_moved_replica(struct broker *broker, const struct sti_partitio
     pthread_mutex_lock(&broker->admin_mu);
     struct broker_topic *topic = broker_topic_get(broker, id->topic);
     const struct catalog_topic *catalog = catalog_find_id(broker->catalog->image, id->topic_id);
-    bool moved = topic != NULL && catalog != NULL && broker->topics->booted &&
-                 !broker_local_of(topic)->waits_for_name && i < topic->partition_count &&
+    bool is_live = topic != NULL && catalog != NULL && !broker_local_of(topic)->waits_for_name;
+    bool moved = is_live && broker->topics->booted && i < topic->partition_count &&
                  topic->partitions[i] == NULL &&
                  !has_local_replica(broker, &catalog->partitions[i]);
 
+    /* After a restore of older metadata, the files may be the newer ones. They stay then. */
     bool older = moved && broker_watermarks_find(broker, id->topic_id, i, &checkpoint) &&
                  checkpoint.partition_epoch < catalog->partitions[i].epoch;
     if (older) {
@@ -608,7 +611,11 @@ static void replace_unusable(struct broker *broker)
     struct catalog_cursor at = {0};
     const struct catalog_topic *from;
 
-    while (broker->topics->booted && (from = catalog_next(broker->catalog->image, &at)) != NULL) {
+    if (!broker->topics->booted) {
+        return;
+    }
+
+    while ((from = catalog_next(broker->catalog->image, &at)) != NULL) {
         struct broker_topic *topic = broker_topic_get(broker, from->name);
         for (int32_t i = 0; i < topic->partition_count; i++) {
             struct broker_partition *part = topic->partitions[i];
@@ -779,7 +786,8 @@ void broker_topic_settled(struct broker_topic *topic, struct broker_partition *p
     }
 
     STI_ASSERT(topic->pending > 0);
-    bool last = --topic->pending == 0, gone = closed && topic->deleted;
+    bool last = --topic->pending == 0;
+    bool gone = closed && topic->deleted;
     struct sti_err failure = topic->first_failure;
 
     if (last && gone) {
@@ -793,15 +801,16 @@ void broker_topic_settled(struct broker_topic *topic, struct broker_partition *p
         broker_applied_index_schedule(broker);
     }
 
-    bool response = last && ((closed && !left) || !note); /* else note_ended answers */
-    if (response) {
+    /* If a note is due, note_ended completes the calls once it is written. */
+    bool responds = last && ((closed && !left) || !note);
+    if (responds) {
         waiting = topic->waiting;
         topic->waiting = NULL;
     }
     pthread_mutex_unlock(&broker->admin_mu);
 
     broker_offline_report(broker);
-    if (response) {
+    if (responds) {
         broker_change_settled(topic, waiting, gone, &failure);
     }
     if (closed) {

@@ -63,9 +63,12 @@ static int counts_check(struct broker *broker, const struct catalog_image *image
 
     int rc =
         broker_topic_replicas_check(broker, image, call, call->partitions, call->replication, err);
-    return rc != STI_OK ? rc
-                        : broker_topic_blame(call, STI_TOPIC_PART_REPLICATION,
-                                             replication_check(broker, image, call, err));
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    rc = replication_check(broker, image, call, err);
+    return broker_topic_blame(call, STI_TOPIC_PART_REPLICATION, rc);
 }
 
 /* Append a setting unless the key is already present. The array must have space for it. Returns the

@@ -105,13 +105,33 @@ static int call_init(struct declared_call *d, const struct broker_declared *row,
     return STI_OK;
 }
 
+/* Check the settings of a parsed declaration, and that this node has the plugins for them. */
+static int settings_check(const struct sti_host *host, const struct topic_config_defaults *defaults,
+                          struct declared_call *d, struct sti_err *err)
+{
+    int rc = broker_topic_settings_check(&d->call, false, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    const struct catalog_topic draft = {
+        .replication = 1, .setting_count = d->call.config_count, .settings = d->settings};
+    struct topic_config values;
+    topic_config_of(defaults, &draft, &values);
+
+    rc = broker_topic_storage_check(host, &values, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return broker_topic_objects_check(host, &values, err);
+}
+
 /* Check one declaration. */
 static int row_check(const struct sti_host *host, const struct topic_config_defaults *defaults,
                      const struct broker_topics_conf *conf, size_t i, struct sti_err *err)
 {
     const struct broker_declared *row = row_at(conf, i);
     struct declared_call d;
-    struct topic_config values;
     struct sti_err cause;
 
     sti_err_clear(&cause);
@@ -137,15 +157,7 @@ static int row_check(const struct sti_host *host, const struct topic_config_defa
 
     rc = call_init(&d, row, &cause);
     if (rc == STI_OK) {
-        rc = broker_topic_settings_check(&d.call, false, &cause);
-        if (rc == STI_OK) {
-            const struct catalog_topic draft = {
-                .replication = 1, .setting_count = d.call.config_count, .settings = d.settings};
-            topic_config_of(defaults, &draft, &values);
-            rc = broker_topic_storage_check(host, &values, &cause);
-            rc = rc == STI_OK ? broker_topic_objects_check(host, &values, &cause) : rc;
-        }
-
+        rc = settings_check(host, defaults, &d, &cause);
         if (rc != STI_OK) {
             rc = sti_err_set(err, STI_E_CONFIG, "%s: topic %s: %s", row->where, row->name,
                              cause.msg);
@@ -298,7 +310,9 @@ int broker_declared_start(struct broker *broker, struct sti_err *err)
                 compare(broker, row, &d, catalog);
             }
             pthread_mutex_unlock(&broker->admin_mu);
-            rc = catalog != NULL ? STI_OK : create(broker, row, &d, err);
+            if (catalog == NULL) {
+                rc = create(broker, row, &d, err);
+            }
         }
         call_fini(&d);
     }
@@ -369,10 +383,15 @@ uint64_t broker_declared_run(void *ctx)
         return BROKER_NEVER;
     }
 
-    broker->topics->declared += catalog != NULL ? 1 : 0;
     call_fini(&background->d);
     free(background);
-    return sti_now_us(broker->host) + (catalog != NULL ? 0 : RETRY_MS * UINT64_C(1000));
+    if (catalog == NULL) {
+        return sti_now_us(broker->host) + RETRY_MS * UINT64_C(1000);
+    }
+
+    /* The topic exists: go on with the next declaration at once. */
+    broker->topics->declared++;
+    return sti_now_us(broker->host);
 }
 
 void broker_declared_start_background(struct broker *broker)

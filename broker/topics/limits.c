@@ -192,7 +192,10 @@ int broker_owner_limits_check(struct broker *broker, const char *owner, int32_t 
     }
 
     int rc = room_check(&owners->topics, owner, topics, err);
-    return rc == STI_OK ? room_check(&owners->partitions, owner, partitions, err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return room_check(&owners->partitions, owner, partitions, err);
 }
 
 /* ---- the rate of changes -------------------------------------------------------------------- */

@@ -268,6 +268,7 @@ static int cluster_check(const struct broker *broker, const struct catalog_image
                            given, (unsigned long long)limit);
     }
 
+    /* During an upgrade, older nodes would not obey a new setting. */
     const struct topic_setting *setting = topic_setting_find(row->key);
     bool is_off = setting->off != NULL && strcmp(row->value, setting->off) == 0;
     const struct topic_feature *feature = is_off ? setting->off_needs : setting->needs;
@@ -276,7 +277,10 @@ static int cluster_check(const struct broker *broker, const struct catalog_image
     }
 
     int rc = catalog_level_require(image, feature->level, feature->name, err);
-    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s=%.40s", row->key, given);
+    if (rc != STI_OK) {
+        return sti_err_wrap(err, rc, "%s=%.40s", row->key, given);
+    }
+    return STI_OK;
 }
 
 static bool is_mirror(const char *mode)
@@ -290,14 +294,20 @@ static int mode_authorize(struct broker *broker, const struct catalog_topic *top
                           const struct sti_request *request, const struct catalog_setting *row,
                           struct sti_err *err)
 {
-    if (strcmp(row->key, TOPIC_CONFIG_APPEND_MODE) != 0 ||
-        is_mirror(row->value) ==
-            (topic != NULL && is_mirror(catalog_setting(topic, row->key, NULL)))) {
+    if (strcmp(row->key, TOPIC_CONFIG_APPEND_MODE) != 0) {
+        return STI_OK;
+    }
+
+    bool was_mirror = topic != NULL && is_mirror(catalog_setting(topic, row->key, NULL));
+    if (is_mirror(row->value) == was_mirror) {
         return STI_OK;
     }
 
     int rc = broker_authorize(broker, request, STI_OP_ALTER, "", err);
-    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "a change to or from append.mode=mirror");
+    if (rc != STI_OK) {
+        return sti_err_wrap(err, rc, "a change to or from append.mode=mirror");
+    }
+    return STI_OK;
 }
 
 int broker_topic_settings_prepare(struct broker *broker, const struct catalog_image *image,
@@ -309,8 +319,12 @@ int broker_topic_settings_prepare(struct broker *broker, const struct catalog_im
     *out = settings;
 
     bool lenient = (call->flags & STI_TOPIC_LENIENT) != 0;
-    int rc = lenient ? settings_rewrite(broker, image, call, alter, settings, err)
-                     : broker_topic_settings_check(call, alter, err);
+    int rc;
+    if (lenient) {
+        rc = settings_rewrite(broker, image, call, alter, settings, err);
+    } else {
+        rc = broker_topic_settings_check(call, alter, err);
+    }
 
     /* Checked keys are known and differ, so they fit. */
     for (uint32_t i = 0; rc == STI_OK && !lenient && i < call->config_count; i++) {

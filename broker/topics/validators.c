@@ -211,9 +211,11 @@ int broker_validators_check_reload(struct broker *broker, struct reload_bindings
     const struct catalog_image *image = catalog_get(broker->catalog);
     struct catalog_cursor at = {0};
     int rc = STI_OK;
-    for (const struct catalog_topic *topic;
-         rc == STI_OK && (topic = catalog_next(image, &at)) != NULL;) {
+    for (const struct catalog_topic *topic; (topic = catalog_next(image, &at)) != NULL;) {
         rc = reload_check(broker, topic, planned, err);
+        if (rc != STI_OK) {
+            break;
+        }
     }
 
     catalog_unref(image);
@@ -236,12 +238,12 @@ uint64_t broker_validators_report(void *ctx)
     const struct catalog_image *image = catalog_get(broker->catalog);
     pthread_mutex_unlock(&broker->admin_mu);
 
-    for (const struct catalog_topic *topic;
-         detail[0] == '\0' && (topic = catalog_next(image, &at)) != NULL;) {
+    for (const struct catalog_topic *topic; (topic = catalog_next(image, &at)) != NULL;) {
         struct call call = call_of(topic);
         if (call_run(broker, &call) != STI_OK) {
             (void)snprintf(detail, sizeof detail, "topic %.50s needs the validator %.32s: %s",
                            topic->name, call.instance, call.reason);
+            break;
         }
     }
 
