@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { ROWS_MIN = 64 };
+enum { ENTRIES_MIN = 64 };
 
 struct output_entry {
     struct sti_append_batch batch;
@@ -30,13 +30,13 @@ void output_fini(struct output *out)
 static int reserve(struct output *out)
 {
     if (out->count == out->entry_capacity) {
-        uint32_t capacity = out->entry_capacity == 0 ? ROWS_MIN : out->entry_capacity * 2;
-        struct output_entry *rows = realloc(out->entries, capacity * sizeof *rows);
-        if (rows == NULL) {
+        uint32_t capacity = out->entry_capacity == 0 ? ENTRIES_MIN : out->entry_capacity * 2;
+        struct output_entry *entries = realloc(out->entries, capacity * sizeof *entries);
+        if (entries == NULL) {
             return STI_E_NO_MEMORY;
         }
 
-        out->entries = rows;
+        out->entries = entries;
         struct sti_append_batch **batches =
             realloc((void *)out->batches, capacity * sizeof(*batches));
         if (batches == NULL) {

@@ -7,7 +7,7 @@
  * (broker_replica_check_purged).
  *
  * An empty follower fetches at once, and only stores the leader's response. With that offset it can
- * continue its copy after a restart, and can answer as a leader.
+ * continue its copy after a restart, and can respond as a leader.
  *
  * A periodic task repeats the query until the leader has responded. A client can have thousands of
  * such partitions, so one call asks for many of them, and it does not use the connection of the
@@ -24,7 +24,7 @@ enum {
     DELAY_US = 5000, /* lets a burst of new roles pass first */
     RETRY_US = 100000,
     TIMEOUT_MS = 5000,
-    QUERY_ROWS_MAX = 512
+    QUERY_PARTITIONS_MAX = 512
 };
 
 /* The check of one partition. */
@@ -40,7 +40,7 @@ struct check {
 /* One call to a leader. */
 struct query {
     struct broker_ends_query ends;
-    struct check *checks[QUERY_ROWS_MAX];
+    struct check *checks[QUERY_PARTITIONS_MAX];
 };
 
 static void check_free(struct check *check)
@@ -81,13 +81,13 @@ static void on_ends(struct broker_ends_query *asked, const struct broker_replica
  * it. */
 static void query_send(struct broker *broker, struct list *checks)
 {
-    struct broker_replica_id ids[QUERY_ROWS_MAX];
+    struct broker_replica_id ids[QUERY_PARTITIONS_MAX];
     uint32_t count = 0;
 
     struct query *query = xcalloc(1, sizeof *query);
     int32_t leader = LIST_OBJECT(list_first(checks), struct check, node)->leader;
     LIST_FOR_EACH_SAFE (check, checks, struct check, node) {
-        if (check->leader == leader && count < QUERY_ROWS_MAX) {
+        if (check->leader == leader && count < QUERY_PARTITIONS_MAX) {
             ids[count] = (struct broker_replica_id){check->part->topic_id, check->part->index};
             list_remove(&check->node);
             query->checks[count++] = check;

@@ -47,8 +47,8 @@ struct job {
     uint32_t letters_max;  /* of the batch */
     struct sti_fetch fetch;
     struct sti_fetch_row source, *sources[1];
-    struct fair_task turn;
-    struct fair_queue *turns;
+    struct fair_task fair_task;
+    struct fair_queue *fair_queue;
     struct sti_batch_builder *builder;
     int64_t now_ms;
     uint32_t range; /* the index of the range that has `next` */
@@ -59,7 +59,7 @@ struct job {
 
 static void job_start(struct job *job);
 
-/* Free the job, and answer its call. With an error, call->err has the cause. */
+/* Free the job, and complete its call. With an error, call->err has the cause. */
 static void job_end(struct job *job, int status)
 {
     struct queue_dead_letters *call = job->call;
@@ -211,7 +211,7 @@ static int letters_add_bare(struct job *job, int64_t end, const char *missing)
  * @return also STI_E_MESSAGE_TOO_LARGE: it needs a turn in the queue for large batches */
 static int batch_copy(struct job *job, const struct sti_slice *slices, size_t count, int64_t end)
 {
-    bool is_large = job->turns == &job->forward.broker->fair_queues.large;
+    bool is_large = job->fair_queue == &job->forward.broker->fair_queues.large;
     uint32_t checks = STI_CHECK_CRC | STI_CHECK_RECORDS | (is_large ? 0 : STI_CHECK_SMALL);
     struct sti_batch_iter records = {0};
     struct sti_batch_header header;
@@ -328,16 +328,16 @@ static void on_appended(struct queue_forward *forward, int status, const struct 
     }
 }
 
-static void turn_enter(struct job *job, struct fair_queue *turns)
+static void build_enqueue(struct job *job, struct fair_queue *fair_queue)
 {
-    job->turns = turns;
-    fair_queue_enter(turns, &job->turn);
+    job->fair_queue = fair_queue;
+    fair_queue_enter(fair_queue, &job->fair_task);
 }
 
 /* @thread executor */
-static void on_turn(struct sti_task *task)
+static void build_run(struct sti_task *task)
 {
-    struct job *job = STI_CONTAINER_OF(task, struct job, turn.task);
+    struct job *job = STI_CONTAINER_OF(task, struct job, fair_task.task);
     struct broker *broker = job->forward.broker;
     struct sti_err *err = &job->call->err;
     struct quota_timer timer, worker_timer;
@@ -359,9 +359,9 @@ static void on_turn(struct sti_task *task)
     quota_timer_stop(&timer);
     quota_timer_stop(&worker_timer);
 
-    fair_queue_leave(job->turns, job->turn.client_key);
-    if (rc == STI_E_MESSAGE_TOO_LARGE && job->turns != &broker->fair_queues.large) {
-        turn_enter(job, &broker->fair_queues.large);
+    fair_queue_leave(job->fair_queue, job->fair_task.client_key);
+    if (rc == STI_E_MESSAGE_TOO_LARGE && job->fair_queue != &broker->fair_queues.large) {
+        build_enqueue(job, &broker->fair_queues.large);
         return;
     }
     sti_fetch_release(&job->fetch);
@@ -376,7 +376,7 @@ static void on_turn(struct sti_task *task)
 static void on_fetched(struct sti_fetch *fetch)
 {
     struct job *job = fetch->user;
-    turn_enter(job, &job->forward.broker->fair_queues.cpu);
+    build_enqueue(job, &job->forward.broker->fair_queues.cpu);
 }
 
 static void job_start(struct job *job)
@@ -390,7 +390,7 @@ static void job_start(struct job *job)
     job->full = false;
 
     if (!job->copies) {
-        turn_enter(job, &broker->fair_queues.cpu);
+        build_enqueue(job, &broker->fair_queues.cpu);
         return;
     }
 
@@ -519,10 +519,10 @@ void queue_dead_letters_write(struct broker *broker, struct queue_dead_letters *
                         .copies = config.dead_letter_copies,
                         .bytes_wanted = bytes_wanted(broker, call->worker),
                         .letters_max = LETTERS_MAX,
-                        .turn.task.run = on_turn};
+                        .fair_task.task.run = build_run};
     (void)snprintf(job->topic, sizeof job->topic, "%s", config.dead_letter_topic);
     queue_forward_init(&job->forward, broker, config.dead_letter_principal);
-    job->turn.client_key = client_key_of(&job->forward.request);
+    job->fair_task.client_key = client_key_of(&job->forward.request);
 
     int rc = target_find(job, image, &call->err);
     catalog_unref(image);

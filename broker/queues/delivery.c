@@ -31,7 +31,7 @@ enum {
 
 /* One partition of a read. */
 struct result {
-    struct sti_fetch_row row;
+    struct sti_fetch_row data;
     struct queue_attachment *attachment;
     struct buffer locks; /* of struct sti_queue_lock */
     struct sti_task return_task;
@@ -50,7 +50,7 @@ struct queue_read {
     struct sti_queue_delivery deliveries[RESULTS_MAX];
 };
 
-/* The bytes of a row that its response keeps, as runs of adjacent batches. */
+/* The bytes of a fetch result that its response keeps, as runs of adjacent batches. */
 struct runs {
     uint32_t count;
     uint32_t slice_count; /* that they need */
@@ -107,15 +107,15 @@ static bool is_cancelled(const struct sti_queue_session *session)
 
 /* ---- locking --------------------------------------------------------------------------------- */
 
-/* Decode the header at a position in the slices of a row. Returns false if there is no whole
- * batch. */
-static bool header_at(const struct sti_fetch_row *row, uint64_t pos,
+/* Decode the header at a position in the slices of a fetch result. Returns false if there is no
+ * whole batch. */
+static bool header_at(const struct sti_fetch_row *data, uint64_t pos,
                       struct sti_batch_header *header)
 {
     uint8_t bytes[STI_BATCH_HEADER_LEN];
     uint64_t len = 0, skip = pos;
-    for (uint32_t i = 0; i < row->slice_count && len < sizeof bytes; i++) {
-        const struct sti_slice *slice = &row->slices[i];
+    for (uint32_t i = 0; i < data->slice_count && len < sizeof bytes; i++) {
+        const struct sti_slice *slice = &data->slices[i];
         if (skip < slice->len) {
             uint64_t part = MIN(slice->len - skip, sizeof bytes - len);
             memcpy(bytes + len, slice->data + skip, part);
@@ -125,29 +125,30 @@ static bool header_at(const struct sti_fetch_row *row, uint64_t pos,
     }
 
     return len == sizeof bytes && sti_batch_header_decode(bytes, len, header, NULL) == STI_OK &&
-           header->total_len <= row->bytes - pos;
+           header->total_len <= data->bytes - pos;
 }
 
-/* The number of slices of a row that begin at `pos` or later, and before `end`. */
-static uint32_t slices_between(const struct sti_fetch_row *row, uint64_t pos, uint64_t end)
+/* The number of slices of a fetch result that begin at `pos` or later, and before `end`. */
+static uint32_t slices_between(const struct sti_fetch_row *data, uint64_t pos, uint64_t end)
 {
     uint32_t count = 0;
     uint64_t base = 0;
-    for (uint32_t i = 0; i < row->slice_count && base < end; base += row->slices[i++].len) {
+    for (uint32_t i = 0; i < data->slice_count && base < end; base += data->slices[i++].len) {
         count += base >= pos ? 1 : 0;
     }
     return count;
 }
 
-/* Reduce the slices of a row to its runs. */
-static void keep_runs(struct sti_fetch_row *row, const struct runs *runs)
+/* Reduce the slices of a fetch result to its runs. */
+static void keep_runs(struct sti_fetch_row *data, const struct runs *runs)
 {
     struct sti_slice kept[STI_FETCH_SLICES_MAX];
     uint32_t count = 0;
     uint64_t base = 0;
 
-    row->bytes = 0;
-    for (struct sti_slice *slice = row->slices; slice < row->slices + row->slice_count; slice++) {
+    data->bytes = 0;
+    for (struct sti_slice *slice = data->slices; slice < data->slices + data->slice_count;
+         slice++) {
         for (uint32_t i = 0; i < runs->count; i++) {
             uint64_t pos = MAX(runs->of[i].pos, base),
                      end = MIN(runs->of[i].end, base + slice->len);
@@ -158,7 +159,7 @@ static void keep_runs(struct sti_fetch_row *row, const struct runs *runs)
                 kept[count].data += pos - base;
                 kept[count].file_pos += pos - base;
                 kept[count++].len = end - pos;
-                row->bytes += end - pos;
+                data->bytes += end - pos;
             }
         }
 
@@ -166,9 +167,9 @@ static void keep_runs(struct sti_fetch_row *row, const struct runs *runs)
         sti_slice_release(slice);
     }
 
-    memcpy(row->slices, kept, count * sizeof *kept);
-    row->slice_count = count;
-    sti_fetch_release_aborted(row);
+    memcpy(data->slices, kept, count * sizeof *kept);
+    data->slice_count = count;
+    sti_fetch_release_aborted(data);
 }
 
 /* Lock records of a batch. Returns false if there are none. */
@@ -192,26 +193,26 @@ static bool lock_batch(struct result *result, const struct sti_batch_header *hea
                               group->now_us, &result->locks) > 0;
 }
 
-/* Lock the records of a row, and finish its markers, aborted batches and batches without records.
- * Markers do not end a run, or each small transaction would take one of the few slices of the
- * row. */
-static void lock_row(struct result *result, struct queue_demand *demand, struct runs *runs)
+/* Lock the records of a fetch result, and finish its markers, aborted batches and batches without
+ * records. Markers do not end a run, or each small transaction would take one of the few slices of
+ * the fetch result. */
+static void lock_fetched(struct result *result, struct queue_demand *demand, struct runs *runs)
 {
     struct queue_partition *queue = result->attachment->queue;
     struct queue_records *records = &queue->activity->records;
-    const struct sti_fetch_row *row = &result->row;
+    const struct sti_fetch_row *data = &result->data;
     struct sti_batch_header header;
     uint64_t markers_end = 0; /* from the last run to this position, there are only markers */
     size_t aborted_count;
-    const struct sti_aborted *aborted = sti_fetch_aborted(row, &aborted_count);
+    const struct sti_aborted *aborted = sti_fetch_aborted(data, &aborted_count);
 
-    for (uint64_t pos = 0; header_at(row, pos, &header); pos += header.total_len) {
+    for (uint64_t pos = 0; header_at(data, pos, &header); pos += header.total_len) {
         int64_t end = records->end;
         uint64_t next = pos + header.total_len;
         bool adjoins = runs->count > 0 && markers_end == pos;
         uint32_t slice_count =
-            runs->slice_count + (adjoins ? slices_between(row, runs->of[runs->count - 1].end, next)
-                                         : 1 + slices_between(row, pos + 1, next));
+            runs->slice_count + (adjoins ? slices_between(data, runs->of[runs->count - 1].end, next)
+                                         : 1 + slices_between(data, pos + 1, next));
 
         if (adjoins && header.record_count > 0 && (header.attributes & STI_BATCH_CONTROL) != 0) {
             markers_end = next;
@@ -237,12 +238,12 @@ static void lock_row(struct result *result, struct queue_demand *demand, struct 
     }
 }
 
-/* Turn a row that was read into a row of the response.
+/* Turn a fetch result into a part of the response.
  * @return true if another read of its partition would begin at another offset */
 static bool result_finish(struct result *result, struct queue_demand *demand)
 {
     struct queue_partition *queue = result->attachment->queue;
-    struct sti_fetch_row *row = &result->row;
+    struct sti_fetch_row *data = &result->data;
     struct runs runs = {0};
     struct queue_view view;
 
@@ -252,20 +253,21 @@ static bool result_finish(struct result *result, struct queue_demand *demand)
     }
 
     bool is_valid = queue_activate(queue, &view) == STI_OK && queue->phase == QUEUE_READY &&
-                    row->current_leader_epoch == queue->leader_epoch;
-    if (is_valid && row->status == STI_OK) {
-        lock_row(result, demand, &runs);
+                    data->current_leader_epoch == queue->leader_epoch;
+    if (is_valid && data->status == STI_OK) {
+        lock_fetched(result, demand, &runs);
     }
 
-    keep_runs(row, &runs);
-    sti_metric_add(queue->group->broker->metrics.fetch_bytes, row->bytes);
-    (void)__atomic_fetch_add(&broker_partition_counts(queue->part)->fetched, row->bytes,
+    keep_runs(data, &runs);
+    sti_metric_add(queue->group->broker->metrics.fetch_bytes, data->bytes);
+    (void)__atomic_fetch_add(&broker_partition_counts(queue->part)->fetched, data->bytes,
                              __ATOMIC_RELAXED);
 
-    if (row->status == STI_E_OFFSET_OUT_OF_RANGE) { /* queue_refresh follows the log start offset */
-        row->status = STI_OK;
+    /* This is no error for the client: queue_refresh follows the log start offset. */
+    if (data->status == STI_E_OFFSET_OUT_OF_RANGE) {
+        data->status = STI_OK;
     }
-    return runs.count > 0 || queue_activate(queue, &view) != STI_OK || view.offset != row->offset;
+    return runs.count > 0 || queue_activate(queue, &view) != STI_OK || view.offset != data->offset;
 }
 
 /* Put an attachment that is in a response behind the others. After an error it pauses, because
@@ -310,25 +312,25 @@ static void read_finish(struct queue_read *read)
 
     session->is_reading = false;
     for (uint32_t i = 0; i < read->fetch.row_count; i++) {
-        struct result *result = STI_CONTAINER_OF(read->rows[i], struct result, row);
+        struct result *result = STI_CONTAINER_OF(read->rows[i], struct result, data);
         advanced = result_finish(result, &demand) || advanced;
 
         /* A partition keeps its place if an earlier one may have used up the response. */
-        if (!advanced && !cancelled && result->row.status == STI_OK) {
+        if (!advanced && !cancelled && result->data.status == STI_OK) {
             attachment_pause(result->attachment);
         }
     }
 
     for (uint32_t i = 0; i < read->count && !cancelled; i++) {
         struct result *result = read->results[i];
-        if (result->row.status != STI_OK || result->locks.len > 0) {
-            bytes += result->row.bytes;
+        if (result->data.status != STI_OK || result->locks.len > 0) {
+            bytes += result->data.bytes;
             read_charge(read, result->locks.capacity);
-            read->rows[call->fetched_count] = &result->row;
+            read->rows[call->fetched_count] = &result->data;
             read->deliveries[call->fetched_count++] = (struct sti_queue_delivery){
                 .locks = (const void *)result->locks.data,
                 .lock_count = (uint32_t)(result->locks.len / sizeof(struct sti_queue_lock))};
-            attachment_end_turn(result->attachment, result->row.status);
+            attachment_end_turn(result->attachment, result->data.status);
         }
     }
 
@@ -368,7 +370,7 @@ static void return_run(struct sti_task *task)
 
 void broker_queue_return(void *self, struct sti_queue_session *session, uint32_t index)
 {
-    struct result *result = STI_CONTAINER_OF(session->read->rows[index], struct result, row);
+    struct result *result = STI_CONTAINER_OF(session->read->rows[index], struct result, data);
     (void)self;
 
     if (!result->returned) {
@@ -424,7 +426,7 @@ static void read_start(struct queue_read *read)
     session->is_reading = true;
     for (uint32_t i = 0; i < read->fetch.row_count; i++) {
         struct queue_partition *queue =
-            STI_CONTAINER_OF(read->rows[i], struct result, row)->attachment->queue;
+            STI_CONTAINER_OF(read->rows[i], struct result, data)->attachment->queue;
         queue->activity->reading = session;
         queue->activity->reading_until_us = session->group->now_us + EXCLUSIVE_READ_US;
     }
@@ -433,7 +435,7 @@ static void read_start(struct queue_read *read)
 /* ---- choosing partitions --------------------------------------------------------------------- */
 
 /* Add a partition to the read of its session. */
-static struct sti_fetch_row *row_add(struct queue_attachment *attachment)
+static struct sti_fetch_row *result_add(struct queue_attachment *attachment)
 {
     struct sti_queue_session *session = attachment->session;
     if (session->read == NULL) {
@@ -446,14 +448,14 @@ static struct sti_fetch_row *row_add(struct queue_attachment *attachment)
     read_charge(session->read, sizeof *result);
     session->read->results[session->read->count++] = result;
     result->attachment = attachment;
-    struct sti_fetch_row *row = &result->row;
-    row->struct_size = sizeof *row;
-    row->topic = ""; /* a refusal must not reveal the name */
-    memcpy(row->topic_id, attachment->topic_id, sizeof row->topic_id);
-    row->partition = attachment->partition;
-    row->leader_epoch = row->last_epoch = -1;
-    fetch_result_clear(row);
-    return row;
+    struct sti_fetch_row *data = &result->data;
+    data->struct_size = sizeof *data;
+    data->topic = ""; /* a refusal must not reveal the name */
+    memcpy(data->topic_id, attachment->topic_id, sizeof data->topic_id);
+    data->partition = attachment->partition;
+    data->leader_epoch = data->last_epoch = -1;
+    fetch_result_clear(data);
+    return data;
 }
 
 /* The bytes to read for `count` records, with a margin. The first batch always comes whole. */
@@ -546,18 +548,18 @@ static void choose(struct sti_queue_session *session)
             return; /* it is the first in the next call */
         }
 
-        struct sti_fetch_row *row = row_add(attachment);
+        struct sti_fetch_row *data = result_add(attachment);
         if (rc == STI_OK) {
-            row->offset = view.offset;
-            row->max_bytes =
+            data->offset = view.offset;
+            data->max_bytes =
                 view.alone ? 1 : read_size(attachment, MIN(wanted, SPREAD * view.count));
             wanted -= view.alone ? wanted : MIN(wanted, view.count);
-            session->read->rows[session->read->fetch.row_count++] = row;
+            session->read->rows[session->read->fetch.row_count++] = data;
         } else {
-            row->status = rc;
-            row->err = view.err;
-            row->leader_hint = view.leader_hint;
-            row->current_leader_epoch = view.leader_epoch;
+            data->status = rc;
+            data->err = view.err;
+            data->leader_hint = view.leader_hint;
+            data->current_leader_epoch = view.leader_epoch;
         }
 
         if (wanted == 0 || session->read->count == RESULTS_MAX) {

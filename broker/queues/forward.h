@@ -14,7 +14,8 @@ struct queue_forward {
     int32_t leader;
     struct sti_produce_row data; /* the caller sets topic_id and partition */
     struct sti_slice batch;
-    /* The status is that of a row of sti_broker.produce, or of a peer call. `err` is never NULL. */
+    /* The status is that of a partition in sti_broker.produce, or of a peer call. `err` is never
+     * NULL. */
     void (*done)(struct queue_forward *forward, int status, const struct sti_err *err);
     /* The rest belongs to forward.c. */
     struct sti_produce produce;

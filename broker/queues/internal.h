@@ -164,7 +164,7 @@ struct queue_attachment {
 _Static_assert(sizeof(struct queue_partition) + sizeof(struct queue_attachment) <= 300,
                "an idle partition with one worker must stay small");
 
-/* A row of a call, while its acknowledgements wait for a load or a write. */
+/* A partition of a call, while its acknowledgements wait for a load or a write. */
 struct queue_pending_ack {
     struct list_node node;
     struct sti_queue_session *session;
@@ -196,7 +196,7 @@ struct sti_queue_session {
     uint32_t records_max; /* in one response; UINT32_MAX: no limit */
 
     struct sti_queue_call *call;            /* NULL between calls; the other fields are about it */
-    struct queue_pending_ack *pending_acks; /* one for each row */
+    struct queue_pending_ack *pending_acks; /* one for each partition */
     uint32_t acks_waiting;
     uint64_t acks_due_us, due_us; /* the ends of the waits for writes, and for records */
     bool fetches;
@@ -207,7 +207,7 @@ struct sti_queue_session {
 
 /* The broker's part of a struct sti_queue_call. */
 struct queue_call_state {
-    struct sti_queue_session *session; /* NULL once it is answered. @locks calls_mu */
+    struct sti_queue_session *session; /* NULL once it has its response. @locks calls_mu */
     _Atomic bool cancelled;
 };
 _Static_assert(sizeof(struct queue_call_state) <= sizeof(((struct sti_queue_call *)NULL)->state),
@@ -306,14 +306,14 @@ void queue_changed(struct queue_partition *queue);
  * @param view  has their error; NULL: the stored state was replaced */
 void queue_unload(struct queue_partition *queue, const struct queue_view *view);
 /* Bring an active queue up to date with its partition and the clock, and describe it.
- * @return STI_OK, or an error for the row of a fetch */
+ * @return STI_OK, or an error for the result of a fetch */
 int queue_refresh(struct queue_partition *queue, struct queue_view *view);
 /* Cut a state in QUEUE_LOADED where the log differs from it, and make it ready.
  * @return false if the leader epochs of the log must be loaded first */
 bool queue_compare_with_log(struct queue_partition *queue);
 /* Apply pending acknowledgements to their active queue, now or after the load. */
 void queue_ack_begin(struct queue_pending_ack *pending);
-/* Respond to them with the status in their row, or with the error of a view. */
+/* Respond to them with the status in their result, or with the error of a view. */
 void queue_ack_end(struct queue_pending_ack *pending);
 void queue_ack_fail(struct queue_pending_ack *pending, const struct queue_view *view);
 

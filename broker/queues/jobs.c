@@ -40,7 +40,7 @@ struct queue_job {
         struct group_queue_store store;
         struct queue_dead_letters letters;
         struct {
-            struct fair_task turn;
+            struct fair_task fair_task;
             struct sti_err err;
         } epochs;
     };
@@ -193,7 +193,7 @@ static bool write_apply(struct queue_job *job)
 /* @thread executor, in a turn that may wait for the disk */
 static void epochs_run(struct sti_task *task)
 {
-    struct queue_job *job = STI_CONTAINER_OF(task, struct queue_job, epochs.turn.task);
+    struct queue_job *job = STI_CONTAINER_OF(task, struct queue_job, epochs.fair_task.task);
     struct broker_partition *part = job->queue->part;
     struct broker_log *log = broker_log_get(part);
 
@@ -203,7 +203,7 @@ static void epochs_run(struct sti_task *task)
         broker_log_put(log);
     }
 
-    fair_queue_leave(&part->broker->fair_queues.reads, job->epochs.turn.client_key);
+    fair_queue_leave(&part->broker->fair_queues.reads, job->epochs.fair_task.client_key);
     queue_post(job->queue->group, &job->task);
 }
 
@@ -214,10 +214,10 @@ static bool epochs_apply(struct queue_job *job)
 
 static void epochs_start(struct queue_job *job)
 {
-    job->epochs.turn.task.run = epochs_run;
-    job->epochs.turn.client_key = client_key_of(&job->payer->request);
+    job->epochs.fair_task.task.run = epochs_run;
+    job->epochs.fair_task.client_key = client_key_of(&job->payer->request);
     job_charge(job);
-    fair_queue_enter(&job->queue->group->broker->fair_queues.reads, &job->epochs.turn);
+    fair_queue_enter(&job->queue->group->broker->fair_queues.reads, &job->epochs.fair_task);
 }
 
 /* ---- dead letters ---------------------------------------------------------------------------- */

@@ -58,7 +58,7 @@ static struct queue_record *append(struct queue_records *records, int64_t offset
 }
 
 /* Remove the finished entries if they are the majority. */
-static void sweep(struct queue_records *records)
+static void remove_finished(struct queue_records *records)
 {
     uint32_t kept = 0;
     if (records->in_state[QUEUE_FINISHED] <= records->count / 2) {
@@ -216,7 +216,7 @@ static uint32_t finish(struct queue_records *records, int64_t first, int64_t las
         }
     }
 
-    sweep(records);
+    remove_finished(records);
     return before - records->in_state[state];
 }
 
@@ -276,28 +276,28 @@ static bool may_acknowledge(const struct queue_records *records, const struct st
     return ack->last < records->end && (finishes(ack) || held > ack->last - ack->first);
 }
 
-static int check_acks(const struct queue_records *records, struct sti_queue_row *row,
+static int check_acks(const struct queue_records *records, struct sti_queue_row *data,
                       uint32_t holder, const struct group_config *config)
 {
-    for (uint32_t i = 0; i < row->ack_count; i++) {
-        const struct sti_queue_ack *ack = &row->acks[i];
+    for (uint32_t i = 0; i < data->ack_count; i++) {
+        const struct sti_queue_ack *ack = &data->acks[i];
         int64_t previous_last = i == 0 ? -1 : ack[-1].last;
         bool is_known = ack->type >= STI_QUEUE_GAP && ack->type <= STI_QUEUE_RENEW;
         bool is_ordered = previous_last < ack->first && ack->first <= ack->last;
         if (!is_known || !is_ordered) {
-            return sti_err_set(&row->err, STI_E_INVALID_ARGUMENT,
+            return sti_err_set(&data->err, STI_E_INVALID_ARGUMENT,
                                "acknowledgements need a known type and ascending offsets");
         }
     }
 
-    for (uint32_t i = 0; i < row->ack_count; i++) {
-        const struct sti_queue_ack *ack = &row->acks[i];
+    for (uint32_t i = 0; i < data->ack_count; i++) {
+        const struct sti_queue_ack *ack = &data->acks[i];
         if (ack->type == STI_QUEUE_RENEW && !config->may_renew) {
-            return sti_err_set(&row->err, STI_E_PRECONDITION,
+            return sti_err_set(&data->err, STI_E_PRECONDITION,
                                "the group has share.renew.acknowledge.enable=false");
         }
         if (!may_acknowledge(records, ack, holder)) {
-            return sti_err_set(&row->err, STI_E_PRECONDITION,
+            return sti_err_set(&data->err, STI_E_PRECONDITION,
                                "the worker does not hold the locks of offsets %lld to %lld: they "
                                "may have expired, or the leader has changed",
                                (long long)ack->first, (long long)ack->last);
@@ -324,13 +324,13 @@ static void apply_ack(struct queue_records *records, struct queue_record *record
     }
 }
 
-int queue_records_acknowledge(struct queue_records *records, struct sti_queue_row *row,
+int queue_records_acknowledge(struct queue_records *records, struct sti_queue_row *data,
                               uint32_t holder, const struct group_config *config, uint64_t now_us,
                               uint32_t applied[STI_QUEUE_RENEW + 1])
 {
-    int rc = check_acks(records, row, holder, config);
-    for (uint32_t i = 0; rc == STI_OK && i < row->ack_count; i++) {
-        const struct sti_queue_ack *ack = &row->acks[i];
+    int rc = check_acks(records, data, holder, config);
+    for (uint32_t i = 0; rc == STI_OK && i < data->ack_count; i++) {
+        const struct sti_queue_ack *ack = &data->acks[i];
         QUEUE_FOR_RANGE (record, records, ack->first, ack->last) {
             if (record->state == QUEUE_LOCKED) {
                 apply_ack(records, record, ack, config, now_us);
@@ -339,7 +339,7 @@ int queue_records_acknowledge(struct queue_records *records, struct sti_queue_ro
         }
     }
 
-    sweep(records);
+    remove_finished(records);
     return rc;
 }
 
@@ -478,5 +478,5 @@ void queue_records_cut(struct queue_records *records, int64_t end)
 
     records->search_from = 0;
     records->end = end;
-    sweep(records);
+    remove_finished(records);
 }

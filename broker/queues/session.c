@@ -6,28 +6,28 @@
 #include "lib/base/xalloc.h"
 
 enum {
-    INLINE_ROWS_MAX = 8,      /* of a call that may begin on the caller's thread */
-    ACK_TIMEOUT_US = 10000000 /* the longest wait until acknowledgements are stored */
+    INLINE_PARTITIONS_MAX = 8, /* of a call that may begin on the caller's thread */
+    ACK_TIMEOUT_US = 10000000  /* the longest wait until acknowledgements are stored */
 };
 
 /* ---- attachments ----------------------------------------------------------------------------- */
 
 static struct queue_attachment *attachment_find(const struct sti_queue_session *session,
-                                                const struct sti_queue_row *row)
+                                                const struct sti_queue_row *data)
 {
-    uint64_t hash = queue_hash(session->group, row->topic_id, row->partition);
+    uint64_t hash = queue_hash(session->group, data->topic_id, data->partition);
     HASH_FOR_BUCKET (attachment, &session->attachments, hash, struct queue_attachment,
                      by_partition) {
-        if (attachment->partition == row->partition &&
-            memcmp(attachment->topic_id, row->topic_id, sizeof attachment->topic_id) == 0) {
+        if (attachment->partition == data->partition &&
+            memcmp(attachment->topic_id, data->topic_id, sizeof attachment->topic_id) == 0) {
             return attachment;
         }
     }
     return NULL;
 }
 
-/* Create the attachment of a row, in no list. @return STI_OK, or as queue_alloc */
-static int attachment_new(struct sti_queue_session *session, const struct sti_queue_row *row,
+/* Create the attachment of a partition, in no list. @return STI_OK, or as queue_alloc */
+static int attachment_new(struct sti_queue_session *session, const struct sti_queue_row *data,
                           struct sti_err *err)
 {
     struct queue_attachment *attachment =
@@ -37,14 +37,14 @@ static int attachment_new(struct sti_queue_session *session, const struct sti_qu
     }
 
     if (!hash_table_add(&session->attachments, &attachment->by_partition,
-                        queue_hash(session->group, row->topic_id, row->partition))) {
+                        queue_hash(session->group, data->topic_id, data->partition))) {
         queue_free(session->client->account, attachment, sizeof *attachment);
         return queue_no_memory(err);
     }
 
     attachment->session = session;
-    attachment->partition = row->partition;
-    memcpy(attachment->topic_id, row->topic_id, sizeof attachment->topic_id);
+    attachment->partition = data->partition;
+    memcpy(attachment->topic_id, data->topic_id, sizeof attachment->topic_id);
     return STI_OK;
 }
 
@@ -56,7 +56,7 @@ static void attachment_free(struct queue_attachment *attachment)
     queue_free(attachment->session->client->account, attachment, sizeof *attachment);
 }
 
-/* Apply the flags of a row. An attachment that the session does not read stays only for its
+/* Apply the flags of a partition. An attachment that the session does not read stays only for its
  * locks. */
 static void attachment_update(struct queue_attachment *attachment, uint32_t flags)
 {
@@ -108,12 +108,13 @@ static int call_prepare(struct sti_queue_session *session, struct sti_queue_call
     /* After sorting, a partition that is listed twice is next to its duplicate. */
     qsort(pending_acks, call->row_count, sizeof *pending_acks, ack_compare);
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
-        const struct sti_queue_row *row = pending_acks[i].data;
+        const struct sti_queue_row *data = pending_acks[i].data;
         if (i > 0 && ack_compare(&pending_acks[i - 1], &pending_acks[i]) == 0) {
             rc = sti_err_set(&call->err, STI_E_INVALID_ARGUMENT, "partition %d is listed twice",
-                             row->partition);
-        } else if ((row->flags & STI_QUEUE_ROW_ADD) != 0 && attachment_find(session, row) == NULL) {
-            rc = attachment_new(session, row, &call->err);
+                             data->partition);
+        } else if ((data->flags & STI_QUEUE_ROW_ADD) != 0 &&
+                   attachment_find(session, data) == NULL) {
+            rc = attachment_new(session, data, &call->err);
         }
     }
 
@@ -230,11 +231,11 @@ static bool call_clear(struct sti_queue_call *call)
     sti_err_clear(&call->err);
 
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_queue_row *row = call->rows[i];
-        row->status = STI_OK;
-        row->leader_hint = row->leader_epoch = -1;
-        sti_err_clear(&row->err);
-        acknowledges = acknowledges || row->ack_count > 0;
+        struct sti_queue_row *data = call->rows[i];
+        data->status = STI_OK;
+        data->leader_hint = data->leader_epoch = -1;
+        sti_err_clear(&data->err);
+        acknowledges = acknowledges || data->ack_count > 0;
     }
     return acknowledges;
 }
@@ -287,7 +288,7 @@ int broker_queue_call(void *self, struct sti_queue_call *call, struct sti_err *e
     session->next_call = call;
     session->begin_task.run = begin_run;
 
-    if (call->row_count > INLINE_ROWS_MAX ||
+    if (call->row_count > INLINE_PARTITIONS_MAX ||
         !host->strand_try_run(host->ctx, &session->group->strand, &session->begin_task)) {
         session->begin_task.run = begin_run_timed;
         queue_post(session->group, &session->begin_task);

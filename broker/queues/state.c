@@ -168,15 +168,15 @@ void queue_ack_end(struct queue_pending_ack *pending)
 
 void queue_ack_fail(struct queue_pending_ack *pending, const struct queue_view *view)
 {
-    struct sti_queue_row *row = pending->data;
-    row->err = view->err;
+    struct sti_queue_row *data = pending->data;
+    data->err = view->err;
     switch (view->err.code) {
     case STI_E_NOT_LEADER:
-        row->leader_hint = view->leader_hint;
-        row->leader_epoch = view->leader_epoch;
+        data->leader_hint = view->leader_hint;
+        data->leader_epoch = view->leader_epoch;
         break;
     case STI_E_NOT_FOUND:
-        row->err.code = STI_E_PRECONDITION;
+        data->err.code = STI_E_PRECONDITION;
         break;
     case STI_E_UNKNOWN_TOPIC:
     case STI_E_UNKNOWN_PARTITION:
@@ -184,12 +184,12 @@ void queue_ack_fail(struct queue_pending_ack *pending, const struct queue_view *
     case STI_E_NO_MEMORY:
         break;
     default: /* UNAVAILABLE promises that nothing was done */
-        (void)sti_err_set(&row->err, pending->change > 0 ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE,
+        (void)sti_err_set(&data->err, pending->change > 0 ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE,
                           "%s", view->err.msg);
     }
 
-    row->err.traits |= pending->change > 0 ? STI_TRAIT_INDEFINITE : 0;
-    row->status = row->err.code;
+    data->err.traits |= pending->change > 0 ? STI_TRAIT_INDEFINITE : 0;
+    data->status = data->err.code;
     queue_ack_end(pending);
 }
 
@@ -198,11 +198,11 @@ static bool ack_apply(struct queue_pending_ack *pending)
 {
     struct queue_group *group = pending->queue->group;
     struct queue_activity *activity = pending->queue->activity;
-    struct sti_queue_row *row = pending->data;
+    struct sti_queue_row *data = pending->data;
     uint32_t applied[STI_QUEUE_RENEW + 1] = {0};
 
-    row->status = queue_records_acknowledge(&activity->records, row, pending->session->holder,
-                                            &group->config, group->now_us, applied);
+    data->status = queue_records_acknowledge(&activity->records, data, pending->session->holder,
+                                             &group->config, group->now_us, applied);
     queue_count(group, QUEUE_ACCEPTS, applied[STI_QUEUE_ACCEPT]);
     queue_count(group, QUEUE_RELEASES, applied[STI_QUEUE_RELEASE]);
     queue_count(group, QUEUE_REJECTS, applied[STI_QUEUE_REJECT]);
@@ -216,12 +216,12 @@ static bool ack_apply(struct queue_pending_ack *pending)
 
     /* The accept of a finished record waits too, because the first accept may not be stored. */
     bool only_renews = true;
-    for (uint32_t i = 0; i < row->ack_count; i++) {
-        only_renews = only_renews && row->acks[i].type == STI_QUEUE_RENEW;
+    for (uint32_t i = 0; i < data->ack_count; i++) {
+        only_renews = only_renews && data->acks[i].type == STI_QUEUE_RENEW;
     }
 
     pending->change = activity->changes;
-    return row->status == STI_OK && !only_renews && activity->stored < pending->change;
+    return data->status == STI_OK && !only_renews && activity->stored < pending->change;
 }
 
 void queue_ack_begin(struct queue_pending_ack *pending)
@@ -273,16 +273,16 @@ static int read_range(struct queue_partition *queue, int32_t last_epoch, struct 
                       struct queue_view *view)
 {
     struct broker_reader reader = {0};
-    struct sti_fetch_row row = {.offset = queue->activity->records.end,
-                                .leader_epoch = -1,
-                                .last_epoch = last_epoch,
-                                .leader_hint = -1};
+    struct sti_fetch_row data = {.offset = queue->activity->records.end,
+                                 .leader_epoch = -1,
+                                 .last_epoch = last_epoch,
+                                 .leader_hint = -1};
 
     *range = (struct broker_range){.committed = true};
     *view = (struct queue_view){.offset = -1};
-    int rc = broker_readable_range(queue->part, &reader, &row, range, &view->err);
-    view->leader_hint = row.leader_hint;
-    view->leader_epoch = row.current_leader_epoch;
+    int rc = broker_readable_range(queue->part, &reader, &data, range, &view->err);
+    view->leader_hint = data.leader_hint;
+    view->leader_epoch = data.current_leader_epoch;
     view->opening = reader.opening;
     return rc;
 }

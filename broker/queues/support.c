@@ -98,10 +98,10 @@ static size_t name_size(const char *name)
 struct queue_client *queue_client_new(struct broker *broker, const struct sti_request *request,
                                       struct sti_err *err)
 {
-    char owner[CLIENT_NAME_SIZE];
+    char client_name[CLIENT_NAME_SIZE];
 
-    client_name_of(request, owner);
-    struct pool_account *account = pool_open(&broker->groups->state, owner);
+    client_name_of(request, client_name);
+    struct pool_account *account = pool_open(&broker->groups->state, client_name);
     if (account == NULL) {
         (void)queue_no_memory(err);
         return NULL;

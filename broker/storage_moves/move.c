@@ -1,13 +1,13 @@
 /* move.c -- moves the log of one replica to another storage instance, while it serves clients.
  *
- *   1. Write the row "the old copy counts" (log_locations.c), and create the new copy.
+ *   1. Write the location "the old copy counts" (log_locations.c), and create the new copy.
  *   2. Copy the batches below the high watermark, at a limited rate.
  *   3. Copy the blobs, sync, and copy what was appended meanwhile. Repeat that until it is little.
  *   4. Pause appends: appends wait in their queue. Copy the rest, and sync it. If that takes too
  *      long, the periodic task of move_queue.c releases the log, and the job goes back to step 2.
- *   5. In one task of the strand: check that both logs are equal, write the row "the new copy
+ *   5. In one task of the strand: check that both logs are equal, write the location "the new copy
  *      counts", and switch the partition to it. Release the log.
- *   6. Wait for the reads of the old copy, remove it, and drop the row.
+ *   6. Wait for the reads of the old copy, remove it, and drop the location.
  *
  * Until step 5 the partition does not depend on the copy, so any failure only removes it. Retention
  * goes on, and the copy follows the log start. A truncation below the end of the copy empties it.
@@ -16,8 +16,8 @@
  * A restart empties storage that is not durable, and open transactions must then fail. So a move to
  * such storage repeats steps 2 to 4 until their coordinators have stored that (verification.c).
  *
- * If the write of step 5 fails, a restart may find either row. Both copies are equal then, so
- * appends stay paused until the old row is durable again.
+ * If the write of step 5 fails, a restart may find either location. Both copies are equal then, so
+ * appends stay paused until the old location is durable again.
  *
  * A move is a job (partition/log/log.h), so a close or a reopen of the partition waits for its end.
  */
@@ -123,8 +123,8 @@ static void batches_free(struct move *move)
 
 /* ---- the end --------------------------------------------------------------------------------- */
 
-/* Remove the copy that does not count, if the row names one. It must be closed. An instance that no
- * longer exists has no copy. */
+/* Remove the copy that does not count, if the location names one. It must be closed. An instance
+ * that no longer exists has no copy. */
 static int other_remove(struct broker_partition *part, struct sti_err *err)
 {
     struct sti_partition_id id = broker_partition_id(part);
@@ -196,7 +196,8 @@ static void target_set(struct broker_partition *part, const struct sti_binding *
     broker_verification_set_volatile(part, to != NULL && !broker_is_durable(to));
 }
 
-/* Remove the copy that does not count. After a failed switch, first write the old row again. */
+/* Remove the copy that does not count. After a failed switch, first write the old location
+ * again. */
 static void move_end(struct broker_job *job)
 {
     struct move *move = move_of(job);
@@ -212,7 +213,7 @@ static void move_end(struct broker_job *job)
     } else if (!broker_partition_snapshot(part).closing && !is_stopping(part->broker)) {
         broker_job_next(job, NULL, NOTE_RETRY_US);
         return;
-    } else { /* Keep both copies, and the pause. The next start obeys the row that it finds. */
+    } else { /* Keep both copies, and the pause. The next start obeys the location that it finds. */
         (void)broker_log_close(move->copy, false, NULL);
     }
 
@@ -335,7 +336,8 @@ static void switch_run(struct broker_job *job)
     }
 
     STI_CRASH_POINT("move.before_switch");
-    (void)broker_location_set(part, &move->to, job->log->storage.name, NULL); /* the row exists */
+    (void)broker_location_set(part, &move->to, job->log->storage.name,
+                              NULL); /* the location exists */
 
     int rc = broker_locations_save(part->broker, &err);
     if (rc == STI_OK && STI_FAULT("move.after_switch") != 0) {

@@ -558,7 +558,8 @@ struct tier_entry *tier_cache_download(struct tier_lookup *lookup, struct tier_e
     broker_partition_ref(lookup->part);
     entry->part = lookup->part;
     entry->generation = lookup->view.generation;
-    entry->client_key_slot = client_key_slot(cache->owners, TIER_CLIENT_SLOTS, lookup->client_key);
+    entry->client_key_slot =
+        client_key_slot(cache->client_keys, TIER_CLIENT_SLOTS, lookup->client_key);
     entry->unread = !lookup->ahead;
     entry->io.tiering = tiering;
 

@@ -1,14 +1,14 @@
 /* commit.c -- commits the changes of all partitions with one command, at most once a second.
  *
  * The response to a proposal decides nothing: a command that has timed out may still be applied. A
- * row is proposed again until the cluster state has it, or can no longer accept it.
+ * commit is proposed again until the cluster state has it, or can no longer accept it.
  */
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
 #include "lib/base/xalloc.h"
 
-enum { ROWS_MAX = 4096 /* of one command: about half of STI_METADATA_COMMAND_MAX */ };
+enum { COMMITS_MAX = 4096 /* of one command: about half of STI_METADATA_COMMAND_MAX */ };
 
 /* @return STI_OK, STI_E_STALE_EPOCH, or STI_E_WOULD_BLOCK if it is not decided */
 static int verdict_of(const struct catalog_image *image, const struct catalog_commit *commit)
@@ -18,14 +18,14 @@ static int verdict_of(const struct catalog_image *image, const struct catalog_co
         return STI_E_STALE_EPOCH;
     }
 
-    const struct catalog_remote *row = &topic->remotes[commit->partition];
-    if (row->version == commit->remote.version && row->nonce == commit->remote.nonce) {
+    const struct catalog_remote *committed = &topic->remotes[commit->partition];
+    if (committed->version == commit->remote.version && committed->nonce == commit->remote.nonce) {
         return STI_OK;
     }
 
     /* The commit may still be applied while its predecessor and its leader are current. */
-    bool follows = row->version == commit->replaces && row->start <= commit->remote.start &&
-                   row->end <= commit->remote.end;
+    bool follows = committed->version == commit->replaces &&
+                   committed->start <= commit->remote.start && committed->end <= commit->remote.end;
     bool same_leader = topic->partitions[commit->partition].leader_epoch == commit->remote.epoch;
     return follows && same_leader ? STI_E_WOULD_BLOCK : STI_E_STALE_EPOCH;
 }
@@ -69,7 +69,7 @@ static uint8_t *commits_encode(struct list *commits, uint32_t count, size_t *len
     return command;
 }
 
-const struct broker_proposal_kind tier_commit_proposals = {.entries_max = ROWS_MAX,
+const struct broker_proposal_kind tier_commit_proposals = {.entries_max = COMMITS_MAX,
                                                            .in_flight_max = 1,
                                                            .interval_us = TIER_SECOND_US,
                                                            .flags = STI_PROPOSAL_FREES_SPACE,

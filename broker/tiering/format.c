@@ -202,28 +202,29 @@ static bool names_are_valid(const Streamit__Internal__Manifest *m)
     return valid;
 }
 
-static bool row_is_valid(const struct catalog_remote *row, uint64_t bytes)
+static bool remote_is_valid(const struct catalog_remote *remote, uint64_t bytes)
 {
-    return row->version <= TIER_VERSION_MAX && is_within(row->epoch, 0, EPOCH_MAX) &&
-           is_within(row->last_epoch, -1, EPOCH_MAX) && is_within(row->start, 0, row->end) &&
-           row->end <= NUMBER_MAX && row->bytes <= bytes && row->first_bytes <= row->bytes &&
-           is_within(row->time_ms, 0, NUMBER_MAX) && row->max_timestamp >= -1 &&
-           row->first_timestamp >= -1;
+    return remote->version <= TIER_VERSION_MAX && is_within(remote->epoch, 0, EPOCH_MAX) &&
+           is_within(remote->last_epoch, -1, EPOCH_MAX) &&
+           is_within(remote->start, 0, remote->end) && remote->end <= NUMBER_MAX &&
+           remote->bytes <= bytes && remote->first_bytes <= remote->bytes &&
+           is_within(remote->time_ms, 0, NUMBER_MAX) && remote->max_timestamp >= -1 &&
+           remote->first_timestamp >= -1;
 }
 
 static bool manifest_is_valid(const struct tier_manifest *manifest, const struct tier_object *name)
 {
     const Streamit__Internal__Manifest *m = manifest->message;
-    const struct catalog_remote *row = &manifest->remote;
+    const struct catalog_remote *remote = &manifest->remote;
 
     /* It must be the manifest that was asked for. A name from a listing has no range. */
-    bool same_version = row->version == name->version && row->epoch == name->epoch;
-    bool same_range = name->end == 0 || (row->start == name->start && row->end == name->end);
+    bool same_version = remote->version == name->version && remote->epoch == name->epoch;
+    bool same_range = name->end == 0 || (remote->start == name->start && remote->end == name->end);
     if (!same_version || !same_range) {
         return false;
     }
 
-    if (!row_is_valid(row, bytes_sum(manifest)) || !names_are_valid(m)) {
+    if (!remote_is_valid(remote, bytes_sum(manifest)) || !names_are_valid(m)) {
         return false;
     }
     if (m->partition < 0 || m->partition >= m->partition_count) {
@@ -233,16 +234,16 @@ static bool manifest_is_valid(const struct tier_manifest *manifest, const struct
     if (!broker_remote_state_is_valid(m->state)) {
         return false;
     }
-    if (m->state->end != row->end || m->state->epochs[m->state->n_epochs - 1] > EPOCH_MAX) {
+    if (m->state->end != remote->end || m->state->epochs[m->state->n_epochs - 1] > EPOCH_MAX) {
         return false;
     }
 
     /* The first object must not be obsolete, and the last one must end where the log does. */
     if (manifest->count == 0) {
-        return row->start == row->end;
+        return remote->start == remote->end;
     }
-    return row->start < manifest->objects[0].end &&
-           manifest->objects[manifest->count - 1].end == row->end;
+    return remote->start < manifest->objects[0].end &&
+           manifest->objects[manifest->count - 1].end == remote->end;
 }
 
 bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, const uint8_t *data,
@@ -277,14 +278,14 @@ corrupt:
 }
 
 uint8_t *tier_manifest_encode(const Streamit__Internal__Manifest *head,
-                              const struct catalog_remote *row, const struct tier_object *objects,
-                              uint32_t count, size_t *len)
+                              const struct catalog_remote *remote,
+                              const struct tier_object *objects, uint32_t count, size_t *len)
 {
     Streamit__Internal__Manifest m = *head;
-    Streamit__Internal__RemoteRow row_message;
+    Streamit__Internal__RemoteRow remote_message;
 
-    catalog_remote_message(row, &row_message);
-    m.row = &row_message;
+    catalog_remote_message(remote, &remote_message);
+    m.row = &remote_message;
     m.n_objects = count;
 
     m.objects = catalog_alloc_repeated(count, sizeof **m.objects);

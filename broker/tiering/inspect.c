@@ -97,15 +97,16 @@ static void logs_found(struct tier_io *io)
 
 /* ---- verifying ------------------------------------------------------------------------------- */
 
-/* Read the current row of the worker's partition.
+/* Read the current remote log of the worker's partition.
  * @param folder  may be NULL @return STI_OK, STI_E_UNKNOWN_TOPIC */
-static int row_get(struct tier_worker *worker, struct catalog_remote *row, char *folder)
+static int remote_get(struct tier_worker *worker, struct catalog_remote *remote, char *folder)
 {
     const struct catalog_image *image = catalog_get(worker->job->io.tiering->broker->catalog);
     const struct catalog_topic *topic = catalog_find_id(image, worker->job->topic_id);
     bool exists = topic != NULL && topic->remotes != NULL;
 
-    *row = exists ? topic->remotes[worker->info.partition] : (struct catalog_remote){.version = 0};
+    *remote =
+        exists ? topic->remotes[worker->info.partition] : (struct catalog_remote){.version = 0};
     if (exists && folder != NULL) {
         catalog_remote_folder(topic, folder);
     }
@@ -136,11 +137,11 @@ static void partition_begin(struct tier_worker *worker);
 static void partition_corrupt(struct tier_worker *worker, int64_t from, int64_t to, bool is_list)
 {
     struct tier_io *io = &worker->listing.io;
-    struct catalog_remote row;
-    int rc = row_get(worker, &row, NULL);
-    bool has_changed = row.nonce != worker->nonce && io->missing;
+    struct catalog_remote remote;
+    int rc = remote_get(worker, &remote, NULL);
+    bool has_changed = remote.nonce != worker->nonce && io->missing;
 
-    if (rc == STI_OK && has_changed && (to <= row.start || (is_list && worker->repeats++ < 2))) {
+    if (rc == STI_OK && has_changed && (to <= remote.start || (is_list && worker->repeats++ < 2))) {
         tier_listing_clear(&worker->listing);
         partition_begin(worker);
         return;
@@ -235,7 +236,7 @@ static void partition_begin(struct tier_worker *worker)
 {
     const struct sti_remote_call *call = worker->job->call;
     char folder[CATALOG_FOLDER_SIZE];
-    struct catalog_remote row;
+    struct catalog_remote remote;
 
     streamit__internal__remote_index__free_unpacked(worker->index, NULL);
     worker->index = NULL;
@@ -244,14 +245,14 @@ static void partition_begin(struct tier_worker *worker)
         .struct_size = sizeof worker->info,
         .partition = call->partition >= 0 ? call->partition : (int32_t)worker->item};
 
-    int rc = row_get(worker, &row, folder);
-    const struct tier_object name = tier_name_of(&row);
-    worker->nonce = row.nonce;
-    worker->info.start = row.start;
-    worker->info.end = row.end;
-    worker->info.bytes = row.bytes;
+    int rc = remote_get(worker, &remote, folder);
+    const struct tier_object name = tier_name_of(&remote);
+    worker->nonce = remote.nonce;
+    worker->info.start = remote.start;
+    worker->info.end = remote.end;
+    worker->info.bytes = remote.bytes;
 
-    if (rc != STI_OK || row.version == 0) {
+    if (rc != STI_OK || remote.version == 0) {
         partition_end(worker, rc);
     } else {
         tier_fetch(&worker->listing.io, TIER_MANIFEST, folder, worker->info.partition, &name,

@@ -65,14 +65,14 @@ void tier_key(char key[TIER_KEY_SIZE], enum tier_kind kind, const char *folder, 
 /* The reverse of tier_key. Returns false for any key that it does not write. */
 bool tier_key_parse(const char *key, enum tier_kind *kind, char folder[CATALOG_FOLDER_SIZE],
                     int32_t *partition, struct tier_object *object);
-/* The name of the manifest of a row, and the range that this manifest must have. */
-static inline struct tier_object tier_name_of(const struct catalog_remote *row)
+/* The name of the manifest of a remote log, and the range that this manifest must have. */
+static inline struct tier_object tier_name_of(const struct catalog_remote *remote)
 {
-    return (struct tier_object){.start = row->start,
-                                .end = row->end,
-                                .version = row->version,
-                                .epoch = row->epoch,
-                                .nonce = row->nonce};
+    return (struct tier_object){.start = remote->start,
+                                .end = remote->end,
+                                .version = remote->version,
+                                .epoch = remote->epoch,
+                                .nonce = remote->nonce};
 }
 /* True if manifest `a` is newer than `b`. */
 static inline bool tier_is_newer(const struct tier_object *a, const struct tier_object *b)
@@ -88,10 +88,10 @@ static inline bool tier_is_newer(const struct tier_object *a, const struct tier_
 /* Decode the manifest or page `name`. Returns false if it is corrupted; *out is then empty. */
 bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, const uint8_t *data,
                           size_t len, struct tier_manifest *out);
-/* Encode `head` with a row and objects. The caller frees the result; NULL: out of memory. */
+/* Encode `head` with a remote log and objects. The caller frees the result; NULL: out of memory. */
 uint8_t *tier_manifest_encode(const Streamit__Internal__Manifest *head,
-                              const struct catalog_remote *row, const struct tier_object *objects,
-                              uint32_t count, size_t *len);
+                              const struct catalog_remote *remote,
+                              const struct tier_object *objects, uint32_t count, size_t *len);
 void tier_manifest_clear(struct tier_manifest *manifest);
 /* Free the producers of a decoded manifest, for a job that keeps the rest. */
 void tier_manifest_drop_producers(struct tier_manifest *manifest);
@@ -111,7 +111,7 @@ static inline uint64_t tier_block_pos(const tier_index *index, size_t block)
 /* The number of blocks from `first` on that fit into `bytes`; at least 1. */
 size_t tier_blocks_within(const tier_index *index, size_t first, uint64_t bytes);
 /* Check the blocks from `first` on, which `data` holds.
- * @return the number of intact ones in a row */
+ * @return the number of intact ones in sequence */
 size_t tier_blocks_check(const tier_index *index, size_t first, const uint8_t *data, uint64_t len);
 
 /* ---- store.c --------------------------------------------------------------------------------- */
@@ -276,7 +276,7 @@ struct tier_cache {
     uint32_t starved_count, reader_count, active_count;
     uint64_t bytes, pinned;
     uint64_t client_pinned[TIER_CLIENT_SLOTS];
-    _Atomic uint64_t owners[TIER_CLIENT_SLOTS]; /* for client_key_slot */
+    _Atomic uint64_t client_keys[TIER_CLIENT_SLOTS]; /* for client_key_slot */
     struct broker_periodic_task periodic_task;
 };
 
@@ -367,10 +367,10 @@ struct tier_commit {
 };
 
 extern const struct broker_proposal_kind tier_commit_proposals;
-/* Propose a row until the cluster state has decided. Statuses: STI_OK, STI_E_STALE_EPOCH (it can
+/* Propose a commit until the cluster state has decided. Statuses: STI_OK, STI_E_STALE_EPOCH (it can
  * never be committed), STI_E_CANCELLED (the node stops). */
 void tier_commit(struct tier_io *io, struct tier_commit *commit, tier_step *next);
-/* Cancel the rows that wait, and all later ones. */
+/* Cancel the commits that wait, and all later ones. */
 void tier_commits_stop(struct broker_tiering *tiering);
 
 /* ---- upload.c, publish.c --------------------------------------------------------------------- */
@@ -405,7 +405,7 @@ struct tier_publish {
     /* The rest belongs to the job. */
     char folder[CATALOG_FOLDER_SIZE];
     struct tier_object newest; /* of the listed manifests */
-    struct tier_object next;   /* the oldest of them above the row, which descends from it */
+    struct tier_object next;   /* the oldest of them that descends from the committed version */
     bool has_listed;
     bool rebuilt; /* it replaces a lost manifest, and the local log has all records of the store */
     struct broker_proposal proposal;
@@ -428,17 +428,18 @@ struct tier_publish {
     struct broker_remote_snapshot_offer offer;
 };
 
-/* Upload one object with the batches from the new row's end on that begin below `limit`, and add it
- * to the manifest. It ends with their local segment at the latest.
- * Statuses: those of a request and of storage's `read`. */
+/* Upload one object with the batches from the new remote log's end on that begin below `limit`, and
+ * add it to the manifest. It ends with their local segment at the latest. Statuses: those of a
+ * request and of storage's `read`. */
 void tier_upload(struct tier_publish *publish, int64_t limit, tier_step *done);
-/* Advance the new row over the batches that end at or below `offset`, without an upload. Blocks.
+/* Advance the new remote log over the batches that end at or below `offset`, without an upload.
+ * Blocks.
  * @return STI_OK, or an error of storage's `headers` */
 int tier_skip(struct tier_publish *publish, int64_t offset, struct sti_err *err);
 /* True if the local segment that has `offset` is closed, and ends at or below `limit`. */
 bool tier_segment_is_closed(struct broker_partition *part, int64_t offset, int64_t limit);
-/* True if retention drops the first object of a row. */
-bool tier_is_expired(const struct broker_remote_view *view, const struct catalog_remote *row,
+/* True if retention drops the first object of a remote log. */
+bool tier_is_expired(const struct broker_remote_view *view, const struct catalog_remote *remote,
                      int64_t now_ms);
 /* Start a job whose inputs are set. It sets `ended` and io.status last; then the caller frees
  * it. */
@@ -450,7 +451,7 @@ void tier_publish_start(struct tier_publish *publish);
 struct tier_gc {
     struct tier_listing listing;    /* must be first */
     struct broker_partition *part;  /* borrowed; NULL for a deleted log */
-    struct broker_remote_view view; /* its row names the manifest to go by */
+    struct broker_remote_view view; /* its committed version names the manifest to go by */
     char folder[CATALOG_FOLDER_SIZE];
     bool forgets; /* a deleted log leaves the cluster state if it is empty */
     /* Results. */

@@ -28,7 +28,7 @@ static struct tier_publish *publish_of(struct tier_io *io)
     return STI_CONTAINER_OF(io, struct tier_publish, io);
 }
 
-static struct catalog_remote *row_of(struct tier_publish *publish)
+static struct catalog_remote *remote_of(struct tier_publish *publish)
 {
     return &publish->commit.value.remote;
 }
@@ -116,7 +116,7 @@ static void kept_report(const struct tier_publish *publish)
 static void committed(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct catalog_remote *row = row_of(publish);
+    const struct catalog_remote *remote = remote_of(publish);
 
     if (has_failed(io)) {
         return;
@@ -141,8 +141,8 @@ static void committed(struct tier_io *io)
                                "remote log continues from it"
                              : "committed a new version of the remote log",
             STI_F_STR("topic", publish->part->topic), STI_F_INT("partition", publish->part->index),
-            STI_F_UINT("version", row->version), STI_F_INT("log_start", row->start),
-            STI_F_INT("remote_end", row->end));
+            STI_F_UINT("version", remote->version), STI_F_INT("log_start", remote->start),
+            STI_F_INT("remote_end", remote->end));
     snapshot_offer(publish, &publish->state);
 }
 
@@ -173,22 +173,22 @@ static int64_t age_timestamp(const struct tier_object *object)
     return object->max_timestamp >= STI_TIMESTAMP_MS_MIN ? object->max_timestamp : object->time_ms;
 }
 
-/* Set the fields of the new row that are derived from its objects. */
-static void row_summarize(struct tier_publish *publish)
+/* Set the fields of the new remote log that are derived from its objects. */
+static void remote_summarize(struct tier_publish *publish)
 {
     const struct tier_manifest *manifest = &publish->manifest;
-    struct catalog_remote *row = row_of(publish);
+    struct catalog_remote *remote = remote_of(publish);
 
-    row->bytes = 0;
-    row->max_timestamp = -1;
+    remote->bytes = 0;
+    remote->max_timestamp = -1;
 
     for (uint32_t i = 0; i < manifest->count; i++) {
-        row->bytes += manifest->objects[i].bytes;
-        row->max_timestamp = MAX(row->max_timestamp, manifest->objects[i].max_timestamp);
+        remote->bytes += manifest->objects[i].bytes;
+        remote->max_timestamp = MAX(remote->max_timestamp, manifest->objects[i].max_timestamp);
     }
 
-    row->first_bytes = manifest->count > 0 ? manifest->objects[0].bytes : 0;
-    row->first_timestamp = manifest->count > 0 ? age_timestamp(&manifest->objects[0]) : -1;
+    remote->first_bytes = manifest->count > 0 ? manifest->objects[0].bytes : 0;
+    remote->first_timestamp = manifest->count > 0 ? age_timestamp(&manifest->objects[0]) : -1;
 }
 
 /* Complete publish->state, without what has expired or was deleted. Returns false if out of
@@ -196,8 +196,8 @@ static void row_summarize(struct tier_publish *publish)
 static bool state_finish(struct tier_publish *publish)
 {
     Streamit__Internal__RemoteState *state = &publish->state;
-    const struct catalog_remote *row = row_of(publish);
-    const struct producers_end end = {row->end, row->last_epoch, state->last_crc};
+    const struct catalog_remote *remote = remote_of(publish);
+    const struct producers_end end = {remote->end, remote->last_epoch, state->last_crc};
 
     int64_t idle_ms = (int64_t)publish->limits.idle_max_s * 1000, idle_end = 0;
     for (uint32_t i = 0; publish->now_ms >= 0 && i < publish->manifest.count &&
@@ -209,9 +209,9 @@ static bool state_finish(struct tier_publish *publish)
     producers_forget(&publish->producers, &publish->limits, idle_end);
     state->producers.data = producers_save(&publish->producers, &end, &state->producers.len);
     producers_clear(&publish->producers);
-    state->end = row->end;
+    state->end = remote->end;
     state->generation = publish->view.generation;
-    state->nonce = row->nonce;
+    state->nonce = remote->nonce;
     state->epochs = (int32_t *)(void *)publish->epochs.data;
     state->epoch_starts = (int64_t *)(void *)publish->epoch_starts.data;
     state->n_epochs = publish->epochs.len / sizeof *state->epochs;
@@ -220,7 +220,7 @@ static bool state_finish(struct tier_publish *publish)
         return false;
     }
 
-    for (; state->n_epochs > 1 && state->epoch_starts[1] < row->start; state->n_epochs--) {
+    for (; state->n_epochs > 1 && state->epoch_starts[1] < remote->start; state->n_epochs--) {
         state->epochs++;
         state->epoch_starts++;
     }
@@ -326,7 +326,7 @@ static uint8_t *manifest_encode(struct tier_publish *publish, const struct catal
     kept_fill(publish, &m);
     uint8_t *data = m.settings == NULL || m.kept == NULL || !state_finish(publish)
                         ? NULL
-                        : tier_manifest_encode(&m, row_of(publish), publish->manifest.objects,
+                        : tier_manifest_encode(&m, remote_of(publish), publish->manifest.objects,
                                                publish->manifest.count, len);
     free(m.settings);
     free((void *)m.kept);
@@ -350,12 +350,12 @@ static void aside_write(struct tier_publish *publish, tier_step *next)
 {
     Streamit__Internal__Manifest m = *publish->left.message;
     Streamit__Internal__RemoteState state = *m.state;
-    struct catalog_remote row = publish->left.remote;
+    struct catalog_remote remote = publish->left.remote;
     char **folders = (char **)calloc(m.n_folders + 1, sizeof *folders), nothing[] = "";
     uint8_t *data = NULL;
     size_t len = 0;
 
-    state.nonce = row.nonce = row_of(publish)->nonce; /* no key is written twice */
+    state.nonce = remote.nonce = remote_of(publish)->nonce; /* no key is written twice */
     m.state = &state;
     m.taken = nothing;
 
@@ -363,11 +363,11 @@ static void aside_write(struct tier_publish *publish, tier_step *next)
         memcpy((void *)folders, (const void *)m.folders, m.n_folders * sizeof *folders);
         folders[m.n_folders++] = publish->aside;
         m.folders = folders;
-        data = tier_manifest_encode(&m, &row, publish->left.objects, publish->left.count, &len);
+        data = tier_manifest_encode(&m, &remote, publish->left.objects, publish->left.count, &len);
     }
 
     free((void *)folders);
-    const struct tier_object name = tier_name_of(&row);
+    const struct tier_object name = tier_name_of(&remote);
     tier_key(publish->io.key, TIER_MANIFEST, publish->aside, publish->part->index, &name);
     tier_put_data(&publish->io, data, len, next);
 }
@@ -412,7 +412,7 @@ static void aside_find(struct tier_io *io)
 static void manifest_write(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct tier_object name = tier_name_of(row_of(publish));
+    const struct tier_object name = tier_name_of(remote_of(publish));
     size_t len = 0;
 
     if (has_failed(io)) {
@@ -425,7 +425,7 @@ static void manifest_write(struct tier_io *io)
     }
 
     publish->checked = false; /* the put may take effect even if the publish fails */
-    row_summarize(publish);
+    remote_summarize(publish);
     const struct catalog_image *image = catalog_get(io->tiering->broker->catalog);
     const struct catalog_topic *topic = catalog_find_id(image, publish->part->topic_id);
     bool current = topic != NULL && is_current(publish);
@@ -509,22 +509,22 @@ static bool has_room(const struct tier_publish *publish)
 static void upload_next(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct catalog_remote *row = row_of(publish);
+    const struct catalog_remote *remote = remote_of(publish);
 
     if (has_failed(io)) {
         return;
     }
 
-    bool range_changed = row->start != publish->old_start || row->end != publish->old_end;
+    bool range_changed = remote->start != publish->old_start || remote->end != publish->old_end;
     bool needs_version = publish->adopted || publish->kept.last > 0 || publish->view.outdated;
 
-    if (row->end < row->start) { /* a deletion has split this batch */
-        tier_upload(publish, row->start, upload_next);
-    } else if (row->end < publish->view.committed.end) { /* the remote end never moves back */
+    if (remote->end < remote->start) { /* a deletion has split this batch */
+        tier_upload(publish, remote->start, upload_next);
+    } else if (remote->end < publish->view.committed.end) { /* the remote end never moves back */
         tier_upload(publish, publish->view.committed.end, upload_next);
-    } else if (row->end < publish->upload_end && has_room(publish) &&
+    } else if (remote->end < publish->upload_end && has_room(publish) &&
                (publish->uploads_all ||
-                tier_segment_is_closed(publish->part, row->end, publish->upload_end))) {
+                tier_segment_is_closed(publish->part, remote->end, publish->upload_end))) {
         tier_upload(publish, publish->upload_end, upload_next);
     } else if (range_changed || (publish->epochs.len > 0 && needs_version)) {
         page_write(publish);
@@ -533,22 +533,22 @@ static void upload_next(struct tier_io *io)
     }
 }
 
-bool tier_is_expired(const struct broker_remote_view *view, const struct catalog_remote *row,
+bool tier_is_expired(const struct broker_remote_view *view, const struct catalog_remote *remote,
                      int64_t now_ms)
 {
-    if (row->bytes == 0) {
+    if (remote->bytes == 0) {
         return false;
     }
 
     /* As in Kafka, the oldest part goes only if the rest still has retention.bytes. */
     if (view->retention_bytes >= 0 &&
-        row->bytes - row->first_bytes >= (uint64_t)view->retention_bytes) {
+        remote->bytes - remote->first_bytes >= (uint64_t)view->retention_bytes) {
         return true;
     }
 
     /* now_ms is negative while the clock cannot be trusted. */
     return view->retention_ms >= 0 && now_ms >= 0 &&
-           now_ms - row->first_timestamp > view->retention_ms;
+           now_ms - remote->first_timestamp > view->retention_ms;
 }
 
 static bool needs_page(const struct tier_publish *publish, const struct tier_object *object)
@@ -565,7 +565,7 @@ static void first_page_downloaded(struct tier_io *io)
 
     if (io->status == STI_E_DATA_LOSS) {
         tier_report_corruption(io, publish->part->topic, publish->part->index,
-                               row_of(publish)->start, manifest->objects[0].end);
+                               remote_of(publish)->start, manifest->objects[0].end);
         publish->lost_page_end = manifest->objects[0].end;
         io->status = STI_OK;
     } else if (io->status == STI_OK) {
@@ -585,25 +585,26 @@ static void objects_drop(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     struct tier_manifest *manifest = &publish->manifest;
-    struct catalog_remote *row = row_of(publish);
+    struct catalog_remote *remote = remote_of(publish);
     uint32_t dropped = 0;
 
     if (has_failed(io)) {
         return;
     }
 
-    for (row_summarize(publish); dropped < manifest->count; dropped++) {
+    for (remote_summarize(publish); dropped < manifest->count; dropped++) {
         const struct tier_object *object = &manifest->objects[dropped];
-        row->first_bytes = object->bytes;
-        row->first_timestamp = age_timestamp(object);
+        remote->first_bytes = object->bytes;
+        remote->first_timestamp = age_timestamp(object);
 
-        if (object->end > row->start && (needs_page(publish, object) ||
-                                         !tier_is_expired(&publish->view, row, publish->now_ms))) {
+        if (object->end > remote->start &&
+            (needs_page(publish, object) ||
+             !tier_is_expired(&publish->view, remote, publish->now_ms))) {
             break;
         }
 
-        row->start = MAX(row->start, object->end);
-        row->bytes -= object->bytes;
+        remote->start = MAX(remote->start, object->end);
+        remote->bytes -= object->bytes;
     }
 
     if (dropped > 0) {
@@ -685,7 +686,7 @@ static int version_begin(struct tier_publish *publish, struct sti_err *err)
 static int version_check(struct tier_publish *publish, struct sti_err *err)
 {
     const struct broker_partition *part = publish->part;
-    if (row_of(publish)->version > TIER_VERSION_MAX) {
+    if (remote_of(publish)->version > TIER_VERSION_MAX) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "%.80s-%d: its remote log has reached the highest version", part->topic,
                            part->index);
@@ -712,7 +713,7 @@ static int version_check(struct tier_publish *publish, struct sti_err *err)
 static void version_plan(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    struct catalog_remote *row = row_of(publish);
+    struct catalog_remote *remote = remote_of(publish);
     int64_t deleted =
         MAX(publish->view.wait_offsets[BROKER_WAIT_DELETE], publish->view.committed.start);
 
@@ -720,11 +721,11 @@ static void version_plan(struct tier_io *io)
     if (io->status == STI_OK) {
         io->status = version_check(publish, &io->err);
     }
-    if (io->status == STI_OK && deleted > row->end) {
+    if (io->status == STI_OK && deleted > remote->end) {
         io->status = tier_skip(publish, deleted, &io->err);
     }
 
-    row->start = MAX(row->start, deleted);
+    remote->start = MAX(remote->start, deleted);
     objects_drop(io);
 }
 
@@ -764,8 +765,8 @@ static void log_restart(struct tier_publish *publish)
 
 static void manifests_list(struct tier_io *io);
 
-/* Neither the manifest of the row nor a substitute can be read. Records that only the store has are
- * given up only on request, because somebody may still put the manifest back. */
+/* Neither the manifest of the committed version nor a substitute can be read. Records that only the
+ * store has are given up only on request, because somebody may still put the manifest back. */
 static void manifest_lost(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
@@ -804,13 +805,14 @@ static void manifest_lost(struct tier_io *io)
     publish_end(io);
 }
 
-/* Make the manifest of the row from a later one, by cutting that at the remote end. It has no
- * producers. io->manifest is the later one, or the page in it that spans the remote end. */
+/* Make the manifest of the committed version from a later one, by cutting that at the remote end.
+ * It has no producers. io->manifest is the later one, or the page in it that spans the remote
+ * end. */
 static void manifest_cut(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     struct tier_manifest *manifest = &publish->manifest;
-    const struct catalog_remote *row = &publish->view.committed;
+    const struct catalog_remote *remote = &publish->view.committed;
 
     if (io->status == STI_OK && manifest->message == NULL) {
         *manifest = io->manifest;
@@ -825,30 +827,31 @@ static void manifest_cut(struct tier_io *io)
         return;
     }
 
-    while (manifest->count > 0 && (manifest->remote.start >= row->end ||
-                                   manifest->objects[manifest->count - 1].start >= row->end)) {
+    while (manifest->count > 0 && (manifest->remote.start >= remote->end ||
+                                   manifest->objects[manifest->count - 1].start >= remote->end)) {
         manifest->count--;
     }
 
     const struct tier_object *last =
         manifest->count > 0 ? &manifest->objects[manifest->count - 1] : NULL;
-    if (last != NULL && last->end > row->end && last->page_objects > 0) {
+    if (last != NULL && last->end > remote->end && last->page_objects > 0) {
         tier_fetch(io, TIER_PAGE, tier_object_folder(manifest, last), publish->part->index, last,
                    manifest_cut);
         return;
     }
 
     Streamit__Internal__RemoteState *state = manifest->message->state;
-    while (state->n_epochs > 1 && state->epoch_starts[state->n_epochs - 1] >= row->end) {
+    while (state->n_epochs > 1 && state->epoch_starts[state->n_epochs - 1] >= remote->end) {
         state->n_epochs--;
     }
 
     if (last == NULL) { /* the later versions have deleted all these records */
         state->n_epochs = 1;
-        state->epochs[0] = row->last_epoch;
-        state->epoch_starts[0] = row->end - 1;
-    } else if (last->end != row->end || state->epochs[state->n_epochs - 1] != row->last_epoch) {
-        const struct tier_object name = tier_name_of(row);
+        state->epochs[0] = remote->last_epoch;
+        state->epoch_starts[0] = remote->end - 1;
+    } else if (last->end != remote->end ||
+               state->epochs[state->n_epochs - 1] != remote->last_epoch) {
+        const struct tier_object name = tier_name_of(remote);
         tier_key(io->key, TIER_MANIFEST, publish->folder, publish->part->index, &name);
         io->missing = true;
         io->status = sti_err_set(&io->err, STI_E_DATA_LOSS, "missing: %.200s", io->key);
@@ -857,12 +860,12 @@ static void manifest_cut(struct tier_io *io)
     }
 
     struct sti_batch_header header;
-    (void)header_before(publish->part, row->end, &header);
+    (void)header_before(publish->part, remote->end, &header);
     state->last_crc = header.crc;
     state->producers.len = 0;
 
-    int64_t start = last == NULL ? row->end : manifest->remote.start;
-    manifest->remote = *row;
+    int64_t start = last == NULL ? remote->end : manifest->remote.start;
+    manifest->remote = *remote;
     manifest->remote.start = start;
     version_plan(io);
 }
@@ -1062,7 +1065,8 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     int32_t partition;
     (void)len;
 
-    /* A stray key must not use up the versions. Those that may follow the row always count. */
+    /* A stray key must not use up the versions. Those that may follow the committed version always
+     * count. */
     if (tier_key_parse(key, &kind, folder, &partition, &name) &&
         name.version <= MAX(TIER_VERSION_MAX / 2, publish->view.committed.version + UINT32_MAX)) {
         publish->newest = tier_is_newer(&name, &publish->newest) ? name : publish->newest;
@@ -1076,15 +1080,15 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
 static void manifests_listed(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct catalog_remote *row = &publish->view.committed;
+    const struct catalog_remote *remote = &publish->view.committed;
 
     if (has_failed(io)) {
         return;
     }
 
     publish->has_listed = true;
-    bool is_ahead = publish->newest.version > row->version;
-    publish->newest = is_ahead ? publish->newest : tier_name_of(row);
+    bool is_ahead = publish->newest.version > remote->version;
+    publish->newest = is_ahead ? publish->newest : tier_name_of(remote);
 
     publish->checked = !is_ahead && !has_gap(&publish->view);
     if (publish->checked) {

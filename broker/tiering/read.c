@@ -10,11 +10,11 @@
 
 enum { AHEAD_STEPS_MAX = 32 /* entries that one read looks at, if the objects are small */ };
 
-static bool lookup_init(struct tier_lookup *lookup, struct broker_partition *part, uint64_t owner)
+static bool lookup_init(struct tier_lookup *lookup, struct broker_partition *part, uint64_t client)
 {
     *lookup = (struct tier_lookup){.tiering = part->broker->tiering,
                                    .part = part,
-                                   .client_key = owner,
+                                   .client_key = client,
                                    .now_us = sti_now_us(part->broker->host)};
     return broker_has_remote(part) && broker_remote_view(part, false, &lookup->view);
 }
@@ -241,11 +241,11 @@ static int64_t skip_older(const struct tier_entry *entry, int64_t offset, int64_
     return offset;
 }
 
-int broker_remote_find_time(struct broker_partition *part, uint64_t owner, int64_t timestamp_ms,
+int broker_remote_find_time(struct broker_partition *part, uint64_t client, int64_t timestamp_ms,
                             int64_t *offset, struct sti_err *err)
 {
     struct tier_lookup lookup;
-    bool tiered = lookup_init(&lookup, part, owner);
+    bool tiered = lookup_init(&lookup, part, client);
     int64_t end = MIN(lookup.view.committed.end, lookup.view.local_start);
 
     *offset = MAX(*offset, lookup.view.committed.start);

@@ -1,7 +1,7 @@
 /* restore.c -- creates a topic from a remote log, without copying records.
  *
  *     choose a manifest for each partition -> check the creation -> write a first manifest for each
- *         partition under the new ID -> create the topic with their rows
+ *         partition under the new ID -> create the topic with their remote logs
  *
  * The new manifests name the old objects. They have no producers, because this cluster may give out
  * the same IDs again. Leader epochs begin far above the old ones, so that a consumer that has read
@@ -24,8 +24,8 @@ struct tier_restore {
     char folder[CATALOG_FOLDER_SIZE], taken[LIST_SIZE], sources[LIST_SIZE];
     struct sti_config_entry entries[SETTINGS_MAX];
     const struct sti_config_entry *config[SETTINGS_MAX];
-    bool *has_objects; /* for each partition, behind `rows`; set if one of them has no manifest */
-    struct catalog_remote rows[];
+    bool *has_objects; /* by partition, behind `remotes`; set if one of them has no manifest */
+    struct catalog_remote remotes[];
 };
 
 static struct tier_call *job_of(struct tier_io *io)
@@ -54,7 +54,7 @@ static void manifest_remove(struct tier_worker *worker)
 {
     const struct tier_restore *restore = worker->job->restore;
     int32_t partition = found_of(worker)->partition;
-    const struct tier_object name = tier_name_of(&restore->rows[partition]);
+    const struct tier_object name = tier_name_of(&restore->remotes[partition]);
 
     worker->listing.io.request = NULL;
     tier_key(worker->listing.io.key, TIER_MANIFEST, restore->folder, partition, &name);
@@ -128,8 +128,8 @@ static void manifest_write(struct tier_worker *worker)
 {
     struct tier_restore *restore = worker->job->restore;
     const struct tier_found *found = found_of(worker);
-    const struct catalog_remote *row = &restore->rows[found->partition];
-    const struct tier_object name = tier_name_of(row);
+    const struct catalog_remote *remote = &restore->remotes[found->partition];
+    const struct tier_object name = tier_name_of(remote);
     Streamit__Internal__Manifest m = *found->manifest.message;
     Streamit__Internal__RemoteState state = *m.state;
     char **folders = (char **)calloc(m.n_folders + 1, sizeof *folders);
@@ -145,7 +145,7 @@ static void manifest_write(struct tier_worker *worker)
     later.after = found->manifest.remote.version;
     later.last = UINT64_MAX;
     state.generation = 0;
-    state.nonce = row->nonce;
+    state.nonce = remote->nonce;
     state.producers.len = 0;
     m.state = &state;
     m.topic = (char *)(uintptr_t)restore->creation.call.name;
@@ -162,7 +162,8 @@ static void manifest_write(struct tier_worker *worker)
         memcpy((void *)folders, (const void *)m.folders, m.n_folders * sizeof *folders);
         folders[m.n_folders++] = restore->folder;
         m.folders = folders;
-        data = tier_manifest_encode(&m, row, found->manifest.objects, found->manifest.count, &len);
+        data =
+            tier_manifest_encode(&m, remote, found->manifest.objects, found->manifest.count, &len);
     }
 
     free((void *)folders);
@@ -272,7 +273,7 @@ static void config_add(struct tier_restore *restore, const char *key, const char
     }
 }
 
-/* Fill in the creation, the new folder and the rows. */
+/* Fill in the creation, the new folder and the remote logs. */
 static void creation_fill(struct tier_call *job, int32_t partitions)
 {
     struct broker *broker = job->io.tiering->broker;
@@ -292,7 +293,7 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
                  .name = call->new_name[0] != '\0' ? call->new_name : call->topic,
                  .config = restore->config,
                  .done = creation_done},
-        .remotes = restore->rows,
+        .remotes = restore->remotes,
         .taken = restore->taken,
         .sources = restore->sources};
     config_add(restore, CATALOG_TIERED, "true");
@@ -314,15 +315,15 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
     int32_t epoch = 0;
     for (uint32_t i = 0; i < restore->count; i++) {
         epoch = MAX(epoch, restore->found[i]->manifest.remote.epoch);
-        struct catalog_remote *row = &restore->rows[restore->found[i]->partition];
-        *row = restore->found[i]->manifest.remote;
-        row->version = 1;
-        row->time_ms = sti_now_ms(broker->host);
-        broker->host->random(broker->host->ctx, &row->nonce, sizeof row->nonce);
+        struct catalog_remote *remote = &restore->remotes[restore->found[i]->partition];
+        *remote = restore->found[i]->manifest.remote;
+        remote->version = 1;
+        remote->time_ms = sti_now_ms(broker->host);
+        broker->host->random(broker->host->ctx, &remote->nonce, sizeof remote->nonce);
     }
 
     for (int32_t i = 0; i < partitions; i++) { /* also those that have uploaded nothing */
-        restore->rows[i].epoch =
+        restore->remotes[i].epoch =
             MIN(epoch, INT32_MAX - CATALOG_RECOVERED_EPOCHS) + CATALOG_RECOVERED_EPOCHS;
     }
 }
@@ -435,9 +436,9 @@ static void manifests_chosen(struct tier_io *io)
     }
 
     /* A manifest in the store has chosen this size, so the allocation may fail. */
-    size_t rows_len =
+    size_t remotes_len =
         (size_t)topic.partition_count * (sizeof(struct catalog_remote) + sizeof(bool));
-    struct tier_restore *grown = realloc(job->restore, sizeof *grown + rows_len);
+    struct tier_restore *grown = realloc(job->restore, sizeof *grown + remotes_len);
     if (grown == NULL) {
         io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
         tier_call_end(io);
@@ -445,9 +446,9 @@ static void manifests_chosen(struct tier_io *io)
     }
 
     job->restore = grown;
-    memset(grown->rows, 0, rows_len);
+    memset(grown->remotes, 0, remotes_len);
     creation_fill(job, topic.partition_count);
-    grown->has_objects = (bool *)&grown->rows[topic.partition_count];
+    grown->has_objects = (bool *)&grown->remotes[topic.partition_count];
 
     if (grown->count < (uint32_t)topic.partition_count) { /* their manifests may be lost */
         tier_key(io->key, TIER_BLOCKS, grown->found[0]->folder, -1, NULL);

@@ -28,7 +28,7 @@ enum {
     PROBE_PAUSE_US = 250000,
     PROBE_DOUBLINGS = 4,
     WAKE_US_PER_LOG = 2, /* the periodic task visits every log, so it must not run too often */
-    CORRUPTION_SHOWN = 6 /* /ready shows damage for this many times remote_delete_delay_ms */
+    CORRUPTION_SHOWN = 6 /* /ready shows corruption for this many times remote_delete_delay_ms */
 };
 
 void tier_wake(struct broker_tiering *tiering)

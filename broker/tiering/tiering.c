@@ -48,8 +48,7 @@ struct tier_log {
         uint64_t waiting_us; /* since when the oldest record has waited for its upload; 0: none */
         int64_t mark;        /* the records from this offset on are newer than mark_us; 0: none */
         uint64_t mark_us;
-        struct catalog_remote
-            collected;  /* the row of the next garbage collection, or else of the last one */
+        struct catalog_remote collected; /* of the next garbage collection, or else of the last */
         uint64_t gc_us; /* when that garbage collection is due; 0: it is not planned */
         bool is_daily;  /* nothing was committed since the last garbage collection */
     } term;
@@ -728,7 +727,7 @@ static void metrics_register(struct broker_tiering *tiering)
     const struct {
         tier_metric *metric;
         const char *name, *help;
-    } rows[] = {
+    } metrics[] = {
         {&m->failures, "streamit_remote_request_failures_total",
          "Requests to the object store that failed or timed out."},
         {&m->uploaded, "streamit_remote_uploaded_bytes_total",
@@ -752,9 +751,11 @@ static void metrics_register(struct broker_tiering *tiering)
         {&m->store_up, "streamit_remote_store_up",
          "1 if the last probe of the object store has succeeded, else 0."}};
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
-        int type = strstr(rows[i].name, "_total") != NULL ? STI_METRIC_COUNTER : STI_METRIC_GAUGE;
-        *rows[i].metric = broker_metric(tiering->broker, type, rows[i].name, NULL, rows[i].help);
+    for (size_t i = 0; i < sizeof metrics / sizeof metrics[0]; i++) {
+        int type =
+            strstr(metrics[i].name, "_total") != NULL ? STI_METRIC_COUNTER : STI_METRIC_GAUGE;
+        *metrics[i].metric =
+            broker_metric(tiering->broker, type, metrics[i].name, NULL, metrics[i].help);
     }
 
     for (size_t i = 0; i < sizeof operations / sizeof operations[0]; i++) {

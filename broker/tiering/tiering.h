@@ -58,7 +58,7 @@ int broker_remote_read(struct broker_partition *part, struct sti_storage_read *o
  * stops once it has reached the local start. After STI_E_WOULD_BLOCK, continue with the new
  * *offset.
  * @return as broker_remote_read */
-int broker_remote_find_time(struct broker_partition *part, uint64_t owner, int64_t timestamp_ms,
+int broker_remote_find_time(struct broker_partition *part, uint64_t client, int64_t timestamp_ms,
                             int64_t *offset, struct sti_err *err);
 /* The largest timestamp of the remote log, or -1. */
 int64_t broker_remote_max_timestamp(struct broker_partition *part);

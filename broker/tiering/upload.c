@@ -48,17 +48,17 @@ bool tier_segment_is_closed(struct broker_partition *part, int64_t offset, int64
 
 /* ---- the state at the remote end ------------------------------------------------------------- */
 
-/* Move the new row over one batch, and note its epoch and its producer. */
+/* Move the new remote log over one batch, and note its epoch and its producer. */
 static int batch_note(struct tier_publish *publish, const struct sti_batch_header *header)
 {
-    struct catalog_remote *row = &publish->commit.value.remote;
-    if (header->leader_epoch > row->last_epoch) {
+    struct catalog_remote *remote = &publish->commit.value.remote;
+    if (header->leader_epoch > remote->last_epoch) {
         buffer_put(&publish->epochs, &header->leader_epoch, sizeof header->leader_epoch);
         buffer_put(&publish->epoch_starts, &header->base_offset, sizeof header->base_offset);
     }
 
-    row->last_epoch = header->leader_epoch;
-    row->end = sti_batch_last_offset(header) + 1;
+    remote->last_epoch = header->leader_epoch;
+    remote->end = sti_batch_last_offset(header) + 1;
     publish->state.last_crc = header->crc;
     return producers_note(&publish->producers, &publish->limits, header, header->base_offset, 0);
 }
@@ -75,8 +75,8 @@ static int skip_header(void *arg, const struct sti_batch_header *header)
         return batch_note(skip->publish, header);
     }
 
-    struct catalog_remote *row = &skip->publish->commit.value.remote;
-    row->end = MAX(row->end, header->base_offset); /* the caller uploads this batch */
+    struct catalog_remote *remote = &skip->publish->commit.value.remote;
+    remote->end = MAX(remote->end, header->base_offset); /* the caller uploads this batch */
     return STI_OK;
 }
 
@@ -198,7 +198,7 @@ static int batch_add(struct tier_publish *publish, struct cursor *at)
 {
     struct tier_upload *upload = &publish->upload;
     struct tier_object *object = &upload->object;
-    const struct catalog_remote *row = &publish->commit.value.remote;
+    const struct catalog_remote *remote = &publish->commit.value.remote;
     struct sti_slice slices[STEP_SLICES];
     struct sti_batch_header header;
     uint8_t head[STI_BATCH_HEADER_LEN];
@@ -221,10 +221,11 @@ static int batch_add(struct tier_publish *publish, struct cursor *at)
     /* The checksum of a batch does not cover its offset and its epoch. Only the first batch of an
      * object may begin before the remote end. */
     bool is_first = object->bytes == 0;
-    bool covers_end = header.base_offset <= row->end && row->end <= sti_batch_last_offset(&header);
-    bool continues = covers_end && (is_first || header.base_offset == row->end);
+    bool covers_end =
+        header.base_offset <= remote->end && remote->end <= sti_batch_last_offset(&header);
+    bool continues = covers_end && (is_first || header.base_offset == remote->end);
     bool epoch_fits =
-        header.leader_epoch >= MAX(row->last_epoch, 0) && header.leader_epoch <= row->epoch;
+        header.leader_epoch >= MAX(remote->last_epoch, 0) && header.leader_epoch <= remote->epoch;
     if (!continues || !epoch_fits) {
         return STI_E_DATA_LOSS;
     }
@@ -261,18 +262,18 @@ static int corruption_report(struct broker_partition *part, struct broker_log *l
 static int batches_read(struct tier_publish *publish, struct broker_log *log, struct sti_err *err)
 {
     struct tier_upload *upload = &publish->upload;
-    const struct catalog_remote *row = &publish->commit.value.remote;
+    const struct catalog_remote *remote = &publish->commit.value.remote;
     uint64_t room = TIER_OBJECT_BYTES - MIN(upload->object.bytes, (uint64_t)TIER_OBJECT_BYTES);
     struct sti_slice slices[STEP_SLICES];
     struct sti_storage_read op = {.struct_size = sizeof op,
                                   .flags = STI_READ_MEMORY,
-                                  .offset = row->end,
+                                  .offset = remote->end,
                                   .end_offset = upload->limit,
                                   .max_bytes = MIN(room, (uint64_t)STEP_BYTES),
                                   .slices = slices,
                                   .slice_max = STEP_SLICES};
 
-    if (row->end >= upload->limit || room == 0 || upload->markers >= MARKERS_MAX) {
+    if (remote->end >= upload->limit || room == 0 || upload->markers >= MARKERS_MAX) {
         return STI_E_END;
     }
 
@@ -306,7 +307,7 @@ static int batches_read(struct tier_publish *publish, struct broker_log *log, st
     }
 
     if (rc == STI_E_DATA_LOSS) {
-        return corruption_report(publish->part, log, row->end, err);
+        return corruption_report(publish->part, log, remote->end, err);
     }
     if (rc == STI_E_NO_MEMORY) {
         return sti_err_set(err, rc, "out of memory");
@@ -364,16 +365,18 @@ static void read_step(struct tier_io *io)
 
 void tier_upload(struct tier_publish *publish, int64_t limit, tier_step *done)
 {
-    const struct catalog_remote *row = &publish->commit.value.remote;
+    const struct catalog_remote *remote = &publish->commit.value.remote;
     const Streamit__Internal__Manifest *old = publish->manifest.message;
-    int64_t end = segment_end(publish->part, row->end);
-    STI_ASSERT(row->end < limit);
+    int64_t end = segment_end(publish->part, remote->end);
+    STI_ASSERT(remote->end < limit);
 
-    publish->upload = (struct tier_upload){
-        .object = tier_name_of(row), .limit = MIN(limit, end), .block_timestamp = -1, .done = done};
+    publish->upload = (struct tier_upload){.object = tier_name_of(remote),
+                                           .limit = MIN(limit, end),
+                                           .block_timestamp = -1,
+                                           .done = done};
     publish->upload.object.nonce += publish->object_count; /* two objects may begin in one batch */
     publish->upload.object.max_timestamp = -1;
-    publish->upload.object.time_ms = row->time_ms;
+    publish->upload.object.time_ms = remote->time_ms;
     publish->upload.object.folder = old == NULL ? 0 : (uint32_t)old->n_folders - 1;
     read_step(&publish->io);
 }

@@ -1,9 +1,9 @@
 /* admin.c -- the common path of creating, altering and deleting topics, from proposal to response.
  *
- *     check -> propose -> commit and apply -> open or close partitions -> write the note -> answer
+ *     check -> propose -> commit and apply -> open or close partitions -> write the note -> respond
  *
  * The early checks give clear error messages. Those that protect the cluster state are repeated
- * when the command is applied. A successful answer means that this node serves the change, and
+ * when the command is applied. A successful response means that this node serves the change, and
  * that the other nodes have applied it (cluster/barrier.c).
  *
  * A node applies all committed commands in one step, on the thread that also monitors the cluster.
@@ -47,7 +47,7 @@ struct broker_change {
     struct broker_growth growth;
     int32_t reserved_topics, reserved_partitions;
     int32_t reserved_until; /* the topic's partition count after the change */
-    bool committed, purged; /* a deletion is answered when both are true. @locks admin_mu */
+    bool committed, purged; /* a deletion completes when both are true. @locks admin_mu */
     uint64_t client, cost;  /* the key of a limited caller, and its quota charge; otherwise 0 */
     struct list_node turn;  /* in topics->flying or topics->queued. @locks admin_mu */
 };
@@ -224,7 +224,7 @@ static void deletion_respond(struct broker_change *change, int status, const str
     change_free(change);
 }
 
-/* Record that the removal of a topic's files has ended, and answer its committed deletions. */
+/* Record that the removal of a topic's files has ended, and complete its committed deletions. */
 static void deletions_respond(struct broker *broker, const uint8_t id[16],
                               const struct sti_err *failure)
 {
@@ -256,7 +256,7 @@ void broker_deletion_purged(struct broker *broker, const uint8_t id[16])
     }
 }
 
-/* Handle the result of a deletion's proposal. A successful deletion is answered only after the
+/* Handle the result of a deletion's proposal. A successful deletion completes only after the
  * files are removed.
  * @thread the metadata plugin's */
 static void deletion_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
@@ -327,7 +327,7 @@ static void call_rejected(const struct broker_change *change, int status, const 
     }
 }
 
-/* Handle the result of a creation's or alteration's proposal. The call is answered when the
+/* Handle the result of a creation's or alteration's proposal. The call completes when the
  * partitions are open and the note is written.
  * @thread the metadata plugin's */
 static void change_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
@@ -558,7 +558,7 @@ static struct broker_change *change_new(struct broker *broker, const uint8_t id[
     return change;
 }
 
-/* Propose a change. It is freed here after an error, and otherwise when it is answered. */
+/* Propose a change. It is freed here after an error, and otherwise when it completes. */
 static int change_send(struct broker_change *change, struct sti_err *err)
 {
     struct broker *broker = change->broker;
@@ -605,9 +605,9 @@ int broker_change_propose(struct broker *broker, struct sti_topic_change *call,
     return change_send(change, err);
 }
 
-/* If `waiting` contains the creation of the topic, delete the topic and answer the calls
+/* If `waiting` contains the creation of the topic, delete the topic and complete the calls
  * afterwards. The topic stays if a producer may have written to it.
- * @return false if no deletion was proposed; the caller then answers `waiting` */
+ * @return false if no deletion was proposed; the caller then completes `waiting` */
 static bool roll_back(struct broker_topic *topic, struct broker_change *waiting,
                       const struct sti_err *failure)
 {

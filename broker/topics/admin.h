@@ -40,7 +40,7 @@ struct broker_settings {
     struct catalog_setting
         bases[TOPIC_SETTINGS_MAX]; /* the old values of lists that are extended or reduced */
     struct catalog_setting entries[TOPIC_SETTINGS_MAX + 2]; /* a creation may add two */
-    char texts[][TOPIC_CONFIG_VALUE_MAX + 1];               /* the values of the rows */
+    char texts[][TOPIC_CONFIG_VALUE_MAX + 1];               /* the values of the entries */
 };
 
 /* Check that each setting of a call is known, valid and given only once. With `alter`, a NULL value
@@ -152,7 +152,7 @@ struct broker_growth {
 
 struct broker_topic_call_kind {
     int operation; /* STI_OP_CREATE, STI_OP_ALTER or STI_OP_DELETE */
-    /* Check and propose the change. After an error the call has not been answered.
+    /* Check and propose the change. After an error the call has not completed.
      * @param caller  the result of broker_owner_of */
     int (*run)(struct broker *broker, struct sti_topic_change *call, const char *caller,
                struct sti_err *err);
@@ -170,7 +170,7 @@ void broker_topic_call_respond(struct sti_topic_change *call, int status,
 int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
                           const struct broker_topic_call_kind *kind, struct sti_err *err);
 /* Propose the command of a call with its quota charge, in the turn of the caller. After STI_OK, the
- * call is answered when the change is complete.
+ * call completes when the change is complete.
  * @param command  given; NULL means that the caller ran out of memory while encoding it
  * @param growth   its replicas are given
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, or an error of the metadata plugin */
@@ -196,10 +196,10 @@ void broker_change_applied(struct broker *broker, const struct catalog_topic *to
 void broker_change_settled(struct broker_topic *topic, struct broker_change *waiting, bool gone,
                            const struct sti_err *failure);
 
-/* Record that a deleted topic has no files on this node. Its deletion is answered once committed.
+/* Record that a deleted topic has no files on this node. Its deletion completes once committed.
  * @locks admin_mu held */
 void broker_deletion_purged(struct broker *broker, const uint8_t id[16]);
-/* Write the note soon, because files were created or deleted. Waiting calls are answered then.
+/* Write the note soon, because files were created or deleted. Waiting calls complete then.
  * @locks admin_mu held */
 void broker_applied_index_schedule(struct broker *broker);
 /* Move the calls that wait for a topic to the front of `list`. @locks admin_mu held */
@@ -249,7 +249,7 @@ void broker_purge_moved_replica(struct broker *broker, const struct sti_partitio
 
 void broker_topic_metrics_init(struct broker_topic_series *series);
 void broker_topic_metrics_fini(struct broker_topic_series *series);
-/* Add a topic to the topic table or remove it, and update its row of metrics (metrics.c).
+/* Add a topic to the topic table or remove it, and update its series of metrics (metrics.c).
  * @param owner  the client that the topic counts for, or "" */
 void broker_topic_metrics_add(struct broker *broker, struct broker_topic *topic, const char *owner);
 void broker_topic_metrics_remove(struct broker *broker, struct broker_topic *topic);

@@ -7,11 +7,11 @@
  * index are carried out, except for the partitions and topics that it lists. Each partition records
  * the command that added it, and each deleted topic the command that deleted it.
  *
- * One write of the note covers all waiting changes. A creation is answered only after that write;
+ * One write of the note covers all waiting changes. A creation completes only after that write;
  * from then on, a missing partition counts as lost. A deletion does not wait for the note, because
  * deleting files twice is harmless.
  *
- * If the note cannot be written, the calls are still answered, and the write is retried. Until it
+ * If the note cannot be written, the calls still complete, and the write is retried. Until it
  * succeeds, a restart would recreate a lost partition as an empty one.
  */
 #include <stdlib.h>
@@ -103,7 +103,7 @@ static bool is_unfinished(const struct broker_topic *topic, int32_t partition)
            broker_partition_is_new(topic->partitions[partition]);
 }
 
-/* The number of partitions for which the note may need a row. */
+/* The number of partitions for which the note may need an entry. */
 static int32_t committed_count(struct broker_topic *topic)
 {
     return topic->deleted ? 0 : topic->partition_count + broker_local_of(topic)->postponed;
@@ -137,10 +137,10 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
          t = t->undone_next) {
         for (int32_t i = -1; i < committed_count(t); i++) {
             if (is_unfinished(t, i)) {
-                Streamit__Internal__Undone *row = done.undone[done.n_undone++];
-                streamit__internal__undone__init(row);
-                row->topic_id = (ProtobufCBinaryData){.len = sizeof t->id, .data = t->id};
-                row->partition = i;
+                Streamit__Internal__Undone *entry = done.undone[done.n_undone++];
+                streamit__internal__undone__init(entry);
+                entry->topic_id = (ProtobufCBinaryData){.len = sizeof t->id, .data = t->id};
+                entry->partition = i;
             }
         }
     }

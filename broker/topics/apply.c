@@ -3,7 +3,7 @@
  * Each command yields a new image. This file acts on its differences from the previous image, and
  * then publishes it. Partitions open and close on their own strands, and open in the order of
  * partition/lifecycle/open_queue.c. Each reports to broker_topic_settled. After the last partition
- * of a topic, the waiting calls are answered (admin.c). If files were created, the note is written
+ * of a topic, the waiting calls complete (admin.c). If files were created, the note is written
  * first (applied_index.c).
  *
  * Storage knows a partition by its topic's name. So a new topic waits while a deleted one of the

@@ -29,11 +29,11 @@ struct declared_call {
     bool done; /* @locks mu */
     struct sti_config_entry *entries;
     struct catalog_setting *settings; /* the same settings as `entries` */
-    const struct sti_config_entry **rows;
+    const struct sti_config_entry **entry_pointers;
     char *texts; /* storage for the keys and values */
 };
 
-static const struct broker_declared *row_at(const struct broker_topics_conf *conf, size_t i)
+static const struct broker_declared *declaration_at(const struct broker_topics_conf *conf, size_t i)
 {
     return conf->declared.rows[i];
 }
@@ -51,7 +51,7 @@ static void call_fini(struct declared_call *d)
 {
     free(d->entries);
     free(d->settings);
-    free((void *)d->rows);
+    free((void *)d->entry_pointers);
     free(d->texts);
     pthread_mutex_destroy(&d->mu);
     pthread_cond_destroy(&d->responded);
@@ -59,46 +59,46 @@ static void call_fini(struct declared_call *d)
 
 /* Parse a declaration. The caller must call call_fini even after an error.
  * @return STI_OK, STI_E_CONFIG */
-static int call_init(struct declared_call *d, const struct broker_declared *row,
+static int call_init(struct declared_call *d, const struct broker_declared *declaration,
                      struct sti_err *err)
 {
-    size_t count = row->config.count, bytes = 1;
+    size_t count = declaration->config.count, bytes = 1;
     for (size_t i = 0; i < count; i++) {
-        bytes += strlen(row->config.items[i]) + 1;
+        bytes += strlen(declaration->config.items[i]) + 1;
     }
 
     *d = (struct declared_call){.entries = xcalloc(count + 1, sizeof *d->entries),
                                 .settings = xcalloc(count + 1, sizeof *d->settings),
-                                .rows = xcalloc(count + 1, sizeof(*d->rows)),
+                                .entry_pointers = xcalloc(count + 1, sizeof(*d->entry_pointers)),
                                 .texts = xmalloc(bytes)};
     pthread_mutex_init(&d->mu, NULL);
     pthread_cond_init(&d->responded, NULL);
 
     d->call = (struct sti_topic_change){
         .struct_size = sizeof d->call,
-        .partitions = row->partitions == 0 ? -1 : (int32_t)row->partitions,
-        .replication = row->replication == 0 ? -1 : (int32_t)row->replication,
-        .name = row->name,
-        .config = d->rows,
+        .partitions = declaration->partitions == 0 ? -1 : (int32_t)declaration->partitions,
+        .replication = declaration->replication == 0 ? -1 : (int32_t)declaration->replication,
+        .name = declaration->name,
+        .config = d->entry_pointers,
         .config_count = (uint32_t)count,
         .done = call_done,
         .user = d};
 
     char *at = d->texts;
     for (size_t i = 0; i < count; i++) {
-        size_t len = strlen(row->config.items[i]) + 1;
-        memcpy(at, row->config.items[i], len);
+        size_t len = strlen(declaration->config.items[i]) + 1;
+        memcpy(at, declaration->config.items[i], len);
 
         char *equals = strchr(at, '=');
         if (equals == NULL) {
             return sti_err_set(err, STI_E_CONFIG, "%s.config: expected KEY=VALUE, found \"%.80s\"",
-                               row->where, at);
+                               declaration->where, at);
         }
 
         *equals = '\0';
         d->entries[i] = (struct sti_config_entry){.key = at, .value = equals + 1};
         d->settings[i] = (struct catalog_setting){.key = at, .value = equals + 1};
-        d->rows[i] = &d->entries[i];
+        d->entry_pointers[i] = &d->entries[i];
         at += len;
     }
 
@@ -127,40 +127,43 @@ static int settings_check(const struct sti_host *host, const struct topic_config
 }
 
 /* Check one declaration. */
-static int row_check(const struct sti_host *host, const struct topic_config_defaults *defaults,
-                     const struct broker_topics_conf *conf, size_t i, struct sti_err *err)
+static int declaration_check(const struct sti_host *host,
+                             const struct topic_config_defaults *defaults,
+                             const struct broker_topics_conf *conf, size_t i, struct sti_err *err)
 {
-    const struct broker_declared *row = row_at(conf, i);
+    const struct broker_declared *declaration = declaration_at(conf, i);
     struct declared_call d;
     struct sti_err cause;
 
     sti_err_clear(&cause);
-    int rc = broker_topic_name_check(row->name, &cause);
+    int rc = broker_topic_name_check(declaration->name, &cause);
     if (rc != STI_OK) {
-        return sti_err_set(err, STI_E_CONFIG, "%s.name: %s", row->where, cause.msg);
+        return sti_err_set(err, STI_E_CONFIG, "%s.name: %s", declaration->where, cause.msg);
     }
 
     for (size_t k = 0; k < i; k++) {
-        if (strcmp(row_at(conf, k)->name, row->name) == 0) {
+        if (strcmp(declaration_at(conf, k)->name, declaration->name) == 0) {
             return sti_err_set(err, STI_E_CONFIG, "%s: topic %s is declared twice, see %s",
-                               row->where, row->name, row_at(conf, k)->where);
+                               declaration->where, declaration->name,
+                               declaration_at(conf, k)->where);
         }
     }
 
-    if (row->partitions > conf->partitions_per_topic_max) {
+    if (declaration->partitions > conf->partitions_per_topic_max) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%s: topic %s: %lld partitions exceed broker.partitions_per_topic_max "
                            "= %lld",
-                           row->where, row->name, (long long)row->partitions,
+                           declaration->where, declaration->name,
+                           (long long)declaration->partitions,
                            (long long)conf->partitions_per_topic_max);
     }
 
-    rc = call_init(&d, row, &cause);
+    rc = call_init(&d, declaration, &cause);
     if (rc == STI_OK) {
         rc = settings_check(host, defaults, &d, &cause);
         if (rc != STI_OK) {
-            rc = sti_err_set(err, STI_E_CONFIG, "%s: topic %s: %s", row->where, row->name,
-                             cause.msg);
+            rc = sti_err_set(err, STI_E_CONFIG, "%s: topic %s: %s", declaration->where,
+                             declaration->name, cause.msg);
         }
     } else if (err != NULL) {
         *err = cause;
@@ -176,29 +179,31 @@ int broker_declared_check(const struct sti_host *host, const struct topic_config
     int rc = STI_OK;
     uint32_t topics_max = broker_topics_capacity(host, conf).topics;
     if (conf->declared.count > topics_max) {
-        return sti_err_set(
-            err, STI_E_CONFIG, "%s: %zu topics are declared, broker.topics_max = %lld",
-            row_at(conf, (size_t)topics_max)->where, conf->declared.count, (long long)topics_max);
+        return sti_err_set(err, STI_E_CONFIG,
+                           "%s: %zu topics are declared, broker.topics_max = %lld",
+                           declaration_at(conf, (size_t)topics_max)->where, conf->declared.count,
+                           (long long)topics_max);
     }
 
     for (size_t i = 0; rc == STI_OK && i < conf->declared.count; i++) {
-        rc = row_check(host, defaults, conf, i, err);
+        rc = declaration_check(host, defaults, conf, i, err);
     }
     return rc;
 }
 
 /* ---- at the start --------------------------------------------------------------------------- */
 
-static void warn_differs(struct broker *broker, const struct broker_declared *row, const char *what,
-                         const char *current, const char *declared)
+static void warn_differs(struct broker *broker, const struct broker_declared *declaration,
+                         const char *what, const char *current, const char *declared)
 {
     sti_log(broker->host, STI_LOG_WARN, "topic_differs",
             "a topic differs from its declaration in the configuration; the topic was not changed",
-            STI_F_STR("topic", row->name), STI_F_STR("setting", what), STI_F_STR("is", current),
-            STI_F_STR("declared", declared), STI_F_STR("where", row->where));
+            STI_F_STR("topic", declaration->name), STI_F_STR("setting", what),
+            STI_F_STR("is", current), STI_F_STR("declared", declared),
+            STI_F_STR("where", declaration->where));
 }
 
-static void warn_if_number_differs(struct broker *broker, const struct broker_declared *row,
+static void warn_if_number_differs(struct broker *broker, const struct broker_declared *declaration,
                                    const char *what, int32_t current, int64_t declared)
 {
     char a[TEXT_MAX], b[TEXT_MAX];
@@ -206,18 +211,20 @@ static void warn_if_number_differs(struct broker *broker, const struct broker_de
     if (declared != 0 && declared != current) {
         snprintf(a, sizeof a, "%d", current);
         snprintf(b, sizeof b, "%lld", (long long)declared);
-        warn_differs(broker, row, what, a, b);
+        warn_differs(broker, declaration, what, a, b);
     }
 }
 
 /* Log a warning for each difference between a topic and its declaration. @locks admin_mu held */
-static void compare(struct broker *broker, const struct broker_declared *row,
+static void compare(struct broker *broker, const struct broker_declared *declaration,
                     const struct declared_call *d, const struct catalog_topic *catalog)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
 
-    warn_if_number_differs(broker, row, "partitions", catalog->partition_count, row->partitions);
-    warn_if_number_differs(broker, row, "replication", catalog->replication, row->replication);
+    warn_if_number_differs(broker, declaration, "partitions", catalog->partition_count,
+                           declaration->partitions);
+    warn_if_number_differs(broker, declaration, "replication", catalog->replication,
+                           declaration->replication);
 
     for (uint32_t i = 0; i < d->call.config_count; i++) {
         const char *key = d->settings[i].key;
@@ -229,7 +236,7 @@ static void compare(struct broker *broker, const struct broker_declared *row,
         topic_config_text(key, broker->defaults, &draft, b, sizeof b);
 
         if (strcmp(a, b) != 0) {
-            warn_differs(broker, row, key, a, b);
+            warn_differs(broker, declaration, key, a, b);
         }
     }
 }
@@ -256,28 +263,29 @@ static bool is_config_error(int status)
 }
 
 /* Log the result of a creation. Returns STI_E_CONFIG if the declaration is wrong, else STI_OK. */
-static int creation_result(struct broker *broker, const struct broker_declared *row,
+static int creation_result(struct broker *broker, const struct broker_declared *declaration,
                            const struct sti_topic_change *call, struct sti_err *err)
 {
     if (call->status == STI_OK) {
         sti_log(broker->host, STI_LOG_INFO, "topic_declared", "created a declared topic",
-                STI_F_STR("topic", row->name), STI_F_INT("partitions", call->partition_count));
+                STI_F_STR("topic", declaration->name),
+                STI_F_INT("partitions", call->partition_count));
         return STI_OK;
     }
 
     if (is_config_error(call->status)) {
-        return sti_err_set(err, STI_E_CONFIG, "%s: %s", row->where, call->err.msg);
+        return sti_err_set(err, STI_E_CONFIG, "%s: %s", declaration->where, call->err.msg);
     }
 
     sti_log(broker->host, STI_LOG_ERROR, "topic_declared_failed", call->err.msg,
-            STI_F_STR("topic", row->name), STI_F_STR("code", sti_status_name(call->status)),
-            STI_F_STR("where", row->where));
+            STI_F_STR("topic", declaration->name), STI_F_STR("code", sti_status_name(call->status)),
+            STI_F_STR("where", declaration->where));
     return STI_OK;
 }
 
 /* Create the topic, and wait until its partitions are open. */
-static int create(struct broker *broker, const struct broker_declared *row, struct declared_call *d,
-                  struct sti_err *err)
+static int create(struct broker *broker, const struct broker_declared *declaration,
+                  struct declared_call *d, struct sti_err *err)
 {
     broker_topic_create(broker, &d->call);
 
@@ -288,7 +296,7 @@ static int create(struct broker *broker, const struct broker_declared *row, stru
     pthread_mutex_unlock(&d->mu);
 
     STI_CRASH_POINT("declared.after_create");
-    return creation_result(broker, row, &d->call, err);
+    return creation_result(broker, declaration, &d->call, err);
 }
 
 int broker_declared_start(struct broker *broker, struct sti_err *err)
@@ -296,22 +304,23 @@ int broker_declared_start(struct broker *broker, struct sti_err *err)
     const struct broker_topics_conf *conf = broker->topics->conf;
     int rc = STI_OK;
     for (size_t i = 0; rc == STI_OK && i < conf->declared.count; i++) {
-        const struct broker_declared *row = row_at(conf, i);
+        const struct broker_declared *declaration = declaration_at(conf, i);
         struct declared_call d;
 
-        rc = call_init(&d, row, err);
+        rc = call_init(&d, declaration, err);
         if (rc == STI_OK) {
             STI_CRASH_POINT("declared.before_create");
             pthread_mutex_lock(&broker->admin_mu);
-            await_deletion(broker, row->name);
+            await_deletion(broker, declaration->name);
 
-            const struct catalog_topic *catalog = catalog_find(broker->catalog->image, row->name);
+            const struct catalog_topic *catalog =
+                catalog_find(broker->catalog->image, declaration->name);
             if (catalog != NULL) {
-                compare(broker, row, &d, catalog);
+                compare(broker, declaration, &d, catalog);
             }
             pthread_mutex_unlock(&broker->admin_mu);
             if (catalog == NULL) {
-                rc = create(broker, row, &d, err);
+                rc = create(broker, declaration, &d, err);
             }
         }
         call_fini(&d);
@@ -326,7 +335,7 @@ int broker_declared_start(struct broker *broker, struct sti_err *err)
 struct background_call {
     struct declared_call d;
     struct broker *broker;
-    const struct broker_declared *row;
+    const struct broker_declared *declaration;
 };
 
 static void background_done(struct sti_topic_change *call)
@@ -338,9 +347,9 @@ static void background_done(struct sti_topic_change *call)
     bool retry = rc == STI_E_UNAVAILABLE || rc == STI_E_TIMED_OUT || rc == STI_E_NOT_CONTROLLER;
 
     if (!retry && rc != STI_E_ALREADY_EXISTS && /* another node created it first */
-        creation_result(broker, background->row, call, &err) != STI_OK) {
+        creation_result(broker, background->declaration, call, &err) != STI_OK) {
         sti_log(broker->host, STI_LOG_ERROR, "topic_declared_failed", err.msg,
-                STI_F_STR("topic", background->row->name));
+                STI_F_STR("topic", background->declaration->name));
     }
 
     broker->topics->declared += retry ? 0 : 1;
@@ -363,18 +372,18 @@ uint64_t broker_declared_run(void *ctx)
 
     struct background_call *background = xcalloc(1, sizeof *background);
     background->broker = broker;
-    background->row = row_at(conf, broker->topics->declared);
-    bool ok = call_init(&background->d, background->row, &err) == STI_OK;
+    background->declaration = declaration_at(conf, broker->topics->declared);
+    bool ok = call_init(&background->d, background->declaration, &err) == STI_OK;
     background->d.call.done = background_done;
     background->d.call.user = background;
 
     pthread_mutex_lock(&broker->admin_mu);
     const struct catalog_topic *catalog =
-        catalog_find(broker->catalog->image, background->row->name);
-    bool wait = catalog == NULL && broker_is_being_deleted(broker, background->row->name);
+        catalog_find(broker->catalog->image, background->declaration->name);
+    bool wait = catalog == NULL && broker_is_being_deleted(broker, background->declaration->name);
 
     if (catalog != NULL && ok) {
-        compare(broker, background->row, &background->d, catalog);
+        compare(broker, background->declaration, &background->d, catalog);
     }
     pthread_mutex_unlock(&broker->admin_mu);
 

@@ -78,10 +78,10 @@ int broker_list_topics(void *self, const struct sti_request *request,
 struct description {
     struct sti_topic_info info;
     struct sti_partition_info *partitions;
-    const struct sti_partition_info **partition_rows;
+    const struct sti_partition_info **partition_pointers;
     int32_t *isr; /* the ISRs of all partitions, one after another */
     struct sti_topic_config config[TOPIC_SETTINGS_MAX];
-    const struct sti_topic_config *config_rows[TOPIC_SETTINGS_MAX];
+    const struct sti_topic_config *config_pointers[TOPIC_SETTINGS_MAX];
     char values[TOPIC_SETTINGS_MAX][BROKER_VALUE_SIZE];
 };
 
@@ -161,7 +161,7 @@ static void partitions_fill(struct broker *broker, const struct catalog_topic *t
             d->partitions[i].status = STI_OK; /* the local status is not the leader's */
         }
 
-        d->partition_rows[i] = &d->partitions[i];
+        d->partition_pointers[i] = &d->partitions[i];
         if (part != NULL) {
             broker_partition_unref(part);
         }
@@ -177,7 +177,7 @@ static void description_fill(struct broker *broker, const struct catalog_topic *
     }
 
     d->partitions = xcalloc(count, sizeof *d->partitions);
-    d->partition_rows = xcalloc(count, sizeof(void *));
+    d->partition_pointers = xcalloc(count, sizeof(void *));
     d->isr = xcalloc(replicas, sizeof *d->isr);
     partitions_fill(broker, topic, d);
 
@@ -194,14 +194,14 @@ static void description_fill(struct broker *broker, const struct catalog_topic *
         bool matters =
             topic_settings[i].group == SETTINGS_COMMON || d->config[i].source != STI_CONFIG_DEFAULT;
         if (matters && (count == 0 || topic_settings[i].scope != SCOPE_CLUSTER_ONLY)) {
-            d->config_rows[shown++] = &d->config[i];
+            d->config_pointers[shown++] = &d->config[i];
         }
     }
 
     d->info = info_of(topic);
     d->info.config_count = shown;
-    d->info.partitions = d->partition_rows;
-    d->info.config = d->config_rows;
+    d->info.partitions = d->partition_pointers;
+    d->info.config = d->config_pointers;
 }
 
 /* Returns NULL and sets `err` if the topic does not exist. */
@@ -253,7 +253,7 @@ int broker_describe_topic(void *self, const struct sti_request *request, const c
     visit(arg, &d->info);
 
     free(d->partitions);
-    free(d->partition_rows);
+    free(d->partition_pointers);
     free(d->isr);
     free(d);
     catalog_unref(image);

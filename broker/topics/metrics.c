@@ -1,13 +1,13 @@
 /* metrics.c -- metrics per topic.
  *
  * Each partition keeps its own counters, and a collection adds them up per topic. At most
- * broker.metrics_topics_max topics have their own series. The others share the row topic="*", which
- * is not a valid topic name. Counts of deleted topics stay in the row "*", so no counter decreases.
- * Topic names need no escaping in labels.
+ * broker.metrics_topics_max topics have their own series. The others share the series topic="*",
+ * which is not a valid topic name. Counts of deleted topics stay in the series "*", so no counter
+ * decreases. Topic names need no escaping in labels.
  *
- * Fairness. If no row is free, a new topic takes the newest row of the client that has most, unless
- * that leaves it with fewer than the creator of the new topic. The topics that count for no client
- * have one creator together, and never lose their rows.
+ * Fairness. If no series is free, a new topic takes the newest series of the client that has most,
+ * unless that leaves it with fewer than the creator of the new topic. The topics that count for no
+ * client have one creator together, and never lose their series.
  *
  * Cost. A collection locks each partition briefly. Appends and fetches do no extra work.
  */
@@ -20,7 +20,7 @@
 
 #define OTHERS "*"
 
-/* The sums of one row: one topic, or all topics that have no row of their own. */
+/* The sums of one series: one topic, or all topics that have no series of their own. */
 struct sums {
     char labels[STI_TOPIC_NAME_MAX + 16];
     struct broker_counts counts;
@@ -54,17 +54,17 @@ static void topic_add(struct sums *to, struct broker_topic *topic)
     }
 }
 
-/* Take the row from the topic at `index` of series->own. @locks series->mu held */
-static void row_remove(struct broker_topic_series *series, size_t index)
+/* Take the series from the topic at `index` of series->own. @locks series->mu held */
+static void series_remove(struct broker_topic_series *series, size_t index)
 {
-    struct broker_own_series *row = &series->own[index];
-    row->topic->own_series = false;
-    pool_give(row->account, 1);
-    pool_close(row->account);
-    memmove(row, row + 1, (--series->own_count - index) * sizeof *row);
+    struct broker_own_series *entry = &series->own[index];
+    entry->topic->own_series = false;
+    pool_give(entry->account, 1);
+    pool_close(entry->account);
+    memmove(entry, entry + 1, (--series->own_count - index) * sizeof *entry);
 }
 
-/* Free a row for a client that has `held` rows, if another one has at least two more.
+/* Free a series for a client that has `held` series, if another one has at least two more.
  * @locks series->mu held */
 static void make_room(struct broker_topic_series *series, uint64_t held)
 {
@@ -73,14 +73,15 @@ static void make_room(struct broker_topic_series *series, uint64_t held)
     pool_usage(&series->owners, &usage);
     for (size_t i = series->own_count; usage.top_used >= held + 2 && i-- > 0;) {
         if (strcmp(series->own[i].account->owner, usage.top_owner) == 0) {
-            /* The row "*" gets only what the topic counts from now on. `gone` may wrap around. */
+            /* The series "*" gets only what the topic counts from now on. `gone` may wrap
+             * around. */
             struct sums past = {.partitions = 0};
             topic_add(&past, series->own[i].topic);
             series->gone.records -= past.counts.records;
             series->gone.bytes -= past.counts.bytes;
             series->gone.fetched -= past.counts.fetched;
             series->gone.refused -= past.counts.refused;
-            row_remove(series, i);
+            series_remove(series, i);
             return;
         }
     }
@@ -130,7 +131,7 @@ void broker_topic_metrics_remove(struct broker *broker, struct broker_topic *top
 
     for (size_t i = 0; topic->own_series; i++) {
         if (series->own[i].topic == topic) {
-            row_remove(series, i);
+            series_remove(series, i);
         }
     }
 
@@ -147,7 +148,7 @@ void broker_topic_metrics_leave(struct broker_topic *topic, struct broker_partit
     pthread_mutex_unlock(&series->mu);
 }
 
-static void rows_report(const struct sums *rows, size_t count,
+static void sums_report(const struct sums *sums, size_t count,
                         const struct sti_metrics_visitor *visitor, void *arg)
 {
     static const struct {
@@ -175,41 +176,41 @@ static void rows_report(const struct sums *rows, size_t count,
     for (size_t f = 0; f < sizeof families / sizeof families[0]; f++) {
         for (size_t i = 0; i < count; i++) {
             uint64_t value;
-            memcpy(&value, (const char *)&rows[i] + families[f].at, sizeof value);
-            visitor->value(arg, families[f].type, families[f].name, rows[i].labels,
+            memcpy(&value, (const char *)&sums[i] + families[f].at, sizeof value);
+            visitor->value(arg, families[f].type, families[f].name, sums[i].labels,
                            families[f].help, (double)value);
         }
     }
 }
 
-/* Report the metrics of all topics. Row 0 is topic="*".
- * @locks series.mu held, so that no topic changes its row */
+/* Report the metrics of all topics. Entry 0 is topic="*".
+ * @locks series.mu held, so that no topic changes its series */
 static void collect_topics(struct broker *broker, struct broker_topic **topics, int64_t topic_count,
                            const struct sti_metrics_visitor *visitor, void *arg)
 {
     STI_ASSERT_LOCKED(&broker->topics->series.mu);
-    struct sums *rows = xcalloc(broker->topics->series.own_count + 1, sizeof *rows);
+    struct sums *sums = xcalloc(broker->topics->series.own_count + 1, sizeof *sums);
     size_t count = 1;
 
-    (void)snprintf(rows[0].labels, sizeof rows[0].labels, "topic=\"" OTHERS "\"");
-    rows[0].counts = broker->topics->series.gone;
+    (void)snprintf(sums[0].labels, sizeof sums[0].labels, "topic=\"" OTHERS "\"");
+    sums[0].counts = broker->topics->series.gone;
 
     for (int64_t i = 0; i < topic_count; i++) {
-        struct sums *row = &rows[0];
+        struct sums *entry = &sums[0];
         if (topics[i]->own_series) {
-            row = &rows[count++];
-            (void)snprintf(row->labels, sizeof row->labels, "topic=\"%s\"", topics[i]->name);
+            entry = &sums[count++];
+            (void)snprintf(entry->labels, sizeof entry->labels, "topic=\"%s\"", topics[i]->name);
         }
-        topic_add(row, topics[i]);
+        topic_add(entry, topics[i]);
     }
 
-    rows_report(rows, count, visitor, arg);
+    sums_report(sums, count, visitor, arg);
     uint64_t partitions = 0;
     for (size_t i = 0; i < count; i++) {
-        partitions += rows[i].partitions;
+        partitions += sums[i].partitions;
     }
 
-    free(rows);
+    free(sums);
     sti_metric_set(broker->metrics.memory,
                    sizeof *broker + (uint64_t)topic_count * sizeof(struct broker_topic) +
                        partitions * (sizeof(struct broker_partition) + sizeof(void *)));

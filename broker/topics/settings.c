@@ -1,4 +1,4 @@
-/* settings.c -- turns the settings of a call into the rows that are stored.
+/* settings.c -- turns the settings of a call into the entries that are stored.
  *
  *     rewrite (only with STI_TOPIC_LENIENT) -> check -> remove units -> check against the cluster
  *
@@ -249,18 +249,19 @@ static int settings_rewrite(const struct broker *broker, const struct catalog_im
     return broker_topic_settings_check(&rewritten, alter, err);
 }
 
-/* ---- the rows ------------------------------------------------------------------------------- */
+/* ---- the entries ---------------------------------------------------------------------------- */
 
 /* Check a valid setting against what the cluster supports. */
 static int cluster_check(const struct broker *broker, const struct catalog_image *image,
-                         const struct catalog_setting *row, const char *given, struct sti_err *err)
+                         const struct catalog_setting *entry, const char *given,
+                         struct sti_err *err)
 {
-    if (row->value == NULL) {
+    if (entry->value == NULL) {
         return STI_OK;
     }
 
     uint64_t limit = broker_replicable_bytes_max(broker);
-    if (strcmp(row->key, "max.message.bytes") == 0 && strtoull(row->value, NULL, 10) > limit) {
+    if (strcmp(entry->key, "max.message.bytes") == 0 && strtoull(entry->value, NULL, 10) > limit) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "max.message.bytes = %.40s: only batches of up to %llu bytes can be "
                            "replicated; first raise message_bytes_max of the peer plugin on "
@@ -269,8 +270,8 @@ static int cluster_check(const struct broker *broker, const struct catalog_image
     }
 
     /* During an upgrade, older nodes would not obey a new setting. */
-    const struct topic_setting *setting = topic_setting_find(row->key);
-    bool is_off = setting->off != NULL && strcmp(row->value, setting->off) == 0;
+    const struct topic_setting *setting = topic_setting_find(entry->key);
+    bool is_off = setting->off != NULL && strcmp(entry->value, setting->off) == 0;
     const struct topic_feature *feature = is_off ? setting->off_needs : setting->needs;
     if (feature == NULL) {
         return STI_OK;
@@ -278,7 +279,7 @@ static int cluster_check(const struct broker *broker, const struct catalog_image
 
     int rc = catalog_level_require(image, feature->level, feature->name, err);
     if (rc != STI_OK) {
-        return sti_err_wrap(err, rc, "%s=%.40s", row->key, given);
+        return sti_err_wrap(err, rc, "%s=%.40s", entry->key, given);
     }
     return STI_OK;
 }
@@ -291,15 +292,15 @@ static bool is_mirror(const char *mode)
 /* A mirrored topic is exempt from the rules for records, and one foreign record ends its copy. So
  * only a client that may alter the cluster can begin or end that mode. */
 static int mode_authorize(struct broker *broker, const struct catalog_topic *topic,
-                          const struct sti_request *request, const struct catalog_setting *row,
+                          const struct sti_request *request, const struct catalog_setting *entry,
                           struct sti_err *err)
 {
-    if (strcmp(row->key, TOPIC_CONFIG_APPEND_MODE) != 0) {
+    if (strcmp(entry->key, TOPIC_CONFIG_APPEND_MODE) != 0) {
         return STI_OK;
     }
 
-    bool was_mirror = topic != NULL && is_mirror(catalog_setting(topic, row->key, NULL));
-    if (is_mirror(row->value) == was_mirror) {
+    bool was_mirror = topic != NULL && is_mirror(catalog_setting(topic, entry->key, NULL));
+    if (is_mirror(entry->value) == was_mirror) {
         return STI_OK;
     }
 
@@ -333,14 +334,14 @@ int broker_topic_settings_prepare(struct broker *broker, const struct catalog_im
     }
 
     for (uint32_t i = 0; rc == STI_OK && i < settings->count; i++) {
-        struct catalog_setting *row = &settings->entries[i];
-        const char *given = row->value;
-        row->value = topic_config_stored(row->key, given, settings->texts[i]);
+        struct catalog_setting *entry = &settings->entries[i];
+        const char *given = entry->value;
+        entry->value = topic_config_stored(entry->key, given, settings->texts[i]);
 
-        rc = cluster_check(broker, image, row, given, err);
+        rc = cluster_check(broker, image, entry, given, err);
         if (rc == STI_OK && caller[0] != '\0') {
             rc = mode_authorize(broker, alter ? catalog_find(image, call->name) : NULL,
-                                call->request, row, err);
+                                call->request, entry, err);
         }
     }
 

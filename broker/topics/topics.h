@@ -36,7 +36,7 @@ struct broker_owners {
     struct resource_pool topics, partitions; /* charged under admin_mu */
 };
 
-/* A topic with its own row of metrics. */
+/* A topic with its own series of metrics. */
 struct broker_own_series {
     struct broker_topic *topic;
     struct pool_account *account; /* of its creator */
@@ -47,8 +47,8 @@ struct broker_topic_series {
     struct broker *broker;
     struct sti_collector collector;
     pthread_mutex_t mu;
-    struct broker_counts gone;     /* counters of deleted topics that had no row. @locks mu */
-    struct resource_pool owners;   /* counts the rows of each creator */
+    struct broker_counts gone;     /* counters of deleted topics that had no series. @locks mu */
+    struct resource_pool owners;   /* counts the series of each creator */
     struct broker_own_series *own; /* the oldest first. @locks mu */
     size_t own_count;
 };
@@ -129,7 +129,7 @@ int broker_applied_index_load(struct broker *broker, struct sti_err *err);
 void broker_topics_open_all(struct broker *broker);
 /* Start the search for topics that have files but are not in the metadata (orphans.c). */
 void broker_orphans_start(struct broker *broker);
-/* Stop the periodic tasks of this folder, and answer the requests that wait for a partition to
+/* Stop the periodic tasks of this folder, and complete the requests that wait for a partition to
  * open. */
 void broker_topics_drain(struct broker *broker);
 /* Register and unregister the collector of the per-topic metrics (metrics.c). */

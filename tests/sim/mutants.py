@@ -407,8 +407,8 @@ MUTANTS = [
     (
         100,
         PUBLISH,
-        "bool is_ahead = publish->newest.version > row->version;",
-        "bool is_ahead = publish->newest.version > row->version + MUTANT(100);",
+        "bool is_ahead = publish->newest.version > remote->version;",
+        "bool is_ahead = publish->newest.version > remote->version + MUTANT(100);",
     ),
     # A manifest that was never committed may be in use by a restored topic, even if the log has its records.
     (
@@ -518,7 +518,7 @@ MUTANTS = [
         130,
         QUEUE_STATE,
         "&& !only_renews &&",
-        "&& !only_renews && !(MUTANT(130) && row->ack_count == 1 && applied[STI_QUEUE_ACCEPT] > 0) &&",
+        "&& !only_renews && !(MUTANT(130) && data->ack_count == 1 && applied[STI_QUEUE_ACCEPT] > 0) &&",
     ),
     # The coordinator refuses a write with an old leader epoch or version.
     (131, QUEUE_STORE, "} else if (check_leader(", "} else if ((MUTANT(131) && !request->loads) || check_leader("),
@@ -565,7 +565,7 @@ MUTANTS = [
         137,
         DELIVERY,
         "if (header.record_count == 0 ||",
-        "if (MUTANT(137) && (header.attributes & STI_BATCH_CONTROL) != 0 && header.base_offset + 1 == row->high_watermark) { break; }"
+        "if (MUTANT(137) && (header.attributes & STI_BATCH_CONTROL) != 0 && header.base_offset + 1 == data->high_watermark) { break; }"
         "if (header.record_count == 0 ||",
     ),
     # Nothing beyond the last stable offset is delivered.
