@@ -141,13 +141,15 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
         return rc;
     }
 
-    uint64_t pos = 0, inflated_end = run->filter.inflated + TASK_INFLATED;
+    uint64_t pos = 0;
+    uint64_t inflated_end = run->filter.inflated + TASK_INFLATED;
     bool listed = false;
     run->filter.aborted.len = 0;
     while (rc == STI_OK && pos < run->job.slice.len && run->filter.inflated < inflated_end) {
         struct sti_batch_header header;
         const uint8_t *data = run->job.slice.data + pos;
 
+        /* A rewritten batch gets a new checksum, which would hide corruption. So check it now. */
         rc = sti_batch_header_decode(data, (size_t)(run->job.slice.len - pos), &header,
                                      &run->job.err);
         if (rc == STI_OK) {
@@ -161,10 +163,12 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
         if (rc != STI_OK) {
             (void)sti_err_wrap(&run->job.err, rc, "the batch behind offset %lld",
                                (long long)run->offset);
+            break;
         }
 
-        if (rc == STI_OK && !listed && (header.attributes & STI_BATCH_TRANSACTIONAL) != 0 &&
-            header.base_offset < run->filter.end) {
+        /* One list of aborted transactions serves the whole read. Most reads need none. */
+        bool is_transactional = (header.attributes & STI_BATCH_TRANSACTIONAL) != 0;
+        if (!listed && is_transactional && header.base_offset < run->filter.end) {
             listed = true;
             rc = list_aborted(run, &header);
         }

@@ -118,9 +118,12 @@ static bool goes_first(const struct broker_compaction *all, const struct candida
         return true;
     }
 
-    return owner == candidate->owner
-               ? ready_us < candidate->ready_us
-               : owner - all->last_owner - 1 < candidate->owner - all->last_owner - 1;
+    if (owner == candidate->owner) {
+        return ready_us < candidate->ready_us;
+    }
+
+    /* The differences wrap around, so the owner of the newest run comes last. */
+    return owner - all->last_owner - 1 < candidate->owner - all->last_owner - 1;
 }
 
 static void plan_release(struct broker_compact_plan *plan)

@@ -344,12 +344,15 @@ static void build_run(struct sti_task *task)
     const uint8_t *data = NULL;
     size_t len = 0;
 
+    /* The time counts for the worker, and for the principal that writes the dead letters. */
     quota_timer_start(&worker_timer, &broker->limits->quota, job->call->worker);
     quota_timer_start(&timer, &broker->limits->quota, &job->forward.request);
     int rc = broker_node_check_serving(broker, err);
     if (rc == STI_OK) {
         rc = letters_build(job);
     }
+
+    /* Letters that were built before an error are still sent, so that the queue makes progress. */
     if (rc != STI_E_NO_MEMORY && sti_batch_builder_count(job->builder) > 0) {
         rc = sti_batch_builder_finish(job->builder, &data, &len, err);
     } else if (rc == STI_OK) {
@@ -364,6 +367,7 @@ static void build_run(struct sti_task *task)
         build_enqueue(job, &broker->fair_queues.large);
         return;
     }
+
     sti_fetch_release(&job->fetch);
     if (rc == STI_OK) {
         job->forward.batch = sti_slice_borrow(data, len);

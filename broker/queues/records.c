@@ -159,12 +159,17 @@ uint32_t queue_records_lock(struct queue_records *records, int64_t first, int64_
                             uint64_t now_us, struct buffer *locks)
 {
     uint64_t due_us = deadline(now_us, config->lock_ms);
-    uint32_t taken = 0, most = demand->exact || demand->wanted == 0 ? demand->wanted : UINT32_MAX;
+    uint32_t taken = 0;
 
+    /* Unless the demand is exact, a batch that was begun is locked to its end. */
+    uint32_t most = demand->exact || demand->wanted == 0 ? demand->wanted : UINT32_MAX;
+
+    /* Records that are delivered again come first. */
     const struct queue_record *available = queue_records_first_available(records);
     QUEUE_FOR_RANGE (record, records, available == NULL ? INT64_MAX : MAX(first, available->offset),
                      last) {
         if (record->state == QUEUE_AVAILABLE && queue_record_is_alone(record, config)) {
+            /* It is the only record of this response, or it waits for the next one. */
             most = demand->taken + taken == 0 ? MIN(most, 1) : taken;
             demand->wanted = 0;
         }
@@ -180,6 +185,7 @@ uint32_t queue_records_lock(struct queue_records *records, int64_t first, int64_
         }
     }
 
+    /* New records must follow the known ones without a gap. */
     uint32_t room = MIN(queue_records_room(records, config), records->capacity - records->count);
     int64_t fresh = MIN(last + 1 - records->end, (int64_t)MIN(room, most - taken));
     if (first <= records->end && fresh > 0 &&

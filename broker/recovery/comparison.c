@@ -131,6 +131,7 @@ static int range_begin(struct broker *broker, struct broker_comparison *comparis
         return STI_E_END;
     }
 
+    /* Each replica compacts on its own, so the batches of compacted logs may differ. */
     struct broker_partition_snapshot now = broker_partition_snapshot(part);
     bool follows = now.state == BROKER_PART_ONLINE && !now.leads && now.electable &&
                    !atomic_load(&broker_live_config(part)->compacts);
@@ -140,26 +141,34 @@ static int range_begin(struct broker *broker, struct broker_comparison *comparis
     comparison->offset = MAX(comparison->offset, first);
 
     int rc = STI_E_END;
-    if (follows && now.leader >= 0 && comparison->offset < digest.to &&
-        broker_digest_compute(log, comparison->offset, &digest) == STI_OK &&
-        digest.end > comparison->offset) {
-        comparison->digest = digest.crc;
-        comparison->request = (struct sti_replica_part){.struct_size = sizeof comparison->request,
-                                                        .flags = STI_PART_DIGEST,
-                                                        .offset = comparison->offset,
-                                                        .end_offset = digest.end,
-                                                        .done = range_done,
-                                                        .user = log};
-        broker_partition_ref(part);
-
-        rc = broker_fetch_from_leader(log, &now, &comparison->request);
-        if (rc == STI_OK) {
-            sti_metric_add(broker->metrics.compared_bytes, digest.bytes);
-            return rc;
-        }
-        broker_partition_unref(part);
+    if (!follows || now.leader < 0 || comparison->offset >= digest.to) {
+        goto out;
+    }
+    if (broker_digest_compute(log, comparison->offset, &digest) != STI_OK) {
+        goto out;
+    }
+    if (digest.end <= comparison->offset) {
+        goto out;
     }
 
+    comparison->digest = digest.crc;
+    comparison->request = (struct sti_replica_part){.struct_size = sizeof comparison->request,
+                                                    .flags = STI_PART_DIGEST,
+                                                    .offset = comparison->offset,
+                                                    .end_offset = digest.end,
+                                                    .done = range_done,
+                                                    .user = log};
+
+    /* If the request starts, it keeps the references to the partition and the log. */
+    broker_partition_ref(part);
+    rc = broker_fetch_from_leader(log, &now, &comparison->request);
+    if (rc == STI_OK) {
+        sti_metric_add(broker->metrics.compared_bytes, digest.bytes);
+        return rc;
+    }
+    broker_partition_unref(part);
+
+out:
     broker_log_put(log);
     return rc;
 }

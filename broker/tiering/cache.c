@@ -495,6 +495,8 @@ static uint64_t entry_plan(struct tier_entry *entry, const struct tier_lookup *l
                            int64_t offset, uint64_t bytes)
 {
     const struct tier_entry *parent = entry->parent;
+
+    /* The levels are manifest, page (optional), index and blocks. The manifest has no parent. */
     if (parent == NULL) {
         entry->first = lookup->view.committed.start;
         entry->end = lookup->view.committed.end;

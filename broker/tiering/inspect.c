@@ -165,10 +165,15 @@ static void records_next(struct tier_io *io)
     tier_index *index = worker->index;
 
     if (io->status == STI_E_DATA_LOSS) {
+        /* A corrupt block loses only its own offsets. Otherwise the whole object is lost. */
         bool is_block = index != NULL && !io->missing;
-        partition_corrupt(
-            worker, is_block && worker->block > 0 ? index->ends[worker->block - 1] : object->start,
-            is_block ? index->ends[worker->block] : object->end, false);
+        int64_t from = object->start;
+        if (is_block && worker->block > 0) {
+            from = index->ends[worker->block - 1];
+        }
+        int64_t to = is_block ? index->ends[worker->block] : object->end;
+
+        partition_corrupt(worker, from, to, false);
         return;
     }
 
@@ -176,13 +181,16 @@ static void records_next(struct tier_io *io)
         index = worker->index = io->index;
         io->index = NULL;
         worker->block = 0;
-    } else if (io->status == STI_OK && index != NULL &&
-               (worker->block += io->intact) == index->n_ends) {
-        streamit__internal__remote_index__free_unpacked(index, NULL);
-        index = worker->index = NULL;
-        worker->step++;
+    } else if (io->status == STI_OK && index != NULL) {
+        worker->block += io->intact;
+        if (worker->block == index->n_ends) {
+            streamit__internal__remote_index__free_unpacked(index, NULL);
+            index = worker->index = NULL;
+            worker->step++;
+        }
     }
 
+    /* A page has no records. Its objects were inserted into the manifest. */
     while (worker->step < manifest->count && manifest->objects[worker->step].page_objects > 0) {
         worker->step++;
     }

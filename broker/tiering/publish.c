@@ -199,7 +199,9 @@ static bool state_finish(struct tier_publish *publish)
     const struct catalog_remote *remote = remote_of(publish);
     const struct producers_end end = {remote->end, remote->last_epoch, state->last_crc};
 
-    int64_t idle_ms = (int64_t)publish->limits.idle_max_s * 1000, idle_end = 0;
+    /* Producers expire by the age of the object that has their last batch. */
+    int64_t idle_ms = (int64_t)publish->limits.idle_max_s * 1000;
+    int64_t idle_end = 0;
     for (uint32_t i = 0; publish->now_ms >= 0 && i < publish->manifest.count &&
                          publish->manifest.objects[i].time_ms < publish->now_ms - idle_ms;
          i++) {
@@ -209,6 +211,7 @@ static bool state_finish(struct tier_publish *publish)
     producers_forget(&publish->producers, &publish->limits, idle_end);
     state->producers.data = producers_save(&publish->producers, &end, &state->producers.len);
     producers_clear(&publish->producers);
+
     state->end = remote->end;
     state->generation = publish->view.generation;
     state->nonce = remote->nonce;
@@ -220,6 +223,7 @@ static bool state_finish(struct tier_publish *publish)
         return false;
     }
 
+    /* Drop the epochs that ended before the log start. The last one always stays. */
     for (; state->n_epochs > 1 && state->epoch_starts[1] < remote->start; state->n_epochs--) {
         state->epochs++;
         state->epoch_starts++;
@@ -306,6 +310,7 @@ static uint8_t *manifest_encode(struct tier_publish *publish, const struct catal
     m.state = &publish->state;
     m.state->settings_crc = catalog_settings_crc(topic);
 
+    /* Retention is stored even if it is only a default: retention_is_old compares it. */
     m.settings = catalog_alloc_repeated(topic->setting_count + 2u, sizeof **m.settings);
     for (uint32_t i = 0; m.settings != NULL && i < topic->setting_count + 2u; i++) {
         struct catalog_setting setting =
@@ -324,10 +329,13 @@ static uint8_t *manifest_encode(struct tier_publish *publish, const struct catal
     }
 
     kept_fill(publish, &m);
-    uint8_t *data = m.settings == NULL || m.kept == NULL || !state_finish(publish)
-                        ? NULL
-                        : tier_manifest_encode(&m, remote_of(publish), publish->manifest.objects,
-                                               publish->manifest.count, len);
+    uint8_t *data = NULL;
+    bool has_memory = m.settings != NULL && m.kept != NULL;
+    if (has_memory && state_finish(publish)) {
+        data = tier_manifest_encode(&m, remote_of(publish), publish->manifest.objects,
+                                    publish->manifest.count, len);
+    }
+
     free(m.settings);
     free((void *)m.kept);
     return data;

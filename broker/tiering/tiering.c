@@ -507,6 +507,7 @@ static void log_visit(struct round *round, struct tier_log *log)
         gc_take_result(round, log);
     }
 
+    /* A partition that is no longer tiered is forgotten only after its jobs have ended. */
     bool idle = log->publish == NULL && log->gc == NULL;
     if (!broker_remote_view(log->part, idle, &view)) {
         if (idle) {
@@ -537,6 +538,7 @@ static void log_visit(struct round *round, struct tier_log *log)
         publish_consider(round, log, &view);
     }
 
+    /* Count the partition only once: publish_consider may have done so. */
     if (log->failure != NULL && round->failing == failing) {
         round->failing++;
         round->failure = log->failure;

@@ -134,23 +134,25 @@ static int auto_create(struct broker *broker, const struct sti_request *request,
     }
 
     int rc = broker_topic_name_check(name, err);
-    if (rc == STI_OK && sti_topic_is_internal(name) && !asked) {
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (sti_topic_is_internal(name) && !asked) {
         return sti_err_set(err, STI_E_UNKNOWN_TOPIC,
                            "topic %s does not exist, and this request creates no internal topic",
                            name);
     }
-    if (rc == STI_OK) {
-        rc = broker_authorize(broker, request, STI_OP_CREATE, name, err);
-    }
+
+    rc = broker_authorize(broker, request, STI_OP_CREATE, name, err);
     if (rc != STI_OK) {
         return rc;
     }
 
     if (sti_topic_is_internal(name)) {
-        return broker->topics->create_internal(broker, name)
-                   ? sti_err_set(err, STI_E_UNAVAILABLE, "topic %s is being created; try again",
-                                 name)
-                   : STI_E_UNKNOWN_TOPIC;
+        if (!broker->topics->create_internal(broker, name)) {
+            return STI_E_UNKNOWN_TOPIC;
+        }
+        return sti_err_set(err, STI_E_UNAVAILABLE, "topic %s is being created; try again", name);
     }
 
     char owner[CLIENT_NAME_SIZE];
@@ -169,9 +171,12 @@ static int auto_create(struct broker *broker, const struct sti_request *request,
                 STI_F_STR("trace_id", request->trace_id));
     }
 
+    /* As in Kafka, the request does not wait for the creation: the client tries again. */
     broker_topic_create_for(broker, &entry->call, owner);
     rc = sti_err_set(err, STI_E_UNAVAILABLE, "topic %s is being created; try again", name);
 
+    /* auto_done may have run already. The client then gets its error. Whichever of the two comes
+     * last frees the entry. */
     pthread_mutex_lock(&broker->admin_mu);
     bool last = entry->ended;
     entry->ended = true;

@@ -254,38 +254,50 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
     struct broker_settings *settings = NULL;
     int32_t more = 0;
     const struct catalog_image *image = catalog_get(broker->catalog);
+
+    /* Below this feature level, the cluster state cannot store an owner. */
     const char *owner = catalog_level_finalized(image, CATALOG_LEVEL_TOPIC_OWNERS) ? caller : "";
 
     int rc = name_check(image, call, err);
-    if (rc == STI_OK) {
-        rc = counts_check(broker, image, call, err);
+    if (rc != STI_OK) {
+        goto out;
     }
-    if (rc == STI_OK) {
-        rc = broker_topic_settings_prepare(broker, image, call, false, caller, &settings, err);
-    }
-    if (rc == STI_OK) {
-        rc = create_check(broker, call, owner, &more, image->defaults, settings, err);
+    rc = counts_check(broker, image, call, err);
+    if (rc != STI_OK) {
+        goto out;
     }
 
+    rc = broker_topic_settings_prepare(broker, image, call, false, caller, &settings, err);
+    if (rc != STI_OK) {
+        goto out;
+    }
+    rc = create_check(broker, call, owner, &more, image->defaults, settings, err);
+    if (rc != STI_OK) {
+        goto out;
+    }
+
+    /* The quota comes last, so that an invalid call does not use it up. */
     bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
-    if (rc == STI_OK && !dry_run) {
+    if (!dry_run) {
         rc = broker_mutations_take(broker, call, call->partitions, err);
+        if (rc != STI_OK) {
+            goto out;
+        }
     }
 
-    if (rc == STI_OK) {
-        settings->count = settings_pin(broker, image->defaults, settings->entries, settings->count);
-        settings_show(broker, image, call, settings);
-    }
+    settings->count = settings_pin(broker, image->defaults, settings->entries, settings->count);
+    settings_show(broker, image, call, settings);
 
-    if (rc == STI_OK && dry_run) {
+    if (dry_run) {
         call->partition_count = call->partitions;
         call->replication_factor = call->replication;
         broker_topic_call_respond(call, STI_OK, NULL);
-    } else if (rc == STI_OK) {
+    } else {
         rc = create_propose(broker, call, owner, image, settings->entries, settings->count, more,
                             err);
     }
 
+out:
     catalog_unref(image);
     free(settings);
     return rc;

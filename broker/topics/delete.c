@@ -6,40 +6,41 @@
 static int delete_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
                       struct sti_err *err)
 {
-    uint8_t id[16];
-    int32_t partitions = 0;
-
     int rc = broker_topic_check_not_reserved(call->name, err);
-    if (rc == STI_OK) {
-        pthread_mutex_lock(&broker->admin_mu);
-        const struct catalog_topic *catalog = catalog_find(broker->catalog->image, call->name);
-        bool by_id = (call->flags & STI_TOPIC_MATCH_ID) != 0;
-        if (catalog == NULL || (by_id && memcmp(catalog->id, call->topic_id, sizeof id) != 0)) {
-            rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->name);
-        } else {
-            memcpy(id, catalog->id, sizeof id);
-            memcpy(call->topic_id, id, sizeof id);
-            partitions = catalog->partition_count;
-        }
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* The command names the ID, so it cannot delete a later topic of the same name. */
+    uint8_t id[16];
+    pthread_mutex_lock(&broker->admin_mu);
+    const struct catalog_topic *catalog = catalog_find(broker->catalog->image, call->name);
+    bool by_id = (call->flags & STI_TOPIC_MATCH_ID) != 0;
+    if (catalog == NULL || (by_id && memcmp(catalog->id, call->topic_id, sizeof id) != 0)) {
         pthread_mutex_unlock(&broker->admin_mu);
+        return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->name);
     }
 
-    bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
-    if (rc == STI_OK && !dry_run) {
-        rc = broker_mutations_take(broker, call, partitions, err);
-    }
+    memcpy(id, catalog->id, sizeof id);
+    memcpy(call->topic_id, id, sizeof id);
+    int32_t partitions = catalog->partition_count;
+    pthread_mutex_unlock(&broker->admin_mu);
 
-    if (rc == STI_OK && dry_run) {
+    if ((call->flags & STI_TOPIC_VALIDATE_ONLY) != 0) {
         broker_topic_call_respond(call, STI_OK, NULL);
-    } else if (rc == STI_OK) {
-        size_t len = 0;
-        uint8_t *command = catalog_encode_delete(id, &len);
-        const struct broker_quota_charge quota_charge = {caller, partitions};
-        rc = broker_change_propose(broker, call, id, command, len, quota_charge,
-                                   BROKER_CHANGE_DELETE, (struct broker_growth){0}, err);
+        return STI_OK;
     }
 
-    return rc;
+    rc = broker_mutations_take(broker, call, partitions, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    size_t len = 0;
+    uint8_t *command = catalog_encode_delete(id, &len);
+    const struct broker_quota_charge quota_charge = {caller, partitions};
+    return broker_change_propose(broker, call, id, command, len, quota_charge, BROKER_CHANGE_DELETE,
+                                 (struct broker_growth){0}, err);
 }
 
 int broker_delete_topic(void *self, struct sti_topic_change *call, struct sti_err *err)

@@ -317,12 +317,14 @@ int broker_find_leader(void *self, const struct sti_request *request, const char
     if (rc == STI_OK) {
         rc = broker_authorize(broker, request, STI_OP_DESCRIBE, name, err);
     }
-    if (rc == STI_OK && broker_check_metadata_current(broker, err) != STI_OK &&
-        !leads_locally(broker, name, partition)) {
-        rc = STI_E_UNAVAILABLE;
-    }
     if (rc != STI_OK) {
         return rc;
+    }
+
+    /* Stale metadata could name a wrong leader, so the client must ask another node. */
+    bool is_stale = broker_check_metadata_current(broker, err) != STI_OK;
+    if (is_stale && !leads_locally(broker, name, partition)) {
+        return STI_E_UNAVAILABLE;
     }
 
     const struct catalog_image *image = catalog_get(broker->catalog);

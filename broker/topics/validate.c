@@ -177,6 +177,8 @@ int broker_topic_limits_check(struct broker *broker, const struct sti_topic_chan
     int32_t partitions = call->partitions;
     const struct broker_topics_conf *conf = broker->topics->conf;
     const struct catalog_limits limits = broker_topics_capacity(broker->host, conf);
+
+    /* Changes in progress count too, or concurrent calls could exceed a limit together. */
     int64_t existing =
         (int64_t)broker->catalog->image->partition_count + broker->topics->reserved_partitions;
     int64_t topics = (int64_t)broker->catalog->image->topic_count + broker->topics->reserved_topics;

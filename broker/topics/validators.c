@@ -118,6 +118,7 @@ static int batch_check(struct broker_batch *batch, const struct catalog_topic *t
                 STI_F_STR("client", client), STI_F_INT("duration_ms", duration_ms));
     }
 
+    /* Only a verdict on the records is final. If the validator fails, the client may retry. */
     if (rc == STI_E_INVALID_ARGUMENT) {
         bool exists = validation.record >= 0 && validation.record < batch->header.record_count;
         broker_batch_refuse(batch, exists ? validation.record : -1, "%s", call.reason);
