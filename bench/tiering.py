@@ -410,7 +410,7 @@ FIGURES = (
     ),
     (
         bucket,
-        "{mb:,} MB in one partition, before the first sweep; one round",
+        "{mb:,} MB in one partition, before the first garbage collection; one round",
         (
             Row("in the bucket", "MB", "bucket", (Limit("the log", "log"),)),
             Row("read by a restore", "kB", "restore", (Limit("the log", "log_kb"),)),
@@ -426,7 +426,8 @@ FIGURES = (
     ),
     (
         idle,
-        "{partitions:,} partitions with one uploaded record each, objects_folder, before the first sweep, one round of {idle_s:g} s",
+        "{partitions:,} partitions with one uploaded record each, objects_folder, before the first garbage collection, "
+        "one round of {idle_s:g} s",
         (
             Row("sent for idle partitions", "requests", "requests"),
             Row("CPU time of the idle node", "% of a core", "tiered", (Limit("without tiering", "plain"),)),

@@ -305,7 +305,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     free((void *)m.rows);
 }
 
-/* Send up to TXN_WINDOW markers that are due, from txn->next_entry on. */
+/* Send up to TXN_WINDOW markers that are due, from txn->next_partition on. */
 static void send_some(struct txn_shard *shard, struct txn *txn)
 {
     struct target targets[TXN_WINDOW];
