@@ -141,7 +141,7 @@ enum kafka_error_code {
     KAFKA_SHARE_SESSION_LIMIT_REACHED = 133
 };
 
-/* What a status is the result of. Clients react to a code by the request that it responds, so one
+/* What a status is the result of. How clients react to a code depends on the request, so one
  * status has several codes. */
 enum kafka_context {
     KAFKA_IN_PRODUCE,               /* a partition of Produce */

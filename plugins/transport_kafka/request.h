@@ -4,10 +4,10 @@
  * loop of the connection. Each step leads to exactly one of these calls, at once or later, on any
  * thread:
  *
- *     kafka_respond, kafka_respond_and_close, kafka_respond_nothing, kafka_disconnect end the
- *     handler kafka_continue, kafka_retry_after, kafka_offload, kafka_each, kafka_each_next,
- *     kafka_conclude, a failed kafka_reserve                                         name the next
- *                                                                                    step
+ *     to end the handler      kafka_respond, kafka_respond_and_close, kafka_respond_nothing,
+ *                             kafka_disconnect
+ *     to name the next step   kafka_continue, kafka_retry_after, kafka_offload, kafka_each,
+ *                             kafka_each_next, kafka_conclude, a failed kafka_reserve
  *
  * After that call the request may be gone, unless the caller is still inside a step.
  * Likewise, a step must not use the arena after it has made a call whose `done` may use it.
