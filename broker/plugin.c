@@ -44,8 +44,7 @@ enum {
 struct broker_module {
     size_t state_at, state_size; /* its pointer in struct broker, which gets zeroed memory */
     size_t conf_at;              /* its options in struct broker_conf, which outlive it */
-    /* Returns false if memory has run out. `fini` runs then too. */
-    bool (*init)(struct broker *broker, const void *conf);
+    void (*init)(struct broker *broker, const void *conf);
     int (*check)(struct broker *broker, struct sti_err *err); /* validates the configuration */
     int (*bind)(struct broker *broker, struct sti_err *err);  /* looks up plugins */
     void (*start)(struct broker *broker);                     /* the metadata is open */
@@ -97,7 +96,7 @@ static uint64_t retained_total(struct broker *broker)
     return groups + transactions > total ? groups + transactions : total;
 }
 
-static bool retained_init(struct broker *broker, const void *options)
+static void retained_init(struct broker *broker, const void *options)
 {
     (void)options;
 
@@ -106,7 +105,6 @@ static bool retained_init(struct broker *broker, const void *options)
                                            .what = "bytes of groups, offsets and transactional ids",
                                            .total_option = "broker.retained_bytes_max",
                                            .total = retained_total(broker)});
-    return true;
 }
 
 static void retained_start(struct broker *broker)
@@ -376,7 +374,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     struct broker *broker = broker_alloc();
 
     *self = NULL;
-    broker->catalog->image = xcheck(catalog_image_copy(NULL, 0));
+    broker->catalog->image = catalog_image_copy(NULL, 0);
     broker->host = host;
     broker->defaults = &conf->defaults;
     broker_fair_queues_init(&broker->fair_queues, host);
@@ -396,16 +394,10 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     broker->groups->resume_queue = broker_queues_resume;
     broker->topics->create_internal = create_internal_topic;
 
-    /* Go on after a failure, because broker_destroy calls `fini` of every module. */
-    bool ok = true;
     for (const struct broker_module *m = modules; m < modules + MODULES; m++) {
-        if (m->init != NULL && !m->init(broker, (const char *)conf + m->conf_at)) {
-            ok = false;
+        if (m->init != NULL) {
+            m->init(broker, (const char *)conf + m->conf_at);
         }
-    }
-    if (!ok) {
-        broker_destroy(broker);
-        return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
     }
 
     for (int i = 0; i < MODULES; i++) {

@@ -262,9 +262,8 @@ static void commit(void *self, const void *options)
         rc = broker_tiering_bind(broker, conf->tiering.objects, &err);
     }
     if (rc == STI_OK) {
-        rc = broker_listeners_publish(broker, &err);
-    }
-    if (rc != STI_OK) { /* `uses` keeps the instances that are still bound */
+        broker_listeners_publish(broker);
+    } else { /* `uses` keeps the instances that are still bound */
         sti_log(broker->host, STI_LOG_ERROR, "reload_incomplete",
                 "the broker does not use all new instances: reload again",
                 STI_F_STR("error", err.msg));

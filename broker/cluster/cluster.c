@@ -8,7 +8,7 @@
 
 enum { RECOVERY_DELAY_US = 20000 /* lets a burst of images pass first */ };
 
-bool broker_cluster_init(struct broker *broker, const void *conf)
+void broker_cluster_init(struct broker *broker, const void *conf)
 {
     broker->cluster->conf = conf;
     broker_producer_ids_init(broker);
@@ -20,7 +20,6 @@ bool broker_cluster_init(struct broker *broker, const void *conf)
     broker_periodic_task_init(&broker->cluster->maintenance.periodic_task, broker->host,
                               broker_maintenance_run, broker);
     broker_membership_init(broker);
-    return true;
 }
 
 void broker_cluster_fini(struct broker *broker)

@@ -191,7 +191,7 @@ struct broker_cluster {
 /* ---- cluster.c ------------------------------------------------------------------------------ */
 
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
-bool broker_cluster_init(struct broker *broker, const void *conf);
+void broker_cluster_init(struct broker *broker, const void *conf);
 void broker_cluster_fini(struct broker *broker);
 /* Bind the peer plugin of a clustered node. Call this before the metadata is opened.
  * @return STI_OK, or an error of sti_host.bind */
@@ -295,9 +295,8 @@ uint8_t *broker_level_command(struct broker *broker, uint32_t level, size_t *len
 void broker_finalize_new_standalone(struct broker *broker);
 /* Take the addresses of the present transports, after a reload. If they have changed, wait up to
  * two seconds for their registration.
- * @return STI_OK
  * @thread main */
-int broker_listeners_publish(struct broker *broker, struct sti_err *err);
+void broker_listeners_publish(struct broker *broker);
 /* Implements sti_broker.listener. @return STI_OK */
 int broker_listener(void *self, const char *instance, const char *host, int32_t port,
                     struct sti_err *err);

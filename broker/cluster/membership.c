@@ -153,9 +153,6 @@ static uint8_t *registration_encode(struct broker *broker, const struct catalog_
     uint32_t empty_count = 0;
 
     const uint8_t **empty = broker_volatile_topics(broker, image, &empty_count);
-    if (empty == NULL) {
-        return NULL;
-    }
 
     (void)sti_peer_of(&cluster->peer)->info(cluster->peer.self, &info, NULL);
     struct catalog_node self = {.id = node->node_id,
@@ -347,10 +344,9 @@ static bool listeners_are_registered(struct broker_membership *m)
     return registered;
 }
 
-int broker_listeners_publish(struct broker *broker, struct sti_err *err)
+void broker_listeners_publish(struct broker *broker)
 {
     struct broker_membership *m = &broker->cluster->membership;
-    (void)err;
 
     /* Only this thread changes the list. */
     const struct catalog_node known = {.listeners = m->listeners.entries,
@@ -376,8 +372,6 @@ int broker_listeners_publish(struct broker *broker, struct sti_err *err)
             (void)usleep(FAST_CHECK_US);
         }
     }
-
-    return STI_OK;
 }
 
 /* ---- the feature level of a new cluster ------------------------------------------------------ */

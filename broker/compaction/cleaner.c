@@ -576,7 +576,8 @@ static int track_producer(struct run *run, const struct sti_batch_header *header
     const struct producers_limits limits = {
         .max = atomic_load(&broker_live_config(run->job.part)->producers_max),
         .pool = &run->job.part->broker->partitions->producer_bytes};
-    return producers_note(&run->filter.producers, &limits, header, header->base_offset, 0);
+    producers_note(&run->filter.producers, &limits, header, header->base_offset, 0);
+    return STI_OK;
 }
 
 /* Allocate the offset map for the offsets from `first` on. They have at most one key each. */

@@ -290,14 +290,13 @@ static uint64_t tick(void *ctx)
     return next;
 }
 
-bool broker_compaction_init(struct broker *broker, const void *conf)
+void broker_compaction_init(struct broker *broker, const void *conf)
 {
     broker->compaction->conf = conf;
     broker->compaction->key = broker_partitions_extend(broker, sizeof(struct broker_cleaner));
     pthread_mutex_init(&broker->compaction->large_mu, NULL);
     broker_periodic_task_init(&broker->compaction->periodic_task, broker->host, tick, broker);
     broker_periodic_task_init(&broker->compaction->stale, broker->host, broker_stale_run, broker);
-    return true;
 }
 
 void broker_compaction_fini(struct broker *broker)

@@ -54,7 +54,7 @@ struct broker_compaction {
 };
 
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
-bool broker_compaction_init(struct broker *broker, const void *conf);
+void broker_compaction_init(struct broker *broker, const void *conf);
 void broker_compaction_fini(struct broker *broker);
 /* Start the periodic task that chooses partitions to compact. */
 void broker_compaction_start(struct broker *broker);

@@ -8,7 +8,7 @@
 
 enum { LISTINGS_MAX = 4 /* that run at the same time */ };
 
-bool broker_groups_init(struct broker *broker, const void *options)
+void broker_groups_init(struct broker *broker, const void *options)
 {
     const struct broker_groups_conf *conf = options;
     struct broker_groups *groups = broker->groups;
@@ -40,7 +40,6 @@ bool broker_groups_init(struct broker *broker, const void *options)
                      (int32_t)conf->partitions, "offsets_in_memory");
     groups->entering = xcheck(sti_work_new());
     coordinator_init(&groups->coordinator, broker, &group_coordinator_ops);
-    return true;
 }
 
 void broker_groups_fini(struct broker *broker)

@@ -68,7 +68,7 @@ struct broker_groups {
 };
 
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
-bool broker_groups_init(struct broker *broker, const void *options);
+void broker_groups_init(struct broker *broker, const void *options);
 void broker_groups_fini(struct broker *broker);
 /* Bind the assignment plugins, at the start and after a reload. Groups use them from their next
  * assignment on. @param name  the default instance; NULL: the only one, if there is one

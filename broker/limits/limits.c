@@ -78,7 +78,7 @@ static uint64_t fetch_partitions_max(const struct broker *broker)
     return fit > DEFAULT_MIN ? fit : DEFAULT_MIN;
 }
 
-bool broker_limits_init(struct broker *broker, const void *options)
+void broker_limits_init(struct broker *broker, const void *options)
 {
     const struct broker_limits_conf *conf = options;
     struct broker_limits *limits = broker->limits;
@@ -99,7 +99,6 @@ bool broker_limits_init(struct broker *broker, const void *options)
     pthread_mutex_init(&limits->admit_mu, NULL);
     quota_init(&limits->quota, broker->host);
     broker_disk_init(broker);
-    return true;
 }
 
 int broker_limits_check(struct broker *broker, struct sti_err *err)

@@ -60,7 +60,7 @@ struct broker_limits {
 };
 
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
-bool broker_limits_init(struct broker *broker, const void *options);
+void broker_limits_init(struct broker *broker, const void *options);
 void broker_limits_fini(struct broker *broker);
 void broker_limits_stop(struct broker *broker);
 /* Set the quotas.

@@ -3,7 +3,7 @@
 
 enum { SYNCS_PER_CLIENT_MAX = 16 };
 
-bool broker_partitions_init(struct broker *broker, const void *options)
+void broker_partitions_init(struct broker *broker, const void *options)
 {
     const struct broker_partitions_conf *conf = options;
     struct broker_partitions *parts = broker->partitions;
@@ -43,7 +43,6 @@ bool broker_partitions_init(struct broker *broker, const void *options)
                               broker);
     atomic_init(&parts->checkpoint.scheduled, true);
     broker_periodic_task_init(&parts->retention, broker->host, broker_retention_tick, broker);
-    return true;
 }
 
 void broker_partitions_fini(struct broker *broker)

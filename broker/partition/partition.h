@@ -364,7 +364,7 @@ struct broker_deletion {
 /* ---- startup and shutdown -------------------------------------------------------------------- */
 
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
-bool broker_partitions_init(struct broker *broker, const void *options);
+void broker_partitions_init(struct broker *broker, const void *options);
 void broker_partitions_fini(struct broker *broker);
 /* Start or stop a periodic task. A stop waits for the current run. */
 void broker_retention_start(struct broker *broker);

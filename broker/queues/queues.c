@@ -154,7 +154,7 @@ void broker_queues_drop(struct broker *broker, const char *name)
     pthread_mutex_unlock(&broker->queues->mu);
 }
 
-bool broker_queues_init(struct broker *broker, const void *options)
+void broker_queues_init(struct broker *broker, const void *options)
 {
     struct broker_queues *queues = broker->queues;
     (void)options;
@@ -164,7 +164,6 @@ bool broker_queues_init(struct broker *broker, const void *options)
     pthread_mutex_init(&queues->mu, NULL);
     pthread_mutex_init(&queues->calls_mu, NULL);
     queue_metrics_init(queues);
-    return true;
 }
 
 void broker_queues_start(struct broker *broker)

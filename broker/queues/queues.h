@@ -22,7 +22,7 @@ struct broker_queues {
 };
 
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
-bool broker_queues_init(struct broker *broker, const void *options);
+void broker_queues_init(struct broker *broker, const void *options);
 void broker_queues_start(struct broker *broker);
 void broker_queues_drain(struct broker *broker);
 void broker_queues_stop(struct broker *broker);

@@ -67,7 +67,7 @@ void broker_recovery_check_disks(struct broker *broker)
     broker_periodic_task_schedule(&broker->recovery->disks, sti_now_us(broker->host));
 }
 
-bool broker_recovery_init(struct broker *broker, const void *conf)
+void broker_recovery_init(struct broker *broker, const void *conf)
 {
     struct broker_recovery *all = broker->recovery;
     (void)conf;
@@ -77,7 +77,6 @@ bool broker_recovery_init(struct broker *broker, const void *conf)
     broker_periodic_task_init(&all->disks, broker->host, disks_run, broker);
     broker_periodic_task_init(&all->comparison.periodic_task, broker->host, broker_comparison_run,
                               broker);
-    return true;
 }
 
 void broker_recovery_stop(struct broker *broker)

@@ -55,7 +55,7 @@ struct broker_recovery {
 };
 
 /* The lifecycle: see struct broker_module. */
-bool broker_recovery_init(struct broker *broker, const void *conf);
+void broker_recovery_init(struct broker *broker, const void *conf);
 void broker_comparison_start(struct broker *broker);
 void broker_recovery_stop(struct broker *broker);
 void broker_recovery_fini(struct broker *broker);

@@ -1,7 +1,7 @@
 /* requests.c -- initializes and destroys the state of this folder. */
 #include "broker/requests/requests.h"
 
-bool broker_requests_init(struct broker *broker, const void *options)
+void broker_requests_init(struct broker *broker, const void *options)
 {
     const struct broker_requests_conf *conf = options;
     struct broker_requests *requests = broker->requests;
@@ -19,7 +19,6 @@ bool broker_requests_init(struct broker *broker, const void *options)
         pthread_mutex_init(&requests->delayed_mu[i], NULL);
         pthread_mutex_init(&requests->queues[i].mu, NULL);
     }
-    return true;
 }
 
 void broker_requests_start(struct broker *broker)

@@ -48,7 +48,7 @@ struct broker_requests {
 };
 
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
-bool broker_requests_init(struct broker *broker, const void *options);
+void broker_requests_init(struct broker *broker, const void *options);
 void broker_requests_start(struct broker *broker);
 void broker_requests_stop(struct broker *broker);
 void broker_requests_fini(struct broker *broker);

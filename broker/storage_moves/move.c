@@ -148,7 +148,8 @@ static int other_remove(struct broker_partition *part, struct sti_err *err)
     }
 
     /* The location changes last, so that a restart repeats an interrupted removal. */
-    return broker_location_set(part, &current, "", err);
+    broker_location_set(part, &current, "");
+    return STI_OK;
 }
 
 /* Store the result of a move; NULL if it has not failed. move_queue.c reports a failure. */
@@ -336,8 +337,7 @@ static void switch_run(struct broker_job *job)
     }
 
     STI_CRASH_POINT("move.before_switch");
-    (void)broker_location_set(part, &move->to, job->log->storage.name,
-                              NULL); /* the location exists */
+    broker_location_set(part, &move->to, job->log->storage.name);
 
     int rc = broker_locations_save(part->broker, &err);
     if (rc == STI_OK && STI_FAULT("move.after_switch") != 0) {
@@ -345,7 +345,7 @@ static void switch_run(struct broker_job *job)
     }
 
     if (!broker_job_ok(job, rc, &err)) {
-        (void)broker_location_set(part, &job->log->storage, move->to.name, NULL);
+        broker_location_set(part, &job->log->storage, move->to.name);
         sti_log(host, STI_LOG_ERROR, "move_undecided",
                 "the end of a move could not be stored: appends wait until it is undone",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
@@ -569,9 +569,7 @@ static int copy_create(struct move *move, struct sti_err *err)
     STI_CRASH_POINT("move.before_note");
     int rc = broker_location_check_free(part, &move->to, &move->settings, err);
     if (rc == STI_OK) {
-        rc = broker_location_set(part, &move->job.log->storage, move->to.name, err);
-    }
-    if (rc == STI_OK) {
+        broker_location_set(part, &move->job.log->storage, move->to.name);
         rc = broker_locations_save(part->broker, err);
     }
 

@@ -180,13 +180,12 @@ static uint64_t moves_run(void *ctx)
     return round.waiting > 0 || !saved ? sti_now_us(broker->host) + RECHECK_US : BROKER_NEVER;
 }
 
-bool broker_moves_init(struct broker *broker, const void *conf)
+void broker_moves_init(struct broker *broker, const void *conf)
 {
     (void)conf;
     broker->moves->key = broker_partitions_extend(broker, sizeof(struct broker_move_result));
     pthread_mutex_init(&broker->moves->mu, NULL);
     broker_periodic_task_init(&broker->moves->periodic_task, broker->host, moves_run, broker);
-    return true;
 }
 
 void broker_moves_fini(struct broker *broker)

@@ -33,7 +33,7 @@ struct broker_move_result {
 };
 
 /* The lifecycle: see struct broker_module. A running move ends at its next step after the stop. */
-bool broker_moves_init(struct broker *broker, const void *conf);
+void broker_moves_init(struct broker *broker, const void *conf);
 void broker_moves_start(struct broker *broker);
 void broker_moves_stop(struct broker *broker);
 void broker_moves_fini(struct broker *broker);

@@ -27,7 +27,7 @@ static int append(struct producers *p, int64_t *end, struct sti_batch_header hea
     int64_t first = -1;
     int rc = producers_check(p, &header, &first);
     if (rc == STI_OK) {
-        assert_int_equal(producers_note(p, &LIMITS, &header, *end, 0), STI_OK);
+        producers_note(p, &LIMITS, &header, *end, 0);
         *end += header.last_offset_delta + 1;
     }
     return rc;
@@ -91,7 +91,7 @@ static void test_sequences_wrap(void **state)
     int64_t end = 10;
     (void)state;
 
-    assert_int_equal(producers_note(&p, &LIMITS, &first, 0, 0), STI_OK);
+    producers_note(&p, &LIMITS, &first, 0, 0);
     assert_int_equal(append(&p, &end, batch(1, 0, INT32_MAX - 4, 10)), STI_OK); /* to 4 */
     assert_int_equal(append(&p, &end, batch(1, 0, 0, 1)), STI_E_OUT_OF_ORDER_SEQUENCE);
     assert_int_equal(append(&p, &end, batch(1, 0, 5, 1)), STI_OK);
@@ -102,7 +102,7 @@ static void test_sequences_wrap(void **state)
     producers_clear(&p);
 
     first = batch(1, 0, INT32_MAX - 9, 10); /* ends with the last one */
-    assert_int_equal(producers_note(&p, &LIMITS, &first, 0, 0), STI_OK);
+    producers_note(&p, &LIMITS, &first, 0, 0);
     assert_int_equal(append(&p, &end, batch(1, 0, 0, 1)), STI_OK);
     check_replay(&p, first, 0);
 
@@ -148,7 +148,7 @@ static int note_and_check(struct producers *p, const struct producers_limits *li
 {
     const struct sti_batch_header retry = batch(checked_id, 0, 0, 1);
     int64_t first;
-    assert_int_equal(producers_note(p, limits, &header, 0, 0), STI_OK);
+    producers_note(p, limits, &header, 0, 0);
     return producers_check(p, &retry, &first);
 }
 
@@ -203,11 +203,11 @@ static void test_new_producers_between_transactional_batches(void **state)
         int32_t round = i / OPEN, id = round == 1 ? OPEN - 1 - i % OPEN : i % OPEN;
         struct sti_batch_header header = batch(id, 0, round, 1);
         header.attributes = STI_BATCH_TRANSACTIONAL;
-        assert_int_equal(producers_note(&p, &limits, &header, i, 0), STI_OK);
+        producers_note(&p, &limits, &header, i, 0);
 
         if (round > 0) {
             header = batch(i, 0, 0, 1);
-            assert_int_equal(producers_note(&p, &limits, &header, i, 0), STI_OK);
+            producers_note(&p, &limits, &header, i, 0);
             assert_int_equal(p.count, OPEN + 1);
             assert_true(producers_has(&p, id));
         }
@@ -223,8 +223,8 @@ static void test_expiry(void **state)
     int64_t first;
     (void)state;
 
-    assert_int_equal(producers_note(&p, &LIMITS, &one, 0, 10), STI_OK);
-    assert_int_equal(producers_note(&p, &LIMITS, &two, 1, 60), STI_OK);
+    producers_note(&p, &LIMITS, &one, 0, 10);
+    producers_note(&p, &LIMITS, &two, 1, 60);
     producers_expire(&p, &LIMITS, 110);
     assert_int_equal(p.count, 2);
 
@@ -366,12 +366,11 @@ static void test_random_logs(void **state)
                 load(&some, &all);
             }
 
-            assert_int_equal(producers_note(&all, &LIMITS, &log[i], log[i].base_offset, 0), STI_OK);
+            producers_note(&all, &LIMITS, &log[i], log[i].base_offset, 0);
             check_replay(&all, log[i], log[i].base_offset);
 
             if (i >= saved) {
-                assert_int_equal(producers_note(&some, &LIMITS, &log[i], log[i].base_offset, 0),
-                                 STI_OK);
+                producers_note(&some, &LIMITS, &log[i], log[i].base_offset, 0);
             }
         }
 
@@ -445,7 +444,7 @@ static uint64_t used(struct resource_pool *pool)
 static void note(struct producers *p, const struct producers_limits *limits, int64_t id)
 {
     struct sti_batch_header header = batch(id, 0, 0, 1);
-    assert_int_equal(producers_note(p, limits, &header, 0, 0), STI_OK);
+    producers_note(p, limits, &header, 0, 0);
 }
 
 /* A leader refuses new producers at the share. The room returns when they have been idle. */
@@ -652,7 +651,7 @@ static void test_memory(void **state)
     for (int64_t id = 0; id < PRODUCERS; id++) {
         struct sti_batch_header header = batch(id, 0, 0, 1);
         for (int i = 0; i < PARTITIONS; i++) {
-            assert_int_equal(producers_note(&all[i], &limits, &header, 0, 0), STI_OK);
+            producers_note(&all[i], &limits, &header, 0, 0);
         }
     }
 

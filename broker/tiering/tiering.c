@@ -674,7 +674,7 @@ void broker_tiering_on_removals(struct broker *broker)
     tier_wake(broker->tiering);
 }
 
-bool broker_tiering_init(struct broker *broker, const void *options)
+void broker_tiering_init(struct broker *broker, const void *options)
 {
     const struct broker_tiering_conf *conf = options;
     struct broker_tiering *tiering = xcalloc(1, sizeof *tiering);
@@ -694,7 +694,6 @@ bool broker_tiering_init(struct broker *broker, const void *options)
                               tiering);
     broker_proposals_init(&tiering->commits, broker, &tier_commit_proposals);
     tiering->work = xcheck(sti_work_new());
-    return true;
 }
 
 void broker_tiering_fini(struct broker *broker)

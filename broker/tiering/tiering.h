@@ -24,7 +24,7 @@ struct broker_remote_read {
 };
 
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
-bool broker_tiering_init(struct broker *broker, const void *options);
+void broker_tiering_init(struct broker *broker, const void *options);
 void broker_tiering_fini(struct broker *broker);
 /* Bind an objects instance, at the start and after a reload.
  * @param name  NULL: the only one, if there is one @return STI_OK, or an error of sti_host.bind */

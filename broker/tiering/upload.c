@@ -60,7 +60,8 @@ static int batch_note(struct tier_publish *publish, const struct sti_batch_heade
     remote->last_epoch = header->leader_epoch;
     remote->end = sti_batch_last_offset(header) + 1;
     publish->state.last_crc = header->crc;
-    return producers_note(&publish->producers, &publish->limits, header, header->base_offset, 0);
+    producers_note(&publish->producers, &publish->limits, header, header->base_offset, 0);
+    return STI_OK;
 }
 
 struct skip {

@@ -73,8 +73,8 @@ static struct broker_partition *partition_new(struct broker_topic *topic,
     bool create = may_create(topic->broker, from, i);
     struct broker_watermarks_entry checkpoint;
 
-    struct broker_partition *part = xcheck(
-        broker_partition_new(topic, i, broker_role_new(&from->partitions[i]), values, create));
+    struct broker_partition *part =
+        broker_partition_new(topic, i, broker_role_new(&from->partitions[i]), values, create);
 
     broker_remote_update(part, from);
     bool stored = !topic->broker->topics->booted &&

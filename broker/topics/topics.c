@@ -2,7 +2,7 @@
 #include "broker/topics/admin.h"
 #include "broker/topics/validators.h"
 
-bool broker_topics_init(struct broker *broker, const void *conf)
+void broker_topics_init(struct broker *broker, const void *conf)
 {
     struct broker_topics *topics = broker->topics;
 
@@ -17,7 +17,6 @@ bool broker_topics_init(struct broker *broker, const void *conf)
     broker_periodic_task_init(&topics->validators_task, broker->host, broker_validators_report,
                               broker);
     broker_owners_init(broker);
-    return true;
 }
 
 void broker_topics_fini(struct broker *broker)

@@ -114,7 +114,7 @@ struct broker_topics {
 extern const struct sti_metadata_fsm broker_fsm;
 
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
-bool broker_topics_init(struct broker *broker, const void *conf);
+void broker_topics_init(struct broker *broker, const void *conf);
 void broker_topics_fini(struct broker *broker);
 /* Callback of struct broker_partitions_callbacks: a partition has finished opening or closing. */
 void broker_topic_settled(struct broker_topic *topic, struct broker_partition *part, bool closed,

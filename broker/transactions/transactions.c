@@ -6,7 +6,7 @@
 
 enum { INQUIRIES_MAX = 8 };
 
-bool broker_transactions_init(struct broker *broker, const void *options)
+void broker_transactions_init(struct broker *broker, const void *options)
 {
     const struct broker_transactions_conf *conf = options;
     struct broker_transactions *all = broker->transactions;
@@ -30,7 +30,6 @@ bool broker_transactions_init(struct broker *broker, const void *options)
     state_topic_init(&all->coordinator.topic, broker, CATALOG_TRANSACTIONS_TOPIC,
                      PRODUCER_ID_COORDINATORS, "transactions_in_memory");
     coordinator_init(&all->coordinator, broker, &txn_coordinator_ops);
-    return true;
 }
 
 void broker_transactions_fini(struct broker *broker)

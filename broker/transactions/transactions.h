@@ -25,7 +25,7 @@ struct broker_transactions {
 };
 
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
-bool broker_transactions_init(struct broker *broker, const void *options);
+void broker_transactions_init(struct broker *broker, const void *options);
 void broker_transactions_fini(struct broker *broker);
 void broker_transactions_start(struct broker *broker);
 /* Unload all shards. Waiting and later calls fail with STI_E_UNAVAILABLE. */

@@ -555,7 +555,7 @@ static void count_one(void *arg, const struct sti_binding *binding)
     ++*(uint32_t *)arg;
 }
 
-bool broker_users_init(struct broker *broker, const void *conf)
+void broker_users_init(struct broker *broker, const void *conf)
 {
     (void)conf;
     struct broker_users *users = broker->users;
@@ -568,7 +568,6 @@ bool broker_users_init(struct broker *broker, const void *conf)
     broker_periodic_task_init(&users->periodic_task, broker->host, queue_run, broker);
     broker_periodic_task_init(&users->logins.periodic_task, broker->host, broker_logins_run,
                               broker);
-    return true;
 }
 
 void broker_users_fini(struct broker *broker)

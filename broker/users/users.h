@@ -87,7 +87,7 @@ static inline bool broker_has_scram(const struct broker *broker)
 /* ---- users.c ---- */
 
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
-bool broker_users_init(struct broker *broker, const void *conf);
+void broker_users_init(struct broker *broker, const void *conf);
 void broker_users_fini(struct broker *broker);
 /* Load the users, rules and quotas of an image, if they have changed. `now` may be NULL.
  * @return STI_OK, or the error of the plugin's `load`  @thread state machine */

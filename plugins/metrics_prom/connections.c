@@ -207,7 +207,7 @@ void prom_connection_encrypt(struct prom_connection *connection, struct tls *tls
 
     (void)setsockopt(connection->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     connection->tls = tls_session_new(tls, connection->fd, connection->peer, false);
-    if (connection->tls == NULL || !tls_session_adopt(connection->tls, gnutls, refusal)) {
+    if (!tls_session_adopt(connection->tls, gnutls, refusal)) {
         (void)shutdown(connection->fd, SHUT_RDWR);
     }
 }

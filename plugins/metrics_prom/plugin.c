@@ -79,8 +79,7 @@ static int prom_create(const struct sti_host *host, const void *conf, void **sel
     /* Permission to read /metrics is checked by a query of the console too. */
     if (prom->conf->console || console_has_auth(host)) {
         uint64_t queries_max = (uint64_t)prom->conf->queries_max;
-        prom->console =
-            xcheck(console_new(host, queries_max, pool_client_limit(host, queries_max)));
+        prom->console = console_new(host, queries_max, pool_client_limit(host, queries_max));
     }
 
     int rc = tls_create(prom, err);

@@ -282,10 +282,9 @@ void broker_locations_fini(struct broker_locations *locations);
 bool broker_location_get(struct broker *broker, const uint8_t topic_id[16], int32_t partition,
                          struct broker_location *out);
 /* Record that the copy in `storage` counts, and that `other` may have one too, unless it is "".
- * broker_locations_save makes that durable.
- * @return always STI_OK */
-int broker_location_set(const struct broker_partition *part, const struct sti_binding *storage,
-                        const char *other, struct sti_err *err);
+ * broker_locations_save makes that durable. */
+void broker_location_set(const struct broker_partition *part, const struct sti_binding *storage,
+                         const char *other);
 /* Drop the loaded entries of replicas that this node no longer has. */
 void broker_locations_prune(struct broker *broker);
 /* True if an entry names this instance. */

@@ -122,14 +122,13 @@ bool broker_location_get(struct broker *broker, const uint8_t topic_id[16], int3
     return entry != NULL;
 }
 
-int broker_location_set(const struct broker_partition *part, const struct sti_binding *storage,
-                        const char *other, struct sti_err *err)
+void broker_location_set(const struct broker_partition *part, const struct sti_binding *storage,
+                         const char *other)
 {
     struct broker_locations *locations = locations_of(part->broker);
 
     /* A single durable copy needs no entry, because an open finds it by searching. */
     bool needed = other[0] != '\0' || !broker_is_durable(storage);
-    (void)err;
 
     pthread_mutex_lock(&locations->mu);
     struct location_entry *entry = entry_find(locations, part->topic_id, part->index, needed);
@@ -149,7 +148,6 @@ int broker_location_set(const struct broker_partition *part, const struct sti_bi
     if (changes) {
         part->broker->partitions->callbacks->schedule_moves(part->broker, SAVE_DELAY_US);
     }
-    return STI_OK;
 }
 
 void broker_locations_prune(struct broker *broker)
@@ -526,5 +524,6 @@ int broker_location_find(const struct broker_partition *part, const struct sti_s
     if (location.other[0] != '\0') {
         return broker_locations_save(part->broker, err);
     }
-    return broker_location_set(part, out, "", err);
+    broker_location_set(part, out, "");
+    return STI_OK;
 }

@@ -200,7 +200,8 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
     if (header->base_offset < load->producers_end) {
         return STI_OK;
     }
-    return producers_note(load->producers, &load->limits, header, header->base_offset, load->now_s);
+    producers_note(load->producers, &load->limits, header, header->base_offset, load->now_s);
+    return STI_OK;
 }
 
 /* Drop what compaction has removed since a snapshot that ends at `end`.
@@ -749,8 +750,8 @@ static void note_producer(struct broker_partition *part, const struct broker_bat
     const struct producers_limits limits = limits_of(part);
     uint32_t before = part->producers.known.count;
 
-    (void)producers_note(&part->producers.known, &limits, &batch->header, batch->entry.base_offset,
-                         (uint32_t)(part->append.started_us / US_PER_S));
+    producers_note(&part->producers.known, &limits, &batch->header, batch->entry.base_offset,
+                   (uint32_t)(part->append.started_us / US_PER_S));
 
     update_metrics(part, before);
 }

@@ -815,11 +815,11 @@ static struct producer *note_new(struct producers *producers, const struct produ
     return p;
 }
 
-int producers_note(struct producers *producers, const struct producers_limits *limits,
-                   const struct sti_batch_header *header, int64_t offset, uint32_t now_s)
+void producers_note(struct producers *producers, const struct producers_limits *limits,
+                    const struct sti_batch_header *header, int64_t offset, uint32_t now_s)
 {
     if (header->producer_id < 0 || header->base_sequence < 0) {
-        return STI_OK;
+        return;
     }
 
     struct producer_table *t = table_find(producers, header->producer_id);
@@ -829,13 +829,13 @@ int producers_note(struct producers *producers, const struct producers_limits *l
             p->pinned = false;
             t->skipped = NULL; /* it may lie before `skipped`, where all must be pinned */
         }
-        return STI_OK;
+        return;
     }
 
     if (p == NULL) {
         p = note_new(producers, limits, header->producer_id, now_s);
         if (p == NULL) {
-            return STI_OK;
+            return;
         }
     } else {
         make_newest(t, p);
@@ -856,7 +856,6 @@ int producers_note(struct producers *producers, const struct producers_limits *l
     p->offsets[p->last] = offset;
     p->next_sequence =
         producers_sequence(header->base_sequence, (int64_t)header->last_offset_delta + 1);
-    return STI_OK;
 }
 
 /* ---- snapshots ----------------------------------------------------------------------------- */
@@ -983,8 +982,8 @@ static int load_entry(struct producers *producers, const struct producers_limits
     }
 
     header.base_sequence = producers_sequence(last_sequence, -(int64_t)header.last_offset_delta);
-    return producers_note(producers, limits, &header, last_offset - header.last_offset_delta,
-                          now_s);
+    producers_note(producers, limits, &header, last_offset - header.last_offset_delta, now_s);
+    return STI_OK;
 }
 
 int producers_load(struct producers *producers, const struct producers_limits *limits,

@@ -177,10 +177,9 @@ bool producers_needs(const struct producers *producers, int64_t producer_id, int
 
 /* Record a batch that is in the log or is about to be appended. Ignores batches without a producer.
  * @param offset  the base offset of the batch
- * @param now_s   monotonic time
- * @return always STI_OK */
-int producers_note(struct producers *producers, const struct producers_limits *limits,
-                   const struct sti_batch_header *header, int64_t offset, uint32_t now_s);
+ * @param now_s   monotonic time */
+void producers_note(struct producers *producers, const struct producers_limits *limits,
+                    const struct sti_batch_header *header, int64_t offset, uint32_t now_s);
 
 /* Remove the producers and tombstones that have been idle for too long. */
 void producers_expire(struct producers *producers, const struct producers_limits *limits,

@@ -413,7 +413,7 @@ void rpc_links_stop(struct rpc_api *api);
 void rpc_links_free(struct rpc_api *api);
 
 /* ---- handlers/health.c: watches ---- */
-int rpc_watches_new(struct rpc_api *api, struct sti_err *err);
+void rpc_watches_new(struct rpc_api *api);
 /* Send the present state to all watchers. */
 void rpc_watches_notify(struct rpc_api *api);
 /* End all watches and the timer. */

@@ -13,24 +13,16 @@
 
 enum { SWEEP_US = 1000000, WAIT_SLICE_MS = 20 };
 
-int rpc_new(const struct sti_host *host, const struct rpc_conf *conf, const struct rpc_wire *wire,
-            struct rpc_api **out, struct sti_err *err)
+struct rpc_api *rpc_new(const struct sti_host *host, const struct rpc_conf *conf,
+                        const struct rpc_wire *wire)
 {
-    *out = NULL;
-
     struct rpc_api *api = xcalloc(1, sizeof *api);
     api->sweeping = xcheck(sti_work_new());
     api->host = host;
     api->conf = conf;
     api->wire = wire;
 
-    int rc = rpc_watches_new(api, err);
-    if (rc != STI_OK) {
-        sti_work_free(api->sweeping);
-        free(api);
-        return rc;
-    }
-
+    rpc_watches_new(api);
     net_memory_init(&api->memory, host, conf->memory_bytes_max);
     rpc_clients_init(api);
 
@@ -43,8 +35,7 @@ int rpc_new(const struct sti_host *host, const struct rpc_conf *conf, const stru
         pthread_mutex_init(&api->shards[i].mu, NULL);
     }
 
-    *out = api;
-    return STI_OK;
+    return api;
 }
 
 void rpc_free(struct rpc_api *api)

@@ -200,10 +200,9 @@ extern const char *const rpc_header_names[];
 
 /* ---- the life of a listener ------------------------------------------------------------------ */
 
-/* Create the services. `host`, `conf` and `wire` must stay valid until rpc_free.
- * @return STI_OK, STI_E_NO_MEMORY */
-int rpc_new(const struct sti_host *host, const struct rpc_conf *conf, const struct rpc_wire *wire,
-            struct rpc_api **out, struct sti_err *err);
+/* Create the services. `host`, `conf` and `wire` must stay valid until rpc_free. */
+struct rpc_api *rpc_new(const struct sti_host *host, const struct rpc_conf *conf,
+                        const struct rpc_wire *wire);
 void rpc_free(struct rpc_api *api);
 /* Find the broker and register metrics. Call it before the transport listens.
  * @return as host->bind; STI_E_CONFIG: no administrator could log in */

@@ -39,10 +39,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         goto fail;
     }
 
-    rc = rpc_new(host, conf, &grpccore_wire, &t->api, err);
-    if (rc != STI_OK) {
-        goto fail;
-    }
+    t->api = rpc_new(host, conf, &grpccore_wire);
 
     pthread_mutex_init(&t->poll_mu, NULL);
     for (unsigned i = 0; i < GRPCCORE_ORDERS; i++) {

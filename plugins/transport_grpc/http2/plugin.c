@@ -319,10 +319,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         goto fail;
     }
 
-    rc = rpc_new(host, &listener->conf->api, &wire, &listener->api, err);
-    if (rc != STI_OK) {
-        goto fail;
-    }
+    listener->api = rpc_new(host, &listener->conf->api, &wire);
 
     *self = listener;
     return STI_OK;

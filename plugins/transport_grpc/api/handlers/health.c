@@ -207,9 +207,8 @@ void rpc_health_watch_handle(struct rpc_call *rpc)
     rpc_unref(rpc);
 }
 
-int rpc_watches_new(struct rpc_api *api, struct sti_err *err)
+void rpc_watches_new(struct rpc_api *api)
 {
-    (void)err; /* this never fails */
 
     struct rpc_watch_list *list = xcalloc(1, sizeof *list);
     list->api = api;
@@ -217,7 +216,6 @@ int rpc_watches_new(struct rpc_api *api, struct sti_err *err)
     pthread_mutex_init(&list->mu, NULL);
     pthread_cond_init(&list->cond, NULL);
     api->watches = list;
-    return STI_OK;
 }
 
 void rpc_watches_end(struct rpc_api *api)

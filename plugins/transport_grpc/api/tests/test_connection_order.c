@@ -148,7 +148,7 @@ static void test_order(void **state)
 
     fake_broker_topic(fb, "orders", CONNECTIONS);
     test_host_provide(th, "broker", fake_broker_iface(), fb);
-    assert_int_equal(rpc_new(test_host_for(th, "transport"), &conf, &wire, &api, &err), STI_OK);
+    api = rpc_new(test_host_for(th, "transport"), &conf, &wire);
     assert_int_equal(rpc_start(api, &err), STI_OK);
 
     for (int i = 0; i < 4 * CONNECTIONS; i++) {
@@ -215,7 +215,7 @@ static void test_many_errors_are_encoded_in_a_turn(void **state)
     broker.limits_time = limits_time;
     broker.charge_time = charge_time;
     test_host_provide(th, "broker", &broker.iface, fb);
-    assert_int_equal(rpc_new(test_host_for(th, "transport"), &conf, &wire, &api, NULL), STI_OK);
+    api = rpc_new(test_host_for(th, "transport"), &conf, &wire);
     assert_int_equal(rpc_start(api, NULL), STI_OK);
 
     for (int i = 0; i < CALLS; i++) {
@@ -281,7 +281,7 @@ static void test_queued_calls_do_not_extend_a_turn(void **state)
     struct sti_host host = *test_host_for(th, "transport");
     host.post = post_one;
     host.clock_us = slow_clock_us;
-    assert_int_equal(rpc_new(&host, &conf, &wire, &api, NULL), STI_OK);
+    api = rpc_new(&host, &conf, &wire);
     assert_int_equal(rpc_start(api, NULL), STI_OK);
 
     for (int i = 0; i < CALLS; i++) { /* only the first one needs the executor */

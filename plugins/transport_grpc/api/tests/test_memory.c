@@ -105,7 +105,7 @@ static int setup(void **state)
     fb = fake_broker_new(test_host_for(th, "broker"));
     fake_broker_topic(fb, "t", 1);
     test_host_provide(th, "broker", fake_broker_iface(), fb);
-    assert_int_equal(rpc_new(test_host_for(th, "grpc"), &conf, &wire, &api, NULL), STI_OK);
+    api = rpc_new(test_host_for(th, "grpc"), &conf, &wire);
 
     api->claims.pools[NET_CLAIM_WAITING].pool.limits.per_client = 0; /* every call may wait */
     assert_int_equal(rpc_start(api, NULL), STI_OK);
