@@ -146,6 +146,7 @@ static int logs_of(const struct folder *f, bool remove)
 
     DIR *dir = fdopendir(fd);
     if (dir == NULL) {
+        (void)close(fd);
         return -1;
     }
 

@@ -779,13 +779,16 @@ static void settle_moves(void)
 /* True if a file has changed outside the ranges of the observed writes. */
 static bool changed_unseen(const struct power_object *file, const char *path)
 {
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
-    size_t size, from = (size_t)file->from, to = (size_t)file->to;
-
-    if (fd < 0 || file->opaque) {
+    if (file->opaque) {
         return false;
     }
 
+    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0) {
+        return false;
+    }
+
+    size_t size, from = (size_t)file->from, to = (size_t)file->to;
     uint8_t *now = read_all(fd, &size);
     size_t both = MIN(size, file->size);
     bool differs_before = both > 0 && memcmp(now, file->data, MIN(from, both)) != 0;

@@ -4,6 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "lib/base/xalloc.h"
 #include "peer_suite.h"
 
 PEER_CASE(no_service)
@@ -160,7 +161,7 @@ PEER_CASE(calls_max)
         conform_skip("calls_max is %u: the case holds %d calls", max, PEER_HELD_MAX - 1);
     }
 
-    struct peer_call *calls = calloc((size_t)max + 1, sizeof *calls);
+    struct peer_call *calls = xcalloc((size_t)max + 1, sizeof *calls);
     for (uint32_t i = 0; i < max; i++) {
         int rc = peer_begin(&w.link, &calls[i], "hold", &i, sizeof i, 0);
         CONFORM_EXPECT(rc == STI_OK, "call %u of %u is %s", i + 1, max, sti_status_name(rc));
@@ -196,7 +197,7 @@ PEER_CASE(bytes_max)
         conform_skip("bytes_max is %llu", (unsigned long long)info.bytes_max);
     }
 
-    struct peer_call *calls = calloc((size_t)count + 2, sizeof *calls);
+    struct peer_call *calls = xcalloc((size_t)count + 2, sizeof *calls);
     struct peer_bytes *bytes = peer_bytes((size_t)info.message_bytes_max, 5);
     struct sti_slice slice = peer_slice(bytes, 0, bytes->len);
     uint32_t taken = 0;
