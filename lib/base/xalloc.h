@@ -23,9 +23,10 @@
 __attribute__((cold, noreturn)) static inline void xalloc_fail(void)
 {
     /* The log needs memory and its own thread, so the line goes straight to standard error. */
-    (void)fputs("streamit: out of memory: raise the memory limit of the process, or lower "
-                "node.memory_bytes_max\n",
-                stderr);
+    (void)fputs(
+        "streamit: out of memory: raise the memory limit of the process; for a node, you can "
+        "also lower node.memory_bytes_max\n",
+        stderr);
     abort();
 }
 

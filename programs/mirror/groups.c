@@ -47,9 +47,11 @@ static void group_add(struct mirror *m, const char *name, bool may_be_queue)
     }
     if (group == NULL) {
         size_t size = strlen(name) + 1;
-        group = must(calloc(1, sizeof *group + size));
+        group = xcalloc(1, sizeof *group + size);
         memcpy(group->name, name, size);
-        (void)must(hash_table_add(&m->groups, &group->node, hash) ? group : NULL);
+        if (!hash_table_add(&m->groups, &group->node, hash)) {
+            xalloc_fail();
+        }
     }
 
     if (!group->listed) {

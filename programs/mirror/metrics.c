@@ -74,7 +74,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
 
     char *text = NULL;
     size_t len = 0;
-    FILE *out = must(open_memstream(&text, &len));
+    FILE *out = xcheck(open_memstream(&text, &len));
     bool is_found = strcmp(method, "GET") == 0 && strcmp(url, "/metrics") == 0;
     if (is_found) {
         metrics_print(out, arg);
@@ -84,7 +84,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     (void)fclose(out);
 
     struct MHD_Response *response =
-        must(MHD_create_response_from_buffer(len, text, MHD_RESPMEM_MUST_COPY));
+        xcheck(MHD_create_response_from_buffer(len, text, MHD_RESPMEM_MUST_COPY));
     free(text);
     (void)MHD_add_response_header(response, "Content-Type", "text/plain; version=0.0.4");
     enum MHD_Result result =

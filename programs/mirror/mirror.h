@@ -23,6 +23,7 @@
 #include "lib/base/hash_table.h"
 #include "lib/base/list.h"
 #include "lib/base/timespec.h"
+#include "lib/base/xalloc.h"
 #include "programs/cli/cli.h"
 #include "streamit/appender.h"
 
@@ -96,8 +97,8 @@ struct topic {
     bool keeps_forever;   /* the source has no retention, so only clients delete records */
     struct partition **partitions;
     int32_t partition_count, replication;
-    int32_t
-        allocated_count; /* the highest partition_count; other threads may still use those partitions */
+    /* The highest partition_count. Other threads may still use those partitions. */
+    int32_t allocated_count;
     int64_t listed_ms;  /* when it was last present */
     int64_t checked_ms; /* its latest periodic sync and check */
     int64_t opened_ms;  /* when the copy was first seen open for producers; 0: it is not open */
@@ -237,7 +238,8 @@ bool options_match(const regex_t *regex, const char *name);
 
 /* ---- report.c ---- */
 
-/* Return `memory`. If it is NULL, exit: the program has no state to save. */
+/* Return `memory`. If it is NULL, exit: the program has no state to save. This is for what the
+ * source cluster can make fail; small objects use xalloc.h. */
 void *must(void *memory);
 /* Print a line to standard error. */
 STI_PRINTF(1, 2) void report_line(const char *format, ...);

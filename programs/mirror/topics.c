@@ -64,12 +64,14 @@ static bool is_selected(const struct options *options, const char *name)
 static struct topic *topic_add(struct mirror *m, const char *name)
 {
     size_t size = strlen(name) + 1;
-    struct topic *topic = must(calloc(1, sizeof *topic + size));
+    struct topic *topic = xcalloc(1, sizeof *topic + size);
 
     memcpy(topic->name, name, size);
     topic->handle = must(rd_kafka_topic_new(m->source.consumer, name, NULL));
-    return must(hash_table_add(&m->topics, &topic->node, hash64_text(HASH64_INIT, name)) ? topic
-                                                                                         : NULL);
+    if (!hash_table_add(&m->topics, &topic->node, hash64_text(HASH64_INIT, name))) {
+        xalloc_fail();
+    }
+    return topic;
 }
 
 static void topic_note(struct mirror *m, const rd_kafka_metadata_topic_t *found)
@@ -97,7 +99,7 @@ static void topic_note(struct mirror *m, const rd_kafka_metadata_topic_t *found)
                                               sizeof(struct partition *)));
     }
     while (topic->allocated_count < topic->partition_count) {
-        struct partition *part = must(malloc(sizeof *part));
+        struct partition *part = xmalloc(sizeof *part);
         *part = (struct partition){.topic = topic,
                                    .index = topic->allocated_count,
                                    .complete_ms = now_ms(),
