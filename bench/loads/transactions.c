@@ -68,7 +68,7 @@ static void record_since(struct run *run, double begin_s)
     histogram_record(&run->took_us, (uint64_t)((raw_now_s() - begin_s) * 1e6));
 }
 
-/* ---- clients; each has its own connections, and lives until the exit -------------------------- */
+/* ---- clients; each has its own connections, and lives until the exit ------------------------- */
 
 static struct sti_client *client_new(struct run *run)
 {

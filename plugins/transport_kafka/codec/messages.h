@@ -55,7 +55,8 @@
 /* NOLINTBEGIN(bugprone-macro-parentheses): the arguments are types and names */
 #define KAFKA_MEMBER(s, row) KAFKA_MEMBER_OF_ROW(KAFKA_UNPACK row, 0)
 #define KAFKA_MEMBER_OF_ROW(...) KAFKA_MEMBER_OF_COLUMNS(__VA_ARGS__)
-#define KAFKA_MEMBER_OF_COLUMNS(name, versions, type, ...) KAFKA_CALL(KAFKA_DECLARE, name, KAFKA_TYPE_##type)
+#define KAFKA_MEMBER_OF_COLUMNS(name, versions, type, ...) \
+    KAFKA_CALL(KAFKA_DECLARE, name, KAFKA_TYPE_##type)
 #define KAFKA_DECLARE(name, form, c_type, kind, descriptor) KAFKA_DECLARE_##form(c_type, name)
 #define KAFKA_DECLARE_VALUE(c_type, name) c_type name;
 #define KAFKA_DECLARE_UUID(c_type, name)  c_type name[KAFKA_UUID_LEN];
