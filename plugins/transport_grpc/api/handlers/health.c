@@ -209,7 +209,6 @@ void rpc_health_watch_handle(struct rpc_call *rpc)
 
 void rpc_watches_new(struct rpc_api *api)
 {
-
     struct rpc_watch_list *list = xcalloc(1, sizeof *list);
     list->api = api;
     list->timer.task.run = poll_state;
