@@ -406,7 +406,7 @@ struct catalog_plan {
 /* Plan as few moves as possible that reach the goal of a selection. The topic IDs in the plan point
  * into the image.
  * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_INVALID_ARGUMENT (too many
- * replicas), STI_E_PRECONDITION (too few nodes are up) */
+ * replicas), STI_E_PRECONDITION (too few nodes are up), STI_E_NO_MEMORY */
 int catalog_plan(const struct catalog_image *image, const struct catalog_selection *selection,
                  struct catalog_plan *out, struct sti_err *err);
 

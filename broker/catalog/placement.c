@@ -129,16 +129,22 @@ static int32_t brokers(const struct catalog_image *image)
 }
 
 /* Find the candidates and count their totals. The caller calls placer_free.
- * @param wanted  add brokers that are down until there are this many, if one is up to lead */
-static void placer_init(struct placer *placer, const struct catalog_image *image,
+ * @param wanted  add brokers that are down until there are this many, if one is up to lead
+ * @return false if out of memory; there is nothing to free then */
+static bool placer_init(struct placer *placer, const struct catalog_image *image,
                         int32_t excluded_node, size_t wanted)
 {
     size_t nodes = image->nodes == NULL ? 0 : image->nodes->count;
     size_t count = 0;
-    struct candidate *all = xcalloc(nodes, sizeof *all);
 
-    *placer = (struct placer){
-        .image = image, .all = all, .inherits = xcalloc(nodes * nodes, sizeof *placer->inherits)};
+    /* Nothing limits the nodes that peers register, and this table grows with their square. */
+    void *inherits = calloc(nodes * nodes + 1, sizeof *placer->inherits);
+    if (inherits == NULL) {
+        return false;
+    }
+
+    struct candidate *all = xcalloc(nodes, sizeof *all);
+    *placer = (struct placer){.image = image, .all = all, .inherits = inherits};
 
     for (size_t i = 0; i < nodes; i++) {
         const struct catalog_node *node = image->nodes->nodes[i];
@@ -164,6 +170,7 @@ static void placer_init(struct placer *placer, const struct catalog_image *image
     while (count > 0 && (topic = catalog_next(image, &at)) != NULL) {
         count_topic(placer, TOTAL, topic);
     }
+    return true;
 }
 
 static void placer_free(struct placer *placer)
@@ -831,8 +838,12 @@ int catalog_place(const struct catalog_image *image, const char *name, int32_t s
     }
 
     struct placer placer;
+    if (!placer_init(&placer, image, -1, (size_t)replication)) {
+        free(list);
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+
     int rc = STI_OK;
-    placer_init(&placer, image, -1, (size_t)replication);
     if ((size_t)replication > MIN(placer.count, (size_t)CATALOG_REPLICATION_MAX)) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE,
                          "replication %d needs as many nodes, but only %zu can take partitions now",
@@ -1080,7 +1091,10 @@ int catalog_plan(const struct catalog_image *image, const struct catalog_selecti
     }
 
     struct planned *list = xcalloc(image->partition_count, sizeof *list);
-    placer_init(&placer, image, selection->excluded_node, 0);
+    if (!placer_init(&placer, image, selection->excluded_node, 0)) {
+        free(list);
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
 
     while ((topic = catalog_next(image, &at)) != NULL) {
         if (only != NULL && only != topic) {
