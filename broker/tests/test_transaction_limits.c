@@ -814,7 +814,7 @@ static void syncs_wait_for_their_turn(void **state)
 
     SEND(&eve, 0);
     FAKE_SET(fix->fs, auto_sync, false);
-    syncing->owners[syncing->running++] = 0; /* takes the only place */
+    syncing->client_keys[syncing->running++] = 0; /* takes the only place */
     syncing->max = 1;
     send_begin(fix, &eve, 0, &c);
     virtual_host_run(vh, MOMENT_US);
@@ -844,7 +844,7 @@ static void scans_for_aborted_transactions_wait_for_their_turn(void **state)
     }
 
     virtual_host_run(vh, MOMENT_US);
-    scanning->owners[scanning->running++] = 0; /* takes the only place */
+    scanning->client_keys[scanning->running++] = 0; /* takes the only place */
     scanning->max = 1;
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 0);

@@ -584,7 +584,7 @@ static void snapshots_wait_for_their_turn(void **state)
 
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     struct broker_partition *part = partition_of(fix, 0);
-    syncs->owners[syncs->running++] = 0; /* takes the only slot */
+    syncs->client_keys[syncs->running++] = 0; /* takes the only slot */
     syncs->max = 1;
     (void)fix_produce(fix, "t", 0, 1);
     part->producers.behind = UINT32_MAX;

@@ -730,7 +730,7 @@ static void test_a_commit_does_not_wait_for_background_syncs(void **state)
     struct fair_queue *background = &part->store->fair_queue;
 
     pthread_mutex_lock(&background->mu);
-    background->owners[background->running++] = 0; /* takes the only place */
+    background->client_keys[background->running++] = 0; /* takes the only place */
     background->max = 1;
     pthread_mutex_unlock(&background->mu);
 

@@ -441,7 +441,7 @@ static void test_a_fetch_of_a_large_batch_waits_in_another_queue(void **state)
     ADD("\x30\x01\x2a\x03\x0a\x01t", 1); /* decode */
 
     for (int streamed = 0; streamed < 2; streamed++) {
-        large.owners[large.running++] = 0; /* takes the only slot */
+        large.client_keys[large.running++] = 0; /* takes the only slot */
         struct call *call = start("10.0.0.1:1", streamed ? "FetchStream" : "Fetch");
 
         for (bool waits = false; !waits; (void)sched_yield()) {
