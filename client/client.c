@@ -701,6 +701,8 @@ void client_connect_start(struct client_connect *connect, struct client_conn *co
 
 /* ---- addresses ----------------------------------------------------------------------------- */
 
+#define DEFAULT_PORT "8080"
+
 char *client_address_normalise(const char *server, size_t len)
 {
     const char *colon = NULL;
@@ -746,7 +748,7 @@ char *client_address_normalise(const char *server, size_t len)
         }
     }
 
-    if (asprintf(&out, colon == NULL ? "%.*s:8080" : "%.*s", (int)len, server) < 0) {
+    if (asprintf(&out, colon == NULL ? "%.*s:" DEFAULT_PORT : "%.*s", (int)len, server) < 0) {
         return NULL;
     }
     return out;

@@ -215,7 +215,7 @@ bool client_topic_leader_is_former(struct client_topic *topic, int32_t partition
 
 bool client_topic_leader_is_stale(struct client_topic *topic, int code, const uint8_t id[16])
 {
-    static const uint8_t any[16];
+    static const uint8_t any_topic_id[16];
     if ((code != STI_E_UNKNOWN_TOPIC && code != STI_E_UNKNOWN_PARTITION) ||
         atomic_load(&topic->client->conn_count) == 1) {
         return false;
@@ -223,7 +223,7 @@ bool client_topic_leader_is_stale(struct client_topic *topic, int code, const ui
 
     pthread_mutex_lock(&topic->mu);
     bool exists = atomic_load(&topic->count) > 0 && topic->last.code == STI_OK;
-    bool any_id = id == NULL || memcmp(id, any, sizeof any) == 0;
+    bool any_id = id == NULL || memcmp(id, any_topic_id, sizeof any_topic_id) == 0;
     bool lags = exists && (any_id || memcmp(id, topic->id, sizeof topic->id) == 0);
     pthread_mutex_unlock(&topic->mu);
     return lags;

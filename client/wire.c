@@ -278,6 +278,8 @@ static bool decode_partition(struct client_cursor at, struct client_fetch_partit
     struct sti_aborted aborted;
 
     memset(part, 0, sizeof *part);
+
+    /* client_decode_aborted reads the fields a second time. */
     part->fields = at;
 
     while (at.left > 0) {

@@ -130,7 +130,7 @@ static int topic_add(struct catalog_image *next, const Streamit__Internal__Creat
                                   .defaults = next->defaults,
                                   .name = c->name,
                                   .owner = c->owner,
-                                  .taken = c->taken,
+                                  .adopted_folders = c->taken,
                                   .sources = c->sources};
     struct catalog_remote *remotes = NULL;
 
@@ -628,7 +628,7 @@ static int topic_write(const struct catalog_topic *topic, const struct sti_metad
     m.n_remotes = topic->remotes == NULL ? 0 : m.n_partitions;
     m.remotes = catalog_remotes_to_proto(topic->remotes, m.n_remotes);
     m.remote_generation = topic->remote_generation;
-    m.taken = (char *)(uintptr_t)topic->taken;
+    m.taken = (char *)(uintptr_t)topic->adopted_folders;
     m.sources = (char *)(uintptr_t)topic->sources;
 
     int rc;
@@ -844,7 +844,7 @@ static int topic_restore(struct catalog_image *image, const Streamit__Internal__
                                   .name = m->name,
                                   .owner = m->owner,
                                   .remote_generation = m->remote_generation,
-                                  .taken = m->taken,
+                                  .adopted_folders = m->taken,
                                   .sources = m->sources};
 
     /* draft.remotes must stay NULL unless the topic is tiered. */

@@ -120,8 +120,8 @@ struct catalog_create {
     uint32_t setting_count;
     const char *owner; /* NULL or "": none. It needs CATALOG_LEVEL_TOPIC_OWNERS */
     struct catalog_limits limits;
-    const struct catalog_remote *remotes; /* NULL, or those of a restored topic */
-    const char *taken, *sources;          /* with `remotes`: see struct catalog_topic */
+    const struct catalog_remote *remotes;  /* NULL, or those of a restored topic */
+    const char *adopted_folders, *sources; /* with `remotes`: see struct catalog_topic */
 };
 
 /* Create a topic. */
@@ -304,7 +304,8 @@ enum { CATALOG_FOLDER_NAME_MAX = 200, CATALOG_FOLDER_SIZE = CATALOG_FOLDER_NAME_
 void catalog_remote_folder(const struct catalog_topic *topic, char folder[CATALOG_FOLDER_SIZE]);
 /* A checksum of the own settings and the partition count of a topic. */
 uint32_t catalog_settings_crc(const struct catalog_topic *topic);
-/* Copy the next folder of a list such as catalog_topic.taken. Returns false at its end. */
+/* Copy the next folder of a list such as catalog_topic.adopted_folders. Returns false at its
+ * end. */
 bool catalog_folders_next(const char **list, char folder[CATALOG_FOLDER_SIZE]);
 /* True if such a list has the folder. */
 bool catalog_folders_have(const char *list, const char *folder);
@@ -314,8 +315,8 @@ bool catalog_is_being_removed(const struct catalog_image *image, const char *fol
 bool catalog_is_in_use(const struct catalog_image *image, const char *folder);
 /* Check that a new topic may have these lists: see struct catalog_topic.
  * @return STI_OK, STI_E_PRECONDITION */
-int catalog_check_restore(const struct catalog_image *image, const char *sources, const char *taken,
-                          struct sti_err *err);
+int catalog_check_restore(const struct catalog_image *image, const char *sources,
+                          const char *adopted_folders, struct sti_err *err);
 /* Check the settings of a draft against the rules of tiering. Its `remotes` are the old ones.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED */
 int catalog_check_tiering(const struct catalog_image *image, const struct catalog_topic *draft,

@@ -197,7 +197,8 @@ uint8_t *catalog_encode_create(const struct catalog_create *create, size_t *len)
     topic.n_replicas = (size_t)create->partitions * (size_t)create->replication;
     topic.replicas = numbers(create->replicas);
     topic.limits = limits_message(&create->limits, &limits);
-    topic.taken = (char *)(uintptr_t)(create->taken == NULL ? "" : create->taken);
+    topic.taken =
+        (char *)(uintptr_t)(create->adopted_folders == NULL ? "" : create->adopted_folders);
     topic.sources = (char *)(uintptr_t)(create->sources == NULL ? "" : create->sources);
     topic.n_remotes = create->remotes == NULL ? 0 : (size_t)create->partitions;
     topic.remotes = catalog_remotes_to_proto(create->remotes, topic.n_remotes);

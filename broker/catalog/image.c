@@ -24,7 +24,7 @@ static struct catalog_topic *topic_copy(const struct catalog_topic *from)
     size_t count = (size_t)from->partition_count;
     size_t replica_count = 0;
     const char *owner = from->owner == NULL ? "" : from->owner;
-    const char *taken = from->taken == NULL ? "" : from->taken;
+    const char *adopted_folders = from->adopted_folders == NULL ? "" : from->adopted_folders;
     const char *sources = from->sources == NULL ? "" : from->sources;
     size_t remote_count = from->remotes == NULL ? 0 : count;
 
@@ -35,7 +35,7 @@ static struct catalog_topic *topic_copy(const struct catalog_topic *from)
     size_t size = sizeof *from + count * sizeof *from->partitions +
                   replica_count * sizeof(int32_t) + from->setting_count * sizeof *from->settings +
                   remote_count * sizeof *from->remotes + strlen(from->name) + strlen(owner) +
-                  strlen(taken) + strlen(sources) + 4;
+                  strlen(adopted_folders) + strlen(sources) + 4;
 
     for (uint32_t i = 0; i < from->setting_count; i++) {
         size += strlen(from->settings[i].key) + strlen(from->settings[i].value) + 2;
@@ -55,7 +55,7 @@ static struct catalog_topic *topic_copy(const struct catalog_topic *from)
     topic->settings = settings;
     topic->name = text_copy(&text, from->name);
     topic->owner = text_copy(&text, owner);
-    topic->taken = text_copy(&text, taken);
+    topic->adopted_folders = text_copy(&text, adopted_folders);
     topic->sources = text_copy(&text, sources);
 
     if (from->remotes != NULL) {

@@ -147,7 +147,7 @@ struct catalog_topic {
     uint32_t remote_generation; /* how often tiering was turned off */
     /* The folders of other remote logs that a restore has taken over; "" (NULL in a draft): none.
      * catalog_folders_next reads the list. */
-    const char *taken;
+    const char *adopted_folders;
     const char *sources; /* likewise, those that it reads; the first is the one that was restored */
 };
 

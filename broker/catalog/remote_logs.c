@@ -90,7 +90,7 @@ bool catalog_is_in_use(const struct catalog_image *image, const char *folder)
             strncmp(topic->name, folder, strnlen(topic->name, CATALOG_FOLDER_NAME_MAX)) == 0) {
             catalog_remote_folder(topic, own);
         }
-        if (strcmp(own, folder) == 0 || catalog_folders_have(topic->taken, folder) ||
+        if (strcmp(own, folder) == 0 || catalog_folders_have(topic->adopted_folders, folder) ||
             catalog_folders_have(topic->sources, folder)) {
             return true;
         }
@@ -99,8 +99,8 @@ bool catalog_is_in_use(const struct catalog_image *image, const char *folder)
     return false;
 }
 
-int catalog_check_restore(const struct catalog_image *image, const char *sources, const char *taken,
-                          struct sti_err *err)
+int catalog_check_restore(const struct catalog_image *image, const char *sources,
+                          const char *adopted_folders, struct sti_err *err)
 {
     char folder[CATALOG_FOLDER_SIZE];
     if (catalog_folders_next(&sources, folder) && catalog_is_being_removed(image, folder)) {
@@ -108,7 +108,7 @@ int catalog_check_restore(const struct catalog_image *image, const char *sources
                            "%.150s was deleted, and its objects are being removed", folder);
     }
 
-    while (catalog_folders_next(&taken, folder)) {
+    while (catalog_folders_next(&adopted_folders, folder)) {
         if (catalog_is_in_use(image, folder)) {
             return sti_err_set(err, STI_E_PRECONDITION,
                                "a topic of this cluster uses %.150s, so it cannot be taken over",
@@ -189,14 +189,14 @@ void catalog_remote_drop(struct catalog_image *next, struct catalog_topic *draft
     removal_add(next, folder);
 
     /* The folders that a restore took over go too. Those that it only reads are not ours. */
-    for (const char *list = draft->taken; catalog_folders_next(&list, folder);) {
+    for (const char *list = draft->adopted_folders; catalog_folders_next(&list, folder);) {
         if (!catalog_is_being_removed(next, folder)) {
             removal_add(next, folder);
         }
     }
 
     draft->remotes = NULL;
-    draft->taken = draft->sources = "";
+    draft->adopted_folders = draft->sources = "";
     draft->remote_generation++;
 }
 

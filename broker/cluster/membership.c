@@ -61,7 +61,7 @@ static int note_write(struct broker *broker, const uint64_t *incarnations, uint3
     note.power_lost = power_lost;
     size_t len;
     uint8_t *data = catalog_pack(&note.base, &len);
-    return broker_note_save(broker, note_name, data, len, err);
+    return broker_note_save_and_free(broker, note_name, data, len, err);
 }
 
 /* Add this process's incarnation to the note. */

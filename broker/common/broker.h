@@ -97,6 +97,9 @@ static inline bool broker_is_cut_off(const struct broker *broker, uint64_t now_u
            now_us > atomic_load_explicit(&broker->contact_until_us, memory_order_relaxed);
 }
 
+/* Pass this as a topic ID to accept whichever topic has the name now. */
+static const uint8_t broker_any_topic_id[16] = {0};
+
 /* True if a topic ID is all zero, which means that no ID was given. */
 static inline bool broker_id_is_zero(const uint8_t id[16])
 {

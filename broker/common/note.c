@@ -38,8 +38,8 @@ void *broker_note_load(struct broker *broker, const char *name,
     return note;
 }
 
-int broker_note_save(struct broker *broker, const char *name, uint8_t *data, size_t len,
-                     struct sti_err *err)
+int broker_note_save_and_free(struct broker *broker, const char *name, uint8_t *data, size_t len,
+                              struct sti_err *err)
 {
     if (data == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");

@@ -11,10 +11,10 @@
 void *broker_note_load(struct broker *broker, const char *name,
                        const ProtobufCMessageDescriptor *type, int *rc, struct sti_err *err);
 /* Replace a note durably. Blocks. Make one call at a time for each name.
- * @param data  given; NULL means that the caller ran out of memory while encoding it
+ * @param data  freed here, also on failure; NULL: the caller had no memory to encode it
  * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_metadata.note_put */
-int broker_note_save(struct broker *broker, const char *name, uint8_t *data, size_t len,
-                     struct sti_err *err);
+int broker_note_save_and_free(struct broker *broker, const char *name, uint8_t *data, size_t len,
+                              struct sti_err *err);
 /* Sort and search the entries of a note: pointers to Mark or Undone messages. NULL: not found. */
 void broker_note_sort(void *entries, size_t count);
 const void *broker_note_find(const void *entries, size_t count, const uint8_t topic_id[16],

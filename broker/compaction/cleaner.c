@@ -260,7 +260,7 @@ static void run_end(struct broker_job *job)
     filter_fini(&run->filter);
     output_fini(&run->output);
     atomic_fetch_sub(&broker->compaction->heavy, run->heavy ? 1 : 0);
-    atomic_store(&run->slot->taken, false);
+    atomic_store(&run->slot->in_use, false);
     atomic_fetch_sub(&broker->compaction->running, 1);
     broker_periodic_task_schedule(&broker->compaction->periodic_task, now); /* start the next run */
     broker_job_finish(job, run);

@@ -109,7 +109,7 @@ static bool goes_first(const struct broker_compaction *all, const struct candida
 {
     for (int64_t i = 0; candidate->running >= all->conf->parallel && i <= all->conf->parallel;
          i++) {
-        if (atomic_load(&all->slots[i].taken) && all->slots[i].client_key == owner) {
+        if (atomic_load(&all->slots[i].in_use) && all->slots[i].client_key == owner) {
             return false;
         }
     }
@@ -221,7 +221,7 @@ static void choose(struct broker *broker, struct candidate *candidate)
 static struct broker_cleaner_slot *free_slot(struct broker_compaction *all)
 {
     for (int64_t i = 0; i <= all->conf->parallel; i++) {
-        if (!atomic_load(&all->slots[i].taken)) {
+        if (!atomic_load(&all->slots[i].in_use)) {
             return &all->slots[i];
         }
     }
@@ -237,7 +237,7 @@ static void start(struct broker_compaction *all, struct candidate *candidate)
     all->last_owner = candidate->owner;
     slot->client_key = candidate->owner;
     slot->dirty = candidate->dirty;
-    atomic_store(&slot->taken, true);
+    atomic_store(&slot->in_use, true);
     atomic_store(&broker_cleaner_of(part)->running, true);
     atomic_fetch_add(&all->running, 1);
 
@@ -260,7 +260,7 @@ static uint64_t tick(void *ctx)
     }
 
     for (int64_t i = 0; i <= all->conf->parallel; i++) {
-        candidate.all_dirty += atomic_load(&all->slots[i].taken) ? all->slots[i].dirty : 0;
+        candidate.all_dirty += atomic_load(&all->slots[i].in_use) ? all->slots[i].dirty : 0;
     }
 
     candidate.rolls = began_us >= all->roll_us;

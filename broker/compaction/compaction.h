@@ -30,9 +30,9 @@ static inline size_t broker_compaction_map_bytes(const struct sti_host *host,
 
 enum { BROKER_COMPACTION_PARALLEL_MAX = 64 };
 
-/* The slot of one run. The periodic task takes it, and the run clears `taken` when it ends. */
+/* The slot of one run. The periodic task takes it, and the run clears `in_use` when it ends. */
 struct broker_cleaner_slot {
-    _Atomic bool taken;
+    _Atomic bool in_use;
     uint64_t client_key, dirty; /* of the partition; only the periodic task uses them */
 };
 

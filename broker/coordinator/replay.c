@@ -20,12 +20,12 @@ enum { READ_BYTES = 1 << 20 };
 struct broker_partition *state_topic_led(const struct state_topic *state_topic, int32_t index,
                                          int32_t *epoch)
 {
-    static const uint8_t any[16];
     struct broker_partition *part = NULL;
     struct sti_err err;
 
     *epoch = -1;
-    if (broker_lookup(state_topic->broker, state_topic->name, any, index, &part, &err) != STI_OK) {
+    if (broker_lookup(state_topic->broker, state_topic->name, broker_any_topic_id, index, &part,
+                      &err) != STI_OK) {
         return NULL;
     }
 

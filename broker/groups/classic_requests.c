@@ -146,6 +146,8 @@ static int join_admitted(struct group_shard *shard, struct consumer_group *group
     new_id(broker, call, id);
     group->active_ms = broker_clock_stamp(broker);
 
+    /* As in Kafka, a new dynamic member first gets only its ID. A client that loses the response
+     * and retries then leaves no member behind that a rebalance would wait for. */
     if (call->member_id[0] == '\0' && call->instance_id[0] == '\0' &&
         (call->flags & STI_CLASSIC_ID_FIRST) != 0) {
         uint64_t due_us = joiner.now_us + (uint64_t)call->session_timeout_ms * 1000;

@@ -161,6 +161,8 @@ struct sti_group_call *group_internal_call(const char *group, const char *topic,
         struct sti_group_row entries[];
     };
 
+    /* One allocation, so that free() releases all: the call, its entries, pointers to them, both
+     * names, and text_len bytes that the caller finds at call->user. */
     size_t entries = (size_t)count, group_len = strlen(group) + 1, topic_len = strlen(topic) + 1;
     struct internal *internal = calloc(
         1, sizeof *internal + entries * (sizeof *internal->entries + sizeof internal->call.rows) +
@@ -221,14 +223,13 @@ void group_offset_copy(struct sti_group_row *to, const struct sti_group_row *fro
 
 struct sti_group_call *group_call_copy(const struct sti_group_call *call)
 {
-    static const uint8_t any[16];
     size_t text = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
         text += group_offset_text_len(call->rows[i]);
     }
 
-    struct sti_group_call *copy =
-        group_internal_call(call->group, "", any, (int32_t)call->row_count, text, NULL);
+    struct sti_group_call *copy = group_internal_call(call->group, "", broker_any_topic_id,
+                                                      (int32_t)call->row_count, text, NULL);
     if (copy != NULL) {
         char *at = copy->user;
         copy->operation = call->operation;

@@ -404,6 +404,7 @@ static void list_end(struct sti_task *task)
     }
     group_call_end(call, list->status, next, &list->err);
 
+    /* The caller only borrows the result during its callback. */
     for (uint32_t i = 0; i < list->count; i++) {
         free((void *)(uintptr_t)list->groups[i].name);
     }
@@ -528,6 +529,8 @@ static void list_shard(struct listing *list, struct group_shard *shard)
     struct buffer names = {.len = 0};
     uint64_t checked = view == NULL ? 0 : view->serial;
 
+    /* The view names the groups that this client could see last time. Only those and the groups
+     * created since then need a check. */
     for (size_t at = 0; view != NULL && at < view->names.len;) {
         const char *name = (const char *)view->names.data + at;
         const struct consumer_group *group = group_find(table, name);
@@ -548,6 +551,8 @@ static void list_shard(struct listing *list, struct group_shard *shard)
         free(view->names.data);
         view->names = names;
         view->serial = table->serial;
+
+        /* An incomplete view would hide groups, so it expires at once. */
         view->due_us = names.failed ? 0 : view->due_us;
     }
 }

@@ -29,6 +29,8 @@ void group_evict(struct group_shard *shard, struct consumer_group *group,
             STI_F_STR("principal", request.principal));
     group_churn_depart(&group->churn, member->client_id, member->host, reason != NULL,
                        sti_now_us(shard->broker->host));
+
+    /* A call of the member may be waiting. It must end before the member is removed. */
     sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "group %s: %s", group->name,
                 reason == NULL ? "the member has left" : reason);
     shard->kinds[group->kind]->fail_member(shard, member, -1, &err);
@@ -50,6 +52,8 @@ int group_change_protocol(struct group_shard *shard, struct consumer_group *grou
                           const struct sti_request *request, const char *instance_id,
                           struct sti_err *err)
 {
+    /* A static member that restarts with the other protocol must not wait for its own old session
+     * to expire. */
     struct group_member *former = group_find_instance(group, instance_id);
     if (former != NULL && (former->classic != NULL || former->paused)) {
         group_set_cause(group, request);
@@ -63,6 +67,8 @@ int group_change_protocol(struct group_shard *shard, struct consumer_group *grou
 
     const char *protocol = group->classic != NULL ? "classic" : "consumer";
     uint64_t now_us = sti_now_us(shard->broker->host);
+
+    /* The client keeps retrying, so limit the rate of the warning. */
     if (group->waiter_logged_us == 0 || now_us >= group->waiter_logged_us + GROUP_WAITER_LOG_US) {
         group->waiter_logged_us = now_us;
         sti_log(

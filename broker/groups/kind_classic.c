@@ -349,6 +349,8 @@ static void note_member(struct group_shard *shard, struct consumer_group *group,
 
     group_names_seal(&member->classic->missing, member->charge.account);
     group_spend(shard, &member->charge, steps + (metadata == NULL ? 0 : metadata->len - in.left));
+
+    /* Now the assignment. The count starts again, because it has another payer. */
     steps = member->classic->assignment_len;
 
     in = cursor_of_bytes(member->classic->assignment, member->classic->assignment_len);

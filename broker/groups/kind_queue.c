@@ -82,6 +82,8 @@ static uint32_t rank_of(const struct consumer_group *group, const struct group_m
         return position;
     }
 
+    /* The last active worker fills the first silent position, the one before it the second, and so
+     * on. */
     uint32_t rank = 0, silent = 0;
     for (uint32_t i = 0; i < member->index; i++) {
         if (group->members[i]->subscription == member->subscription) {
@@ -117,6 +119,7 @@ static void add_topic(struct assignment *a, const struct catalog_topic *catalog,
     uint32_t before = a->count;
     a->unmatched = a->unmatched || known < catalog->partition_count;
     for (int32_t i = 0; i < catalog->partition_count; i++) {
+        /* A partition is assigned only when the group has a start offset for it. */
         if (i >= known || topic->partitions[i].offset < 0) {
             a->incomplete = true;
             a->starting = a->starting || catalog->partitions[i].leader >= 0;

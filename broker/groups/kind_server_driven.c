@@ -29,6 +29,9 @@ bool group_match_members(struct group_shard *shard, struct consumer_group *group
         if (!group_may_evict(shard, &removed)) {
             return false;
         }
+
+        /* End the poll first, so that the client gets the cause and not the STI_E_UNKNOWN_MEMBER of
+         * the eviction. */
         if (member->poll != NULL && group_is_heartbeat(member->poll)) {
             member->poll->heartbeat->topic_denied = rc == STI_E_PERMISSION_DENIED;
         }
@@ -38,6 +41,8 @@ bool group_match_members(struct group_shard *shard, struct consumer_group *group
         }
 
         group_evict(shard, group, member, err.msg);
+
+        /* Another member has this index now. At 0 this wraps, and i++ undoes it. */
         i--;
     }
 

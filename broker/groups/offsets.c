@@ -23,9 +23,9 @@ bool group_offset_check(const struct consumer_group *group, const struct catalog
                         struct sti_group_row *entry)
 {
     const struct catalog_topic *catalog = catalog_find(image, entry->topic);
-    bool known = broker_id_is_zero(entry->topic_id);
+    bool any_id = broker_id_is_zero(entry->topic_id);
     if (catalog == NULL ||
-        (!known && memcmp(catalog->id, entry->topic_id, sizeof catalog->id) != 0)) {
+        (!any_id && memcmp(catalog->id, entry->topic_id, sizeof catalog->id) != 0)) {
         group_offset_fail(
             entry, STI_E_UNKNOWN_TOPIC,
             catalog == NULL
@@ -40,6 +40,8 @@ bool group_offset_check(const struct consumer_group *group, const struct catalog
     }
 
     memcpy(entry->topic_id, catalog->id, sizeof catalog->id);
+
+    /* The group may still have the offsets of a deleted topic with this name. */
     const struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, entry->topic);
     if (topic != NULL && memcmp(topic->id, catalog->id, sizeof catalog->id) != 0) {
         group_offset_fail(entry, STI_E_UNKNOWN_TOPIC,
@@ -210,6 +212,7 @@ static void send_all(const struct group_shard *shard, const struct consumer_grou
                      broker_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE,
                                           STI_RESOURCE_TOPIC, topic->name);
         for (int32_t i = 0; shown && i < topic->count; i++) {
+            /* A strict caller must also learn of a first offset whose transaction is still open. */
             if (topic->partitions[i].offset >= 0 ||
                 (strict && topic->partitions[i].txn_pending > 0)) {
                 struct sti_group_row *entry = &entries[info.row_count];

@@ -112,6 +112,8 @@ int group_queue_check_call(struct group_shard *shard, const struct sti_group_cal
         return sets || deletes ? check_no_workers(shard, group, err) : STI_OK;
     }
 
+    /* There is no such queue group yet. Setting offsets creates it, so all nodes must support queue
+     * groups. */
     if (of_queue && sets) {
         const struct catalog_image *image = catalog_get(shard->broker->catalog);
         rc = catalog_level_require(image, CATALOG_LEVEL_QUEUES, "queue groups", err);
@@ -165,6 +167,8 @@ static int32_t mark_deleted(struct group_shard *shard, struct consumer_group *gr
         }
 
         memcpy(entry->topic_id, catalog->id, sizeof entry->topic_id);
+
+        /* A call may name a topic more than once, but it is counted only once. */
         if (topic == NULL || !group_has_offsets(topic)) {
             group_offset_fail(entry, STI_E_NOT_FOUND, "the group has no offsets in the topic");
         } else if (!topic->matched && *len > GROUP_WRITE_MAX) {
@@ -183,7 +187,6 @@ static int32_t mark_deleted(struct group_shard *shard, struct consumer_group *gr
 int group_queue_delete_offsets(struct group_shard *shard, struct sti_group_call *call,
                                struct sti_err *err)
 {
-    static const uint8_t any[16];
     struct consumer_group *group = group_find(&shard->groups, call->group);
     size_t len;
 
@@ -195,8 +198,9 @@ int group_queue_delete_offsets(struct group_shard *shard, struct sti_group_call 
         return sti_err_set(err, STI_E_UNAVAILABLE, "the offsets are being deleted; try again");
     }
 
-    struct sti_group_call *tombstones = group_internal_call(
-        group->name, "", any, mark_deleted(shard, group, call, &len), 0, offsets_deleted);
+    struct sti_group_call *tombstones =
+        group_internal_call(group->name, "", broker_any_topic_id,
+                            mark_deleted(shard, group, call, &len), 0, offsets_deleted);
     if (tombstones == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }

@@ -187,6 +187,9 @@ static int commit_state(struct group_shard *shard, struct store *store, struct g
     entry->partition = store->request->partition;
     entry->offset = record->offset;
     entry->last_epoch = record->offset == record->state.end ? record->state.last_epoch : -1;
+
+    /* The state is stored as the metadata of an offset. Until it is set below, commit->user points
+     * to the space reserved for it. */
     entry->metadata = memcpy(commit->user, state.data, state.len);
     entry->metadata_len = (uint32_t)state.len;
     store->due_us = sti_now_us(shard->broker->host) + TIMEOUT_MS * UINT64_C(1000);
@@ -194,6 +197,8 @@ static int commit_state(struct group_shard *shard, struct store *store, struct g
     commit->user = store;
     commit->request = &request;
     group_commit_offsets(shard, commit, group_offset_len(group, topic->name) + state.len);
+
+    /* The commit outlives `request`, which is on the stack. */
     commit->request = NULL;
     return STI_OK;
 }
@@ -217,6 +222,8 @@ static int store_begin(struct group_shard *shard, struct store *store, struct st
     }
 
     const struct group_partition *p = &topic->partitions[request->partition];
+
+    /* A load writes too: storing the new leader epoch fences the previous leader. */
     int rc = request->loads ? take_over(shard->broker->host, p, &record, &loaded, err)
                             : check_writer(p, &record, err);
 

@@ -511,6 +511,8 @@ static int commit_in_transaction(struct group_shard *shard, struct consumer_grou
 
         struct group_partition *p =
             group_find_partition(group, entry->topic, entry->topic_id, entry->partition);
+
+        /* Nothing was queued, so charge only for the metadata that is stored. */
         if (p->commits_pending == 0) {
             group_charge_metadata(p, p->charge.account);
         }
@@ -521,6 +523,7 @@ static int commit_in_transaction(struct group_shard *shard, struct consumer_grou
     }
 
     if (!valid) {
+        /* The call itself succeeds: its entries have the errors. */
         group_call_end(call, STI_OK, -1, NULL);
     }
     return rc;

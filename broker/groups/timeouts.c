@@ -97,7 +97,6 @@ static bool has_queue_state(const struct consumer_group *group)
 /* Delete the groups that were unused for the retention time. Free empty ones from failed calls. */
 static void expire(struct group_shard *shard, uint64_t now)
 {
-    static const uint8_t any[16];
     const struct broker *broker = shard->broker;
     int64_t now_ms;
     bool trusted = broker_clock_read(shard->broker, &now_ms);
@@ -131,7 +130,8 @@ static void expire(struct group_shard *shard, uint64_t now)
             continue;
         }
 
-        struct sti_group_call *call = group_internal_call(group->name, "", any, 0, 0, NULL);
+        struct sti_group_call *call =
+            group_internal_call(group->name, "", broker_any_topic_id, 0, 0, NULL);
         if (call != NULL) {
             sti_log(broker->host, STI_LOG_INFO, "group_expired",
                     "the group was not used for offsets_retention_ms: its offsets are deleted",

@@ -48,7 +48,7 @@ struct group_txn_commit {
     struct sti_group_call *copy;        /* has the entries */
     char *text, *text_end;              /* during a load: free space for the strings of entries */
     int64_t offset;                     /* of its batch in the log */
-    int64_t since;                      /* its marker is not below this offset */
+    int64_t marker_offset_min;          /* its marker is not below this offset */
     struct group_charge charge;
     struct state_topic_writer writer;
 };
@@ -165,7 +165,7 @@ static struct group_txn_commit *finish(struct group_txn_commit *commit, bool app
     struct group_txn_commit *next =
         LIST_OBJECT(list_pop_front(&commit->later), struct group_txn_commit, node);
     if (next != NULL) {
-        next->since = commit->since;
+        next->marker_offset_min = commit->marker_offset_min;
         list_move_all(&next->later, &commit->later);
         list_insert_after(&commit->node, &next->node);
         list_insert_after(&commit->in_slot, &next->in_slot);
@@ -185,7 +185,7 @@ static void settle(struct group_txn_commit *first, struct broker_log *log)
 
     while (first != NULL && broker_has_transactions(shard->broker)) {
         int rc = broker_transaction_outcome(shard->base.part, log, first->transaction.producer_id,
-                                            first->offset, &first->since, &outcome);
+                                            first->offset, &first->marker_offset_min, &outcome);
         if (rc != STI_OK || outcome == STI_OUTCOME_NONE) {
             break;
         }
@@ -340,31 +340,34 @@ uint32_t group_txn_cancel(struct consumer_group *group)
 /* ---- loading ------------------------------------------------------------------------------- */
 
 /* Find or add the transactional commit of a batch. @return NULL if memory has run out */
-static struct group_txn_commit *commit_of(struct group_shard *shard,
-                                          const struct sti_batch_header *header,
-                                          const struct group_txn_offset *from)
+static struct group_txn_commit *replayed_commit_get(struct group_shard *shard,
+                                                    const struct sti_batch_header *header,
+                                                    const struct group_txn_offset *from)
 {
-    static const uint8_t any[16];
     struct group_txn_commit *commit = first_of(shard, header->producer_id);
     if (commit != NULL && !list_is_empty(&commit->later)) {
         commit = LIST_OBJECT(list_last(&commit->later), struct group_txn_commit, node);
     }
+
+    /* The replay calls this for each record. Those of one batch share a commit. */
     if (commit != NULL && commit->offset == header->base_offset) {
         return commit;
     }
 
     size_t len = (size_t)header->total_len;
-    commit = commit_new(
-        shard, from->group,
-        group_internal_call(from->group->name, "", any, header->record_count, len, NULL));
+    commit = commit_new(shard, from->group,
+                        group_internal_call(from->group->name, "", broker_any_topic_id,
+                                            header->record_count, len, NULL));
     if (commit != NULL) {
         struct pool_account *payer = pool_open(shard->groups.pool, from->owner);
         group_charge_set(&commit->charge, payer, cost_of(commit->copy->row_count, len));
         pool_close(payer);
         commit->transaction.producer_id = header->producer_id;
-        commit->since =
+        commit->marker_offset_min =
             shard->base.replay.end; /* if its marker is earlier, the replay finishes it */
         commit->text_end = commit->text + len;
+
+        /* There is room for the whole batch. The replay adds the entries one by one. */
         commit->copy->row_count = 0;
         (void)await_marker(commit, header->base_offset);
     }
@@ -381,7 +384,7 @@ static int replay_offset(struct group_shard *shard, const struct sti_batch_heade
         return rc;
     }
 
-    struct group_txn_commit *commit = commit_of(shard, header, &from);
+    struct group_txn_commit *commit = replayed_commit_get(shard, header, &from);
     if (commit == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }

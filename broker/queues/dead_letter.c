@@ -275,6 +275,9 @@ static int batches_copy(struct job *job)
 
         if (job->next <= sti_batch_last_offset(&header)) {
             rc = batch_copy(job, slices, count, sti_batch_last_offset(&header) + 1);
+
+            /* When the time slice is over, treat the batch as full, so that other clients get to
+             * run. */
             job->full = job->full || (rc == STI_OK && sti_now_us(host) >= ends_us);
         }
     }
@@ -456,6 +459,7 @@ static int target_find(struct job *job, const struct catalog_image *image, struc
         return sti_err_set(err, STI_E_CONFIG, "the group reads this topic; change " TOPIC_KEY);
     }
 
+    /* A dead letter can copy its record, so the principal must be allowed to read that too. */
     int rc = broker_authorize(broker, request, STI_OP_READ, job->call->topic, err);
     if (rc == STI_OK) {
         rc = broker_authorize(broker, request, STI_OP_WRITE, job->topic, err);
@@ -464,6 +468,7 @@ static int target_find(struct job *job, const struct catalog_image *image, struc
         return rc;
     }
 
+    /* Creating a topic takes time, so only a later attempt can find it. */
     if (topic == NULL) {
         return broker_auto_create(broker, request, job->topic, err) == STI_E_UNAVAILABLE
                    ? STI_E_UNAVAILABLE

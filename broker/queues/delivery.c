@@ -18,21 +18,21 @@
 
 enum {
     RESULTS_MAX = 32, /* partitions in one response */
-    VISITS_MAX = 128, /* attachments that one task visits */
+    VISITS_MAX = 128, /* session partitions that one task visits */
     READ_BYTES_MIN = 4096,
     RECORD_BYTES_GUESS = 1024, /* before the first read of a partition */
     SKIP_BYTES = 256 << 10,    /* the size of a read behind batches without deliveries */
     SPREAD = 8, /* available records may lie this far apart, on average, in one read */
     EXCLUSIVE_READ_US = 50000,
     LOAD_WAIT_MS = 100,      /* the longest wait of a read for the object store */
-    PAUSE_US = 100000,       /* of an attachment, after an error or a read without progress */
+    PAUSE_US = 100000,       /* of a session partition, after an error or a read without progress */
     SEARCH_EXTRA_US = 100000 /* a call may search for records this long after max_wait_ms */
 };
 
 /* One partition of a read. */
 struct result {
     struct sti_fetch_row data;
-    struct queue_attachment *attachment;
+    struct queue_session_part *session_part;
     struct buffer locks; /* of struct sti_queue_lock */
     struct sti_task return_task;
     bool returned; /* belongs to the user of the session */
@@ -51,7 +51,7 @@ struct queue_read {
 };
 
 /* The bytes of a fetch result that its response keeps, as runs of adjacent batches. */
-struct runs {
+struct byte_ranges {
     uint32_t count;
     uint32_t slice_count; /* that they need */
     struct {
@@ -139,8 +139,8 @@ static uint32_t slices_between(const struct sti_fetch_row *data, uint64_t pos, u
     return count;
 }
 
-/* Reduce the slices of a fetch result to its runs. */
-static void keep_runs(struct sti_fetch_row *data, const struct runs *runs)
+/* Reduce the slices of a fetch result to the given byte ranges. */
+static void trim_to_ranges(struct sti_fetch_row *data, const struct byte_ranges *byte_ranges)
 {
     struct sti_slice kept[STI_FETCH_SLICES_MAX];
     uint32_t count = 0;
@@ -149,11 +149,13 @@ static void keep_runs(struct sti_fetch_row *data, const struct runs *runs)
     data->bytes = 0;
     for (struct sti_slice *slice = data->slices; slice < data->slices + data->slice_count;
          slice++) {
-        for (uint32_t i = 0; i < runs->count; i++) {
-            uint64_t pos = MAX(runs->of[i].pos, base),
-                     end = MIN(runs->of[i].end, base + slice->len);
+        for (uint32_t i = 0; i < byte_ranges->count; i++) {
+            uint64_t pos = MAX(byte_ranges->of[i].pos, base),
+                     end = MIN(byte_ranges->of[i].end, base + slice->len);
             if (pos < end) {
                 STI_ASSERT(count < STI_FETCH_SLICES_MAX);
+
+                /* Several ranges can lie in one slice, so each piece gets its own reference. */
                 sti_slice_ref(slice);
                 kept[count] = *slice;
                 kept[count].data += pos - base;
@@ -176,15 +178,15 @@ static void keep_runs(struct sti_fetch_row *data, const struct runs *runs)
 static bool lock_batch(struct result *result, const struct sti_batch_header *header,
                        struct queue_demand *demand)
 {
-    struct queue_partition *queue = result->attachment->queue;
+    struct queue_partition *queue = result->session_part->queue;
     const struct queue_group *group = queue->group;
-    struct queue_records *records = &queue->activity->records;
+    struct queue_records *records = &queue->active_state->records;
     int64_t last = sti_batch_last_offset(header);
     int64_t fresh =
         MIN(last + 1 - records->end, (int64_t)queue_records_room(records, &group->config));
 
     fresh = demand->exact ? MIN(fresh, (int64_t)demand->wanted) : fresh;
-    while (fresh > 0 && queue_reserve(queue, result->attachment->session->client->account,
+    while (fresh > 0 && queue_reserve(queue, result->session_part->session->client->account,
                                       (uint64_t)fresh, NULL) != STI_OK) {
         fresh /= 2; /* a client that is short of memory gets fewer records */
     }
@@ -196,10 +198,11 @@ static bool lock_batch(struct result *result, const struct sti_batch_header *hea
 /* Lock the records of a fetch result, and finish its markers, aborted batches and batches without
  * records. Markers do not end a run, or each small transaction would take one of the few slices of
  * the fetch result. */
-static void lock_fetched(struct result *result, struct queue_demand *demand, struct runs *runs)
+static void lock_fetched(struct result *result, struct queue_demand *demand,
+                         struct byte_ranges *byte_ranges)
 {
-    struct queue_partition *queue = result->attachment->queue;
-    struct queue_records *records = &queue->activity->records;
+    struct queue_partition *queue = result->session_part->queue;
+    struct queue_records *records = &queue->active_state->records;
     const struct sti_fetch_row *data = &result->data;
     struct sti_batch_header header;
     uint64_t markers_end = 0; /* from the last run to this position, there are only markers */
@@ -209,10 +212,11 @@ static void lock_fetched(struct result *result, struct queue_demand *demand, str
     for (uint64_t pos = 0; header_at(data, pos, &header); pos += header.total_len) {
         int64_t end = records->end;
         uint64_t next = pos + header.total_len;
-        bool adjoins = runs->count > 0 && markers_end == pos;
+        bool adjoins = byte_ranges->count > 0 && markers_end == pos;
         uint32_t slice_count =
-            runs->slice_count + (adjoins ? slices_between(data, runs->of[runs->count - 1].end, next)
-                                         : 1 + slices_between(data, pos + 1, next));
+            byte_ranges->slice_count +
+            (adjoins ? slices_between(data, byte_ranges->of[byte_ranges->count - 1].end, next)
+                     : 1 + slices_between(data, pos + 1, next));
 
         if (adjoins && header.record_count > 0 && (header.attributes & STI_BATCH_CONTROL) != 0) {
             markers_end = next;
@@ -227,10 +231,10 @@ static void lock_fetched(struct result *result, struct queue_demand *demand, str
             break;
         } else if (lock_batch(result, &header, demand)) {
             if (!adjoins) {
-                runs->of[runs->count++].pos = pos;
+                byte_ranges->of[byte_ranges->count++].pos = pos;
             }
-            runs->of[runs->count - 1].end = markers_end = next;
-            runs->slice_count = slice_count;
+            byte_ranges->of[byte_ranges->count - 1].end = markers_end = next;
+            byte_ranges->slice_count = slice_count;
             queue->record_bytes =
                 (uint16_t)MIN(header.total_len / (uint64_t)header.record_count + 1, UINT16_MAX);
         }
@@ -242,23 +246,26 @@ static void lock_fetched(struct result *result, struct queue_demand *demand, str
  * @return true if another read of its partition would begin at another offset */
 static bool result_finish(struct result *result, struct queue_demand *demand)
 {
-    struct queue_partition *queue = result->attachment->queue;
+    struct queue_partition *queue = result->session_part->queue;
     struct sti_fetch_row *data = &result->data;
-    struct runs runs = {0};
+    struct byte_ranges byte_ranges = {0};
     struct queue_view view;
 
-    if (queue->activity != NULL && queue->activity->reading == result->attachment->session) {
-        queue->activity->reading = NULL;
-        queue->activity->reading_until_us = 0;
+    if (queue->active_state != NULL &&
+        queue->active_state->reading == result->session_part->session) {
+        queue->active_state->reading = NULL;
+        queue->active_state->reading_until_us = 0;
     }
 
+    /* The queue may have been unloaded, or the leader may have changed, during the read. Then no
+     * record is locked, and the result is trimmed to nothing. */
     bool is_valid = queue_activate(queue, &view) == STI_OK && queue->phase == QUEUE_READY &&
                     data->current_leader_epoch == queue->leader_epoch;
     if (is_valid && data->status == STI_OK) {
-        lock_fetched(result, demand, &runs);
+        lock_fetched(result, demand, &byte_ranges);
     }
 
-    keep_runs(data, &runs);
+    trim_to_ranges(data, &byte_ranges);
     sti_metric_add(queue->group->broker->metrics.fetch_bytes, data->bytes);
     (void)__atomic_fetch_add(&broker_partition_counts(queue->part)->fetched, data->bytes,
                              __ATOMIC_RELAXED);
@@ -267,29 +274,33 @@ static bool result_finish(struct result *result, struct queue_demand *demand)
     if (data->status == STI_E_OFFSET_OUT_OF_RANGE) {
         data->status = STI_OK;
     }
-    return runs.count > 0 || queue_activate(queue, &view) != STI_OK || view.offset != data->offset;
+
+    /* Refresh the view: lock_fetched may have skipped records without delivering any. */
+    return byte_ranges.count > 0 || queue_activate(queue, &view) != STI_OK ||
+           view.offset != data->offset;
 }
 
-/* Put an attachment that is in a response behind the others. After an error it pauses, because
- * clients fetch again at once. The other partitions of the session are served meanwhile. */
-static void attachment_end_turn(struct queue_attachment *attachment, int status)
+/* Put a session partition that is in a response behind the others. After an error it pauses,
+ * because clients fetch again at once. The other partitions of the session are served meanwhile. */
+static void session_part_end_turn(struct queue_session_part *session_part, int status)
 {
-    struct sti_queue_session *session = attachment->session;
+    struct sti_queue_session *session = session_part->session;
     if (status != STI_OK && list_is_empty(&session->failed)) {
         session->retry_us = session->group->now_us + PAUSE_US;
     }
 
-    list_remove(&attachment->node);
-    list_push_back(status == STI_OK ? &session->ready : &session->failed, &attachment->node);
+    list_remove(&session_part->node);
+    list_push_back(status == STI_OK ? &session->ready : &session->failed, &session_part->node);
 }
 
-/* Pause an attachment whose records wait for memory, a quota or the object store. */
-static void attachment_pause(struct queue_attachment *attachment)
+/* Pause a session partition whose records wait for memory, a quota or the object store. */
+static void session_part_pause(struct queue_session_part *session_part)
 {
-    struct sti_queue_session *session = attachment->session;
-    attachment_end_turn(attachment, STI_E_WOULD_BLOCK);
+    struct sti_queue_session *session = session_part->session;
+    session_part_end_turn(session_part, STI_E_WOULD_BLOCK);
 
-    /* Pauses end with max_wait_ms, so the call would try the same attachments again and again. */
+    /* Pauses end with max_wait_ms, so the call would try the same session partitions again and
+     * again. */
     if (session->group->now_us >= session->due_us) {
         session->fetches = false;
     }
@@ -317,7 +328,7 @@ static void read_finish(struct queue_read *read)
 
         /* A partition keeps its place if an earlier one may have used up the response. */
         if (!advanced && !cancelled && result->data.status == STI_OK) {
-            attachment_pause(result->attachment);
+            session_part_pause(result->session_part);
         }
     }
 
@@ -330,7 +341,7 @@ static void read_finish(struct queue_read *read)
             read->deliveries[call->fetched_count++] = (struct sti_queue_delivery){
                 .locks = (const void *)result->locks.data,
                 .lock_count = (uint32_t)(result->locks.len / sizeof(struct sti_queue_lock))};
-            attachment_end_turn(result->attachment, result->data.status);
+            session_part_end_turn(result->session_part, result->data.status);
         }
     }
 
@@ -345,11 +356,11 @@ static void read_finish(struct queue_read *read)
     if (bytes > 0 && quota_active(quota, QUOTA_FETCH_BYTES)) {
         (void)quota_charge(quota, call->request, QUOTA_FETCH_BYTES, bytes, group->now_us);
     }
-    if (demand.taken > 0) {
+    if (demand.acquired > 0) {
         session->locked_us = group->now_us;
-        session->delivered = demand.taken;
+        session->delivered = demand.acquired;
     }
-    queue_count(group, QUEUE_DELIVERIES, demand.taken);
+    queue_count(group, QUEUE_DELIVERIES, demand.acquired);
     call->fetched = read->rows;
     call->deliveries = read->deliveries;
     respond(session);
@@ -358,12 +369,12 @@ static void read_finish(struct queue_read *read)
 static void return_run(struct sti_task *task)
 {
     struct result *result = STI_CONTAINER_OF(task, struct result, return_task);
-    struct queue_partition *queue = result->attachment->queue;
+    struct queue_partition *queue = result->session_part->queue;
 
     const struct sti_queue_lock *locks = (const void *)result->locks.data;
-    for (size_t i = 0; i < result->locks.len / sizeof *locks && queue->activity != NULL; i++) {
-        queue_records_return(&queue->activity->records, &locks[i],
-                             result->attachment->session->holder);
+    for (size_t i = 0; i < result->locks.len / sizeof *locks && queue->active_state != NULL; i++) {
+        queue_records_return(&queue->active_state->records, &locks[i],
+                             result->session_part->session->holder);
         queue_wake(queue->group, &queue->task);
     }
 }
@@ -401,10 +412,10 @@ static void fetch_done(struct sti_fetch *fetch)
 static void read_start(struct queue_read *read)
 {
     struct sti_queue_session *session = read->session;
-    const struct queue_attachment *last_ready =
-        LIST_OBJECT(list_last(&session->ready), struct queue_attachment, node);
+    const struct queue_session_part *last_ready =
+        LIST_OBJECT(list_last(&session->ready), struct queue_session_part, node);
     bool others_are_ready =
-        read->count == 0 || read->results[read->count - 1]->attachment != last_ready;
+        read->count == 0 || read->results[read->count - 1]->session_part != last_ready;
 
     read->task.run = read_run;
     read->fetch =
@@ -417,27 +428,32 @@ static void read_start(struct queue_read *read)
                            .max_bytes = session->call->max_bytes,
                            .isolation = STI_READ_COMMITTED,
                            .done = fetch_done};
+
+    /* The fetch may complete before broker_fetch returns. This function and fetch_done both set
+     * `passed`, and the second one finishes the read. */
     if (read->fetch.row_count == 0 ||
         broker_fetch(session->group->broker, &read->fetch, NULL) != STI_OK ||
         atomic_exchange(&read->passed, true)) {
         read_finish(read);
         return;
     }
+
+    /* Keep other sessions off these partitions for a while: they would read the same records. */
     session->is_reading = true;
     for (uint32_t i = 0; i < read->fetch.row_count; i++) {
         struct queue_partition *queue =
-            STI_CONTAINER_OF(read->rows[i], struct result, data)->attachment->queue;
-        queue->activity->reading = session;
-        queue->activity->reading_until_us = session->group->now_us + EXCLUSIVE_READ_US;
+            STI_CONTAINER_OF(read->rows[i], struct result, data)->session_part->queue;
+        queue->active_state->reading = session;
+        queue->active_state->reading_until_us = session->group->now_us + EXCLUSIVE_READ_US;
     }
 }
 
 /* ---- choosing partitions --------------------------------------------------------------------- */
 
 /* Add a partition to the read of its session. */
-static struct sti_fetch_row *result_add(struct queue_attachment *attachment)
+static struct sti_fetch_row *result_add(struct queue_session_part *session_part)
 {
-    struct sti_queue_session *session = attachment->session;
+    struct sti_queue_session *session = session_part->session;
     if (session->read == NULL) {
         session->read = xcalloc(1, sizeof *session->read);
         session->read->session = session;
@@ -447,50 +463,51 @@ static struct sti_fetch_row *result_add(struct queue_attachment *attachment)
     struct result *result = xcalloc(1, sizeof *result);
     read_charge(session->read, sizeof *result);
     session->read->results[session->read->count++] = result;
-    result->attachment = attachment;
+    result->session_part = session_part;
     struct sti_fetch_row *data = &result->data;
     data->struct_size = sizeof *data;
     data->topic = ""; /* a refusal must not reveal the name */
-    memcpy(data->topic_id, attachment->topic_id, sizeof data->topic_id);
-    data->partition = attachment->partition;
+    memcpy(data->topic_id, session_part->topic_id, sizeof data->topic_id);
+    data->partition = session_part->partition;
     data->leader_epoch = data->last_epoch = -1;
     fetch_result_clear(data);
     return data;
 }
 
 /* The bytes to read for `count` records, with a margin. The first batch always comes whole. */
-static uint32_t read_size(const struct queue_attachment *attachment, uint32_t count)
+static uint32_t read_size(const struct queue_session_part *session_part, uint32_t count)
 {
-    uint64_t each =
-        attachment->queue->record_bytes > 0 ? attachment->queue->record_bytes : RECORD_BYTES_GUESS;
-    uint64_t least = attachment->session->skips ? SKIP_BYTES : READ_BYTES_MIN;
+    uint64_t each = session_part->queue->record_bytes > 0 ? session_part->queue->record_bytes
+                                                          : RECORD_BYTES_GUESS;
+    uint64_t least = session_part->session->skips ? SKIP_BYTES : READ_BYTES_MIN;
     return (uint32_t)MIN(MAX(2 * each * count, least), UINT32_MAX);
 }
 
-/* Describe the queue of an attachment. @return as queue_refresh */
-static int attachment_view(struct queue_attachment *attachment, struct queue_view *view)
+/* Describe the queue of a session partition. @return as queue_refresh */
+static int session_part_view(struct queue_session_part *session_part, struct queue_view *view)
 {
-    if (attachment->queue == NULL) {
-        attachment->queue =
-            queue_get(attachment->session, attachment->topic_id, attachment->partition, view);
-        if (attachment->queue == NULL) {
+    if (session_part->queue == NULL) {
+        session_part->queue =
+            queue_get(session_part->session, session_part->topic_id, session_part->partition, view);
+        if (session_part->queue == NULL) {
             return view->err.code;
         }
 
-        attachment->queue->attachment_count++;
-        if (attachment->queue->activity != NULL && attachment->queue->phase == QUEUE_UNLOADED) {
+        session_part->queue->session_part_count++;
+        if (session_part->queue->active_state != NULL &&
+            session_part->queue->phase == QUEUE_UNLOADED) {
             /* The heartbeat of a new worker may have created the state, and its client may have
              * room. */
-            attachment->queue->activity->runners[QUEUE_LOADS].retry_us = 0;
-            queue_set_payer(attachment->queue->activity, attachment->session->client);
+            session_part->queue->active_state->runners[QUEUE_LOADS].retry_us = 0;
+            queue_set_payer(session_part->queue->active_state, session_part->session->client);
         }
     }
 
-    int rc = queue_activate(attachment->queue, view);
-    if (rc != STI_OK && rc != STI_E_NOT_FOUND && attachment->queue->phase == QUEUE_UNLOADED) {
-        queue_detach(attachment); /* the next call may find another replica */
-    } else if (strcmp(attachment->queue->part->topic,
-                      attachment->session->group->dead_letter_topic) == 0) {
+    int rc = queue_activate(session_part->queue, view);
+    if (rc != STI_OK && rc != STI_E_NOT_FOUND && session_part->queue->phase == QUEUE_UNLOADED) {
+        queue_detach(session_part); /* the next call may find another replica */
+    } else if (strcmp(session_part->queue->part->topic,
+                      session_part->session->group->dead_letter_topic) == 0) {
         rc = sti_err_set(&view->err, STI_E_PERMISSION_DENIED,
                          "a queue group may not read its own dead-letter topic");
     }
@@ -498,49 +515,50 @@ static int attachment_view(struct queue_attachment *attachment, struct queue_vie
     return rc;
 }
 
-static void attachment_wait(struct queue_attachment *attachment, const struct queue_view *view)
+static void session_part_wait(struct queue_session_part *session_part,
+                              const struct queue_view *view)
 {
-    list_remove(&attachment->node);
-    list_push_back(&attachment->queue->waiters, &attachment->node);
+    list_remove(&session_part->node);
+    list_push_back(&session_part->queue->waiters, &session_part->node);
 
     if (view->limited) {
-        queue_count(attachment->queue->group, QUEUE_LIMITED_FETCHES, 1);
-        queue_warn(attachment->queue, "queue_limit_reached",
+        queue_count(session_part->queue->group, QUEUE_LIMITED_FETCHES, 1);
+        queue_warn(session_part->queue, "queue_limit_reached",
                    "workers wait, because share.partition.max.record.locks records are unfinished");
     }
 }
 
 /* True if the queue has only new records to deliver, and gets no memory for their locks. */
-static bool lacks_memory(const struct queue_attachment *attachment)
+static bool lacks_memory(const struct queue_session_part *session_part)
 {
-    const struct queue_records *records = &attachment->queue->activity->records;
+    const struct queue_records *records = &session_part->queue->active_state->records;
     if (records->count == 0 || records->in_state[QUEUE_AVAILABLE] > 0) {
         return false;
     }
 
-    return queue_reserve(attachment->queue, attachment->session->client->account, 1, NULL) !=
+    return queue_reserve(session_part->queue, session_part->session->client->account, 1, NULL) !=
            STI_OK;
 }
 
-/* Put the first ready attachments that have records or an error into session->read, until they
- * promise max_records. Attachments that have neither begin to wait for their queues. */
+/* Put the first ready session partitions that have records or an error into session->read, until
+ * they promise max_records. Attachments that have neither begin to wait for their queues. */
 static void choose(struct sti_queue_session *session)
 {
     uint32_t wanted = session->call->max_records, visits = 0;
-    LIST_FOR_EACH_SAFE (attachment, &session->ready, struct queue_attachment, node) {
+    LIST_FOR_EACH_SAFE (session_part, &session->ready, struct queue_session_part, node) {
         struct queue_view view;
         if (visits++ == VISITS_MAX) {
             return;
         }
 
-        int rc = attachment_view(attachment, &view);
+        int rc = session_part_view(session_part, &view);
         if (rc == STI_OK && view.count == 0) {
-            attachment_wait(attachment, &view);
+            session_part_wait(session_part, &view);
             continue;
         }
 
-        if (rc == STI_OK && lacks_memory(attachment)) {
-            attachment_pause(attachment);
+        if (rc == STI_OK && lacks_memory(session_part)) {
+            session_part_pause(session_part);
             continue;
         }
 
@@ -548,11 +566,11 @@ static void choose(struct sti_queue_session *session)
             return; /* it is the first in the next call */
         }
 
-        struct sti_fetch_row *data = result_add(attachment);
+        struct sti_fetch_row *data = result_add(session_part);
         if (rc == STI_OK) {
             data->offset = view.offset;
             data->max_bytes =
-                view.alone ? 1 : read_size(attachment, MIN(wanted, SPREAD * view.count));
+                view.alone ? 1 : read_size(session_part, MIN(wanted, SPREAD * view.count));
             wanted -= view.alone ? wanted : MIN(wanted, view.count);
             session->read->rows[session->read->fetch.row_count++] = data;
         } else {

@@ -108,6 +108,8 @@ static int append_there(struct queue_forward *forward, struct sti_err *err)
     free(head.data);
 
     if (rc != STI_OK) {
+        /* From the reservation on, every result goes through on_response, so this returns
+         * STI_OK. */
         on_response(&forward->call, rc, NULL);
     }
     return STI_OK;

@@ -1,11 +1,11 @@
 /* internal.h -- what the files of this folder share.
  *
- *     group --- session --- attachment --- queue --- activity --- job
+ *     group --- session --- session partition --- queue --- active state --- job
  *
- * A *queue* is the state of one group for one partition. An *attachment* says that a session reads
- * a partition. A *job* loads or stores a state, or writes dead letters. A *runner* runs the jobs of
- * one kind in order. All fields and functions belong to the strand of the group, unless they say
- * otherwise.
+ * A *queue* is the state of one group for one partition. A *session partition* links a session to
+ * a queue that it reads. A *job* loads or stores a state, or writes dead letters. A *runner* runs
+ * the jobs of one kind in order. All fields and functions belong to the strand of the group, unless
+ * they say otherwise.
  */
 #ifndef STREAMIT_BROKER_QUEUES_INTERNAL_H
 #define STREAMIT_BROKER_QUEUES_INTERNAL_H
@@ -107,7 +107,7 @@ struct queue_group {
 };
 
 /* What only a queue with unfinished records or with work in progress needs. */
-struct queue_activity {
+struct queue_active_state {
     struct queue_records records;
     struct pool_account *records_account; /* pays for their array; holds a reference, or is NULL */
     struct queue_timer timer;
@@ -134,23 +134,24 @@ enum queue_phase {
 struct queue_partition {
     struct hash_node node;
     struct queue_group *group;
-    struct broker_partition *part;   /* holds a reference */
-    struct queue_client *client;     /* pays for the memory; holds a reference */
-    struct queue_activity *activity; /* NULL only in QUEUE_READY and QUEUE_UNLOADED */
+    struct broker_partition *part;           /* holds a reference */
+    struct queue_client *client;             /* pays for the memory; holds a reference */
+    struct queue_active_state *active_state; /* NULL only in QUEUE_READY and QUEUE_UNLOADED */
     struct queue_task task;
     struct broker_reader reader;
-    struct list waiters; /* attachments that have found nothing to deliver, the oldest first */
-    int64_t idle_end;    /* records.end while there is no activity */
-    int64_t dead;        /* see struct group_queue_state, also for last_epoch */
+    struct list waiters;        /* session partitions with nothing to deliver, the oldest first */
+    int64_t idle_end;           /* records.end while there is no active state */
+    int64_t dead;               /* see struct group_queue_state, also for last_epoch */
     uint64_t version, sequence; /* see struct group_queue_store */
     int32_t leader_epoch, last_epoch;
-    uint32_t attachment_count;
+    uint32_t session_part_count;
     uint16_t record_bytes; /* the mean of the last read; it saturates */
     uint8_t phase;         /* enum queue_phase */
     _Atomic bool watching; /* `reader` is linked */
 };
 
-struct queue_attachment {
+/* A partition that a session reads, or in which it still has locks. */
+struct queue_session_part {
     struct hash_node by_partition;
     /* In session->ready, session->failed or queue->waiters. In none if it is forgotten, but still
      * has locks. */
@@ -161,7 +162,7 @@ struct queue_attachment {
     int32_t partition;
 };
 
-_Static_assert(sizeof(struct queue_partition) + sizeof(struct queue_attachment) <= 300,
+_Static_assert(sizeof(struct queue_partition) + sizeof(struct queue_session_part) <= 300,
                "an idle partition with one worker must stay small");
 
 /* A partition of a call, while its acknowledgements wait for a load or a write. */
@@ -170,7 +171,7 @@ struct queue_pending_ack {
     struct sti_queue_session *session;
     struct sti_queue_row *data;
     struct queue_partition *queue;
-    uint64_t change; /* it is done when activity->stored gets here */
+    uint64_t change; /* it is done when active_state->stored gets here */
 };
 
 struct sti_queue_session {
@@ -178,11 +179,10 @@ struct sti_queue_session {
     struct queue_client *client; /* holds a reference */
     uint32_t holder;             /* names it in locks */
     struct list_node node;
-    struct hash_table attachments;
-    size_t attachments_bytes; /* what is charged for its buckets, which never shrink */
-    struct list
-        ready; /* attachments that may have records or an error, in the order of their turns */
-    struct list failed; /* attachments that pause, after an error or a read without progress */
+    struct hash_table session_parts;
+    size_t session_parts_bytes; /* what is charged for its buckets, which never shrink */
+    struct list ready;  /* session partitions that may have records or an error, the next first */
+    struct list failed; /* session partitions paused by an error or a read without progress */
     uint64_t retry_us;  /* when these are ready again */
     struct queue_task task;
     struct queue_timer timer;
@@ -292,14 +292,15 @@ void queue_payer_release(struct queue_payer *payer, uint32_t records);
 
 /* Begin a task of the strand: read the clock and the settings, and follow broker_queues_drop. */
 void queue_enter(struct queue_group *group);
-/* Make room in an active queue for `more` records. If the array grows, `account` pays for all of
- * it. The smallest array is never refused, and a larger one leaves room for members and sessions.
+/* Make room in an active queue for `added_count` records. If the array grows, `account` pays for
+ * all of it. The smallest array is never refused, and a larger one leaves room for members and
+ * sessions.
  * @return as queue_charge, STI_E_NO_MEMORY */
-int queue_reserve(struct queue_partition *queue, struct pool_account *account, uint64_t more,
+int queue_reserve(struct queue_partition *queue, struct pool_account *account, uint64_t added_count,
                   struct sti_err *err);
 /* Free the records of an active queue. */
 void queue_forget_records(struct queue_partition *queue);
-void queue_set_payer(struct queue_activity *activity, struct queue_client *client);
+void queue_set_payer(struct queue_active_state *active_state, struct queue_client *client);
 /* Note a change of an active queue that must be stored. */
 void queue_changed(struct queue_partition *queue);
 /* Forget the state and the locks, and fail the waiting acknowledgements.
@@ -331,12 +332,13 @@ void queue_runners_wake(struct queue_group *group);
  * task ends. @return NULL with the error in `view` */
 struct queue_partition *queue_get(struct sti_queue_session *session, const uint8_t topic_id[16],
                                   int32_t partition, struct queue_view *view);
-/* Give a queue its activity, until the task ends or longer, and call queue_refresh. */
+/* Allocate queue->active_state if the queue is idle, and call queue_refresh. Call this before
+ * using the records. The state stays at least until the current task ends. */
 int queue_activate(struct queue_partition *queue, struct queue_view *view);
 /* Load the queue of a partition for its dead letters, unless it is loaded. The session pays. */
 void queue_resume(struct sti_queue_session *session, struct broker_partition *part);
-/* End the locks of an attachment, and give up its queue, if it has one. */
-void queue_detach(struct queue_attachment *attachment);
+/* End the locks of a session partition, and give up its queue, if it has one. */
+void queue_detach(struct queue_session_part *session_part);
 
 /* ---- delivery.c */
 

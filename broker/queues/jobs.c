@@ -35,7 +35,7 @@ struct queue_job {
     struct buffer ranges;             /* of struct group_queue_range */
     struct queue_payer *letter_payer; /* not valid once the job is obsolete */
     size_t charged;
-    uint64_t change; /* activity->changes at its start */
+    uint64_t change; /* active_state->changes at its start */
     union {
         struct group_queue_store store;
         struct queue_dead_letters letters;
@@ -54,7 +54,7 @@ static const struct group_queue_range *ranges_of(const struct queue_job *job, ui
 
 static bool keeps_failing(const struct queue_job *job)
 {
-    return job->queue->activity->runners[job->kind].failures >= QUIET_FAILURES;
+    return job->queue->active_state->runners[job->kind].failures >= QUIET_FAILURES;
 }
 
 /* Charge a job whose ranges are complete. It frees memory in the end, so it is never refused. */
@@ -94,7 +94,7 @@ static void store_start(struct queue_job *job, enum group_queue_operation operat
                                             .version = queue->version,
                                             .sequence = ++queue->sequence,
                                             .payer = &job->payer->request,
-                                            .state = {.end = queue->activity->records.end,
+                                            .state = {.end = queue->active_state->records.end,
                                                       .last_epoch = queue->last_epoch,
                                                       .dead = queue->dead},
                                             .done = store_done};
@@ -131,13 +131,13 @@ static bool load_apply(struct queue_job *job)
     struct group_queue_store *call = &job->store;
     uint64_t unfinished = 0;
 
-    queue->activity->load_status = call->status;
+    queue->active_state->load_status = call->status;
     if (has_no_state(call->status)) { /* fetches wait, because a heartbeat may create the state */
         struct queue_view view = {.leader_hint = -1};
-        queue->activity->reloads = false;
+        queue->active_state->reloads = false;
         (void)sti_err_set(&view.err, STI_E_NOT_FOUND, "the group has no locks in this partition");
 
-        LIST_FOR_EACH_SAFE (pending, &queue->activity->pending_acks, struct queue_pending_ack,
+        LIST_FOR_EACH_SAFE (pending, &queue->active_state->pending_acks, struct queue_pending_ack,
                             node) {
             queue_ack_fail(pending, &view);
         }
@@ -153,7 +153,7 @@ static bool load_apply(struct queue_job *job)
         return store_failed(job, &call->err);
     }
 
-    queue_records_restore(&queue->activity->records, &call->state);
+    queue_records_restore(&queue->active_state->records, &call->state);
     queue->last_epoch = call->state.last_epoch >= 0 ? call->state.last_epoch : queue->leader_epoch;
     queue->dead = call->state.dead;
     queue->version = call->version;
@@ -164,7 +164,7 @@ static bool load_apply(struct queue_job *job)
 
 static bool write_apply(struct queue_job *job)
 {
-    struct queue_activity *activity = job->queue->activity;
+    struct queue_active_state *active_state = job->queue->active_state;
 
     if (job->store.status == STI_E_STALE_EPOCH || has_no_state(job->store.status)) {
         queue_unload(job->queue, NULL);
@@ -175,11 +175,11 @@ static bool write_apply(struct queue_job *job)
         return store_failed(job, &job->store.err);
     }
 
-    activity->stored = job->change;
-    queue_records_stored(&activity->records);
+    active_state->stored = job->change;
+    queue_records_stored(&active_state->records);
 
-    LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct queue_pending_ack, node) {
-        if (pending->change > activity->stored) {
+    LIST_FOR_EACH_SAFE (pending, &active_state->pending_acks, struct queue_pending_ack, node) {
+        if (pending->change > active_state->stored) {
             break;
         }
         queue_ack_end(pending);
@@ -242,7 +242,7 @@ static bool letters_apply(struct queue_job *job)
     }
     for (uint32_t i = 0; i < call->range_count && call->ranges[i].first < call->end; i++) {
         last = MIN(call->ranges[i].last, call->end - 1);
-        queue_records_finish_dead(&queue->activity->records, call->ranges[i].first, last);
+        queue_records_finish_dead(&queue->active_state->records, call->ranges[i].first, last);
     }
     queue_payer_release(job->letter_payer, call->written + call->dropped);
 
@@ -302,23 +302,24 @@ void queue_runners_wake(struct queue_group *group)
 }
 
 /* Repeat a failed load only for calls, because no quota limits what an idle session causes. The
- * attachments of idle sessions become ready, so that their next call activates the queue again. */
+ * session partitions of idle sessions become ready, so that their next call activates the queue
+ * again. */
 static void dismiss_idle_waiters(struct queue_partition *queue)
 {
-    LIST_FOR_EACH_SAFE (attachment, &queue->waiters, struct queue_attachment, node) {
-        if (attachment->session->call == NULL) {
-            list_remove(&attachment->node);
-            list_push_back(&attachment->session->ready, &attachment->node);
+    LIST_FOR_EACH_SAFE (session_part, &queue->waiters, struct queue_session_part, node) {
+        if (session_part->session->call == NULL) {
+            list_remove(&session_part->node);
+            list_push_back(&session_part->session->ready, &session_part->node);
         }
     }
-    queue->activity->dormant = list_is_empty(&queue->waiters);
+    queue->active_state->dormant = list_is_empty(&queue->waiters);
 }
 
 static void job_end(struct sti_task *task)
 {
     struct queue_job *job = STI_CONTAINER_OF(task, struct queue_job, task);
     struct queue_group *group = job->queue->group;
-    struct queue_runner *runner = &job->queue->activity->runners[job->kind];
+    struct queue_runner *runner = &job->queue->active_state->runners[job->kind];
     queue_enter(group);
     queue_wake(group, &job->queue->task); /* first, so that waiting workers get released records */
     if (runner->obsolete || job->apply(job)) {
@@ -349,7 +350,7 @@ static void pace_writes(const struct queue_job *job)
     (void)ranges_of(job, &count);
     if (count > SMALL_RANGES) {
         group->paced_us = MAX(group->paced_us, group->now_us) + count / RANGES_PER_US;
-        job->queue->activity->runners[QUEUE_WRITES].retry_us =
+        job->queue->active_state->runners[QUEUE_WRITES].retry_us =
             MAX(group->paced_us, (uint64_t)BURST_US) - BURST_US;
     }
 }
@@ -360,9 +361,9 @@ static void job_start(struct queue_partition *queue, enum queue_runner_kind kind
     job->task.run = job_end;
     job->queue = queue;
     job->kind = kind;
-    job->payer = queue_client_ref(queue->activity->payer);
-    job->change = queue->activity->changes;
-    queue->activity->runners[kind].running = true;
+    job->payer = queue_client_ref(queue->active_state->payer);
+    job->change = queue->active_state->changes;
+    queue->active_state->runners[kind].running = true;
     queue->group->runners[kind].running++;
 
     if (kind == QUEUE_LETTERS) {
@@ -370,7 +371,7 @@ static void job_start(struct queue_partition *queue, enum queue_runner_kind kind
         letters_start(job);
     } else if (kind == QUEUE_WRITES) {
         job->apply = write_apply;
-        queue_records_snapshot(&queue->activity->records, &job->ranges);
+        queue_records_snapshot(&queue->active_state->records, &job->ranges);
         pace_writes(job);
         store_start(job, GROUP_QUEUE_WRITE);
     } else if (queue->phase == QUEUE_UNLOADED) {
@@ -386,7 +387,7 @@ static void job_start(struct queue_partition *queue, enum queue_runner_kind kind
 static uint64_t runner_run(struct queue_partition *queue, enum queue_runner_kind kind, bool needed)
 {
     struct queue_group *group = queue->group;
-    struct queue_runner *runner = &queue->activity->runners[kind];
+    struct queue_runner *runner = &queue->active_state->runners[kind];
     struct list *waiting = &group->runners[kind].waiting;
 
     if (!needed || runner->running) {
@@ -411,14 +412,16 @@ static uint64_t runner_run(struct queue_partition *queue, enum queue_runner_kind
 
 uint64_t queue_jobs_start(struct queue_partition *queue, bool serves)
 {
-    const struct queue_activity *activity = queue->activity;
+    const struct queue_active_state *active_state = queue->active_state;
     bool ready = queue->phase == QUEUE_READY;
-    bool is_fetched = queue->attachment_count > 0 && !activity->dormant;
-    bool is_used = is_fetched || !list_is_empty(&activity->pending_acks) || activity->reloads;
+    bool is_fetched = queue->session_part_count > 0 && !active_state->dormant;
+    bool is_used =
+        is_fetched || !list_is_empty(&active_state->pending_acks) || active_state->reloads;
 
     uint64_t load_us = runner_run(queue, QUEUE_LOADS, serves && !ready && is_used);
-    uint64_t write_us = runner_run(queue, QUEUE_WRITES, activity->stored < activity->changes);
-    uint64_t letters_us = runner_run(queue, QUEUE_LETTERS,
-                                     serves && ready && activity->records.in_state[QUEUE_DEAD] > 0);
+    uint64_t write_us =
+        runner_run(queue, QUEUE_WRITES, active_state->stored < active_state->changes);
+    uint64_t letters_us = runner_run(
+        queue, QUEUE_LETTERS, serves && ready && active_state->records.in_state[QUEUE_DEAD] > 0);
     return MIN(load_us, MIN(write_us, letters_us));
 }

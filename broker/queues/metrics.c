@@ -199,15 +199,15 @@ void queue_report_letters(struct queue_partition *queue, const struct sti_err *e
         queue_warn(queue, "queue_dead_letters_failed", err->msg);
         (void)snprintf(detail, sizeof detail, "group %.60s, %.60s-%d: %s", queue->group->name,
                        queue->part->topic, queue->part->index, err->msg);
-    } else if (!queue->activity->failing) {
+    } else if (!queue->active_state->failing) {
         return;
     }
 
     pthread_mutex_lock(&queues->mu);
-    queues->failing -= queue->activity->failing ? 1 : 0;
-    queue->activity->failing = err != NULL;
+    queues->failing -= queue->active_state->failing ? 1 : 0;
+    queue->active_state->failing = err != NULL;
 
-    queues->failing += queue->activity->failing ? 1 : 0;
+    queues->failing += queue->active_state->failing ? 1 : 0;
     if (err != NULL || queues->failing == 0) {
         host->health(host->ctx, "dead_letters", err != NULL ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
                      detail);

@@ -16,14 +16,14 @@ static struct queue_client *client_of(const struct queue_partition *queue, uint3
             return session->client;
         }
     }
-    return queue->activity->payer;
+    return queue->active_state->payer;
 }
 
 /* Find or add the payer for a session. The sessions of a client share one, and so share batches. */
 static struct queue_payer *payer_of(struct queue_partition *queue, uint32_t holder)
 {
     struct queue_client *client = client_of(queue, holder);
-    LIST_FOR_EACH (payer, &queue->activity->letter_payers, struct queue_payer, node) {
+    LIST_FOR_EACH (payer, &queue->active_state->letter_payers, struct queue_payer, node) {
         if (payer->client->account == client->account || payer->id == holder) {
             return payer;
         }
@@ -32,13 +32,13 @@ static struct queue_payer *payer_of(struct queue_partition *queue, uint32_t hold
     struct queue_payer *added = xmalloc(sizeof *added);
     *added = (struct queue_payer){.client = queue_client_ref(client), .id = holder};
     pool_force(client->account, sizeof *added);
-    list_push_back(&queue->activity->letter_payers, &added->node);
+    list_push_back(&queue->active_state->letter_payers, &added->node);
     return added;
 }
 
 static void assign(struct queue_partition *queue)
 {
-    struct queue_records *records = &queue->activity->records;
+    struct queue_records *records = &queue->active_state->records;
     struct queue_payer *payer = NULL;
     uint32_t holder = 0;
 
@@ -61,7 +61,7 @@ static void assign(struct queue_partition *queue)
 
 void queue_payers_assign(struct queue_partition *queue)
 {
-    if (queue->activity != NULL && queue->phase == QUEUE_READY) {
+    if (queue->active_state != NULL && queue->phase == QUEUE_READY) {
         assign(queue);
     }
 }
@@ -70,7 +70,7 @@ struct queue_payer *queue_payers_next(struct queue_partition *queue, uint32_t ma
                                       struct buffer *ranges, struct sti_err *err)
 {
     const struct queue_group *group = queue->group;
-    struct queue_activity *activity = queue->activity;
+    struct queue_active_state *active_state = queue->active_state;
     struct quota *quota = &group->broker->limits->quota;
     bool is_limited =
         group->dead_letter_topic[0] != '\0' && quota_active(quota, QUOTA_PRODUCE_BYTES);
@@ -79,7 +79,7 @@ struct queue_payer *queue_payers_next(struct queue_partition *queue, uint32_t ma
 
     /* Unless a quota refuses, the only way to find no payer is that `ranges` cannot grow. */
     (void)queue_no_memory(err);
-    LIST_FOR_EACH (payer, &activity->letter_payers, struct queue_payer, node) {
+    LIST_FOR_EACH (payer, &active_state->letter_payers, struct queue_payer, node) {
         const struct sti_request *request = &payer->client->request;
         struct quota_refusal refusal;
         if (is_limited &&
@@ -88,10 +88,10 @@ struct queue_payer *queue_payers_next(struct queue_partition *queue, uint32_t ma
             continue;
         }
 
-        queue_records_list_dead(&activity->records, payer->id, max, ranges);
+        queue_records_list_dead(&active_state->records, payer->id, max, ranges);
         if (ranges->len > 0 && !ranges->failed) {
             list_remove(&payer->node);
-            list_push_back(&activity->letter_payers, &payer->node);
+            list_push_back(&active_state->letter_payers, &payer->node);
             return payer;
         }
     }

@@ -1,7 +1,7 @@
 /* queue.c -- the life of a queue, and the turns of the workers that wait for it.
  *
  * Whatever touches a queue wakes its task. That task serves the waiting workers, starts jobs, sets
- * the timer, and frees what is no longer needed. Nothing else frees a queue or its activity.
+ * the timer, and frees what is no longer needed. Nothing else frees a queue or its active state.
  */
 #include "broker/queues/internal.h"
 #include "lib/base/xalloc.h"
@@ -13,27 +13,28 @@ enum {
 
 static void timer_run(struct sti_task *task)
 {
-    struct queue_activity *activity =
-        STI_CONTAINER_OF(task, struct queue_activity, timer.timer.task);
-    struct queue_partition *queue = activity->runners[0].queue;
-    activity->timer.due_us = 0;
+    struct queue_active_state *active_state =
+        STI_CONTAINER_OF(task, struct queue_active_state, timer.timer.task);
+    struct queue_partition *queue = active_state->runners[0].queue;
+    active_state->timer.due_us = 0;
     queue_wake(queue->group, &queue->task);
 }
 
 /* queue_activate for the task of the queue itself. */
 static int activate(struct queue_partition *queue, struct queue_view *view)
 {
-    if (queue->activity == NULL) {
-        struct queue_activity *activity = xcalloc(1, sizeof *activity);
-        pool_force(queue->client->account, sizeof *activity);
-        activity->records = (struct queue_records){.end = queue->idle_end, .due_us = BROKER_NEVER};
-        activity->timer.timer.task.run = timer_run;
-        activity->payer = queue_client_ref(queue->client);
+    if (queue->active_state == NULL) {
+        struct queue_active_state *active_state = xcalloc(1, sizeof *active_state);
+        pool_force(queue->client->account, sizeof *active_state);
+        active_state->records =
+            (struct queue_records){.end = queue->idle_end, .due_us = BROKER_NEVER};
+        active_state->timer.timer.task.run = timer_run;
+        active_state->payer = queue_client_ref(queue->client);
 
         for (int kind = 0; kind < QUEUE_RUNNERS; kind++) {
-            activity->runners[kind].queue = queue;
+            active_state->runners[kind].queue = queue;
         }
-        queue->activity = activity;
+        queue->active_state = active_state;
     }
 
     return queue_refresh(queue, view);
@@ -41,60 +42,61 @@ static int activate(struct queue_partition *queue, struct queue_view *view)
 
 int queue_activate(struct queue_partition *queue, struct queue_view *view)
 {
-    if (queue->activity != NULL) {
-        queue->activity->dormant = false;
+    if (queue->active_state != NULL) {
+        queue->active_state->dormant = false;
     }
 
     queue_wake(queue->group, &queue->task);
     return activate(queue, view);
 }
 
-/* True if the activity has nothing that must be kept. Without attachments, a later load brings the
- * available records back. It would not bring back a backoff, and nobody would write the dead
- * letters. */
+/* True if the active state has nothing that must be kept. Without session partitions, a later load
+ * brings the available records back. It would not bring back a backoff, and nobody would write the
+ * dead letters. */
 static bool is_idle(const struct queue_partition *queue)
 {
-    const struct queue_activity *activity = queue->activity;
-    const struct queue_records *records = &activity->records;
+    const struct queue_active_state *active_state = queue->active_state;
+    const struct queue_records *records = &active_state->records;
 
     for (int kind = 0; kind < QUEUE_RUNNERS; kind++) {
-        if (activity->runners[kind].running || list_is_linked(&activity->runners[kind].node)) {
+        if (active_state->runners[kind].running ||
+            list_is_linked(&active_state->runners[kind].node)) {
             return false;
         }
     }
 
-    if (activity->reloads || activity->stored < activity->changes ||
-        !list_is_empty(&activity->pending_acks)) {
+    if (active_state->reloads || active_state->stored < active_state->changes ||
+        !list_is_empty(&active_state->pending_acks)) {
         return false;
     }
 
     if (queue->phase != QUEUE_READY) {
-        return queue->attachment_count == 0;
+        return queue->session_part_count == 0;
     }
-    if (queue->attachment_count == 0) {
+    if (queue->session_part_count == 0) {
         return queue_records_unfinished(records) == records->in_state[QUEUE_AVAILABLE];
     }
-    return queue_records_unfinished(records) == 0 && activity->reading == NULL;
+    return queue_records_unfinished(records) == 0 && active_state->reading == NULL;
 }
 
 static void deactivate(struct queue_partition *queue)
 {
-    struct queue_activity *activity = queue->activity;
-    STI_ASSERT(!activity->failing && activity->dead_reported == 0);
+    struct queue_active_state *active_state = queue->active_state;
+    STI_ASSERT(!active_state->failing && active_state->dead_reported == 0);
 
-    if (queue->attachment_count == 0) {
+    if (queue->session_part_count == 0) {
         queue->phase = QUEUE_UNLOADED;
     }
 
-    queue->idle_end = activity->records.end;
+    queue->idle_end = active_state->records.end;
     queue_forget_records(queue);
-    queue_client_unref(activity->payer);
-    pool_give(queue->client->account, sizeof *activity);
-    free(activity);
-    queue->activity = NULL;
+    queue_client_unref(active_state->payer);
+    pool_give(queue->client->account, sizeof *active_state);
+    free(active_state);
+    queue->active_state = NULL;
 }
 
-/* Free a queue without attachments and activity, unless its task will run again. */
+/* Free a queue without session partitions and active state, unless its task will run again. */
 static void destroy_queue(struct queue_partition *queue)
 {
     struct queue_group *group = queue->group;
@@ -122,8 +124,8 @@ void broker_queues_on_change(struct broker_reader *reader)
     queue_wake(queue->group, &queue->task);
 }
 
-/* Give the waiting attachments their turns, while there are records or an error. The attachment of
- * a session without a call becomes ready too, so it costs nothing until the next call.
+/* Give the waiting session partitions their turns, while there are records or an error. The session
+ * partition of a session without a call becomes ready too, so it costs nothing until the next call.
  * @return as queue_refresh */
 static int serve_waiters(struct queue_partition *queue, struct queue_view *view)
 {
@@ -134,12 +136,12 @@ static int serve_waiters(struct queue_partition *queue, struct queue_view *view)
             break;
         }
 
-        struct queue_attachment *attachment =
-            STI_CONTAINER_OF(list_pop_front(&queue->waiters), struct queue_attachment, node);
-        list_push_back(&attachment->session->ready, &attachment->node);
+        struct queue_session_part *session_part =
+            STI_CONTAINER_OF(list_pop_front(&queue->waiters), struct queue_session_part, node);
+        list_push_back(&session_part->session->ready, &session_part->node);
 
-        if (attachment->session->call != NULL) {
-            queue_continue(attachment->session);
+        if (session_part->session->call != NULL) {
+            queue_continue(session_part->session);
             rc = activate(queue, view);
             served++;
         }
@@ -148,30 +150,30 @@ static int serve_waiters(struct queue_partition *queue, struct queue_view *view)
     return rc;
 }
 
-/* Start the jobs of an active queue. Then set its timer, or end its activity. */
+/* Start the jobs of an active queue. Then set its timer, or end its active state. */
 static void plan(struct queue_partition *queue, int status, const struct queue_view *view)
 {
     struct queue_group *group = queue->group;
-    struct queue_activity *activity = queue->activity;
-    uint32_t dead = queue->phase == QUEUE_READY ? activity->records.in_state[QUEUE_DEAD] : 0;
+    struct queue_active_state *active_state = queue->active_state;
+    uint32_t dead = queue->phase == QUEUE_READY ? active_state->records.in_state[QUEUE_DEAD] : 0;
 
-    queue_count(group, QUEUE_DEAD_LETTERS_WAITING, (int64_t)dead - activity->dead_reported);
-    activity->dead_reported = dead;
+    queue_count(group, QUEUE_DEAD_LETTERS_WAITING, (int64_t)dead - active_state->dead_reported);
+    active_state->dead_reported = dead;
     bool serves = (status == STI_OK || status == STI_E_NOT_FOUND) && !view->opening;
     uint64_t due_us = queue_jobs_start(queue, serves);
-    due_us = MIN(due_us, activity->records.due_us);
+    due_us = MIN(due_us, active_state->records.due_us);
 
-    if (group->now_us < activity->reading_until_us) {
-        due_us = MIN(due_us, activity->reading_until_us);
+    if (group->now_us < active_state->reading_until_us) {
+        due_us = MIN(due_us, active_state->reading_until_us);
     }
     if ((view->limited && !list_is_empty(&queue->waiters)) ||
-        (!serves && (dead > 0 || activity->reloads))) {
+        (!serves && (dead > 0 || active_state->reloads))) {
         due_us = MIN(due_us, group->now_us + RECHECK_US);
     }
 
     if (!is_idle(queue)) {
-        queue_timer_set(group, &activity->timer, due_us);
-    } else if (queue_timer_stop(group, &activity->timer)) {
+        queue_timer_set(group, &active_state->timer, due_us);
+    } else if (queue_timer_stop(group, &active_state->timer)) {
         deactivate(queue);
     }
 
@@ -186,22 +188,23 @@ static void queue_run(struct sti_task *task)
     atomic_store(&queue->task.posted, false);
     queue_enter(queue->group);
 
-    if (queue->attachment_count > 0 || queue->activity != NULL) {
+    if (queue->session_part_count > 0 || queue->active_state != NULL) {
         /* The reader is linked before the partition is read, so that no change is missed. */
-        bool waits = !list_is_empty(&queue->waiters) || queue->attachment_count == 0 ||
-                     (queue->activity != NULL && !list_is_empty(&queue->activity->pending_acks));
+        bool waits =
+            !list_is_empty(&queue->waiters) || queue->session_part_count == 0 ||
+            (queue->active_state != NULL && !list_is_empty(&queue->active_state->pending_acks));
         if (waits && !atomic_exchange(&queue->watching, true)) {
             broker_reader_link(queue->part, &queue->reader, NULL,
                                strand_client_key(&queue->group->strand), false);
         }
 
         int rc = serve_waiters(queue, &view);
-        if (queue->activity != NULL) {
+        if (queue->active_state != NULL) {
             plan(queue, rc, &view);
         }
     }
 
-    if (queue->attachment_count == 0 && queue->activity == NULL) {
+    if (queue->session_part_count == 0 && queue->active_state == NULL) {
         destroy_queue(queue);
     }
 }
@@ -273,28 +276,29 @@ void queue_resume(struct sti_queue_session *session, struct broker_partition *pa
     if (queue == NULL || queue_activate(queue, &view) != STI_OK) {
         return;
     }
-    queue->activity->reloads = queue->phase != QUEUE_READY;
+    queue->active_state->reloads = queue->phase != QUEUE_READY;
 }
 
-void queue_detach(struct queue_attachment *attachment)
+void queue_detach(struct queue_session_part *session_part)
 {
-    struct queue_partition *queue = attachment->queue;
+    struct queue_partition *queue = session_part->queue;
     if (queue == NULL) {
         return;
     }
     struct queue_group *group = queue->group;
-    uint32_t ended = queue->activity == NULL ? 0
-                                             : queue_records_abandon(&queue->activity->records,
-                                                                     attachment->session->holder,
-                                                                     &group->config, group->now_us);
+    uint32_t ended =
+        queue->active_state == NULL
+            ? 0
+            : queue_records_abandon(&queue->active_state->records, session_part->session->holder,
+                                    &group->config, group->now_us);
     if (ended > 0) {
         queue_count(group, QUEUE_EXPIRED_LOCKS, ended);
         queue_changed(queue);
     }
     queue_payers_assign(queue);
 
-    attachment->queue = NULL;
-    if (--queue->attachment_count == 0) {
+    session_part->queue = NULL;
+    if (--queue->session_part_count == 0) {
         queue_wake(group, &queue->task);
     }
 }

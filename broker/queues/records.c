@@ -159,7 +159,7 @@ uint32_t queue_records_lock(struct queue_records *records, int64_t first, int64_
                             uint64_t now_us, struct buffer *locks)
 {
     uint64_t due_us = deadline(now_us, config->lock_ms);
-    uint32_t taken = 0;
+    uint32_t acquired = 0;
 
     /* Unless the demand is exact, a batch that was begun is locked to its end. */
     uint32_t most = demand->exact || demand->wanted == 0 ? demand->wanted : UINT32_MAX;
@@ -170,34 +170,34 @@ uint32_t queue_records_lock(struct queue_records *records, int64_t first, int64_
                      last) {
         if (record->state == QUEUE_AVAILABLE && queue_record_is_alone(record, config)) {
             /* It is the only record of this response, or it waits for the next one. */
-            most = demand->taken + taken == 0 ? MIN(most, 1) : taken;
+            most = demand->acquired + acquired == 0 ? MIN(most, 1) : acquired;
             demand->wanted = 0;
         }
 
-        if (taken == most) {
+        if (acquired == most) {
             break;
         }
 
         if (record->state == QUEUE_AVAILABLE &&
             locks_add(locks, record->offset, record->offset, record->delivery_count + 1)) {
             hold(records, record, demand->holder, due_us);
-            taken++;
+            acquired++;
         }
     }
 
     /* New records must follow the known ones without a gap. */
     uint32_t room = MIN(queue_records_room(records, config), records->capacity - records->count);
-    int64_t fresh = MIN(last + 1 - records->end, (int64_t)MIN(room, most - taken));
+    int64_t fresh = MIN(last + 1 - records->end, (int64_t)MIN(room, most - acquired));
     if (first <= records->end && fresh > 0 &&
         locks_add(locks, records->end, records->end + fresh - 1, 1)) {
-        for (; fresh > 0; fresh--, taken++) {
+        for (; fresh > 0; fresh--, acquired++) {
             hold(records, append(records, records->end++), demand->holder, due_us);
         }
     }
 
-    demand->taken += taken;
-    demand->wanted -= MIN(demand->wanted, taken);
-    return taken;
+    demand->acquired += acquired;
+    demand->wanted -= MIN(demand->wanted, acquired);
+    return acquired;
 }
 
 void queue_records_return(struct queue_records *records, const struct sti_queue_lock *lock,
@@ -285,6 +285,8 @@ static bool may_acknowledge(const struct queue_records *records, const struct st
 static int check_acks(const struct queue_records *records, struct sti_queue_row *data,
                       uint32_t holder, const struct group_config *config)
 {
+    /* Check the form of all first, so that the error for a malformed request does not depend on the
+     * locks. */
     for (uint32_t i = 0; i < data->ack_count; i++) {
         const struct sti_queue_ack *ack = &data->acks[i];
         int64_t previous_last = i == 0 ? -1 : ack[-1].last;

@@ -60,8 +60,8 @@ struct queue_records {
 /* What one response may still lock, over all its partitions. */
 struct queue_demand {
     uint32_t holder;
-    uint32_t wanted, taken; /* records */
-    bool exact;             /* do not round `wanted` up to the end of a batch */
+    uint32_t wanted, acquired; /* records */
+    bool exact;                /* do not round `wanted` up to the end of a batch */
 };
 
 static inline uint32_t queue_records_unfinished(const struct queue_records *records)

@@ -1,4 +1,4 @@
-/* session.c -- the life of a session, and the start of its calls: checks, attachments,
+/* session.c -- the life of a session, and the start of its calls: checks, session partitions,
  * acknowledgements. */
 #include <string.h>
 
@@ -10,69 +10,70 @@ enum {
     ACK_TIMEOUT_US = 10000000  /* the longest wait until acknowledgements are stored */
 };
 
-/* ---- attachments ----------------------------------------------------------------------------- */
+/* ---- session partitions
+ * ----------------------------------------------------------------------------- */
 
-static struct queue_attachment *attachment_find(const struct sti_queue_session *session,
-                                                const struct sti_queue_row *data)
+static struct queue_session_part *session_part_find(const struct sti_queue_session *session,
+                                                    const struct sti_queue_row *data)
 {
     uint64_t hash = queue_hash(session->group, data->topic_id, data->partition);
-    HASH_FOR_BUCKET (attachment, &session->attachments, hash, struct queue_attachment,
+    HASH_FOR_BUCKET (session_part, &session->session_parts, hash, struct queue_session_part,
                      by_partition) {
-        if (attachment->partition == data->partition &&
-            memcmp(attachment->topic_id, data->topic_id, sizeof attachment->topic_id) == 0) {
-            return attachment;
+        if (session_part->partition == data->partition &&
+            memcmp(session_part->topic_id, data->topic_id, sizeof session_part->topic_id) == 0) {
+            return session_part;
         }
     }
     return NULL;
 }
 
-/* Create the attachment of a partition, in no list. @return STI_OK, or as queue_alloc */
-static int attachment_new(struct sti_queue_session *session, const struct sti_queue_row *data,
-                          struct sti_err *err)
+/* Create the session partition of a partition, in no list. @return STI_OK, or as queue_alloc */
+static int session_part_new(struct sti_queue_session *session, const struct sti_queue_row *data,
+                            struct sti_err *err)
 {
-    struct queue_attachment *attachment =
-        queue_alloc(session->client->account, sizeof *attachment, err);
-    if (attachment == NULL) {
+    struct queue_session_part *session_part =
+        queue_alloc(session->client->account, sizeof *session_part, err);
+    if (session_part == NULL) {
         return err->code;
     }
 
-    if (!hash_table_add(&session->attachments, &attachment->by_partition,
+    if (!hash_table_add(&session->session_parts, &session_part->by_partition,
                         queue_hash(session->group, data->topic_id, data->partition))) {
-        queue_free(session->client->account, attachment, sizeof *attachment);
+        queue_free(session->client->account, session_part, sizeof *session_part);
         return queue_no_memory(err);
     }
 
-    attachment->session = session;
-    attachment->partition = data->partition;
-    memcpy(attachment->topic_id, data->topic_id, sizeof attachment->topic_id);
+    session_part->session = session;
+    session_part->partition = data->partition;
+    memcpy(session_part->topic_id, data->topic_id, sizeof session_part->topic_id);
     return STI_OK;
 }
 
-static void attachment_free(struct queue_attachment *attachment)
+static void session_part_free(struct queue_session_part *session_part)
 {
-    queue_detach(attachment);
-    list_remove(&attachment->node);
-    hash_table_remove(&attachment->session->attachments, &attachment->by_partition);
-    queue_free(attachment->session->client->account, attachment, sizeof *attachment);
+    queue_detach(session_part);
+    list_remove(&session_part->node);
+    hash_table_remove(&session_part->session->session_parts, &session_part->by_partition);
+    queue_free(session_part->session->client->account, session_part, sizeof *session_part);
 }
 
-/* Apply the flags of a partition. An attachment that the session does not read stays only for its
- * locks. */
-static void attachment_update(struct queue_attachment *attachment, uint32_t flags)
+/* Apply the flags of a partition. A session partition that the session does not read stays only for
+ * its locks. */
+static void session_part_update(struct queue_session_part *session_part, uint32_t flags)
 {
-    const struct queue_activity *activity =
-        attachment->queue == NULL ? NULL : attachment->queue->activity;
+    const struct queue_active_state *active_state =
+        session_part->queue == NULL ? NULL : session_part->queue->active_state;
 
     if ((flags & STI_QUEUE_ROW_FORGET) != 0) {
-        list_remove(&attachment->node);
-    } else if ((flags & STI_QUEUE_ROW_ADD) != 0 && !list_is_linked(&attachment->node)) {
-        list_push_back(&attachment->session->ready, &attachment->node);
+        list_remove(&session_part->node);
+    } else if ((flags & STI_QUEUE_ROW_ADD) != 0 && !list_is_linked(&session_part->node)) {
+        list_push_back(&session_part->session->ready, &session_part->node);
     }
 
-    if (!list_is_linked(&attachment->node) &&
-        (activity == NULL ||
-         !queue_records_held_by(&activity->records, attachment->session->holder))) {
-        attachment_free(attachment);
+    if (!list_is_linked(&session_part->node) &&
+        (active_state == NULL ||
+         !queue_records_held_by(&active_state->records, session_part->session->holder))) {
+        session_part_free(session_part);
     }
 }
 
@@ -113,8 +114,8 @@ static int call_prepare(struct sti_queue_session *session, struct sti_queue_call
             rc = sti_err_set(&call->err, STI_E_INVALID_ARGUMENT, "partition %d is listed twice",
                              data->partition);
         } else if ((data->flags & STI_QUEUE_ROW_ADD) != 0 &&
-                   attachment_find(session, data) == NULL) {
-            rc = attachment_new(session, data, &call->err);
+                   session_part_find(session, data) == NULL) {
+            rc = session_part_new(session, data, &call->err);
         }
     }
 
@@ -193,16 +194,19 @@ static void begin_run(struct sti_task *task)
     }
 
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct queue_attachment *attachment = attachment_find(session, call->rows[i]);
-        if (attachment != NULL) {
-            attachment_update(attachment, call->status == STI_OK ? call->rows[i]->flags : 0);
+        /* This follows the acknowledgements, which may end the last locks that keep an entry. After
+         * an error it frees the entries that call_prepare has added. */
+        struct queue_session_part *session_part = session_part_find(session, call->rows[i]);
+        if (session_part != NULL) {
+            session_part_update(session_part, call->status == STI_OK ? call->rows[i]->flags : 0);
         }
     }
 
-    size_t attachments_bytes = session->attachments.bucket_count * sizeof(void *);
-    if (attachments_bytes > session->attachments_bytes) {
-        pool_force(session->client->account, attachments_bytes - session->attachments_bytes);
-        session->attachments_bytes = attachments_bytes;
+    /* The hash table has grown already, so this charge cannot be refused. */
+    size_t session_parts_bytes = session->session_parts.bucket_count * sizeof(void *);
+    if (session_parts_bytes > session->session_parts_bytes) {
+        pool_force(session->client->account, session_parts_bytes - session->session_parts_bytes);
+        session->session_parts_bytes = session_parts_bytes;
     }
 
     queue_continue(session);
@@ -355,12 +359,12 @@ static void close_run(struct sti_task *task)
     queue_enter(session->group);
     queue_read_free(session);
 
-    HASH_FOR_EACH (attachment, &session->attachments, struct queue_attachment, by_partition) {
-        attachment_free(attachment);
+    HASH_FOR_EACH (session_part, &session->session_parts, struct queue_session_part, by_partition) {
+        session_part_free(session_part);
     }
 
-    hash_table_fini(&session->attachments);
-    pool_give(session->client->account, session->attachments_bytes);
+    hash_table_fini(&session->session_parts);
+    pool_give(session->client->account, session->session_parts_bytes);
     list_remove(&session->node);
     session->closed = true;
     queue_wake(session->group, &session->task);

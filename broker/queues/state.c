@@ -37,13 +37,13 @@ void queue_enter(struct queue_group *group)
     }
 }
 
-static void records_uncharge(struct queue_activity *activity)
+static void records_uncharge(struct queue_active_state *active_state)
 {
-    if (activity->records_account != NULL) {
-        pool_give(activity->records_account,
-                  activity->records.capacity * sizeof(struct queue_record));
-        pool_close(activity->records_account);
-        activity->records_account = NULL;
+    if (active_state->records_account != NULL) {
+        pool_give(active_state->records_account,
+                  active_state->records.capacity * sizeof(struct queue_record));
+        pool_close(active_state->records_account);
+        active_state->records_account = NULL;
     }
 }
 
@@ -78,18 +78,19 @@ static int records_charge(const struct queue_partition *queue, struct pool_accou
     return queue_charge(account, bytes, err);
 }
 
-int queue_reserve(struct queue_partition *queue, struct pool_account *account, uint64_t more,
+int queue_reserve(struct queue_partition *queue, struct pool_account *account, uint64_t added_count,
                   struct sti_err *err)
 {
-    struct queue_records *records = &queue->activity->records;
-    if (more <= records->capacity - records->count) {
+    struct queue_records *records = &queue->active_state->records;
+    if (added_count <= records->capacity - records->count) {
         return STI_OK;
     }
-    if (more > GROUP_QUEUE_RANGES_MAX) {
+    if (added_count > GROUP_QUEUE_RANGES_MAX) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "too many records are unfinished");
     }
 
-    uint32_t capacity = records->count + MAX((uint32_t)more, records->count / 2 + CAPACITY_MIN);
+    uint32_t capacity =
+        records->count + MAX((uint32_t)added_count, records->count / 2 + CAPACITY_MIN);
     int rc = records_charge(queue, account, capacity, err);
     if (rc != STI_OK) {
         return rc;
@@ -102,8 +103,9 @@ int queue_reserve(struct queue_partition *queue, struct pool_account *account, u
         return queue_no_memory(err);
     }
 
-    records_uncharge(queue->activity);
-    queue->activity->records_account = pool_ref(account);
+    /* `account` has paid for the whole new array, so refund the payer of the old one. */
+    records_uncharge(queue->active_state);
+    queue->active_state->records_account = pool_ref(account);
     records->entries = entries;
     records->capacity = capacity;
     return STI_OK;
@@ -111,17 +113,17 @@ int queue_reserve(struct queue_partition *queue, struct pool_account *account, u
 
 /* Shrink an array that is mostly unused, if memory is short. One slow job could keep it for
  * hours. */
-static void records_shrink(struct queue_activity *activity)
+static void records_shrink(struct queue_active_state *active_state)
 {
-    struct queue_records *records = &activity->records;
+    struct queue_records *records = &active_state->records;
     uint32_t capacity = records->count + CAPACITY_MIN;
-    if (records->capacity <= 2 * capacity || !pool_is_crowded(activity->records_account)) {
+    if (records->capacity <= 2 * capacity || !pool_is_crowded(active_state->records_account)) {
         return;
     }
 
     struct queue_record *entries = realloc(records->entries, capacity * sizeof *entries);
     if (entries != NULL) {
-        pool_give(activity->records_account, (records->capacity - capacity) * sizeof *entries);
+        pool_give(active_state->records_account, (records->capacity - capacity) * sizeof *entries);
         records->entries = entries;
         records->capacity = capacity;
     }
@@ -129,26 +131,26 @@ static void records_shrink(struct queue_activity *activity)
 
 void queue_forget_records(struct queue_partition *queue)
 {
-    struct queue_records *records = &queue->activity->records;
-    LIST_FOR_EACH_SAFE (payer, &queue->activity->letter_payers, struct queue_payer, node) {
+    struct queue_records *records = &queue->active_state->records;
+    LIST_FOR_EACH_SAFE (payer, &queue->active_state->letter_payers, struct queue_payer, node) {
         queue_payer_release(payer, payer->records);
     }
 
-    records_uncharge(queue->activity);
+    records_uncharge(queue->active_state);
     free(records->entries);
     *records = (struct queue_records){.due_us = BROKER_NEVER};
 }
 
-void queue_set_payer(struct queue_activity *activity, struct queue_client *client)
+void queue_set_payer(struct queue_active_state *active_state, struct queue_client *client)
 {
-    struct queue_client *former = activity->payer;
-    activity->payer = queue_client_ref(client);
+    struct queue_client *former = active_state->payer;
+    active_state->payer = queue_client_ref(client);
     queue_client_unref(former);
 }
 
 void queue_changed(struct queue_partition *queue)
 {
-    queue->activity->changes++;
+    queue->active_state->changes++;
     queue_wake(queue->group, &queue->task);
 }
 
@@ -197,11 +199,11 @@ void queue_ack_fail(struct queue_pending_ack *pending, const struct queue_view *
 static bool ack_apply(struct queue_pending_ack *pending)
 {
     struct queue_group *group = pending->queue->group;
-    struct queue_activity *activity = pending->queue->activity;
+    struct queue_active_state *active_state = pending->queue->active_state;
     struct sti_queue_row *data = pending->data;
     uint32_t applied[STI_QUEUE_RENEW + 1] = {0};
 
-    data->status = queue_records_acknowledge(&activity->records, data, pending->session->holder,
+    data->status = queue_records_acknowledge(&active_state->records, data, pending->session->holder,
                                              &group->config, group->now_us, applied);
     queue_count(group, QUEUE_ACCEPTS, applied[STI_QUEUE_ACCEPT]);
     queue_count(group, QUEUE_RELEASES, applied[STI_QUEUE_RELEASE]);
@@ -210,7 +212,7 @@ static bool ack_apply(struct queue_pending_ack *pending)
     if (applied[STI_QUEUE_GAP] + applied[STI_QUEUE_ACCEPT] + applied[STI_QUEUE_RELEASE] +
             applied[STI_QUEUE_REJECT] >
         0) {
-        queue_set_payer(activity, pending->session->client);
+        queue_set_payer(active_state, pending->session->client);
         queue_changed(pending->queue);
     }
 
@@ -220,14 +222,14 @@ static bool ack_apply(struct queue_pending_ack *pending)
         only_renews = only_renews && data->acks[i].type == STI_QUEUE_RENEW;
     }
 
-    pending->change = activity->changes;
-    return data->status == STI_OK && !only_renews && activity->stored < pending->change;
+    pending->change = active_state->changes;
+    return data->status == STI_OK && !only_renews && active_state->stored < pending->change;
 }
 
 void queue_ack_begin(struct queue_pending_ack *pending)
 {
     if (pending->queue->phase != QUEUE_READY || ack_apply(pending)) {
-        list_push_back(&pending->queue->activity->pending_acks, &pending->node);
+        list_push_back(&pending->queue->active_state->pending_acks, &pending->node);
         pending->session->acks_waiting++;
     } else {
         queue_ack_end(pending);
@@ -238,31 +240,33 @@ void queue_ack_begin(struct queue_pending_ack *pending)
 
 void queue_unload(struct queue_partition *queue, const struct queue_view *view)
 {
-    struct queue_activity *activity = queue->activity;
+    struct queue_active_state *active_state = queue->active_state;
     struct queue_view replaced = {.leader_hint = -1};
 
     queue->phase = QUEUE_UNLOADED;
-    if (activity == NULL) {
+    if (active_state == NULL) {
         return;
     }
 
     (void)sti_err_set(&replaced.err, STI_E_UNAVAILABLE,
                       "the state of the queue group must be loaded again");
 
-    LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct queue_pending_ack, node) {
+    LIST_FOR_EACH_SAFE (pending, &active_state->pending_acks, struct queue_pending_ack, node) {
         queue_ack_fail(pending, view != NULL ? view : &replaced);
     }
 
-    for (struct queue_runner *runner = activity->runners;
-         runner < activity->runners + QUEUE_RUNNERS; runner++) {
+    for (struct queue_runner *runner = active_state->runners;
+         runner < active_state->runners + QUEUE_RUNNERS; runner++) {
+        /* A running job goes on, but its result is for the old state. */
         runner->obsolete = runner->running;
         runner->retry_us = runner->failures = 0;
     }
 
-    activity->stored = activity->changes;
-    activity->load_status = STI_OK;
-    activity->reloads =
-        view == NULL && (activity->reloads || activity->records.in_state[QUEUE_DEAD] > 0);
+    /* Unwritten changes are dropped: their acknowledgements have failed above. */
+    active_state->stored = active_state->changes;
+    active_state->load_status = STI_OK;
+    active_state->reloads =
+        view == NULL && (active_state->reloads || active_state->records.in_state[QUEUE_DEAD] > 0);
     queue_forget_records(queue);
     queue_report_letters(queue, NULL);
 }
@@ -273,7 +277,7 @@ static int read_range(struct queue_partition *queue, int32_t last_epoch, struct 
                       struct queue_view *view)
 {
     struct broker_reader reader = {0};
-    struct sti_fetch_row data = {.offset = queue->activity->records.end,
+    struct sti_fetch_row data = {.offset = queue->active_state->records.end,
                                  .leader_epoch = -1,
                                  .last_epoch = last_epoch,
                                  .leader_hint = -1};
@@ -289,7 +293,7 @@ static int read_range(struct queue_partition *queue, int32_t last_epoch, struct 
 
 bool queue_compare_with_log(struct queue_partition *queue)
 {
-    struct queue_activity *activity = queue->activity;
+    struct queue_active_state *active_state = queue->active_state;
     struct broker_range range;
     struct queue_view view;
 
@@ -298,22 +302,25 @@ bool queue_compare_with_log(struct queue_partition *queue)
         return false;
     }
 
+    /* The log has lost its end. New records reuse those offsets, and must not count as finished. */
     if (range.diverges) {
         sti_log(queue->group->broker->host, STI_LOG_WARN, "queue_state_cut",
                 "the log lacks offsets that a queue group has passed: delivery continues earlier",
                 STI_F_STR("group", queue->group->name), STI_F_STR("topic", queue->part->topic),
                 STI_F_INT("partition", queue->part->index),
-                STI_F_INT("from", activity->records.end), STI_F_INT("to", range.diverging_offset));
-        queue_records_cut(&activity->records, range.diverging_offset);
+                STI_F_INT("from", active_state->records.end),
+                STI_F_INT("to", range.diverging_offset));
+        queue_records_cut(&active_state->records, range.diverging_offset);
         queue->last_epoch =
             range.diverging_epoch >= 0 ? range.diverging_epoch : queue->leader_epoch;
         queue_changed(queue);
     }
 
     queue->phase = QUEUE_READY;
-    activity->reloads = false;
+    active_state->reloads = false;
 
-    LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct queue_pending_ack, node) {
+    /* Apply the acknowledgements that arrived during the load. */
+    LIST_FOR_EACH_SAFE (pending, &active_state->pending_acks, struct queue_pending_ack, node) {
         if (!ack_apply(pending)) {
             queue_ack_end(pending);
         }
@@ -334,7 +341,7 @@ static int64_t next_offset(struct queue_records *records)
 static void expire(struct queue_partition *queue, int64_t log_start)
 {
     struct queue_group *group = queue->group;
-    struct queue_records *records = &queue->activity->records;
+    struct queue_records *records = &queue->active_state->records;
 
     uint32_t expired = queue_records_expire(records, &group->config, group->now_us);
     if (expired > 0) {
@@ -375,7 +382,7 @@ static void delay_suspects(struct queue_partition *queue)
 {
     const struct queue_group *group = queue->group;
     const struct sti_host *host = group->broker->host;
-    struct queue_records *records = &queue->activity->records;
+    struct queue_records *records = &queue->active_state->records;
     const struct queue_record *first = queue_records_first_available(records);
     if (first == NULL || !queue_record_is_suspect(first, &group->config)) {
         return;
@@ -398,7 +405,7 @@ static void delay_suspects(struct queue_partition *queue)
 /* Find the records that a ready queue can deliver below the last stable offset. */
 static void describe(struct queue_partition *queue, int64_t stable, struct queue_view *view)
 {
-    struct queue_records *records = &queue->activity->records;
+    struct queue_records *records = &queue->active_state->records;
     const struct queue_record *first = queue_records_first_available(records);
     int64_t room = queue_records_room(records, &queue->group->config);
 
@@ -411,7 +418,7 @@ static void describe(struct queue_partition *queue, int64_t stable, struct queue
         view->limited = view->count == 0;
     }
 
-    if (queue->group->now_us < queue->activity->reading_until_us) {
+    if (queue->group->now_us < queue->active_state->reading_until_us) {
         view->count = 0;
     }
 }
@@ -436,7 +443,7 @@ int queue_refresh(struct queue_partition *queue, struct queue_view *view)
     if (queue->phase == QUEUE_READY) {
         expire(queue, rc == STI_OK ? range.start : 0);
         delay_suspects(queue);
-        records_shrink(queue->activity);
+        records_shrink(queue->active_state);
     }
 
     if (view->opening) {
@@ -448,7 +455,7 @@ int queue_refresh(struct queue_partition *queue, struct queue_view *view)
         return rc;
     }
 
-    if (queue->activity->load_status == STI_E_PRECONDITION) {
+    if (queue->active_state->load_status == STI_E_PRECONDITION) {
         return sti_err_set(&view->err, STI_E_NOT_FOUND,
                            "%.100s is a consumer group, not a queue group", queue->group->name);
     }

@@ -117,6 +117,7 @@ struct queue_client *queue_client_new(struct broker *broker, const struct sti_re
         return NULL;
     }
 
+    /* Copy the names, because the client pays for writes after its request has ended. */
     char *at = client->names;
     client->refs = 1;
     client->bytes = (uint32_t)bytes;

@@ -503,10 +503,10 @@ void fix_wait_delayed(struct fixture *fix, uint64_t count)
 static struct broker_partition *partition_get(struct fixture *fix, const char *topic,
                                               int32_t partition)
 {
-    static const uint8_t any[16];
     struct broker_partition *part = NULL;
     struct sti_err err;
-    assert_int_equal(broker_lookup(fix->self, topic, any, partition, &part, &err), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, topic, broker_any_topic_id, partition, &part, &err),
+                     STI_OK);
     return part;
 }
 

@@ -266,10 +266,9 @@ static void test_failed_appends(void **state)
 static void stop_saved(struct fixture *fix)
 {
     struct broker_partition *part = NULL;
-    const uint8_t any[16] = {0};
     struct sti_err err;
 
-    assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, &err), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, "t", broker_any_topic_id, 0, &part, &err), STI_OK);
     fix_settle(fix, "t", 0);
     part->producers.behind = INT64_MAX;
     broker_partition_unref(part);
@@ -581,10 +580,9 @@ static void test_snapshots(void **state)
 {
     struct fixture *fix = *state;
     struct broker_partition *part = NULL;
-    const uint8_t any[16] = {0};
     struct sti_err err;
 
-    assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, &err), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, "t", broker_any_topic_id, 0, &part, &err), STI_OK);
     assert_int_equal(produce(fix, 7, 0, 0, 1), 0);
     write_round(fix, part);
     assert_int_equal(part->producers.file, 0);

@@ -44,12 +44,11 @@ static void nothing(struct sti_task *task)
 /* Wait until the strand of t-0 is idle: it is left a moment after its last task. */
 static void wait_idle(struct fixture *fix)
 {
-    static const uint8_t any[16];
     struct broker_partition *part = NULL;
     struct sti_task task = {.run = nothing};
     struct sti_err err;
 
-    assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, &err), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, "t", broker_any_topic_id, 0, &part, &err), STI_OK);
     while (!fix->host.strand_try_run(fix->host.ctx, &part->strand, &task)) {
         sched_yield();
     }

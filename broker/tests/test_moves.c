@@ -467,7 +467,6 @@ static void follow_compacted(struct fixture *fix)
  * @return the partitions that are still unchecked, one bit each */
 static unsigned check_stale(struct fixture *fix, const char *known)
 {
-    static const uint8_t any[16];
     const struct timespec moment = {.tv_nsec = 100000};
     Streamit__Internal__EndsResponse m = STREAMIT__INTERNAL__ENDS_RESPONSE__INIT;
     Streamit__Internal__ReplicaEnd ends[COMPACTED], *rows[COMPACTED];
@@ -491,7 +490,8 @@ static unsigned check_stale(struct fixture *fix, const char *known)
     for (int32_t i = 0; i < COMPACTED; i++) {
         struct broker_partition *part;
         fix_settle(fix, "t", i);
-        assert_int_equal(broker_lookup(fix->self, "t", any, i, &part, NULL), STI_OK);
+        assert_int_equal(broker_lookup(fix->self, "t", broker_any_topic_id, i, &part, NULL),
+                         STI_OK);
         unchecked |= (unsigned)broker_partition_snapshot(part).unchecked << i;
         broker_partition_unref(part);
     }

@@ -304,7 +304,6 @@ static void test_the_partitions_of_coordinators_go_first(void **state)
 
 static void test_a_request_overtakes_promoted_partitions(void **state)
 {
-    static const uint8_t any[16];
     struct fixture *fix = *state;
     struct broker *broker;
     struct broker_partition *parts[8];
@@ -314,7 +313,8 @@ static void test_a_request_overtakes_promoted_partitions(void **state)
     broker = fix->self;
 
     for (int i = 0; i < 8; i++) {
-        assert_int_equal(broker_lookup(broker, "wide", any, i, &parts[i], NULL), STI_OK);
+        assert_int_equal(broker_lookup(broker, "wide", broker_any_topic_id, i, &parts[i], NULL),
+                         STI_OK);
     }
 
     for (int i = 0; i < 7; i++) { /* the first ones take the free slots */

@@ -410,7 +410,7 @@ static void a_forgotten_partition_keeps_its_locks(void **state)
     TAKE(&b, 9, "2");
     a.row.flags = 0;
     ACK(&a, ACCEPT, 1, 1);
-    assert_int_equal(a.call.session->attachments.count, 0);
+    assert_int_equal(a.call.session->session_parts.count, 0);
 
     a.row.partition = 7;
     REFUSED(&a, ACCEPT, 0, UNKNOWN_PARTITION);
@@ -472,7 +472,7 @@ static void idle_partitions_cost_little_and_busy_ones_take_turns(void **state)
     assert_true(list_is_empty(&a.call.session->ready));
 
     HASH_FOR_EACH (queue, &a.call.session->group->queues, struct queue_partition, node) {
-        assert_null(queue->activity);
+        assert_null(queue->active_state);
     }
 
     (void)fix_produce(fix, "t", 7, 3);

@@ -74,13 +74,13 @@ static void lock(void)
     int first = pick_offset() / BATCH * BATCH, expected[BATCH] = {0}, got[BATCH] = {0};
     struct queue_demand demand = {.holder = (uint32_t)pick(HOLDERS)};
     struct buffer out = {0};
-    uint32_t taken = 0;
+    uint32_t acquired = 0;
 
     demand.wanted = 1 + (uint32_t)pick(4);
-    demand.taken = pick(4) == 0;
+    demand.acquired = pick(4) == 0;
 
     demand.exact = pick(2) == 0;
-    for (int i = first; i < first + BATCH && (!demand.exact || taken < demand.wanted); i++) {
+    for (int i = first; i < first + BATCH && (!demand.exact || acquired < demand.wanted); i++) {
         if (i == end && (uint32_t)end - count_of(QUEUE_FINISHED) < config.unfinished_max) {
             model[end++] = (struct slot){.state = QUEUE_AVAILABLE};
         }
@@ -88,12 +88,12 @@ static void lock(void)
             continue;
         }
 
-        if (!is_alone(&model[i]) || taken + demand.taken == 0) {
+        if (!is_alone(&model[i]) || acquired + demand.acquired == 0) {
             model[i].state = QUEUE_LOCKED;
             model[i].holder = demand.holder;
             model[i].due_us = now_us + config.lock_ms * UINT64_C(1000);
             expected[i - first] = model[i].count + 1;
-            taken++;
+            acquired++;
         }
 
         if (is_alone(&model[i])) {
@@ -103,7 +103,7 @@ static void lock(void)
 
     assert_int_equal(
         queue_records_lock(&records, first, first + BATCH - 1, &demand, &config, now_us, &out),
-        taken);
+        acquired);
 
     const struct sti_queue_lock *locks = (const void *)out.data;
     for (size_t k = 0; k < out.len / sizeof *locks; k++) {

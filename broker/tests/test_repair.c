@@ -408,12 +408,11 @@ static void test_snapshots_are_dropped(void **state)
 static void test_a_batch_without_its_marker(void **state)
 {
     struct fixture *fix = *state;
-    static const uint8_t any[16];
     struct broker_partition *part;
     uint8_t *batch = (uint8_t *)(uintptr_t)test.copy[3].data;
 
     use_transactions(fix);
-    assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, NULL), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, "t", broker_any_topic_id, 0, &part, NULL), STI_OK);
 
     pthread_mutex_lock(&part->mu);
     part->compaction.progress.purged_end = END;

@@ -108,14 +108,13 @@ static void test_the_epoch_is_raised(void **state)
 static void test_an_old_role_is_ignored(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
-    static const uint8_t any[16];
     int32_t nodes[] = {OTHER};
     const struct catalog_partition old = {
         .leader = OTHER, .leader_epoch = 0, .replica_count = 1, .replicas = nodes};
     struct broker_partition *part = NULL;
 
     fix_role(fix, "t", 0, SELF, 1);
-    assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, NULL), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, "t", broker_any_topic_id, 0, &part, NULL), STI_OK);
     broker_partition_update_role(part, broker_role_new(&old));
     broker_partition_unref(part);
     fix_settle(fix, "t", 0);

@@ -680,7 +680,6 @@ static void test_an_old_snapshot_has_an_open_transaction(void **state)
 
 static void test_offsets_survive_compaction(void **state)
 {
-    static const uint8_t any[16];
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
     struct broker_partition *part;
@@ -704,7 +703,9 @@ static void test_offsets_survive_compaction(void **state)
     }
 
     virtual_host_run(vh, 300 * SECOND_US); /* internal topics have their own delete.retention.ms */
-    assert_int_equal(broker_lookup(fix->self, CATALOG_OFFSETS_TOPIC, any, 0, &part, NULL), STI_OK);
+    assert_int_equal(
+        broker_lookup(fix->self, CATALOG_OFFSETS_TOPIC, broker_any_topic_id, 0, &part, NULL),
+        STI_OK);
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     assert_int_equal(snapshot.compacted.end, snapshot.written_end);
 

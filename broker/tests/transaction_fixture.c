@@ -157,8 +157,8 @@ const char *visible(struct fixture *fix, int32_t partition)
 
 struct broker_partition *partition_of(struct fixture *fix, int32_t partition)
 {
-    static const uint8_t any[16];
     struct broker_partition *part;
-    assert_int_equal(broker_lookup(fix->self, "t", any, partition, &part, NULL), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, "t", broker_any_topic_id, partition, &part, NULL),
+                     STI_OK);
     return part;
 }

@@ -31,7 +31,7 @@ static void gc_end(struct tier_io *io)
 
     tier_listing_clear(&gc->listing);
     free(gc->keys.data);
-    free(gc->taken);
+    free(gc->adopted_folders);
     atomic_store(&gc->ended, true);
     tier_wake(tiering);
     sti_work_end(tiering->work);
@@ -81,8 +81,9 @@ static void object_unnamed(struct tier_listing *listing, const char *key, const 
 {
     struct tier_gc *gc = gc_of(&listing->io);
     bool is_manifest = key[0] == 'm';
-    bool is_ours = strcmp(folder, gc->folder) == 0 ? object->version <= gc->view.committed.version
-                                                   : catalog_folders_have(gc->taken, folder);
+    bool is_ours = strcmp(folder, gc->folder) == 0
+                       ? object->version <= gc->view.committed.version
+                       : catalog_folders_have(gc->adopted_folders, folder);
     bool is_copied = !is_manifest && object->start < gc->copied_end;
 
     if (is_ours && (is_copied || is_kept(listing->manifest.message, folder, object->version))) {
@@ -144,13 +145,13 @@ static void listing_compared(struct tier_io *io)
 static void manifests_list(struct tier_io *io)
 {
     struct tier_gc *gc = gc_of(io);
-    const char *list = gc->taken + gc->pos;
+    const char *list = gc->adopted_folders + gc->pos;
     char folder[CATALOG_FOLDER_SIZE];
 
     if (io->status != STI_OK) {
         gc_end(io);
     } else if (catalog_folders_next(&list, folder)) {
-        gc->pos = (size_t)(list - gc->taken);
+        gc->pos = (size_t)(list - gc->adopted_folders);
         tier_key(io->key, TIER_MANIFEST, folder, gc->part->index, NULL);
         tier_list(io, manifest_listed, manifests_list);
     } else {
@@ -186,7 +187,7 @@ static bool is_copy(const struct tier_gc *gc, const struct catalog_topic *topic)
 {
     char folder[CATALOG_FOLDER_SIZE];
     bool reads = catalog_folders_have(topic->sources, gc->folder);
-    for (const char *list = gc->taken; !reads && catalog_folders_next(&list, folder);) {
+    for (const char *list = gc->adopted_folders; !reads && catalog_folders_next(&list, folder);) {
         reads = catalog_folders_have(topic->sources, folder);
     }
     return reads && memcmp(topic->id, gc->part->topic_id, sizeof topic->id) != 0;
@@ -199,7 +200,7 @@ static void partition_begin(struct tier_io *io)
     const struct catalog_image *image = catalog_get(io->tiering->broker->catalog);
     const struct catalog_topic *topic = catalog_find_id(image, gc->part->topic_id);
 
-    gc->taken = xstrdup(topic != NULL ? topic->taken : "");
+    gc->adopted_folders = xstrdup(topic != NULL ? topic->adopted_folders : "");
     tier_folder_of(gc->part, gc->view.generation, gc->folder);
 
     /* A topic that was restored from this log still reads its objects. */

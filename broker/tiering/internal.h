@@ -460,11 +460,11 @@ struct tier_gc {
     uint32_t count; /* of `keys` */
     uint32_t kept;  /* objects with records that stay although the manifest does not name them */
     /* The rest belongs to the job. */
-    char *taken;
+    char *adopted_folders;
     int64_t copied_end; /* restored topics of this cluster may read the offsets below it */
     uint32_t asides;    /* a deleted log: the number of the last folder that was listed for it */
     struct buffer keys; /* each with its terminating zero */
-    size_t pos;         /* in `keys`, or in `taken` while manifests are listed */
+    size_t pos;         /* in `keys`, or in `adopted_folders` while manifests are listed */
     struct broker_proposal proposal;
 };
 

@@ -306,7 +306,7 @@ static uint8_t *manifest_encode(struct tier_publish *publish, const struct catal
     m.partition_count = topic->partition_count;
     m.n_folders = old != NULL ? old->n_folders : 1;
     m.folders = old != NULL ? old->folders : &folder;
-    m.taken = (char *)(uintptr_t)topic->taken;
+    m.taken = (char *)(uintptr_t)topic->adopted_folders;
     m.state = &publish->state;
     m.state->settings_crc = catalog_settings_crc(topic);
 

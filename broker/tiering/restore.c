@@ -21,7 +21,7 @@ struct tier_restore {
     struct tier_found **found; /* the partitions of the chosen log that have manifests */
     uint32_t count;
     struct sti_err failure; /* of the creation, while the new manifests are removed */
-    char folder[CATALOG_FOLDER_SIZE], taken[LIST_SIZE], sources[LIST_SIZE];
+    char folder[CATALOG_FOLDER_SIZE], adopted_folders[LIST_SIZE], sources[LIST_SIZE];
     struct sti_config_entry entries[SETTINGS_MAX];
     const struct sti_config_entry *config[SETTINGS_MAX];
     bool *has_objects; /* by partition, behind `remotes`; set if one of them has no manifest */
@@ -98,7 +98,7 @@ static void created(struct tier_io *io)
         sti_log(broker->host, STI_LOG_INFO | STI_LOG_EVERY, "topic_restored",
                 "created a topic from the object store", STI_F_STR("topic", creation->name),
                 STI_F_STR("from", restore->found[0]->folder),
-                STI_F_BOOL("take_over", restore->taken[0] != '\0'));
+                STI_F_BOOL("take_over", restore->adopted_folders[0] != '\0'));
     }
 
     tier_call_end(io);
@@ -150,7 +150,7 @@ static void manifest_write(struct tier_worker *worker)
     m.state = &state;
     m.topic = (char *)(uintptr_t)restore->creation.call.name;
     m.partition_count = restore->creation.call.partitions;
-    m.taken = restore->taken;
+    m.taken = restore->adopted_folders;
 
     if (folders != NULL && kept != NULL) {
         for (size_t i = 0; i < m.n_kept; i++) {
@@ -183,7 +183,8 @@ static const Streamit__Internal__Manifest *newest_of(const struct tier_restore *
     return newest->message;
 }
 
-/* Show the caller what it gets. */
+/* Report the topic, its settings and each partition to the visitors of the call, both in a dry run
+ * and in a real restore. */
 static void restore_visit(struct tier_call *job)
 {
     const struct tier_restore *restore = job->restore;
@@ -294,7 +295,7 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
                  .config = restore->config,
                  .done = creation_done},
         .remotes = restore->remotes,
-        .taken = restore->taken,
+        .adopted_folders = restore->adopted_folders,
         .sources = restore->sources};
     config_add(restore, CATALOG_TIERED, "true");
     config_add(restore, "cleanup.policy", "delete");
@@ -341,11 +342,11 @@ static bool folders_note(struct tier_restore *restore, bool takes)
 {
     char folder[CATALOG_FOLDER_SIZE];
     bool fits = list_add(restore->sources, restore->found[0]->folder) &&
-                (!takes || list_add(restore->taken, restore->found[0]->folder));
+                (!takes || list_add(restore->adopted_folders, restore->found[0]->folder));
 
     for (const char *list = newest_of(restore)->taken;
          takes && catalog_folders_next(&list, folder);) {
-        fits = fits && list_add(restore->taken, folder);
+        fits = fits && list_add(restore->adopted_folders, folder);
     }
 
     for (uint32_t i = 0; i < restore->count; i++) {
@@ -386,7 +387,7 @@ static int use_check(struct tier_call *job, const struct sti_remote_topic *topic
     }
 
     const struct catalog_image *image = catalog_get(broker->catalog);
-    int rc = catalog_check_restore(image, restore->sources, restore->taken, err);
+    int rc = catalog_check_restore(image, restore->sources, restore->adopted_folders, err);
     catalog_unref(image);
     return rc;
 }

@@ -61,7 +61,7 @@ static int pointer_compare(const void *a, const void *b)
 }
 
 /* The length of the topic name in a folder, or 0 if it is not "TOPIC.ID". */
-static size_t name_length(const char *folder)
+static size_t topic_name_length(const char *folder)
 {
     const char *dot = strrchr(folder, '.');
     bool valid = dot != NULL && strlen(dot + 1) == ID_DIGITS &&
@@ -100,7 +100,7 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     if (!tier_key_parse(key, &kind, wanted.folder, &wanted.partition, &name)) {
         return;
     }
-    size_t length = name_length(wanted.folder);
+    size_t length = topic_name_length(wanted.folder);
     if (length == 0) {
         return;
     }
@@ -169,7 +169,7 @@ void tier_describe(struct broker *broker, struct tier_found *const *found, uint3
                    char name[CATALOG_FOLDER_SIZE], struct sti_remote_topic *out)
 {
     const char *folder = found[0]->folder;
-    size_t length = name_length(folder);
+    size_t length = topic_name_length(folder);
     const struct catalog_image *image = catalog_get(broker->catalog);
 
     int32_t use = STI_REMOTE_UNKNOWN;

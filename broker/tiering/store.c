@@ -491,6 +491,7 @@ static void probe_end(struct tier_io *io, uint64_t verified)
         sti_err_clear(&io->err);
     }
 
+    /* This frees only the buffers. The status and the error stay valid. */
     tier_io_clear(io);
     if (io->status != STI_E_CANCELLED && (!works || store->failure.code != STI_OK)) {
         host->health(host->ctx, "object_store", works ? STI_HEALTH_OK : STI_HEALTH_DEGRADED,

@@ -770,8 +770,8 @@ int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
     rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
                               &call->retry_after_ms, &cause);
     if (rc == STI_OK && (call->flags & STI_TOPIC_DEFAULTS) == 0) {
-        rc = broker_topic_blame(call, STI_TOPIC_PART_NAME,
-                                broker_topic_name_check(call->name, &cause));
+        rc = broker_topic_set_error_part(call, STI_TOPIC_PART_NAME,
+                                         broker_topic_name_check(call->name, &cause));
     } else if (rc == STI_OK && (kind->operation != STI_OP_ALTER || call->name[0] != '\0')) {
         rc = sti_err_set(&cause, STI_E_INVALID_ARGUMENT,
                          "to change the defaults of all topics, leave out the topic name");

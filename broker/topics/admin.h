@@ -23,8 +23,8 @@ static inline struct broker_local_topic *broker_local_of(struct broker_topic *to
 }
 
 /* Returns `rc`. If that is an error, it was caused by this part of the call. */
-static inline int broker_topic_blame(struct sti_topic_change *call, enum sti_topic_part part,
-                                     int rc)
+static inline int broker_topic_set_error_part(struct sti_topic_change *call,
+                                              enum sti_topic_part part, int rc)
 {
     if (rc != STI_OK) {
         call->refused = (int32_t)part;
@@ -79,12 +79,12 @@ int broker_topic_storage_check(const struct sti_host *host, const struct topic_c
  * the broker has started. @return STI_OK, STI_E_UNSUPPORTED */
 int broker_topic_objects_check(const struct sti_host *host, const struct topic_config *values,
                                struct sti_err *err);
-/* Check the replica lists of a call that adds `more` partitions, if it has any.
+/* Check the replica lists of a call that adds `added_count` partitions, if it has any.
  * @param replication  of the topic
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int broker_topic_replicas_check(const struct broker *broker, const struct catalog_image *image,
-                                struct sti_topic_change *call, int32_t more, int32_t replication,
-                                struct sti_err *err);
+                                struct sti_topic_change *call, int32_t added_count,
+                                int32_t replication, struct sti_err *err);
 /* Check the limits on topics and partitions before a proposal. Reserved changes count too. An
  * internal topic has no limits.
  * @param owner  of the topic
@@ -92,7 +92,8 @@ int broker_topic_replicas_check(const struct broker *broker, const struct catalo
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED
  * @locks admin_mu held */
 int broker_topic_limits_check(struct broker *broker, const struct sti_topic_change *call,
-                              const char *owner, int32_t more, bool new_topic, struct sti_err *err);
+                              const char *owner, int32_t added_count, bool new_topic,
+                              struct sti_err *err);
 /* The limits that the command of a call carries, so that they are checked again when it is applied.
  * @param shares  the topic has an owner, or the caller may not alter the cluster */
 struct catalog_limits broker_topic_limits(const struct broker *broker,

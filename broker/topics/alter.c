@@ -128,7 +128,7 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
         rc = catalog_check_tiering(broker->catalog->image, &draft, err);
     }
 
-    rc = broker_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
+    rc = broker_topic_set_error_part(call, STI_TOPIC_PART_CONFIG, rc);
     if (rc == STI_OK && call->partitions > catalog->partition_count) {
         rc = broker_disk_check_create(broker, values.storage, call->name, err);
     }
@@ -197,7 +197,7 @@ static int partitions_check(struct broker *broker, struct sti_topic_change *call
             err, STI_E_INVALID_ARGUMENT,
             "topic %s has %d partitions, which cannot become %d: partitions can only be added",
             call->name, catalog->partition_count, call->partitions);
-        return broker_topic_blame(call, STI_TOPIC_PART_PARTITIONS, rc);
+        return broker_topic_set_error_part(call, STI_TOPIC_PART_PARTITIONS, rc);
     }
 
     return broker_topic_replicas_check(broker, broker->catalog->image, call,
@@ -249,8 +249,8 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call, con
 {
     int rc = STI_OK;
     if ((call->flags & STI_TOPIC_DEFAULTS) != 0) {
-        return broker_topic_blame(call, STI_TOPIC_PART_CONFIG,
-                                  defaults_check_storage(broker, call, settings, err));
+        return broker_topic_set_error_part(call, STI_TOPIC_PART_CONFIG,
+                                           defaults_check_storage(broker, call, settings, err));
     }
 
     pthread_mutex_lock(&broker->admin_mu);

@@ -199,7 +199,7 @@ static bool note_write(struct broker *broker)
     }
 
     STI_CRASH_POINT("topics.before_note");
-    int rc = broker_note_save(broker, note_name, data, len, &err);
+    int rc = broker_note_save_and_free(broker, note_name, data, len, &err);
     STI_CRASH_POINT("topics.after_note");
 
     if (rc != STI_OK) {

@@ -56,7 +56,7 @@ static int counts_check(struct broker *broker, const struct catalog_image *image
             sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s: %s must be at least 1, found %d",
                         call->name, call->partitions < 1 ? "partitions" : "replication",
                         call->partitions < 1 ? call->partitions : call->replication);
-        return broker_topic_blame(
+        return broker_topic_set_error_part(
             call, call->replication < 1 ? STI_TOPIC_PART_REPLICATION : STI_TOPIC_PART_PARTITIONS,
             rc);
     }
@@ -68,7 +68,7 @@ static int counts_check(struct broker *broker, const struct catalog_image *image
     }
 
     rc = replication_check(broker, image, call, err);
-    return broker_topic_blame(call, STI_TOPIC_PART_REPLICATION, rc);
+    return broker_topic_set_error_part(call, STI_TOPIC_PART_REPLICATION, rc);
 }
 
 /* Append a setting unless the key is already present. The array must have space for it. Returns the
@@ -121,7 +121,7 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
         rc = broker_topic_objects_check(broker->host, &values, err);
     }
 
-    rc = broker_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
+    rc = broker_topic_set_error_part(call, STI_TOPIC_PART_CONFIG, rc);
     bool reserve = (call->flags & BROKER_TOPIC_INTERNAL) != 0 &&
                    broker_disk_has_reserve(broker_disk_find(broker, values.storage),
                                            (uint64_t)call->partitions * BROKER_PARTITION_BYTES);
@@ -196,7 +196,7 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
             STI_CONTAINER_OF(call, struct broker_restoration, call);
         memcpy(id, from->id, sizeof id);
         create.remotes = from->remotes;
-        create.taken = from->taken;
+        create.adopted_folders = from->adopted_folders;
         create.sources = from->sources;
     }
 
@@ -225,8 +225,8 @@ static int name_check(const struct catalog_image *image, struct sti_topic_change
         return STI_OK;
     }
 
-    return broker_topic_blame(call, STI_TOPIC_PART_NAME,
-                              broker_topic_check_not_reserved(call->name, err));
+    return broker_topic_set_error_part(call, STI_TOPIC_PART_NAME,
+                                       broker_topic_check_not_reserved(call->name, err));
 }
 
 /* Show the caller the settings that its topic will have, if it asks for them. */

@@ -295,10 +295,9 @@ int broker_describe_settings(void *self, const struct sti_request *request, cons
 /* True if this node leads the partition and may serve it. */
 static bool leads_locally(struct broker *broker, const char *name, int32_t partition)
 {
-    static const uint8_t any[16];
     struct broker_partition *part;
 
-    if (broker_lookup(broker, name, any, partition, &part, NULL) != STI_OK) {
+    if (broker_lookup(broker, name, broker_any_topic_id, partition, &part, NULL) != STI_OK) {
         return false;
     }
 

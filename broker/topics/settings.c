@@ -353,7 +353,7 @@ int broker_topic_settings_prepare(struct broker *broker, const struct catalog_im
                                              settings->entries, settings->count, err);
     }
 
-    return broker_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
+    return broker_topic_set_error_part(call, STI_TOPIC_PART_CONFIG, rc);
 }
 
 void broker_topic_settings_visit(const struct broker *broker, const struct catalog_topic *topic,

@@ -163,7 +163,7 @@ struct broker_restoration {
     struct sti_topic_change call; /* name, counts, settings, STI_TOPIC_VALIDATE_ONLY and `done` */
     uint8_t id[16];               /* from broker_topic_id_new */
     const struct catalog_remote *remotes;
-    const char *taken, *sources;
+    const char *adopted_folders, *sources;
 };
 /* Create such a topic. The caller has authorized it. The result arrives through call.done. */
 void broker_topic_restore(struct broker *broker, struct broker_restoration *restoration);

@@ -119,8 +119,8 @@ static const char *replicas_refusal(const struct broker *broker, const struct ca
 }
 
 int broker_topic_replicas_check(const struct broker *broker, const struct catalog_image *image,
-                                struct sti_topic_change *call, int32_t more, int32_t replication,
-                                struct sti_err *err)
+                                struct sti_topic_change *call, int32_t added_count,
+                                int32_t replication, struct sti_err *err)
 {
     int rc = STI_OK;
     if (call->replicas == NULL) {
@@ -128,14 +128,14 @@ int broker_topic_replicas_check(const struct broker *broker, const struct catalo
     }
     if (call->replication != replication || replication < 1 ||
         replication > CATALOG_REPLICATION_MAX ||
-        (int64_t)more * replication != call->replica_count) {
+        (int64_t)added_count * replication != call->replica_count) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                          "topic %s: expected %d replica lists, each with the topic's number of "
                          "replicas (1 to %d)",
-                         call->name, more, CATALOG_REPLICATION_MAX);
+                         call->name, added_count, CATALOG_REPLICATION_MAX);
     }
 
-    for (int32_t i = 0; rc == STI_OK && i < more; i++) {
+    for (int32_t i = 0; rc == STI_OK && i < added_count; i++) {
         const int32_t *nodes = call->replicas + (size_t)i * (size_t)replication;
         const char *refusal = replicas_refusal(broker, image, nodes, replication);
         if (refusal != NULL) {
@@ -144,7 +144,7 @@ int broker_topic_replicas_check(const struct broker *broker, const struct catalo
         }
     }
 
-    return broker_topic_blame(call, STI_TOPIC_PART_REPLICAS, rc);
+    return broker_topic_set_error_part(call, STI_TOPIC_PART_REPLICAS, rc);
 }
 
 struct catalog_limits broker_topic_limits(const struct broker *broker,
@@ -166,7 +166,8 @@ struct catalog_limits broker_topic_limits(const struct broker *broker,
 }
 
 int broker_topic_limits_check(struct broker *broker, const struct sti_topic_change *call,
-                              const char *owner, int32_t more, bool new_topic, struct sti_err *err)
+                              const char *owner, int32_t added_count, bool new_topic,
+                              struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     if ((call->flags & BROKER_TOPIC_INTERNAL) != 0) {
@@ -189,12 +190,12 @@ int broker_topic_limits_check(struct broker *broker, const struct sti_topic_chan
                            "topic %s: %d partitions exceed broker.partitions_per_topic_max = %lld",
                            name, partitions, (long long)conf->partitions_per_topic_max);
     }
-    if (more > limits.partitions - existing) {
+    if (added_count > limits.partitions - existing) {
         sti_metric_add(broker->metrics.refused_partitions, 1);
         return sti_err_set(
             err, STI_E_RESOURCE_EXHAUSTED,
             "topic %s: %d more partitions would exceed broker.partitions_max = %lld (%lld exist)",
-            name, more, (long long)limits.partitions, (long long)existing);
+            name, added_count, (long long)limits.partitions, (long long)existing);
     }
     if (new_topic && topics >= limits.topics) {
         sti_metric_add(broker->metrics.refused_topics, 1);
@@ -203,5 +204,5 @@ int broker_topic_limits_check(struct broker *broker, const struct sti_topic_chan
                            (long long)limits.topics);
     }
 
-    return broker_owner_limits_check(broker, owner, new_topic ? 1 : 0, more, err);
+    return broker_owner_limits_check(broker, owner, new_topic ? 1 : 0, added_count, err);
 }

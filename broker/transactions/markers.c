@@ -46,7 +46,7 @@ struct appends {
     } entries[];
 };
 
-static void appends_put(struct appends *appends)
+static void appends_unref(struct appends *appends)
 {
     if (atomic_fetch_sub(&appends->pending, 1) == 1) {
         appends->done(appends);
@@ -59,7 +59,7 @@ static void append_done(struct broker_marker *marker, int status)
     struct append *entry = STI_CONTAINER_OF(marker, struct append, marker);
     broker_marker_release(marker->batch.part);
     entry->of->written[entry - entry->of->entries] = status == STI_OK;
-    appends_put(entry->of);
+    appends_unref(entry->of);
 }
 
 /* Append the markers of a request. @return false if memory has run out; `done` then never runs */
@@ -86,6 +86,8 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
                          .written = (protobuf_c_boolean *)(void *)(appends->entries + m->n_rows),
                          .count = m->n_rows};
 
+    /* A partition that is skipped keeps `written` false, so the coordinator sends its marker
+     * again. */
     const struct catalog_image *image = catalog_get(broker->catalog);
     for (size_t i = 0; i < m->n_rows; i++) {
         const Streamit__Internal__ReplicaOf *of = m->rows[i];
@@ -118,7 +120,7 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
     }
 
     catalog_unref(image);
-    appends_put(appends);
+    appends_unref(appends);
     return true;
 }
 

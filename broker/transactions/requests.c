@@ -191,7 +191,6 @@ static void producers_run(struct sti_task *task)
 
 static int producers(struct broker *broker, struct sti_transaction_call *call)
 {
-    static const uint8_t any[16];
     struct broker_partition *part = NULL;
     int32_t epoch;
 
@@ -202,7 +201,8 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
     const struct sti_transaction_row *entry = call->rows[0];
     int rc = broker_authorize(broker, call->request, STI_OP_READ, entry->topic, &call->err);
     if (rc == STI_OK) {
-        rc = broker_lookup(broker, entry->topic, any, entry->partition, &part, &call->err);
+        rc = broker_lookup(broker, entry->topic, broker_any_topic_id, entry->partition, &part,
+                           &call->err);
     }
     if (rc == STI_OK) {
         struct broker_partition_snapshot now;

@@ -168,6 +168,8 @@ static int with_plugin(const char *path,
     }
 
     struct kernel_plugin plugin;
+
+    /* An absolute path needs no plugin folder. */
     int status = kernel_loader_open(pool, "", full, &plugin, err);
     if (status == STI_OK) {
         visit(arg, &plugin);

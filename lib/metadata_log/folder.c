@@ -128,8 +128,8 @@ void metalog_listing_fini(struct metalog_listing *listing)
     *listing = (struct metalog_listing){0};
 }
 
-int metalog_folder_list(int dir_fd, const char *path, struct metalog_listing *out,
-                        struct sti_err *err)
+int metalog_folder_clean_and_list(int dir_fd, const char *path, struct metalog_listing *out,
+                                  struct sti_err *err)
 {
     *out = (struct metalog_listing){0};
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);

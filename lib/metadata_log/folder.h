@@ -29,8 +29,8 @@ int metalog_folder_sync_parent(const char *path, struct sti_err *err);
 /* List the logs and snapshots, and delete the temporary files that a crash has left. Other files
  * are ignored. After a failure, `*out` is empty.
  * @return STI_OK, an I/O status */
-int metalog_folder_list(int dir_fd, const char *path, struct metalog_listing *out,
-                        struct sti_err *err);
+int metalog_folder_clean_and_list(int dir_fd, const char *path, struct metalog_listing *out,
+                                  struct sti_err *err);
 /* Free the arrays of a listing. */
 void metalog_listing_fini(struct metalog_listing *listing);
 

@@ -148,8 +148,9 @@ static bool is_signed(gnutls_x509_crl_t list, char *ca_text)
     return found;
 }
 
-/* Add the certificates that a list revokes. @return false if it is malformed */
-static bool ids_add(struct tls_crl *crl, gnutls_x509_crl_t list)
+/* Add the certificates that a list revokes, and keep the earliest expiry of all lists.
+ * @return false if it is malformed */
+static bool merge_ids_and_expiry(struct tls_crl *crl, gnutls_x509_crl_t list)
 {
     gnutls_x509_crl_iter_t iter = NULL;
     gnutls_datum_t issuer = {0};
@@ -197,7 +198,7 @@ static const char *parse(struct tls_crl *crl, char *pem, char *ca_text)
     for (unsigned i = 0; i < count; i++) {
         if (!is_signed(lists[i], ca_text)) {
             reason = "a list is not signed by a CA in tls_ca";
-        } else if (!ids_add(crl, lists[i])) {
+        } else if (!merge_ids_and_expiry(crl, lists[i])) {
             reason = "a list is malformed";
         }
         gnutls_x509_crl_deinit(lists[i]);

@@ -193,7 +193,7 @@ int localmeta_store_open(struct localmeta_store *store, const char *data_dir, co
 
     int rc = metalog_folder_open(store->path, &store->dir_fd, err);
     if (rc == STI_OK) {
-        rc = metalog_folder_list(store->dir_fd, store->path, &files, err);
+        rc = metalog_folder_clean_and_list(store->dir_fd, store->path, &files, err);
     }
     if (rc == STI_OK) {
         rc = store_recover(store, &files, err);
@@ -213,7 +213,7 @@ static void store_delete_old(struct localmeta_store *store, uint64_t newest, uin
     struct metalog_listing files;
     char name[32];
 
-    if (metalog_folder_list(store->dir_fd, store->path, &files, NULL) != STI_OK) {
+    if (metalog_folder_clean_and_list(store->dir_fd, store->path, &files, NULL) != STI_OK) {
         return;
     }
 

@@ -312,7 +312,7 @@ static void delete_old_files(struct quorum_log *raft_log, uint64_t snapshot_inde
     char name[32];
     size_t deleted = 0;
 
-    if (metalog_folder_list(raft_log->dir_fd, raft_log->path, &listing, NULL) == STI_OK) {
+    if (metalog_folder_clean_and_list(raft_log->dir_fd, raft_log->path, &listing, NULL) == STI_OK) {
         for (size_t i = 0; i < listing.snapshots.count; i++) {
             if (listing.snapshots.items[i] < snapshot_index) {
                 metalog_snapshot_name(name, listing.snapshots.items[i]);
@@ -366,7 +366,7 @@ int quorum_log_read_snapshot(const struct quorum_log *raft_log, uint64_t *index,
     *file = NULL;
     *len = 0;
 
-    int rc = metalog_folder_list(raft_log->dir_fd, raft_log->path, &listing, err);
+    int rc = metalog_folder_clean_and_list(raft_log->dir_fd, raft_log->path, &listing, err);
     if (rc == STI_OK && listing.snapshots.count > 0) {
         *index = listing.snapshots.items[listing.snapshots.count - 1];
         rc = metalog_snapshot_read(raft_log->dir_fd, raft_log->path, *index, file, len, err);
@@ -512,7 +512,7 @@ int quorum_log_open(struct quorum_log *raft_log, const char *data_dir, const cha
 
     int rc = metalog_folder_open(raft_log->path, &raft_log->dir_fd, err);
     if (rc == STI_OK) {
-        rc = metalog_folder_list(raft_log->dir_fd, raft_log->path, &listing, err);
+        rc = metalog_folder_clean_and_list(raft_log->dir_fd, raft_log->path, &listing, err);
     }
     if (rc == STI_OK) {
         rc = recover(raft_log, &listing.logs, stored, err);

@@ -250,7 +250,7 @@ static int import(struct quorum *quorum, int dir_fd, const char *path, struct st
     bool uncertain;
 
     quorum->host->cluster_id(quorum->host->ctx, cluster_id);
-    int rc = metalog_folder_list(dir_fd, path, &listing, err);
+    int rc = metalog_folder_clean_and_list(dir_fd, path, &listing, err);
     if (rc == STI_OK && listing.snapshots.count > 0) {
         im.index = listing.snapshots.items[listing.snapshots.count - 1];
         rc = metalog_snapshot_read(dir_fd, path, im.index, &file, &len, err);
@@ -286,7 +286,8 @@ static int delete_partial_import(struct quorum *quorum, struct sti_err *err)
     struct metalog_listing listing;
     char name[32];
 
-    int rc = metalog_folder_list(quorum->raft_log.dir_fd, quorum->raft_log.path, &listing, err);
+    int rc = metalog_folder_clean_and_list(quorum->raft_log.dir_fd, quorum->raft_log.path, &listing,
+                                           err);
     for (size_t i = 0; rc == STI_OK && i < listing.logs.count; i++) {
         metalog_log_name(name, listing.logs.items[i]);
         (void)unlinkat(quorum->raft_log.dir_fd, name, 0);

@@ -414,8 +414,8 @@ static void change_done(struct sti_isr_change *op, int status, const struct sti_
     struct isr_partition *part = change->part;
     struct isr_deferred deferred = {.change = NULL};
 
-    /* After any other error, such as a timeout, the controller may still apply the change. It then
-     * stays pending, and the next tick proposes it again. */
+    /* Only these errors are final. After a timeout, for example, the controller may still apply
+     * the change. It then stays pending, and the next tick proposes it again. */
     bool refused = status == STI_E_INVALID_ARGUMENT || status == STI_E_PRECONDITION ||
                    status == STI_E_NOT_LEADER || status == STI_E_UNKNOWN_TOPIC;
     (void)err;
@@ -423,6 +423,8 @@ static void change_done(struct sti_isr_change *op, int status, const struct sti_
     pthread_mutex_lock(&part->mu);
     if (part->change == change) { /* otherwise a newer role has replaced the change */
         part->change = NULL;
+
+        /* After a success the proposed ISR stays, until the new role arrives. */
         if (refused) {
             part->next_count = 0;
             part->refused = true;

@@ -515,6 +515,8 @@ static void response_continue(struct isr_response *resp)
 {
     while (response_next_read(resp)) {
         struct isr_partition *part = resp->replica->part;
+
+        /* This status stays if isr_ops_begin finds the partition closed. */
         int rc = STI_E_UNAVAILABLE;
         int called = READ_CALLED;
 

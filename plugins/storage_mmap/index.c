@@ -111,17 +111,17 @@ void seglog_index_add(struct seglog_index *index, int64_t interval, int64_t base
     }
 
     /* As in Kafka, an entry has the last offset of a batch and the position of its start. */
-    if (index->since > (uint64_t)interval) {
+    if (index->unindexed_bytes > (uint64_t)interval) {
         uint8_t *out =
             next_slot(&index->entries, &index->pending, &index->capacity, SEGLOG_INDEX_ENTRY);
         if (out != NULL) {
             sti_index_entry_put(out, (uint32_t)(last_offset - base_offset), pos);
-            index->since = 0;
+            index->unindexed_bytes = 0;
         }
         add_time_entry(index, base_offset);
     }
 
-    index->since += len;
+    index->unindexed_bytes += len;
 }
 
 static int write_all(int fd, const uint8_t *data, size_t len, uint64_t pos)
@@ -276,7 +276,7 @@ static bool resume_offsets(struct seglog_index *index, const struct seglog_segme
 
     uint64_t len = (uint64_t)st.st_size;
     index->flushed = (uint32_t)(len / SEGLOG_INDEX_ENTRY);
-    index->since = seg->size;
+    index->unindexed_bytes = seg->size;
     if (len == 0) {
         return true;
     }
@@ -290,7 +290,7 @@ static bool resume_offsets(struct seglog_index *index, const struct seglog_segme
     if (pos >= seg->size) {
         return false;
     }
-    index->since = seg->size - pos;
+    index->unindexed_bytes = seg->size - pos;
     return true;
 }
 

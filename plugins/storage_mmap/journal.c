@@ -220,7 +220,8 @@ int seglog_journal_leave(struct sti_storage_partition *part, struct sti_err *err
     return rc;
 }
 
-/* Pin the journal for the segment `fd`. @return false if that is not possible */
+/* Keep the journal from being deleted until the segment `fd` is synced.
+ * @return false if that is not possible */
 static bool pin(struct seglog_journal *journal, struct sti_storage_partition *part, int fd)
 {
     if (part->member->pin != NULL) {

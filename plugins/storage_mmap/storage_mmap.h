@@ -236,7 +236,7 @@ struct seglog_index {
     uint8_t *entries, *time_entries; /* the pending entries, encoded */
     uint32_t flushed, time_flushed;  /* entries in the files */
     uint16_t pending, time_pending, capacity, time_capacity;
-    uint64_t since;               /* log bytes since the last entry */
+    uint64_t unindexed_bytes;     /* log bytes since the last entry */
     int64_t max_timestamp;        /* -1: none */
     int64_t max_timestamp_offset; /* last offset of the batch with max_timestamp */
     int64_t last_time;            /* timestamp of the last time entry, -1: none */

@@ -630,8 +630,8 @@ uint64_t kafka_room(const struct kafka_request *request)
     return max - MIN(request->arena.spent, max);
 }
 
-bool kafka_reserve(struct kafka_request *request, uint64_t bytes,
-                   void (*again)(struct kafka_request *request))
+bool kafka_reserve_or_retry(struct kafka_request *request, uint64_t bytes,
+                            void (*again)(struct kafka_request *request))
 {
     struct sti_err err;
 
@@ -860,7 +860,7 @@ void kafka_request_begin(struct kafka_conn *conn, struct net_buffer *frame)
     advance(request);
 }
 
-const char *kafka_shown(struct kafka_request *request, const char *text)
+const char *kafka_strdup_utf8(struct kafka_request *request, const char *text)
 {
     size_t len = strlen(text);
     uint8_t *copy = (uint8_t *)net_arena_strndup(&request->arena, text, len);

@@ -7,7 +7,7 @@
  *     to end the handler      kafka_respond, kafka_respond_and_close, kafka_respond_nothing,
  *                             kafka_disconnect
  *     to name the next step   kafka_continue, kafka_retry_after, kafka_offload, kafka_each,
- *                             kafka_each_next, kafka_conclude, a failed kafka_reserve
+ *                             kafka_each_next, kafka_conclude, a failed kafka_reserve_or_retry
  *
  * After that call the request may be gone, unless the caller is still inside a step.
  * Likewise, a step must not use the arena after it has made a call whose `done` may use it.
@@ -138,15 +138,15 @@ static inline const char *kafka_strdup(struct kafka_request *request, const char
 /* Copy a text that another client has chosen, with a question mark for each byte that is not UTF-8.
  * Some clients fail on a whole response that has such a byte.
  * @return NULL if memory has run out */
-const char *kafka_shown(struct kafka_request *request, const char *text);
+const char *kafka_strdup_utf8(struct kafka_request *request, const char *text);
 
 /* Charge the client for `bytes` before allocating them. Call this for each size that the client
  * controls, and before the request has an effect.
  * @return false if the client has reached its limit. The step has then ended: `again` is the next
  * one. The connection closes instead if the request has waited for stall_timeout_ms, or needs more
  * than 256 MiB or a quarter of memory_bytes_max in all */
-bool kafka_reserve(struct kafka_request *request, uint64_t bytes,
-                   void (*again)(struct kafka_request *request));
+bool kafka_reserve_or_retry(struct kafka_request *request, uint64_t bytes,
+                            void (*again)(struct kafka_request *request));
 
 /* The bytes that the request may still allocate before it exceeds the limit for one request. */
 uint64_t kafka_room(const struct kafka_request *request);

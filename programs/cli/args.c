@@ -317,7 +317,7 @@ static bool value_is_missing(const struct cli *cli, char **argv, const struct op
     return next != NULL;
 }
 
-/* Check the arguments after the options, and take the topic. Returns -1, or CLI_USAGE. */
+/* Check the arguments after the options, and take the topic. Returns CLI_CONTINUE or CLI_USAGE. */
 static int arguments_end(struct cli *cli, int argc, char **argv, const struct option *options)
 {
     /* In a command that has --topic, one more argument stands for that option. */
@@ -331,7 +331,7 @@ static int arguments_end(struct cli *cli, int argc, char **argv, const struct op
     if (argc - optind > cli->arguments) {
         return cli_usage(cli, "unexpected argument \"%s\"", argv[optind + cli->arguments]);
     }
-    return -1;
+    return CLI_CONTINUE;
 }
 
 bool cli_topic_given(const struct cli *cli)
@@ -371,7 +371,7 @@ int cli_next_option(struct cli *cli, int argc, char **argv, int *status)
 
     cli_getopt_table(options, cli->command->options);
     for (;;) {
-        *status = -1;
+        *status = CLI_CONTINUE;
         int option = getopt_long(argc, argv, ":h", options, NULL);
         if (option == CLI_OPT_HELP || option == 'h') {
             cli_print_help(cli->command);
@@ -385,9 +385,9 @@ int cli_next_option(struct cli *cli, int argc, char **argv, int *status)
         } else if (option == CLI_OPT_TOPIC) {
             cli->topic = optarg;
             continue;
-        } else if (cli_global_option(cli, option, optarg, status) && *status < 0) {
+        } else if (cli_global_option(cli, option, optarg, status) && *status == CLI_CONTINUE) {
             continue;
         }
-        return *status >= 0 ? CLI_MUST_EXIT : option;
+        return *status != CLI_CONTINUE ? CLI_MUST_EXIT : option;
     }
 }

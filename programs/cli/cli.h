@@ -21,6 +21,8 @@
 #include "streamit/transactions.h"
 
 enum { CLI_OK = 0, CLI_FAILED = 1, CLI_USAGE = 2, CLI_INTERRUPTED = 130 };
+/* In place of an exit status: the command goes on. */
+enum { CLI_CONTINUE = -1 };
 
 /* Codes of long options. They start at 256, so that they differ from all characters. */
 enum {

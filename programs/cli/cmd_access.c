@@ -88,7 +88,8 @@ static int run_user_create(struct cli *cli, int argc, char **argv)
     bool replace = false;
     int status, option;
 
-    cli->arguments = argc; /* a second argument may be a password, so do not quote it */
+    /* Accept any number: the usual error would print an extra argument, which may be a password. */
+    cli->arguments = argc;
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0 &&
            option != OPT_NEW_PASSWORD) {
         if (option == OPT_REPLACE) {
@@ -251,14 +252,15 @@ static int print_acls(const struct cli *cli, const struct sti_admin_acl *acls, s
     return print_rows(cli, "acls", rows, columns);
 }
 
-/* Parse --principal. Returns -1 on success, otherwise the exit status. */
+/* Parse --principal. Returns CLI_CONTINUE or the exit status. */
 static int parse_principal(const struct cli *cli, const char *text, char out[PRINCIPAL_SIZE])
 {
     if (out[0] != '\0') {
         return cli_usage(cli, "--principal can be given only once");
     }
     int len = snprintf(out, PRINCIPAL_SIZE, "%s%s", strchr(text, ':') == NULL ? "User:" : "", text);
-    return len < PRINCIPAL_SIZE ? -1 : cli_usage(cli, "--principal: the name is too long");
+    return len < PRINCIPAL_SIZE ? CLI_CONTINUE
+                                : cli_usage(cli, "--principal: the name is too long");
 }
 
 /* The options of acl add and acl remove, and the resulting rules. */
@@ -283,14 +285,14 @@ static int parse_operations(const struct cli *cli, const char *option, char *tex
         }
         *out |= 1u << op;
     }
-    return -1;
+    return CLI_CONTINUE;
 }
 
 static int parse_resource(const struct cli *cli, int resource, const char *name, struct rules *r)
 {
     for (size_t i = 0; i < r->resource_count; i++) {
         if (r->resources[i].resource == resource && strcmp(r->resources[i].name, name) == 0) {
-            return -1;
+            return CLI_CONTINUE;
         }
     }
 
@@ -300,7 +302,7 @@ static int parse_resource(const struct cli *cli, int resource, const char *name,
 
     r->resources[r->resource_count++] =
         (struct sti_admin_acl){.principal = r->principal, .resource = resource, .name = name};
-    return -1;
+    return CLI_CONTINUE;
 }
 
 /* `create` applies to the cluster only if that is the only resource, because such a rule allows
@@ -315,8 +317,8 @@ static bool applies(size_t op, int resource, const struct rules *r)
     return only_cluster && operations[op].number == STI_ADMIN_ACL_CREATE;
 }
 
-/* Create a rule for each resource and each operation that applies to it. Returns -1 on success,
- * otherwise the exit status. */
+/* Create a rule for each resource and each operation that applies to it. Returns CLI_CONTINUE or
+ * the exit status. */
 static int rules_make(const struct cli *cli, struct rules *r)
 {
     unsigned wanted = r->allowed | r->denied, used = 0;
@@ -343,15 +345,15 @@ static int rules_make(const struct cli *cli, struct rules *r)
         }
     }
 
-    return used == wanted ? -1
+    return used == wanted ? CLI_CONTINUE
                           : cli_usage(cli, "%s applies to none of the resources\n" OPERATIONS_TEXT,
                                       operation_words[ffs((int)(wanted & ~used)) - 1]);
 }
 
 static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
 {
-    int status = -1;
-    while (status < 0) {
+    int status = CLI_CONTINUE;
+    while (status == CLI_CONTINUE) {
         int option = cli_next_option(cli, argc, argv, &status);
         if (option < 0) {
             break;
@@ -370,7 +372,7 @@ static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
         }
     }
 
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
     if (r->principal[0] == '\0') {
@@ -393,7 +395,7 @@ static int run_acl_change(struct cli *cli, int argc, char **argv)
     bool add = cli->command == &cli_acl_add;
 
     int status = parse_rules(cli, argc, argv, &r);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {
@@ -416,13 +418,13 @@ static int run_acl_list(struct cli *cli, int argc, char **argv)
     char principal[PRINCIPAL_SIZE] = "";
     struct sti_admin_access *access;
     struct sti_err err;
-    int status = -1;
+    int status = CLI_CONTINUE;
 
-    while (status < 0 && cli_next_option(cli, argc, argv, &status) >= 0) {
+    while (status == CLI_CONTINUE && cli_next_option(cli, argc, argv, &status) >= 0) {
         status = parse_principal(cli, optarg, principal);
     }
 
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {

@@ -432,7 +432,7 @@ static bool take_option(struct copy *c, int option, const char *value)
     }
 }
 
-/* Returns -1 on success, otherwise the exit status. */
+/* Returns CLI_CONTINUE or the exit status. */
 static int parse(struct copy *c, int argc, char **argv)
 {
     int status, option;
@@ -457,7 +457,7 @@ static int parse(struct copy *c, int argc, char **argv)
 
     return strcmp(c->to_topic, c->source.topic) == 0
                ? cli_usage(c->cli, "--topic and --to-topic must differ")
-               : -1;
+               : CLI_CONTINUE;
 }
 
 static int run(struct cli *cli, int argc, char **argv)
@@ -470,7 +470,7 @@ static int run(struct cli *cli, int argc, char **argv)
     sti_producer_config_init(&c->config);
 
     int status = parse(c, argc, argv);
-    if (status < 0) {
+    if (status == CLI_CONTINUE) {
         status = cli_connect(cli) == CLI_OK ? copy_run(c) : CLI_FAILED;
     }
 

@@ -59,7 +59,7 @@ static int run_list(struct cli *cli, int argc, char **argv)
 
 /* ---- describe-group ---- */
 
-/* Get the group from --group, --name or the argument, and connect. Returns -1 on success, otherwise
+/* Get the group from --group, --name or the argument, and connect. Returns CLI_CONTINUE or
  * the exit status. `topic` receives --topic, and `settings` each --config; they are NULL if the
  * command has no such option. */
 static int parse_name(struct cli *cli, int argc, char **argv, const char **name, const char **topic,
@@ -94,7 +94,7 @@ static int parse_name(struct cli *cli, int argc, char **argv, const char **name,
         return cli_usage(cli, "the name of the group is missing");
     }
 
-    return cli_connect(cli) == CLI_OK ? -1 : CLI_FAILED;
+    return cli_connect(cli) == CLI_OK ? CLI_CONTINUE : CLI_FAILED;
 }
 
 /* Return a JSON number, or null for a negative (unknown) value. */
@@ -286,7 +286,7 @@ static int run_describe(struct cli *cli, int argc, char **argv)
     const char *name;
 
     int status = parse_name(cli, argc, argv, &name, NULL, NULL);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
 
@@ -370,7 +370,7 @@ static int run_alter(struct cli *cli, int argc, char **argv)
     const char *name;
 
     int status = parse_name(cli, argc, argv, &name, NULL, &settings);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
     if (settings.count == 0) {
@@ -498,7 +498,7 @@ static int run_delete(struct cli *cli, int argc, char **argv)
     const char *name, *topic = NULL;
 
     int status = parse_name(cli, argc, argv, &name, &topic, NULL);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
 

@@ -74,7 +74,7 @@ static int run_list(struct cli *cli, int argc, char **argv)
     return CLI_OK;
 }
 
-/* Parse KEY=VALUE, or KEY for a removal. Returns -1 on success, otherwise the exit status. */
+/* Parse KEY=VALUE, or KEY for a removal. Returns CLI_CONTINUE or the exit status. */
 static int parse_rate(const struct cli *cli, char *text, double rates[STI_ADMIN_RATE_COUNT])
 {
     const char *key = strsep(&text, "=");
@@ -92,7 +92,7 @@ static int parse_rate(const struct cli *cli, char *text, double rates[STI_ADMIN_
         if (text != NULL) {
             return cli_usage(cli, "expected %s without a value", key);
         }
-        return -1;
+        return CLI_CONTINUE;
     }
 
     if (text == NULL) {
@@ -111,7 +111,7 @@ static int parse_rate(const struct cli *cli, char *text, double rates[STI_ADMIN_
     }
 
     if (rates[k] > 0) {
-        return -1;
+        return CLI_CONTINUE;
     }
     return cli_usage(cli, "%s: expected a positive number such as %s, found \"%s\"", key,
                      of_bytes ? "500k or 10M" : "0.5 or 20", text);
@@ -122,7 +122,7 @@ static int run_change(struct cli *cli, int argc, char **argv)
     char name[NAME_SIZE] = ""; /* the server refuses a name that fills it */
     struct sti_admin_quota quota = {.name = name};
     struct sti_err err;
-    int status = -1, option, names = 0;
+    int status = CLI_CONTINUE, option, names = 0;
 
     cli->arguments = STI_ADMIN_RATE_COUNT;
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
@@ -133,11 +133,11 @@ static int run_change(struct cli *cli, int argc, char **argv)
         names++;
     }
 
-    for (int i = optind; status < 0 && i < argc; i++) {
+    for (int i = optind; status == CLI_CONTINUE && i < argc; i++) {
         status = parse_rate(cli, argv[i], quota.rates);
     }
 
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
     if (names != 1) {

@@ -45,7 +45,7 @@ static int failed(const char *path, const char *what)
                      &err);
 }
 
-/* Parse the options. Returns -1 on success, otherwise the exit status. */
+/* Parse the options. Returns CLI_CONTINUE or the exit status. */
 static int parse(struct cli *cli, int argc, char **argv, struct args *args)
 {
     int option, status = CLI_OK;
@@ -60,9 +60,9 @@ static int parse(struct cli *cli, int argc, char **argv, struct args *args)
     }
 
     if (option == CLI_MUST_EXIT) {
-        return status < 0 ? CLI_USAGE : status;
+        return status == CLI_CONTINUE ? CLI_USAGE : status;
     }
-    return args->config != NULL ? -1 : cli_usage(cli, "--config is missing");
+    return args->config != NULL ? CLI_CONTINUE : cli_usage(cli, "--config is missing");
 }
 
 /* If run as root, switch to the folder's owner: the node could not read files that belong to root.
@@ -264,7 +264,7 @@ static int run_recover(struct cli *cli, int argc, char **argv)
     struct folder f = {0};
 
     int status = parse(cli, argc, argv, &args);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
     if (args.from_standalone) {
@@ -318,7 +318,7 @@ static int run_init(struct cli *cli, int argc, char **argv)
     struct folder f = {0};
 
     int status = parse(cli, argc, argv, &args);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
 

@@ -69,7 +69,7 @@ static bool take_option(struct cli *cli, struct remote_args *args, int option)
     }
 }
 
-/* Parse the options, and connect. Returns -1 on success, otherwise the exit status. */
+/* Parse the options, and connect. Returns CLI_CONTINUE or the exit status. */
 static int parse(struct cli *cli, int argc, char **argv, struct remote_args *args)
 {
     int status, option;
@@ -89,7 +89,7 @@ static int parse(struct cli *cli, int argc, char **argv, struct remote_args *arg
     }
 
     args->timeout_ms = cli->timeout_given ? cli->timeout_ms : 0;
-    return cli_connect(cli) == CLI_OK ? -1 : CLI_FAILED;
+    return cli_connect(cli) == CLI_OK ? CLI_CONTINUE : CLI_FAILED;
 }
 
 /* ---- upload ---------------------------------------------------------------------------------- */
@@ -133,7 +133,7 @@ static int run_upload(struct cli *cli, int argc, char **argv)
     struct sti_err err;
 
     int status = parse(cli, argc, argv, &args);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
 
@@ -195,7 +195,7 @@ static int run_list(struct cli *cli, int argc, char **argv)
     struct sti_err err;
 
     int status = parse(cli, argc, argv, &args);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
 
@@ -279,7 +279,7 @@ static int run_verify(struct cli *cli, int argc, char **argv)
     struct sti_err err;
 
     int status = parse(cli, argc, argv, &args);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
 
@@ -366,7 +366,7 @@ static int run_restore(struct cli *cli, int argc, char **argv)
     struct sti_err err;
 
     int status = parse(cli, argc, argv, &args);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
     if (args.restore.new_name != NULL && args.restore.new_name[0] == '\0') {

@@ -50,7 +50,7 @@ static bool take_option(struct cli *cli, struct topic_args *args, int option, bo
     }
 }
 
-/* Parse the options of a topic command, and connect. Returns -1 on success, otherwise the exit
+/* Parse the options of a topic command, and connect. Returns CLI_CONTINUE or the exit
  * status. */
 static int parse(struct cli *cli, int argc, char **argv, struct topic_args *args, bool alter)
 {
@@ -78,7 +78,7 @@ static int parse(struct cli *cli, int argc, char **argv, struct topic_args *args
                          args->name != NULL ? "the topic" : "--partitions");
     }
 
-    return cli_connect(cli) == CLI_OK ? -1 : CLI_FAILED;
+    return cli_connect(cli) == CLI_OK ? CLI_CONTINUE : CLI_FAILED;
 }
 
 static int run_create(struct cli *cli, int argc, char **argv)
@@ -89,7 +89,7 @@ static int run_create(struct cli *cli, int argc, char **argv)
     char id[37];
 
     int status = parse(cli, argc, argv, &args, false);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
 
@@ -120,7 +120,7 @@ static int run_alter(struct cli *cli, int argc, char **argv)
     struct sti_err err;
 
     int status = parse(cli, argc, argv, &args, true);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
     if (args.partitions == 0 && args.settings.count == 0) {
@@ -150,7 +150,7 @@ static int run_delete(struct cli *cli, int argc, char **argv)
     struct sti_err err;
 
     int status = parse(cli, argc, argv, &args, false);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
 
@@ -354,7 +354,7 @@ static int run_describe(struct cli *cli, int argc, char **argv)
     struct sti_err err;
 
     int status = parse(cli, argc, argv, &args, false);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
 
@@ -376,7 +376,7 @@ static int run_find_leader(struct cli *cli, int argc, char **argv)
     struct sti_err err;
 
     int status = parse(cli, argc, argv, &args, false);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
     if (args.partition < 0) {
@@ -456,7 +456,7 @@ static int run_delete_records(struct cli *cli, int argc, char **argv)
     struct sti_err err;
 
     int status = parse(cli, argc, argv, &args, false);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
     if (!args.before_given) {

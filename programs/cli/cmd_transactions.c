@@ -181,7 +181,7 @@ static int run_list(struct cli *cli, int argc, char **argv)
 
 /* ---- describe-transaction and abort-transaction ---- */
 
-/* Get the id from an option or the argument, and connect. Returns -1 on success, otherwise the exit
+/* Get the id from an option or the argument, and connect. Returns CLI_CONTINUE or the exit
  * status. */
 static int parse_id(struct cli *cli, int argc, char **argv, const char **id)
 {
@@ -205,7 +205,7 @@ static int parse_id(struct cli *cli, int argc, char **argv, const char **id)
         return cli_usage(cli, "--id is missing");
     }
 
-    return cli_connect(cli) == CLI_OK ? -1 : CLI_FAILED;
+    return cli_connect(cli) == CLI_OK ? CLI_CONTINUE : CLI_FAILED;
 }
 
 static int run_describe(struct cli *cli, int argc, char **argv)
@@ -219,7 +219,7 @@ static int run_describe(struct cli *cli, int argc, char **argv)
     const char *id;
 
     int status = parse_id(cli, argc, argv, &id);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
 
@@ -252,7 +252,7 @@ static int run_abort(struct cli *cli, int argc, char **argv)
     const char *id;
 
     int status = parse_id(cli, argc, argv, &id);
-    if (status >= 0) {
+    if (status != CLI_CONTINUE) {
         return status;
     }
 

@@ -176,7 +176,7 @@ static const struct cli_command *command_find(int argc, char **argv, int *words)
 }
 
 /* If `word` starts commands of two words, list them and return the exit status; otherwise return
- * -1.
+ * CLI_CONTINUE.
  * @param help  the user has requested help, so this is not a usage error */
 static int missing_subcommand(const struct cli *cli, const char *word, bool help)
 {
@@ -196,7 +196,7 @@ static int missing_subcommand(const struct cli *cli, const char *word, bool help
     }
 
     if (list[0] == '\0') {
-        return -1;
+        return CLI_CONTINUE;
     }
 
     if (help) {
@@ -233,7 +233,7 @@ static int run(struct cli *cli, int argc, char **argv)
 
     cli_getopt_table(options, own);
     for (;;) {
-        status = -1;
+        status = CLI_CONTINUE;
         int option = getopt_long(argc, argv, "+:h", options, NULL);
         if (option == -1) {
             break;
@@ -254,7 +254,7 @@ static int run(struct cli *cli, int argc, char **argv)
         }
 
         (void)cli_global_option(cli, option, optarg, &status);
-        if (status >= 0) {
+        if (status != CLI_CONTINUE) {
             return status;
         }
     }
@@ -282,7 +282,7 @@ static int run(struct cli *cli, int argc, char **argv)
         }
 
         status = missing_subcommand(cli, argv[0], help);
-        return status >= 0 ? status : unknown_command(cli, argv[0]);
+        return status != CLI_CONTINUE ? status : unknown_command(cli, argv[0]);
     }
 
     stops_gracefully = cli->command == &cli_dump || cli->command == &cli_bench_produce ||

@@ -314,10 +314,10 @@ MUTANTS = [
     (
         84,
         STABLE,
-        "int64_t end = collect(&part->transactions.index.aborted, MAX(from, since), to, out);",
+        "int64_t end = collect(&part->transactions.index.aborted, MAX(from, marker_min), to, out);",
         "struct txnindex_spans listed = part->transactions.index.aborted;"
         "listed.count -= MUTANT(84) && listed.count > 0 && listed.spans[listed.count - 1].last + 1 == part->append.next_offset;"
-        "int64_t end = collect(&listed, MAX(from, since), to, out);",
+        "int64_t end = collect(&listed, MAX(from, marker_min), to, out);",
     ),
     # Compaction learns no key from an aborted batch.
     (

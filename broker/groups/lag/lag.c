@@ -182,6 +182,8 @@ static size_t result_add(struct lag_result *result, const struct consumer_group 
         if (!topic->lag.known) {
             continue;
         }
+
+        /* Pairs beyond the limit are summed up, so that the totals stay right. */
         if (result->count == entries_max) {
             lag_add(&result->rest, &topic->lag);
             result->rest.known = true;

@@ -111,9 +111,9 @@ void group_track_rebalance(struct group_shard *shard, struct consumer_group *gro
 
 /* ---- cluster_lag.c ---- */
 
-/* The function of groups->polling, which asks the brokers for their lags. `ctx` is the groups. */
+/* Ask the brokers for their lags. Runs periodically. @param ctx  the struct broker_groups */
 uint64_t group_reports_poll(void *ctx);
-/* Export what the brokers have responded. @locks groups->lags_mu held */
+/* Export the lags from the last poll of the brokers. @locks groups->lags_mu held */
 void group_reports_export(const struct broker_groups *groups,
                           const struct sti_metrics_visitor *visitor, void *arg);
 /* Free the responses, when no call is left. */

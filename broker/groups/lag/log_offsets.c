@@ -265,6 +265,8 @@ static void lookup_start(struct lookup *lookup, const struct sti_request *reques
                                              .rows = lookup->search_pointers,
                                              .done = lookup_searched,
                                              .user = lookup};
+
+    /* No callback comes if the search does not start. Its entries keep STI_E_UNAVAILABLE. */
     if (searches == 0 || broker_search_offsets(lookup->broker, &lookup->list, &err) != STI_OK) {
         lookup_searched(&lookup->list);
     }
@@ -330,10 +332,14 @@ void broker_groups_serve_log_offsets(struct broker *broker, struct sti_peer_inco
     }
 
     peer_query->incoming = incoming;
+
+    /* The entries borrow their topic names from this image. */
     peer_query->image = catalog_get(broker->catalog);
 
     for (size_t i = 0; i < count; i++) {
         const Streamit__Internal__PositionOf *from = request->rows[i];
+
+        /* An unknown topic keeps its entry, because results are matched by position. */
         struct group_log_offset *entry = &peer_query->entries[i];
         const struct catalog_topic *topic =
             from->topic_id.len == 16 ? catalog_find_id(peer_query->image, from->topic_id.data)
@@ -413,6 +419,8 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
         req->entries[i]->end = from->end;
         req->entries[i]->offset = from->offset;
         req->entries[i]->time_ms = from->time_ms;
+
+        /* The message has the epoch plus one, so that an absent field means -1. */
         req->entries[i]->last_epoch = (int32_t)(from->epoch - 1u);
         req->entries[i]->open =
             (struct broker_open_transaction){.producer_id = from->open_producer_id,

@@ -26,9 +26,8 @@ enum {
 static struct sti_group_call *commit_of(struct group_offset_query *query, const char *group,
                                         void (*done)(struct sti_group_call *call))
 {
-    static const uint8_t any[16];
     struct sti_group_call *call =
-        group_internal_call(group, "", any, (int32_t)query->count, 0, done);
+        group_internal_call(group, "", broker_any_topic_id, (int32_t)query->count, 0, done);
     for (uint32_t i = 0; call != NULL && i < query->count; i++) {
         struct sti_group_row *entry = call->rows[i];
         entry->topic = query->offsets[i].topic;

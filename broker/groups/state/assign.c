@@ -97,6 +97,7 @@ static void input_add_members(struct assignor_input *in, const struct consumer_g
 
 static void input_init(struct assignor_input *in, const struct consumer_group *group)
 {
+    /* Each count has one spare, so that no allocation has the size 0. */
     size_t members = group->member_count + 1u;
     size_t topics = group->topic_count + 1u;
     size_t partitions = 1;

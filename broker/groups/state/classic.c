@@ -86,6 +86,8 @@ bool group_classic_set_protocols(struct group_member *member,
     member->classic->may_offer_more = false;
     member->classic->metadata_len = group_metadata_len_max(protocols, count);
     group_charge_set(&member->charge, payer, GROUP_MEMBER_BYTES + len);
+
+    /* The group's record stores only the chosen protocol, so assume the largest one. */
     member->classic->len = MEMBER_RECORD_BYTES + member->classic->metadata_len +
                            strlen(member->id) + strlen(member->instance_id) +
                            strlen(member->client_id) + strlen(member->host) +

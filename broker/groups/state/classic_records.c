@@ -84,6 +84,8 @@ static int read_member(struct consumer_group *group, struct cursor *in, struct s
 
     member->rebalance_ms = (uint32_t)rebalance_ms;
     member->session_ms = (uint32_t)session_ms;
+
+    /* The record has only the chosen protocol. The member may have offered others too. */
     member->classic->synced = member->classic->may_offer_more = true;
     return STI_OK;
 }

@@ -286,6 +286,8 @@ static struct group_subscription *subscription_get(struct consumer_group *group,
         return made;
     }
 
+    /* The names follow their pointers in one allocation. A client chooses its size, so it may
+     * fail. */
     size_t bytes = group_topics_len(topics, count);
     char **copy = malloc(count * sizeof(*copy) + bytes + 1);
     if (copy == NULL) {

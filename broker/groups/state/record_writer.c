@@ -312,6 +312,8 @@ static void write_member(struct writing *w, const struct holdings *h,
                          const struct group_member *member)
 {
     int32_t stored = w->group->stored_epoch;
+
+    /* The subscription has its own record, so that a new assignment does not write it again. */
     if (member->join_epoch > stored) {
         buffer_put16(&w->value, PART_VERSION);
         put_text(&w->value, member->id);

@@ -70,11 +70,11 @@ static struct group_topic *topic_of(struct group_table *table, struct consumer_g
                                     const char *name, const uint8_t id[16], int32_t count,
                                     struct pool_account *payer)
 {
-    static const uint8_t any[16];
+    static const uint8_t any_topic_id[16];
     struct group_topic *topic = group_find_topic(group, name);
-    if (topic != NULL && memcmp(id, any, sizeof any) != 0 &&
+    if (topic != NULL && memcmp(id, any_topic_id, sizeof any_topic_id) != 0 &&
         memcmp(topic->id, id, sizeof topic->id) != 0) {
-        if (memcmp(topic->id, any, sizeof any) == 0) {
+        if (memcmp(topic->id, any_topic_id, sizeof any_topic_id) == 0) {
             memcpy(topic->id, id, sizeof topic->id);
         } else {
             group_topic_drop(group, topic);
@@ -348,6 +348,7 @@ static int read_subscription(const struct group_table *table, struct consumer_gr
 {
     char name[GROUP_ENTRY_SIZE];
 
+    /* Skip the version. The bytes that are left bound the count, and so the allocation. */
     (void)cursor_get16(&in);
     int64_t count = (int32_t)cursor_get32(&in);
     if (in.failed || count < 0 || (uint64_t)count > in.left) {
@@ -579,6 +580,7 @@ static int read_group(struct group_table *table, const char *name, struct cursor
     char protocol[GROUP_NAME_MAX + 1];
     struct consumer_group *group = group_find(table, name);
 
+    /* A record without a value is a tombstone. */
     if (value->at == NULL) {
         if (group != NULL) {
             group_drop(table, group);
@@ -728,6 +730,7 @@ static int read_any(struct group_table *table, const struct sti_record *record,
         return sti_err_set(err, STI_E_UNSUPPORTED, "a record without a key");
     }
 
+    /* As in Kafka, the version of the key is the type of the record. */
     int64_t version = (int16_t)cursor_get16(&key);
     get_name(&key, name);
 

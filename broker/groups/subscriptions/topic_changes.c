@@ -69,6 +69,8 @@ static bool list_changes(struct group_changes *c)
     for (; left > 0 && deleted->slots[left - 1].topic->deleted > c->since_index; left--) {
         const struct catalog_topic *catalog = deleted->slots[left - 1].topic;
         c->changed[c->changed_count++] = catalog->name;
+
+        /* A topic that was both created and deleted in between was never counted. */
         expected -= catalog_created_index(catalog) <= c->since_index;
     }
 

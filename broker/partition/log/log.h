@@ -309,7 +309,8 @@ int broker_location_find(const struct broker_partition *part, const struct sti_s
 
 /* ---- epochs.c -------------------------------------------------------------------------------- */
 
-/* True if broker_epochs_end can respond for this epoch without broker_epochs_load.
+/* True if the end of this epoch is in memory. If not, call broker_epochs_load before
+ * broker_epochs_end.
  * @locks part->mu held */
 bool broker_epochs_known(const struct broker_partition *part, int32_t epoch);
 /* Load the start offsets of all leader epochs. Blocks on the disk; the caller keeps `log` open.

@@ -276,7 +276,7 @@ int broker_locations_save(struct broker *broker, struct sti_err *err)
     uint8_t *data = note_make(locations, &len);
     pthread_mutex_unlock(&locations->mu);
 
-    int rc = broker_note_save(broker, note_name, data, len, err);
+    int rc = broker_note_save_and_free(broker, note_name, data, len, err);
     if (rc == STI_OK) {
         pthread_mutex_lock(&locations->mu);
         locations->saved = version;

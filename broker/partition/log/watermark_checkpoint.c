@@ -118,7 +118,8 @@ static int checkpoint_write(struct broker *broker, struct sti_err *err)
     broker_table_visit(broker, mark_add, &marks);
     if (marks.failed) {
         free(marks.data);
-        return broker_note_save(broker, note_name, NULL, 0, err); /* reports the lack of memory */
+        return broker_note_save_and_free(broker, note_name, NULL, 0,
+                                         err); /* reports the lack of memory */
     }
 
     /* The buffer moves while it grows, so the pointers into it are set only now. */
@@ -133,7 +134,7 @@ static int checkpoint_write(struct broker *broker, struct sti_err *err)
     uint8_t *data = catalog_pack(&note.base, &len);
     free(note.rows);
     free(marks.data);
-    return broker_note_save(broker, note_name, data, len, err);
+    return broker_note_save_and_free(broker, note_name, data, len, err);
 }
 
 uint64_t broker_watermarks_run(void *ctx)

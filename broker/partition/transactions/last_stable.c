@@ -277,15 +277,15 @@ static int scan_aborted(struct broker_partition *part, struct broker_log *log, i
     return rc;
 }
 
-/* As broker_aborted_find, but transactions with a marker below `since` may be left out. */
+/* As broker_aborted_find, but transactions with a marker below `marker_min` may be left out. */
 static int find_since(struct broker_partition *part, struct broker_log *log, int64_t from,
-                      int64_t to, int64_t since, struct buffer *out)
+                      int64_t to, int64_t marker_min, struct buffer *out)
 {
     size_t before = out->len;
 
     pthread_mutex_lock(&part->mu);
     bool known = broker_stable_offset(part) >= 0;
-    int64_t end = collect(&part->transactions.index.aborted, MAX(from, since), to, out);
+    int64_t end = collect(&part->transactions.index.aborted, MAX(from, marker_min), to, out);
     pthread_mutex_unlock(&part->mu);
 
     if (!known) {
@@ -319,7 +319,7 @@ int broker_aborted_find(struct broker_partition *part, struct broker_log *log, i
 }
 
 int broker_transaction_outcome(struct broker_partition *part, struct broker_log *log,
-                               int64_t producer_id, int64_t offset, int64_t *since,
+                               int64_t producer_id, int64_t offset, int64_t *marker_min,
                                enum sti_outcome *outcome)
 {
     const struct sti_batch_header header = {
@@ -336,8 +336,8 @@ int broker_transaction_outcome(struct broker_partition *part, struct broker_log 
     bool pending = is_open || offset >= high ||
                    txnindex_is_pending(&part->transactions.index, producer_id, offset, high);
 
-    if (is_open && since != NULL) {
-        *since = high;
+    if (is_open && marker_min != NULL) {
+        *marker_min = high;
     }
     if (!known) {
         broker_verification_post(part);
@@ -352,7 +352,8 @@ int broker_transaction_outcome(struct broker_partition *part, struct broker_log 
     }
 
     /* Commits are not listed: a transaction that has ended is committed unless it is aborted. */
-    int rc = find_since(part, log, offset, offset + 1, since == NULL ? offset : *since, &found);
+    int rc = find_since(part, log, offset, offset + 1, marker_min == NULL ? offset : *marker_min,
+                        &found);
     if (rc == STI_OK) {
         const struct sti_aborted *aborted = (const void *)found.data;
         bool visible = sti_batch_is_visible(&header, aborted, found.len / sizeof *aborted);

@@ -226,11 +226,11 @@ int broker_aborted_find(struct broker_partition *part, struct broker_log *log, i
                         int64_t to, struct buffer *out);
 /* Find the outcome of the transactional batch that begins at `offset`. It is STI_OUTCOME_NONE until
  * the marker is below the high watermark. A batch that compaction has emptied counts as aborted.
- * @param since  NULL, or an offset that the marker is not below; 0 at first. It is raised while the
- *               transaction is open, so that the headers of a long one need not be read
+ * @param marker_min  NULL, or an offset that the marker is not below; 0 at first. It is raised
+ * while the transaction is open, so that the headers of a long one need not be read
  * @return as broker_aborted_find */
 int broker_transaction_outcome(struct broker_partition *part, struct broker_log *log,
-                               int64_t producer_id, int64_t offset, int64_t *since,
+                               int64_t producer_id, int64_t offset, int64_t *marker_min,
                                enum sti_outcome *outcome);
 /* Return the end of the last segment that has, with all later ones, more than `bytes_max`. It is 0
  * if the log is not that long, or if its storage cannot compact.

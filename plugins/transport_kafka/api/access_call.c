@@ -6,7 +6,7 @@
 void *kafka_access_new(struct kafka_request *request, size_t size, uint64_t entry_count,
                        void (*handler)(struct kafka_request *request))
 {
-    if (!kafka_reserve(request, size + entry_count * KAFKA_ACCESS_ENTRY_BYTES, handler)) {
+    if (!kafka_reserve_or_retry(request, size + entry_count * KAFKA_ACCESS_ENTRY_BYTES, handler)) {
         return NULL;
     }
 

@@ -81,7 +81,7 @@ static struct member_call *call_new(struct kafka_request *request, int operation
                                     uint32_t entry_count)
 {
     size_t bytes = entry_count * (sizeof(struct sti_classic_entry) + sizeof(void *));
-    if (bytes > 0 && !kafka_reserve(request, bytes, request->api->handle)) {
+    if (bytes > 0 && !kafka_reserve_or_retry(request, bytes, request->api->handle)) {
         return NULL;
     }
 
@@ -292,8 +292,8 @@ void kafka_handle_leave_group(struct kafka_request *request)
 {
     const struct kafka_leave_group_request *body = request->body;
     struct kafka_leave_group_response *response = request->response;
-    if (!kafka_reserve(request, body->members_count * sizeof *response->members,
-                       kafka_handle_leave_group)) {
+    if (!kafka_reserve_or_retry(request, body->members_count * sizeof *response->members,
+                                kafka_handle_leave_group)) {
         return;
     }
 

@@ -294,7 +294,7 @@ static void describe_next(struct kafka_request *request)
     /* The settings point to documentation, which takes memory only when the response is encoded. */
     uint64_t encoded_bytes =
         (uint64_t)response->results_count * (body->include_documentation ? 8192 : 2048);
-    if (!kafka_reserve(request, RESOURCE_BYTES + encoded_bytes, describe_next)) {
+    if (!kafka_reserve_or_retry(request, RESOURCE_BYTES + encoded_bytes, describe_next)) {
         return;
     }
 
@@ -330,8 +330,9 @@ void kafka_handle_describe_configs(struct kafka_request *request)
 {
     const struct kafka_describe_configs_request *body = request->body;
     struct kafka_describe_configs_response *response = request->response;
-    if (!kafka_reserve(request, (uint64_t)body->resources_count * sizeof *response->results,
-                       kafka_handle_describe_configs)) {
+    if (!kafka_reserve_or_retry(request,
+                                (uint64_t)body->resources_count * sizeof *response->results,
+                                kafka_handle_describe_configs)) {
         return;
     }
 

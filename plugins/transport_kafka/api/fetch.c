@@ -292,7 +292,7 @@ static void session_read(struct kafka_request *request)
         fetch->call.row_count * (ENTRY_BYTES + sizeof(struct kafka_fetch_response_responses));
     if (bytes > kafka_room(request) || net_arena_reserve(&request->arena, bytes, NULL) != STI_OK) {
         sti_fetch_release(&fetch->call); /* nothing counts the files that the records keep open */
-        if (!kafka_reserve(request, bytes, session_read_later)) {
+        if (!kafka_reserve_or_retry(request, bytes, session_read_later)) {
             return;
         }
     }
@@ -484,7 +484,7 @@ static void fetch_without_session(struct kafka_request *request)
     }
 
     size_t row_bytes = ENTRY_BYTES + KAFKA_SEEN_BYTES + BROKER_PARTITION_BYTES;
-    if (!kafka_reserve(request, count * row_bytes, fetch_without_session)) {
+    if (!kafka_reserve_or_retry(request, count * row_bytes, fetch_without_session)) {
         return;
     }
 

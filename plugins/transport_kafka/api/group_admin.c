@@ -178,9 +178,9 @@ static bool member_copy(struct kafka_request *request, const struct sti_group_me
 
     free(bytes.data);
     bool is_static = member->instance_id[0] != '\0';
-    out->member_id = kafka_shown(request, member->id);
-    out->group_instance_id = is_static ? kafka_shown(request, member->instance_id) : NULL;
-    out->client_id = kafka_shown(request, member->client_id);
+    out->member_id = kafka_strdup_utf8(request, member->id);
+    out->group_instance_id = is_static ? kafka_strdup_utf8(request, member->instance_id) : NULL;
+    out->client_id = kafka_strdup_utf8(request, member->client_id);
     out->client_host = kafka_client_host(request, member->host);
 
     if (copy == NULL || (is_static && out->group_instance_id == NULL)) {
@@ -197,14 +197,14 @@ static bool group_copy(struct kafka_request *request, const struct sti_group_inf
     bool classic = group->kind == STI_GROUP_CLASSIC;
 
     out->group_state = state_name(group, true);
-    out->protocol_type = kafka_shown(request, protocol_type(group));
+    out->protocol_type = kafka_strdup_utf8(request, protocol_type(group));
 
     /* As in Kafka, only a stable group shows its protocol. */
     const char *protocol = "";
     if (strcmp(out->group_state, "Stable") == 0) {
         protocol = classic ? group->protocol : "server";
     }
-    out->protocol_data = kafka_shown(request, protocol);
+    out->protocol_data = kafka_strdup_utf8(request, protocol);
 
     out->members = KAFKA_NEW(request, kafka_describe_groups_response_members, group->member_count);
     out->members_count = group->member_count;
@@ -248,7 +248,8 @@ static void describe_respond(struct kafka_request *request)
         out->group_state = "Dead";
     } else if (call->status != STI_OK) {
         out->error_code = kafka_group_call_error(call);
-    } else if (!kafka_reserve(request, description_len(call->groups[0]), kafka_group_call_run)) {
+    } else if (!kafka_reserve_or_retry(request, description_len(call->groups[0]),
+                                       kafka_group_call_run)) {
         return;
     } else if (!group_copy(request, call->groups[0], out)) {
         kafka_disconnect(request, "out of memory");
@@ -272,7 +273,8 @@ void kafka_handle_describe_groups(struct kafka_request *request)
     const struct kafka_describe_groups_request *body = request->body;
     struct kafka_describe_groups_response *response = request->response;
     uint32_t count = body->groups_count;
-    if (!kafka_reserve(request, count * sizeof *response->groups, kafka_handle_describe_groups)) {
+    if (!kafka_reserve_or_retry(request, count * sizeof *response->groups,
+                                kafka_handle_describe_groups)) {
         return;
     }
 
@@ -350,7 +352,7 @@ static void list_respond(struct kafka_request *request)
         bytes += strlen(call->groups[i]->name) + strlen(protocol_type(call->groups[i])) + 2;
     }
 
-    if (!kafka_reserve(request, bytes, kafka_group_call_run)) {
+    if (!kafka_reserve_or_retry(request, bytes, kafka_group_call_run)) {
         return;
     }
 
@@ -364,9 +366,9 @@ static void list_respond(struct kafka_request *request)
     for (uint32_t i = 0; i < count; i++) {
         const struct sti_group_info *group = call->groups[i];
         struct kafka_list_groups_response_groups *out = &response->groups[i];
-        out->group_id = kafka_shown(request, group->name);
+        out->group_id = kafka_strdup_utf8(request, group->name);
 
-        out->protocol_type = kafka_shown(request, protocol_type(group));
+        out->protocol_type = kafka_strdup_utf8(request, protocol_type(group));
         if (out->group_id == NULL || out->protocol_type == NULL) {
             kafka_disconnect(request, "out of memory");
             return;
@@ -413,7 +415,8 @@ void kafka_handle_delete_groups(struct kafka_request *request)
     const struct kafka_delete_groups_request *body = request->body;
     struct kafka_delete_groups_response *response = request->response;
     uint32_t count = body->groups_names_count;
-    if (!kafka_reserve(request, count * sizeof *response->results, kafka_handle_delete_groups)) {
+    if (!kafka_reserve_or_retry(request, count * sizeof *response->results,
+                                kafka_handle_delete_groups)) {
         return;
     }
 

@@ -19,7 +19,7 @@ enum { MEMBER_TYPE_CONSUMER = 1 };
 /* Copy a string of the broker; NULL stays NULL. @param ok  cleared if memory has run out */
 static const char *copy(struct kafka_request *request, const char *text, bool *ok)
 {
-    const char *result = text == NULL ? NULL : kafka_shown(request, text);
+    const char *result = text == NULL ? NULL : kafka_strdup_utf8(request, text);
     *ok = *ok && (text == NULL || result != NULL);
     return result;
 }
@@ -275,7 +275,7 @@ static void describe_respond(struct kafka_request *request)
         } else {
             out->error_message = "the group is a consumer group";
         }
-    } else if (kafka_reserve(request, group_cost(group), kafka_group_call_run)) {
+    } else if (kafka_reserve_or_retry(request, group_cost(group), kafka_group_call_run)) {
         ok = group_fill(request, group, out);
         if (body->include_authorized_operations) {
             out->authorized_operations = kafka_group_operations(request, out->group_id);
@@ -338,21 +338,24 @@ static void share_respond(struct kafka_request *request)
         KAFKA_NEW(request, kafka_share_group_describe_response, 1);
     struct kafka_share_group_describe_response_groups *groups =
         kafka_alloc(request, from->groups_count, sizeof *groups);
-    bool ok = response != NULL && groups != NULL;
-
-    for (uint32_t i = 0; ok && i < from->groups_count; i++) {
-        ok = share_convert(request, &from->groups[i], &groups[i]);
+    if (response == NULL || groups == NULL) {
+        goto out_of_memory;
     }
 
-    if (!ok) {
-        kafka_disconnect(request, no_memory);
-        return;
+    for (uint32_t i = 0; i < from->groups_count; i++) {
+        if (!share_convert(request, &from->groups[i], &groups[i])) {
+            goto out_of_memory;
+        }
     }
 
     response->groups = groups;
     response->groups_count = from->groups_count;
     request->response = response;
     kafka_offload(request, kafka_respond); /* the encoding repeats each partition for each worker */
+    return;
+
+out_of_memory:
+    kafka_disconnect(request, no_memory);
 }
 
 void kafka_handle_consumer_group_describe(struct kafka_request *request)
@@ -360,8 +363,8 @@ void kafka_handle_consumer_group_describe(struct kafka_request *request)
     const struct kafka_consumer_group_describe_request *body = request->body;
     struct kafka_consumer_group_describe_response *response = request->response;
 
-    if (!kafka_reserve(request, (uint64_t)body->group_ids_count * ITEM_BYTES,
-                       kafka_handle_consumer_group_describe)) {
+    if (!kafka_reserve_or_retry(request, (uint64_t)body->group_ids_count * ITEM_BYTES,
+                                kafka_handle_consumer_group_describe)) {
         return;
     }
 

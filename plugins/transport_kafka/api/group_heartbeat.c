@@ -228,7 +228,8 @@ void kafka_handle_consumer_group_heartbeat(struct kafka_request *request)
         count += body->topic_partitions[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, count * ENTRY_BYTES, kafka_handle_consumer_group_heartbeat)) {
+    if (!kafka_reserve_or_retry(request, count * ENTRY_BYTES,
+                                kafka_handle_consumer_group_heartbeat)) {
         return;
     }
 

@@ -39,10 +39,10 @@ static void lookup_done(struct sti_list_offsets *call)
     kafka_respond(request);
 }
 
-static bool reserve(struct kafka_request *request, size_t count,
-                    void (*again)(struct kafka_request *))
+static bool reserve_or_retry(struct kafka_request *request, size_t count,
+                             void (*again)(struct kafka_request *))
 {
-    return kafka_reserve(
+    return kafka_reserve_or_retry(
         request,
         count * (sizeof(struct lookup_partition) + KAFKA_SEEN_BYTES + RESPONSE_PARTITION_BYTES),
         again);
@@ -102,16 +102,11 @@ static void lookup_submit(struct kafka_request *request)
     }
 }
 
-/* End the handler. @param built  false if memory has run out */
-static void lookup_start(struct kafka_request *request, bool built,
+/* End the handler: submit the lookup through `call`. */
+static void lookup_start(struct kafka_request *request,
                          int (*call)(void *, struct sti_list_offsets *, struct sti_err *))
 {
     struct lookup *lookup = request->state;
-
-    if (!built) {
-        kafka_disconnect(request, "out of memory");
-        return;
-    }
 
     lookup->submit = call;
     lookup_submit(request);
@@ -184,19 +179,28 @@ void kafka_handle_list_offsets(struct kafka_request *request)
         count += body->topics[i].partitions_count;
     }
 
-    if (!reserve(request, count, kafka_handle_list_offsets)) {
+    if (!reserve_or_retry(request, count, kafka_handle_list_offsets)) {
         return;
     }
 
     response->topics = KAFKA_NEW(request, kafka_list_offsets_response_topics, body->topics_count);
-    bool ok = response->topics != NULL && lookup_new(request, count, respond_offset) &&
-              kafka_seen_init(request, &seen, count);
-    for (uint32_t i = 0; ok && i < body->topics_count; i++) {
-        ok = add_offsets(request, &body->topics[i], &response->topics[response->topics_count++],
-                         &seen);
+    if (response->topics == NULL || !lookup_new(request, count, respond_offset) ||
+        !kafka_seen_init(request, &seen, count)) {
+        goto out_of_memory;
     }
 
-    lookup_start(request, ok, kafka_broker(request)->list_offsets);
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        if (!add_offsets(request, &body->topics[i], &response->topics[response->topics_count++],
+                         &seen)) {
+            goto out_of_memory;
+        }
+    }
+
+    lookup_start(request, kafka_broker(request)->list_offsets);
+    return;
+
+out_of_memory:
+    kafka_disconnect(request, "out of memory");
 }
 
 /* ---- OffsetForLeaderEpoch -------------------------------------------------------------------- */
@@ -243,18 +247,27 @@ void kafka_handle_offset_for_leader_epoch(struct kafka_request *request)
         count += body->topics[i].partitions_count;
     }
 
-    if (!reserve(request, count, kafka_handle_offset_for_leader_epoch)) {
+    if (!reserve_or_retry(request, count, kafka_handle_offset_for_leader_epoch)) {
         return;
     }
 
     response->topics =
         KAFKA_NEW(request, kafka_offset_for_leader_epoch_response_topics, body->topics_count);
-
-    bool ok = response->topics != NULL && lookup_new(request, count, respond_epoch);
-    for (uint32_t i = 0; ok && i < body->topics_count; i++) {
-        ok = add_epochs(request, &body->topics[i], &response->topics[response->topics_count++]);
+    if (response->topics == NULL || !lookup_new(request, count, respond_epoch)) {
+        goto out_of_memory;
     }
-    lookup_start(request, ok, kafka_broker(request)->list_offsets);
+
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        if (!add_epochs(request, &body->topics[i], &response->topics[response->topics_count++])) {
+            goto out_of_memory;
+        }
+    }
+
+    lookup_start(request, kafka_broker(request)->list_offsets);
+    return;
+
+out_of_memory:
+    kafka_disconnect(request, "out of memory");
 }
 
 /* ---- DeleteRecords --------------------------------------------------------------------------- */
@@ -300,17 +313,27 @@ void kafka_handle_delete_records(struct kafka_request *request)
         count += body->topics[i].partitions_count;
     }
 
-    if (!reserve(request, count, kafka_handle_delete_records)) {
+    if (!reserve_or_retry(request, count, kafka_handle_delete_records)) {
         return;
     }
 
     request->context.deadline_us = sti_now_us(request->listener->host) +
                                    (uint64_t)MAX(body->timeout_ms, DELETE_TIMEOUT_MIN_MS) * 1000u;
     response->topics = KAFKA_NEW(request, kafka_delete_records_response_topics, body->topics_count);
-
-    bool ok = response->topics != NULL && lookup_new(request, count, respond_deletion);
-    for (uint32_t i = 0; ok && i < body->topics_count; i++) {
-        ok = add_deletions(request, &body->topics[i], &response->topics[response->topics_count++]);
+    if (response->topics == NULL || !lookup_new(request, count, respond_deletion)) {
+        goto out_of_memory;
     }
-    lookup_start(request, ok, kafka_broker(request)->delete_records);
+
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        if (!add_deletions(request, &body->topics[i],
+                           &response->topics[response->topics_count++])) {
+            goto out_of_memory;
+        }
+    }
+
+    lookup_start(request, kafka_broker(request)->delete_records);
+    return;
+
+out_of_memory:
+    kafka_disconnect(request, "out of memory");
 }

@@ -99,12 +99,16 @@ static bool fill_topic(const struct kafka_snapshot *s, const struct kafka_snapsh
     out->partitions =
         KAFKA_NEW(s->request, kafka_metadata_response_partitions, info->partition_count);
     out->partitions_count = info->partition_count;
-
-    bool ok = out->partitions != NULL;
-    for (uint32_t i = 0; ok && i < info->partition_count; i++) {
-        ok = fill_partition(s->request, &from->partitions[i].info, &out->partitions[i]);
+    if (out->partitions == NULL) {
+        return false;
     }
-    return ok;
+
+    for (uint32_t i = 0; i < info->partition_count; i++) {
+        if (!fill_partition(s->request, &from->partitions[i].info, &out->partitions[i])) {
+            return false;
+        }
+    }
+    return true;
 }
 
 static void respond_metadata(struct kafka_snapshot *s)
@@ -122,18 +126,26 @@ static void respond_metadata(struct kafka_snapshot *s)
     response->brokers_count = s->node_count;
     response->topics = KAFKA_NEW(s->request, kafka_metadata_response_topics, s->topic_count);
     response->topics_count = s->topic_count;
+    if (response->brokers == NULL || response->topics == NULL) {
+        goto out_of_memory;
+    }
 
-    bool ok = response->brokers != NULL && response->topics != NULL;
-    for (uint32_t i = 0; ok && i < s->node_count; i++) {
+    for (uint32_t i = 0; i < s->node_count; i++) {
         const struct sti_topology_node *node = &s->nodes[i];
         response->brokers[i] = (struct kafka_metadata_response_brokers){
             .node_id = node->node_id, .host = node->host, .port = node->port, .rack = node->rack};
     }
 
-    for (uint32_t i = 0; ok && i < s->topic_count; i++) {
-        ok = fill_topic(s, &s->topics[i], &response->topics[i]);
+    for (uint32_t i = 0; i < s->topic_count; i++) {
+        if (!fill_topic(s, &s->topics[i], &response->topics[i])) {
+            goto out_of_memory;
+        }
     }
-    respond_if(s->request, ok);
+    kafka_respond(s->request);
+    return;
+
+out_of_memory:
+    kafka_disconnect(s->request, "out of memory");
 }
 
 /* Respond to a request that names a topic in a way that its version does not allow. */
@@ -192,8 +204,8 @@ void kafka_handle_metadata(struct kafka_request *request)
     }
 
     if (by_id ? request->version < FIRST_VERSION_WITH_IDS : nameless) {
-        if (kafka_reserve(request, (uint64_t)body->topics_count * REFUSED_TOPIC_BYTES,
-                          kafka_handle_metadata)) {
+        if (kafka_reserve_or_retry(request, (uint64_t)body->topics_count * REFUSED_TOPIC_BYTES,
+                                   kafka_handle_metadata)) {
             kafka_offload(request, refuse_metadata);
         }
         return;
@@ -267,12 +279,16 @@ static bool page_topic(struct kafka_request *request, const struct kafka_snapsho
     out->partitions =
         KAFKA_NEW(request, kafka_describe_topic_partitions_response_partitions, count);
     out->partitions_count = count;
-
-    bool ok = out->partitions != NULL;
-    for (uint32_t i = 0; ok && i < count; i++) {
-        ok = page_partition(request, &from->partitions[first + i].info, &out->partitions[i]);
+    if (out->partitions == NULL) {
+        return false;
     }
-    return ok;
+
+    for (uint32_t i = 0; i < count; i++) {
+        if (!page_partition(request, &from->partitions[first + i].info, &out->partitions[i])) {
+            return false;
+        }
+    }
+    return true;
 }
 
 static void respond_page(struct kafka_snapshot *s)
@@ -285,9 +301,11 @@ static void respond_page(struct kafka_snapshot *s)
 
     response->topics =
         KAFKA_NEW(s->request, kafka_describe_topic_partitions_response_topics, s->topic_count);
+    if (response->topics == NULL || next == NULL) {
+        goto out_of_memory;
+    }
 
-    bool ok = response->topics != NULL && next != NULL;
-    for (uint32_t i = 0; ok && i < s->topic_count && response->next_cursor == NULL; i++) {
+    for (uint32_t i = 0; i < s->topic_count && response->next_cursor == NULL; i++) {
         const struct sti_topology_topic *info = &s->topics[i].info;
         int order = body->cursor == NULL ? 1 : strcmp(info->name, body->cursor->topic_name);
         if (order < 0) {
@@ -302,12 +320,18 @@ static void respond_page(struct kafka_snapshot *s)
             next->partition_index = (int32_t)(first + count);
             response->next_cursor = next;
         }
+        if (room != 0 && !page_topic(s->request, &s->topics[i], first, count)) {
+            goto out_of_memory;
+        }
 
-        ok = room == 0 || page_topic(s->request, &s->topics[i], first, count);
         room -= count;
     }
 
-    respond_if(s->request, ok);
+    kafka_respond(s->request);
+    return;
+
+out_of_memory:
+    kafka_disconnect(s->request, "out of memory");
 }
 
 /* A cursor must name a partition, and one of the topics if the request lists any. */
@@ -340,8 +364,8 @@ void kafka_handle_describe_topic_partitions(struct kafka_request *request)
 {
     const struct kafka_describe_topic_partitions_request *body = request->body;
     if (body->cursor != NULL && !is_valid_cursor(body)) {
-        if (kafka_reserve(request, (uint64_t)body->topics_count * REFUSED_TOPIC_BYTES,
-                          kafka_handle_describe_topic_partitions)) {
+        if (kafka_reserve_or_retry(request, (uint64_t)body->topics_count * REFUSED_TOPIC_BYTES,
+                                   kafka_handle_describe_topic_partitions)) {
             kafka_offload(request, refuse_page);
         }
         return;
@@ -468,23 +492,33 @@ static void respond_log_dirs(struct kafka_snapshot *s)
     response->results =
         KAFKA_NEW(s->request, kafka_describe_log_dirs_response_results, s->disk_count);
     response->results_count = s->disk_count;
+    if (response->results == NULL) {
+        goto out_of_memory;
+    }
 
-    bool ok = response->results != NULL;
-    for (uint32_t disk = 0; ok && disk < s->disk_count; disk++) {
+    for (uint32_t disk = 0; disk < s->disk_count; disk++) {
         struct kafka_describe_log_dirs_response_results *dir = &response->results[disk];
         dir->log_dir = s->disks[disk].name;
         dir->total_bytes = s->disks[disk].total_bytes;
         dir->usable_bytes = s->disks[disk].free_bytes;
         dir->topics =
             KAFKA_NEW(s->request, kafka_describe_log_dirs_response_topics, s->topic_count);
+        if (dir->topics == NULL) {
+            goto out_of_memory;
+        }
 
-        ok = dir->topics != NULL;
-        for (uint32_t i = 0; ok && i < s->topic_count; i++) {
-            ok = add_replicas(s->request, &s->topics[i], (int32_t)disk, dir);
+        for (uint32_t i = 0; i < s->topic_count; i++) {
+            if (!add_replicas(s->request, &s->topics[i], (int32_t)disk, dir)) {
+                goto out_of_memory;
+            }
         }
     }
 
-    respond_if(s->request, ok);
+    kafka_respond(s->request);
+    return;
+
+out_of_memory:
+    kafka_disconnect(s->request, "out of memory");
 }
 
 void kafka_handle_describe_log_dirs(struct kafka_request *request)
@@ -522,24 +556,31 @@ static void respond_resources(struct kafka_snapshot *s)
                   response->config_resources_count);
 
     struct kafka_list_config_resources_response_config_resources *out = response->config_resources;
-    bool ok = out != NULL;
-    for (uint32_t i = 0; ok && i < node_count; i++, out++) {
+    if (out == NULL) {
+        goto out_of_memory;
+    }
+
+    for (uint32_t i = 0; i < node_count; i++, out++) {
         char id[sizeof "-2147483648"];
         (void)snprintf(id, sizeof id, "%d", s->nodes[i].node_id);
         out->resource_type = KAFKA_CONFIG_OF_BROKER;
         out->resource_name = kafka_strdup(s->request, id);
-        ok = out->resource_name != NULL;
+        if (out->resource_name == NULL) {
+            goto out_of_memory;
+        }
     }
 
-    for (uint32_t i = 0; ok && i < s->topic_count; i++, out++) {
+    for (uint32_t i = 0; i < s->topic_count; i++, out++) {
         out->resource_type = KAFKA_CONFIG_OF_TOPIC;
         out->resource_name = s->topics[i].info.name;
     }
 
-    if (ok) {
-        memcpy(out, groups.config_resources, groups.config_resources_count * sizeof *out);
-    }
-    respond_if(s->request, ok);
+    memcpy(out, groups.config_resources, groups.config_resources_count * sizeof *out);
+    kafka_respond(s->request);
+    return;
+
+out_of_memory:
+    kafka_disconnect(s->request, "out of memory");
 }
 
 static void list_topics_and_nodes(struct kafka_request *request)
@@ -573,14 +614,18 @@ static bool add_groups(struct kafka_request *request, const struct group_names *
     response->config_resources =
         KAFKA_NEW(request, kafka_list_config_resources_response_config_resources, names->count);
     response->config_resources_count = names->count;
-
-    bool ok = !names->texts.failed && response->config_resources != NULL;
-    for (uint32_t i = 0; ok && i < names->count; i++, name += strlen(name) + 1) {
-        response->config_resources[i].resource_type = KAFKA_CONFIG_OF_GROUP;
-        response->config_resources[i].resource_name = kafka_shown(request, name);
-        ok = response->config_resources[i].resource_name != NULL;
+    if (names->texts.failed || response->config_resources == NULL) {
+        return false;
     }
-    return ok;
+
+    for (uint32_t i = 0; i < names->count; i++, name += strlen(name) + 1) {
+        response->config_resources[i].resource_type = KAFKA_CONFIG_OF_GROUP;
+        response->config_resources[i].resource_name = kafka_strdup_utf8(request, name);
+        if (response->config_resources[i].resource_name == NULL) {
+            return false;
+        }
+    }
+    return true;
 }
 
 /* A step that begins the response with the groups that have settings. */
@@ -598,8 +643,9 @@ static void list_groups(struct kafka_request *request)
     } else if (rc != STI_OK && rc != STI_E_UNSUPPORTED) {
         response->error_code = kafka_error(rc, KAFKA_IN_CLUSTER);
         kafka_respond(request);
-    } else if (kafka_reserve(request, 2 * names.texts.len + (uint64_t)names.count * GROUP_BYTES,
-                             kafka_handle_list_config_resources)) {
+    } else if (kafka_reserve_or_retry(request,
+                                      2 * names.texts.len + (uint64_t)names.count * GROUP_BYTES,
+                                      kafka_handle_list_config_resources)) {
         if (add_groups(request, &names)) {
             kafka_continue(request, 0, list_topics_and_nodes);
         } else {

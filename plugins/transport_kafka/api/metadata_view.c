@@ -119,7 +119,7 @@ static void attempt(struct kafka_request *request)
     struct kafka_snapshot *s = request->state;
 
     net_arena_rewind(&request->arena, s->mark);
-    if (s->needed > 0 && !kafka_reserve(request, s->needed, attempt)) {
+    if (s->needed > 0 && !kafka_reserve_or_retry(request, s->needed, attempt)) {
         return;
     }
 

@@ -130,7 +130,8 @@ void kafka_handle_find_coordinator(struct kafka_request *request)
     const struct kafka_find_coordinator_request *body = request->body;
     struct kafka_find_coordinator_response *response = request->response;
     uint32_t count = request->version >= 4 ? body->coordinator_keys_count : 1;
-    if (!kafka_reserve(request, (uint64_t)count * ITEM_BYTES, kafka_handle_find_coordinator)) {
+    if (!kafka_reserve_or_retry(request, (uint64_t)count * ITEM_BYTES,
+                                kafka_handle_find_coordinator)) {
         return;
     }
 
@@ -231,8 +232,8 @@ void kafka_handle_offset_commit(struct kafka_request *request)
         count += body->topics[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, (count + body->topics_count) * ENTRY_BYTES,
-                       kafka_handle_offset_commit)) {
+    if (!kafka_reserve_or_retry(request, (count + body->topics_count) * ENTRY_BYTES,
+                                kafka_handle_offset_commit)) {
         return;
     }
 
@@ -241,6 +242,7 @@ void kafka_handle_offset_commit(struct kafka_request *request)
     response->topics = KAFKA_NEW(request, kafka_offset_commit_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
 
+    /* kafka_group_partitions_new also fails if `state` is NULL. */
     if (response->topics == NULL || !kafka_group_partitions_new(request, state, count)) {
         kafka_disconnect(request, no_memory);
         return;
@@ -285,8 +287,8 @@ void kafka_handle_txn_offset_commit(struct kafka_request *request)
         count += body->topics[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, (count + body->topics_count) * ENTRY_BYTES,
-                       kafka_handle_txn_offset_commit)) {
+    if (!kafka_reserve_or_retry(request, (count + body->topics_count) * ENTRY_BYTES,
+                                kafka_handle_txn_offset_commit)) {
         return;
     }
 
@@ -362,15 +364,20 @@ static bool fetch_copy(struct kafka_request *request, const struct sti_group_row
     out->partitions =
         KAFKA_NEW(request, kafka_offset_fetch_response_groups_topics_partitions, count);
     out->partitions_count = count;
+    if (out->name == NULL || out->partitions == NULL) {
+        return false;
+    }
 
-    bool ok = out->name != NULL && out->partitions != NULL;
-    for (uint32_t i = 0; ok && i < count; i++) {
+    for (uint32_t i = 0; i < count; i++) {
         const struct sti_group_row *partition = partitions[i];
         struct kafka_offset_fetch_response_groups_topics_partitions *to = &out->partitions[i];
         uint8_t *copy =
             partition->metadata_len == 0 ? NULL : kafka_alloc(request, partition->metadata_len, 1);
 
-        ok = partition->metadata_len == 0 || copy != NULL;
+        if (partition->metadata_len > 0 && copy == NULL) {
+            return false;
+        }
+
         to->partition_index = partition->partition;
         to->committed_offset = partition->offset;
         to->committed_leader_epoch = partition->last_epoch;
@@ -385,7 +392,7 @@ static bool fetch_copy(struct kafka_request *request, const struct sti_group_row
         }
     }
 
-    return ok;
+    return true;
 }
 
 /* Give the entries of a finished call the whole names of their topics again; see
@@ -444,25 +451,30 @@ static void fetch_respond(struct kafka_request *request)
         bytes += 2 * (uint64_t)partitions[i]->metadata_len;
     }
 
-    if (!kafka_reserve(request, bytes + (uint64_t)topics * ITEM_BYTES, kafka_group_call_run)) {
+    if (!kafka_reserve_or_retry(request, bytes + (uint64_t)topics * ITEM_BYTES,
+                                kafka_group_call_run)) {
         return;
     }
 
     fetch_restore_names(request);
     out->topics = KAFKA_NEW(request, kafka_offset_fetch_response_groups_topics, topics);
+    if (out->topics == NULL) {
+        goto out_of_memory;
+    }
 
-    bool ok = out->topics != NULL;
-    for (uint32_t first = 0, end = 0; ok && first < count; first = end) {
+    for (uint32_t first = 0, end = 0; first < count; first = end) {
         end = topic_end(partitions, count, first);
-        ok = fetch_copy(request, partitions + first, end - first, out->error_code,
-                        &out->topics[out->topics_count++]);
+        if (!fetch_copy(request, partitions + first, end - first, out->error_code,
+                        &out->topics[out->topics_count++])) {
+            goto out_of_memory;
+        }
     }
 
-    if (ok) {
-        kafka_each_next(request);
-    } else {
-        kafka_disconnect(request, no_memory);
-    }
+    kafka_each_next(request);
+    return;
+
+out_of_memory:
+    kafka_disconnect(request, no_memory);
 }
 
 static size_t fetch_partition_count(const struct kafka_offset_fetch_request_groups *group)
@@ -539,17 +551,21 @@ static bool fetch_convert_response(struct kafka_request *request)
     response->error_code = group->error_code;
     response->topics = KAFKA_NEW(request, kafka_offset_fetch_response_topics, group->topics_count);
     response->topics_count = group->topics_count;
+    if (response->topics == NULL) {
+        return false;
+    }
 
-    bool ok = response->topics != NULL;
-    for (uint32_t t = 0; ok && t < group->topics_count; t++) {
+    for (uint32_t t = 0; t < group->topics_count; t++) {
         struct kafka_offset_fetch_response_topics *out = &response->topics[t];
         out->name = group->topics[t].name;
         out->partitions_count = group->topics[t].partitions_count;
         out->partitions =
             KAFKA_NEW(request, kafka_offset_fetch_response_partitions, out->partitions_count);
+        if (out->partitions == NULL) {
+            return false;
+        }
 
-        ok = out->partitions != NULL;
-        for (uint32_t i = 0; ok && i < out->partitions_count; i++) {
+        for (uint32_t i = 0; i < out->partitions_count; i++) {
             const struct kafka_offset_fetch_response_groups_topics_partitions *from =
                 &group->topics[t].partitions[i];
             out->partitions[i] = (struct kafka_offset_fetch_response_partitions){
@@ -561,7 +577,7 @@ static bool fetch_convert_response(struct kafka_request *request)
         }
     }
 
-    return ok;
+    return true;
 }
 
 static void fetch_finish(struct kafka_request *request)
@@ -588,7 +604,7 @@ void kafka_handle_offset_fetch(struct kafka_request *request)
         count += fetch_partition_count(&body->groups[i]) + 1;
     }
 
-    if (!kafka_reserve(request, count * ENTRY_BYTES, kafka_handle_offset_fetch)) {
+    if (!kafka_reserve_or_retry(request, count * ENTRY_BYTES, kafka_handle_offset_fetch)) {
         return;
     }
 
@@ -637,8 +653,8 @@ void kafka_handle_offset_delete(struct kafka_request *request)
         count += body->topics[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, (count + body->topics_count) * ENTRY_BYTES,
-                       kafka_handle_offset_delete)) {
+    if (!kafka_reserve_or_retry(request, (count + body->topics_count) * ENTRY_BYTES,
+                                kafka_handle_offset_delete)) {
         return;
     }
 

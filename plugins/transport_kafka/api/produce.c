@@ -298,7 +298,7 @@ void kafka_handle_produce(struct kafka_request *request)
         count += body->topic_data[i].partition_data_count;
     }
 
-    if (!kafka_reserve(request, count * STI_PRODUCE_ROW_COST, kafka_handle_produce)) {
+    if (!kafka_reserve_or_retry(request, count * STI_PRODUCE_ROW_COST, kafka_handle_produce)) {
         return;
     }
 

@@ -57,19 +57,25 @@ static void visit_cluster(void *arg, const struct sti_cluster_info *info)
     out->observers =
         KAFKA_NEW(request, kafka_describe_quorum_response_replica_state, info->node_count);
     response->nodes = KAFKA_NEW(request, kafka_describe_quorum_response_nodes, info->node_count);
+    if (out->current_voters == NULL || out->observers == NULL || response->nodes == NULL) {
+        quorum->filled = false;
+        return;
+    }
 
-    bool ok = out->current_voters != NULL && out->observers != NULL && response->nodes != NULL;
-    for (uint32_t i = 0; ok && i < info->node_count; i++) {
+    for (uint32_t i = 0; i < info->node_count; i++) {
         const struct sti_cluster_node *node = info->nodes[i];
         struct kafka_describe_quorum_response_replica_state *state =
             node->voter ? &out->current_voters[out->current_voters_count++]
                         : &out->observers[out->observers_count++];
         state->replica_id = node->node_id;
         state->log_end_offset = info->node_count == 1 ? out->high_watermark : -1;
-        ok = !node->voter || add_node(request, node);
+        if (node->voter && !add_node(request, node)) {
+            quorum->filled = false;
+            return;
+        }
     }
 
-    quorum->filled = ok;
+    quorum->filled = true;
 }
 
 static bool names_the_quorum(const struct kafka_describe_quorum_request *body)

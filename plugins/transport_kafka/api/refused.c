@@ -41,8 +41,8 @@ static void refuse_moves(struct kafka_request *request)
         }
     }
 
-    if (!kafka_reserve(request, (topic_count + partition_count) * ENTRY_BYTES,
-                       kafka_handle_alter_replica_log_dirs)) {
+    if (!kafka_reserve_or_retry(request, (topic_count + partition_count) * ENTRY_BYTES,
+                                kafka_handle_alter_replica_log_dirs)) {
         return;
     }
 
@@ -57,19 +57,23 @@ static void refuse_moves(struct kafka_request *request)
     int16_t code = kafka_error(rc == STI_OK ? STI_E_INVALID_ARGUMENT : rc, KAFKA_IN_CLUSTER);
     response->results =
         KAFKA_NEW(request, kafka_alter_replica_log_dirs_response_results, topic_count);
+    if (response->results == NULL) {
+        goto out_of_memory;
+    }
 
-    bool ok = response->results != NULL;
-    for (uint32_t d = 0; ok && d < body->dirs_count; d++) {
-        for (uint32_t t = 0; ok && t < body->dirs[d].topics_count; t++) {
-            ok = refuse_topic(request, &body->dirs[d].topics[t], code);
+    for (uint32_t d = 0; d < body->dirs_count; d++) {
+        for (uint32_t t = 0; t < body->dirs[d].topics_count; t++) {
+            if (!refuse_topic(request, &body->dirs[d].topics[t], code)) {
+                goto out_of_memory;
+            }
         }
     }
 
-    if (ok) {
-        kafka_respond(request);
-    } else {
-        kafka_disconnect(request, "out of memory");
-    }
+    kafka_respond(request);
+    return;
+
+out_of_memory:
+    kafka_disconnect(request, "out of memory");
 }
 
 void kafka_handle_alter_replica_log_dirs(struct kafka_request *request)

@@ -30,7 +30,7 @@ struct change {
 static struct change *change_new(struct kafka_request *request, uint64_t topic_count,
                                  uint64_t count, void (*again)(struct kafka_request *request))
 {
-    if (!kafka_reserve(request, MAX(count, topic_count) * ENTRY_BYTES, again)) {
+    if (!kafka_reserve_or_retry(request, MAX(count, topic_count) * ENTRY_BYTES, again)) {
         return NULL;
     }
 
@@ -218,16 +218,20 @@ static void list_candidates(struct kafka_snapshot *s)
     body->topic_partitions =
         KAFKA_NEW(request, kafka_elect_leaders_request_topic_partitions, s->topic_count);
     body->topic_partitions_count = s->topic_count;
+    if (body->topic_partitions == NULL) {
+        goto out_of_memory;
+    }
 
-    bool ok = body->topic_partitions != NULL;
-    for (uint32_t t = 0; ok && t < s->topic_count; t++) {
+    for (uint32_t t = 0; t < s->topic_count; t++) {
         const struct kafka_snapshot_topic *from = &s->topics[t];
         struct kafka_elect_leaders_request_topic_partitions *topic = &body->topic_partitions[t];
         topic->topic = from->info.name;
         topic->partitions = kafka_alloc(request, from->info.partition_count, sizeof(int32_t));
+        if (topic->partitions == NULL) {
+            goto out_of_memory;
+        }
 
-        ok = topic->partitions != NULL;
-        for (uint32_t i = 0; ok && i < from->info.partition_count; i++) {
+        for (uint32_t i = 0; i < from->info.partition_count; i++) {
             const struct sti_topology_partition *p = &from->partitions[i].info;
             if (p->leader != p->replicas[0]) {
                 topic->partitions[topic->partitions_count++] = p->partition;
@@ -235,11 +239,11 @@ static void list_candidates(struct kafka_snapshot *s)
         }
     }
 
-    if (ok) {
-        kafka_offload(request, elect);
-    } else {
-        kafka_disconnect(request, no_memory);
-    }
+    kafka_offload(request, elect);
+    return;
+
+out_of_memory:
+    kafka_disconnect(request, no_memory);
 }
 
 void kafka_handle_elect_leaders(struct kafka_request *request)
@@ -389,17 +393,21 @@ static void respond_reassignments(struct kafka_snapshot *s)
     response->error_message = s->call.status == STI_OK ? NULL : s->call.err.msg;
     response->topics =
         KAFKA_NEW(s->request, kafka_list_partition_reassignments_response_topics, s->topic_count);
-
-    bool ok = response->topics != NULL;
-    for (uint32_t i = 0; ok && i < s->topic_count; i++) {
-        ok = add_moving(s->request, &s->topics[i]);
+    if (response->topics == NULL) {
+        goto out_of_memory;
     }
 
-    if (ok) {
-        kafka_respond(s->request);
-    } else {
-        kafka_disconnect(s->request, no_memory);
+    for (uint32_t i = 0; i < s->topic_count; i++) {
+        if (!add_moving(s->request, &s->topics[i])) {
+            goto out_of_memory;
+        }
     }
+
+    kafka_respond(s->request);
+    return;
+
+out_of_memory:
+    kafka_disconnect(s->request, no_memory);
 }
 
 void kafka_handle_list_partition_reassignments(struct kafka_request *request)

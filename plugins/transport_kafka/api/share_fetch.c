@@ -77,16 +77,20 @@ static bool convert_response(struct kafka_request *request,
         .node_endpoints_count = from->node_endpoints_count,
         .responses_count = from->responses_count,
         .responses = kafka_alloc(request, from->responses_count, sizeof *response->responses)};
+    if (response->responses == NULL) {
+        return false;
+    }
 
-    bool ok = response->responses != NULL;
-    for (uint32_t t = 0; ok && t < from->responses_count; t++) {
+    for (uint32_t t = 0; t < from->responses_count; t++) {
         struct kafka_share_acknowledge_response_responses *out = &response->responses[t];
         memcpy(out->topic_id, from->responses[t].topic_id, KAFKA_UUID_LEN);
         out->partitions_count = from->responses[t].partitions_count;
         out->partitions = kafka_alloc(request, out->partitions_count, sizeof *out->partitions);
+        if (out->partitions == NULL) {
+            return false;
+        }
 
-        ok = out->partitions != NULL;
-        for (uint32_t i = 0; ok && i < out->partitions_count; i++) {
+        for (uint32_t i = 0; i < out->partitions_count; i++) {
             const struct kafka_share_fetch_response_partitions *in =
                 &from->responses[t].partitions[i];
             out->partitions[i] = (struct kafka_share_acknowledge_response_partitions){
@@ -97,7 +101,7 @@ static bool convert_response(struct kafka_request *request,
         }
     }
 
-    return ok;
+    return true;
 }
 
 static void respond(struct kafka_request *request)
@@ -622,10 +626,10 @@ static void start(struct kafka_request *request, const struct kafka_share_fetch_
     struct counts counts = count_items(body);
     size_t partition_bytes =
         sizeof(struct share_partition) + sizeof(void *) + KAFKA_SEEN_BYTES + ITEM_BYTES;
-    if (!kafka_reserve(request,
-                       counts.partitions * partition_bytes +
-                           counts.types * sizeof(struct sti_queue_ack),
-                       request->api->handle)) {
+    if (!kafka_reserve_or_retry(request,
+                                counts.partitions * partition_bytes +
+                                    counts.types * sizeof(struct sti_queue_ack),
+                                request->api->handle)) {
         return;
     }
 

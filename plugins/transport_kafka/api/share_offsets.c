@@ -26,8 +26,11 @@ static bool offsets_copy(struct kafka_request *request, const struct sti_group_i
     struct kafka_describe_share_group_offsets_response_topics *topic = NULL;
 
     out->topics = kafka_alloc(request, topic_count, sizeof *topic);
-    bool ok = next != NULL && out->topics != NULL;
-    for (uint32_t i = 0; ok && i < group->row_count; i++) {
+    if (next == NULL || out->topics == NULL) {
+        return false;
+    }
+
+    for (uint32_t i = 0; i < group->row_count; i++) {
         const struct sti_group_row *partition = group->rows[i];
         if (partition->offset < 0) {
             continue;
@@ -38,7 +41,9 @@ static bool offsets_copy(struct kafka_request *request, const struct sti_group_i
             topic->topic_name = kafka_strdup(request, partition->topic);
             topic->partitions = next;
             memcpy(topic->topic_id, partition->topic_id, KAFKA_UUID_LEN);
-            ok = topic->topic_name != NULL;
+            if (topic->topic_name == NULL) {
+                return false;
+            }
         }
 
         topic->partitions_count++;
@@ -49,7 +54,7 @@ static bool offsets_copy(struct kafka_request *request, const struct sti_group_i
             .lag = sti_group_row_lag(partition)};
     }
 
-    return ok;
+    return true;
 }
 
 static int by_name(const void *a, const void *b)
@@ -123,27 +128,32 @@ static void describe_select(struct kafka_request *request)
         count += in->topics[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, count * ENTRY_BYTES, describe_select_later)) {
+    if (!kafka_reserve_or_retry(request, count * ENTRY_BYTES, describe_select_later)) {
         return;
     }
 
     struct kafka_describe_share_group_offsets_response_topics *topics =
         kafka_alloc(request, in->topics_count, sizeof *topics);
-    bool ok = topics != NULL;
+    if (topics == NULL) {
+        goto out_of_memory;
+    }
+
     qsort(out->topics, out->topics_count, sizeof *topics, by_name);
 
-    for (uint32_t t = 0; ok && t < in->topics_count; t++) {
-        ok = topic_select(request, &in->topics[t], out, &topics[t]);
+    for (uint32_t t = 0; t < in->topics_count; t++) {
+        if (!topic_select(request, &in->topics[t], out, &topics[t])) {
+            goto out_of_memory;
+        }
     }
 
     out->topics = topics;
     out->topics_count = in->topics_count;
 
-    if (ok) {
-        kafka_each_next(request);
-    } else {
-        kafka_disconnect(request, no_memory);
-    }
+    kafka_each_next(request);
+    return;
+
+out_of_memory:
+    kafka_disconnect(request, no_memory);
 }
 
 static void describe_select_later(struct kafka_request *request)
@@ -164,11 +174,10 @@ static void describe_respond(struct kafka_request *request)
     const struct sti_group_info *group = call->status == STI_OK ? call->groups[0] : &missing;
     uint32_t topic_count = 0;
 
-    /* A group that does not exist is no error: it has no offsets. */
     out->group_id = call->group;
     if (call->status != STI_OK && call->status != STI_E_NOT_FOUND) {
         out->error_code = kafka_group_call_error(call);
-        out->error_message = kafka_shown(request, call->err.msg);
+        out->error_message = kafka_strdup_utf8(request, call->err.msg);
     } else if (group->kind != STI_GROUP_QUEUE) {
         out->error_code = KAFKA_GROUP_ID_NOT_FOUND;
         out->error_message = "the group is a consumer group";
@@ -183,7 +192,7 @@ static void describe_respond(struct kafka_request *request)
         topic_count += i == 0 || group->rows[i]->topic != group->rows[i - 1]->topic;
     }
 
-    if (!kafka_reserve(
+    if (!kafka_reserve_or_retry(
             request, (uint64_t)group->row_count * ENTRY_BYTES + (uint64_t)topic_count * ITEM_BYTES,
             kafka_group_call_run)) {
         return;
@@ -210,7 +219,8 @@ void kafka_handle_describe_share_group_offsets(struct kafka_request *request)
     const struct kafka_describe_share_group_offsets_request *body = request->body;
     struct kafka_describe_share_group_offsets_response *response = request->response;
 
-    if (!kafka_reserve(request, (uint64_t)body->groups_count * ITEM_BYTES, request->api->handle)) {
+    if (!kafka_reserve_or_retry(request, (uint64_t)body->groups_count * ITEM_BYTES,
+                                request->api->handle)) {
         return;
     }
 
@@ -264,7 +274,8 @@ void kafka_handle_alter_share_group_offsets(struct kafka_request *request)
         count += body->topics[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, (count + body->topics_count) * ENTRY_BYTES, request->api->handle)) {
+    if (!kafka_reserve_or_retry(request, (count + body->topics_count) * ENTRY_BYTES,
+                                request->api->handle)) {
         return;
     }
 
@@ -336,7 +347,8 @@ void kafka_handle_delete_share_group_offsets(struct kafka_request *request)
     const struct kafka_delete_share_group_offsets_request *body = request->body;
     struct kafka_delete_share_group_offsets_response *response = request->response;
 
-    if (!kafka_reserve(request, (uint64_t)body->topics_count * ITEM_BYTES, request->api->handle)) {
+    if (!kafka_reserve_or_retry(request, (uint64_t)body->topics_count * ITEM_BYTES,
+                                request->api->handle)) {
         return;
     }
 

@@ -313,7 +313,7 @@ void kafka_change_start(struct kafka_request *request, const struct kafka_change
     uint64_t fitting = (room - MIN(bytes, room)) / BATCH_MEMORY_PART / kind->size;
     uint32_t wanted = MIN(count, (uint32_t)BATCH_ITEMS_MAX);
     uint32_t capacity = (uint32_t)MAX(MIN(wanted, fitting), 1);
-    if (!kafka_reserve(request, bytes + capacity * kind->size, request->api->handle)) {
+    if (!kafka_reserve_or_retry(request, bytes + capacity * kind->size, request->api->handle)) {
         return;
     }
 

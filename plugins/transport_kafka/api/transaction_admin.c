@@ -68,7 +68,7 @@ static void list_visit(struct sti_transaction_call *call, const struct sti_trans
     struct kafka_list_transactions_response_transaction_states *out =
         kafka_transaction_call_entry(state, text_bytes(info->id));
     if (out != NULL) {
-        out->transactional_id = kafka_shown(request, info->id);
+        out->transactional_id = kafka_strdup_utf8(request, info->id);
         out->producer_id = info->producer_id;
         out->transaction_state = state_names[state_of(info)];
         state->no_memory |= out->transactional_id == NULL;
@@ -209,7 +209,8 @@ void kafka_handle_describe_transactions(struct kafka_request *request)
     const struct kafka_describe_transactions_request *body = request->body;
     struct kafka_describe_transactions_response *response = request->response;
     uint32_t count = body->transactional_ids_count;
-    if (!kafka_reserve(request, (uint64_t)count * ITEM_BYTES, kafka_handle_describe_transactions)) {
+    if (!kafka_reserve_or_retry(request, (uint64_t)count * ITEM_BYTES,
+                                kafka_handle_describe_transactions)) {
         return;
     }
 
@@ -290,8 +291,8 @@ void kafka_handle_describe_producers(struct kafka_request *request)
         count += body->topics[t].partition_indexes_count;
     }
 
-    if (!kafka_reserve(request, (uint64_t)(count + body->topics_count) * ITEM_BYTES,
-                       kafka_handle_describe_producers)) {
+    if (!kafka_reserve_or_retry(request, (uint64_t)(count + body->topics_count) * ITEM_BYTES,
+                                kafka_handle_describe_producers)) {
         return;
     }
 
@@ -341,27 +342,31 @@ static void marker_respond_with(struct kafka_request *request, uint32_t index, i
     out->producer_id = in->producer_id;
     out->topics = KAFKA_NEW(request, kafka_write_txn_markers_response_topics, in->topics_count);
     out->topics_count = in->topics_count;
+    if (out->topics == NULL) {
+        goto out_of_memory;
+    }
 
-    bool ok = out->topics != NULL;
-    for (uint32_t t = 0; ok && t < in->topics_count; t++) {
+    for (uint32_t t = 0; t < in->topics_count; t++) {
         struct kafka_write_txn_markers_response_topics *topic = &out->topics[t];
         topic->name = in->topics[t].name;
         topic->partitions_count = in->topics[t].partition_indexes_count;
         topic->partitions = KAFKA_NEW(request, kafka_write_txn_markers_response_partitions,
                                       topic->partitions_count);
+        if (topic->partitions == NULL) {
+            goto out_of_memory;
+        }
 
-        ok = topic->partitions != NULL;
-        for (uint32_t i = 0; ok && i < topic->partitions_count; i++) {
+        for (uint32_t i = 0; i < topic->partitions_count; i++) {
             topic->partitions[i].partition_index = in->topics[t].partition_indexes[i];
             topic->partitions[i].error_code = code;
         }
     }
 
-    if (ok) {
-        kafka_each_next(request);
-    } else {
-        kafka_disconnect(request, "out of memory");
-    }
+    kafka_each_next(request);
+    return;
+
+out_of_memory:
+    kafka_disconnect(request, "out of memory");
 }
 
 static void marker_respond(struct kafka_request *request)
@@ -407,7 +412,7 @@ void kafka_handle_write_txn_markers(struct kafka_request *request)
         count += 1 + body->markers[i].topics_count + marker_partitions(&body->markers[i]);
     }
 
-    if (!kafka_reserve(request, count * ITEM_BYTES, kafka_handle_write_txn_markers)) {
+    if (!kafka_reserve_or_retry(request, count * ITEM_BYTES, kafka_handle_write_txn_markers)) {
         return;
     }
 

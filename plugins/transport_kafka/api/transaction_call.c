@@ -92,8 +92,8 @@ void kafka_transaction_call_visit(struct kafka_request *request)
 
     state->count_max = FIRST_ENTRIES + state->count + state->count / SPARE_PART;
     state->bytes_max = FIRST_BYTES + state->bytes + state->bytes / SPARE_PART;
-    if (!kafka_reserve(request, state->count_max * state->entry_size + state->bytes_max,
-                       kafka_transaction_call_visit)) {
+    if (!kafka_reserve_or_retry(request, state->count_max * state->entry_size + state->bytes_max,
+                                kafka_transaction_call_visit)) {
         return;
     }
 

@@ -165,8 +165,8 @@ void kafka_handle_add_partitions_to_txn(struct kafka_request *request)
         count += body->v3_and_below_topics[t].partitions_count;
     }
 
-    if (!kafka_reserve(request, (count + body->v3_and_below_topics_count) * ENTRY_BYTES,
-                       kafka_handle_add_partitions_to_txn)) {
+    if (!kafka_reserve_or_retry(request, (count + body->v3_and_below_topics_count) * ENTRY_BYTES,
+                                kafka_handle_add_partitions_to_txn)) {
         return;
     }
 

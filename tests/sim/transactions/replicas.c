@@ -30,12 +30,11 @@ struct replica {
 struct broker_partition *simtxn_partition_of(const struct sim_node *node,
                                              struct simtxn_partition of)
 {
-    static const uint8_t any[16];
     struct broker_partition *part = NULL;
     struct sti_err err;
 
-    return node->broker != NULL &&
-                   broker_lookup(node->broker, of.topic, any, of.index, &part, &err) == STI_OK
+    return node->broker != NULL && broker_lookup(node->broker, of.topic, broker_any_topic_id,
+                                                 of.index, &part, &err) == STI_OK
                ? part
                : NULL;
 }

@@ -52,7 +52,8 @@ static void delivery_free(struct rpc_consume *consume, struct delivery *delivery
 
 /* ---- results of fetches ---- */
 
-/* Queue a delivery that ends at the partition's position. @param gap  NULL, or what to report */
+/* Queue a delivery that ends at the partition's position.
+ * @param gap  NULL, or why records were skipped: they were deleted or lost */
 static void deliver(struct rpc_consume *consume, struct rpc_owned *owned,
                     const struct rpc_reading *reading, const struct sti_err *gap)
 {
@@ -91,6 +92,8 @@ static void deliver(struct rpc_consume *consume, struct rpc_owned *owned,
                                   .end = {partition->offset, partition->last_epoch},
                                   .fields = fields,
                                   .bytes = DELIVERY_BYTES + reading->records.left};
+
+    /* The position has advanced already, so this charge must not be refused. */
     pool_force(account, sizeof *delivery);
     owned->deliveries++;
     consume->unconfirmed_bytes += delivery->bytes;

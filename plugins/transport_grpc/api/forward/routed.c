@@ -274,6 +274,7 @@ static int request_respond(struct stream *stream, struct sti_err *err)
     if (result == NULL) {
         builder.failed = true; /* rpc_job_send reports it */
     } else {
+        /* This tells the client that all requests up to this ID are complete. */
         rpc_put_varint(&builder, THROUGH, stream->last_id);
         rpc_put_bytes(&builder, RESULTS, rpc_message_cursor(result));
     }
