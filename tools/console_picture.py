@@ -1,10 +1,12 @@
 #!/usr/bin/python3
 """Takes the README's picture of the web console: three real nodes under a small load, in headless Chromium. Takes about
-two minutes.
+two minutes. It shows the overview, and below it the Avro records of a topic.
 
     tools/console_picture.py [FILE]      default: docs/console.png; STREAMIT_BUILD: the build folder
 """
 
+import base64
+import json
 import os
 import subprocess
 import sys
@@ -16,10 +18,23 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 import harness
 from browser import Browser
 from cluster import Cluster
+from grpc_client import Client, pb
+from schema_registry import Registry, framed
 
 # name, partitions, records per second, and the group that reads it
-TOPICS = (("orders", 6, 300, "billing"), ("payments", 3, 100, "fraud-check"), ("page-views", 12, 600, "analytics"))
-WIDTH, HEIGHT = 1200, 590
+TOPICS = (("clicks", 6, 300, "ranking"), ("payments", 3, 100, "fraud-check"), ("page-views", 12, 600, "analytics"))
+ORDER = {
+    "type": "record",
+    "name": "Order",
+    "fields": [
+        {"name": "customer", "type": "string"},
+        {"name": "item", "type": "string"},
+        {"name": "quantity", "type": "int"},
+        {"name": "state", "type": {"type": "enum", "name": "State", "symbols": ["NEW", "PAID", "SHIPPED"]}},
+    ],
+}
+ORDERS = ((b"Ada", b"green tea", 2, 2), (b"Kenji", b"teapot", 1, 1), (b"Marta", b"cup", 6, 0))
+WIDTH, OVERVIEW_HEIGHT, RECORDS_HEIGHT = 1200, 620, 383
 CHART_S = 120  # of load before the page opens
 
 
@@ -51,19 +66,63 @@ def start_load(cluster):
     return clients
 
 
+def use_registry(node, registry, path):
+    plugins = f'plugins: {{ validator_schema_id: {{ url = "{registry.url}"; }};'
+    with open(path, "w", encoding="utf-8") as file:
+        file.write(harness.read(node.config).decode().replace("plugins: {", plugins, 1))
+    node.config = path
+
+
+def write_orders(cluster, registry):
+    schema_id = registry.register("orders-value", {"schema": json.dumps(ORDER)})
+    assert cluster.ask("create-topic", "--name", "orders", "--partitions", 1), "create-topic failed"
+    cluster.wait_in_sync("orders")
+
+    request = pb.ProduceRequest(acks=pb.ACKS_LEADER)
+    records = request.partitions.add(topic="orders", partition=0).records
+    for number, (customer, item, quantity, state) in enumerate(ORDERS, 70411):
+        # Avro writes a small number or length as one byte with twice its value.
+        avro = bytes([2 * len(customer), *customer, 2 * len(item), *item, 2 * quantity, 2 * state])
+        records.add(key=number.to_bytes(8, "big"), value=framed(schema_id, avro))
+
+    with Client(cluster[1]) as client:
+        client.api.Produce(request, timeout=60)
+
+
+def capture(browser, url, height, ready, path):
+    """Take a picture of a page when the expression `ready` is true. @return it as an HTML element"""
+    page = browser.page(WIDTH, height)
+    page.open(url)
+    page.wait(ready)
+    page.screenshot(path, whole=False)
+    return f'<img style="display: block" src="data:image/png;base64,{base64.b64encode(harness.read(path)).decode()}">'
+
+
+def take_picture(browser, url, path):
+    has_rate = "document.querySelector('#topics td:nth-child(5)')?.innerText"  # it needs two responses
+    is_decoded = "$('records')?.innerText.includes('customer')"
+    html = capture(browser, url, OVERVIEW_HEIGHT, has_rate, path)
+    html += '<div style="height: 4px; background: #5b6675"></div>'
+    html += capture(browser, f"{url}#topic=orders&keys=int", RECORDS_HEIGHT, is_decoded, path)
+
+    page = browser.page(WIDTH, OVERVIEW_HEIGHT + 4 + RECORDS_HEIGHT)
+    page.run(f"document.body.style.margin = 0; document.body.innerHTML = {json.dumps(html)}")
+    page.run("Promise.all([...document.images].map(image => image.decode()))")
+    page.screenshot(path, whole=False)
+
+
 def main():
     path = sys.argv[1] if len(sys.argv) > 1 else os.path.join(harness.ROOT, "docs", "console.png")
-    with tempfile.TemporaryDirectory(prefix="streamit-picture-") as folder:
+    with tempfile.TemporaryDirectory(prefix="streamit-picture-") as folder, Registry() as registry:
         cluster, browser, clients = Cluster(folder), Browser(folder), []
         try:
+            use_registry(cluster[1], registry, os.path.join(folder, "node1.cfg"))
             cluster.start().wait_formed()
+            write_orders(cluster, registry)
             clients = start_load(cluster)
             time.sleep(CHART_S)
-            page = browser.page(WIDTH, HEIGHT)
-            page.open(f"http://{cluster[1].http}/")
-            page.wait("document.querySelector('#topics td:nth-child(5)')?.innerText")  # a rate needs two answers
+            take_picture(browser, f"http://{cluster[1].http}/", path)
             assert all(client.poll() is None for client in clients), "a client has ended"
-            page.screenshot(path, whole=False)
         finally:
             for client in clients:
                 client.kill()

@@ -278,7 +278,8 @@ static const struct {
                 {"groups", console_groups},   {"group", console_group},
                 {"records", console_records}, {"record", console_records},
                 {"users", console_users},     {"acls", console_users},
-                {"plugins", console_plugins}, {"transactions", console_transactions}};
+                {"plugins", console_plugins}, {"transactions", console_transactions},
+                {"schema", console_schema}};
 
 /* Look up the broker. It is available from when the node is ready until it drains. */
 static int find_broker(struct console *console, struct sti_err *err)

@@ -18,10 +18,11 @@
  *     transactions                        the open ones that the node coordinates, oldest first
  *     plugins                             the node's instances, with their advertised addresses
  *     records  topic, partition, from,    one step of a search, see records.c
- *              time, to, key, text,
- *              limit, last
+ *              time, to, key, keys,
+ *              text, limit, last
  *     record   topic, partition, offset,  a piece of the key, value and headers of one record
  *              pos
+ *     schema   topic, id                  a schema from the registry, see schemas.c
  *     users    find                       the users
  *     acls     find                       the ACL rules
  *     login                               the caller's principal; an error if not authenticated

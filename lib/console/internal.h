@@ -92,6 +92,9 @@ int console_refused(const struct console_query *q, const char *action, const cha
                     const char *name, const struct sti_err *err);
 /* True if the caller may describe the cluster. Otherwise the query has been ended with an error. */
 bool console_may_describe(struct console_query *q);
+/* Check that the caller is local or has authenticated, and has named a topic.
+ * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_INVALID_ARGUMENT */
+int console_records_check(const struct console_query *q, struct sti_err *err);
 
 /* Get an argument. @return NULL if it is missing */
 const char *console_arg(const struct console_query *q, const char *name);
@@ -135,6 +138,7 @@ void console_groups(struct console_query *q);
 void console_group(struct console_query *q);
 void console_transactions(struct console_query *q);
 void console_plugins(struct console_query *q);
+void console_schema(struct console_query *q);
 void console_records(struct console_query *q); /* also for `record` */
 void console_users(struct console_query *q);   /* also for `acls` */
 

@@ -5,7 +5,8 @@
  * `limit` offsets. A record matches if it has the key `key`, and if its key, value or headers
  * contain `text`. The step returns the first `limit` matches, or with `last` the last ones. It ends
  * after STEP_US or STEP_BYTES, and the caller goes on at the offset `next`. So a node keeps nothing
- * between two steps, and a search ends when its caller stops asking.
+ * between two steps, and a search ends when its caller stops asking. With `keys=int`, `key` is
+ * a decimal number, and matches binary integers.
  *
  * `record` returns the bytes of one record, in pieces.
  *
@@ -46,7 +47,8 @@ struct records {
     struct sti_batch_iter iter;
     const char *key, *text; /* NULL: any */
     size_t key_len, text_len, limit;
-    bool last;
+    bool last, key_is_integer;
+    int64_t key_integer;
     int64_t pos;         /* of the piece of a whole record; -1 for a list */
     int64_t start, end;  /* of the committed records of the partition */
     int64_t local_start; /* earlier records come from the object store */
@@ -91,9 +93,14 @@ static json_t *bytes_of(const uint8_t *data, size_t len)
     }
 
     json_t *text = json_stringn((const char *)data, cut);
-    return text != NULL
-               ? json_pack("[I,o]", (json_int_t)len, text)
-               : json_pack("[I,n,o]", (json_int_t)len, hex_of(data, MIN(shown, SHOWN_BYTES / 4)));
+    if (text != NULL) {
+        return json_pack("[I,o]", (json_int_t)len, text);
+    }
+
+    /* Few bytes fill a line as hex digits, but the page decodes those after a schema id. */
+    bool may_have_schema = len > 0 && data[0] == 0;
+    size_t hex_len = may_have_schema ? shown : MIN(shown, SHOWN_BYTES / 4);
+    return json_pack("[I,n,o]", (json_int_t)len, hex_of(data, hex_len));
 }
 
 /* The bytes from `pos` on as JSON: [length of all, hex digits], or null for NULL. */
@@ -125,14 +132,30 @@ static bool has_text(const struct records *work, const uint8_t *data, size_t len
     return data != NULL && memmem(data, len, work->text, work->text_len) != NULL;
 }
 
+static bool has_key(const struct records *work, const uint8_t *key, size_t len)
+{
+    if (key == NULL) {
+        return false;
+    }
+    if (!work->key_is_integer) {
+        return len == work->key_len && memcmp(key, work->key, len) == 0;
+    }
+    if (len != 1 && len != 2 && len != 4 && len != 8) {
+        return false;
+    }
+
+    /* Kafka's serializers write integers big-endian, with a sign. */
+    uint64_t bits = key[0] >= 0x80 ? UINT64_MAX : 0;
+    for (size_t i = 0; i < len; i++) {
+        bits = bits << 8 | key[i];
+    }
+    return bits == (uint64_t)work->key_integer;
+}
+
 static bool matches(const struct records *work, const struct sti_record *record)
 {
-    if (work->key != NULL) {
-        bool same_key = record->key != NULL && record->key_len == work->key_len &&
-                        memcmp(record->key, work->key, work->key_len) == 0;
-        if (!same_key) {
-            return false;
-        }
+    if (work->key != NULL && !has_key(work, record->key, record->key_len)) {
+        return false;
     }
 
     if (work->text == NULL) {
@@ -424,10 +447,9 @@ static void on_topic(void *arg, const struct sti_topic_info *topic)
     }
 }
 
-static int find_ends(struct console_query *q, struct ends *ends, struct sti_err *err)
+int console_records_check(const struct console_query *q, struct sti_err *err)
 {
     const char *topic = console_arg(q, "topic");
-    int32_t self = q->console->host->node->node_id;
 
     if (!q->local && console_is_anonymous(q)) {
         (void)sti_err_set(err, STI_E_PERMISSION_DENIED,
@@ -443,13 +465,37 @@ static int find_ends(struct console_query *q, struct ends *ends, struct sti_err 
     if (topic == NULL || topic[0] == '\0') {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic: missing");
     }
+    return STI_OK;
+}
+
+/* True if the search is for a key that is an integer. */
+static bool has_integer_key(const struct console_query *q)
+{
+    const char *format = console_arg(q, "keys");
+    return console_arg(q, "key") != NULL && format != NULL && strcmp(format, "int") == 0;
+}
+
+static int find_ends(struct console_query *q, struct ends *ends, struct sti_err *err)
+{
+    const char *topic = console_arg(q, "topic");
+    int32_t self = q->console->host->node->node_id;
+
+    int rc = console_records_check(q, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* Every number is a valid key, so it takes two defaults to detect a text. */
+    if (has_integer_key(q) && console_number(q, "key", 0) != console_number(q, "key", 1)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the key to find is not a 64-bit integer");
+    }
     if (json_string_length(json_object_get(q->args, "text")) > TEXT_BYTES) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the text to find has more than %d bytes",
                            TEXT_BYTES);
     }
 
-    int rc = console_broker(q)->describe_topic(q->console->broker.self, &q->request, topic,
-                                               on_topic, ends, err);
+    rc = console_broker(q)->describe_topic(q->console->broker.self, &q->request, topic, on_topic,
+                                           ends, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -519,6 +565,8 @@ void console_records(struct console_query *q)
     work->end = MAX(ends.start, ends.end);
     work->key = console_arg(q, "key");
     work->key_len = work->key == NULL ? 0 : strlen(work->key);
+    work->key_is_integer = has_integer_key(q);
+    work->key_integer = console_number(q, "key", 0);
     work->text = console_arg(q, "text");
     work->text_len = work->text == NULL ? 0 : strlen(work->text);
     work->last = console_number(q, "last", 0) != 0;

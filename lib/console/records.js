@@ -1,5 +1,5 @@
 'use strict';
-// The records of a topic: the search, its form, and the view of one record.
+// The records of a topic: the search, its form, and the list.
 
 // ---- searching records ----
 
@@ -79,111 +79,53 @@ class Search {
 
 // ---- one record ----
 
-const utf8 = data => {
-  try {
-    return new TextDecoder('utf-8', {fatal: true, ignoreBOM: true}).decode(data);
-  } catch {
-    return null;
-  }
-};
-const hex = data => Array.from(data, byte => byte.toString(16).padStart(2, '0')).join(' ');
+const hex = (data, between = ' ') => Array.from(data, byte => byte.toString(16).padStart(2, '0')).join(between);
 
-// A piece of a record. Each one counts as a fetch of its batch, so a quota may refuse it for a while.
-async function loadPiece(args, wanted) {
-  for (let failures = 0; wanted(); await sleep(1000)) {
-    try {
-      return (await ask('record', args)).records[0]?.slice(2);
-    } catch (error) {
-      if (error.status !== 503 || ++failures > 6 * RETRIES) throw error;
-    }
-  }
-  throw new Error('The record was closed.');
-}
+const loadModule = name => import(`./${name}.js`)
+  .catch(() => { throw new Error(`Cannot load ${name}.js. Reload the page.`); });
 
-// Key, value and encoded headers: each is its bytes, or null. It stops when `wanted` returns false.
-async function loadRecord(args, wanted) {
-  let parts, pos = 0;
-  do {
-    const pieces = await loadPiece({...args, pos}, wanted);
-    if (!pieces) throw new Error('The record has been deleted.');
-    parts ??= pieces.map(piece => piece && new Uint8Array(piece[0]));
-    pieces.forEach((piece, k) => {
-      for (let i = 0; i < piece?.[1].length; i += 2) parts[k][pos + i / 2] = parseInt(piece[1].slice(i, i + 2), 16);
-    });
-    pos += Math.max(1, ...pieces.map(piece => piece ? piece[1].length / 2 : 0));
-  } while (parts.some(part => part?.length > pos));
-  return parts;
-}
+// @return a function like Decoder.decode of decode.js
+function lazyDecoder(topic, closed) {
+  let loading;
+  return async (data, options = {}) => {
+    if (data[0] !== 0 && !options.isInteger) return {};
 
-// A header is a name and a value, each after its length as a zigzag varint.
-function headersText(data) {
-  const lines = [];
-  let at = 0;
-  const next = () => {
-    let n = 0, scale = 1;
-    for (; data[at] > 127; scale *= 128) n += (data[at++] & 127) * scale;
-    n += data[at++] * scale;
-    const part = n % 2 ? null : data.subarray(at, at += n / 2);
-    return part ? utf8(part) ?? hex(part) : 'null';
+    loading ??= loadModule('decode').then(({Decoder}) => new Decoder(topic, closed));
+    return loading.then(decoder => decoder.decode(data, options), error => ({reason: error.message}));
   };
-  while (at < data.length) lines.push(`${next()}: ${next()}`);
-  return lines.join('\n');
-}
-
-// Indent JSON without converting it, so that long numbers keep their digits.
-// @return texts and elements; null if it is not JSON
-function formatted(text) {
-  try {
-    if (typeof JSON.parse(text) !== 'object') return null;
-  } catch {
-    return null;
-  }
-  const tokens = text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s"{}[\],:]+/g), colors = tokens.length < 20000;
-  let depth = 0;
-  const line = change => `\n${'  '.repeat(Math.min(depth += change, 20))}`;
-  const out = tokens.map((token, i) => token === '{' || token === '[' ? token + line(1) : token === '}' || token === ']' ? line(-1) + token
-    : token === ',' ? `,${line(0)}` : token === ':' ? ': ' : colors && tokens[i + 1] === ':' ? element('span', 'a', token) : token);
-  return colors ? out : [out.join('')];
-}
-
-function dump(data) {
-  const lines = [], shown = Math.min(data.length, 1 << 16);
-  for (let at = 0; at < shown; at += 16) {
-    const row = data.subarray(at, at + 16);
-    lines.push(`${at.toString(16).padStart(6, '0')}  ${hex(row).padEnd(49)}${String.fromCharCode(...row).replace(/[^ -~]/g, '.')}`);
-  }
-  return lines.join('\n') + (shown < data.length ? '\nDownload it to see the rest.' : '');
-}
-
-function dataBlock(title, data, file) {
-  if (!data?.length) return [element('h3', '', `${title}: ${data ? 'empty' : 'null'}`)];
-  const text = utf8(data), pre = text === null ? element('pre', 'hex', dump(data)) : element('pre', '', ...formatted(text) ?? [text]);
-  const download = button('Download', () => {
-    const href = URL.createObjectURL(new Blob([data], {type: 'application/octet-stream'}));
-    having(element('a'), {href, download: file}).click();
-    URL.revokeObjectURL(href);
-  });
-  return [element('h3', '', `${title}, ${bytes(data.length)}`, button('Copy', () => copy(pre)), download), pre];
 }
 
 // The start of a key or value: [length, text], or [length, null, hex digits], or null.
-function preview(data) {
-  return element('span', data?.[1] == null ? 'data dim' : 'data', data ? data[1] ?? data[2].replace(/../g, '$& ') : 'null');
+function preview(part, decode) {
+  if (!part) return element('span', 'data dim', 'null');
+
+  const [length, text, digits] = part;
+  const data = text === null ? Uint8Array.from(digits.match(/../g), pair => parseInt(pair, 16)) : new TextEncoder().encode(text);
+  const out = text === null || data[0] === 0 ? element('span', 'data dim', hex(data)) : element('span', 'data', text);
+
+  decode(data, {length, isPreview: true}).then(({text: json, format, reason}) => {
+    if (reason) having(out, {className: 'data warn', title: visible(reason)});
+    else if (format) say(having(out, {className: 'data', title: format}), json);
+  });
+  return out;
 }
 
-function recordLine(topic, {partition, row: [offset, at, key, value]}) {
-  const body = element('div'), file = `${topic}-${partition}-${offset}`;
+function recordLine({topic, keys}, decode, {partition, row: [offset, at, key, value]}) {
+  const decodeKey = (data, options) => decode(data, {...options, isInteger: keys === 'int'});
+  const body = element('div');
   const out = element('details', '', element('summary', '', element('span', 'data dim', stamp(at)), element('span', 'data n', partition),
-    element('span', 'data n', offset), preview(key), preview(value), element('span', 'data dim n wide', value ? bytes(value[0]) : '')), body);
+    element('span', 'data n', offset), preview(key, decodeKey), preview(value, decode),
+    element('span', 'data dim n wide', value ? bytes(value[0]) : '')), body);
   out.ontoggle = async () => {
     if (!out.open) return body.replaceChildren();
     body.replaceChildren('Loading …');
-    body.replaceChildren(...await loadRecord({topic, partition, offset}, () => out.open && out.isConnected).then(([wholeKey, wholeValue, headers]) => [
-      ...dataBlock('Key', wholeKey, `${file}.key`), ...dataBlock('Value', wholeValue, `${file}.value`),
-      ...headers?.length ? [element('h3', '', 'Headers'), element('pre', '', headersText(headers))] : [],
-      element('h3', '', 'This record', link('Link', {topic, partition, offset, open: 1})),
-      command('Print it', `consume --topic ${quoted(topic)} --partition ${partition} --from ${offset} --count 1 --format json`)],
-    error => [element('p', 'bad', error.message)]));
+
+    try {
+      const {recordView} = await loadModule('record'), wanted = () => out.open && out.isConnected;
+      body.replaceChildren(...await recordView({topic, partition, offset, keys}, decodeKey, decode, wanted));
+    } catch (error) {
+      body.replaceChildren(element('p', 'bad', error.message));
+    }
   };
   return out;
 }
@@ -198,17 +140,19 @@ function searchForm(args) {
   const words = {type: 'search', autocomplete: 'off', spellcheck: false};
   const fields = [
     field('Key is', 'input', 'key', {...words, value: args.key ?? '', placeholder: 'the exact key'}),
+    field('Keys as', 'select', 'keys', {value: args.keys === 'int' ? 'int' : ''}, ['', 'text or schema'], ['int', 'integers']),
     field('Contains', 'input', 'text', {...words, value: args.text ?? '', placeholder: 'text in key, value or headers', title: 'Upper and lower case differ.'}),
     field('Partition', 'input', 'partition', {type: 'number', min: 0, max: 999999, value: args.partition ?? '', placeholder: 'all'}),
     field('Start at', 'select', 'start', {value: args.time ? 'time' : args.offset ? 'offset' : args.start === 'oldest' ? 'oldest' : ''},
       ['', 'the newest'], ['oldest', 'the oldest'], ['offset', 'an offset'], ['time', 'a time']),
     field('Offset', 'input', 'offset', {type: 'number', min: 0, max: 1e15, value: args.offset ?? 0}),
     field('Time', 'input', 'time', {type: 'datetime-local', step: 1, value: localTime(Number(args.time ?? Date.now() - 900000)).slice(0, 19)})];
-  const [key, text, partition, start, offset, when] = fields.map(([input]) => input);
-  const search = follow => go({topic: args.topic, key: key.value, text: text.value, partition: partition.value, ...follow ? {follow: 1}
+  const [key, keys, text, partition, start, offset, when] = fields.map(([input]) => input);
+  const search = follow => go({topic: args.topic, key: key.value, keys: keys.value, text: text.value, partition: partition.value, ...follow ? {follow: 1}
     : start.value === 'time' ? {time: Date.parse(when.value) || 0} : start.value === 'offset' ? {offset: offset.value || 0} : {start: start.value}});
   start.onchange = () => [offset, when].forEach(input => { input.parentNode.hidden = input.disabled = start.value !== input.id; });
   start.onchange();
+  keys.onchange = () => search(args.follow);
   return having(element('form', '', ...fields.map(([, label]) => label), having(element('button', '', 'Search'), {id: 'search', type: 'submit'}),
     having(button(args.follow ? 'Stop following' : 'Follow live', () => search(!args.follow)), {id: 'follow'})), {
     onsubmit(event) {
@@ -219,12 +163,13 @@ function searchForm(args) {
 
 // `loading` is the promise of the topic. The search ends when `closed` aborts.
 function recordList(args, loading, closed) {
-  const {topic, key, text, follow} = args, filtered = key || text, backward = !!follow || !(args.time || args.offset || args.start === 'oldest');
+  const {topic, key, keys, text, follow} = args, filtered = key || text, backward = !!follow || !(args.time || args.offset || args.start === 'oldest');
   const [list, status, gaps, progress] = [['div', 'records'], ['span', 'status'], ['div', 'gaps'], ['progress', 'progress']].map(([tag, id]) => having(element(tag), {id}));
   const uncommitted = having(element('p', 'dim', '', link('open transaction', {transactions: 1}), '.'), {id: 'uncommitted', hidden: true});
+  const decode = lazyDecoder(topic, closed);
   let search, running, want = PAGE;
   const cancel = having(button('Cancel', () => running.abort()), {id: 'cancel'}), more = having(button('', () => run()), {id: 'more'});
-  const show = records => sync(list, records, record => having(recordLine(topic, record), {open: !!args.open && record.key === `${args.partition} ${args.offset}`}));
+  const show = records => sync(list, records, record => having(recordLine(args, decode, record), {open: !!args.open && record.key === `${args.partition} ${args.offset}`}));
   const rangesOf = ({partitions}, low) => partitions.filter(p => !args.partition || p.id === Number(args.partition))
     .map(p => ({id: p.id, error: p.error, low: Math.min(p.end, Math.max(p.start, low(p))), high: p.end}));
   const showGaps = () => {
@@ -268,7 +213,7 @@ function recordList(args, loading, closed) {
       const paused = document.hidden || list.querySelector('[open]');
       say(status, paused ? 'Paused while a record is open.' : `Following: the newest ${filtered ? 'matches' : 'records'} appear at the top.`);
       if (paused) continue;
-      search = new Search({topic, key, text}, rangesOf(loaded = await loadTopic(topic, closed).catch(() => loaded), p => ends.get(p.id) ?? p.end - FIRST_WINDOW), true);
+      search = new Search({topic, key, keys, text}, rangesOf(loaded = await loadTopic(topic, closed).catch(() => loaded), p => ends.get(p.id) ?? p.end - FIRST_WINDOW), true);
       const highs = search.cursors.map(c => c.high);
       records = [...await search.run(PAGE, closed, () => {}), ...records].slice(0, PAGE);
       search.cursors.forEach((c, i) => c.error || ends.set(c.id, Math.min(highs[i], c.stable ?? Infinity)));
@@ -281,7 +226,7 @@ function recordList(args, loading, closed) {
   closed.addEventListener('abort', () => running?.abort());
   loading.then(loaded => {
     if (closed.aborted) return null;
-    search = new Search({topic, key, text}, rangesOf(loaded, () => Number(args.offset) || 0), backward, backward || !args.time ? null : Math.max(0, Number(args.time) || 0));
+    search = new Search({topic, key, keys, text}, rangesOf(loaded, () => Number(args.offset) || 0), backward, backward || !args.time ? null : Math.max(0, Number(args.time) || 0));
     return !search.cursors.length ? say(status, `The topic has only ${plural(loaded.count, 'partition')}, counted from 0.`) : follow ? keepFollowing(loaded) : run();
   }, () => {});
   return element('section', '', searchForm(args), element('div', 'status', progress, cancel, having(status, {className: 'dim'})), gaps, uncommitted,

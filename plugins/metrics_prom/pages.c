@@ -1,4 +1,6 @@
 /* pages.c -- builds /metrics, /live, /ready, /in-sync, /version and the files of the console. */
+
+/* ccache:disable, because its depend mode misses changes of the embedded files. */
 #include "pages.h"
 
 #include <stdio.h>
@@ -187,6 +189,8 @@ FILE_OF(html, html, "console.html")
 FILE_OF(css, css, "console.css")
 FILE_OF(js, js, "console.js")
 FILE_OF(cluster_js, js, "cluster.js")
+FILE_OF(decode_js, js, "decode.js")
+FILE_OF(record_js, js, "record.js")
 FILE_OF(records_js, js, "records.js")
 FILE_OF(pages_js, js, "pages.js")
 
@@ -199,6 +203,7 @@ static const struct route {
               {"/version", page_version, false},      {"/", page_html, true},
               {"/console", page_html, true},          {"/console.css", page_css, true},
               {"/console.js", page_js, true},         {"/cluster.js", page_cluster_js, true},
+              {"/decode.js", page_decode_js, true},   {"/record.js", page_record_js, true},
               {"/records.js", page_records_js, true}, {"/pages.js", page_pages_js, true}};
 
 static const char hint[] = "Pages: /, /metrics, /live, /ready, /in-sync and /version.\n";

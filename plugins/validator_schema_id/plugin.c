@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "downloads.h"
 #include "lib/base/encoding.h"
 #include "lib/base/option_row.h"
 #include "lib/base/xalloc.h"
@@ -19,8 +20,7 @@ enum {
     PREFIX_LEN = 5,
     URL_MAX = 1024,
     SUBJECT_SIZE = 256, /* a topic name has at most 249 characters */
-    RESPONSE_BYTES_MAX = 1 << 20,
-    WAIT_MS = 1, /* the broker makes the pauses of a request longer each time */
+    WAIT_MS = 1,        /* the broker makes the pauses of a request longer each time */
     PROBE_MS = 1000
 };
 
@@ -33,6 +33,7 @@ struct validator {
     uint64_t probe_us;  /* the earliest time to test the registry then. @thread worker */
     uint64_t loaded_us; /* loading_ms after the last failed request. @thread worker */
     struct schema_cache cache;
+    struct schema_downloads downloads;
 };
 
 /* ---- batches -------------------------------------------------------------------------------- */
@@ -130,6 +131,11 @@ static int configure(void *self, const char *config, struct sti_err *err)
     return schema_rules_parse(config, &rules, err);
 }
 
+static int schema_get(void *self, const struct sti_schema_query *query, struct sti_err *err)
+{
+    return schema_downloads_get(&((struct validator *)self)->downloads, query, err);
+}
+
 /* ---- the worker ----------------------------------------------------------------------------- */
 
 /* Report the result of a request. @param err  NULL after a success */
@@ -154,20 +160,13 @@ static void report(struct validator *v, struct sti_err *err)
 static enum schema_result lookup(struct validator *v, uint32_t id, const char *subject)
 {
     const struct schema_conf *conf = v->conf;
-    char url[URL_MAX + 64];
+    char path[64];
     struct buffer body;
     struct sti_err err;
-    (void)snprintf(url, sizeof url, "%s%sschemas/ids/%u/versions", conf->url,
-                   conf->url[strlen(conf->url) - 1] == '/' ? "" : "/", id);
-    const struct https_request request = {.url = url,
-                                          .ca_file = conf->ca_file,
-                                          .credentials = conf->credentials,
-                                          .bytes_max = RESPONSE_BYTES_MAX,
-                                          .timeout_ms = (uint32_t)conf->timeout_ms,
-                                          .accepts_404 = true};
+    (void)snprintf(path, sizeof path, "schemas/ids/%u/versions", id);
 
     bool may_be_loading = sti_now_us(v->host) < v->loaded_us;
-    int rc = https_get(&v->worker, &request, &body, &err);
+    int rc = schema_registry_get(&v->worker, conf, path, &body, &err);
     enum schema_result result = schema_response_parse(body.data, body.len, subject);
     free(body.data);
 
@@ -229,6 +228,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     v->host = host;
     v->conf = conf;
     schema_cache_init(&v->cache, conf->limits);
+    schema_downloads_init(&v->downloads, host, conf);
     return STI_OK;
 }
 
@@ -243,20 +243,34 @@ static int start(void *self, struct sti_err *err)
     v->failures =
         host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_schema_registry_failures_total", NULL,
                      "Requests to the schema registry that got no valid response");
-    return https_worker_start(&v->worker, work, v, err);
+
+    int rc = https_worker_start(&v->worker, work, v, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    rc = https_worker_start(&v->downloads.worker, schema_downloads_run, &v->downloads, err);
+    if (rc != STI_OK) {
+        https_worker_stop(&v->worker);
+    }
+    return rc;
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
+    struct validator *v = self;
     (void)deadline_ms;
     (void)err;
-    https_worker_stop(&((struct validator *)self)->worker);
+
+    https_worker_stop(&v->downloads.worker);
+    https_worker_stop(&v->worker);
     return STI_OK;
 }
 
 static void destroy(void *self)
 {
     struct validator *v = self;
+    schema_downloads_fini(&v->downloads);
     https_worker_fini(&v->worker);
     schema_cache_fini(&v->cache);
     free(v);
@@ -294,7 +308,12 @@ static const struct sti_validator vtable = {.iface = {.struct_size = sizeof vtab
                                                       .id = STI_VALIDATOR_ID},
                                             .configure = configure,
                                             .check = check};
-static const struct sti_iface *const provides[] = {&vtable.iface, NULL};
+static const struct sti_schemas schemas = {.iface = {.struct_size = sizeof schemas,
+                                                     .major = STI_SCHEMAS_MAJOR,
+                                                     .minor = STI_SCHEMAS_MINOR,
+                                                     .id = STI_SCHEMAS_ID},
+                                           .get = schema_get};
+static const struct sti_iface *const provides[] = {&vtable.iface, &schemas.iface, NULL};
 static const struct sti_lifecycle life = {
     .struct_size = sizeof life, .create = create, .start = start, .stop = stop, .destroy = destroy};
 

@@ -6,6 +6,7 @@ streamit_scripts(integration conditional storage_move swaps LABELS integration)
 streamit_scripts(integration client_recovery compaction recovery slow_stop LABELS integration)
 streamit_test(integration_console LABELS integration COMMAND test_console.py Data)
 streamit_test(integration_console_browser LABELS integration COMMAND test_console.py Page OfACluster)
+streamit_test(integration_console_schemas LABELS integration COMMAND test_console_schemas.py)
 streamit_scripts(integration client client_transactions flow forwarding grpc_streams hostile limits reload roundtrip scrapes validators LABELS integration threads)
 streamit_scripts(integration large LABELS integration full TIMEOUT 3600 SERIAL)
 

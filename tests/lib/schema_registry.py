@@ -7,6 +7,7 @@ import json
 import re
 import ssl
 import threading
+import urllib.parse
 
 
 def framed(schema_id, payload=b"payload"):
@@ -25,7 +26,12 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             super().handle()
 
     def do_GET(self):
-        schema_id = int(re.fullmatch(r"/schemas/ids/(\d+)/versions", self.path)[1])
+        if named := re.fullmatch(r"/subjects/([^/?]+)/versions/1", self.path):
+            ids = {subject: schema_id for schema_id, subject in self.server.subjects.items()}
+            schema_id = ids.get(urllib.parse.unquote(named[1]))
+        else:
+            schema_id = int(re.fullmatch(r"/schemas/ids/(\d+)(/versions)?", self.path)[1])
+
         subject = self.server.subjects.get(schema_id)
         self.server.lookups.append(schema_id)
         self.server.answering.wait()
@@ -37,6 +43,8 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             self.answer(*self.server.loading)
         elif subject is None:
             self.answer(404, {"error_code": 40403})
+        elif not self.path.endswith("/versions"):
+            self.answer(200, self.server.documents[schema_id])
         else:
             self.answer(200, [{"subject": name, "version": 1} for name in ("another", subject)])
 
@@ -57,13 +65,15 @@ class Registry(http.server.ThreadingHTTPServer):
             self.socket = context.wrap_socket(self.socket, server_side=True)
         self.url = f"{'https' if pair else 'http'}://127.0.0.1:{self.server_port}"
         self.subjects, self.lookups, self.outage, self.authorization = {}, [], None, authorization
+        self.documents = {}
         self.loading = None  # the HTTP status and the document for every id
         self.answering = threading.Event()
         self.answering.set()
         threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
 
-    def register(self, subject):
-        """Returns the id of a new schema. Ids count from 1."""
+    def register(self, subject, document=None):
+        """Returns the id of a new schema. Ids count from 1. `document` is the response to a request for it."""
+        self.documents[len(self.subjects) + 1] = document
         self.subjects[len(self.subjects) + 1] = subject
         return len(self.subjects)
 

@@ -1,0 +1,109 @@
+// The view of one whole record. This module is loaded when the first record is opened.
+
+import {utf8} from './decode.js';
+
+const INDENTED_MAX = 1 << 18; // characters of decoded JSON; a few bytes can decode to a million lines
+
+// A piece of a record. Each one counts as a fetch of its batch, so a quota may refuse it for a while.
+async function loadPiece(args, wanted) {
+  for (let failures = 0; wanted(); await sleep(1000)) {
+    try {
+      return (await ask('record', args)).records[0]?.slice(2);
+    } catch (error) {
+      if (error.status !== 503 || ++failures > 6 * RETRIES) throw error;
+    }
+  }
+  throw new Error('The record was closed.');
+}
+
+// Key, value and encoded headers: each is its bytes, or null. It stops when `wanted` returns false.
+async function loadRecord(args, wanted) {
+  let parts, pos = 0;
+  do {
+    const pieces = await loadPiece({...args, pos}, wanted);
+    if (!pieces) throw new Error('The record has been deleted.');
+    parts ??= pieces.map(piece => piece && new Uint8Array(piece[0]));
+    pieces.forEach((piece, k) => {
+      for (let i = 0; i < piece?.[1].length; i += 2) parts[k][pos + i / 2] = parseInt(piece[1].slice(i, i + 2), 16);
+    });
+    pos += Math.max(1, ...pieces.map(piece => piece ? piece[1].length / 2 : 0));
+  } while (parts.some(part => part?.length > pos));
+  return parts;
+}
+
+// A header is a name and a value, each after its length as a zigzag varint.
+function headersText(data) {
+  const lines = [];
+  let at = 0;
+  const next = () => {
+    let n = 0, scale = 1;
+    for (; data[at] > 127; scale *= 128) n += (data[at++] & 127) * scale;
+    n += data[at++] * scale;
+    const part = n % 2 ? null : data.subarray(at, at += n / 2);
+    return part ? utf8(part) ?? hex(part) : 'null';
+  };
+  while (at < data.length) lines.push(`${next()}: ${next()}`);
+  return lines.join('\n');
+}
+
+// Indent JSON without converting it, so that long numbers keep their digits.
+// @return texts and elements; null if it is not JSON
+function formatted(text) {
+  try {
+    if (typeof JSON.parse(text) !== 'object') return null;
+  } catch {
+    return null;
+  }
+  const tokens = text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s"{}[\],:]+/g), colors = tokens.length < 20000;
+  let depth = 0;
+  const line = change => `\n${'  '.repeat(Math.min(depth += change, 20))}`;
+  const out = tokens.map((token, i) => token === '{' || token === '[' ? token + line(1) : token === '}' || token === ']' ? line(-1) + token
+    : token === ',' ? `,${line(0)}` : token === ':' ? ': ' : colors && tokens[i + 1] === ':' ? element('span', 'a', token) : token);
+  return colors ? out : [out.join('')];
+}
+
+function dump(data) {
+  const lines = [], shown = Math.min(data.length, 1 << 16);
+  for (let at = 0; at < shown; at += 16) {
+    const row = data.subarray(at, at + 16);
+    lines.push(`${at.toString(16).padStart(6, '0')}  ${hex(row).padEnd(49)}${String.fromCharCode(...row).replace(/[^ -~]/g, '.')}`);
+  }
+  return lines.join('\n') + (shown < data.length ? '\nDownload it to see the rest.' : '');
+}
+
+// A key or value. Its bytes are shown at once, and replaced when `decode` has a result.
+function dataBlock(title, data, file, decode) {
+  if (!data?.length) return [element('h3', '', `${title}: ${data ? 'empty' : 'null'}`)];
+  const text = utf8(data), pre = text === null ? element('pre', 'hex', dump(data)) : element('pre', '', ...formatted(text) ?? [text]);
+  const download = button('Download', () => {
+    const href = URL.createObjectURL(new Blob([data], {type: 'application/octet-stream'}));
+    having(element('a'), {href, download: file}).click();
+    URL.revokeObjectURL(href);
+  });
+  const label = element('span', '', `${title}, ${bytes(data.length)}`), note = having(element('p', 'warn'), {hidden: true});
+
+  decode(data).then(({text: json, format, reason}) => {
+    if (reason) {
+      say(having(note, {hidden: false}), reason);
+      say(having(pre, {className: 'hex'}), dump(data));
+    } else if (format) {
+      const indented = json.length <= INDENTED_MAX ? formatted(json) : null;
+      label.append(`, ${format}`);
+      having(pre, {className: ''}).replaceChildren(...(indented ?? [json]).map(visible));
+    }
+  });
+  return [element('h3', '', label, button('Copy', () => copy(pre)), download), note, pre];
+}
+
+// Load a record, while `wanted` returns true. @return its elements
+export async function recordView({topic, partition, offset, keys}, decodeKey, decodeValue, wanted) {
+  const [key, value, headers] = await loadRecord({topic, partition, offset}, wanted);
+  const file = `${topic}-${partition}-${offset}`;
+
+  return [
+    ...dataBlock('Key', key, `${file}.key`, decodeKey),
+    ...dataBlock('Value', value, `${file}.value`, decodeValue),
+    ...headers?.length ? [element('h3', '', 'Headers'), element('pre', '', headersText(headers))] : [],
+    element('h3', '', 'This record', link('Link', {topic, partition, offset, keys, open: 1})),
+    command('Print it', `consume --topic ${quoted(topic)} --partition ${partition} --from ${offset} --count 1 --format json`)];
+}

@@ -1,0 +1,346 @@
+/* downloads.c -- downloads schemas for the web console.
+ *
+ * The downloads have a thread of their own, so they never delay the lookups of producers. A result
+ * stays for KEEP_MS, in which its client collects it; the browser is the cache. Until then it counts
+ * for the limits, which thus bound both the memory and the rate of requests to the registry.
+ */
+#include "downloads.h"
+
+#include <jansson.h>
+#include <stdlib.h>
+
+#include "lib/base/xalloc.h"
+
+enum {
+    DOWNLOADS_MAX = 32,
+    CLIENT_DOWNLOADS_MAX = 8,
+    KEEP_MS = 2000,
+    BYTES_MAX = 1 << 20, /* of a response, and of a schema with all that it references */
+    REFERENCES_MAX = 64,
+    SUBJECT_MAX = 512,
+    PATH_SIZE = 3 * SUBJECT_MAX + 64
+};
+
+struct download {
+    struct list_node node;
+    uint32_t id; /* constant, like the two names */
+    char *topic, *client;
+    uint64_t expires_us; /* 0 until it has ended */
+    char *json;          /* NULL after an error */
+    struct sti_err err;
+};
+
+/* ---- requests ------------------------------------------------------------------------------- */
+
+int schema_registry_get(struct https_worker *worker, const struct schema_conf *conf,
+                        const char *path, struct buffer *body, struct sti_err *err)
+{
+    const char *slash = conf->url[strlen(conf->url) - 1] == '/' ? "" : "/";
+    size_t size = strlen(conf->url) + strlen(path) + 2;
+    char *url = xcalloc(1, size);
+    (void)snprintf(url, size, "%s%s%s", conf->url, slash, path);
+
+    const struct https_request request = {.url = url,
+                                          .ca_file = conf->ca_file,
+                                          .credentials = conf->credentials,
+                                          .bytes_max = BYTES_MAX,
+                                          .timeout_ms = (uint32_t)conf->timeout_ms,
+                                          .accepts_404 = true};
+    int rc = https_get(worker, &request, body, err);
+    free(url);
+    return rc;
+}
+
+/* The requests of one download. */
+struct transfer {
+    struct schema_downloads *downloads;
+    uint64_t deadline_us; /* no request begins after it */
+    const char *type;
+    json_t *paths;   /* of the schema and of its references, each once */
+    json_t *schemas; /* the texts of the first paths */
+    size_t bytes;    /* of those texts as JSON */
+    struct sti_err *err;
+};
+
+static int malformed(struct transfer *transfer)
+{
+    return sti_err_set(transfer->err, STI_E_UNAVAILABLE,
+                       "the response is not that of a schema registry: check the option url");
+}
+
+/* @param out  the caller frees it; NULL after an error */
+static int document_get(struct transfer *transfer, const char *path, json_t **out)
+{
+    struct schema_downloads *downloads = transfer->downloads;
+    struct buffer body;
+
+    *out = NULL;
+    if (sti_now_us(downloads->host) > transfer->deadline_us) {
+        return sti_err_set(transfer->err, STI_E_UNAVAILABLE,
+                           "the download from the schema registry has timed out (timeout_ms)");
+    }
+
+    int rc = schema_registry_get(&downloads->worker, downloads->conf, path, &body, transfer->err);
+    if (rc != STI_OK) {
+        return sti_err_wrap(transfer->err, rc, "a request to the schema registry has failed");
+    }
+
+    *out = json_loadb((const char *)body.data, body.len, 0, NULL);
+    free(body.data);
+    return *out != NULL ? STI_OK : malformed(transfer);
+}
+
+/* True for TOPIC-key, TOPIC-value and TOPIC-RECORD_NAME. With a further hyphen, the subject belongs
+ * to a topic with a longer name. */
+static bool is_subject_of(const char *subject, const char *topic)
+{
+    size_t len = strlen(topic);
+    return strncmp(subject, topic, len) == 0 && strrchr(subject, '-') == subject + len;
+}
+
+static int subject_check(struct transfer *transfer, uint32_t id, const char *topic)
+{
+    char path[64];
+    json_t *versions;
+
+    (void)snprintf(path, sizeof path, "schemas/ids/%u/versions", id);
+    int rc = document_get(transfer, path, &versions);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    bool found = false;
+    for (size_t i = 0; i < json_array_size(versions) && !found; i++) {
+        const json_t *version = json_array_get(versions, i);
+        const char *subject = json_string_value(json_object_get(version, "subject"));
+        found = subject != NULL && is_subject_of(subject, topic);
+    }
+    json_decref(versions);
+
+    if (!found) {
+        return sti_err_set(transfer->err, STI_E_PERMISSION_DENIED,
+                           "the schema is not registered under a subject of this topic");
+    }
+    return STI_OK;
+}
+
+/* Whoever registers a schema chooses the subjects of its references, so they are untrusted. */
+static int reference_add(struct transfer *transfer, const json_t *reference)
+{
+    const char *subject = json_string_value(json_object_get(reference, "subject"));
+    long long version = json_integer_value(json_object_get(reference, "version"));
+    if (subject == NULL || strlen(subject) > SUBJECT_MAX || subject[strspn(subject, ".")] == '\0') {
+        return sti_err_set(transfer->err, STI_E_UNSUPPORTED, "a reference has an invalid subject");
+    }
+
+    char path[PATH_SIZE];
+    char *escaped = xcheck(curl_easy_escape(NULL, subject, 0));
+    (void)snprintf(path, sizeof path, "subjects/%s/versions/%lld", escaped, version);
+    curl_free(escaped);
+
+    size_t count = json_array_size(transfer->paths);
+    for (size_t i = 0; i < count; i++) {
+        if (strcmp(json_string_value(json_array_get(transfer->paths, i)), path) == 0) {
+            return STI_OK;
+        }
+    }
+    if (count > REFERENCES_MAX) {
+        return sti_err_set(transfer->err, STI_E_UNSUPPORTED,
+                           "the schema has more than %d references", REFERENCES_MAX);
+    }
+
+    (void)json_array_append_new(transfer->paths, json_string(path));
+    return STI_OK;
+}
+
+/* Take the type, the text and the references from a response. Its other fields stay on the node. */
+static int schema_add(struct transfer *transfer, const json_t *response)
+{
+    bool is_reference = json_array_size(transfer->schemas) > 0;
+    json_t *text = json_object_get(response, "schema");
+    if (json_object_get(response, "error_code") != NULL) {
+        return sti_err_set(transfer->err, STI_E_NOT_FOUND, "the registry does not have %s",
+                           is_reference ? "a referenced schema" : "this schema");
+    }
+    if (!json_is_string(text)) {
+        return malformed(transfer);
+    }
+
+    /* Only Avro needs its schema to be decoded. A registry leaves out that type. */
+    const char *type = json_string_value(json_object_get(response, "schemaType"));
+    if (type != NULL && strcmp(type, "AVRO") != 0) {
+        transfer->type = strcmp(type, "JSON") == 0 ? "JSON" : "PROTOBUF";
+        if (is_reference || strcmp(type, transfer->type) != 0) {
+            return sti_err_set(transfer->err, STI_E_UNSUPPORTED, "unsupported schema type");
+        }
+        return STI_OK;
+    }
+
+    transfer->bytes += json_dumpb(text, NULL, 0, JSON_ENCODE_ANY | JSON_ENSURE_ASCII);
+    if (transfer->bytes > BYTES_MAX) {
+        return sti_err_set(transfer->err, STI_E_UNSUPPORTED,
+                           "the schema with its references is larger than %d bytes", BYTES_MAX);
+    }
+    if (json_array_append(transfer->schemas, text) != 0) {
+        return sti_err_set(transfer->err, STI_E_NO_MEMORY, "out of memory");
+    }
+
+    const json_t *references = json_object_get(response, "references");
+    int rc = STI_OK;
+    for (size_t i = 0; rc == STI_OK && i < json_array_size(references); i++) {
+        rc = reference_add(transfer, json_array_get(references, i));
+    }
+    return rc;
+}
+
+/* @return the result, which the caller frees; NULL after an error */
+static char *download_run(struct schema_downloads *downloads, const struct download *download,
+                          struct sti_err *err)
+{
+    struct transfer transfer = {
+        .downloads = downloads,
+        .deadline_us = sti_now_us(downloads->host) + (uint64_t)downloads->conf->timeout_ms * 1000u,
+        .type = "AVRO",
+        .paths = xcheck(json_pack("[o]", json_sprintf("schemas/ids/%u", download->id))),
+        .schemas = xcheck(json_array()),
+        .err = err};
+
+    int rc = STI_OK;
+    if (download->topic[0] != '\0') {
+        rc = subject_check(&transfer, download->id, download->topic);
+    }
+
+    /* The list grows while references are found. */
+    for (size_t i = 0; rc == STI_OK && i < json_array_size(transfer.paths); i++) {
+        const char *path = json_string_value(json_array_get(transfer.paths, i));
+        json_t *response;
+        rc = document_get(&transfer, path, &response);
+        if (rc == STI_OK) {
+            rc = schema_add(&transfer, response);
+        }
+        json_decref(response);
+    }
+
+    json_t *result = json_pack("{s:s,s:o}", "type", transfer.type, "schemas", transfer.schemas);
+    char *json = rc == STI_OK ? json_dumps(result, JSON_COMPACT | JSON_ENSURE_ASCII) : NULL;
+    if (rc == STI_OK && json == NULL) {
+        (void)sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+
+    json_decref(result);
+    json_decref(transfer.paths);
+    return json;
+}
+
+/* ---- the list ------------------------------------------------------------------------------- */
+
+static void download_free(struct download *download)
+{
+    list_remove(&download->node);
+    free(download->topic);
+    free(download->client);
+    free(download->json);
+    free(download);
+}
+
+uint32_t schema_downloads_run(void *arg)
+{
+    struct schema_downloads *downloads = arg;
+    uint64_t now_us = sti_now_us(downloads->host);
+    struct download *next = NULL;
+
+    /* Downloads run in order, so those that have ended come first. */
+    pthread_mutex_lock(&downloads->mu);
+    LIST_FOR_EACH_SAFE (download, &downloads->entries, struct download, node) {
+        if (download->expires_us == 0) {
+            next = download;
+            break;
+        }
+        if (download->expires_us <= now_us) {
+            download_free(download);
+        }
+    }
+    bool is_idle = list_is_empty(&downloads->entries);
+    pthread_mutex_unlock(&downloads->mu);
+
+    if (next == NULL) {
+        return is_idle ? UINT32_MAX : KEEP_MS / 10;
+    }
+
+    struct sti_err err = {0};
+    char *json = download_run(downloads, next, &err);
+    now_us = sti_now_us(downloads->host);
+
+    pthread_mutex_lock(&downloads->mu);
+    next->json = json;
+    next->err = err;
+    next->expires_us = now_us + KEEP_MS * UINT64_C(1000);
+    pthread_mutex_unlock(&downloads->mu);
+    return 0;
+}
+
+/* Find the download of a query, or add it. @return NULL at a limit. @locks downloads->mu held */
+static struct download *download_of(struct schema_downloads *downloads,
+                                    const struct sti_schema_query *query)
+{
+    size_t count = 0, client_count = 0;
+    LIST_FOR_EACH (other, &downloads->entries, struct download, node) {
+        if (other->id == query->id && strcmp(other->topic, query->topic) == 0) {
+            return other;
+        }
+        count++;
+        client_count += strcmp(other->client, query->client) == 0;
+    }
+    if (count >= DOWNLOADS_MAX || client_count >= CLIENT_DOWNLOADS_MAX) {
+        return NULL;
+    }
+
+    struct download *download = xcalloc(1, sizeof *download);
+    download->id = query->id;
+    download->topic = xstrdup(query->topic);
+    download->client = xstrdup(query->client);
+    list_push_back(&downloads->entries, &download->node);
+    https_worker_wake(&downloads->worker);
+    return download;
+}
+
+int schema_downloads_get(struct schema_downloads *downloads, const struct sti_schema_query *query,
+                         struct sti_err *err)
+{
+    int rc = STI_OK;
+
+    pthread_mutex_lock(&downloads->mu);
+    const struct download *download = download_of(downloads, query);
+    if (download == NULL) {
+        rc = sti_err_set(err, STI_E_THROTTLED,
+                         "too many schemas were requested at once (%d per client, %d per node)",
+                         CLIENT_DOWNLOADS_MAX, DOWNLOADS_MAX);
+    } else if (download->expires_us == 0) {
+        rc = sti_err_set(err, STI_E_THROTTLED, "the schema registry has not responded yet");
+    } else if (download->json == NULL) {
+        rc = sti_err_set(err, download->err.code, "%s", download->err.msg);
+    } else {
+        query->visit(query->arg, download->json);
+    }
+    pthread_mutex_unlock(&downloads->mu);
+
+    return rc;
+}
+
+void schema_downloads_init(struct schema_downloads *downloads, const struct sti_host *host,
+                           const struct schema_conf *conf)
+{
+    downloads->host = host;
+    downloads->conf = conf;
+    pthread_mutex_init(&downloads->mu, NULL);
+}
+
+void schema_downloads_fini(struct schema_downloads *downloads)
+{
+    LIST_FOR_EACH_SAFE (download, &downloads->entries, struct download, node) {
+        download_free(download);
+    }
+
+    https_worker_fini(&downloads->worker);
+    pthread_mutex_destroy(&downloads->mu);
+}

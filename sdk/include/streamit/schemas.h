@@ -1,0 +1,53 @@
+/* streamit/schemas.h -- interface "streamit.schemas": reads schemas from a schema registry, for the
+ * web console. Its major is 0, so it may change in any release.
+ *
+ * The caller polls, so it holds no reference to the instance while the registry is slow, and a
+ * reload can replace the instance at any time.
+ */
+#ifndef STREAMIT_SCHEMAS_H
+#define STREAMIT_SCHEMAS_H
+
+#include "streamit/plugin.h"
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+#define STI_SCHEMAS_ID    "streamit.schemas"
+#define STI_SCHEMAS_MAJOR 0
+#define STI_SCHEMAS_MINOR 1
+
+/* All pointers are borrowed until `get` returns, and none is NULL. */
+struct sti_schema_query {
+    uint32_t struct_size;
+    uint32_t id;
+    const char *topic;  /* the id must be registered under a subject of this topic; "": under any */
+    const char *client; /* for limits: the principal, or the address of an anonymous client */
+    /* Receives the result, as JSON in ASCII that is borrowed during the call:
+     *
+     *     {"type": "AVRO", "schemas": [TEXT, ...]}     the schema, then all that it references
+     *
+     * For the types "JSON" and "PROTOBUF" the list is empty. It must not call the instance. */
+    void (*visit)(void *arg, const char *json);
+    void *arg;
+};
+
+struct sti_schemas {
+    struct sti_iface iface; /* id STI_SCHEMAS_ID */
+
+    /* Return a schema, or begin to download it. It does not wait for the network. Any thread.
+     * @return STI_OK: `visit` was called; STI_E_THROTTLED: there is no result yet, so call it again
+     * within a second; any other error: the download has failed, and the message has no secret */
+    int (*get)(void *self, const struct sti_schema_query *query, struct sti_err *err);
+};
+
+/* The vtable of a binding of this interface. */
+static inline const struct sti_schemas *sti_schemas_of(const struct sti_binding *binding)
+{
+    return (const struct sti_schemas *)(const void *)binding->vtable;
+}
+
+#ifdef __cplusplus
+}
+#endif
+#endif /* STREAMIT_SCHEMAS_H */

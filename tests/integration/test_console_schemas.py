@@ -1,0 +1,228 @@
+#!/usr/bin/python3
+"""Records with a schema in the web console: what a node fetches from its registry, and what a browser shows."""
+
+import base64
+import json
+import os
+import struct
+import sys
+import unittest
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import browser
+import harness
+import test_console
+from grpc_client import pb
+from schema_registry import Registry, framed
+from test_console import BLOCKS, HOSTILE, RECORDS, InBrowser, produce
+
+USERS = f"""auth_list: {{
+  file = "{test_console.AUTH}";
+  users: ( {{ token = "root"; principal = "User:root"; }}, {{ token = "reader"; principal = "User:reader"; }} );
+  rights: ( {{ principal = "User:root"; operation = "all"; }},
+            {{ principal = "User:reader"; operation = "read"; topic = "t"; }},
+            {{ principal = "User:reader"; operation = "describe"; topic = "t"; }},
+            {{ principal = "User:reader"; operation = "describe"; topic = "t-pay"; }} );
+}};"""
+
+
+def varint(number):
+    return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + varint(number >> 7)
+
+
+def long(number):
+    return varint(number << 1 ^ number >> 63)
+
+
+def sized(data):
+    return long(len(data)) + data
+
+
+def record(name, /, **fields):
+    return {"type": "record", "name": name, "fields": [{"name": key, "type": kind} for key, kind in fields.items()]}
+
+
+class Case(harness.TestCase):
+    get = test_console.Data.get
+
+    def begin(self, users=""):
+        self.registry = self.enterContext(Registry(authorization="Basic " + base64.b64encode(b"me:hidden").decode()))
+        options = f'url = "{self.registry.url}"; credentials = "me:hidden"; timeout_ms = 600000;'
+
+        text = harness.read(harness.CONFIG).decode()
+        text = text.replace("plugins: {", f"plugins: {{ validator_schema_id: {{ {options} }}; {users}", 1)
+        if users:
+            text = text.replace("broker: {", 'broker: { auth = "auth_list";', 1)
+        with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
+            file.write(text + '\ntopics: ( { name = "t"; partitions = 1; }, { name = "t-pay"; } );\n')
+
+        self.host = self.node(config=self.path("node.cfg")).start()
+
+    def register(self, schema, subject="t-value", references=(), **more):
+        listed = [{"name": name, "subject": name, "version": 1} for name in references]
+        return self.registry.register(subject, {"schema": json.dumps(schema), "references": listed, **more})
+
+
+class Node(Case):
+    def ask(self, schema_id, user=None, topic="t"):
+        return self.get(self.host, "schema", user and {"Authorization": f"Bearer {user}"}, topic=topic, id=schema_id)
+
+    def schema(self, *args):
+        def final():
+            response = self.ask(*args)[1]
+            return not response.get("retry") and response
+
+        return harness.until("the download has ended", final)
+
+    def test_a_reader_gets_only_the_schemas_of_its_topic(self):
+        self.begin(USERS)
+        own, other = self.register("int", metadata="private"), self.register("long", "t-pay-value")
+
+        self.assertEqual(self.ask(other, "reader", "t-pay")[0], 403)
+        self.assertEqual(self.ask(own)[0], 403)
+        self.assertEqual(self.ask(own, "root", "missing")[0], 404)
+        for bad in "1/../../config", "", -1, 1 << 31:
+            self.assertEqual(self.ask(bad, "root")[0], 400)
+        self.assertEqual(self.registry.lookups, [])
+
+        self.assertEqual(self.schema(own, "reader"), {"type": "AVRO", "schemas": ['"int"']})
+        self.assertEqual(self.schema(other, "root", "t-pay")["schemas"], ['"long"'])
+        self.assertIn("not registered under a subject of this topic", self.schema(other, "reader")["reason"])
+
+    def test_downloads_are_bounded(self):
+        self.begin()
+        self.assertEqual(self.get(self.host, "schema", {"X-Forwarded-For": "10.0.0.1"}, topic="t", id=1)[0], 403)
+
+        cycle = self.register("int", "../a?b", ["../a?b"])
+        self.assertEqual(self.schema(cycle)["schemas"], ['"int"'] * 2)
+
+        for schema_id, reason in (
+            (self.register("x" * (1 << 20)), "response is larger"),
+            (self.register("x" * 600_000, "large", ["large"]), "with its references is larger"),
+            (self.register("int", references=map(str, range(65))), "more than 64 references"),
+            (self.register("int", references=[".."]), "invalid subject"),
+            (999, "does not have this schema"),
+        ):
+            self.assertIn(reason, self.schema(schema_id)["reason"])
+
+        self.registry.authorization = "another"
+        reason = self.schema(1000)["reason"]
+        self.assertIn("HTTP 401", reason)
+        self.assertNotIn("hidden", reason)
+
+    def test_a_registry_that_hangs_holds_up_nothing(self):
+        self.begin(USERS)
+        self.registry.answering.clear()
+
+        limited = ["too many" in self.ask(schema_id, "reader")[1]["reason"] for schema_id in range(1, 11)]
+        self.assertEqual(limited, [False] * 8 + [True] * 2)
+        self.assertIn("not responded yet", self.ask(20, "root")[1]["reason"])
+
+        harness.until("the first request has arrived", lambda: self.registry.lookups == [1])
+        self.assertEqual(self.host.stop(), 0)
+
+
+@unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
+class Page(InBrowser, Case):
+    def show(self, values):
+        produce(self.host, "t", 0, *([pb.Record(value=value)] for value in values))
+        page = self.page(self.host, "topic=t&start=oldest")
+        self.shown(page, f"{len(values)} records")
+        return page
+
+    def opened(self, page, offset, text):
+        """Open one record, wait for a text in it, and return its value as shown."""
+        page.run(f"[...$('records').children].forEach((line, i) => line.open = i === {offset})")
+        page.wait(f"$('records').children[{offset}].lastChild.textContent.includes({json.dumps(text)})")
+        return page.run(BLOCKS)[0]
+
+    def test_formats(self):
+        self.begin()
+        self.register({"type": "enum", "name": "State", "namespace": "shop", "symbols": ["NEW", "PAID"]}, "state")
+        fields = {  # type, encoding, JSON
+            "id": ("long", long(-(1 << 63)), -(1 << 63)),
+            "__proto__": (["null", "string"], long(1) + sized(HOSTILE.encode()), HOSTILE),
+            "state": ("State", long(1), "PAID"),
+            "next": (["null", "Order"], long(0), None),
+            "gift": ("boolean", b"\1", True),
+            "weight": ("float", struct.pack("<f", 0.1), 0.1),
+            "price": ("double", struct.pack("<d", float("nan")), "NaN"),
+            "hash": ({"type": "fixed", "name": "Hash", "size": 2}, b"\xff\0", "/wA="),
+            "day": ({"type": "int", "logicalType": "date"}, long(365), "1971-01-01"),
+            "at": ({"type": "long", "logicalType": "timestamp-micros"}, long(-1), "1969-12-31T23:59:59.999999Z"),
+            "never": ({"type": "long", "logicalType": "timestamp-millis"}, long(1 << 62), 1 << 62),
+            "sum": ({"type": "bytes", "logicalType": "decimal", "scale": 2}, sized(b"\xfb"), "-0.05"),
+            "items": ({"type": "array", "items": "int"}, b"".join(map(long, (-2, 2, 5, 6, 1, 7, 0))), [5, 6, 7]),
+            "tags": ({"type": "map", "values": "int"}, long(1) + sized(b"a") + long(3) + long(0), {"a": 3}),
+            "note": ("string", sized(b"x" * 300), "x" * 300),
+        }
+        types, encodings, values = (dict(zip(fields, column)) for column in zip(*fields.values()))
+        avro = self.register(record("shop.Order", **types), references=["state"])
+        message = b"\0\x08\x96\x01\x12\x02hi\x1a\x02\x08\x01\x20\x01\x20\x02\x2d\1\0\0\0\x32\x01\xff"
+        cases = (
+            (framed(avro, b"".join(encodings.values())), "Avro", values),
+            (framed(self.register({}, schemaType="JSON"), b'{"a":9007199254740993}'), "JSON", {"a": (1 << 53) + 1}),
+            (
+                framed(self.register("", schemaType="PROTOBUF"), message),
+                "Protobuf",
+                {"1": 150, "2": "hi", "3": {"1": 1}, "4": [1, 2], "5": "0x00000001", "6": {"base64": "/w=="}},
+            ),
+        )
+
+        page = self.show([data for data, _, _ in cases])
+        page.wait(f"{RECORDS}.every(row => row[4][0] === '{{')")
+        self.assertRegex(page.run(RECORDS)[0][4], '^{"id":-9223372036854775808,.*"note":…$')
+        for offset, (_, name, expected) in enumerate(cases):
+            self.assertEqual(json.loads(self.opened(page, offset, f"{name}, schema")), expected)
+            self.assertEqual(page.run("document.querySelectorAll('img, main script').length"), 0)
+        self.assertEqual(page.complaints(), [])
+
+    def test_bad_records_and_schemas_show_their_bytes_and_the_reason(self):
+        self.begin()
+        text, protobuf = self.register("string"), self.register("", schemaType="PROTOBUF")
+        doubling = record("r0")
+        for level in range(1, 40):
+            doubling = record(f"r{level}", a=doubling, b=f"r{level - 1}")
+        cases = (
+            (text, long(1 << 60), "ends too early"),
+            (text, long(-1), "negative"),
+            (text, b"\xff" * 11, "more than 64 bits"),
+            (text, sized(b"a") + b"b", "bytes after the end"),
+            (self.register({"type": "array", "items": "null"}), long(1 << 62), "the JSON has more than"),
+            (self.register(doubling), b"", "the JSON has more than"),
+            (self.register(record("r", again="r")), b"", "levels deep"),
+            (self.register("constructor"), b"", "constructor is not defined"),
+            (self.register({}, schemaType="JSON"), b"{", "not JSON"),
+            (protobuf, b"\0\x07", "invalid tag"),
+            (protobuf, b"\0" + b"\x08\x01" * 200_001, "more than 200,000 fields"),
+            (255, b"", "does not have this schema"),
+        )
+
+        page = self.show([framed(schema_id, payload) for schema_id, payload, _ in cases])
+        for offset, (schema_id, _, reason) in enumerate(cases):
+            self.assertIn(f"00 00 00 00 {schema_id:02x}", self.opened(page, offset, reason))
+        self.assertEqual(page.complaints(), [])
+
+    def test_integer_keys_and_no_registry(self):
+        self.host = self.node().start()
+        self.cli(self.host, "create-topic", "t")
+        keys = struct.pack(">i", -2), struct.pack(">q", (1 << 53) + 1), struct.pack(">q", -2), b"abc"
+        produce(self.host, "t", 0, [pb.Record(key=key, value=framed(1)) for key in keys])
+
+        page = self.page(self.host, "topic=t&start=oldest")
+        self.shown(page, "4 records")
+        self.opened(page, 0, "this node has no schema registry")
+
+        page.run("having($('keys'), {value: 'int'}).dispatchEvent(new Event('change'))")
+        page.wait(f"{RECORDS}.map(row => row[3]).join() === '-2,9007199254740993,-2,abc'")
+        self.opened(page, 3, "an integer has")
+
+        self.go(page, topic="t", keys="int", key="-2", start="oldest")
+        self.assertEqual(self.shown(page, "Searched", column=2), ["0", "2"])
+        self.assertEqual(self.get(self.host, "records", topic="t", keys="int", key="abc")[0], 400)
+        self.assertEqual(page.complaints(), [])
+
+
+if __name__ == "__main__":
+    harness.main()
