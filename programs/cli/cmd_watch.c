@@ -19,10 +19,10 @@ struct row {
     char name[256];
     uint8_t topic_id[16];
     uint32_t partitions, offline; /* `offline` counts partitions that accept no appends */
-    uint64_t appended;            /* the sum of the high watermarks */
     uint64_t records;             /* records that can be read now */
     uint64_t bytes;               /* size on disk */
     double records_per_s, bytes_per_s;
+    struct sti_admin_description *description; /* owned */
 };
 
 struct sample {
@@ -42,6 +42,10 @@ struct watch {
 
 static void sample_free(struct sample *sample)
 {
+    for (size_t i = 0; i < sample->count; i++) {
+        sti_admin_description_free(sample->rows[i].description);
+    }
+
     free(sample->rows);
     memset(sample, 0, sizeof *sample);
 }
@@ -75,12 +79,11 @@ static int sample_topic(struct watch *w, const char *name, struct sample *sample
         row->offline += p->status != STI_OK;
         row->bytes += p->bytes;
         if (p->high_watermark >= 0 && p->log_start >= 0 && p->high_watermark >= p->log_start) {
-            row->appended += (uint64_t)p->high_watermark;
             row->records += (uint64_t)(p->high_watermark - p->log_start);
         }
     }
 
-    sti_admin_description_free(d);
+    row->description = d;
     return STI_OK;
 }
 
@@ -122,6 +125,25 @@ static int by_id(const void *left, const void *right)
     return memcmp(a->topic_id, b->topic_id, sizeof a->topic_id);
 }
 
+/* Add the growth of a partition to the rates of its topic. */
+static void partition_rates(struct row *topic, const struct sti_admin_partition *now,
+                            const struct sti_admin_partition *before, double seconds)
+{
+    /* After a sample without a leader, the whole log would look new. */
+    if (before->high_watermark < 0) {
+        return;
+    }
+
+    if (now->high_watermark > before->high_watermark) {
+        topic->records_per_s += (double)(now->high_watermark - before->high_watermark) / seconds;
+    }
+
+    /* Replicas differ in size, because each deletes and compacts its own segments. */
+    if (now->leader == before->leader && now->bytes > before->bytes) {
+        topic->bytes_per_s += (double)(now->bytes - before->bytes) / seconds;
+    }
+}
+
 /* Compute the rates since the previous sample. A log that has shrunk gets the rate 0. */
 static void sample_rates(struct sample *now, struct sample *before)
 {
@@ -132,10 +154,15 @@ static void sample_rates(struct sample *now, struct sample *before)
         struct row *row = &now->rows[i];
         const struct row *was =
             bsearch(row, before->rows, before->count, sizeof *before->rows, by_id);
-        uint64_t appended = was == NULL ? 0 : was->appended, bytes = was == NULL ? 0 : was->bytes;
-        row->records_per_s =
-            row->appended > appended ? (double)(row->appended - appended) / seconds : 0;
-        row->bytes_per_s = row->bytes > bytes ? (double)(row->bytes - bytes) / seconds : 0;
+
+        for (uint32_t p = 0; p < row->partitions; p++) {
+            const struct sti_admin_partition *partition = &row->description->partitions[p];
+            const struct sti_admin_partition empty = {.leader = partition->leader};
+            bool is_new = was == NULL || p >= was->partitions;
+
+            partition_rates(row, partition, is_new ? &empty : &was->description->partitions[p],
+                            seconds);
+        }
     }
 }
 
