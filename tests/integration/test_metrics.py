@@ -151,6 +151,14 @@ class Doc(Case):
             "docs/reference/METRICS.md: build, then run tests/integration/test_metrics.py --write",
         )
 
+    def test_a_method_has_series_only_after_its_first_call(self):
+        node = self.node().start()
+        self.assertEqual([series for series in node.metrics() if "method=" in series], [])
+        self.assertLess(len(node.metrics()), 2000)
+
+        self.cli(node, "create-topic", "t")
+        node.wait_metric('streamit_grpc_request_duration_seconds_count{method="CreateTopic"}', 1)
+
     def test_names_follow_the_conventions(self):
         for name, (kind, labels, text) in live_families(self).items():
             self.assertTrue(text, f"{name}: no help")

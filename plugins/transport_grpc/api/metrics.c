@@ -56,9 +56,6 @@ static void method_init(struct rpc_api *api, const struct rpc_method *method,
 void rpc_metrics_init(struct rpc_api *api)
 {
     (void)snprintf(api->labels, sizeof api->labels, "listener=\"%s\"", api->host->instance);
-    for (int m = 0; m < RPC_METHODS; m++) {
-        method_init(api, &rpc_methods[m], &api->metrics[m]);
-    }
 
     api->copied_bytes = metric_of(
         api, STI_METRIC_COUNTER, "streamit_grpc_copied_bytes_total", NULL,
@@ -95,7 +92,17 @@ static const struct rpc_method *counted_as(const struct rpc_call *rpc)
 
 struct rpc_method_metrics *rpc_metrics_of(const struct rpc_call *rpc)
 {
-    return &rpc->api->metrics[counted_as(rpc) - rpc_methods];
+    const struct rpc_method *method = counted_as(rpc);
+    struct rpc_method_metrics *metrics = &rpc->api->metrics[method - rpc_methods];
+
+    /* Most methods are never called on a listener, and each has dozens of series. Two threads may
+     * get here at once. The kernel gives both the same metrics. */
+    if (!atomic_load(&metrics->registered)) {
+        method_init(rpc->api, method, metrics);
+        atomic_store(&metrics->registered, true);
+    }
+
+    return metrics;
 }
 
 /* The counter of one method and code. It is created on first use, because most pairs never occur.

@@ -85,13 +85,14 @@ extern const struct rpc_method rpc_methods[RPC_METHODS];
 /* @return the last entry of rpc_methods if there is no such method */
 const struct rpc_method *rpc_method_of(const char *path);
 
-/* The metrics of one method. A counter of `requests` is registered when its code first occurs. */
+/* The metrics of one method. They are registered at its first call, and a counter of `requests` when its code first occurs. */
 struct rpc_method_metrics {
     struct sti_metric *_Atomic requests[RPC_CODES];
-    struct sti_metric *received_bytes, *sent_bytes;
-    struct sti_metric *received_messages, *sent_messages; /* of record streams; else NULL */
-    struct sti_metric *open;                              /* of streams; else NULL */
-    struct sti_histogram *latency_us, *send_us;
+    struct sti_metric *_Atomic received_bytes, *_Atomic sent_bytes;
+    struct sti_metric *_Atomic received_messages, *_Atomic sent_messages; /* of record streams */
+    struct sti_metric *_Atomic open;                                      /* of streams */
+    struct sti_histogram *_Atomic latency_us, *_Atomic send_us;
+    _Atomic bool registered;
 };
 
 /* The state of the connections that hash to one shard: their waiting calls, and the order of their
