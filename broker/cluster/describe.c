@@ -241,8 +241,8 @@ static void collect_impaired(struct broker *broker, const struct sti_metrics_vis
     }
 }
 
-static void collect_leaders(const struct broker *broker, const struct catalog_image *image,
-                            const struct sti_metrics_visitor *visitor, void *arg)
+static void collect_nodes(const struct broker *broker, const struct catalog_image *image,
+                          const struct sti_metrics_visitor *visitor, void *arg)
 {
     uint32_t count = image->nodes == NULL ? 1 : image->nodes->count;
     struct sti_cluster_node *nodes = xcalloc(count, sizeof *nodes);
@@ -258,6 +258,16 @@ static void collect_leaders(const struct broker *broker, const struct catalog_im
         (void)snprintf(labels, sizeof labels, "node=\"%d\"", nodes[i].node_id);
         visitor->value(arg, STI_METRIC_GAUGE, "streamit_cluster_leaders", labels,
                        "Partitions that a node of the cluster leads", nodes[i].leads);
+    }
+
+    /* With a series for each node, an alert can tell one long outage from a rolling restart. */
+    for (uint32_t i = 0; i < count; i++) {
+        bool fenced = image->nodes != NULL && image->nodes->nodes[i]->fenced;
+        char labels[32];
+
+        (void)snprintf(labels, sizeof labels, "node=\"%d\"", nodes[i].node_id);
+        visitor->value(arg, STI_METRIC_GAUGE, "streamit_cluster_node_fenced", labels,
+                       "1 while a node of the cluster is fenced", fenced ? 1 : 0);
     }
 
     free(nodes);
@@ -329,7 +339,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                        metrics[i].value);
     }
 
-    collect_leaders(broker, image, visitor, arg);
+    collect_nodes(broker, image, visitor, arg);
     collect_impaired(broker, visitor, arg);
     catalog_unref(image);
 }

@@ -390,11 +390,7 @@ static void append_succeeded(struct broker_partition *part, struct broker_batch 
     }
 
     broker_producers_on_append(&part->producers, part->appending.bytes, count);
-
-    /* Only the active append writes these counters, so they need no atomic addition. */
-    __atomic_store_n(&part->counts.records, part->counts.records + records, __ATOMIC_RELAXED);
-    __atomic_store_n(&part->counts.bytes, part->counts.bytes + part->appending.bytes,
-                     __ATOMIC_RELAXED);
+    broker_readers_on_append(&part->readers, part->appending.bytes);
     atomic_store(&part->offsets.written_end, part->append.next_offset);
 
     int64_t synced = atomic_load(&part->offsets.synced_end);
@@ -409,6 +405,11 @@ static void append_succeeded(struct broker_partition *part, struct broker_batch 
         sti_metric_add(m->produce_batches, count);
         sti_metric_add(m->produce_records, records);
         sti_metric_add(m->produce_bytes, part->appending.bytes);
+
+        /* Only the active append writes these counters, so they need no atomic addition. */
+        __atomic_store_n(&part->counts.records, part->counts.records + records, __ATOMIC_RELAXED);
+        __atomic_store_n(&part->counts.bytes, part->counts.bytes + part->appending.bytes,
+                         __ATOMIC_RELAXED);
     }
 
     sti_metric_add(m->acks_waiting, count);

@@ -48,7 +48,7 @@ struct broker_partitions_conf {
 
 /* Traffic counters for the metrics of a topic. Any thread may read them. */
 struct broker_counts {
-    uint64_t records, bytes; /* appended records and bytes; only the active append writes them */
+    uint64_t records, bytes; /* appended as the leader; only the active append writes them */
     uint64_t fetched;        /* bytes returned to consumers */
     uint64_t refused;        /* batches that a rule of the topic has refused */
 };

@@ -180,7 +180,7 @@ bool broker_readers_advance(struct broker_partition *part, int64_t high)
     if (high >= part->readers.mark) {
         part->readers.readable_bytes = part->readers.mark_bytes;
         part->readers.mark = broker_log_end(part);
-        part->readers.mark_bytes = part->counts.bytes;
+        part->readers.mark_bytes = part->readers.appended_bytes;
     }
 
     /* The watermark may have reached the new mark too, as it does without followers. */

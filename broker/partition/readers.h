@@ -61,11 +61,18 @@ struct broker_readers {
     bool checking;                    /* `fair_task` is in use, and holds a reference */
     uint16_t loads;                   /* counts the ends of loads from the object store */
     uint32_t changes;                 /* counts BROKER_WAKE_ALL, for readers that were not linked */
-    uint64_t readable_bytes;          /* the part of counts.bytes below the high watermark */
+    uint64_t appended_bytes;          /* as the leader or as a follower */
+    uint64_t readable_bytes;          /* the part of appended_bytes below the high watermark */
     int64_t mark;                     /* an earlier log end offset */
-    uint64_t mark_bytes;              /* the part of counts.bytes below `mark` */
+    uint64_t mark_bytes;              /* the part of appended_bytes below `mark` */
     _Atomic uint64_t served_until_us; /* on a follower: the last result of broker_serves_until */
 };
+
+/* Count appended bytes for the fetches that wait for a minimum size. @locks part->mu held */
+static inline void broker_readers_on_append(struct broker_readers *readers, uint64_t bytes)
+{
+    readers->appended_bytes += bytes;
+}
 
 /* A fair task ends after its fetch has responded, so the broker's stop must wait for it. */
 static inline void broker_fetch_task_enter(struct broker *broker, struct fair_queue *queue,

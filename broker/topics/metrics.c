@@ -157,9 +157,10 @@ static void sums_report(const struct sums *sums, size_t count,
         const char *name, *help;
     } families[] = {
         {STI_METRIC_COUNTER, offsetof(struct sums, counts.records),
-         "streamit_topic_produced_records_total", "Records appended, by topic"},
+         "streamit_topic_produced_records_total", "Records appended as the leader, by topic"},
         {STI_METRIC_COUNTER, offsetof(struct sums, counts.bytes),
-         "streamit_topic_produced_bytes_total", "Bytes of record batches appended, by topic"},
+         "streamit_topic_produced_bytes_total",
+         "Bytes of record batches appended as the leader, by topic"},
         {STI_METRIC_COUNTER, offsetof(struct sums, counts.fetched),
          "streamit_topic_fetched_bytes_total",
          "Bytes of record batches returned by fetch requests, by topic"},

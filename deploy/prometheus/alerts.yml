@@ -13,6 +13,28 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitnodedown"
 
+      # With service discovery, a pod that is gone is no target, so it has no `up` of 0. The next two alerts cover that.
+      # Only the controller counts: a node that is cut off has old metadata.
+      - alert: StreamItNodeFenced
+        expr: >
+          max by (cluster, node)
+            (streamit_cluster_node_fenced and on (cluster, instance) streamit_controller_active == 1) > 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster works without node {{ $labels.node }}"
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitnodefenced"
+
+      - alert: StreamItClusterGone
+        expr: >
+          group by (cluster) (last_over_time(up{job="streamit"}[1d])) unless on (cluster) up{job="streamit"}
+          or on () absent(up{job="streamit"})
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: Prometheus finds no node of the cluster
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitclustergone"
+
       - alert: StreamItNodeImpaired
         expr: streamit_node_impaired > 0
         for: 3m

@@ -1,5 +1,5 @@
 # Containers and packages.
-streamit_scripts(deploy alerts LABELS integration deploy release)
+streamit_scripts(deploy alerts monitoring LABELS integration deploy release)
 streamit_scripts(deploy compose LABELS integration deploy release)
 streamit_test(deploy_archive LABELS integration deploy release COMMAND test_archive.py Unpacked)
 # These download from Debian.

@@ -10,6 +10,7 @@ tests:
     interval: 15s
     input_series:
       - { series: 'streamit_mirror_lag_seconds{topic="t",instance="m"}', values: "0x39 0+15x11 0x140" }
+      - { series: 'streamit_mirror_groups_not_copied{instance="m"}', values: "0x39 1x11 0x140" }
       - { series: 'streamit_queue_dead_letters_waiting{group="q",instance="a"}', values: "0x39 stale _x7 0x7 3x8 0x130" }
       - { series: 'streamit_queue_dead_letters_total{group="q",instance="a"}', values: "0x39 stale _x7 0x16 3x130" }
       - { series: 'streamit_remote_partitions_failing{instance="a"}', values: "0x39 stale _x7 0x150" }
@@ -21,6 +22,9 @@ tests:
       - { series: 'up{job="streamit",instance="a"}', values: "1x39 0x7 1x150" }
       - { series: 'up{job="streamit",instance="b"}', values: "1x55 0x7 1x134" }
       - { series: 'up{job="streamit",instance="c"}', values: "1x71 0x7 1x118" }
+      # No scrape falls between the outages of nodes 1 and 2.
+      - { series: 'streamit_cluster_node_fenced{node="1",instance="b"}', values: "0x39 1x7 0x7 stale" }
+      - { series: 'streamit_cluster_node_fenced{node="2",instance="b"}', values: "0x47 1x7 stale" }
       - { series: 'streamit_node_impaired{cause="cut_off",instance="a"}', values: "0x39 stale _x7 1x1 0x148" }
       - { series: 'streamit_controller_active{instance="a"}', values: "1x39 stale _x7 0x25 1x124" }
       - { series: 'streamit_controller_active{instance="b"}', values: "0x40 1x14 stale _x7 0x134" }
@@ -52,6 +56,7 @@ tests:
         eval_time: 49m
         exp_samples:
           - { labels: '{alertname="StreamItNodeDown"}', value: 1 }
+          - { labels: '{alertname="StreamItNodeFenced"}', value: 1 }
           - { labels: '{alertname="StreamItNodeImpaired"}', value: 1 }
           - { labels: '{alertname="StreamItNoController"}', value: 1 }
           - { labels: '{alertname="StreamItPartitionsOffline"}', value: 1 }
@@ -73,6 +78,45 @@ tests:
         exp_alerts:
           - exp_labels: { job: streamit, instance: a, severity: critical }
             exp_annotations: { summary: "a does not answer", runbook_url: "/user/OPERATIONS.md#streamitnodedown" }
+
+  # In cluster y, a pod of the same name is not the controller, and has old metadata.
+  - name: StreamItNodeFenced
+    interval: 1m
+    input_series:
+      - { series: 'streamit_cluster_node_fenced{cluster="x",instance="a",node="3"}', values: "0x59 1x30" }
+      - { series: 'streamit_cluster_node_fenced{cluster="y",instance="a",node="2"}', values: "1x90" }
+      - { series: 'streamit_controller_active{cluster="x",instance="a"}', values: "1x90" }
+      - { series: 'streamit_controller_active{cluster="y",instance="a"}', values: "0x90" }
+    alert_rule_test:
+      - { alertname: StreamItNodeFenced, eval_time: 62m, exp_alerts: [] }
+      - alertname: StreamItNodeFenced
+        eval_time: 63m
+        exp_alerts:
+          - exp_labels: { cluster: x, node: "3", severity: critical }
+            exp_annotations:
+              summary: The cluster works without node 3
+              runbook_url: /user/OPERATIONS.md#streamitnodefenced
+
+  # At first there is no target at all. Later cluster x disappears, and y replaces a pod.
+  - name: StreamItClusterGone
+    interval: 1m
+    input_series:
+      - { series: 'up{job="streamit",cluster="x",instance="a"}', values: "_x10 1x49 stale" }
+      - { series: 'up{job="streamit",cluster="y",instance="a"}', values: "_x10 1x49 stale" }
+      - { series: 'up{job="streamit",cluster="y",instance="b"}', values: "_x62 1x30" }
+    alert_rule_test:
+      - alertname: StreamItClusterGone
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: streamit, severity: critical }
+            exp_annotations: &gone
+              summary: Prometheus finds no node of the cluster
+              runbook_url: /user/OPERATIONS.md#streamitclustergone
+      - { alertname: StreamItClusterGone, eval_time: 62m, exp_alerts: [] }
+      - alertname: StreamItClusterGone
+        eval_time: 63m
+        exp_alerts:
+          - { exp_labels: { cluster: x, severity: critical }, exp_annotations: *gone }
 
   - name: StreamItNodeImpaired
     interval: 1m

@@ -15,17 +15,18 @@ import urllib.request
 
 import harness
 
+DASHBOARD = os.path.join(harness.ROOT, "deploy/grafana/dashboards/streamit.json")
 INSTALLED = shutil.which("prometheus") and shutil.which("promtool")
 MISSING = "no Prometheus here: tools/install-deps.sh slow"
 
 
-def dashboard():
+def dashboard(cluster=".*", interval="1m"):
     """(title, query, legend) of everything that the dashboard asks, with Grafana's variables replaced."""
-    with open(os.path.join(harness.ROOT, "deploy/grafana/dashboards/streamit.json"), encoding="utf-8") as file:
+    with open(DASHBOARD, encoding="utf-8") as file:
         return [
             (
                 panel["title"],
-                target["expr"].replace("$cluster", ".*").replace("$__rate_interval", "1m"),
+                target["expr"].replace("$cluster", cluster).replace("$__rate_interval", interval),
                 target.get("legendFormat", ""),
             )
             for panel in json.load(file)["panels"]
