@@ -116,6 +116,10 @@ streamit_find(MICROHTTPD libmicrohttpd>=0.9.75)
 streamit_find(RDKAFKA rdkafka>=2.0.2)
 streamit_optional(streamit-mirror "Topics cannot be copied from another cluster with their offsets.")
 
+streamit_find(CURL libcurl>=7.88)
+streamit_find(AVRO avro-c>=1.11)
+streamit_optional(streamit-registry "The command line cannot decode records with a schema registry.")
+
 streamit_find(CMOCKA cmocka)
 streamit_optional("make test" "The programs are complete.")
 if(NOT CMOCKA_FOUND)

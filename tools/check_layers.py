@@ -55,6 +55,7 @@ LAYERS = {
         "proto",
         "proto/internal",
         "client",
+        "programs/cli",
         "programs/mirror",
         "tests",
     },
@@ -123,6 +124,7 @@ LIBRARIES = [
     ),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h"), ("plugins/*", "programs/mirror")),
+    (re.compile(r"^avro\.h"), ("programs/cli",)),
     (re.compile(r"^cjose/"), ("plugins/*",)),
     (re.compile(r"^curl/"), ("lib", "plugins/*", "bench")),
     (re.compile(r"^librdkafka/"), ("programs/mirror", "bench", "tests")),

@@ -196,12 +196,8 @@ static void *worker_main(void *arg)
     return NULL;
 }
 
-int https_worker_start(struct https_worker *worker, uint32_t (*run)(void *arg), void *arg,
-                       struct sti_err *err)
+int https_worker_init(struct https_worker *worker, struct sti_err *err)
 {
-    worker->run = run;
-    worker->arg = arg;
-
     if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK) {
         return sti_err_set(err, STI_E_NO_MEMORY, "cannot initialize libcurl");
     }
@@ -210,6 +206,19 @@ int https_worker_start(struct https_worker *worker, uint32_t (*run)(void *arg), 
     if (worker->multi == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "cannot initialize libcurl");
     }
+    return STI_OK;
+}
+
+int https_worker_start(struct https_worker *worker, uint32_t (*run)(void *arg), void *arg,
+                       struct sti_err *err)
+{
+    int rc = https_worker_init(worker, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    worker->run = run;
+    worker->arg = arg;
 
     int error = pthread_create(&worker->thread, NULL, worker_main, worker);
     if (error != 0) {

@@ -33,6 +33,9 @@ struct https_request {
     bool accepts_404;        /* HTTP 404 counts as 200, so that the caller gets its body */
 };
 
+/* Instead of a start: prepare a worker without a thread. One thread at a time may call https_get.
+ * @return STI_OK, STI_E_NO_MEMORY */
+int https_worker_init(struct https_worker *worker, struct sti_err *err);
 /* Start the thread. `run` returns the milliseconds until its next call, which may come earlier.
  * @return STI_OK, STI_E_NO_MEMORY */
 int https_worker_start(struct https_worker *worker, uint32_t (*run)(void *arg), void *arg,

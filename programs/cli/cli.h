@@ -174,7 +174,7 @@ bool cli_credentials_option(struct cli *cli, int option, const char *value, int 
 int cli_credentials_apply(const struct cli *cli, struct sti_client_config *config,
                           struct sti_err *err);
 
-enum cli_secret { CLI_PASSWORD, CLI_NEW_PASSWORD, CLI_TOKEN };
+enum cli_secret { CLI_PASSWORD, CLI_NEW_PASSWORD, CLI_TOKEN, CLI_REGISTRY_PASSWORD };
 /* Get a secret from `file` ("-": standard input), else from the environment, else from a prompt.
  * @param user  for the prompt
  * @param out   returned: free it with secret_free
@@ -362,14 +362,23 @@ int cli_rewind(struct sti_consumer *consumer, const struct sti_records *records,
 /* Warn that records were lost after they were read, or deleted before. */
 void cli_warn_lost(const struct sti_records *records);
 
+/* ---- cmd_plugin.c ---- */
+
+/* Find the installation prefix: the parent of this program's folder.
+ * @param prefix  out: PATH_MAX bytes @return STI_OK, STI_E_IO */
+int cli_find_prefix(char *prefix, struct sti_err *err);
+
 /* ---- format.c: how consume prints a record ---- */
 
-struct cli_format; /* a parsed --format */
+struct cli_decoder; /* decoder.h */
+struct cli_format;  /* a parsed --format */
 
 /* Parse "value", "json", or a pattern with %t %p %o %k %v %T %% and escapes. Returns NULL after
  * printing a usage error.
- * @param delimiter  written after each record, with escapes; NULL: a newline */
-struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter);
+ * @param delimiter  written after each record, with escapes; NULL: a newline
+ * @param decoder    borrowed until the format is freed */
+struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter,
+                                    const struct cli_decoder *decoder);
 /* Free a format. NULL is allowed. */
 void cli_format_free(struct cli_format *format);
 

@@ -20,6 +20,7 @@
 #include <unistd.h>
 
 #include "cli.h"
+#include "decoder.h"
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
 #include "parallel.h"
@@ -36,6 +37,12 @@ enum {
     OPT_QUIET,
     OPT_GROUP,
     OPT_ISOLATION,
+    OPT_KEY_AS,
+    OPT_VALUE_AS,
+    OPT_REGISTRY,
+    OPT_REGISTRY_CA,
+    OPT_REGISTRY_USER,
+    OPT_REGISTRY_PASSWORD_FILE,
     FLUSH_BYTES = 1 << 18,
     POLL_MS = 200,
     REFRESH_MS = 2000,
@@ -52,6 +59,7 @@ struct consume {
     int64_t *starts; /* outside a group: the first offset to read, by partition */
     bool quiet;
     struct cli_format *format;
+    struct cli_decoder decoder;
     pthread_mutex_t mu; /* protects standard output and the fields below */
     uint64_t taken;     /* records counted against --count */
     uint64_t records, bytes;
@@ -326,6 +334,11 @@ static void handle(struct reader *r, const struct sti_records *records)
     for (size_t i = 0; !c->quiet && i < count; i++) {
         cli_format_record(c->format, &r->out, records->topic, records->partition,
                           &records->records[i]);
+
+        /* Decoded records can be far larger than their batch. */
+        if (r->out.len >= FLUSH_BYTES) {
+            output(r);
+        }
     }
 
     tally(c, records, count);
@@ -335,9 +348,6 @@ static void handle(struct reader *r, const struct sti_records *records)
     }
 
     (void)reached(r, records->partition);
-    if (r->out.len >= FLUSH_BYTES) {
-        output(r);
-    }
 }
 
 /* Return true if the command itself must look for new partitions. */
@@ -648,6 +658,20 @@ struct texts {
     const char *format, *delimiter;
 };
 
+static bool take_decode_as(const struct cli *cli, const char *name, const char *value,
+                           enum decode_as *out)
+{
+    static const char *const words[] = {"auto", "bytes", "integer", NULL};
+
+    int index = cli_word(cli, name, value, words);
+    if (index < 0) {
+        return false;
+    }
+
+    *out = (enum decode_as)index;
+    return true;
+}
+
 static bool take_option(struct consume *c, struct texts *texts, int option, const char *value)
 {
     static const char *const isolations[] = {"committed", "uncommitted", NULL};
@@ -673,6 +697,22 @@ static bool take_option(struct consume *c, struct texts *texts, int option, cons
         return cli_number(c->cli, "count", value, 0, INT64_MAX, &c->count);
     case OPT_UNTIL_END:
         c->source.until_end = true;
+        return true;
+    case OPT_KEY_AS:
+        return take_decode_as(c->cli, "key-as", value, &c->decoder.key_as);
+    case OPT_VALUE_AS:
+        return take_decode_as(c->cli, "value-as", value, &c->decoder.value_as);
+    case OPT_REGISTRY:
+        c->decoder.url = value;
+        return true;
+    case OPT_REGISTRY_CA:
+        c->decoder.ca_file = value;
+        return true;
+    case OPT_REGISTRY_USER:
+        c->decoder.user = value;
+        return true;
+    case OPT_REGISTRY_PASSWORD_FILE:
+        c->decoder.password_file = value;
         return true;
     case OPT_FORMAT:
         texts->format = value;
@@ -737,15 +777,20 @@ static int run(struct cli *cli, int argc, char **argv)
         status = CLI_USAGE;
         if (check(c, from)) {
             const char *usual = cli->json ? "json" : "value";
-            c->format =
-                cli_format_parse(cli, texts.format != NULL ? texts.format : usual, texts.delimiter);
+            c->format = cli_format_parse(cli, texts.format != NULL ? texts.format : usual,
+                                         texts.delimiter, &c->decoder);
         }
 
         if (c->format != NULL) {
+            status = cli_decoder_open(cli, &c->decoder);
+        }
+        if (status == CLI_OK) {
             cli->refresh_ms = follows_topic(c) ? REFRESH_MS : 0;
             status = cli_connect(cli) == CLI_OK ? consume_run(c) : CLI_FAILED;
         }
+
         cli_format_free(c->format);
+        cli_decoder_close(&c->decoder);
     }
 
     pthread_mutex_destroy(&c->mu);
@@ -778,6 +823,17 @@ static const struct cli_option consume_options[] = {
      "timestamp, %% a percent sign"},
     {"delimiter", "S", OPT_DELIMITER,
      "print S after each record instead of a newline; '' prints nothing"},
+    {"schema-registry", "URL", OPT_REGISTRY,
+     "show Avro, JSON Schema and Protobuf records as JSON, with the schemas of this registry"},
+    {"registry-ca", "F", OPT_REGISTRY_CA,
+     "CA certificates for the registry (default: the system's)"},
+    {"registry-user", "U", OPT_REGISTRY_USER, "user or API key for the registry"},
+    {"registry-password-file", "F", OPT_REGISTRY_PASSWORD_FILE,
+     "file with the password for the registry (default: $STREAMIT_REGISTRY_PASSWORD, or a prompt)"},
+    {"key-as", "A", OPT_KEY_AS,
+     "auto (default): by its schema, if there is a registry; bytes: unchanged; integer: signed and "
+     "big-endian"},
+    {"value-as", "A", OPT_VALUE_AS, "like --key-as, for values"},
     {"quiet", NULL, OPT_QUIET, "print no records, only the summary"},
     {0},
 };
@@ -787,6 +843,8 @@ const struct cli_command cli_consume = {
     "or\n"
     "value that is not UTF-8 becomes key_base64 or value_base64. On a terminal, control\n"
     "characters in records are escaped, except for newlines and tabs.\n"
+    "A key or value that cannot be decoded is printed unchanged. The reason is in a warning,\n"
+    "or in JSON in key_error or value_error.\n"
     "With --count or --until-end, an outage of --timeout-ms is an error. Otherwise the command\n"
     "warns and keeps trying.\n"
     "A summary follows on standard error; with --json it is the last line of standard output.\n"

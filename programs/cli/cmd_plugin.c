@@ -72,8 +72,7 @@ static int copy(const char *from, const char *to, const struct word *words, stru
     return rc;
 }
 
-/* Find the installation prefix: the parent of this program's folder. */
-static int find_prefix(char prefix[PATH_MAX], struct sti_err *err)
+int cli_find_prefix(char *prefix, struct sti_err *err)
 {
     ssize_t len = readlink("/proc/self/exe", prefix, PATH_MAX - 1);
     if (len < 0) {
@@ -99,7 +98,7 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
     char prefix[PATH_MAX], folder[PATH_MAX], lib[PATH_MAX + 64], source[80];
     char from[PATH_MAX + 256], to[2 * sizeof source], conform[PATH_MAX + 128] = "";
 
-    int rc = find_prefix(prefix, err);
+    int rc = cli_find_prefix(prefix, err);
     if (rc != STI_OK) {
         return rc;
     }

@@ -25,6 +25,8 @@ static const struct {
     [CLI_PASSWORD] = {"password", "--password-file", "STREAMIT_PASSWORD", "STREAMIT_PASSWORD_FILE"},
     [CLI_NEW_PASSWORD] = {"new password", "--new-password-file", "STREAMIT_NEW_PASSWORD",
                           "STREAMIT_NEW_PASSWORD_FILE"},
+    [CLI_REGISTRY_PASSWORD] = {"registry password", "--registry-password-file",
+                               "STREAMIT_REGISTRY_PASSWORD", "STREAMIT_REGISTRY_PASSWORD_FILE"},
     [CLI_TOKEN] = {"token", "--token-file", "STREAMIT_TOKEN", "STREAMIT_TOKEN_FILE"}};
 
 int cli_secret_as_argument(const struct cli *cli, enum cli_secret kind)
@@ -110,7 +112,14 @@ int cli_secret_read(enum cli_secret kind, const char *file, const char *user, ch
         return STI_OK;
     }
 
-    char *secret = prompt(kind == CLI_NEW_PASSWORD ? "New password" : "Password", user);
+    const char *question = "Password";
+    if (kind == CLI_NEW_PASSWORD) {
+        question = "New password";
+    } else if (kind == CLI_REGISTRY_PASSWORD) {
+        question = "Schema registry password";
+    }
+
+    char *secret = prompt(question, user);
     if (secret == NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the %s is missing: use %s or $%s",
                            secrets[kind].what, secrets[kind].option, secrets[kind].variable);

@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "cli.h"
+#include "decoder.h"
 #include "lib/base/buffer.h"
 #include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
@@ -14,7 +15,8 @@ struct cli_format {
     enum format_kind kind;
     char *pattern, *delimiter; /* escapes already replaced */
     size_t pattern_len, delimiter_len;
-    bool terminal; /* records are escaped */
+    bool terminal;                     /* records are escaped */
+    const struct cli_decoder *decoder; /* NULL: keys and values are printed as they are */
 };
 
 void cli_buffer_add(struct buffer *buffer, const void *data, size_t len)
@@ -59,7 +61,8 @@ static bool pattern_check(const struct cli *cli, const char *pattern, size_t len
     return true;
 }
 
-struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter)
+struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter,
+                                    const struct cli_decoder *decoder)
 {
     struct cli_format *format = xcalloc(1, sizeof *format);
 
@@ -71,6 +74,7 @@ struct cli_format *cli_format_parse(const struct cli *cli, const char *text, con
         format->kind = FORMAT_PATTERN;
     }
     format->terminal = isatty(STDOUT_FILENO) != 0;
+    format->decoder = cli_decoder_is_active(decoder) ? decoder : NULL;
 
     format->pattern = unescaped(cli, "format", text, &format->pattern_len);
     if (format->pattern == NULL) {
@@ -167,6 +171,70 @@ static void data_add(const struct cli_format *format, struct buffer *out, const 
     }
 }
 
+/* Append the key or the value. If it cannot be decoded, warn and append its bytes. */
+static void part_add(const struct cli_format *format, struct buffer *out, const char *topic,
+                     int32_t partition, const struct sti_record *record, bool is_key)
+{
+    if (format->decoder == NULL) {
+        data_add(format, out, is_key ? record->key : record->value,
+                 is_key ? record->key_len : record->value_len);
+        return;
+    }
+
+    struct cli_decoded part;
+    cli_decode(format->decoder, record, is_key, &part);
+    if (part.err.code != STI_OK) {
+        cli_line(stderr, "warning: %s-%d, offset %lld: cannot decode the %s: %s", topic, partition,
+                 (long long)record->offset, is_key ? "key" : "value", part.err.msg);
+    }
+
+    data_add(format, out, part.data, part.len);
+    free(part.json.data);
+}
+
+/* Append the members of an object, without its braces. */
+static void members_add(const struct cli_format *format, struct buffer *out, const json_t *object)
+{
+    char *text = json_dumps(object, JSON_COMPACT | JSON_PRESERVE_ORDER | JSON_EMBED);
+    if (text == NULL) {
+        exit(cli_error(STI_E_NO_MEMORY, NULL));
+    }
+
+    data_add(format, out, (const uint8_t *)text, strlen(text));
+    free(text);
+}
+
+/* Append a decoded key or value as a member, with a comma. It is copied as text, so that its
+ * numbers keep their digits. All other members for it are added to `object`. */
+static void decoded_member_add(const struct cli_format *format, struct buffer *out, json_t *object,
+                               const struct sti_record *record, bool is_key)
+{
+    struct cli_decoded part;
+    cli_decode(format->decoder, record, is_key, &part);
+
+    if (part.is_json) {
+        const char *name = is_key ? "\"key\":" : "\"value\":";
+        cli_buffer_add(out, name, strlen(name));
+        data_add(format, out, part.data, part.len);
+        cli_buffer_add(out, ",", 1);
+    } else {
+        json_member(object, is_key ? "key" : "value", part.data, part.len);
+    }
+
+    /* `produce` refuses this member, so it cannot take a decoded string for the record's bytes. */
+    if (part.schema_id >= 0) {
+        json_object_set_new(object, is_key ? "key_schema_id" : "value_schema_id",
+                            json_integer(part.schema_id));
+    }
+    if (part.err.code != STI_OK) {
+        char *reason = xcheck(escape_copy(part.err.msg)); /* it may end within a character */
+        json_object_set_new(object, is_key ? "key_error" : "value_error", json_string(reason));
+        free(reason);
+    }
+
+    free(part.json.data);
+}
+
 static void record_json(const struct cli_format *format, struct buffer *out, const char *topic,
                         int32_t partition, const struct sti_record *record)
 {
@@ -174,14 +242,21 @@ static void record_json(const struct cli_format *format, struct buffer *out, con
         json_pack("{s:s,s:i,s:I,s:I}", "topic", topic, "partition", partition, "offset",
                   (json_int_t)record->offset, "timestamp", (json_int_t)record->timestamp);
 
-    cli_json_record(object, record);
-    char *text = json_dumps(object, JSON_COMPACT | JSON_PRESERVE_ORDER);
-    if (text == NULL) {
-        exit(cli_error(STI_E_NO_MEMORY, NULL));
+    cli_buffer_add(out, "{", 1);
+    if (format->decoder == NULL) {
+        cli_json_record(object, record);
+    } else {
+        members_add(format, out, object);
+        cli_buffer_add(out, ",", 1);
+        json_object_clear(object);
+
+        decoded_member_add(format, out, object, record, true);
+        decoded_member_add(format, out, object, record, false);
+        json_object_set_new(object, "headers", json_headers(record));
     }
 
-    data_add(format, out, (const uint8_t *)text, strlen(text));
-    free(text);
+    members_add(format, out, object);
+    cli_buffer_add(out, "}", 1);
     json_decref(object);
 }
 
@@ -218,10 +293,10 @@ static void record_pattern(const struct cli_format *format, struct buffer *out, 
             snprintf(number, sizeof number, "%lld", (long long)record->timestamp);
             break;
         case 'k':
-            data_add(format, out, record->key, record->key_len);
+            part_add(format, out, topic, partition, record, true);
             break;
         case 'v':
-            data_add(format, out, record->value, record->value_len);
+            part_add(format, out, topic, partition, record, false);
             break;
         default:
             cli_buffer_add(out, "%", 1);
@@ -237,7 +312,7 @@ void cli_format_record(const struct cli_format *format, struct buffer *out, cons
                        int32_t partition, const struct sti_record *record)
 {
     if (format->kind == FORMAT_VALUE) {
-        data_add(format, out, record->value, record->value_len);
+        part_add(format, out, topic, partition, record, false);
     } else if (format->kind == FORMAT_JSON) {
         record_json(format, out, topic, partition, record);
     } else {

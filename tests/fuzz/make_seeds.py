@@ -61,6 +61,14 @@ def seed(corpus, name, data):
         file.write(data)
 
 
+def decoders():
+    sys.path.insert(0, os.path.join(HERE, "..", "integration"))
+    from test_cli_decode import INVALID, VALID
+
+    for index, (document, data, _) in enumerate(VALID + INVALID):
+        seed("decoders", f"{index:02}", document["schema"].encode() + b"\n" + data)
+
+
 def pack(how, files):
     """files: [(number of the name, bytes)]"""
     return bytes([how] if how is not None else []) + b"".join(struct.pack(">BH", n, len(d)) + d for n, d in files)
@@ -569,6 +577,7 @@ class Seeds(harness.TestCase):
         auth()
         tokens()
         validators()
+        decoders()
         kafka()
 
 

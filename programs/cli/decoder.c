@@ -1,0 +1,175 @@
+/* decoder.c -- chooses how a key or value is decoded, and loads the module in registry/. */
+#include "decoder.h"
+
+#include <dlfcn.h>
+#include <errno.h>
+#include <limits.h>
+#include <unistd.h>
+
+#include "lib/base/cursor.h"
+#include "lib/base/secret.h"
+#include "lib/base/xalloc.h"
+
+enum { PREFIX_BYTES = 5 }; /* a zero, and the schema id in big-endian order */
+
+/* The module is never unloaded, because a DNS lookup may outlive its request. */
+static int module_load(struct cli_decoder *decoder, struct sti_err *err)
+{
+    char prefix[PATH_MAX], path[2 * PATH_MAX];
+    int rc = cli_find_prefix(prefix, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    (void)snprintf(path, sizeof path, "%s/" STREAMIT_LIBDIR "/streamit-registry.so", prefix);
+    void *library = dlopen(path, RTLD_NOW | RTLD_LOCAL);
+    if (library == NULL) {
+        return sti_err_set(err, STI_E_NOT_FOUND,
+                           "--schema-registry needs the package streamit-schema-id, the archive, "
+                           "or a build with libavro and libcurl: %.140s",
+                           dlerror());
+    }
+
+    decoder->module = dlsym(library, "registry_module");
+    if (decoder->module == NULL || strcmp(decoder->module->version, STREAMIT_VERSION) != 0) {
+        return sti_err_set(err, STI_E_NOT_FOUND,
+                           "%.160s is from another version: install " STREAMIT_VERSION, path);
+    }
+    return STI_OK;
+}
+
+static int credentials_read(struct cli_decoder *decoder, struct sti_err *err)
+{
+    char *password;
+    int rc = cli_secret_read(CLI_REGISTRY_PASSWORD, decoder->password_file, decoder->user,
+                             &password, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (asprintf(&decoder->credentials, "%s:%s", decoder->user, password) < 0) {
+        xalloc_fail();
+    }
+    secret_free(password);
+    return STI_OK;
+}
+
+int cli_decoder_open(const struct cli *cli, struct cli_decoder *decoder)
+{
+    if (decoder->password_file != NULL && decoder->user == NULL) {
+        return cli_usage(cli, "--registry-password-file needs --registry-user");
+    }
+    if (decoder->url == NULL && (decoder->user != NULL || decoder->ca_file != NULL)) {
+        return cli_usage(cli, "--registry-user and --registry-ca need --schema-registry");
+    }
+    if (decoder->url == NULL) {
+        return CLI_OK;
+    }
+    if (decoder->user != NULL && strchr(decoder->user, ':') != NULL) {
+        return cli_secret_as_argument(cli, CLI_REGISTRY_PASSWORD);
+    }
+    if (decoder->ca_file != NULL && access(decoder->ca_file, R_OK) != 0) {
+        return cli_usage(cli, "--registry-ca: %s: %s", decoder->ca_file, strerror(errno));
+    }
+
+    struct sti_err err;
+    int rc = module_load(decoder, &err);
+    if (rc == STI_OK && decoder->user != NULL) {
+        rc = credentials_read(decoder, &err);
+    }
+    if (rc != STI_OK) {
+        return cli_error(rc, &err);
+    }
+
+    const struct registry_config config = {
+        .url = decoder->url,
+        .ca_file = decoder->ca_file,
+        .credentials = decoder->credentials,
+        .allow_plaintext = (cli->credentials->flags & STI_CLIENT_ALLOW_PLAINTEXT) != 0,
+        .timeout_ms = cli->timeout_ms,
+    };
+    rc = decoder->module->open(&config, &decoder->registry, &err);
+    if (rc == STI_E_INVALID_ARGUMENT) {
+        return cli_usage(cli, "%s", err.msg);
+    }
+    return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
+}
+
+void cli_decoder_close(struct cli_decoder *decoder)
+{
+    if (decoder->registry != NULL) {
+        decoder->module->close(decoder->registry);
+    }
+    secret_free(decoder->credentials);
+}
+
+bool cli_decoder_is_active(const struct cli_decoder *decoder)
+{
+    return decoder->url != NULL || decoder->key_as == DECODE_INTEGER ||
+           decoder->value_as == DECODE_INTEGER;
+}
+
+/* Signed and big-endian, as Kafka's serializers for Short, Integer and Long write it. */
+static bool integer_decode(struct cli_decoded *out)
+{
+    if (out->len != 1 && out->len != 2 && out->len != 4 && out->len != 8) {
+        (void)sti_err_set(&out->err, STI_E_INVALID_ARGUMENT,
+                          "an integer has 1, 2, 4 or 8 bytes, not %zu", out->len);
+        return false;
+    }
+
+    uint64_t bits = out->data[0] >= 0x80 ? UINT64_MAX : 0;
+    for (size_t i = 0; i < out->len; i++) {
+        bits = bits << 8 | out->data[i];
+    }
+
+    char text[24];
+    (void)snprintf(text, sizeof text, "%lld", (long long)bits);
+    cli_buffer_add(&out->json, text, strlen(text));
+    return true;
+}
+
+static bool schema_decode(const struct cli_decoder *decoder, bool is_key, struct cli_decoded *out)
+{
+    if (out->len < PREFIX_BYTES || out->data[0] != 0) {
+        /* Topics with schemas often have plain text as keys. */
+        if (!is_key) {
+            (void)sti_err_set(&out->err, STI_E_INVALID_ARGUMENT,
+                              "the data does not begin with a schema id");
+        }
+        return false;
+    }
+
+    struct cursor in = cursor_of_bytes(out->data + 1, out->len - 1);
+    uint32_t id = cursor_get32(&in);
+    if (decoder->module->decode(decoder->registry, id, in.at, in.left, &out->json, &out->err) !=
+        STI_OK) {
+        return false;
+    }
+
+    out->schema_id = id;
+    return true;
+}
+
+void cli_decode(const struct cli_decoder *decoder, const struct sti_record *record, bool is_key,
+                struct cli_decoded *out)
+{
+    *out = (struct cli_decoded){.data = is_key ? record->key : record->value,
+                                .len = is_key ? record->key_len : record->value_len,
+                                .schema_id = -1};
+    if (out->data == NULL) {
+        return;
+    }
+
+    enum decode_as as = is_key ? decoder->key_as : decoder->value_as;
+    if (as == DECODE_INTEGER) {
+        out->is_json = integer_decode(out);
+    } else if (as == DECODE_AUTO && decoder->registry != NULL) {
+        out->is_json = schema_decode(decoder, is_key, out);
+    }
+
+    if (out->is_json) {
+        out->data = out->json.data;
+        out->len = out->json.len;
+    }
+}

@@ -1,0 +1,10 @@
+# The module of `streamit consume --schema-registry`. It is no plugin of a node, so it is not in their folder.
+add_library(cli_decoders STATIC avro.c decoding.c logical.c protobuf.c)
+target_link_libraries(cli_decoders PUBLIC streamit_flags lib_base streamit_batch PkgConfig::AVRO PkgConfig::JANSSON)
+
+add_library(streamit-registry MODULE registry.c)
+target_compile_definitions(streamit-registry PRIVATE STREAMIT_VERSION="${PROJECT_VERSION}")
+target_link_libraries(streamit-registry PRIVATE cli_decoders lib_https)
+set_target_properties(streamit-registry PROPERTIES PREFIX "" INSTALL_RPATH "$ORIGIN")
+add_dependencies(streamit streamit-registry)
+install(TARGETS streamit-registry LIBRARY DESTINATION "${CMAKE_INSTALL_LIBDIR}")

@@ -1,0 +1,398 @@
+/* avro.c -- decodes Avro.
+ *
+ * libavro parses and checks the schema, and resolves its names. It never sees a record: its reader
+ * allocates whatever a length or a count demands, and recurses without a limit.
+ *
+ * libavro drops logical types, so each type is paired with the JSON that it was parsed from. It has
+ * no references either, so a schema and its references become the fields of one record.
+ */
+#include <avro.h>
+#include <endian.h>
+#include <float.h>
+#include <math.h>
+
+#include "decoding.h"
+#include "lib/base/xalloc.h"
+
+/* libavro copies a namespace for each type, and its hash tables are easy to degrade. */
+enum { NAME_BYTES_MAX = 512, SCHEMA_VALUES_MAX = 50000, KEY_SIZE = 24 };
+
+struct type {
+    avro_schema_t avro;
+    json_t *json;
+};
+
+struct writer_schema {
+    struct type all;     /* the record that contains the references and `root` */
+    struct type root;    /* borrowed from `all` */
+    json_t *definitions; /* the JSON of each named type, by definition_key */
+};
+
+/* ---- schemas -------------------------------------------------------------------------------- */
+
+static size_t child_count(struct type type)
+{
+    if (is_avro_record(type.avro)) {
+        return avro_schema_record_size(type.avro);
+    }
+    if (is_avro_union(type.avro)) {
+        return avro_schema_union_size(type.avro);
+    }
+    return is_avro_array(type.avro) || is_avro_map(type.avro) ? 1 : 0;
+}
+
+/* The type of a field, a branch or the items. `index` is below child_count. */
+static struct type child(struct type type, size_t index)
+{
+    if (is_avro_record(type.avro)) {
+        json_t *field = json_array_get(json_object_get(type.json, "fields"), index);
+        return (struct type){avro_schema_record_field_get_by_index(type.avro, (int)index),
+                             json_object_get(field, "type")};
+    }
+    if (is_avro_union(type.avro)) {
+        return (struct type){avro_schema_union_branch(type.avro, (int)index),
+                             json_array_get(type.json, index)};
+    }
+    if (is_avro_array(type.avro)) {
+        return (struct type){avro_schema_array_items(type.avro),
+                             json_object_get(type.json, "items")};
+    }
+    return (struct type){avro_schema_map_values(type.avro), json_object_get(type.json, "values")};
+}
+
+static const char *definition_key(avro_schema_t avro, char key[KEY_SIZE])
+{
+    (void)snprintf(key, KEY_SIZE, "%016llx", (unsigned long long)(uintptr_t)avro);
+    return key;
+}
+
+static void definitions_collect(json_t *definitions, struct type type)
+{
+    char key[KEY_SIZE];
+
+    if (is_avro_named_type(type.avro)) {
+        (void)json_object_set(definitions, definition_key(type.avro, key), type.json);
+    }
+    for (size_t i = 0; i < child_count(type); i++) {
+        definitions_collect(definitions, child(type, i));
+    }
+}
+
+static bool attribute_is_needed(const char *name)
+{
+    static const char *const needed[] = {"type",   "name",    "namespace", "fields",      "items",
+                                         "values", "symbols", "size",      "logicalType", "scale"};
+
+    for (size_t i = 0; i < sizeof needed / sizeof *needed; i++) {
+        if (strcmp(name, needed[i]) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Remove the attributes that decoding does not need: libavro refuses a default with a zero byte.
+ * @return false if the rest exceeds a limit */
+static bool prune(json_t *json, int depth, size_t *value_count)
+{
+    ++*value_count;
+    if (depth > DECODING_DEPTH_MAX || *value_count > SCHEMA_VALUES_MAX) {
+        return false;
+    }
+
+    for (size_t i = 0; i < json_array_size(json); i++) {
+        if (!prune(json_array_get(json, i), depth + 1, value_count)) {
+            return false;
+        }
+    }
+
+    for (void *at = json_object_iter(json), *next; at != NULL; at = next) {
+        next = json_object_iter_next(json, at);
+        if (!attribute_is_needed(json_object_iter_key(at))) {
+            (void)json_object_del(json, json_object_iter_key(at));
+        } else if (!prune(json_object_iter_value(at), depth + 1, value_count)) {
+            return false;
+        }
+    }
+
+    return json_string_length(json) <= NAME_BYTES_MAX;
+}
+
+static int schema_parse(struct type *all, const json_t *texts, struct sti_err *err)
+{
+    all->json =
+        xcheck(json_pack("{s:s,s:s,s:[]}", "type", "record", "name", "_streamit", "fields"));
+
+    for (size_t i = 0; i < json_array_size(texts); i++) {
+        const char *text = json_string_value(json_array_get(texts, i));
+        json_error_t why;
+        json_t *type = json_loads(text, JSON_DECODE_ANY | JSON_ALLOW_NUL, &why);
+        if (type == NULL) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT, "invalid Avro schema: %s", why.text);
+        }
+
+        json_t *field = json_pack("{s:o,s:o}", "name", json_sprintf("f%zu", i), "type", type);
+        if (json_array_append_new(json_object_get(all->json, "fields"), field) != 0) {
+            xalloc_fail();
+        }
+    }
+
+    size_t value_count = 0;
+    if (!prune(all->json, 0, &value_count)) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "the Avro schema exceeds %d levels, %d JSON values or %d bytes in a name",
+            DECODING_DEPTH_MAX, SCHEMA_VALUES_MAX, NAME_BYTES_MAX);
+    }
+
+    char *text = xcheck(json_dumps(all->json, JSON_COMPACT));
+    int error = avro_schema_from_json_length(text, strlen(text), &all->avro);
+    free(text);
+    if (error != 0) {
+        all->avro = NULL; /* libavro leaves a pointer to freed memory */
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "invalid Avro schema: %.160s",
+                           avro_strerror());
+    }
+    return STI_OK;
+}
+
+int writer_schema_new(const json_t *texts, struct writer_schema **out, struct sti_err *err)
+{
+    struct writer_schema *schema = xcalloc(1, sizeof *schema);
+
+    *out = NULL;
+    int rc = schema_parse(&schema->all, texts, err);
+    if (rc != STI_OK) {
+        writer_schema_free(schema);
+        return rc;
+    }
+
+    schema->root = child(schema->all, json_array_size(texts) - 1);
+    schema->definitions = xcheck(json_object());
+    definitions_collect(schema->definitions, schema->all);
+    *out = schema;
+    return STI_OK;
+}
+
+void writer_schema_free(struct writer_schema *schema)
+{
+    if (schema == NULL) {
+        return;
+    }
+
+    if (schema->all.avro != NULL) {
+        (void)avro_schema_decref(schema->all.avro);
+    }
+    json_decref(schema->all.json);
+    json_decref(schema->definitions);
+    free(schema);
+}
+
+/* ---- values --------------------------------------------------------------------------------- */
+
+static int64_t long_read(struct decoding *dec)
+{
+    uint64_t zigzag = cursor_get_uvarint(&dec->in);
+    return (int64_t)(zigzag >> 1) ^ -(int64_t)(zigzag & 1);
+}
+
+/* Read which one of `count` symbols or branches follows. @return false after a failure */
+static bool index_read(struct decoding *dec, size_t count, size_t *index)
+{
+    *index = (size_t)long_read(dec);
+    if (*index >= count) {
+        decoding_fail(dec, "the index of a union or an enum is out of range");
+    }
+    return decoding_ok(dec);
+}
+
+static void string_decode(struct decoding *dec)
+{
+    size_t len = (size_t)long_read(dec); /* a negative length exceeds every input */
+    const uint8_t *text = cursor_get_bytes(&dec->in, len);
+
+    if (decoding_ok(dec)) {
+        decoding_put_string(dec, text, len);
+    }
+}
+
+static void bytes_decode(struct decoding *dec, struct type type, int64_t len)
+{
+    const uint8_t *data = cursor_get_bytes(&dec->in, (size_t)len);
+
+    if (decoding_ok(dec)) {
+        logical_put_bytes(dec, type.json, data, (size_t)len);
+    }
+}
+
+static void boolean_decode(struct decoding *dec)
+{
+    uint8_t value = cursor_get8(&dec->in);
+
+    if (value > 1) {
+        decoding_fail(dec, "a boolean is neither 0 nor 1");
+    }
+    decoding_put(dec, value == 1 ? "true" : "false");
+}
+
+static double real_read(struct decoding *dec, bool is_float)
+{
+    union {
+        uint64_t bits64;
+        uint32_t bits32;
+        double real64;
+        float real32;
+    } value = {0};
+
+    (void)cursor_copy(&dec->in, &value, is_float ? 4 : 8);
+    if (is_float) {
+        value.bits32 = le32toh(value.bits32);
+        return (double)value.real32;
+    }
+
+    value.bits64 = le64toh(value.bits64);
+    return value.real64;
+}
+
+static void real_decode(struct decoding *dec, bool is_float)
+{
+    double value = real_read(dec, is_float);
+    if (isnan(value)) {
+        decoding_put(dec, "\"NaN\"");
+        return;
+    }
+    if (isinf(value)) {
+        decoding_put(dec, value < 0 ? "\"-Infinity\"" : "\"Infinity\"");
+        return;
+    }
+
+    /* Use no more digits than are needed to read the same number back. */
+    char text[DBL_MAX_10_EXP + 32];
+    for (int digits = is_float ? FLT_DIG : DBL_DIG; digits <= DBL_DECIMAL_DIG; digits++) {
+        (void)snprintf(text, sizeof text, "%.*g", digits, value);
+        double parsed = is_float ? (double)strtof(text, NULL) : strtod(text, NULL);
+        if (parsed == value) {
+            break;
+        }
+    }
+    decoding_put(dec, text);
+}
+
+static void value_decode(struct decoding *dec, const struct writer_schema *schema, struct type type,
+                         int depth);
+
+static void record_decode(struct decoding *dec, const struct writer_schema *schema,
+                          struct type type, int depth)
+{
+    decoding_put(dec, "{");
+    for (size_t i = 0; i < child_count(type) && decoding_ok(dec); i++) {
+        const char *name = avro_schema_record_field_name(type.avro, (int)i);
+
+        decoding_put(dec, i > 0 ? "," : "");
+        decoding_put_string(dec, name, strlen(name));
+        decoding_put(dec, ":");
+        value_decode(dec, schema, child(type, i), depth + 1);
+    }
+    decoding_put(dec, "}");
+}
+
+/* Read the number of items in the next block of an array or a map; 0 at its end. */
+static uint64_t block_read(struct decoding *dec)
+{
+    int64_t count = long_read(dec);
+    if (count >= 0) {
+        return (uint64_t)count;
+    }
+
+    (void)long_read(dec); /* the size of the block, for readers that skip it */
+    return -(uint64_t)count;
+}
+
+static void collection_decode(struct decoding *dec, const struct writer_schema *schema,
+                              struct type type, int depth)
+{
+    bool is_map = is_avro_map(type.avro);
+    uint64_t left = block_read(dec);
+
+    decoding_put(dec, is_map ? "{" : "[");
+    while (left > 0 && decoding_ok(dec)) {
+        if (is_map) {
+            string_decode(dec);
+            decoding_put(dec, ":");
+        }
+        value_decode(dec, schema, child(type, 0), depth + 1);
+
+        left = left > 1 ? left - 1 : block_read(dec);
+        decoding_put(dec, left > 0 ? "," : "");
+    }
+    decoding_put(dec, is_map ? "}" : "]");
+}
+
+static void value_decode(struct decoding *dec, const struct writer_schema *schema, struct type type,
+                         int depth)
+{
+    char key[KEY_SIZE];
+    size_t index;
+
+    if (depth > DECODING_DEPTH_MAX) {
+        decoding_fail(dec, "the data is nested deeper than 200 levels");
+        return;
+    }
+
+    switch (avro_typeof(type.avro)) {
+    case AVRO_NULL:
+        decoding_put(dec, "null");
+        break;
+    case AVRO_BOOLEAN:
+        boolean_decode(dec);
+        break;
+    case AVRO_INT32:
+    case AVRO_INT64:
+        logical_put_integer(dec, type.json, long_read(dec));
+        break;
+    case AVRO_FLOAT:
+    case AVRO_DOUBLE:
+        real_decode(dec, is_avro_float(type.avro));
+        break;
+    case AVRO_STRING:
+        string_decode(dec);
+        break;
+    case AVRO_BYTES:
+        bytes_decode(dec, type, long_read(dec));
+        break;
+    case AVRO_FIXED:
+        bytes_decode(dec, type, avro_schema_fixed_size(type.avro));
+        break;
+    case AVRO_ENUM:
+        if (index_read(dec, (size_t)avro_schema_enum_number_of_symbols(type.avro), &index)) {
+            const char *symbol = avro_schema_enum_get(type.avro, (int)index);
+            decoding_put_string(dec, symbol, strlen(symbol));
+        }
+        break;
+    case AVRO_UNION:
+        if (index_read(dec, child_count(type), &index)) {
+            value_decode(dec, schema, child(type, index), depth + 1);
+        }
+        break;
+    case AVRO_RECORD:
+        record_decode(dec, schema, type, depth);
+        break;
+    case AVRO_ARRAY:
+    case AVRO_MAP:
+        collection_decode(dec, schema, type, depth);
+        break;
+    case AVRO_LINK:
+        type.avro = avro_schema_link_target(type.avro);
+        type.json = json_object_get(schema->definitions, definition_key(type.avro, key));
+        value_decode(dec, schema, type, depth);
+        break;
+    default:
+        decoding_fail(dec, "the schema has an unknown type");
+        break;
+    }
+}
+
+void decode_avro(struct decoding *dec, const struct writer_schema *schema)
+{
+    value_decode(dec, schema, schema->root, 0);
+}

@@ -1,0 +1,340 @@
+/* registry.c -- fetches schemas with Confluent's API, and caches them by id.
+ *
+ * A failure is cached for RETRY_MS. After a slow failure of the registry, no id is fetched for
+ * PAUSE_MS, so that records with many ids do not each wait for a timeout. A full cache is
+ * emptied. One lock is held for the whole decoding of a record.
+ */
+#include "registry.h"
+
+#include <search.h>
+#include <time.h>
+
+#include "decoding.h"
+#include "lib/base/xalloc.h"
+#include "lib/https/https.h"
+
+enum {
+    SCHEMA_BYTES_MAX = 2 << 20, /* all responses for one id */
+    REFERENCES_MAX = 256,
+    CACHE_BYTES_MAX = 8 << 20, /* counts responses, not what they are parsed into */
+    RETRY_MS = 10000,
+    SLOW_MS = 2000,
+    PAUSE_MS = 60000
+};
+
+enum schema_kind { SCHEMA_FAILED, SCHEMA_AVRO, SCHEMA_JSON, SCHEMA_PROTOBUF };
+
+struct schema {
+    uint32_t id;
+    enum schema_kind kind;
+    struct writer_schema *avro;
+    struct sti_err failure;
+    int64_t retry_at_ms;
+};
+
+struct registry {
+    struct registry_config config;
+    pthread_mutex_t mu; /* protects the fields below, and libavro */
+    struct https_worker https;
+    void *cache; /* a tree of struct schema, for tsearch */
+    size_t cache_bytes;
+    struct sti_err outage;
+    int64_t paused_until_ms;
+};
+
+/* The requests for one id. */
+struct fetch {
+    struct registry *registry;
+    int64_t deadline_ms;
+    size_t bytes;
+    json_t *paths; /* an object whose names are the references that were requested */
+    json_t *texts; /* for writer_schema_new */
+};
+
+static int64_t now_ms(void)
+{
+    struct timespec now;
+
+    (void)clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * 1000 + now.tv_nsec / 1000000;
+}
+
+/* ---- fetching ------------------------------------------------------------------------------- */
+
+/* Get a response that has a schema. The caller releases `*out`, also after an error. */
+static int document_get(struct fetch *fetch, const char *path, json_t **out, struct sti_err *err)
+{
+    const struct registry_config *config = &fetch->registry->config;
+    int64_t left_ms = fetch->deadline_ms - now_ms();
+
+    *out = NULL;
+    if (left_ms <= 0) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the schema registry timed out");
+    }
+
+    char *url;
+    bool has_slash = config->url[strlen(config->url) - 1] == '/';
+    if (asprintf(&url, "%s%s%s", config->url, has_slash ? "" : "/", path) < 0) {
+        xalloc_fail();
+    }
+
+    const struct https_request request = {.url = url,
+                                          .ca_file = config->ca_file,
+                                          .credentials = config->credentials,
+                                          .bytes_max = SCHEMA_BYTES_MAX - fetch->bytes,
+                                          .timeout_ms = (uint32_t)left_ms};
+    struct buffer body;
+    struct sti_err why;
+    int rc = https_get(&fetch->registry->https, &request, &body, &why);
+    free(url);
+    if (rc == STI_E_NOT_FOUND) {
+        return sti_err_set(err, rc, "the schema registry does not have %.160s", path);
+    }
+    if (rc != STI_OK) {
+        return sti_err_set(err, rc, "the request to the schema registry failed: %.180s", why.msg);
+    }
+
+    fetch->bytes += body.len;
+    *out = json_loadb((const char *)body.data, body.len, 0, NULL);
+    free(body.data);
+    if (!json_is_string(json_object_get(*out, "schema"))) {
+        return sti_err_set(err, STI_E_UNAVAILABLE,
+                           "the response has no schema: check --schema-registry");
+    }
+    return STI_OK;
+}
+
+static int texts_collect(struct fetch *fetch, const json_t *document, struct sti_err *err);
+
+static int reference_collect(struct fetch *fetch, const json_t *reference, struct sti_err *err)
+{
+    const char *subject = json_string_value(json_object_get(reference, "subject"));
+    const json_t *version = json_object_get(reference, "version");
+    if (subject == NULL || !json_is_integer(version)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a reference lacks its subject or version");
+    }
+
+    /* Old records may need a version that was soft-deleted. */
+    char *escaped = xcheck(curl_easy_escape(NULL, subject, 0)), *path;
+    if (asprintf(&path, "subjects/%s/versions/%lld?deleted=true", escaped,
+                 json_integer_value(version)) < 0) {
+        xalloc_fail();
+    }
+    curl_free(escaped);
+
+    /* A type may be defined only once. This also ends a cycle of references. */
+    if (json_object_get(fetch->paths, path) != NULL) {
+        free(path);
+        return STI_OK;
+    }
+    if (json_object_size(fetch->paths) == REFERENCES_MAX) {
+        free(path);
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "there are more than %d references",
+                           REFERENCES_MAX);
+    }
+    (void)json_object_set_new(fetch->paths, path, json_null());
+
+    json_t *document;
+    int rc = document_get(fetch, path, &document, err);
+    if (rc == STI_OK) {
+        rc = texts_collect(fetch, document, err);
+    }
+
+    json_decref(document);
+    free(path);
+    return rc;
+}
+
+/* Append the schemas that a document refers to, and then its own. */
+static int texts_collect(struct fetch *fetch, const json_t *document, struct sti_err *err)
+{
+    const json_t *references = json_object_get(document, "references");
+
+    for (size_t i = 0; i < json_array_size(references); i++) {
+        int rc = reference_collect(fetch, json_array_get(references, i), err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
+
+    if (json_array_append(fetch->texts, json_object_get(document, "schema")) != 0) {
+        xalloc_fail();
+    }
+    return STI_OK;
+}
+
+static int schema_fill(struct fetch *fetch, const json_t *document, struct schema *schema)
+{
+    const char *type = json_string_value(json_object_get(document, "schemaType"));
+    if (type == NULL) {
+        type = "AVRO";
+    }
+
+    if (strcmp(type, "JSON") == 0) {
+        schema->kind = SCHEMA_JSON;
+        return STI_OK;
+    }
+    if (strcmp(type, "PROTOBUF") == 0) {
+        schema->kind = SCHEMA_PROTOBUF;
+        return STI_OK;
+    }
+    if (strcmp(type, "AVRO") != 0) {
+        return sti_err_set(&schema->failure, STI_E_INVALID_ARGUMENT, "unknown schema type %.40s",
+                           type);
+    }
+
+    int rc = texts_collect(fetch, document, &schema->failure);
+    if (rc == STI_OK) {
+        rc = writer_schema_new(fetch->texts, &schema->avro, &schema->failure);
+    }
+    if (rc == STI_OK) {
+        schema->kind = SCHEMA_AVRO;
+        fetch->registry->cache_bytes += fetch->bytes;
+    }
+    return rc;
+}
+
+static void schema_fetch(struct registry *registry, struct schema *schema)
+{
+    int64_t start_ms = now_ms();
+    if (start_ms < registry->paused_until_ms) {
+        schema->failure = registry->outage;
+        return;
+    }
+
+    struct fetch fetch = {.registry = registry,
+                          .deadline_ms = start_ms + registry->config.timeout_ms,
+                          .paths = xcheck(json_object()),
+                          .texts = xcheck(json_array())};
+    char path[32];
+    (void)snprintf(path, sizeof path, "schemas/ids/%u", schema->id);
+
+    json_t *document;
+    int rc = document_get(&fetch, path, &document, &schema->failure);
+    if (rc == STI_OK) {
+        rc = schema_fill(&fetch, document, schema);
+    }
+    json_decref(document);
+    json_decref(fetch.paths);
+    json_decref(fetch.texts);
+
+    int64_t end_ms = now_ms(), spent_ms = end_ms - start_ms;
+    bool was_slow = spent_ms >= SLOW_MS || spent_ms > registry->config.timeout_ms / 2;
+    schema->retry_at_ms = end_ms + RETRY_MS;
+    if (rc == STI_E_UNAVAILABLE && was_slow) {
+        registry->outage = schema->failure;
+        registry->paused_until_ms = end_ms + PAUSE_MS;
+    }
+}
+
+/* ---- the cache ------------------------------------------------------------------------------ */
+
+static int schema_compare(const void *left, const void *right)
+{
+    const struct schema *a = left, *b = right;
+    return (a->id > b->id) - (a->id < b->id);
+}
+
+static void schema_free(void *arg)
+{
+    struct schema *schema = arg;
+
+    writer_schema_free(schema->avro);
+    free(schema);
+}
+
+/* Find or add an entry. It is valid until the next call. */
+static struct schema *cache_get(struct registry *registry, uint32_t id)
+{
+    struct schema **found = tfind(&(struct schema){.id = id}, &registry->cache, schema_compare);
+    if (found != NULL && (*found)->kind != SCHEMA_FAILED) {
+        return *found;
+    }
+
+    /* A failed entry can grow the cache too, when it is fetched again. */
+    if (registry->cache_bytes > CACHE_BYTES_MAX) {
+        tdestroy(registry->cache, schema_free);
+        registry->cache = NULL;
+        registry->cache_bytes = 0;
+    } else if (found != NULL) {
+        return *found;
+    }
+
+    struct schema *schema = xcalloc(1, sizeof *schema);
+    schema->id = id;
+    (void)xcheck(tsearch(schema, &registry->cache, schema_compare));
+    registry->cache_bytes += sizeof *schema;
+    return schema;
+}
+
+/* ---- the interface -------------------------------------------------------------------------- */
+
+static int registry_decode(struct registry *registry, uint32_t id, const uint8_t *data, size_t len,
+                           struct buffer *json, struct sti_err *err)
+{
+    pthread_mutex_lock(&registry->mu);
+
+    struct schema *schema = cache_get(registry, id);
+    if (schema->kind == SCHEMA_FAILED && now_ms() >= schema->retry_at_ms) {
+        schema_fetch(registry, schema);
+    }
+
+    struct decoding dec = decoding_begin(data, len, json);
+    if (schema->kind == SCHEMA_AVRO) {
+        decode_avro(&dec, schema->avro);
+    } else if (schema->kind == SCHEMA_JSON) {
+        decode_json(&dec);
+    } else if (schema->kind == SCHEMA_PROTOBUF) {
+        decode_protobuf(&dec);
+    }
+
+    int rc = STI_OK;
+    const char *reason = schema->kind == SCHEMA_FAILED ? schema->failure.msg : decoding_end(&dec);
+    if (reason != NULL) {
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "schema %u: %.225s", id, reason);
+    }
+
+    pthread_mutex_unlock(&registry->mu);
+    return rc;
+}
+
+static int registry_open(const struct registry_config *config, struct registry **out,
+                         struct sti_err *err)
+{
+    const char *url = config->url;
+    bool has_scheme = strncmp(url, "http://", 7) == 0 || strncmp(url, "https://", 8) == 0;
+
+    *out = NULL;
+    if (!has_scheme || strpbrk(url, "@?# ") != NULL) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "--schema-registry must begin with https:// or http://, and have no user or query");
+    }
+    if (config->credentials != NULL && !config->allow_plaintext && !https_url_is_secure(url)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a login to the schema registry needs https:// or --allow-plaintext");
+    }
+
+    struct registry *registry = xcalloc(1, sizeof *registry);
+    int rc = https_worker_init(&registry->https, err);
+    if (rc != STI_OK) {
+        free(registry);
+        return rc;
+    }
+
+    registry->config = *config;
+    pthread_mutex_init(&registry->mu, NULL);
+    *out = registry;
+    return STI_OK;
+}
+
+static void registry_close(struct registry *registry)
+{
+    tdestroy(registry->cache, schema_free);
+    https_worker_fini(&registry->https);
+    pthread_mutex_destroy(&registry->mu);
+    free(registry);
+}
+
+const struct registry_module registry_module = {STREAMIT_VERSION, registry_open, registry_close,
+                                                registry_decode};

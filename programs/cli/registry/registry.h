@@ -1,0 +1,39 @@
+/* registry.h -- the interface of streamit-registry.so, which decodes records by their schemas.
+ *
+ * `streamit consume --schema-registry` loads this module, so that other commands need neither
+ * libcurl nor libavro. It is no plugin: it works only with the command of the same version.
+ */
+#ifndef STREAMIT_CLI_REGISTRY_H
+#define STREAMIT_CLI_REGISTRY_H
+
+#include "lib/base/buffer.h"
+#include "streamit/status.h"
+
+struct registry;
+
+/* The strings are borrowed until `close`. */
+struct registry_config {
+    const char *url;
+    const char *ca_file;     /* NULL: the CA certificates of the system */
+    const char *credentials; /* USER:PASSWORD, or NULL */
+    bool allow_plaintext;    /* credentials may go to another machine without TLS */
+    uint32_t timeout_ms;     /* for one schema with all its references */
+};
+
+struct registry_module {
+    const char *version; /* the first member in every version */
+
+    /* Sends no request. @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
+    int (*open)(const struct registry_config *config, struct registry **out, struct sti_err *err);
+    void (*close)(struct registry *registry);
+
+    /* Decode the bytes that follow a schema id into one line of JSON. It may wait for the registry.
+     * @param json  empty before the call; the caller frees its data, also after an error
+     * @return STI_OK, or an error with the reason @thread any */
+    int (*decode)(struct registry *registry, uint32_t id, const uint8_t *data, size_t len,
+                  struct buffer *json, struct sti_err *err);
+};
+
+__attribute__((visibility("default"))) extern const struct registry_module registry_module;
+
+#endif /* STREAMIT_CLI_REGISTRY_H */

@@ -1,0 +1,260 @@
+#!/usr/bin/python3
+"""`streamit consume` decodes records: as integers, and with a schema registry (guides/reading-records.md)."""
+
+import base64
+import json
+import os
+import shutil
+import socket
+import struct
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import certificates
+import harness
+import schema_registry
+from schema_registry import framed
+
+
+class Registry(schema_registry.Registry):
+    """Serves the documents in `by_path` after `delay_s`, and lists the requested paths in `requests`."""
+
+    def __init__(self, *args):
+        super().__init__(*args)
+        self.by_path, self.requests, self.delay_s = {}, [], 0
+
+        class Handler(self.RequestHandlerClass):
+            def do_GET(self):
+                self.answer(*self.server.respond(self.path, self.headers["Authorization"]))
+
+        self.RequestHandlerClass = Handler
+
+    def respond(self, path, authorization):
+        self.requests.append(path)
+        time.sleep(self.delay_s)
+
+        if authorization != self.authorization:
+            return 401, {}
+        if self.outage:
+            return self.outage, {}
+        return (200, self.by_path[path]) if path in self.by_path else (404, {})
+
+
+def long(number):
+    rest, out = (number << 1) ^ (number >> 63), b""
+    while rest > 127:
+        rest, out = rest >> 7, out + bytes([rest & 127 | 128])
+    return out + bytes([rest])
+
+
+def sized(data):
+    return long(len(data)) + data
+
+
+def record(name, **fields):
+    return {"type": "record", "name": name, "fields": [{"name": n, "type": t} for n, t in fields.items()]}
+
+
+def logical(base, kind, **more):
+    return {"type": base, "logicalType": kind, **more}
+
+
+def avro(schema, *subjects):
+    return {"schema": json.dumps(schema), "references": [{"subject": s, "version": 1} for s in subjects]}
+
+
+JSON, PROTOBUF = ({"schemaType": kind, "schema": ""} for kind in ("JSON", "PROTOBUF"))
+LIST = record("a.List", next=["null", "List"])
+LONGS = {"type": "array", "items": "long"}
+MONEY = logical("fixed", "decimal", name="Money", size=2, precision=4, scale=2)
+SUIT = {"type": "enum", "name": "Suit", "symbols": ["A", "B"]}
+
+# The registry's response, the data, and the decoded value.
+VALID = [
+    (avro("null"), b"", None),
+    (avro("long"), long(-(2**63)), -(2**63)),
+    (avro("string"), sized('é"\n\0'.encode()), 'é"\n\0'),
+    (avro("bytes"), sized(b"\xff" * 400), base64.b64encode(b"\xff" * 400).decode()),
+    (avro("float"), struct.pack("<f", 0.1), 0.1),
+    (avro("double"), struct.pack("<d", 0.1 + 0.2), 0.1 + 0.2),
+    (avro("double"), struct.pack("<d", float("-inf")), "-Infinity"),
+    (avro(["null", SUIT]), b"\2\2", "B"),
+    (avro(LONGS), long(-2) + sized(b"\2\4") + b"\2\6\0", [1, 2, 3]),
+    (avro({"type": "map", "values": "boolean"}), b"\4\2a\1\2b\0\0", {"a": True, "b": False}),
+    (avro(LIST), b"\2\0", {"next": {"next": None}}),
+    (avro(record("Empty")), b"", {}),
+    (avro(record("R") | {"fields": [{"name": "b", "type": "bytes", "default": "\0"}]}), b"\0", {"b": ""}),
+    (avro(record("R", a=MONEY, b="Money")), b"\0\5\xff\0", {"a": "0.05", "b": "-2.56"}),
+    (avro(logical("bytes", "decimal")), sized(b"\x80" + bytes(63)), str(-(2**511))),
+    (avro(logical("bytes", "decimal", scale=2**40)), sized(b"\1"), "AQ=="),
+    (avro(logical("int", "date")), long(365), "1971-01-01"),
+    (avro(logical("long", "time-micros")), long(61000001), "00:01:01.000001"),
+    (avro(logical("long", "timestamp-millis")), long(-1), "1969-12-31T23:59:59.999Z"),
+    (avro(logical("long", "timestamp-millis")), long(2**63 - 1), 2**63 - 1),
+    (avro(logical("fixed", "uuid", name="U", size=16)), bytes(range(16)), "00010203-0405-0607-0809-0a0b0c0d0e0f"),
+    (
+        avro(logical("fixed", "duration", name="D", size=12)),
+        struct.pack("<3I", 1, 2, 3),
+        {"months": 1, "days": 2, "milliseconds": 3},
+    ),
+    (JSON, b'{\n "a \\" b": [1, 123456789012345678901234]\n}', {'a " b': [1, 123456789012345678901234]}),
+    (PROTOBUF, b"\0", {}),
+    (PROTOBUF, b"\4\2\0\x08\x96\1\x12\2hi\x08\2\x1a\2\x08\1", {"1": [150, 2], "2": "hi", "3": {"1": 1}}),
+    (PROTOBUF, b"\0\x0d\1\0\0\0\x12\1\xff", {"1": "0x00000001", "2": {"base64": "/w=="}}),
+]
+
+# Each type has two fields of the one before it: 2**40 values in no bytes.
+DOUBLING = [record("T0", a="null")] + [record(f"T{i + 1}", a=f"T{i}", b=f"T{i}") for i in range(40)]
+
+# The registry's response, the data, and a part of the reason.
+INVALID = [
+    (avro("string"), long(2**62), "truncated"),
+    (avro("bytes"), long(-1), "truncated"),
+    (avro("string"), sized(b"\xff"), "not UTF-8"),
+    (avro("long"), b"\0\0", "after the end"),
+    (avro("boolean"), b"\2", "boolean"),
+    (avro(SUIT), long(-1), "out of range"),
+    (avro(["null"]), long(2**32), "out of range"),
+    (avro(LONGS), long(-(2**63)) + b"\0", "truncated"),
+    (avro({"type": "array", "items": "null"}), long(2**62), "would exceed"),
+    (avro(DOUBLING), long(40), "would exceed"),
+    (avro(LIST), b"\2" * 300, "nested deeper"),
+    (avro(record("R", again="R")), b"", "nested deeper"),
+    (avro({"type": "fixed", "name": "F", "size": 2**40}), b"x", "truncated"),
+    (avro(record("n" * 600 + ".R")), b"", "schema exceeds"),
+    (avro("Unknown"), b"", "invalid Avro schema"),
+    (avro("Unknown", "absent"), b"", "does not have subjects/absent"),
+    ({"schema": "[" * 3000}, b"", "invalid Avro schema"),
+    ({"schema": "", "schemaType": "x" + "é" * 40}, b"", "unknown schema type"),
+    (JSON, b'1,"offset":7', "not valid JSON"),
+    (PROTOBUF, b"\0\x0a\x7f", "not a Protobuf message"),
+    (PROTOBUF, long(2**62), "truncated"),
+]
+
+
+def value_bytes(shown):
+    return base64.b64decode(shown["value_base64"]) if "value_base64" in shown else shown["value"].encode()
+
+
+class Decode(harness.TestCase):
+    def setUp(self):
+        super().setUp()
+        self.host = self.node().start()
+        self.cli(self.host, "create-topic", "t")
+        self.registry = self.enterContext(Registry())
+
+    def frame(self, document, data):
+        schema_id = len(self.registry.by_path) + 1
+        self.registry.by_path[f"/schemas/ids/{schema_id}"] = document
+        return framed(schema_id, data)
+
+    def produce(self, values, keys=None):
+        def member(name, data):
+            return {name: None} if data is None else {f"{name}_base64": base64.b64encode(data).decode()}
+
+        pairs = zip(keys or [None] * len(values), values)
+        lines = "\n".join(json.dumps(member("key", key) | member("value", value)) for key, value in pairs)
+        self.cli(self.host, "produce", "t", "--format", "json", data=lines.encode())
+
+    def consume(self, *args, **more):
+        return self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end", *args, **more)
+
+    def decoded(self, *args, url=None):
+        return self.consume("--format", "json", "--schema-registry", url or self.registry.url, *args).json_lines
+
+    def test_values_become_json_with_one_request_for_each_schema(self):
+        self.produce([self.frame(document, data) for document, data, _ in VALID] * 2)
+        expected = [value for _, _, value in VALID] * 2
+
+        self.assertEqual([shown.get("value_error", shown.get("value")) for shown in self.decoded()], expected)
+        self.assertEqual(self.registry.requests, list(self.registry.by_path))
+        self.assertEqual(self.consume("--schema-registry", self.registry.url + "/").json_lines, expected)
+
+    def test_bad_records_and_schemas_give_the_bytes_and_the_reason(self):
+        cases = [(self.frame(document, data), reason) for document, data, reason in INVALID]
+        cases += [(b"plain", "schema id"), (framed(999), "does not have schemas/ids/999")]
+        values = [value for value, _ in cases]
+        self.produce(values)
+
+        for shown, (value, reason) in zip(self.decoded(), cases, strict=True):
+            self.assertIn(reason, shown["value_error"])
+            self.assertEqual(value_bytes(shown), value)
+
+        plain = self.consume("--schema-registry", self.registry.url, "--delimiter", "")
+        self.assertEqual(plain.out_bytes, b"".join(values))
+        self.assertIn("warning: t-0, offset 2: cannot decode the value: schema 3: a string is not UTF-8", plain.err)
+
+    def test_references_may_be_shared_and_circular_but_not_endless(self):
+        subjects = {"a%2Fmoney": avro(MONEY, "item"), "item": avro(record("Item", price="Money"), "a/money")}
+        subjects |= {str(i): avro("null", str(i + 1)) for i in range(300)}
+        for subject, document in subjects.items():
+            self.registry.by_path[f"/subjects/{subject}/versions/1?deleted=true"] = document
+        shared = self.frame(avro(["Money", "Item"], "item", "a/money"), b"\2\0\x64")
+        self.produce([shared, self.frame(avro("null", "0"), b"")])
+
+        first, second = self.decoded()
+        self.assertEqual(first["value"], {"price": "1.00"})
+        self.assertIn("more than 256 references", second["value_error"])
+
+    def test_keys(self):
+        keys = [struct.pack(">q", -2), struct.pack(">i", 7), None, b"abc", self.frame(avro("string"), sized(b"k"))]
+        self.produce([None] * len(keys), keys)
+
+        result = self.consume("--key-as", "integer", "--format", "%k")
+        self.assertEqual(result.out.split("\n")[:4], ["-2", "7", "", "abc"])
+        self.assertIn("offset 3: cannot decode the key: an integer has 1, 2, 4 or 8 bytes, not 3", result.err)
+
+        shown = self.decoded()
+        self.assertEqual([one["key"] for one in shown[2:]], [None, "abc", "k"])
+        self.assertNotIn("_error", str(shown))
+        self.assertEqual(self.decoded("--key-as", "bytes")[4]["key"], keys[4].decode())
+
+        copy = self.cli(self.host, "produce", "t", "--format", "json", data=json.dumps(shown[4]).encode(), status=1)
+        self.assertIn("key_schema_id", copy.err)
+
+    def test_an_absent_registry(self):
+        self.produce([framed(1)])
+        with socket.socket() as closed:
+            closed.bind(("127.0.0.1", 0))
+            (shown,) = self.decoded(url=f"http://127.0.0.1:{closed.getsockname()[1]}")
+
+        self.assertIn("the request to the schema registry failed", shown["value_error"])
+        self.assertEqual(value_bytes(shown), framed(1))
+
+    def test_a_slow_failure_is_not_repeated_for_each_id(self):
+        self.produce([framed(schema_id) for schema_id in range(5)])
+        self.registry.outage, self.registry.delay_s = 504, 2.1
+
+        self.assertEqual(["HTTP 504" in shown["value_error"] for shown in self.decoded()], [True] * 5)
+        self.assertEqual(self.registry.requests, ["/schemas/ids/0"])
+
+    def test_tls_and_login(self):
+        authority = certificates.Authority(self.path("ca"))
+        self.registry = self.enterContext(Registry(authority.node(), "Basic " + base64.b64encode(b"me:s3cr").decode()))
+        self.produce([self.frame(avro("int"), long(5))])
+        Path(self.path("password")).write_text("s3cr\n")
+        login = ("--registry-user", "me", "--registry-password-file", self.path("password"))
+
+        self.assertEqual(self.decoded("--registry-ca", authority.file, *login)[0]["value"], 5)
+        self.assertIn("HTTP 401", self.decoded("--registry-ca", authority.file)[0]["value_error"])
+        self.assertIn("certificate", self.decoded(*login)[0]["value_error"])
+        for url in ("http://127.0.0.2", "https://me:s3cr@localhost", "file:///etc"):
+            self.assertNotIn("s3cr", self.consume("--schema-registry", url, *login, status=2).err)
+
+    def test_only_a_registry_needs_the_module_and_its_libraries(self):
+        self.assertNotRegex(subprocess.check_output(["readelf", "-d", harness.CLI], text=True), "libcurl|libavro")
+
+        os.makedirs(self.path("bare/bin"))
+        command = [shutil.copy(harness.CLI, self.path("bare/bin")), "consume", "t", "--schema-registry", "http://x"]
+        env = dict(os.environ, LD_LIBRARY_PATH=os.path.join(harness.BUILD, "lib"))
+        done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=harness.WAIT_S)
+        self.assertEqual(done.returncode, 1)
+        self.assertIn("needs the package streamit-schema-id", done.stderr)
+
+
+if __name__ == "__main__":
+    harness.main()
