@@ -3,8 +3,8 @@
 #   docker run -p 9092:9092 -p 9090:9090 streamit
 # That node has no login. Write -p 127.0.0.1:9092:9092 and -p 127.0.0.1:9090:9090 to keep other machines out.
 # Kafka clients on the host connect to localhost:9092, those in other containers to port 29092. The console is at
-# http://localhost:9090/. It reads Kafka's KAFKA_* variables. Arguments go to streamitd: --set PATH=VALUE. See
-# docs/guides/deploy.md.
+# http://localhost:9090/. It reads Kafka's KAFKA_* variables. Options go to streamitd: --set PATH=VALUE. Other
+# arguments are a command to run. See docs/guides/deploy.md.
 
 # Debian 13, because streamit-mirror needs librdkafka 2.6.1 for a SCRAM login to Kafka 4.
 FROM debian:trixie-slim AS build
@@ -18,15 +18,27 @@ RUN cmake -S . -B build -G Ninja && ninja -C build programs \
 
 FROM debian:trixie-slim
 COPY tools/install-deps.sh tools/packages.txt /tmp/
+# gRPC's package brings 12 MB that no program loads: a second build without TLS, and the code generator.
 RUN /tmp/install-deps.sh image \
- && rm -rf /tmp/* /var/lib/apt/lists/* /var/cache/apt/* /var/log/* \
+ && rm -f /usr/lib/*/libgrpc_unsecure.so.* /usr/lib/*/libgrpc_plugin_support.so.* \
+          /usr/lib/*/libprotobuf.so.* /usr/lib/*/libprotoc.so.* \
+ && rm -rf /tmp/* /var/lib/apt/lists/* /var/cache/apt/* /var/cache/debconf/*-old /var/log/* \
  && groupadd --gid 10001 streamit \
  && useradd --uid 10001 --gid streamit --no-create-home --home-dir /var/lib/streamit --shell /usr/sbin/nologin streamit \
  && install -d -o streamit -g streamit -m 750 /var/lib/streamit
 COPY --from=build /image/usr/bin/streamit /image/usr/bin/streamit-mirror /image/usr/bin/streamitd /usr/bin/
 COPY --from=build /image/usr/lib/ /usr/lib/
 COPY deploy/docker/dev.cfg deploy/docker/streamit.cfg /etc/streamit/
-COPY deploy/docker/entrypoint.sh deploy/docker/streamit.cfg /usr/share/streamit/
+COPY deploy/docker/entrypoint.sh deploy/docker/kafka-start.sh deploy/docker/streamit.cfg /usr/share/streamit/
+
+# The scripts of Apache's and Confluent's images that Testcontainers calls.
+RUN chmod 755 /usr/share/streamit/kafka-start.sh \
+ && install -D /dev/null /etc/confluent/docker/bash-config \
+ && install -D /dev/null /etc/confluent/docker/configure \
+ && mkdir -p /etc/kafka/docker \
+ && ln -s /usr/share/streamit/kafka-start.sh /etc/kafka/docker/run \
+ && ln -s /usr/share/streamit/kafka-start.sh /etc/confluent/docker/run \
+ && ln -s /usr/share/streamit/kafka-start.sh /etc/confluent/docker/launch
 
 # A number, so that Kubernetes can check that it is not root.
 USER 10001:10001

@@ -1,7 +1,12 @@
 #!/bin/sh
-# The entry point of the image: chooses the configuration file, and becomes streamitd. An argument --config wins,
-# because it comes later.
+# The entry point of the image: runs a command, or else chooses the configuration file and becomes streamitd. An
+# argument --config wins, because it comes later.
 set -eu
+
+# As in Kafka's images, arguments that do not begin with an option are a command.
+case "${1:-}" in
+[!-]*) exec "$@" ;;
+esac
 
 config=dev.cfg
 # The open single node must replace neither a node of a cluster, nor a configuration that the user has supplied.

@@ -82,6 +82,20 @@ class File(unittest.TestCase):
         self.assertEqual({port.split(":")[0] for service in found.values() for port in service["ports"]}, {"127.0.0.1"})
 
 
+class EntryPoint(unittest.TestCase):
+    def run_with(self, *words):
+        script = os.path.join(harness.ROOT, "deploy/docker/entrypoint.sh")
+        environment = {**os.environ, "PATH": f"{harness.BUILD}/bin:{os.environ['PATH']}"}
+        return subprocess.run(["sh", script, *words], env=environment, capture_output=True, text=True, check=False)
+
+    def test_a_command_keeps_its_arguments_and_exit_status(self):
+        done = self.run_with("sh", "-c", 'echo "$0"; exit 7', "two  words")
+        self.assertEqual((done.returncode, done.stdout), (7, "two  words\n"))
+
+    def test_options_go_to_the_node(self):
+        self.assertRegex(self.run_with("--version").stdout, "(?m)^streamitd ")
+
+
 @unittest.skipIf(harness.SANITIZED, "the options of the sanitizers do not reach a container")
 @unittest.skipIf(containers.missing(), f"containers need {containers.missing()}")
 class Case(harness.TestCase):

@@ -1,5 +1,7 @@
 #!/usr/bin/python3
-"""The Dockerfile, built without an engine: the image is small, and docker-compose.yml works with it."""
+"""The image of the Dockerfile is small, and works with docker-compose.yml, with podman and with Testcontainers.
+
+If $STREAMIT_IMAGE_STORE names a folder, the layers stay there for the next run: this saves minutes."""
 
 import json
 import os
@@ -7,47 +9,99 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import tempfile
 import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import containers
 import harness
+import kafka_java
+from packages import install
 
-SIZE_MAX_MB = 54
+HERE = os.path.dirname(os.path.abspath(__file__))
+SIZE_MAX_MB = 40
 BASE = "docker.io/library/debian:trixie-slim"
+IMAGE = "docker.io/library/streamit"  # what Docker's API means by "streamit"
+TOOLS = ("buildah", "debootstrap", "podman")
+
+# With these settings podman needs neither systemd nor cgroups, so it also runs in a container.
+PODMAN_CONF = """[containers]
+cgroups = "disabled"
+log_driver = "k8s-file"
+default_ulimits = ["nofile=4096:4096", "nproc=4096:4096"]
+[engine]
+cgroup_manager = "cgroupfs"
+events_logger = "file"
+lock_type = "file"
+static_dir = "/run/libpod-static"
+volume_path = "{folder}/volumes"
+[network]
+network_backend = "netavark"
+network_config_dir = "/run/networks"
+"""
+STORAGE_CONF = """[storage]
+driver = "overlay"
+graphroot = "{folder}/containers"
+runroot = "/run/containers"
+[storage.options]
+additionalimagestores = ["{store}/store"]
+"""
+WITH_PODMAN = """
+mount -t tmpfs tmpfs /run
+ip link set lo up
+# crun does not support cgroups v1 and v2 side by side.
+if mountpoint -q /sys/fs/cgroup/unified; then umount /sys/fs/cgroup/unified; fi
+
+podman system service --time 0 "$DOCKER_HOST" &
+until podman --url "$DOCKER_HOST" version > /dev/null 2>&1; do kill -0 $!; sleep 0.1; done
+"$@"
+"""
 
 
 @unittest.skipIf(containers.missing(), f"this needs {containers.missing()}")
-@unittest.skipUnless(
-    shutil.which("buildah") and shutil.which("debootstrap"), "no buildah or debootstrap: tools/install-deps.sh extra"
-)
+@unittest.skipUnless(all(map(shutil.which, TOOLS)), f"this needs {', '.join(TOOLS)}: tools/install-deps.sh extra")
 class Image(harness.TestCase):
-    def buildah(self, *words):
-        store = ["--root", self.path("store"), "--runroot", self.path("run")]
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.store = os.environ.get("STREAMIT_IMAGE_STORE") or cls.enterClassContext(tempfile.TemporaryDirectory())
+        cls.addClassCleanup(cls.buildah, "rm", "--all")
+
+        if BASE not in cls.buildah("images", "--format={{.Name}}:{{.Tag}}").split():
+            cls.make_base()
+
+        tags = [f"--tag={IMAGE}", f"--tag={IMAGE}:7.0.0"]  # clients/modules.py needs the second one
+        cls.buildah("build", "--layers", "--pull=never", "--format=docker", *tags, harness.ROOT)
+
+    @classmethod
+    def buildah(cls, *words):
+        store = ["--root", f"{cls.store}/store", "--runroot", f"{cls.store}/run", "--storage-driver=overlay"]
         done = subprocess.run(
             ["buildah", *store, *words],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             text=True,
-            check=True,
+            check=False,
             env={**os.environ, "BUILDAH_ISOLATION": "chroot"},
         )
+        assert done.returncode == 0, f"buildah {words[0]} failed:\n{done.stdout[-5000:]}"
         return done.stdout.strip()
 
-    def make_base(self):
+    @classmethod
+    def make_base(cls):
         """What Debian's slim image is: a bare Debian without documents."""
-        debian = self.path("debian")
+        debian = f"{cls.store}/debian"
         containers.bare_debian(debian, "trixie")
         with open(f"{debian}/etc/dpkg/dpkg.cfg.d/docker", "w", encoding="ascii") as file:
             for name in ("doc", "info", "locale", "man"):
                 file.write(f"path-exclude /usr/share/{name}/*\n")
                 shutil.rmtree(f"{debian}/usr/share/{name}")
                 os.mkdir(f"{debian}/usr/share/{name}")
-        container = self.buildah("from", "scratch")
-        self.buildah("copy", "--quiet", container, debian, "/")
-        self.buildah("commit", "--quiet", container, BASE)
-        self.buildah("rm", container)
+
+        container = cls.buildah("from", "scratch")
+        cls.buildah("copy", "--quiet", container, debian, "/")
+        cls.buildah("commit", "--quiet", container, BASE)
 
     def layers(self, image):
         """Bytes of each unpacked layer."""
@@ -59,23 +113,78 @@ class Image(harness.TestCase):
         os.unlink(archive)
         return sizes
 
-    def test_it_is_small_and_works(self):
-        self.make_base()
-        self.addCleanup(self.buildah, "umount", "--all")
-        self.buildah("build", "--layers", "--pull=never", "--format=docker", "--tag=streamit", harness.ROOT)
-        size = sum(self.layers("streamit")[len(self.layers(BASE)) :]) / 1e6
+    def with_podman(self, *command):
+        """Run a command beside a podman that has the image, and return its output. The containers, networks and mounts
+        are in namespaces that end with the command."""
+        environment = {
+            **os.environ,
+            "DOCKER_HOST": "unix:///run/podman.sock",
+            "TESTCONTAINERS_HOST_OVERRIDE": "localhost",
+            "TESTCONTAINERS_CONNECTION_MODE": "docker_host",  # also if this machine is itself a container
+            # Both would download an image.
+            "TESTCONTAINERS_RYUK_DISABLED": "true",
+            "TESTCONTAINERS_CHECKS_DISABLE": "true",
+        }
+        for name, text in ("CONTAINERS_CONF", PODMAN_CONF), ("CONTAINERS_STORAGE_CONF", STORAGE_CONF):
+            environment[name] = self.path(name)
+            with open(self.path(name), "w", encoding="utf-8") as file:
+                file.write(text.format(folder=self.folder, store=self.store))
+
+        unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        done = subprocess.run(
+            [*unshare, "sh", "-ec", WITH_PODMAN, "sh", *command],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            env=environment,
+            timeout=600,
+            check=False,
+        )
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr[-10000:])
+        return done.stdout
+
+    def test_it_is_small(self):
+        size = sum(self.layers(IMAGE)[len(self.layers(BASE)) :]) / 1e6
         print(f"image without its base: {size:.1f} MB", file=sys.stderr)
         self.assertLessEqual(size, SIZE_MAX_MB)
-        root = self.buildah("mount", self.buildah("from", "--pull=never", "streamit"))
+
+    def test_its_libraries(self):
+        container = self.buildah("from", "--pull=never", IMAGE)
+
+        # Also those of plugins that the configurations of the image do not load.
+        script = "ldd /usr/bin/streamit* $(find /usr/lib -path '*streamit*' -name '*.so')"
+        self.assertNotIn("not found", self.buildah("run", container, "--", "sh", "-c", script))
 
         # An older librdkafka cannot log in to Kafka 4 with SCRAM.
-        version = subprocess.check_output(
-            ["dpkg-query", f"--admindir={root}/var/lib/dpkg", "-Wf", "${Version}", "librdkafka1"], text=True
-        )
+        version = self.buildah("run", container, "--", "dpkg-query", "-Wf", "${Version}", "librdkafka1")
         subprocess.run(["dpkg", "--compare-versions", version, "ge", "2.6.1"], check=True)
 
-        compose = os.path.join(os.path.dirname(os.path.abspath(__file__)), "test_compose.py")
-        subprocess.run([sys.executable, compose], env={**os.environ, "STREAMIT_IMAGE": root}, check=True)
+    def test_compose(self):
+        root = self.buildah("mount", self.buildah("from", "--pull=never", IMAGE))
+        environment = {**os.environ, "STREAMIT_IMAGE": root}
+        subprocess.run([sys.executable, f"{HERE}/test_compose.py"], env=environment, check=True)
+
+    def test_a_failed_start_is_not_reported_as_ready(self):
+        # cat waits until no process is left that could print.
+        script = 'touch "$STREAMIT_HEALTH_FILE"; KAFKA_LISTENERS=SSL://:9092 /etc/kafka/docker/run 2>&1 | cat'
+        output = self.with_podman("podman", "run", "--rm", IMAGE, "sh", "-c", script)
+
+        self.assertIn("KAFKA_LISTENERS asks for TLS", output)
+        self.assertNotIn("Testcontainers", output)
+
+    def test_testcontainers_for_java(self):
+        jars = kafka_java.fetched(
+            "org.testcontainers:kafka:1.21.4", f"org.apache.kafka:kafka-clients:{kafka_java.VERSION}"
+        )
+        output = self.with_podman(*kafka_java.JAVA, "-cp", f"{jars}/*", f"{HERE}/clients/Modules.java")
+        self.assertEqual(output.split(), ["apache", "confluent", "zookeeper", "kraft"])
+
+    def test_testcontainers_for_python(self):
+        pip = [sys.executable, "-m", "pip", "install", "--no-compile", "--target", "."]
+        folder = install("testcontainers", [*pip, "testcontainers==4.15.0", "packaging"])
+
+        output = self.with_podman("env", f"PYTHONPATH={folder}", sys.executable, f"{HERE}/clients/modules.py")
+        self.assertEqual(output.split(), ["zookeeper", "kraft"])
 
 
 if __name__ == "__main__":
