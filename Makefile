@@ -29,7 +29,7 @@ export STREAMIT_TESTS_BUILT := 1
 
 .DEFAULT_GOAL := help
 .PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra fuzz demo chaos bench bench-storage \
-        lint analyze format install dist deb clean configure deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
+        lint analyze format install dist wheel deb clean configure deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
 
 CMAKE := cmake -S . -G Ninja --log-level=WARNING $(if $(STRICT),-DSTREAMIT_STRICT=$(STRICT))
 
@@ -123,6 +123,10 @@ install: build ## install to PREFIX (/usr/local), below DESTDIR
 dist: build ## build an archive that runs without installation, into build/dist/
 	@tools/install-deps.sh dist
 	@tools/dist.sh $(BUILD)
+
+wheel: build ## build a Python wheel with a node and pytest fixtures, into build/dist/
+	@tools/install-deps.sh dist
+	@tools/dist.sh --wheel $(BUILD)
 
 deb: deps-deb build ## build Debian packages into build/deb/
 	@tools/deb.sh $(BUILD)

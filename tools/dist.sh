@@ -1,11 +1,12 @@
 #!/bin/sh
 # Make the archive of what is in a build folder: BUILD/dist/streamit-VERSION-linux-ARCHITECTURE.tar.gz.
 #
-#   tools/dist.sh BUILD [FOLDER]        FOLDER replaces BUILD/dist
+#   tools/dist.sh BUILD [FOLDER]            FOLDER replaces BUILD/dist
+#   tools/dist.sh --wheel BUILD [FOLDER]    make the Python wheel instead, from the same files
 #
-# The archive has an installation, the files of etc/, and every library that these need except glibc. It runs wherever
-# it is unpacked, because each file finds the others relative to itself. The licences of the libraries come from their
-# packages, so this needs dpkg.
+# The archive has an installation, the files of etc/, and every library that these need except glibc and the C++
+# runtime. It runs wherever it is unpacked, because each file finds the others relative to itself. The licences of the
+# libraries and the SBOM come from their packages, so this needs dpkg.
 set -eu
 umask 022
 export LC_ALL=C
@@ -15,6 +16,12 @@ fail()
     echo "dist: $*" >&2
     exit 1
 }
+
+format=archive
+if [ "$1" = --wheel ]; then
+    format=wheel
+    shift
+fi
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd)
 build=$(CDPATH='' cd -- "$1" && pwd)
@@ -41,31 +48,59 @@ for_binaries()
     find "$top/bin" "$top/lib" -type f \( -name '*.so*' -o -perm -100 \) ! -name streamit-certificates -exec "$@" {} +
 }
 
+# link_expat FILE: Debian's shared library needs glibc 2.36 for one function, and a bare system has no expat of its own.
+link_expat()
+{
+    echo '{ global: XML_*; local: *; };' > "$work/expat.map"
+    gcc -O2 -s -shared -fPIC -fvisibility=hidden -o "$1" "$root/deploy/archive/expat_compat.c" \
+        -Wl,--whole-archive -l:libexpat.a -Wl,--no-whole-archive,--wrap=arc4random_buf,--wrap=stderr \
+        -Wl,-soname,libexpat.so.1,--version-script="$work/expat.map",-Bsymbolic,-z,defs,-z,relro,-z,now
+}
+
 for_binaries ldd > "$work/needed"
 ! grep 'not found' "$work/needed" || fail "these libraries are not installed"
 grep -vF "$top/" "$work/needed" | awk '$2 == "=>" { print $3 }' | sort -u > "$work/libraries"
+
+# One query for all, because each reads the file lists of all packages. dpkg may know a file of /usr/lib by its name in
+# /lib, and fails for the name that it does not know.
+xargs realpath < "$work/libraries" | sed 'p; s|^/usr||' | xargs dpkg-query -S > "$work/packages" 2> /dev/null || true
+
 while read -r library; do
-    # dpkg may know a file of /usr/lib by its name in /lib.
     file=$(realpath "$library")
-    package=$(dpkg-query -S "$file" "${file#/usr}" 2> /dev/null | sed -n '/^diversion /d; s/: .*//p' | head -n 1)
+    package=$(grep -F -e ": $file" -e ": ${file#/usr}" "$work/packages" | sed -n '/^diversion /d; s/: .*//p' | head -n 1)
     case $package in
     '') fail "$library belongs to no package, so its licence is unknown" ;;
-    libc6:*) continue ;;
+    # The C++ runtime is built for the glibc of its system, and even a bare system has it.
+    libc6:* | libstdc++6:* | libgcc-s1:*) continue ;;
     esac
+
     copy=$top/lib/${library##*/}
-    install -m 644 "$file" "$copy"
+    case $package in
+    libexpat1:*) link_expat "$copy" ;;
+    *) install -m 644 "$file" "$copy" ;;
+    esac
+
     # A RUNPATH applies only to the file that has it, so each library needs its own.
     # shellcheck disable=SC2016 # the loader expands it
     patchelf --set-rpath '$ORIGIN' "$copy"
     install -m 644 "/usr/share/doc/${package%:*}/copyright" "$top/licenses/${package%:*}.txt"
-    dpkg-query -W -f="${library##*/}"'\t${Package}\t${source:Package}=${source:Version}\n' "$package"
+    dpkg-query -W -f="${library##*/}"'\t${Package}\t${source:Package}=${source:Version}\t${Version}\t${Architecture}\n' \
+        "$package"
 done < "$work/libraries" > "$top/licenses/libraries.tsv"
+
+cut -f 2- "$top/licenses/libraries.tsv" | "$root/tools/sbom.py" "$version" /etc/os-release > "$top/sbom.cdx.json"
+
+mkdir -p "$out"
+if [ $format = wheel ]; then
+    PYTHONDONTWRITEBYTECODE=1 "$root/tools/pack_wheel.py" "$top" "$version" "$out"
+    exit
+fi
 
 glibc=$(for_binaries readelf --version-info | sed -n 's/.*Name: GLIBC_\([0-9.]\{3,\}\) .*/\1/p' | sort -V | tail -n 1)
 system=$(sed -n 's/^PRETTY_NAME="\(.*\)"/\1/p' /etc/os-release)
 sed "s|@VERSION@|$version|; s|@GLIBC@|$glibc|; s|@SYSTEM@|$system|" "$root/deploy/archive/README.md.in" > "$top/README.md"
 
-mkdir -p "$out"
 tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner -czf "$work/archive" "$name"
 mv "$work/archive" "$out/$name.tar.gz"
+cp "$top/sbom.cdx.json" "$out/$name.cdx.json"
 echo "$out/$name.tar.gz (needs glibc $glibc or later)"

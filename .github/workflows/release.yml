@@ -1,5 +1,5 @@
-# A tag vVERSION builds and tests the archive, the Debian packages and the image, for amd64 and arm64. It then drafts a release
-# with these files and their checksums. `docker load` reads the file of an image.
+# A tag vVERSION builds and tests the archive, the wheel, the Debian packages and the image, for amd64 and arm64. It then
+# drafts a release with these files, their SBOMs, checksums and provenance. `docker load` reads the file of an image.
 name: release
 on:
   push:
@@ -12,7 +12,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    container: debian:12 # the archive needs the glibc that it was built with, or a later one
+    container: debian:12 # built here, the archive and the wheel run on glibc 2.34
     timeout-minutes: 60
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends make git ca-certificates
@@ -21,9 +21,11 @@ jobs:
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: the tag names the version of the source
         run: grep -F "project(streamit VERSION ${GITHUB_REF_NAME#v} " CMakeLists.txt
-      - run: make test dist deb STRICT=ON
+      - run: make test dist wheel deb STRICT=ON
       - run: tests/deploy/test_archive.py Unpacked
-      - run: mkdir release && cp build/dist/*.tar.gz build/deb/*.deb release
+      - run: apt-get install -y --no-install-recommends python3-pip python3-pytest
+      - run: tests/deploy/test_wheel.py Installed
+      - run: mkdir release && cp build/dist/* build/deb/*.deb release
       - uses: actions/upload-artifact@v4
         with:
           name: programs-${{ matrix.runner }}
@@ -44,7 +46,12 @@ jobs:
           docker run --detach --publish 127.0.0.1:9090:9090 "streamit:$version"
           curl --fail --retry 30 --retry-delay 1 --retry-all-errors http://127.0.0.1:9090/ready
           mkdir release
-          docker save "streamit:$version" | gzip > "release/streamit-$version-image-$(dpkg --print-architecture).tar.gz"
+          name=release/streamit-$version-image-$(dpkg --print-architecture)
+          docker save "streamit:$version" | gzip > "$name.tar.gz"
+          docker run --rm --entrypoint cat "streamit:$version" /etc/os-release > os-release
+          docker run --rm --entrypoint dpkg-query "streamit:$version" \
+              -W -f='${Package}\t${source:Package}=${source:Version}\t${Version}\t${Architecture}\n' |
+              tools/sbom.py "$version" os-release > "$name.cdx.json"
       - uses: actions/upload-artifact@v4
         with:
           name: image-${{ matrix.runner }}
@@ -55,11 +62,20 @@ jobs:
     timeout-minutes: 15
     permissions:
       contents: write
+      id-token: write # to sign the provenance
+      attestations: write
     steps:
       - uses: actions/download-artifact@v4
         with:
           merge-multiple: true
-      - run: sha256sum -- *.tar.gz *.deb > SHA256SUMS
+      - run: sha256sum -- *.tar.gz *.whl *.deb *.cdx.json > SHA256SUMS
+      - id: provenance
+        uses: actions/attest-build-provenance@v2
+        with:
+          subject-checksums: SHA256SUMS
+      - run: cp "$BUNDLE" provenance.sigstore.json
+        env:
+          BUNDLE: ${{ steps.provenance.outputs.bundle-path }}
       - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --verify-tag --notes "See CHANGELOG.md." ./*
         env:
           GH_TOKEN: ${{ github.token }}

@@ -2,6 +2,10 @@
 streamit_scripts(deploy alerts monitoring LABELS integration deploy release)
 streamit_scripts(deploy compose LABELS integration deploy release)
 streamit_test(deploy_archive LABELS integration deploy release COMMAND test_archive.py Unpacked)
+streamit_test(deploy_wheel LABELS integration deploy release COMMAND test_wheel.py Installed)
+# These download from PyPI and conda-forge.
+streamit_test(deploy_wheel_new_user LABELS integration deploy release extra COMMAND test_wheel.py NewUser)
+streamit_test(deploy_old_glibc LABELS integration deploy release extra COMMAND test_archive.py OldGlibc)
 # These download from Debian.
 streamit_scripts(deploy image LABELS integration deploy release extra TIMEOUT 5400)
 streamit_scripts(deploy packages LABELS integration deploy release extra TIMEOUT 3600)

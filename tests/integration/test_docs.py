@@ -137,6 +137,7 @@ class Names(unittest.TestCase):
 
     def test_options_settings_and_metrics(self):
         configuration, metrics = read("docs/reference/CONFIGURATION.md"), read("docs/reference/METRICS.md")
+        fixtures = read("deploy/wheel/streamit/_fixtures.py")  # their names look like metrics
         sections = {
             title: text for title, text in re.findall(r"^## `([\w.]+)`$(.*?)(?=^## |\Z)", configuration, re.M | re.S)
         }
@@ -150,7 +151,7 @@ class Names(unittest.TestCase):
                 name = re.split("[={ ]", word)[0]
                 section, _, option = name.rpartition(".")
                 if re.fullmatch(r"(streamit|process)_[a-z_]+", name):
-                    exists = f"| `{name}` |" in metrics
+                    exists = f"| `{name}` |" in metrics or f"def {name}(" in fixtures
                 elif re.fullmatch(r"node|broker|plugins\.\w+", section) and name not in (
                     "broker.id",
                     "broker.h",

@@ -1,0 +1,187 @@
+#!/usr/bin/python3
+"""The wheel of `make wheel`, installed by pip: its examples pass, and nothing outlives a test."""
+
+import concurrent.futures
+import glob
+import importlib
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from unittest import mock
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import harness
+
+# The forked child has all descriptors of pytest, and outlives it until its input ends.
+HANGING_TEST = """import os
+def test_hangs(streamit):
+    if os.fork() == 0:
+        os.setsid()
+        open("started", "w").close()
+    os.read(0, 1)
+    os._exit(0)
+"""
+
+
+def make_wheel(folder):
+    subprocess.run([os.path.join(harness.ROOT, "tools/dist.sh"), "--wheel", harness.BUILD, folder], check=True)
+    (wheel,) = glob.glob(f"{folder}/*.whl")
+    return wheel
+
+
+def processes_using(folder):
+    """{pid: command line} of the processes that have this folder in their command line."""
+    found = {}
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        try:
+            command = Path(f"/proc/{pid}/cmdline").read_text(errors="replace")
+        except OSError:
+            continue
+        if str(folder) in command:
+            found[int(pid)] = command
+    return found
+
+
+class WheelTest(harness.TestCase):
+    def setUp(self):
+        super().setUp()
+        self.tmp = self.path("temporary files")
+        os.mkdir(self.tmp)
+
+    def leftovers(self):
+        return [*processes_using(self.tmp).values(), *os.listdir(self.tmp)]
+
+    def check_examples(self, python, **environment):
+        pages = ("README.md", "docs/guides/testing-applications.md")
+        text = "".join(Path(harness.ROOT, page).read_text() for page in pages)
+        for index, code in enumerate(re.findall(r"^```python\n(.*?)^```", text, re.M | re.S)):
+            if "def test_" in code:
+                Path(self.path(f"test_{index}.py")).write_text(code)
+
+        done = subprocess.run(
+            [python, "-m", "pytest", "-W", "error"],
+            cwd=self.folder,
+            env={**os.environ, "TMPDIR": self.tmp, **environment},
+            capture_output=True,
+            text=True,
+        )
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        self.assertIn("3 passed", done.stdout)
+        self.assertEqual(self.leftovers(), [])
+
+
+class Installed(WheelTest):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        folder = cls.enterClassContext(tempfile.TemporaryDirectory(prefix="streamit-wheel-"))
+        cls.wheel = make_wheel(folder)
+        cls.site = f"{folder}/site packages"
+
+        # Under this umask the group can write the plugins, which a node refuses.
+        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-index", "--target", cls.site, cls.wheel]
+        subprocess.run(pip, check=True, umask=0o002)
+
+        sys.path.insert(0, cls.site)
+        cls.api = importlib.import_module("streamit")
+
+    def cluster(self, size, **arguments):
+        with mock.patch.object(tempfile, "tempdir", self.tmp):
+            return self.enterContext(self.api.Cluster(size, timeout_s=harness.WAIT_S, **arguments))
+
+    def test_the_examples_pass_with_a_proxy_in_the_environment(self):
+        proxy = f"http://127.0.0.1:{harness.reserve_port()}"
+        self.check_examples(sys.executable, PYTHONPATH=self.site, http_proxy=proxy, no_proxy="")
+
+    def test_the_command_is_installed(self):
+        output = subprocess.check_output([f"{self.site}/bin/streamit", "--help"], env={"PYTHONPATH": self.site})
+        self.assertIn(b"create-topic", output)
+
+    def test_the_tag_and_the_sbom_describe_the_files(self):
+        package = Path(self.site, "streamit")
+        binaries = [*package.glob("bin/*"), *package.glob("lib/**/*.so*")]
+        versions = subprocess.check_output(["readelf", "--version-info", *binaries], text=True)
+        minor = max(map(int, re.findall(r"GLIBC_2\.(\d+)", versions)))
+        self.assertIn(f"-manylinux_2_{minor}_", self.wheel)
+
+        needed = re.findall(r"(\S+)\.so\S* => (.*)", subprocess.check_output(["ldd", *binaries], text=True))
+        from_system = {name for name, path in needed if not path.startswith(self.site)}
+        self.assertLessEqual(from_system, {"libc", "libm", "libdl", "libpthread", "librt", "libstdc++", "libgcc_s"})
+
+        (info,) = Path(self.site).glob("*.dist-info")
+        packages = dict(line.split()[:2] for line in (info / "licenses/libraries.tsv").read_text().splitlines())
+        components = json.loads((info / "sboms/streamit.cdx.json").read_text())["components"]
+        self.assertCountEqual(packages, [name for name in os.listdir(package / "lib") if "streamit" not in name])
+        self.assertCountEqual(set(packages.values()), [entry["name"] for entry in components])
+
+    def test_a_failed_start_raises_with_the_message_of_the_node(self):
+        with self.assertRaisesRegex(self.api.Error, r"(?s)node 1 ended with status 2.*no_such_option"):
+            self.cluster(3, options={"broker.no_such_option": 1})
+        self.assertEqual(self.leftovers(), [])
+
+    def test_nodes_outlive_their_thread_and_start_one_by_one_after_all_were_down(self):
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            cluster = pool.submit(self.cluster, 3).result()
+        patient = ("--timeout-ms", str(harness.WAIT_S * 1000))
+        cluster.cli(*patient, "create-topic", "--name", "t", "--replication", "3")
+        cluster.cli(*patient, "produce", "--topic", "t", "--acks", "quorum", input="kept\n")
+
+        cluster.nodes[0].stop()
+        for node in cluster.nodes:
+            node.kill()
+            self.assertFalse(node.running)
+        for node in cluster.nodes:
+            node.start()
+        self.assertEqual(
+            cluster.cli(*patient, "consume", "--topic", "t", "--from", "beginning", "--count", "1"), "kept\n"
+        )
+
+        cluster.close()
+        self.assertEqual(self.leftovers(), [])
+        self.assertRaisesRegex(self.api.Error, "closed", cluster.start)
+
+    def test_nothing_outlives_the_killed_process_group_of_pytest(self):
+        Path(self.path("test_hangs.py")).write_text(HANGING_TEST)
+        pytest = harness.spawn(
+            [sys.executable, "-m", "pytest", "--capture=no", "--quiet"],
+            cwd=self.folder,
+            env={**os.environ, "TMPDIR": self.tmp, "PYTHONPATH": self.site},
+            stdin=subprocess.PIPE,
+            start_new_session=True,
+        )
+        with pytest:
+            harness.until("the start of the test", lambda: os.path.exists(self.path("started")))
+            self.assertEqual(len(processes_using(self.tmp)), 2)
+
+            os.killpg(pytest.pid, signal.SIGKILL)
+            harness.until(lambda: f"the end of {self.leftovers()}", lambda: not self.leftovers())
+
+    def test_nodes_end_with_their_supervisor(self):
+        for number in (signal.SIGTERM, signal.SIGKILL):
+            cluster = self.cluster(1)
+            (supervisor,) = [pid for pid, line in processes_using(self.tmp).items() if "_supervisor.py" in line]
+
+            os.kill(supervisor, number)
+            harness.until("the end of the node", lambda: not processes_using(self.tmp))
+            cluster.close()
+            self.assertEqual(self.leftovers(), [])
+
+
+class NewUser(WheelTest):
+    def test_the_examples_pass_in_an_empty_virtual_environment(self):
+        venv = self.path("venv")
+        subprocess.run([sys.executable, "-m", "venv", venv], check=True)
+        packages = [make_wheel(self.folder), "pytest", "confluent-kafka"]
+        subprocess.run([f"{venv}/bin/pip", "install", "--quiet", *packages], check=True, umask=0o022)
+
+        self.check_examples(f"{venv}/bin/python")
+
+
+if __name__ == "__main__":
+    harness.main()
