@@ -103,7 +103,7 @@ struct peerconn {
     const struct peerconn_ops *ops;
     void *engine;
     char address[320];
-    bool authenticated;    /* set by the engine: every link has a certified_id */
+    bool authenticated;    /* set by the engine: every link has a node's certificate */
     uint32_t threads;      /* set by the engine: see sti_peer_info */
     uint32_t incoming_max; /* the result of peerconn_incoming_max */
     atomic_bool started, draining, stopping;

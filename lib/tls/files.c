@@ -201,7 +201,8 @@ static int node_check(const struct tls *tls, const struct tls_files *files, cons
         reason = tls_cost_check(&der, &elements);
     }
 
-    if (reason == NULL && identity.node != tls->host->node->node_id) {
+    /* A certificate that all nodes share has no node ID. */
+    if (reason == NULL && identity.node >= 0 && identity.node != tls->host->node->node_id) {
         (void)snprintf(text, sizeof text, "names node %d, but this is node %d", (int)identity.node,
                        (int)tls->host->node->node_id);
         reason = text;

@@ -2,11 +2,14 @@
  *
  * A node's certificate must be valid for both servers and clients, and must name a node. A client
  * certificate from the same CA fails both checks. Nodes do not compare host names, because an
- * address may change and several nodes may share one.
+ * address may change and several nodes may share one. A name that is listed as "*=NAME" proves
+ * only that its holder is a node, for pods that all mount the same certificate.
  */
 #include <string.h>
 
 #include "tls_internal.h"
+
+#define ANY_NODE (-2) /* in place of a node ID; -1 means no node */
 
 bool tls_name_valid(const char *name, size_t len)
 {
@@ -38,7 +41,13 @@ static int32_t id_parse(const char *text, char end)
     return id <= INT32_MAX ? (int32_t)id : -1;
 }
 
-/* The ID of the node that has this certificate name, or -1 if there is none. */
+/* The ID in an item of tls_node_names, ANY_NODE, or -1 if it is invalid. */
+static int32_t item_id(const char *item)
+{
+    return strncmp(item, "*=", 2) == 0 ? ANY_NODE : id_parse(item, '=');
+}
+
+/* The ID of the node that has this certificate name, ANY_NODE, or -1 if there is none. */
 static int32_t node_of(const struct tls_conf *conf, const char *name)
 {
     if (conf->node_names.count == 0) {
@@ -48,7 +57,7 @@ static int32_t node_of(const struct tls_conf *conf, const char *name)
     for (size_t i = 0; i < conf->node_names.count; i++) {
         const char *item = conf->node_names.items[i], *equals = strchr(item, '=');
         if (equals != NULL && strcmp(equals + 1, name) == 0) {
-            return id_parse(item, '=');
+            return item_id(item);
         }
     }
     return -1;
@@ -58,15 +67,17 @@ int tls_node_names_check(const struct tls_conf *conf, struct sti_err *err)
 {
     for (size_t i = 0; i < conf->node_names.count; i++) {
         const char *item = conf->node_names.items[i], *equals = strchr(item, '=');
-        int32_t id = id_parse(item, '=');
-        if (id < 0 || equals == NULL || !tls_name_valid(equals + 1, strlen(equals + 1))) {
+        int32_t id = item_id(item);
+        if (id == -1 || equals == NULL || !tls_name_valid(equals + 1, strlen(equals + 1))) {
             return sti_err_set(
                 err, STI_E_CONFIG,
                 "tls_node_names: \"%.100s\" is not ID=NAME, such as \"1=a.example.com\"", item);
         }
         if (node_of(conf, equals + 1) != id) {
             return sti_err_set(err, STI_E_CONFIG,
-                               "tls_node_names: \"%.100s\" is listed for two nodes", equals + 1);
+                               "tls_node_names: \"%.100s\" is listed for two nodes; if all nodes "
+                               "share it, list it once, as *=NAME",
+                               equals + 1);
         }
     }
 
@@ -192,8 +203,9 @@ const char *tls_identify(const struct tls_files *files, enum tls_port port,
         return "is for clients only: it lacks the extended key usage serverAuth";
     }
 
-    out->node = node_of(files->conf, out->name);
-    if (out->node >= 0) {
+    int32_t node = node_of(files->conf, out->name);
+    if (node != -1) {
+        out->node = node == ANY_NODE ? -1 : node;
         return NULL;
     }
 

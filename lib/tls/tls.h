@@ -109,7 +109,7 @@ const char *tls_error(const struct tls_session *session);
 const char *tls_name(const struct tls_session *session);
 /* After TLS_DONE: its subject, as in struct tls_names. Valid until tls_session_free. */
 const char *tls_subject(const struct tls_session *session);
-/* After TLS_DONE on TLS_PORT_PEER: the node ID in the peer's certificate. Otherwise -1. */
+/* After TLS_DONE on TLS_PORT_PEER: the node ID in the peer's certificate, if any. Otherwise -1. */
 int32_t tls_node(const struct tls_session *session);
 
 /* For a server library that calls GnuTLS itself, in place of tls_handshake, tls_read and tls_write:

@@ -112,7 +112,7 @@ struct tls_files *tls_files_ref(struct tls *tls);
 struct tls_identity {
     char name[TLS_NAME_MAX + 1]; /* "" if there is no verified certificate */
     char subject[TLS_NAME_MAX + 1];
-    int32_t node; /* the node ID on TLS_PORT_PEER; else -1 */
+    int32_t node; /* the node ID on TLS_PORT_PEER, unless all nodes share the name; else -1 */
 };
 
 /* Check the option tls_node_names. @return STI_OK, STI_E_CONFIG */

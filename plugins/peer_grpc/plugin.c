@@ -34,7 +34,8 @@ static const struct sti_option *const options[] = {
     TLS_OPTION_ROWS(CONF),
     OPTION_ROW(CONF, "tls_node_names", tls.node_names, STRINGS,
                "The only certificate names that are accepted as nodes, each as ID=NAME, such as "
-               "1=a.example.com. Default: the name node-ID is accepted as that node.",
+               "1=a.example.com, or as *=NAME if all nodes share it. Default: the name node-ID is "
+               "accepted as that node.",
                .flags = STI_OPT_RELOADABLE),
     NULL};
 

@@ -118,6 +118,22 @@ class Peers(Case, cluster_load.LoadCase):
         self.assertFalse(self.greets(node, self.ca.node(3), 3))
         self.refused(node, "not in tls_node_names")
 
+    def test_all_nodes_can_share_a_name(self):
+        nodes, node = self.one()
+        shared = self.ca.custom("shared", "/O=x", f"subjectAltName=DNS:*.example.com,IP:{node.host}")
+        self.configure(nodes, node, "plugins.peer_grpc.tls_node_names=*=*.example.com,2=node-2", pair=shared)
+        node.start()
+        self.assertTrue(self.greets(node, shared, 2))
+        self.assertTrue(self.greets(node, shared, 7))
+
+        for pair, reason in [
+            (self.ca.node(2), "cannot be used as node 3"),
+            (self.ca.custom("web", "/CN=web.example.com"), "not in tls_node_names"),
+            (self.ca.custom("client", "/CN=*.example.com", "extendedKeyUsage=clientAuth"), "for clients only"),
+        ]:
+            self.assertFalse(self.greets(node, pair, 3), pair)
+            self.refused(node, reason)
+
     def test_a_name_with_nul_is_refused(self):
         node = self.one()[1].start()
         self.assertTrue(self.greets(node, self.ca.patched(self.ca.custom("a", "/CN=node-2"), b"node-2", b"node-3"), 3))
@@ -135,6 +151,7 @@ class Peers(Case, cluster_load.LoadCase):
             (self.ca.custom("many", "/CN=node-1", "subjectAltName=DNS:a" + ",DNS:a" * 1024), [], "1024 ASN.1 elements"),
             (None, [names + "a"], "is not ID=NAME"),
             (None, [names + "1=a,2=a"], "listed for two nodes"),
+            (None, [names + "*=a,2=a"], "list it once, as *=NAME"),
         ]:
             out = self.daemon(*self.one(*sets, pair=pair)[1].args()[1:], "--check")
             self.assertEqual(out.status, 2, out)
