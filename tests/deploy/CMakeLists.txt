@@ -6,6 +6,8 @@ streamit_test(deploy_wheel LABELS integration deploy release COMMAND test_wheel.
 # These download from PyPI and conda-forge.
 streamit_test(deploy_wheel_new_user LABELS integration deploy release extra COMMAND test_wheel.py NewUser)
 streamit_test(deploy_old_glibc LABELS integration deploy release extra COMMAND test_archive.py OldGlibc)
+# This needs Helm and the control plane of Kubernetes on PATH.
+streamit_scripts(deploy helm LABELS integration deploy release extra TIMEOUT 1800)
 # These download from Debian.
 streamit_scripts(deploy image LABELS integration deploy release extra TIMEOUT 5400)
 streamit_scripts(deploy packages LABELS integration deploy release extra TIMEOUT 3600)

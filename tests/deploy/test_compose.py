@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 """docker-compose.yml without an engine: each service runs with its own command, and the steps of docs/guides/deploy.md
-work from outside. The pods of the example for Kubernetes and a single container too."""
+work from outside. A single container too."""
 
 import contextlib
 import json
@@ -193,38 +193,6 @@ class Single(Case):
         harness.until("a node that hangs is not healthy", lambda: node.run(*age)[0] == 0 and not node.is_healthy())
         node.signal(signal.SIGCONT)
         harness.until("it is healthy again", node.is_healthy)
-
-
-class Kubernetes(Case):
-    def test_the_pods_form_a_cluster(self):
-        with open(os.path.join(harness.ROOT, "deploy/kubernetes/streamit.yaml"), encoding="utf-8") as file:
-            pods = next(part["spec"] for part in yaml.safe_load_all(file) if part["kind"] == "StatefulSet")
-        (container,) = pods["template"]["spec"]["containers"]
-        names = [f"streamit-{i}.streamit.shop.svc.cluster.local" for i in range(pods["replicas"])]
-        self.start_project(
-            {
-                f"streamit-{i}.{pods['serviceName']}": {
-                    "hostname": f"streamit-{i}",
-                    "entrypoint": container["command"],
-                    "ports": [],
-                    "alias": names[i],
-                    "environment": {row["name"]: row.get("value", "shop") for row in container["env"]},
-                    "volumes": [f"data{i}:{container['volumeMounts'][0]['mountPath']}"],
-                }
-                for i in range(pods["replicas"])
-            }
-        )
-        for pod in self.project.containers.values():
-            pod.start()
-        harness.until("a pod is healthy", pod.is_healthy)
-        self.assertEqual(
-            pod.run("streamit", "create-topic", "--name", "t", "--partitions", "6", "--replication", "3")[0], 0
-        )
-        self.assertEqual(pod.run("streamit", "produce", "--topic", "t", "--size", "100", "--count", "1000")[0], 0)
-        harness.until(
-            "full names are advertised",
-            lambda: kafka_brokers(f"{containers.NETWORK}2:9092") == {f"{name}:9092" for name in names},
-        )
 
 
 class Compose(Case):

@@ -1,0 +1,85 @@
+{{/* The options that follow from the values, as YAML. From three replicas on they do not depend on the number, so
+that scaling restarts no pod. */}}
+{{- define "streamit.options" -}}
+{{- $tls := dict }}
+{{- if .Values.tls.secretName }}
+{{- $tls = dict "tls" .Values.tls.mode "tls_ca" "/mnt/tls/ca.crt" }}
+{{- $tls = merge $tls (dict "tls_certificate" "/mnt/tls/tls.crt" "tls_key" "/mnt/tls/tls.key") }}
+{{- end }}
+node:
+  node_id: env:NODE_ID
+  data_dir: /var/lib/streamit
+  kafka_variables: report
+  cluster:
+    {{- range until (int (min 3 .Values.replicas)) }}
+    - {{ $.Release.Name }}-{{ . }}.{{ $.Release.Name }}:8081
+    {{- end }}
+broker:
+  assignment: coordinator_sticky
+  {{- if .Values.zones.enabled }}
+  rack: file:/mnt/zone/name
+  {{- end }}
+  {{- if .Values.auth.secretName }}
+  auth: auth_acl
+  {{- end }}
+plugins:
+  storage_mmap: {}
+  storage_memory: {}
+  metadata_raft: {}
+  replication_isr: {}
+  coordinator_sticky: {}
+  coordinator_range: {}
+  validator_json: {}
+  transport_grpc: {{ merge (dict "port" 8080 "advertised_host" "env:CLIENT_HOST") $tls | toJson }}
+  transport_kafka: {{ merge (dict "port" 9092 "advertised_host" "env:CLIENT_HOST") $tls | toJson }}
+  metrics_prom: {{ if include "streamit.https" . }}{{ toJson $tls }}{{ else }}{}{{ end }}
+  peer_grpc:
+    advertised_host: env:PEER_HOST
+    {{- if $tls }}
+    {{- toYaml $tls | nindent 4 }}
+    tls_node_names: [ "*={{ .Values.tls.certificateName | default (print "*." (include "streamit.domain" .)) }}" ]
+    {{- end }}
+  {{- if .Values.external.enabled }}
+  transport_kafka_external:
+    file: transport_kafka.so
+    port: 9094
+    advertised_host: env:EXTERNAL_HOST
+    {{- if eq .Values.external.type "NodePort" }}
+    advertised_port: env:NODE_PORT
+    {{- end }}
+    {{- with $tls }}{{ toYaml . | nindent 4 }}{{ end }}
+  {{- end }}
+  {{- if .Values.auth.secretName }}
+  auth_acl:
+    superusers: [ {{ .Values.auth.superuser | quote }} ]
+    superuser_password_file: /mnt/auth/password
+  {{- end }}
+  {{- if .Values.tieredStorage.enabled }}
+  objects_s3:
+    endpoint: {{ required "tieredStorage.endpoint is required" .Values.tieredStorage.endpoint | quote }}
+    bucket: {{ required "tieredStorage.bucket is required" .Values.tieredStorage.bucket | quote }}
+    region: {{ .Values.tieredStorage.region | quote }}
+    {{- if .Values.tieredStorage.secretName }}
+    credentials_file: /mnt/s3/credentials
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{/* A map in the syntax of libconfig. Helm reads numbers as floats; L makes an integer of 64 bits. */}}
+{{- define "streamit.libconfig" }}
+{{- range $key, $value := . }}
+{{- if kindIs "map" $value }}
+{{ $key }}: {
+{{- include "streamit.libconfig" $value | replace "\n" "\n  " }}
+};
+{{- else if or (kindIs "float64" $value) (kindIs "int64" $value) }}
+{{ $key }} = {{ int64 $value }}L;
+{{- else }}
+{{ $key }} = {{ toRawJson $value }};
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "streamit.config" }}
+{{- include "streamit.libconfig" (mergeOverwrite (include "streamit.options" . | fromYaml) .Values.config) | trim }}
+{{- end }}

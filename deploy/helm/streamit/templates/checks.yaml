@@ -1,0 +1,30 @@
+{{- /* Mistakes that the schema cannot explain or see. This file creates no object. */}}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,49}$" .Release.Name) }}
+{{- fail "the release name is used for Services: begin with a letter, and use at most 50 of a-z, 0-9 and -" }}
+{{- end }}
+
+{{- if and .Values.auth.secretName (not .Values.tls.secretName) }}
+{{- fail "auth.secretName needs tls.secretName, because nodes refuse passwords without TLS" }}
+{{- end }}
+
+{{- if and .Values.auth.users (not .Values.auth.secretName) }}
+{{- fail "auth.users needs auth.secretName, a Secret with their passwords" }}
+{{- end }}
+
+{{- with .Values.external }}
+{{- if and .enabled (eq .type "LoadBalancer") (not (contains "{n}" .host)) }}
+{{- fail "each load balancer needs its own name: set external.host, such as kafka-{n}.example.com" }}
+{{- end }}
+{{- end }}
+
+{{- /* A node that has been removed from the cluster is not ready. */}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" 0 }}
+{{- range $n := untilStep (int .Values.replicas) (int $running) 1 }}
+{{- $pod := printf "%s-%d" $.Release.Name $n }}
+{{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list }}
+{{- if and (eq .type "Ready") (eq .status "True") }}
+{{- $remedy := printf "run `streamit remove-broker %d`, and wait until the pod is not ready" (add1 $n) }}
+{{- fail (printf "cannot lower replicas while %s is in the cluster: %s" $pod $remedy) }}
+{{- end }}
+{{- end }}
+{{- end }}

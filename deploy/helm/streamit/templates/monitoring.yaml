@@ -1,0 +1,51 @@
+{{- if .Values.monitoring.enabled }}
+{{- $labels := mergeOverwrite (include "streamit.labels" . | fromYaml) .Values.monitoring.labels }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{ toJson $labels }}
+spec:
+  selector:
+    matchLabels: {{- include "streamit.nodeLabels" . | nindent 6 }}
+  endpoints:
+    - port: metrics
+      interval: 15s
+      # The alerts and the dashboard need these labels. The address of a pod changes, but its name stays.
+      relabelings:
+        - { targetLabel: job, replacement: streamit }
+        - { targetLabel: cluster, replacement: "{{ .Release.Namespace }}/{{ .Release.Name }}" }
+        - { targetLabel: instance, sourceLabels: [ __meta_kubernetes_pod_name ] }
+      {{- if include "streamit.https" . }}
+      scheme: https
+      tlsConfig:
+        serverName: {{ .Release.Name }}-0.{{ include "streamit.domain" . }} # all pods have the same certificate
+        ca:
+          secret: { name: {{ quote .Values.tls.secretName }}, key: ca.crt }
+      {{- if .Values.auth.secretName }}
+      basicAuth:
+        username: { name: {{ .Release.Name }}-monitoring, key: user }
+        password: { name: {{ quote .Values.auth.secretName }}, key: {{ quote .Values.monitoring.user }} }
+      {{- end }}
+      {{- end }}
+{{- if .Values.auth.secretName }}
+---
+# A ServiceMonitor takes a user name only from a Secret.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ .Release.Name }}-monitoring
+  labels: {{ toJson $labels }}
+data:
+  user: {{ b64enc .Values.monitoring.user | quote }}
+{{- end }}
+{{- if .Values.monitoring.alerts }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{ toJson $labels }}
+spec: {{- .Files.Get "files/alerts.yml" | nindent 2 }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,23 @@
+{{- if .Values.networkPolicy.enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "streamit.labels" $ | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "streamit.nodeLabels" . | nindent 6 }}
+  policyTypes: [ Ingress ]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {{- include "streamit.labels" . | nindent 14 }}
+    - ports: [ { port: 8080 }, { port: 9092 } ]
+      from: {{ toJson .Values.networkPolicy.clients }}
+    - ports: [ { port: 9090 } ]
+      from: {{ toJson .Values.networkPolicy.http }}
+    {{- if .Values.external.enabled }}
+    - ports: [ { port: 9094 } ]
+      from: {{ toJson .Values.networkPolicy.external }}
+    {{- end }}
+{{- end }}

@@ -1,0 +1,405 @@
+#!/usr/bin/python3
+"""The Helm chart: what it renders, and the steps of docs/guides/kubernetes.md against a real control plane."""
+
+import concurrent.futures
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import threading
+import unittest
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import confluent_kafka
+import yaml
+
+import certificates
+import containers
+import harness
+import kube
+
+CHART = os.path.join(harness.ROOT, "deploy/helm/streamit")
+DOMAIN = "streamit.shop.svc.cluster.local"
+SHOP = "/api/v1/namespaces/shop"
+PODS = [f"streamit-{n}" for n in range(5)]
+PARTITIONS = 10
+SECURE = {
+    "tls": {"secretName": "tls"},
+    "auth": {
+        "secretName": "users",
+        "users": {"shop": [{"allow": ["read", "write"], "topics": ["orders*"], "groups": ["shop"]}]},
+    },
+    "zones": {"enabled": True},
+    "external": {"enabled": True, "host": "localhost"},
+    "monitoring": {"enabled": True},
+}
+
+
+def needs(*programs):
+    missing = [program for program in programs if not shutil.which(program)]
+    return unittest.skipIf(missing, f"not on PATH: {', '.join(missing)}")
+
+
+def text_of(path):
+    return harness.read(os.path.join(harness.ROOT, path)).decode()
+
+
+@needs("helm")
+class Case(harness.TestCase):
+    def helm(self, *words, values=None):
+        command = ["helm", *words, "--namespace", "shop"]
+        if values is not None:
+            command += ["streamit", CHART, "--values", "-"]
+        env = {"PATH": os.environ["PATH"], "HOME": self.folder, "KUBECONFIG": self.path("kubeconfig")}
+        return subprocess.run(command, input=json.dumps(values), env=env, capture_output=True, text=True, check=False)
+
+
+class Rendered(Case):
+    def render(self, **values):
+        done = self.helm("template", values=values)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return {(part["kind"], part["metadata"]["name"]): part for part in yaml.safe_load_all(done.stdout) if part}
+
+    def test_the_version_is_that_of_the_project(self):
+        version = yaml.safe_load(text_of(f"{CHART}/Chart.yaml"))["version"]
+        self.assertIn(f"project(streamit VERSION {version} ", text_of("CMakeLists.txt"))
+
+    def test_the_examples_of_the_guide(self):
+        values = yaml.safe_load("".join(re.findall(r"```yaml\n(.*?)```", text_of("docs/guides/kubernetes.md"), re.S)))
+        service = self.render(**values)["Service", "streamit-2-external"]
+        self.assertIn("kafka-2.example.com", service["metadata"]["annotations"].values())
+
+    def test_a_node_accepts_options_of_each_type(self):
+        objects = self.render(
+            config={
+                "node": {"data_dir": self.path("data"), "log_levels": ["broker=debug"], "memory_bytes_max": 2**33},
+                "broker": {"follower_reads": False, "retention_ms": "3d", "rack": 'a"<\\'},
+                "plugins": {"transport_grpc": {"port": 0}, "second": {"file": "transport_kafka.so", "port": 1}},
+            },
+            tieredStorage={"enabled": True, "endpoint": "https://localhost", "bucket": "records", "secretName": "s3"},
+        )
+        config = objects["StatefulSet", "streamit"]["spec"]["template"]["metadata"]["annotations"]["streamit/config"]
+        for line in ("memory_bytes_max = 8589934592L;", "follower_reads = false;", "port = 0L;", "objects_s3: {"):
+            self.assertIn(line, config)
+
+        with open(self.path("credentials"), "w", encoding="ascii") as file:
+            file.write("aws_access_key_id = a\naws_secret_access_key = b\n")
+        with open(self.path("streamit.cfg"), "w", encoding="utf-8") as file:
+            file.write(config.replace("/mnt/s3", self.folder))
+        env = {**os.environ, "NODE_ID": "1", "PEER_HOST": "streamit-0.streamit", "CLIENT_HOST": "localhost"}
+        subprocess.run([harness.DAEMON, "--config", file.name, "--check"], env=env, check=True)
+
+    def test_mistakes_are_refused(self):
+        for values, text in [
+            ({"replica": 3}, "replica"),
+            ({"replicas": 0}, "replicas"),
+            ({"tls": {"secret": "tls"}}, "secret"),
+            ({"config": {"broker": {"retention_ms": 0.5}}}, "retention_ms"),
+            ({"auth": {"secretName": "users"}}, "needs tls.secretName"),
+            ({"auth": {"users": {"shop": []}}}, "needs auth.secretName"),
+            ({**SECURE, "auth": {"secretName": "users", "users": {"a;b": []}}}, "a;b"),
+            ({"external": {"enabled": True, "type": "LoadBalancer"}}, "set external.host"),
+            ({"tieredStorage": {"enabled": True}}, "tieredStorage.endpoint"),
+        ]:
+            done = self.helm("template", values=values)
+            self.assertNotEqual(done.returncode, 0, values)
+            self.assertIn(text, done.stderr)
+
+    def test_prometheus_gets_our_alerts_and_each_pod_once(self):
+        objects = self.render(**SECURE)
+        alerts = yaml.safe_load(text_of("deploy/prometheus/alerts.yml"))
+        self.assertEqual(objects["PrometheusRule", "streamit"]["spec"], alerts)
+
+        monitor = objects["ServiceMonitor", "streamit"]["spec"]
+        wanted = monitor["selector"]["matchLabels"].items()
+        selected = [key for key, part in objects.items() if wanted <= part["metadata"]["labels"].items()]
+        self.assertEqual([name for kind, name in selected if kind == "Service"], ["streamit"])
+        self.assertIn({"targetLabel": "job", "replacement": "streamit"}, monitor["endpoints"][0]["relabelings"])
+
+    def test_the_peer_port_is_closed_to_others(self):
+        rules = self.render()["NetworkPolicy", "streamit"]["spec"]["ingress"]
+        public = {port["port"] for rule in rules if not rule["from"] for port in rule["ports"]}
+        self.assertEqual(public, {8080, 9090, 9092})
+
+
+class Load(threading.Thread):
+    """Produces the numbers 0, 1, ... from outside of Kubernetes."""
+
+    def __init__(self, ca):
+        super().__init__(daemon=True)
+        self.settings = {
+            "bootstrap.servers": "localhost:31090,localhost:31091,localhost:31092",
+            "broker.address.family": "v4",
+            "security.protocol": "sasl_ssl",
+            "ssl.ca.location": ca.file,
+            "sasl.mechanism": "SCRAM-SHA-256",
+            "sasl.username": "shop",
+            "sasl.password": "password of shop",
+            "reconnect.backoff.max.ms": 1000,
+            "log_level": 0,
+        }
+        self.sent, self.reports, self.ended = 0, [], threading.Event()
+
+    def run(self):
+        producer = confluent_kafka.Producer({**self.settings, "enable.idempotence": True, "message.timeout.ms": 0})
+        while not self.ended.wait(0.05):
+            for partition in range(PARTITIONS):
+                producer.produce("orders", str(self.sent), partition=partition, on_delivery=self._report)
+                self.sent += 1
+            producer.poll(0)
+        producer.flush(harness.WAIT_S)
+
+    def _report(self, error, _message):
+        self.reports.append(error)
+
+    def wait_progress(self):
+        goal = self.sent + PARTITIONS
+        harness.until("records are acknowledged", lambda: len(self.reports) >= goal)
+
+    def read(self):
+        """The numbers in each partition."""
+        consumer = confluent_kafka.Consumer({**self.settings, "group.id": "shop", "enable.auto.commit": False})
+        consumer.assign([confluent_kafka.TopicPartition("orders", partition, 0) for partition in range(PARTITIONS)])
+        found = [[] for _ in range(PARTITIONS)]
+
+        def has_all():
+            for message in consumer.consume(10000, 0.5):
+                assert not message.error(), message.error()
+                found[message.partition()].append(int(message.value()))
+            return sum(map(len, found)) >= self.sent
+
+        harness.until("all records are read", has_all)
+        consumer.close()
+        return found
+
+
+@needs("curl", "jq", *kube.PROGRAMS)
+@unittest.skipIf(containers.missing(), f"containers need {containers.missing()}")
+class Installed(Case):
+    def setUp(self):
+        super().setUp()
+        self.plane = kube.ControlPlane(self.folder)
+        self.addCleanup(self.plane.close)
+        self.plane.start()
+        self.create_machines()
+        self.create_namespace()
+
+        services = {
+            pod: {"alias": f"{pod}.streamit {pod}.{DOMAIN}", "ports": [f"{31090 + n}:9094"]}
+            for n, pod in enumerate(PODS)
+        }
+        self.project = containers.Project(self.folder, {**services, "streamit-rollout": {"ports": []}})
+        self.addCleanup(self.project.close)
+        self.kubelet = kube.Kubelet(self.plane, "shop", self.project)
+        self.kubelet.start()
+        self.addCleanup(self.kubelet.close)
+        self.values = {**SECURE, "minReadySeconds": 1}
+
+    def tearDown(self):
+        if self._failed():
+            for container in self.project.containers.values():
+                if container.process:
+                    print(f"---- log of {container.name}\n{container.log_text()[-3000:]}", file=sys.stderr)
+
+    def create_machines(self):
+        """Zone a has more machines, so a pod on each machine is not enough for a pod in each zone."""
+        for n, zone in enumerate("aaaabc"):
+            labels = {"kubernetes.io/hostname": f"machine{n}", "topology.kubernetes.io/zone": zone}
+            capacity = {"cpu": "8", "memory": "32Gi", "pods": "10"}
+            self.plane.create("/api/v1/nodes", f"machine{n}", labels, status={"capacity": capacity})
+
+        for n in range(7):
+            spec = {"capacity": {"storage": "20Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/unused"}}
+            self.plane.create("/api/v1/persistentvolumes", f"disk{n}", spec=spec)
+
+    def create_namespace(self):
+        self.plane.create("/api/v1/namespaces", "shop", {"pod-security.kubernetes.io/enforce": "restricted"})
+        passwords = {user: f"password of {user}" for user in ("admin", "shop", "prometheus")}
+        self.plane.create(f"{SHOP}/secrets", "users", stringData=passwords)
+
+        self.ca = certificates.Authority(self.path("ca"))
+        pair = self.ca.custom("pods", "/O=shop", f"subjectAltName=DNS:*.{DOMAIN},DNS:localhost")
+        files = {"tls.crt": text_of(pair.certificate), "tls.key": text_of(pair.key), "ca.crt": text_of(self.ca.file)}
+        self.plane.create(f"{SHOP}/secrets", "tls", stringData=files)
+
+        # These kinds of the Prometheus Operator accept any content here.
+        group = "monitoring.coreos.com"
+        schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+        versions = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
+        for kind in ("ServiceMonitor", "PrometheusRule"):
+            names = {"kind": kind, "plural": f"{kind.lower()}s"}
+            spec = {"group": group, "scope": "Namespaced", "names": names, "versions": versions}
+            path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+            self.plane.create(path, f"{names['plural']}.{group}", spec=spec)
+        harness.until(
+            "both kinds exist",
+            lambda: len((self.plane.call("GET", f"/apis/{group}/v1") or {}).get("resources", [])) == 2,
+        )
+
+    def upgrade(self, **values):
+        self.values.update(values)
+        done = self.helm("upgrade", "--install", values=self.values)
+        self.assertEqual(done.returncode, 0, done.stderr)
+
+    def streamit(self, *words, check=True):
+        """As `kubectl exec streamit-0 -- streamit`."""
+        pod = self.project[PODS[0]]
+        variables = [f"{name}={value}" for name, value in pod.service["environment"].items()]
+        status, output = pod.run(*variables, "streamit", *map(str, words))
+        if check:
+            self.assertEqual(status, 0, output)
+        return output if status == 0 else None
+
+    def settled(self, count):
+        """Wait until the cluster has that many nodes, and all replicas are in place. Returns the nodes."""
+
+        def nodes():
+            cluster = json.loads(self.streamit("--json", "cluster", check=False) or "null")
+            if not cluster or any(cluster["partitions"][key] for key in ("offline", "under_replicated", "moving")):
+                return None
+            return len(cluster["nodes"]) == count and cluster["nodes"]
+
+        return harness.until(f"{count} nodes are in sync", nodes)
+
+    def pods(self):
+        pods = self.plane.call("GET", f"{SHOP}/pods?labelSelector=app.kubernetes.io/component=node")["items"]
+        return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in pods}
+
+    def wait_endpoints(self, pods, service="streamit-bootstrap"):
+        path = "/apis/discovery.k8s.io/v1/endpointslices?labelSelector=kubernetes.io/service-name=" + service
+
+        def ready():
+            endpoints = [e for part in self.plane.call("GET", path)["items"] for e in part["endpoints"] or []]
+            return sorted(e["targetRef"]["name"] for e in endpoints if e["conditions"]["ready"])
+
+        harness.until(lambda: f"{service} has {pods}, not {ready()}", lambda: ready() == pods)
+
+    def wait_rollout_is_blocked(self):
+        def count():
+            return self.project["streamit-rollout"].log_text().rpartition("replacing")[2].count("waiting: 2 of 3")
+
+        goal = count() + 3
+        harness.until("the rollout keeps waiting", lambda: count() >= goal)
+
+    def roll_out(self):
+        before = self.pods()
+        self.upgrade(image="streamit:next", config={"broker": {"default_partitions": 7}})
+        self.assertFalse(before.items() & self.pods().items())
+
+        self.streamit("create-topic", "other")
+        self.assertEqual(len(json.loads(self.streamit("--json", "describe-topic", "other"))["partitions"]), 7)
+
+    def roll_out_with_a_pod_down(self):
+        before = self.pods()
+        self.kubelet.down = {PODS[0]}
+        self.wait_endpoints(PODS[1:3])
+        self.wait_endpoints(PODS[:3], "streamit")
+
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            upgrade = pool.submit(self.upgrade, podAnnotations={"restart": "1"})
+            harness.until("a pod is replaced", lambda: self.pods() != before)
+            self.wait_rollout_is_blocked()
+            during = self.pods()
+            self.kubelet.down = set()
+            upgrade.result()
+
+        self.assertEqual([pod for pod in before if during.get(pod) == before[pod]], PODS[1:3])
+        self.assertFalse(before.items() & self.pods().items())
+
+    def roll_back_a_wrong_option(self):
+        before = self.pods()
+        done = self.helm("upgrade", "--timeout", "10s", values={**self.values, "config": {"broker": {"wrong": 1}}})
+        self.assertIn("post-upgrade", done.stderr)
+        harness.until("a pod is replaced", lambda: self.pods() != before)
+        self.wait_rollout_is_blocked()
+
+        done = self.helm("rollback", "streamit")
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertEqual(len(before.items() & self.pods().items()), 2)
+
+    def scale_out(self):
+        before = self.pods()
+        self.upgrade(replicas=5)
+        self.assertLess(before.items(), self.pods().items(), "scaling restarts no pod")
+        self.wait_endpoints(PODS[4:], "streamit-4-external")
+
+        self.settled(5)
+        self.streamit("reassign", "--balance")
+        harness.until("each node has replicas", lambda: all(node["replicas"] for node in self.settled(5)))
+
+    def scale_in(self):
+        self.assertIn("streamit remove-broker", self.helm("upgrade", values={**self.values, "replicas": 3}).stderr)
+
+        for node in (5, 4):
+            self.streamit("remove-broker", node)
+            self.settled(node - 1)
+        self.wait_endpoints(PODS[:3])
+        self.upgrade(replicas=3)
+
+        for pod in PODS[3:]:
+            claim = f"{SHOP}/persistentvolumeclaims/data-{pod}"
+            self.assertTrue(self.plane.call("DELETE", claim))
+            harness.until("the volume is deleted", lambda: not self.plane.call("GET", claim))
+
+    def start_after_all_pods_were_down(self):
+        before = self.pods()
+        self.kubelet.down = set(PODS)
+        self.wait_endpoints([])
+        for pod in PODS:
+            self.plane.call("DELETE", f"{SHOP}/pods/{pod}")
+        harness.until("all pods are new", lambda: len(self.pods().items() - before.items()) == len(PODS))
+
+        self.kubelet.down = set()
+        self.wait_endpoints(PODS)
+
+    def test_a_default_cluster_is_secured_in_two_upgrades(self):
+        self.values = {"minReadySeconds": 1}
+        self.upgrade()
+        self.streamit("create-topic", "orders")
+
+        anonymous = {"plugins": {"auth_acl": {"anonymous": "allow"}}}
+        self.upgrade(tls={**SECURE["tls"], "mode": "accept"}, auth=SECURE["auth"], config=anonymous)
+        self.assertEqual(self.project[PODS[0]].run("streamit", "list-topics")[0], 0)
+
+        self.upgrade(tls=SECURE["tls"], config={})
+        self.assertIn("TLS", self.project[PODS[0]].run("streamit", "list-topics")[1])
+        self.assertIn("orders", self.streamit("list-topics"))
+
+    def test_no_record_is_lost(self):
+        self.upgrade()
+        self.assertEqual(sorted(node["rack"] for node in self.settled(3)), ["a", "b", "c"])
+        self.assertIn("User:prometheus", self.streamit("acl", "list"))
+        self.streamit("create-topic", "orders", "--partitions", PARTITIONS)
+
+        load = Load(self.ca)
+        load.start()
+        self.addCleanup(load.ended.set)
+        load.wait_progress()
+        for step in (
+            self.roll_out,
+            self.roll_out_with_a_pod_down,
+            self.roll_back_a_wrong_option,
+            self.scale_out,
+            self.scale_in,
+            self.scale_out,
+            self.start_after_all_pods_were_down,
+        ):
+            print(f"{step.__name__}, after {load.sent} records", flush=True)
+            step()
+            load.wait_progress()
+        load.ended.set()
+        load.join()
+
+        self.assertEqual({len(up) for _, up in self.kubelet.stops}, {2}, self.kubelet.stops)
+        self.assertEqual((len(load.reports), [error for error in load.reports if error]), (load.sent, []))
+        for partition, numbers in enumerate(load.read()):
+            self.assertTrue(numbers == list(range(partition, load.sent, PARTITIONS)), f"partition {partition} differs")
+
+
+if __name__ == "__main__":
+    if not containers.missing():
+        containers.enter()
+    harness.main()
