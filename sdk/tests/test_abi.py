@@ -222,7 +222,7 @@ class FrozenHeaders(harness.TestCase):
         shutil.copytree(SDK / "abi/1.0/include", self.path("include"))
         # Helpers become a part of the plugin, so they are compiled with the frozen headers too.
         os.makedirs(self.path("include/lib/base"))
-        for name in ("assert.h", "hash.h", "option_row.h"):
+        for name in ("assert.h", "hash.h", "option_row.h", "xalloc.h"):
             shutil.copy(ROOT / "lib/base" / name, self.path("include/lib/base"))
         for name in ("engine.h", "fault.h"):
             shutil.copy(SDK / "include/streamit" / name, self.path("include/streamit"))
