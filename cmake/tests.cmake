@@ -9,7 +9,8 @@ if(STREAMIT_FAULTS)
   set(STREAMIT_FAULT_BUILD "${CMAKE_BINARY_DIR}")
 endif()
 set(STREAMIT_TEST_ENVIRONMENT "STREAMIT_BUILD=${CMAKE_BINARY_DIR}" "STREAMIT_FAULT_BUILD=${STREAMIT_FAULT_BUILD}"
-  "STREAMIT_SANITIZED=$<BOOL:${STREAMIT_SANITIZED}>" PYTHONDONTWRITEBYTECODE=1)
+  "STREAMIT_SANITIZED=$<BOOL:${STREAMIT_SANITIZED}>" PYTHONDONTWRITEBYTECODE=1
+  STREAMIT_PROFILES_FILE=/dev/null STREAMIT_PROFILE=)
 if(STREAMIT_ASAN)
   # The sanitizers of GCC 12 and clang 14 guess where the thread-local block of a loaded library is. The guess is wrong
   # if the block begins 16 bytes into a page, and the leak check then crashes at exit. Without the guess, the check

@@ -168,7 +168,10 @@ static bool printable(const char *text)
 const struct cli_option cli_global_options[] = {
     {"server", "HOST:PORT", CLI_OPT_SERVER,
      "broker to connect to, or several with commas (default: $STREAMIT_SERVER, then "
-     "localhost:8080)"},
+     "the profile, then localhost:8080)"},
+    {"profile", "NAME", CLI_OPT_PROFILE,
+     "stored server, TLS options and user (default: $STREAMIT_PROFILE, then that of `streamit "
+     "profile use`)"},
     {"json", NULL, CLI_OPT_JSON, "print results as JSON"},
     {"timeout-ms", "N", CLI_OPT_TIMEOUT, "how long to wait for the servers (default 30000)"},
     {"trace-id", "ID", CLI_OPT_TRACE, "trace ID to include in the server's logs"},
@@ -200,6 +203,9 @@ bool cli_global_option(struct cli *cli, int option, const char *value, int *stat
     switch (option) {
     case CLI_OPT_SERVER:
         cli->server = value;
+        return true;
+    case CLI_OPT_PROFILE:
+        cli->profile = value;
         return true;
     case CLI_OPT_JSON:
         cli->json = true;
@@ -384,6 +390,12 @@ int cli_next_option(struct cli *cli, int argc, char **argv, int *status)
             *status = CLI_USAGE;
         } else if (option == CLI_OPT_TOPIC) {
             cli->topic = optarg;
+            continue;
+        } else if (option == CLI_OPT_IF_EXISTS) {
+            cli->if_exists = true;
+            continue;
+        } else if (option == CLI_OPT_IF_NOT_EXISTS) {
+            cli->if_not_exists = true;
             continue;
         } else if (cli_global_option(cli, option, optarg, status) && *status == CLI_CONTINUE) {
             continue;

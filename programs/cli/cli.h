@@ -28,6 +28,7 @@ enum { CLI_CONTINUE = -1 };
 enum {
     CLI_ARGUMENT, /* an entry that only describes an argument in the help */
     CLI_OPT_SERVER = 256,
+    CLI_OPT_PROFILE,
     CLI_OPT_JSON,
     CLI_OPT_TIMEOUT,
     CLI_OPT_TRACE,
@@ -44,6 +45,8 @@ enum {
     CLI_OPT_TOKEN,
     CLI_OPT_HELP,
     CLI_OPT_TOPIC,
+    CLI_OPT_IF_EXISTS,
+    CLI_OPT_IF_NOT_EXISTS,
     CLI_OPT_OWN
 };
 
@@ -67,6 +70,17 @@ extern const struct cli_option cli_global_options[];
 #define CLI_TOPIC_OPTIONS                                                                          \
     CLI_TOPIC_OPTIONS_WITH("the topic, also --name T or just T as the first argument")
 
+/* The options of commands that delete or create something; see cli_skip_or_error. */
+#define CLI_IF_EXISTS_OPTION                                                                       \
+    {                                                                                              \
+        "if-exists", NULL, CLI_OPT_IF_EXISTS, "succeed if it does not exist"                       \
+    }
+#define CLI_IF_NOT_EXISTS_OPTION                                                                   \
+    {                                                                                              \
+        "if-not-exists", NULL, CLI_OPT_IF_NOT_EXISTS,                                              \
+            "if it exists, succeed and leave it as it is"                                          \
+    }
+
 struct cli_command;
 
 /* The options for TLS and authentication; NULL: not given. */
@@ -74,12 +88,14 @@ struct cli_credentials {
     uint32_t flags; /* STI_CLIENT_* */
     const char *ca, *certificate, *key;
     const char *user, *password_file, *token_file;
-    char *secret; /* the password or token, once it was read */
+    bool certificate_from_profile; /* so it does not override a user or token in a variable */
+    char *secret;                  /* the password or token, once it was read */
 };
 
 struct cli {
     struct cli_credentials *credentials;
-    const char *server;
+    const char *server;  /* before cli_connect: only --server, or NULL */
+    const char *profile; /* --profile, or NULL */
     const char *trace_id;
     const char *client_id; /* the program's name in the servers' logs and quotas */
     const char *topic;     /* NULL: none was given */
@@ -87,6 +103,8 @@ struct cli {
     uint32_t refresh_ms; /* interval of topic lookups; 0: the default of the library */
     bool timeout_given;
     bool json;
+    bool profile_applied;
+    bool if_exists, if_not_exists;
     int arguments; /* the most arguments that the command accepts; they start at argv[optind] */
     const struct cli_command *command;
     struct sti_client *client;
@@ -201,7 +219,15 @@ STI_PRINTF(2, 3) void cli_line(FILE *out, const char *fmt, ...);
 extern const char cli_default_server[];
 /* Print `error: CODE: sentence`; returns CLI_FAILED. */
 int cli_error(int code, const struct sti_err *err);
-/* Create a client with the command's settings.
+/* Report that nothing was done for `name`, and return CLI_OK, if --if-exists or --if-not-exists
+ * excuses the error. Otherwise like cli_error. */
+int cli_skip_or_error(const struct cli *cli, const char *name, int code, const struct sti_err *err);
+/* If set, cli_print_json adds its members to this object, and cli_error adds "error". They then
+ * print nothing. */
+extern _Thread_local json_t *cli_capture;
+/* Write indented JSON to a file, sync it and close `fd`. Returns false, with errno, on failure. */
+bool cli_write_json(int fd, const json_t *document);
+/* Create another client with the command's settings, after cli_connect.
  * @return CLI_OK, or CLI_FAILED after printing the error */
 int cli_client_new(const struct cli *cli, struct sti_client **out);
 /* When the latest wait for a quota ends, by cli_now_us; 0: there was none. */

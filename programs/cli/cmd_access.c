@@ -4,6 +4,7 @@
 
 #include "cli.h"
 #include "lib/base/secret.h"
+#include "profile.h"
 
 enum {
     OPT_NEW_PASSWORD_FILE = CLI_OPT_OWN,
@@ -41,6 +42,10 @@ static int run_login(struct cli *cli, int argc, char **argv)
     cli->arguments = argc; /* an unexpected argument may be a password, so do not quote it */
     if (cli_next_option(cli, argc, argv, &status) == CLI_MUST_EXIT) {
         return status;
+    }
+
+    if (cli_profile_apply(cli) != CLI_OK) {
+        return CLI_FAILED;
     }
 
     cli->credentials->user = cli_or_env(cli->credentials->user, "STREAMIT_USER");
@@ -105,6 +110,9 @@ static int run_user_create(struct cli *cli, int argc, char **argv)
     if (option == OPT_NEW_PASSWORD || argc - optind > 1) {
         return cli_secret_as_argument(cli, CLI_NEW_PASSWORD);
     }
+    if (replace && cli->if_not_exists) {
+        return cli_usage(cli, "expected either --replace or --if-not-exists");
+    }
     if (optind == argc) {
         return cli_usage(cli, "the name of the user is missing");
     }
@@ -126,7 +134,7 @@ static int run_user_create(struct cli *cli, int argc, char **argv)
     }
 
     if (rc != STI_OK) {
-        return cli_error(rc, &err);
+        return cli_skip_or_error(cli, name, rc, &err);
     }
     return print_user(cli, replace ? "set the password of" : "created", name);
 }
@@ -145,7 +153,8 @@ static int run_user_delete(struct cli *cli, int argc, char **argv)
     }
 
     int rc = sti_admin_delete_user(cli->client, argv[optind], &err);
-    return rc == STI_OK ? print_user(cli, "deleted", argv[optind]) : cli_error(rc, &err);
+    return rc == STI_OK ? print_user(cli, "deleted", argv[optind])
+                        : cli_skip_or_error(cli, argv[optind], rc, &err);
 }
 
 static int run_user_list(struct cli *cli, int argc, char **argv)
@@ -388,6 +397,24 @@ static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
     return rules_make(cli, r);
 }
 
+/* Remove the rules one by one, and keep in `r` those that existed. */
+static int remove_existing(const struct cli *cli, struct rules *r, struct sti_err *err)
+{
+    size_t removed = 0;
+
+    for (size_t i = 0; i < r->count; i++) {
+        int rc = sti_admin_remove_acls(cli->client, &r->acls[i], 1, err);
+        if (rc == STI_OK) {
+            r->acls[removed++] = r->acls[i];
+        } else if (rc != STI_E_NOT_FOUND) {
+            return rc;
+        }
+    }
+
+    r->count = removed;
+    return STI_OK;
+}
+
 static int run_acl_change(struct cli *cli, int argc, char **argv)
 {
     static struct rules r;
@@ -403,6 +430,9 @@ static int run_acl_change(struct cli *cli, int argc, char **argv)
     }
 
     int rc = (add ? sti_admin_add_acls : sti_admin_remove_acls)(cli->client, r.acls, r.count, &err);
+    if (rc == STI_E_NOT_FOUND && cli->if_exists) {
+        rc = remove_existing(cli, &r, &err);
+    }
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
@@ -461,6 +491,7 @@ static const struct cli_option user_create_options[] = {
     {"replace", NULL, OPT_REPLACE,
      "if the user exists, set its password; a new one revokes its tokens"},
     {"new-password", "", OPT_NEW_PASSWORD, NULL},
+    CLI_IF_NOT_EXISTS_OPTION,
     {0},
 };
 const struct cli_command cli_user_create = {
@@ -471,6 +502,7 @@ const struct cli_command cli_user_create = {
 
 static const struct cli_option user_delete_options[] = {
     {"NAME", NULL, CLI_ARGUMENT, "the user"},
+    CLI_IF_EXISTS_OPTION,
     {0},
 };
 const struct cli_command cli_user_delete = {
@@ -484,19 +516,29 @@ const struct cli_command cli_user_list = {"user list", "list the users",
                                                           "  streamit user list\n",
                                           run_user_list, NULL};
 
-static const struct cli_option rule_options[] = {
-    {"principal", "P", OPT_PRINCIPAL,
-     "User:NAME or just NAME; Cert:NAME for a client certificate; Oidc:NAME for a JWT; "
-     "'User:*', 'Cert:*' or 'Oidc:*' for all of them"},
-    {"allow", "OPS", OPT_ALLOW,
-     "operations, with commas: read, write, create, delete, alter, describe, all; from Kafka also "
-     "describe_configs, alter_configs, idempotent_write, cluster_action"},
-    {"deny", "OPS", OPT_DENY, "the same for rules that deny; they override those that allow"},
-    {"topic", "T", OPT_RESOURCE + STI_ADMIN_ACL_TOPIC, "a topic, 'PREFIX*' or '*'; repeatable"},
-    {"group", "G", OPT_RESOURCE + STI_ADMIN_ACL_GROUP, "a group, 'PREFIX*' or '*'; repeatable"},
-    {"transactional-id", "ID", OPT_RESOURCE + STI_ADMIN_ACL_TRANSACTIONAL_ID,
-     "a transactional id, 'PREFIX*' or '*'; repeatable"},
-    {"cluster", NULL, OPT_RESOURCE + STI_ADMIN_ACL_CLUSTER, "the cluster itself"},
+/* clang-format off */
+#define RULE_OPTIONS \
+    {"principal", "P", OPT_PRINCIPAL, \
+     "User:NAME or just NAME; Cert:NAME for a client certificate; Oidc:NAME for a JWT; " \
+     "'User:*', 'Cert:*' or 'Oidc:*' for all of them"}, \
+    {"allow", "OPS", OPT_ALLOW, \
+     "operations, with commas: read, write, create, delete, alter, describe, all; from Kafka also " \
+     "describe_configs, alter_configs, idempotent_write, cluster_action"}, \
+    {"deny", "OPS", OPT_DENY, "the same for rules that deny; they override those that allow"}, \
+    {"topic", "T", OPT_RESOURCE + STI_ADMIN_ACL_TOPIC, "a topic, 'PREFIX*' or '*'; repeatable"}, \
+    {"group", "G", OPT_RESOURCE + STI_ADMIN_ACL_GROUP, "a group, 'PREFIX*' or '*'; repeatable"}, \
+    {"transactional-id", "ID", OPT_RESOURCE + STI_ADMIN_ACL_TRANSACTIONAL_ID, \
+     "a transactional id, 'PREFIX*' or '*'; repeatable"}, \
+    {"cluster", NULL, OPT_RESOURCE + STI_ADMIN_ACL_CLUSTER, "the cluster itself"}
+/* clang-format on */
+static const struct cli_option acl_add_options[] = {
+    RULE_OPTIONS,
+    {"if-not-exists", NULL, CLI_OPT_IF_NOT_EXISTS, "succeed if a rule exists (the default)"},
+    {0},
+};
+static const struct cli_option acl_remove_options[] = {
+    RULE_OPTIONS,
+    {"if-exists", NULL, CLI_OPT_IF_EXISTS, "remove the rules that exist, and skip the others"},
     {0},
 };
 const struct cli_command cli_acl_add = {
@@ -509,14 +551,14 @@ const struct cli_command cli_acl_add = {
                "  streamit acl add --principal alice --allow write --topic 'orders.*'\n"
                "  streamit acl add --principal alice --allow read --topic orders --group billing\n"
                "  streamit acl add --principal alice --allow write --transactional-id 'pay*'\n",
-    run_acl_change, rule_options};
+    run_acl_change, acl_add_options};
 
 const struct cli_command cli_acl_remove = {
     "acl remove", "remove rules",
     RULES_HELP "Name the rules as `streamit acl list` shows them. If one does not exist, none is "
-               "removed. " SUPERUSERS_HELP "Example:\n"
+               "removed, unless you give --if-exists. " SUPERUSERS_HELP "Example:\n"
                "  streamit acl remove --principal alice --allow write --topic 'orders.*'\n",
-    run_acl_change, rule_options};
+    run_acl_change, acl_remove_options};
 
 static const struct cli_option acl_list_options[] = {
     {"principal", "P", OPT_PRINCIPAL, "only the rules that name exactly this principal"},

@@ -244,7 +244,9 @@ static int change(struct cli *cli, const struct sti_admin_change *request)
 
     int rc = sti_admin_change_cluster(cli->client, request, &changed, &err);
     if (rc != STI_OK) {
-        return cli_error(rc, &err);
+        char node[16];
+        (void)snprintf(node, sizeof node, "%d", request->node);
+        return cli_skip_or_error(cli, node, rc, &err);
     }
 
     if (cli->json) {
@@ -619,6 +621,12 @@ const struct cli_command cli_undrain = {
     "  streamit undrain 1\n",
     run_undrain, node_options};
 
+static const struct cli_option remove_broker_options[] = {
+    {"NODE", NULL, CLI_ARGUMENT, "the id of the node"},
+    {"dry-run", NULL, OPT_DRY_RUN, DRY_RUN},
+    CLI_IF_EXISTS_OPTION,
+    {0},
+};
 const struct cli_command cli_remove_broker = {
     "remove-broker", "remove a node from the cluster permanently",
     "Its replicas move to other nodes first; `streamit reassign --status` shows the progress. The\n"
@@ -626,7 +634,7 @@ const struct cli_command cli_remove_broker = {
     "the node is down and has the only copy of a partition; the removal then waits.\n\n"
     "Example:\n"
     "  streamit remove-broker 1 --dry-run\n",
-    run_remove, node_options};
+    run_remove, remove_broker_options};
 
 static const struct cli_option elect_leaders_options[] = {
     CLI_TOPIC_OPTIONS_WITH("only this topic, also as the argument (default: all topics)"),

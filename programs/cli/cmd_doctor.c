@@ -19,6 +19,7 @@
 #include <unistd.h>
 
 #include "advice.h"
+#include "bundle.h"
 #include "cli.h"
 #include "kernel/node.h"
 #include "lib/base/escape.h"
@@ -32,6 +33,8 @@
 
 enum {
     OPT_CONFIG = CLI_OPT_OWN,
+    OPT_BUNDLE,
+    OPT_LOG,
     NODE_WAIT_MS = 5000,
     FENCED_WAIT_MS = 1000,
     GROUPS_US = 20000000, /* for all groups together */
@@ -946,15 +949,30 @@ static void print_all(const struct doctor *d)
 static int run_doctor(struct cli *cli, int argc, char **argv)
 {
     struct doctor d = {.cli = cli, .node = -1};
-    const char *config = NULL;
+    const char *config = NULL, *log = NULL, *file = NULL;
+    bool bundle = false;
     int status, option;
 
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
-        config = optarg;
+        if (option == OPT_BUNDLE) {
+            bundle = true;
+            file = optarg;
+            cli->arguments = file == NULL ? 1 : 0;
+        } else if (option == OPT_LOG) {
+            log = optarg;
+        } else {
+            config = optarg;
+        }
     }
 
     if (option == CLI_MUST_EXIT) {
         return status;
+    }
+    if (bundle) {
+        return cli_bundle(cli, optind < argc ? argv[optind] : file, config, log);
+    }
+    if (log != NULL) {
+        return cli_usage(cli, "--log needs --bundle");
     }
 
     d.clocks = json_array();
@@ -985,6 +1003,10 @@ static const struct cli_option doctor_options[] = {
     {"config", "FILE", OPT_CONFIG,
      "check the machine for a node that does not run: limits of this shell, memory, and the disk "
      "of the data folder"},
+    {"bundle", "", OPT_BUNDLE,
+     "write a file for a bug report, without secrets or records; its name may follow (default: "
+     "streamit-bundle-TIME.json). With --config, it also has the settings of that file"},
+    {"log", "FILE", OPT_LOG, "add the end of a node's log to the bundle; - is standard input"},
     {0},
 };
 const struct cli_command cli_doctor = {
@@ -994,6 +1016,9 @@ const struct cli_command cli_doctor = {
     "matters, and what to do. A problem fails now or will fail under load. A warning is a risk "
     "that you may accept. The exit status is 1 if there are problems, and 0 if there are only "
     "warnings. In JSON, \"holders\" names the client that holds most of each resource.\n\n"
+    "With --bundle, the exit status is 0 if the file was written, also if nodes are down. The "
+    "default of --timeout-ms is then 3000.\n\n"
     "Example:\n"
-    "  streamit doctor\n",
+    "  streamit doctor\n"
+    "  streamit doctor --bundle report.json --config node.cfg --log node.log\n",
     run_doctor, doctor_options};

@@ -505,7 +505,7 @@ static int run_delete(struct cli *cli, int argc, char **argv)
     int rc = topic == NULL ? sti_admin_delete_group(cli->client, name, &err)
                            : sti_admin_delete_offsets(cli->client, name, topic, &err);
     if (rc != STI_OK) {
-        return cli_error(rc, &err);
+        return cli_skip_or_error(cli, name, rc, &err);
     }
 
     if (cli->json) {
@@ -596,6 +596,7 @@ static const struct cli_option delete_group_options[] = {
     {"group", "G", OPT_GROUP, "the group, also --name G or just G"},
     {"topic", "T", OPT_ONLY_TOPIC, "delete only the offsets in this topic"},
     {"name", "G", OPT_GROUP, NULL},
+    CLI_IF_EXISTS_OPTION,
     {0},
 };
 const struct cli_command cli_delete_group = {

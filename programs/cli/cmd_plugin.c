@@ -209,7 +209,9 @@ static int run_new(struct cli *cli, int argc, char **argv)
     struct sti_err err = {0};
     int rc = make_plugin(interfaces[interface], name, language == 1, &err);
     if (rc != STI_OK) {
-        return cli_error(rc, &err);
+        /* A reserved name has the same error code as an existing folder. */
+        return access(name, F_OK) == 0 ? cli_skip_or_error(cli, name, rc, &err)
+                                       : cli_error(rc, &err);
     }
 
     if (cli->json) {
@@ -228,6 +230,7 @@ static const struct cli_option plugin_new_options[] = {
      "peer, objects or validator"},
     {"name", "N", NAME, "name of the plugin and of its new folder"},
     {"language", "c|c++", LANGUAGE, "language of the source (default c)"},
+    CLI_IF_NOT_EXISTS_OPTION,
     {0},
 };
 const struct cli_command cli_plugin_new = {

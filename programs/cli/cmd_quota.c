@@ -173,12 +173,21 @@ static int run_change(struct cli *cli, int argc, char **argv)
     return CLI_OK;
 }
 
-static const struct cli_option options[] = {
-    {"principal", "P", OPT_PRINCIPAL,
-     "User:NAME or just NAME; Cert:NAME for a client certificate; Oidc:NAME for a JWT; "
-     "'*' for each one without a rate "
-     "of its own"},
-    {"for-client-id", "ID", OPT_CLIENT_ID, "or a client ID, or '*'; client IDs can be faked"},
+/* clang-format off */
+#define CLIENT_OPTIONS \
+    {"principal", "P", OPT_PRINCIPAL, \
+     "User:NAME or just NAME; Cert:NAME for a client certificate; Oidc:NAME for a JWT; " \
+     "'*' for each one without a rate " \
+     "of its own"}, \
+    {"for-client-id", "ID", OPT_CLIENT_ID, "or a client ID, or '*'; client IDs can be faked"}
+/* clang-format on */
+static const struct cli_option set_options[] = {
+    CLIENT_OPTIONS,
+    {0},
+};
+static const struct cli_option remove_options[] = {
+    CLIENT_OPTIONS,
+    {"if-exists", NULL, CLI_OPT_IF_EXISTS, "succeed if it does not exist (the default)"},
     {0},
 };
 const struct cli_command cli_quota_set = {
@@ -192,7 +201,7 @@ const struct cli_command cli_quota_set = {
     "Example:\n"
     "  streamit quota set --principal alice producer_byte_rate=10M\n"
     "  streamit quota set --for-client-id export request_percentage=20\n",
-    run_change, options};
+    run_change, set_options};
 const struct cli_command cli_quota_list = {
     "quota list", "list the stored quotas",
     "The quotas in the configuration files of the nodes (broker.quotas) are not listed.\n\n"
@@ -205,4 +214,4 @@ const struct cli_command cli_quota_remove = {
     "Example:\n"
     "  streamit quota remove --principal alice producer_byte_rate\n"
     "  streamit quota remove --for-client-id export\n",
-    run_change, options};
+    run_change, remove_options};

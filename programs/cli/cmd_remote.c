@@ -359,6 +359,16 @@ static void print_restored(const struct cli *cli, const struct sti_admin_restore
     json_decref(command);
 }
 
+static bool topic_exists(const struct cli *cli, const char *name)
+{
+    struct sti_admin_description *topic = NULL;
+    struct sti_err err;
+
+    int rc = sti_admin_describe_topic(cli->client, name, &topic, &err);
+    sti_admin_description_free(topic);
+    return rc == STI_OK;
+}
+
 static int run_restore(struct cli *cli, int argc, char **argv)
 {
     struct sti_admin_remote *remote;
@@ -377,6 +387,15 @@ static int run_restore(struct cli *cli, int argc, char **argv)
     args.restore.replication = (int32_t)args.replication;
 
     int rc = sti_admin_restore_topic(cli->client, &args.restore, args.timeout_ms, &remote, &err);
+
+    /* A repeated restore can also be refused because of the log that the first one has created. */
+    const char *name = args.restore.new_name != NULL ? args.restore.new_name : cli->topic;
+    bool conflict = rc == STI_E_ALREADY_EXISTS || rc == STI_E_PRECONDITION;
+    if (conflict && cli->if_not_exists && topic_exists(cli, name)) {
+        rc = sti_err_set(&err, STI_E_ALREADY_EXISTS, "topic %s already exists", name);
+        return cli_skip_or_error(cli, name, rc, &err);
+    }
+
     if (rc != STI_OK) {
         status = cli_error(rc, &err);
         if ((err.traits & STI_TRAIT_INDEFINITE) != 0 &&
@@ -447,6 +466,7 @@ static const struct cli_option restore_topic_options[] = {
      "never run again"},
     {"dry-run", NULL, OPT_DRY_RUN,
      "show the result, but change nothing; it fails with DATA_LOSS if records would be missing"},
+    CLI_IF_NOT_EXISTS_OPTION,
     {0},
 };
 const struct cli_command cli_restore_topic = {

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "cli.h"
+#include "lib/base/xalloc.h"
 #include "streamit/move.h"
 
 enum {
@@ -13,6 +14,7 @@ enum {
     OPT_DEFAULTS,
     OPT_ALLOW_DATA_LOSS,
     OPT_PARTITION,
+    OPT_NAME,
     OPT_BEFORE
 };
 
@@ -98,7 +100,7 @@ static int run_create(struct cli *cli, int argc, char **argv)
                                     (int32_t)args.replication, args.settings.rows,
                                     args.settings.count, &created, &err);
     if (rc != STI_OK) {
-        return cli_error(rc, &err);
+        return cli_skip_or_error(cli, args.name, rc, &err);
     }
 
     cli_uuid(created.topic_id, id);
@@ -144,28 +146,85 @@ static int run_alter(struct cli *cli, int argc, char **argv)
     return CLI_OK;
 }
 
+/* Delete one topic, and append the outcome to `results`. Prints everything but JSON. */
+static int delete_topic(const struct cli *cli, const char *name, json_t *results)
+{
+    struct sti_err err;
+    json_t *result = json_pack("{s:o}", "name", cli_json_name(name));
+    json_array_append_new(results, result);
+
+    int rc = sti_admin_delete_topic(cli->client, name, &err);
+    bool skipped = rc == STI_E_UNKNOWN_TOPIC && cli->if_exists;
+    if (skipped) {
+        json_object_set_new(result, "skipped", json_true());
+    } else if (rc != STI_OK) {
+        json_object_set_new(result, "error", json_string(sti_status_name(rc)));
+        (void)cli_error(rc, &err);
+        return rc;
+    }
+
+    if (!cli->json) {
+        cli_line(stdout, skipped ? "skipped: topic %s does not exist" : "deleted topic %s", name);
+    }
+    return STI_OK;
+}
+
+static int delete_topics(struct cli *cli, const char *const *names, size_t count)
+{
+    if (count == 0) {
+        return cli_usage(cli, "the name of the topic is missing");
+    }
+    if (cli_connect(cli) != CLI_OK) {
+        return CLI_FAILED;
+    }
+
+    json_t *results = json_array();
+    int status = CLI_OK;
+    for (size_t i = 0; i < count; i++) {
+        int rc = delete_topic(cli, names[i], results);
+        if (rc != STI_OK) {
+            status = CLI_FAILED;
+        }
+
+        /* Each further topic would fail in the same way, perhaps after a whole timeout. */
+        bool affects_all =
+            rc == STI_E_UNAVAILABLE || rc == STI_E_TIMED_OUT || rc == STI_E_UNAUTHENTICATED;
+        if (affects_all && i + 1 < count) {
+            cli_line(stderr, "The topics after %s were not deleted.", names[i]);
+            break;
+        }
+    }
+
+    if (cli->json && count > 1) {
+        cli_print_json(json_pack("{s:O}", "topics", results));
+    } else if (cli->json && status == CLI_OK) {
+        cli_print_json(json_incref(json_array_get(results, 0)));
+    }
+
+    json_decref(results);
+    return status;
+}
+
 static int run_delete(struct cli *cli, int argc, char **argv)
 {
-    struct topic_args args;
-    struct sti_err err;
+    const char **names = xcalloc((size_t)argc, sizeof *names);
+    size_t count = 0;
+    int status, option;
 
-    int status = parse(cli, argc, argv, &args, false);
-    if (status != CLI_CONTINUE) {
-        return status;
+    cli->arguments = argc;
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
+        names[count++] = optarg;
     }
 
-    int rc = sti_admin_delete_topic(cli->client, args.name, &err);
-    if (rc != STI_OK) {
-        return cli_error(rc, &err);
+    if (option != CLI_MUST_EXIT) {
+        while (optind < argc) {
+            names[count++] = argv[optind++];
+        }
+        status = delete_topics(cli, names, count);
     }
 
-    if (cli->json) {
-        cli_print_json(json_pack("{s:s}", "name", args.name));
-    } else {
-        printf("deleted topic %s\n", args.name);
-    }
-
-    return CLI_OK;
+    free(names);
+    return status;
 }
 
 /* ---- listing and describing ------------------------------------------------------------------ */
@@ -428,8 +487,12 @@ static int delete_records(struct cli *cli, struct topic_args *args, int32_t firs
         cli_print_json(json_pack("{s:s,s:O}", "topic", args->name, "partitions", rows));
     }
 
+    bool began = json_array_size(rows) > 0;
     json_decref(rows);
-    return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
+    if (rc == STI_OK) {
+        return CLI_OK;
+    }
+    return began ? cli_error(rc, &err) : cli_skip_or_error(cli, args->name, rc, &err);
 }
 
 /* Check that each of `count` partitions has a leader, and reaches the offset if one is given. */
@@ -470,7 +533,7 @@ static int run_delete_records(struct cli *cli, int argc, char **argv)
 
     int rc = sti_admin_describe_topic(cli->client, args.name, &d, &err);
     if (rc != STI_OK) {
-        return cli_error(rc, &err);
+        return cli_skip_or_error(cli, args.name, rc, &err);
     }
 
     int32_t count = (int32_t)d->partition_count;
@@ -497,6 +560,7 @@ static const struct cli_option create_topic_options[] = {
      "a setting, repeatable: retention.ms=7d, retention.bytes=10G, segment.bytes, "
      "max.message.bytes, cleanup.policy=compact, min.insync.replicas, flush.policy=commit and "
      "others, which `describe-topic` lists"},
+    CLI_IF_NOT_EXISTS_OPTION,
     {0},
 };
 const struct cli_command cli_create_topic = {
@@ -550,13 +614,18 @@ const struct cli_command cli_list_topics = {"list-topics", "list the topics",
                                             run_list, NULL};
 
 static const struct cli_option delete_topic_options[] = {
-    CLI_TOPIC_OPTIONS,
+    {"topic", "T", OPT_NAME, "a topic, also --name T or just T; repeatable"},
+    {"name", "T", OPT_NAME, NULL},
+    CLI_IF_EXISTS_OPTION,
     {0},
 };
-const struct cli_command cli_delete_topic = {"delete-topic", "delete a topic and all its records",
-                                             "Example:\n"
-                                             "  streamit delete-topic orders\n",
-                                             run_delete, delete_topic_options};
+const struct cli_command cli_delete_topic = {
+    "delete-topic", "delete topics and all their records",
+    "If one topic is refused, the others are still deleted, and the exit status is 1. With several "
+    "topics, the JSON result has a list \"topics\".\n\n"
+    "Example:\n"
+    "  streamit delete-topic orders returns --if-exists\n",
+    run_delete, delete_topic_options};
 
 static const struct cli_option delete_records_options[] = {
     CLI_TOPIC_OPTIONS,
@@ -564,6 +633,7 @@ static const struct cli_option delete_records_options[] = {
     {"before", "W", OPT_BEFORE,
      "the first record that stays: an offset, a time as for `consume --from`, or end, which "
      "deletes all records"},
+    {"if-exists", NULL, CLI_OPT_IF_EXISTS, "succeed if the topic does not exist"},
     {0},
 };
 const struct cli_command cli_delete_records = {

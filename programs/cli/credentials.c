@@ -204,7 +204,7 @@ static int identity_apply(struct cli_credentials *given, struct sti_client_confi
 {
     bool wants_login =
         given->user != NULL || given->token_file != NULL || given->password_file != NULL;
-    if (given->certificate != NULL && !wants_login) {
+    if (given->certificate != NULL && !given->certificate_from_profile && !wants_login) {
         return STI_OK;
     }
 

@@ -10,6 +10,7 @@
 #include "lib/base/stdfds.h"
 #include "lib/base/suggest.h"
 #include "lib/base/xalloc.h"
+#include "profile.h"
 
 volatile sig_atomic_t cli_interrupted;
 
@@ -64,6 +65,12 @@ static const struct {
     {&cli_quota_set, "Quotas"},
     {&cli_quota_list, NULL},
     {&cli_quota_remove, NULL},
+    {&cli_profile_create, "Profiles"},
+    {&cli_profile_set, NULL},
+    {&cli_profile_use, NULL},
+    {&cli_profile_list, NULL},
+    {&cli_profile_show, NULL},
+    {&cli_profile_delete, NULL},
     {&cli_dump, "Files of a node"},
     {&cli_reload, "Plugins"},
     {&cli_plugin_list, NULL},
@@ -134,7 +141,8 @@ static void print_help(const struct cli_command *command)
 
     printf("streamit: work with a StreamIt node or cluster\n\n"
            "  streamit [--server HOST:PORT[,...]] [--json] [--timeout-ms N] [--trace-id ID]\n"
-           "           [--client-id ID] [--tls-ca F] [--user NAME] COMMAND [OPTIONS]\n");
+           "           [--client-id ID] [--profile NAME] [--tls-ca F] [--user NAME]\n"
+           "           COMMAND [OPTIONS]\n");
 
     for (int i = 0; i < COMMAND_COUNT; i++) {
         if (commands[i].heading != NULL) {
@@ -304,13 +312,8 @@ static void tune_malloc(void)
 int main(int argc, char **argv)
 {
     struct cli_credentials credentials = {.flags = 0};
-    struct cli cli = {.credentials = &credentials,
-                      .timeout_ms = 30000,
-                      .server = cli_or_env(NULL, "STREAMIT_SERVER"),
-                      .client_id = "streamit-cli"};
-    if (cli.server == NULL) {
-        cli.server = cli_default_server;
-    }
+    struct cli cli = {
+        .credentials = &credentials, .timeout_ms = 30000, .client_id = "streamit-cli"};
 
     stdfds_init();
     tune_malloc();

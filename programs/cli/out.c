@@ -9,8 +9,10 @@
 #include <unistd.h>
 
 #include "cli.h"
+#include "lib/base/assert.h"
 #include "lib/base/base64.h"
 #include "lib/base/escape.h"
+#include "profile.h"
 
 enum { COLUMNS_DEFAULT = 80 };
 
@@ -28,11 +30,20 @@ void cli_line(FILE *out, const char *fmt, ...)
 }
 
 const char cli_default_server[] = "localhost:8080";
-static bool server_is_default; /* neither --server nor STREAMIT_SERVER has named one */
+static bool server_is_default; /* no option, variable or profile has named one */
+
+_Thread_local json_t *cli_capture;
 
 int cli_error(int code, const struct sti_err *err)
 {
     bool has_message = err != NULL && err->msg[0] != '\0';
+
+    if (cli_capture != NULL) {
+        json_object_set_new(cli_capture, "code", json_string(sti_status_name(code)));
+        json_object_set_new(cli_capture, "error",
+                            cli_json_name(has_message ? err->msg : sti_status_text(code)));
+        return CLI_FAILED;
+    }
 
     fflush(stdout);
     cli_line(stderr, "error: %s: %s", sti_status_name(code),
@@ -46,6 +57,23 @@ int cli_error(int code, const struct sti_err *err)
                  cli_default_server);
     }
     return CLI_FAILED;
+}
+
+int cli_skip_or_error(const struct cli *cli, const char *name, int code, const struct sti_err *err)
+{
+    bool missing = code == STI_E_NOT_FOUND || code == STI_E_UNKNOWN_TOPIC;
+    bool excused =
+        (cli->if_exists && missing) || (cli->if_not_exists && code == STI_E_ALREADY_EXISTS);
+    if (!excused) {
+        return cli_error(code, err);
+    }
+
+    if (cli->json) {
+        cli_print_json(json_pack("{s:o,s:b}", "name", cli_json_name(name), "skipped", true));
+    } else {
+        cli_line(stdout, "skipped: %s", err->msg);
+    }
+    return CLI_OK;
 }
 
 static void on_waiting(void *arg, const char *why)
@@ -81,6 +109,7 @@ int cli_client_new(const struct cli *cli, struct sti_client **out)
     struct sti_client_config config;
     struct sti_err err;
 
+    STI_ASSERT(cli->profile_applied);
     sti_client_config_init(&config);
     config.servers = cli->server;
     config.client_id = cli->client_id;
@@ -108,6 +137,10 @@ int cli_connect(struct cli *cli)
     if (cli->client != NULL) {
         return CLI_OK;
     }
+    if (cli_profile_apply(cli) != CLI_OK) {
+        return CLI_FAILED;
+    }
+
     server_is_default = cli->server == cli_default_server;
     return cli_client_new(cli, &cli->client);
 }
@@ -121,8 +154,30 @@ bool cli_begin(struct cli *cli, int argc, char **argv, int *status)
     return *status == CLI_OK;
 }
 
+bool cli_write_json(int fd, const json_t *document)
+{
+    FILE *file = fdopen(fd, "w");
+    if (file == NULL) {
+        (void)close(fd);
+        return false;
+    }
+
+    int dumped = json_dumpf(document, file, JSON_INDENT(2) | JSON_REAL_PRECISION(9));
+    (void)fputc('\n', file);
+    (void)fflush(file);
+
+    bool failed = dumped != 0 || ferror(file) != 0 || fsync(fd) != 0;
+    return fclose(file) == 0 && !failed;
+}
+
 void cli_print_json(json_t *document)
 {
+    if (cli_capture != NULL) {
+        json_object_update(cli_capture, document);
+        json_decref(document);
+        return;
+    }
+
     char *text = json_dumps(document, JSON_COMPACT | JSON_PRESERVE_ORDER | JSON_REAL_PRECISION(9));
     if (text == NULL) {
         struct sti_err err;

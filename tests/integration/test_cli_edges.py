@@ -34,6 +34,7 @@ class Edge(harness.TestCase):
     def shell(self, script, server="", status=0):
         """Run a line of bash with `streamit` on the path; returns standard output and error."""
         env = {**os.environ, "PATH": f"{os.path.dirname(harness.CLI)}:{os.environ['PATH']}", "STREAMIT_SERVER": server}
+        env["STREAMIT_PROFILES_FILE"] = self.path("profiles.json")
         done = subprocess.run(
             ["bash", "-c", script],
             cwd=self.folder,
@@ -482,6 +483,10 @@ class Manual(Edge):
         for line in last.values():
             self.shell(line, node.server)
 
+        again = "streamit plugin new --interface storage --if-not-exists --name "
+        self.shell(again + "storage_s3")
+        self.shell(again + "broker", status=1)
+
     def complete(self, line, server=NOBODY):
         """What bash would offer at the end of a line."""
         script = f"""
@@ -514,6 +519,9 @@ printf '%s\\n' "${{COMPREPLY[@]}}"
         )
 
     def test_completion_of_values(self):
+        self.shell("streamit profile create prod --server alpha:8080")
+        self.assertEqual(self.complete("streamit --profile "), ["prod"])
+        self.assertEqual(self.complete("streamit profile use p"), ["prod"])
         self.assertEqual(self.complete("streamit produce --acks "), ["none", "leader", "quorum"])
         self.assertEqual(self.complete("streamit produce --compression z"), ["zstd"])
         self.assertEqual(self.complete("streamit consume --isolation u"), ["uncommitted"])

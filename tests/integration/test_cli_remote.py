@@ -106,6 +106,7 @@ class Remote(harness.TestCase):
                 *shlex.split(re.search(r"\nExample:\n  streamit (.*)", self.run_cli(name, "--help").out).group(1))
             )
         self.fails("ALREADY_EXISTS", "restore-topic", "orders")
+        self.assertIn("skipped", self.run_cli("restore-topic", "orders", "--if-not-exists").out)
         self.fails("PRECONDITION", "restore-topic", "orders", "--as", "copy", "--take-over")
         self.assertEqual(self.server.stop(), 0)
 

@@ -35,6 +35,10 @@ import unittest
 import urllib.error
 import urllib.request
 
+# The developer's own profiles must not reach a test.
+os.environ["STREAMIT_PROFILES_FILE"] = os.devnull
+os.environ.pop("STREAMIT_PROFILE", None)
+
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 BUILD = os.path.abspath(os.environ.get("STREAMIT_BUILD") or os.path.join(ROOT, "build"))
 DAEMON = os.path.join(BUILD, "bin", "streamitd")

@@ -26,5 +26,7 @@ done
 printf '.SH OPTIONS OF EVERY COMMAND\n'
 "$@" "$program" list-topics --help | sed '1,/^Options of every command:/d' | plain
 printf '.SH ENVIRONMENT\n.TP\nSTREAMIT_SERVER\nThe servers to ask, as \\-\\-server.\n'
+printf '.TP\nSTREAMIT_PROFILE\nThe profile to use, as \\-\\-profile.\n'
+printf '.TP\nSTREAMIT_PROFILES_FILE\nThe file of profiles (default: ~/.config/streamit/profiles.json).\n'
 printf '.PP\nThe options for TLS and authentication name their variables above. An option overrides its variable.\n'
 printf '.SH SEE ALSO\nstreamitd(8), libstreamit(3)\n'

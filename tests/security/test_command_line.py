@@ -1,0 +1,228 @@
+#!/usr/bin/python3
+"""Profiles, --if-exists and --if-not-exists, and `doctor --bundle`, against nodes with TLS and users."""
+
+import json
+import os
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+import harness
+import test_client
+from test_client import PASSWORD
+
+NOBODY = "127.0.0.1:1"
+
+
+class Profiles(test_client.Case):
+    def run_cli(self, *args, status=0, **variables):
+        """Run a command in a home folder of its own. `variables` are named without STREAMIT_."""
+        env = {name: value for name, value in os.environ.items() if not name.startswith(("STREAMIT_", "XDG_"))}
+        env.update({f"STREAMIT_{name}": value for name, value in variables.items()}, HOME=self.path("home"))
+        return self.cli(None, *args, status=status, env=env)
+
+    def use(self, servers):
+        identity = ["--user", "admin", "--password-file", os.path.relpath(self.password_file)]
+        self.run_cli("profile", "create", "prod", "--server", servers, "--tls-ca", self.ca.file, *identity)
+        self.run_cli("profile", "use", "prod")
+
+    def test_options_override_variables_and_variables_the_profile(self):
+        node = self.start()
+        self.prepare(node)
+        self.use(node.server)
+
+        def principal(*args, **variables):
+            return self.run_cli("login", "--json", *args, **variables).json["principal"]
+
+        self.assertEqual(principal(), "User:admin")
+        self.assertEqual(principal("--server", node.server, SERVER=NOBODY), "User:admin")
+        self.assertEqual(principal("--profile", "prod", PROFILE="other"), "User:admin")
+        self.assertEqual(principal(USER="reader", PASSWORD=PASSWORD), "User:reader")
+        self.assertEqual(principal("--user", "writer", USER="reader", PASSWORD=PASSWORD), "User:writer")
+        self.assertIn("password is missing", self.run_cli("login", "--user", "reader", status=1).err)
+        self.error(self.run_cli("login", PROFILE="other", status=1), "NOT_FOUND")
+        self.error(self.run_cli("login", PROFILE="prod", PASSWORD="wrong-password", status=1), "UNAUTHENTICATED")
+
+    def test_credentials_go_to_no_other_server(self):
+        node = self.start(client_certificate="accept")  # it would accept the password and the certificate
+        app = self.ca.client("app")
+        self.use(f"{NOBODY},{node.server}0")
+        self.run_cli("profile", "set", "prod", "--tls-certificate", app.certificate, "--tls-key", app.key)
+
+        command = ["user", "list", "--tls-ca", self.ca.file]
+        for args, variables in [
+            (["--server", node.server], {}),
+            (["--server", f"{node.server},{NOBODY}"], {}),
+            (["--server", node.server, "--profile", "prod"], {}),
+            ([], {"SERVER": node.server}),
+        ]:
+            self.assertIn("error: UNAUTHENTICATED", self.run_cli(*command, *args, status=1, **variables).err)
+        self.error(self.run_cli(*command, "--profile", "prod", SERVER=node.server, status=1), "INVALID_ARGUMENT")
+
+        self.run_cli("profile", "set", "prod", "--server", node.server)
+        self.run_cli(*command)
+        self.run_cli("profile", "set", "prod", "--unset", "user", "--unset", "password-file")
+        self.error(self.run_cli(*command, status=1), "PERMISSION_DENIED")
+        self.run_cli(*command, USER="admin", PASSWORD=PASSWORD)
+
+    def test_the_file(self):
+        path = self.path("home/.config/streamit/profiles.json")
+        self.use(NOBODY)
+        self.run_cli("profile", "set", "prod", "--tls", PASSWORD=PASSWORD)
+        self.run_cli("profile", "set", "prod", "--password-file", PASSWORD, status=1)
+        self.run_cli("profile", "create", "prod", "--server", "other:1", status=1)
+        self.run_cli("profile", "create", "prod", "--server", "other:1", "--if-not-exists")
+
+        options = self.run_cli("profile", "show", "--json").json["options"]
+        self.assertEqual(options["server"], NOBODY)
+        self.assertTrue(os.path.isabs(options["password-file"]))
+        self.assertNotIn(PASSWORD, harness.read(path).decode())
+        self.assertEqual(os.stat(path).st_mode & 0o777, 0o600)
+
+        # The other tests do not see the profiles of their user.
+        developer = {**os.environ, "XDG_CONFIG_HOME": self.path("home/.config")}
+        self.assertEqual(self.cli(None, "profile", "list", "--json", env=developer).json, {"profiles": []})
+
+        self.run_cli("profile", "use", "--none")
+        self.error(self.run_cli("profile", "show", status=1), "NOT_FOUND")
+        self.run_cli("profile", "delete", "prod")
+        self.run_cli("profile", "delete", "prod", "--if-exists")
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(lambda name: self.run_cli("profile", "create", name, "--server", NOBODY), "abcd"))
+        self.assertCountEqual([p["name"] for p in self.run_cli("profile", "list", "--json").json["profiles"]], "abcd")
+
+        for text in "{", "[]", '{"current":"p","profiles":{"p":{"server":"a:1","tsl":true}}}':
+            self.file(path, text)
+            self.error(self.run_cli("list-topics", status=1), "CONFIG")
+
+
+class Repeating(test_client.Case):
+    def test_only_the_named_error_is_excused(self):
+        node = self.start()
+        self.prepare(node)
+
+        for option, *command in [
+            ("--if-not-exists", "create-topic", "t"),
+            ("--if-not-exists", "user", "create", "--new-password-file", self.password_file, "writer"),
+            ("--if-exists", "delete-topic", "no"),
+            ("--if-exists", "delete-records", "--before", "end", "no"),
+            ("--if-exists", "delete-records", "--before", "end", "--partition", "0", "no"),
+            ("--if-exists", "delete-group", "no"),
+            ("--if-exists", "user", "delete", "no"),
+        ]:
+            with self.subTest(command=command):
+                self.cli(node, *command, status=1)
+                self.assertEqual(
+                    self.cli(node, *command, option, "--json").json, {"name": command[-1], "skipped": True}
+                )
+                self.refused("PERMISSION_DENIED", node, *command, option, "--user", "reader")
+
+        rules = ["--principal", "writer", "--topic", "t", "--json", "--allow"]
+        self.cli(node, "acl", "add", *rules, "write", "--if-not-exists")
+        for expected in ["write"], []:
+            removed = self.cli(node, "acl", "remove", *rules, "read,write", "--if-exists").json["acls"]
+            self.assertEqual([rule["operation"] for rule in removed], expected)
+        self.cli(node, "quota", "remove", "--principal", "writer", "--if-exists")
+
+    def test_a_node_that_is_not_in_the_cluster(self):
+        cluster = self.cluster()
+        for name in "STREAMIT_TLS_CA", "STREAMIT_USER":
+            del os.environ[name]
+        cluster.start()
+        cluster.wait_formed()
+
+        self.assertIn("error: NOT_FOUND", self.cli(cluster.servers, "remove-broker", "9", status=1).err)
+        self.assertIn("skipped", self.cli(cluster.servers, "remove-broker", "9", "--if-exists").out)
+
+    def test_several_topics_in_one_deletion(self):
+        node = self.start()
+        for name in "abcde":
+            self.cli(node, "create-topic", name, "--if-not-exists")
+
+        result = self.cli(node, "delete-topic", "a", "no", "b", "--json", status=1).json
+        self.assertEqual(result, {"topics": [{"name": "a"}, {"name": "no", "error": "UNKNOWN_TOPIC"}, {"name": "b"}]})
+        self.cli(node, "delete-topic", "--name", "c", "--topic", "d", "a", "--if-exists")
+        self.assertEqual(self.cli(node, "delete-topic", "--name", "e", "--json").json, {"name": "e"})
+        self.assertEqual(self.cli(node, "list-topics", "--json").json["topics"], [])
+
+
+class Bundle(test_client.Case):
+    def bundle(self, server, *args):
+        path = self.path("bundle.json")
+        self.cli(server, "doctor", "--bundle", path, *args)
+        self.assertEqual(os.stat(path).st_mode & 0o777, 0o600)
+
+        text = harness.read(path).decode()
+        os.unlink(path)
+        for secret in PASSWORD, "PLANTED", "918273645546", "PRIVATE KEY":
+            self.assertNotIn(secret, text)
+        return json.loads(text)
+
+    def test_a_running_node(self):
+        node = self.secure(self.node())
+        self.file(
+            node.config,
+            harness.read(node.config)
+            .decode()
+            .replace("\nplugins: {", '\nplugins: { rules: { file = "validator_json.so"; };'),
+        )
+        node.start()
+        self.prepare(node, "--config", "validator=rules", "--config", "validator.config=fields=PLANTED")
+        self.cli(node, "produce", "t", "--key-separator", "=", "--header", "h=PLANTED", data=b'PLANTED={"PLANTED":1}\n')
+        self.cli(node, "consume", "t", "--group", "g", "--from", "beginning", "--until-end")
+
+        bundle = self.bundle(node, "--config", node.config, "--log", node.log_file, "--timeout-ms", "60s")
+        topics = {topic["name"]: topic["description"] for topic in bundle["topics"]["topics"]}
+        self.assertEqual(topics["t"]["partitions"][0]["log_end"], 1)
+        self.assertEqual(bundle["groups"]["groups"][0]["description"]["partitions"][0]["committed"], 1)
+        self.assertIn("auth_acl", [plugin["instance"] for plugin in bundle["nodes"][0]["plugins"]["plugins"]])
+        self.assertIn("ready", [event["event"] for event in bundle["log"]["events"]])
+        self.assertIn("findings", bundle["doctor"])
+
+    def test_most_nodes_are_down(self):
+        for name in "STREAMIT_TLS_CA", "STREAMIT_USER":
+            del os.environ[name]
+        cluster = self.cluster()
+        cluster.start()
+        cluster.wait_formed()
+        harness.until("node 1 knows all", lambda: len(self.cli(cluster[1], "cluster", "--json").json["nodes"]) == 3)
+        self.cli(cluster[1], "create-topic", "t", "--partitions", "3", "--replication", "1")
+        cluster[2].kill()
+        cluster[3].kill()
+
+        def collected():  # the short timeout can also hit node 1
+            bundle = self.bundle(cluster[1], "--timeout-ms", "500")
+            down = [node["id"] for node in bundle.get("nodes", []) if "error" in node["cluster"]]
+            return down == [2, 3] and bundle["doctor"].get("problems") and bundle["topics"].get("topics")
+
+        harness.until("a bundle has the view of node 1, and the errors of the others", collected)
+
+    def test_no_node_responds(self):
+        self.file("more.cfg", 'own: { odd = ["PLANTED"]; password = 918273645546; cache_bytes = "4M"; port = 7; };')
+        config = self.file("node.cfg", 'node: { data_dir = "data"; }; # PLANTED\nplugins: {\n@include "more.cfg"\n};')
+        event = {
+            "level": "error",
+            "event": "e",
+            "msg": "http://a:PLANTED@h/ or s3://h?k=PLANTED failed",
+            "x": "PLANTED",
+        }
+        log = self.file("node.log", f'TOKEN=PLANTED\n{{"msg":"PLANTED"}}\n{json.dumps(event)}\n')
+
+        bundle = self.bundle(NOBODY, "--config", config, "--log", log, "--timeout-ms", "100")
+        self.assertIn("error", bundle["cluster"])
+        self.assertIn("findings", bundle["machine_check"])
+        self.assertEqual(
+            bundle["config"]["settings"]["plugins"]["own"],
+            {"odd": ["(removed)"], "password": "(removed)", "cache_bytes": "4M", "port": 7},
+        )
+        self.assertEqual([event["msg"] for event in bundle["log"]["events"]], ["http://* or s3://* failed"])
+
+        self.file("more.cfg", "password = PLANTED;")
+        self.assertIn("more.cfg:1", self.bundle(NOBODY, "--config", config, "--timeout-ms", "100")["config"]["error"])
+        self.assertIn(
+            "ALREADY_EXISTS", self.cli(NOBODY, "doctor", "--bundle", log, "--timeout-ms", "100", status=1).err
+        )
+
+
+if __name__ == "__main__":
+    harness.main()
