@@ -1,8 +1,8 @@
 /* downloads.c -- downloads schemas for the web console.
  *
  * The downloads have a thread of their own, so they never delay the lookups of producers. A result
- * stays for KEEP_MS, in which its client collects it; the browser is the cache. Until then it counts
- * for the limits, which thus bound both the memory and the rate of requests to the registry.
+ * stays for KEEP_MS, in which its client collects it; the browser is the cache. Until then it
+ * counts for the limits, which thus bound the memory and the rate of requests to the registry.
  */
 #include "downloads.h"
 
@@ -133,9 +133,10 @@ static int reference_add(struct transfer *transfer, const json_t *reference)
         return sti_err_set(transfer->err, STI_E_UNSUPPORTED, "a reference has an invalid subject");
     }
 
+    /* Old records may need a version that was soft-deleted. */
     char path[PATH_SIZE];
     char *escaped = xcheck(curl_easy_escape(NULL, subject, 0));
-    (void)snprintf(path, sizeof path, "subjects/%s/versions/%lld", escaped, version);
+    (void)snprintf(path, sizeof path, "subjects/%s/versions/%lld?deleted=true", escaped, version);
     curl_free(escaped);
 
     size_t count = json_array_size(transfer->paths);

@@ -26,9 +26,10 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             super().handle()
 
     def do_GET(self):
-        if named := re.fullmatch(r"/subjects/([^/?]+)/versions/1", self.path):
+        if named := re.fullmatch(r"/subjects/([^/?]+)/versions/1(\?deleted=true)?", self.path):
+            # Every referenced version counts as soft-deleted.
             ids = {subject: schema_id for schema_id, subject in self.server.subjects.items()}
-            schema_id = ids.get(urllib.parse.unquote(named[1]))
+            schema_id = ids.get(urllib.parse.unquote(named[1])) if named[2] else None
         else:
             schema_id = int(re.fullmatch(r"/schemas/ids/(\d+)(/versions)?", self.path)[1])
 
