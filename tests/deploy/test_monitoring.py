@@ -131,6 +131,12 @@ class KnownLoad(cluster.ClusterCase):
         offsets = [{"topic": "orders", "partition": partition, "offset": 0} for partition in range(3)]
         with contextlib.closing(Caller(self.brokers)) as call:
             call("CommitOffsets", grpc_client.pb.CommitOffsetsRequest(group="g", partitions=offsets))
+
+        # The load is not retried, so each leader must have opened its partition.
+        harness.until(
+            "all leaders serve",
+            lambda: all(entry["high_watermark"] == 0 for entry in self.brokers.partitions("orders")),
+        )
         before = self.scrape_healthy()
 
         written_ms = int(time.time() * 1000) - 3600 * 1000
@@ -142,7 +148,8 @@ class KnownLoad(cluster.ClusterCase):
             self.records[f"pod{leader.id}"] += count * BATCH_RECORDS
             with grpc_client.Client(leader) as client:
                 for _ in range(count):
-                    client.produce("orders", partition, batch, grpc_client.pb.ACKS_QUORUM)
+                    result = client.produce("orders", partition, batch, grpc_client.pb.ACKS_QUORUM)
+                    self.assertFalse(result.HasField("error"), result)
                 for _ in range(2):
                     client.fetch("orders", partition, 0)
                 client.produce("absent", 0, [b"x"])
@@ -155,6 +162,7 @@ class KnownLoad(cluster.ClusterCase):
             remote_upload_lag_seconds=0,
             replication_fetched_bytes=lambda found: found >= 2 * self.bytes,
             group_lag_seconds=lambda found: found > 0,
+            **{'topic_log_bytes{topic="orders"': lambda found: found >= 3 * self.bytes},
             **{'group_lag_records{group="g"': sum(BATCHES) * BATCH_RECORDS},
         )
 

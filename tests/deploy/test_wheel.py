@@ -85,8 +85,8 @@ class Installed(WheelTest):
         cls.site = f"{folder}/site packages"
 
         # Under this umask the group can write the plugins, which a node refuses.
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-index", "--target", cls.site, cls.wheel]
-        subprocess.run(pip, check=True, umask=0o002)
+        pip = [sys.executable, "-m", "pip", "--isolated", "install", "--quiet", "--no-index", "--no-cache-dir"]
+        subprocess.run([*pip, "--target", cls.site, cls.wheel], check=True, umask=0o002)
 
         sys.path.insert(0, cls.site)
         cls.api = importlib.import_module("streamit")
