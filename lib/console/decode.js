@@ -335,6 +335,8 @@ function decodePayload(schema, data, isWhole, isPreview) {
       jsonValue(data, out, isWhole);
     } else if (schema.type === 'PROTOBUF') {
       protobufValue(input, out, isWhole);
+    } else if (schema.root.type === 'bytes') {
+      out.write(logicalBytes(schema.root, data)); // serializers write no length for this schema
     } else {
       avroValue(schema.root, input, out, 0);
       if (input.left || !isWhole) throw new Error('there are bytes after the end of the data');

@@ -178,6 +178,11 @@ class Page(InBrowser, Case):
             self.assertEqual(page.run("document.querySelectorAll('img, main script').length"), 0)
         self.assertEqual(page.complaints(), [])
 
+    def test_the_schema_bytes_has_no_length(self):
+        self.begin()
+        page = self.show([framed(self.register({"type": "bytes"}), b"hello")])
+        self.assertEqual(json.loads(self.opened(page, 0, "Avro, schema")), "aGVsbG8=")
+
     def test_bad_records_and_schemas_show_their_bytes_and_the_reason(self):
         self.begin()
         text, protobuf = self.register("string"), self.register("", schemaType="PROTOBUF")

@@ -7,6 +7,7 @@
  * no references either, so a schema and its references become the fields of one record.
  */
 #include <avro.h>
+#include <ctype.h>
 #include <endian.h>
 #include <float.h>
 #include <math.h>
@@ -118,6 +119,47 @@ static bool prune(json_t *json, int depth, size_t *value_count)
     return json_string_length(json) <= NAME_BYTES_MAX;
 }
 
+/* Return a name in which each byte that libavro refuses is written as _XX. `name` is pruned. */
+static json_t *name_escape(const json_t *name)
+{
+    const uint8_t *bytes = (const uint8_t *)json_string_value(name);
+    char text[3 * NAME_BYTES_MAX + 1] = "";
+    size_t len = 0;
+
+    for (size_t i = 0; i < json_string_length(name); i++) {
+        uint8_t byte = bytes[i];
+        if ((isascii(byte) && isalnum(byte)) || byte == '_' || byte == '.') {
+            text[len++] = (char)byte;
+        } else {
+            len += (size_t)snprintf(text + len, sizeof text - len, "_%02X", byte);
+        }
+    }
+    return xcheck(json_stringn(text, len));
+}
+
+/* Return the copy of a pruned schema that libavro parses. Serializers accept more than it does:
+ * names with hyphens or any letters, and records of the type "error". */
+static json_t *copy_for_libavro(json_t *json)
+{
+    if (json_is_string(json)) {
+        return name_escape(json);
+    }
+
+    json_t *copy = xcheck(json_copy(json));
+    for (size_t i = 0; i < json_array_size(json); i++) {
+        (void)json_array_set_new(copy, i, copy_for_libavro(json_array_get(json, i)));
+    }
+    for (void *at = json_object_iter(copy); at != NULL; at = json_object_iter_next(copy, at)) {
+        (void)json_object_iter_set_new(copy, at, copy_for_libavro(json_object_iter_value(at)));
+    }
+
+    const char *type = json_string_value(json_object_get(copy, "type"));
+    if (type != NULL && strcmp(type, "error") == 0 && json_object_get(copy, "fields") != NULL) {
+        (void)json_object_set_new(copy, "type", json_string("record"));
+    }
+    return copy;
+}
+
 static int schema_parse(struct type *all, const json_t *texts, struct sti_err *err)
 {
     all->json =
@@ -145,7 +187,10 @@ static int schema_parse(struct type *all, const json_t *texts, struct sti_err *e
             DECODING_DEPTH_MAX, SCHEMA_VALUES_MAX, NAME_BYTES_MAX);
     }
 
-    char *text = xcheck(json_dumps(all->json, JSON_COMPACT));
+    json_t *copy = copy_for_libavro(all->json);
+    char *text = xcheck(json_dumps(copy, JSON_COMPACT));
+    json_decref(copy);
+
     int error = avro_schema_from_json_length(text, strlen(text), &all->avro);
     free(text);
     if (error != 0) {
@@ -204,6 +249,16 @@ static bool index_read(struct decoding *dec, size_t count, size_t *index)
         decoding_fail(dec, "the index of a union or an enum is out of range");
     }
     return decoding_ok(dec);
+}
+
+/* The name of a field or a symbol comes from the JSON, because libavro has it escaped. */
+static void name_put(struct decoding *dec, const json_t *name)
+{
+    if (!json_is_string(name)) {
+        decoding_fail(dec, "the schema has an invalid name");
+        return;
+    }
+    decoding_put_string(dec, json_string_value(name), json_string_length(name));
 }
 
 static void string_decode(struct decoding *dec)
@@ -286,10 +341,10 @@ static void record_decode(struct decoding *dec, const struct writer_schema *sche
 {
     decoding_put(dec, "{");
     for (size_t i = 0; i < child_count(type) && decoding_ok(dec); i++) {
-        const char *name = avro_schema_record_field_name(type.avro, (int)i);
+        const json_t *field = json_array_get(json_object_get(type.json, "fields"), i);
 
         decoding_put(dec, i > 0 ? "," : "");
-        decoding_put_string(dec, name, strlen(name));
+        name_put(dec, json_object_get(field, "name"));
         decoding_put(dec, ":");
         value_decode(dec, schema, child(type, i), depth + 1);
     }
@@ -365,8 +420,7 @@ static void value_decode(struct decoding *dec, const struct writer_schema *schem
         break;
     case AVRO_ENUM:
         if (index_read(dec, (size_t)avro_schema_enum_number_of_symbols(type.avro), &index)) {
-            const char *symbol = avro_schema_enum_get(type.avro, (int)index);
-            decoding_put_string(dec, symbol, strlen(symbol));
+            name_put(dec, json_array_get(json_object_get(type.json, "symbols"), index));
         }
         break;
     case AVRO_UNION:
@@ -394,5 +448,11 @@ static void value_decode(struct decoding *dec, const struct writer_schema *schem
 
 void decode_avro(struct decoding *dec, const struct writer_schema *schema)
 {
+    /* If the whole schema is "bytes", the serializers of a registry write no length. */
+    if (is_avro_bytes(schema->root.avro)) {
+        bytes_decode(dec, schema->root, (int64_t)dec->in.left);
+        return;
+    }
+
     value_decode(dec, schema, schema->root, 0);
 }
