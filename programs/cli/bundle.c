@@ -352,6 +352,12 @@ int cli_bundle(struct cli *cli, const char *path, const char *config, const char
         }
     }
 
+    /* A container may have no folder to write to. */
+    if (strcmp(path, "-") == 0) {
+        cli_print_json(bundle);
+        return CLI_OK;
+    }
+
     int rc = save(path, bundle, &err);
     json_decref(bundle);
     if (rc != STI_OK) {

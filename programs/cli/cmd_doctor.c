@@ -1005,7 +1005,8 @@ static const struct cli_option doctor_options[] = {
      "of the data folder"},
     {"bundle", "", OPT_BUNDLE,
      "write a file for a bug report, without secrets or records; its name may follow (default: "
-     "streamit-bundle-TIME.json). With --config, it also has the settings of that file"},
+     "streamit-bundle-TIME.json; - is standard output). With --config, it also has the settings of "
+     "that file"},
     {"log", "FILE", OPT_LOG, "add the end of a node's log to the bundle; - is standard input"},
     {0},
 };

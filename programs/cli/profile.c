@@ -376,6 +376,19 @@ static int put_path(json_t *profile, const char *key, const char *path, struct s
     return STI_OK;
 }
 
+/* Let the library parse the addresses. It connects only for a call. */
+static int servers_check(const char *servers, struct sti_err *err)
+{
+    struct sti_client_config config;
+    struct sti_client *client = NULL;
+
+    sti_client_config_init(&config);
+    config.servers = servers;
+    int rc = sti_client_new(&client, &config, err);
+    sti_client_free(client);
+    return rc;
+}
+
 /* Copy the options of this command line into a profile. The environment is not stored. */
 static int put_options(const struct cli *cli, const char *name, json_t *profile,
                        struct sti_err *err)
@@ -388,6 +401,10 @@ static int put_options(const struct cli *cli, const char *name, json_t *profile,
                                     {"token-file", given->token_file}};
 
     if (cli->server != NULL) {
+        /* This also keeps a URL with a password out of the profile. */
+        if (servers_check(cli->server, err) != STI_OK) {
+            return err->code;
+        }
         json_object_set_new(profile, "server", cli_json_name(cli->server));
     }
     if (given->user != NULL) {

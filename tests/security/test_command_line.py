@@ -46,7 +46,11 @@ class Profiles(test_client.Case):
     def test_credentials_go_to_no_other_server(self):
         node = self.start(client_certificate="accept")  # it would accept the password and the certificate
         app = self.ca.client("app")
-        self.use(f"{NOBODY},{node.server}0")
+        self.use(NOBODY)
+
+        # An address that only begins like the node's. `profile set` would refuse its port.
+        path = self.path("home/.config/streamit/profiles.json")
+        self.file(path, harness.read(path).decode().replace(NOBODY, f"{NOBODY},{node.server}0"))
         self.run_cli("profile", "set", "prod", "--tls-certificate", app.certificate, "--tls-key", app.key)
 
         command = ["user", "list", "--tls-ca", self.ca.file]
@@ -70,6 +74,8 @@ class Profiles(test_client.Case):
         self.use(NOBODY)
         self.run_cli("profile", "set", "prod", "--tls", PASSWORD=PASSWORD)
         self.run_cli("profile", "set", "prod", "--password-file", PASSWORD, status=1)
+        for server in f"https://admin:{PASSWORD}@alpha:8080", "alpha:8080,beta:99999":
+            self.error(self.run_cli("profile", "set", "prod", "--server", server, status=1), "INVALID_ARGUMENT")
         self.run_cli("profile", "create", "prod", "--server", "other:1", status=1)
         self.run_cli("profile", "create", "prod", "--server", "other:1", "--if-not-exists")
 
@@ -196,6 +202,10 @@ class Bundle(test_client.Case):
             return down == [2, 3] and bundle["doctor"].get("problems") and bundle["topics"].get("topics")
 
         harness.until("a bundle has the view of node 1, and the errors of the others", collected)
+
+    def test_a_dash_is_standard_output(self):
+        printed = self.cli(NOBODY, "doctor", "--bundle", "-", "--timeout-ms", "100").out
+        self.assertIn("error", json.loads(printed)["cluster"])
 
     def test_no_node_responds(self):
         self.file("more.cfg", 'own: { odd = ["PLANTED"]; password = 918273645546; cache_bytes = "4M"; port = 7; };')
