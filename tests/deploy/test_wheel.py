@@ -125,6 +125,15 @@ class Installed(WheelTest):
             self.cluster(3, options={"broker.no_such_option": 1})
         self.assertEqual(self.leftovers(), [])
 
+    def test_an_option_may_be_a_path(self):
+        with self.assertRaisesRegex(self.api.Error, "no-such-folder"):
+            self.cluster(1, options={"node.plugin_dir": Path(self.path("no-such-folder"))})
+
+    def test_options_that_would_falsify_the_members_of_a_node_are_refused(self):
+        for name, value in ("plugins.transport_kafka.port", 0), ("node.data_dir", self.path("data")):
+            with self.assertRaisesRegex(ValueError, name):
+                self.cluster(1, options={name: value})
+
     def test_nodes_outlive_their_thread_and_start_one_by_one_after_all_were_down(self):
         with concurrent.futures.ThreadPoolExecutor() as pool:
             cluster = pool.submit(self.cluster, 3).result()

@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Union
 
-Options = Mapping[str, Union[str, int, bool]]
+Options = Mapping[str, Union[str, int, bool, Path]]
 
 PACKAGE = Path(__file__).resolve().parent
 CLI = PACKAGE / "bin/streamit"
@@ -28,6 +28,16 @@ HOST = "127.0.0.1"
 POLL_INTERVAL_S = 0.005
 RESPONSE_BYTES_MAX = 1 << 16
 LOG_LINES_IN_ERROR = 10
+
+# The members of a Node report these.
+RESERVED_OPTIONS = (
+    "node.node_id",
+    "node.data_dir",
+    "plugins.transport_kafka.port",
+    "plugins.transport_grpc.port",
+    "plugins.metrics_prom.port",
+    "plugins.peer_grpc.port",
+)
 
 CONFIG = """\
 node: {{ node_id = {node_id}; {cluster} }};
@@ -124,7 +134,7 @@ class Node:
     def _spawn(self) -> None:
         command = [str(PACKAGE / "bin/streamitd"), "--log-format", "text", "--config", f"{self.data_dir}.cfg"]
         for name, value in {"node.data_dir": str(self.data_dir), **self._cluster._options}.items():
-            text = value if isinstance(value, str) else json.dumps(value)
+            text = str(value) if isinstance(value, (str, Path)) else json.dumps(value)
             command += ["--set", f"{name}={text}"]
 
         self._cluster._request("start", self.node_id, [command, self._cluster._environment(), str(self._log)])
@@ -194,6 +204,9 @@ class Cluster:
     def __init__(self, size: int = 3, *, options: Options | None = None, timeout_s: float = 60) -> None:
         if size < 1:
             raise ValueError(f"a cluster needs at least one node, not {size}")
+        for name in options or {}:
+            if name in RESERVED_OPTIONS:
+                raise ValueError(f"{name} cannot be set: the cluster chooses the ID, folder and ports of each node")
 
         self.folder = Path(tempfile.gettempdir(), f"streamit-{os.urandom(8).hex()}")
         self._timeout_s = timeout_s
