@@ -76,13 +76,25 @@ class Rendered(Case):
         objects = self.render(
             config={
                 "node": {"data_dir": self.path("data"), "log_levels": ["broker=debug"], "memory_bytes_max": 2**33},
-                "broker": {"follower_reads": False, "retention_ms": "3d", "rack": 'a"<\\'},
-                "plugins": {"transport_grpc": {"port": 0}, "second": {"file": "transport_kafka.so", "port": 1}},
+                "broker": {
+                    "follower_reads": False,
+                    "retention_ms": "3d",
+                    "rack": 'a"<\\',
+                    "quotas": [{"client_id": "a", "controller_mutation_rate": 5}],
+                },
+                "plugins": {"second": {"file": "transport_kafka.so", "port": 0}},
+                "topics": [{"name": "a", "partitions": 6, "config": ["cleanup.policy=compact"]}, {"name": "b"}],
             },
             tieredStorage={"enabled": True, "endpoint": "https://localhost", "bucket": "records", "secretName": "s3"},
         )
         config = objects["StatefulSet", "streamit"]["spec"]["template"]["metadata"]["annotations"]["streamit/config"]
-        for line in ("memory_bytes_max = 8589934592L;", "follower_reads = false;", "port = 0L;", "objects_s3: {"):
+        for line in (
+            "memory_bytes_max = 8589934592L;",
+            "follower_reads = false;",
+            "port = 0L;",
+            "partitions = 6L;",
+            "objects_s3: {",
+        ):
             self.assertIn(line, config)
 
         with open(self.path("credentials"), "w", encoding="ascii") as file:
@@ -92,10 +104,22 @@ class Rendered(Case):
         env = {**os.environ, "NODE_ID": "1", "PEER_HOST": "streamit-0.streamit", "CLIENT_HOST": "localhost"}
         subprocess.run([harness.DAEMON, "--config", file.name, "--check"], env=env, check=True)
 
+    def test_a_key_without_entries_is_an_empty_map(self):
+        empty = self.render(
+            config=None, podLabels=None, auth={"users": None}, monitoring={"enabled": True, "labels": None}
+        )
+        self.assertEqual(empty, self.render(monitoring={"enabled": True}))
+
     def test_mistakes_are_refused(self):
         for values, text in [
             ({"replica": 3}, "replica"),
             ({"replicas": 0}, "replicas"),
+            ({"replicas": None}, "replicas"),
+            ({"tls": {"secretName": "tls", "mode": None}}, "mode"),
+            ({"storage": {"size": "500m"}}, "size"),
+            ({"config": {"broker": {"retention_bytes": 2**63 - 1}}}, "in quotes"),
+            ({"config": {"node": {"node_id": 1}}}, "node_id"),
+            ({"config": {"plugins": {"transport_kafka": {"port": 9093}}}}, "transport_kafka.port"),
             ({"tls": {"secret": "tls"}}, "secret"),
             ({"config": {"broker": {"retention_ms": 0.5}}}, "retention_ms"),
             ({"auth": {"secretName": "users"}}, "needs tls.secretName"),

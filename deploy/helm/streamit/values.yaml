@@ -11,11 +11,13 @@ replicas: 3
 minReadySeconds: 30
 clusterDomain: cluster.local
 
-# Any option or plugin instance of docs/reference/CONFIGURATION.md. It overrides what the chart sets.
+# Any option or plugin instance of docs/reference/CONFIGURATION.md. It overrides what the chart sets, except for the
+# node ID and the ports.
 config:
   node: {}
   broker: {}
   plugins: {}
+  topics: []
 
 # The volume of each pod. Kubernetes does not let an upgrade change these two.
 storage:

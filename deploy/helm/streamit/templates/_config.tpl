@@ -72,6 +72,14 @@ plugins:
 {{ $key }}: {
 {{- include "streamit.libconfig" $value | replace "\n" "\n  " }}
 };
+{{- else if and (kindIs "slice" $value) (kindIs "map" (first $value)) }}
+{{ $key }} = (
+{{- range $index, $group := $value }}{{ if $index }},{{ end }} {
+{{- include "streamit.libconfig" $group | replace "\n" "\n  " }}
+}
+{{- end }} );
+{{- else if and (kindIs "float64" $value) (ge $value 9007199254740992.0) }}
+{{- fail (printf "config: write the value of %s in quotes, because Helm rounds such a large number" $key) }}
 {{- else if or (kindIs "float64" $value) (kindIs "int64" $value) }}
 {{ $key }} = {{ int64 $value }}L;
 {{- else }}
@@ -81,5 +89,7 @@ plugins:
 {{- end }}
 
 {{- define "streamit.config" }}
-{{- include "streamit.libconfig" (mergeOverwrite (include "streamit.options" . | fromYaml) .Values.config) | trim }}
+{{- $config := mergeOverwrite (include "streamit.options" . | fromYaml) (.Values.config | default dict) }}
+{{- if not $config.topics }}{{ $config = omit $config "topics" }}{{ end }}
+{{- include "streamit.libconfig" $config | trim }}
 {{- end }}

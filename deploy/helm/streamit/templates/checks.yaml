@@ -17,6 +17,18 @@
 {{- end }}
 {{- end }}
 
+{{- $config := .Values.config | default dict }}
+{{- if hasKey ($config.node | default dict) "node_id" }}
+{{- fail "config.node.node_id cannot be set: each pod has its own" }}
+{{- end }}
+
+{{- /* With another client port, each pod would become ready, and the rollout would cut off all clients. */}}
+{{- range list "transport_kafka" "transport_kafka_external" "transport_grpc" "peer_grpc" "metrics_prom" }}
+{{- if hasKey (dig "plugins" . dict $config) "port" }}
+{{- fail (printf "config.plugins.%s.port cannot be set: the Services and the NetworkPolicy have fixed ports" .) }}
+{{- end }}
+{{- end }}
+
 {{- /* A node that has been removed from the cluster is not ready. */}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" 0 }}
 {{- range $n := untilStep (int .Values.replicas) (int $running) 1 }}

@@ -1,5 +1,5 @@
 {{- if .Values.monitoring.enabled }}
-{{- $labels := mergeOverwrite (include "streamit.labels" . | fromYaml) .Values.monitoring.labels }}
+{{- $labels := mergeOverwrite (include "streamit.labels" . | fromYaml) (.Values.monitoring.labels | default dict) }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:

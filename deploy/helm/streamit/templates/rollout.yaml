@@ -1,5 +1,5 @@
 {{- $name := .Release.Name }}
-{{- $users := deepCopy .Values.auth.users }}
+{{- $users := deepCopy (.Values.auth.users | default dict) }}
 {{- if and .Values.auth.secretName .Values.monitoring.enabled }}
 {{- $rules := get $users .Values.monitoring.user | default list }}
 {{- $users = set $users .Values.monitoring.user (append $rules (dict "allow" (list "describe") "cluster" true)) }}

@@ -17,7 +17,8 @@ spec:
     matchLabels: {{- include "streamit.nodeLabels" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- merge (include "streamit.nodeLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      {{- $podLabels := .Values.podLabels | default dict }}
+      labels: {{- merge (include "streamit.nodeLabels" . | fromYaml) $podLabels | toYaml | nindent 8 }}
       annotations:
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
         # Unlike a ConfigMap, this reaches a pod only when the rollout replaces it.
