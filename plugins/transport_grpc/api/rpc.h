@@ -85,7 +85,8 @@ extern const struct rpc_method rpc_methods[RPC_METHODS];
 /* @return the last entry of rpc_methods if there is no such method */
 const struct rpc_method *rpc_method_of(const char *path);
 
-/* The metrics of one method. They are registered at its first call, and a counter of `requests` when its code first occurs. */
+/* The metrics of one method. They are registered at its first call, and a counter of `requests`
+ * when its code first occurs. */
 struct rpc_method_metrics {
     struct sti_metric *_Atomic requests[RPC_CODES];
     struct sti_metric *_Atomic received_bytes, *_Atomic sent_bytes;
