@@ -3,8 +3,7 @@
 #
 #   tests/fuzz/run.sh BUILD [SECONDS] [NAME]...      SECONDS each, 60 by default; all fuzzers without a name
 #   tests/fuzz/run.sh --same BUILD [INPUTS] [NAME]... that many inputs each, 5000 by default, from FUZZ_SEED or 1,
-#   twice:
-#                                                      do both runs go the same way?
+#                                                     twice: do both runs go the same way?
 #
 # What a fuzzer finds interesting stays in BUILD/fuzz-corpus/NAME and is gone on with in the next run. An input that
 # crashes, hangs or leaks is left as BUILD/fuzz-found/NAME-..., named in the last line, and the status is 1.
@@ -24,7 +23,7 @@ build=$(cd "$1" && pwd) || exit 1
 amount=${2:-$([ -n "$same" ] && echo 5000 || echo 60)}
 shift $(($# > 2 ? 2 : $#))
 names=("$@")
-[ ${#names[@]} -gt 0 ] || names=(batch offset_header files groups group_settings storage metadata replica config properties wire answer http2 auth oidc kafka tiering validators)
+[ ${#names[@]} -gt 0 ] || mapfile -t names < <(ls "$here/corpus")
 found=$build/fuzz-found
 mkdir -p "$found"
 work=$(mktemp -d -p "$([ -w /dev/shm ] && echo /dev/shm || echo /tmp)" streamit-fuzz-run-XXXXXX) || exit 1
