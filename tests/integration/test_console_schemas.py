@@ -128,7 +128,7 @@ class Page(InBrowser, Case):
     def show(self, values):
         produce(self.host, "t", 0, *([pb.Record(value=value)] for value in values))
         page = self.page(self.host, "topic=t&start=oldest")
-        self.shown(page, f"{len(values)} records")
+        self.shown(page, f"{len(values)} record")
         return page
 
     def opened(self, page, offset, text):
