@@ -1,6 +1,4 @@
 /* pages.c -- builds /metrics, /live, /ready, /in-sync, /version and the files of the console. */
-
-/* ccache:disable, because its depend mode misses changes of the embedded files. */
 #include "pages.h"
 
 #include <stdio.h>
