@@ -31,6 +31,12 @@ static void pause_or_fail(int attempt)
     nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
 }
 
+/* The tests run the watchdog's checks themselves, and only one thread may do that. */
+static void watchdog_stop(struct fixture *fix)
+{
+    broker_periodic_task_stop(&((struct broker *)fix->self)->cluster->watchdog.periodic_task);
+}
+
 static struct fixture *cluster_new(void)
 {
     struct fixture *fix = fix_new();
@@ -38,7 +44,7 @@ static struct fixture *cluster_new(void)
     fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
     fix->conf.cluster.leader_rebalance_interval_ms = 1;
     cl_start(fix);
-    broker_periodic_task_stop(&((struct broker *)fix->self)->cluster->watchdog.periodic_task);
+    watchdog_stop(fix);
     return fix;
 }
 
@@ -220,6 +226,7 @@ static void test_keeps_a_partition_that_is_being_opened(void **state)
     FAKE_SET(fix->fs, hold_opens, true);
     unsigned begun = fake_storage_get(fix->fs, &fix->fs->opens_begun);
     fix_start(fix);
+    watchdog_stop(fix);
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, begun + 1);
     assert_int_equal(quiet_checks(fix, -1), MANY_CHECKS);
     fix_free(fix);
