@@ -147,14 +147,20 @@ class Bytes(Hostile):
             http2.PREFACE + http2.PREFACE,
             b"*1\r\n$4\r\nPING\r\n",
         ]
+
+        # Before the flood: the log keeps only its first lines, and the network threads write them in any order.
+        reasons = "the client does not use HTTP/2", "the client uses TLS, but this port does not"
+        for greeting, reason in zip(greetings, reasons):
+            with http2.Wire(self.host.server) as wire:
+                wire.send(greeting)
+                self.host.wait_log("connection_refused_input", reason=reason)
+
         with self.attack():
             stack, wires = self.wires(70)
             with stack:
                 for i, wire in enumerate(wires):
                     wire.send(greetings[i % len(greetings)] if i < 35 else rng.randbytes(rng.randrange(1, 5000)))
                 self.hold()
-        for reason in ("the client does not use HTTP/2", "the client uses TLS, but this port does not"):
-            harness.until(f"the log has: {reason}", lambda reason=reason: reason in self.host.log_text())
 
     def cut_and_lying_frames(self):
         start = http2.PREFACE + http2.settings()
