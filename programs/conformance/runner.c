@@ -285,16 +285,15 @@ static void run_case(const struct conform_args *args, const struct conform_suite
 static int wait_child(pid_t pid, time_t timeout_s)
 {
     sigset_t set;
-    struct timespec now, poll = {.tv_nsec = POLL_MS * 1000000L};
+    const struct timespec poll = {.tv_nsec = POLL_MS * 1000000L};
     int status, verdict = 0;
 
     sigemptyset(&set);
     sigaddset(&set, SIGCHLD);
     sigaddset(&set, SIGINT);
     sigaddset(&set, SIGTERM);
-    (void)clock_gettime(CLOCK_MONOTONIC, &now);
 
-    time_t due = now.tv_sec + timeout_s;
+    int64_t due_ms = timespec_now_ms(CLOCK_MONOTONIC) + (int64_t)timeout_s * 1000;
     for (;;) {
         pid_t got = waitpid(pid, &status, verdict == 0 ? WNOHANG : 0);
         if (got == pid) {
@@ -302,10 +301,10 @@ static int wait_child(pid_t pid, time_t timeout_s)
         }
 
         int signal = sigtimedwait(&set, NULL, &poll);
-        (void)clock_gettime(CLOCK_MONOTONIC, &now);
+        bool timed_out = timespec_now_ms(CLOCK_MONOTONIC) >= due_ms;
 
-        if (signal == SIGINT || signal == SIGTERM || now.tv_sec >= due) {
-            verdict = now.tv_sec >= due ? -1 : -2;
+        if (signal == SIGINT || signal == SIGTERM || timed_out) {
+            verdict = timed_out ? -1 : -2;
             (void)kill(pid, SIGKILL);
         }
     }
