@@ -28,7 +28,7 @@ enum {
     INTERVAL_SHORT_MS = 500, /* see interval_ms_of */
     INTERVAL_PER_WORKER_MS = 10,
     SILENT_INTERVALS =
-        2 /* after so many heartbeat intervals, others take over a worker's leaders */
+        2 /* after this many heartbeat intervals, others take over a worker's leaders */
 };
 
 /* ---- assignment ---------------------------------------------------------------------------- */

@@ -139,7 +139,7 @@ void fetch_add(struct fetch_call *f, const char *topic, int32_t partition, int64
 void fetch_send(struct fixture *fix, struct fetch_call *f);
 void fetch_wait(struct fetch_call *f);
 void fetch_fini(struct fetch_call *f);
-/* Wait until so many fetches are delayed. */
+/* Wait until this many fetches are delayed. */
 void fix_wait_delayed(struct fixture *fix, uint64_t count);
 /* Stop the broker's monotonic clock, so that no timeout expires until the test resumes it. */
 void fix_clock_stop(void);

@@ -498,7 +498,7 @@ int kernel_loader_open(apr_pool_t *pool, const char *dir, const char *file,
         return refuse(out, status, err);
     }
 
-    /* The flag can be read only after dlopen. A second dlopen adds RTLD_NODELETE for good. */
+    /* The flag can be read only after dlopen. A second dlopen adds RTLD_NODELETE permanently. */
     if ((out->desc->flags & STI_PLUGIN_RESIDENT) != 0) {
         void *again = dlopen(out->path, RTLD_NOW | RTLD_LOCAL | RTLD_NOLOAD | RTLD_NODELETE);
         if (again != NULL) {

@@ -127,7 +127,7 @@ class DiskTest(harness.TestCase):
         return needed
 
     def fill_up(self, node, topics, source):
-        """All producers at once, each flat out from the same file, until each is refused. Returns what each was
+        """All producers at once, at full speed from the same file, until each is refused. Returns what each was
         told."""
         processes = []
         for topic in topics:

@@ -131,7 +131,7 @@ class Failover(cluster.ClusterCase):
             self.assertGreater(next_at - asked_at, 0.5)
 
     def wait_divided(self, brokers, workers, leader_counts):
-        """Until the workers have all partitions of so many leaders each, none is left out, and the description
+        """Until the workers have all partitions of that many leaders each, none is left out, and the description
         agrees."""
 
         def divided():

@@ -48,7 +48,7 @@ def _config(name):
 
 
 class Network:
-    """Who reaches whom. A cut holds data back instead of closing connections, as lost packets do: what was sent arrives
+    """A faulty network. A cut holds data back instead of closing connections, as lost packets do: what was sent arrives
     after the cut has healed, unless one side has given up."""
 
     def __init__(self):

@@ -29,7 +29,7 @@ class Groups:
         self.left = []  # ids of members that have said so
         self.on_poll = None  # (request) -> None: as usual; (code, {fields of Error})
         self.on_commit = None  # the same
-        self.lose_answers = 0  # so many answers to polls are never sent
+        self.lose_answers = 0  # the number of poll responses to drop
 
     def remove(self, member):
         with self.lock:
