@@ -8,6 +8,7 @@
  * that have just listed: their next listings check only its names, and the groups that are newer.
  */
 #include "broker/groups/admission.h"
+#include "broker/groups/requests.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -334,10 +335,13 @@ void group_describe(struct group_shard *shard, struct sti_group_call *call)
         return;
     }
 
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
     for (uint32_t t = 0; with_offsets && t < group->topic_count; t++) {
         const struct group_topic *topic = group->topics[t];
-        if (!broker_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
-                                  topic->name)) {
+        bool is_shown = group_topic_is_current(image, topic) &&
+                        broker_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE,
+                                             STI_RESOURCE_TOPIC, topic->name);
+        if (!is_shown) {
             continue;
         }
 
@@ -352,6 +356,7 @@ void group_describe(struct group_shard *shard, struct sti_group_call *call)
             group_query_add(query, name, topic->id, i, from)->with_time = p->offset >= 0;
         }
     }
+    catalog_unref(image);
 
     group_query_send(query);
 }

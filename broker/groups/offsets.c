@@ -156,8 +156,7 @@ static int reader_check(const struct consumer_group *group, const struct sti_gro
 
 /* ---- reading ------------------------------------------------------------------------------- */
 
-/* False if the topic was deleted. The group drops it only in a later refresh. */
-static bool is_current(const struct catalog_image *image, const struct group_topic *topic)
+bool group_topic_is_current(const struct catalog_image *image, const struct group_topic *topic)
 {
     const struct catalog_topic *catalog = catalog_find(image, topic->name);
     return catalog != NULL && (broker_id_is_zero(topic->id) ||
@@ -183,7 +182,7 @@ static void offsets_find(const struct group_shard *shard, const struct consumer_
         /* The group may still have the offsets of a deleted topic with the same name. */
         bool is_same_topic;
         if (broker_id_is_zero(entry->topic_id)) {
-            is_same_topic = is_current(image, topic);
+            is_same_topic = group_topic_is_current(image, topic);
         } else {
             is_same_topic = memcmp(entry->topic_id, topic->id, sizeof topic->id) == 0;
         }
@@ -208,7 +207,7 @@ static void send_all(const struct group_shard *shard, const struct consumer_grou
         .struct_size = sizeof info, .name = call->group, .rows = pointers};
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
         const struct group_topic *topic = group->topics[t];
-        bool shown = is_current(image, topic) &&
+        bool shown = group_topic_is_current(image, topic) &&
                      broker_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE,
                                           STI_RESOURCE_TOPIC, topic->name);
         for (int32_t i = 0; shown && i < topic->count; i++) {

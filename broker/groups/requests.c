@@ -542,6 +542,43 @@ static void report_unknown_partitions(const struct group_shard *shard, struct st
     catalog_unref(image);
 }
 
+/* True if the group still has a deleted topic with a name that the call uses. */
+static bool names_deleted_topic(const struct group_shard *shard, const struct consumer_group *group,
+                                const struct sti_group_call *call)
+{
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
+    bool found = false;
+
+    for (uint32_t i = 0; !found && i < call->row_count; i++) {
+        const struct sti_group_row *entry = call->rows[i];
+        const struct group_topic *topic =
+            entry->status == STI_OK ? group_find_topic(group, entry->topic) : NULL;
+        found = topic != NULL && !group_topic_is_current(image, topic);
+    }
+
+    catalog_unref(image);
+    return found;
+}
+
+/* Let a group without members accept offsets for a topic that was just created again. A group with
+ * members waits for its timer, because their offsets may belong to the deleted topic.
+ * @return STI_OK, STI_E_UNAVAILABLE */
+static int drop_deleted_topics(struct group_shard *shard, struct consumer_group *group,
+                               const struct sti_group_call *call, struct sti_err *err)
+{
+    if (group->member_count > 0 || !names_deleted_topic(shard, group, call)) {
+        return STI_OK;
+    }
+
+    bool refreshed = group_refresh(shard, group);
+    group_mark_dirty(shard, group);
+    if (!refreshed) {
+        return sti_err_set(err, STI_E_UNAVAILABLE,
+                           "the group's topics are not known yet; try again");
+    }
+    return STI_OK;
+}
+
 /* Validate a commit and queue it. After STI_OK the call completes when the batch is written.
  * @param leader  out: the hint of a refusal, if it has one */
 static int commit_begin(struct group_shard *shard, struct sti_group_call *call, int32_t *leader,
@@ -579,6 +616,9 @@ static int commit_begin(struct group_shard *shard, struct sti_group_call *call, 
     }
     if (rc == STI_OK) {
         rc = group_admit_group(shard, call->group, payer, &group, err);
+    }
+    if (rc == STI_OK && group != NULL && transaction == NULL) {
+        rc = drop_deleted_topics(shard, group, call, err);
     }
     if (rc == STI_OK && transaction != NULL &&
         (transaction->flags & STI_TRANSACTION_SAME_CONNECTION) != 0) {

@@ -24,6 +24,8 @@ void group_offset_clear_result(struct sti_group_row *entry);
  * @return false on failure; the entry then holds the error */
 bool group_offset_check(const struct consumer_group *group, const struct catalog_image *image,
                         struct sti_group_row *entry);
+/* False if the topic was deleted. The group drops it only in a later refresh. */
+bool group_topic_is_current(const struct catalog_image *image, const struct group_topic *topic);
 /* Check the caller of a commit with STI_GROUP_KAFKA. `group` may be NULL.
  * @param limited  out: the member if it may commit only its own partitions, else NULL
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNKNOWN_EPOCH, or as group_classic_check_commit */

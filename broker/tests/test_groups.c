@@ -520,6 +520,29 @@ static void deleting_a_topic_deletes_its_offsets(void **state)
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
 }
 
+/* No timer runs between the steps, so the group has not dropped the deleted topic yet. */
+static void a_recreated_topic_has_no_offsets_and_accepts_a_commit_at_once(void **state)
+{
+    struct fixture *fix = *state;
+    struct offsets o;
+
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(committed(fix, 0), -1);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(commit(fix, NULL, 0, 5), STI_OK);
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
+    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+    assert_int_equal(o.count, 0);
+    assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
+
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(committed(fix, 0), 1);
+    fix_restart(fix);
+    assert_int_equal(committed(fix, 0), 1);
+}
+
 static void (*real_strand_post)(void *ctx, struct sti_strand *strand, struct sti_task *task);
 static struct sti_strand *holding; /* the next task for this strand is held */
 static struct sti_task *held;
@@ -1094,6 +1117,7 @@ int main(void)
         TEST(offsets_expire_when_nobody_has_used_them),
         TEST(offsets_do_not_expire_while_they_are_stored),
         TEST(deleting_a_topic_deletes_its_offsets),
+        TEST(a_recreated_topic_has_no_offsets_and_accepts_a_commit_at_once),
         TEST(a_reset_fails_if_its_topic_is_deleted_after_the_lookup),
         TEST(a_waiting_commit_of_a_deleted_topic_is_not_written),
         TEST(the_offsets_of_a_topic_that_was_left_are_deleted),
