@@ -44,7 +44,7 @@ import packages
 CLIENT = "github.com/twmb/franz-go@v1.22.4"
 RATE, SIZE = 5000, 200
 ROWS = "1x1,1x100,1x1000,1x10000,1x100-commit,3x1,3x100,3x1000,3x10000,3x100-commit,3x1000@10000"
-WARM_UP_S, KAFKA_WARM_UP_S = 1, 15
+WARM_UP_S = 2
 LAG_REFRESH_S = 5
 SETTINGS = (
     f"A row is NODESxPARTITIONS. franz-go sends {RATE:,} records/s (or the rate after @) of {SIZE} B with random keys, from four producers "
@@ -184,7 +184,7 @@ def system_calls(servers, rate, seconds):
     return counts
 
 
-def measure_row(servers, row, options, warm_up_s=WARM_UP_S, count_s=1, profile=None):
+def measure_row(servers, row, options, count_s=1, profile=None):
     """The values of each round. The first also has what is measured once."""
     begin = time.monotonic()
     topic = row.name.replace("@", "-")
@@ -194,7 +194,7 @@ def measure_row(servers, row, options, warm_up_s=WARM_UP_S, count_s=1, profile=N
     client = harness.spawn(args, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     try:
         first_s = next_line(client)["first_s"]
-        time.sleep(warm_up_s)
+        servers.warm_up(lambda: time.sleep(WARM_UP_S))
         rounds = [one_round(servers, client) for _ in range(options.rounds)]
         rounds[0].update(system_calls(servers, row.rate, count_s), create_s=created_s + first_s)
         if profile:
@@ -225,13 +225,9 @@ def measure_all(folder, options):
             peers.Kafka(tempfile.mkdtemp(dir=folder), nodes)
         ) as servers:
             # The topics stay, because a deletion would disturb the next row. So the smallest goes first.
-            for i, row in enumerate(
-                sorted((row for row in compared if row.nodes == nodes), key=lambda row: row.partitions)
-            ):
+            for row in sorted((row for row in compared if row.nodes == nodes), key=lambda row: row.partitions):
                 with attempt(errors, f"{row.name}, Kafka"):
-                    results[row.name]["kafka"] = measure_row(
-                        servers, row, options, 2 * WARM_UP_S if i else KAFKA_WARM_UP_S
-                    )
+                    results[row.name]["kafka"] = measure_row(servers, row, options)
     return results, errors
 
 
@@ -266,7 +262,7 @@ def lasting_loads(servers, options):
 
     try:
         next_line(client)
-        time.sleep(min(KAFKA_WARM_UP_S, options.seconds) if isinstance(servers, peers.Kafka) else WARM_UP_S)
+        servers.warm_up(lambda: time.sleep(WARM_UP_S))
         yield "tls" if servers.ca else "steady", lasting_round(servers, client, options.seconds)
 
         if "catch-up" in options.lasting and not servers.ca:
@@ -280,7 +276,8 @@ def lasting_loads(servers, options):
 
 def lasting_servers(folder, system, nodes, tls, options):
     os.sync()  # the disk finishes with the files of the last load
-    measure.need_disk(folder, nodes * options.mb_per_s * 1e6 * (KAFKA_WARM_UP_S + options.seconds + 2 * CATCH_UP_S))
+    warm_up_s = peers.WARM_UP_MAX_S * nodes if system == "kafka" else WARM_UP_S
+    measure.need_disk(folder, nodes * options.mb_per_s * 1e6 * (warm_up_s + options.seconds + 2 * CATCH_UP_S))
     ca = certificates.Authority(os.path.join(folder, "ca")) if tls else None
     if system == "kafka":
         return peers.Kafka(folder, nodes, ca=ca)

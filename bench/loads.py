@@ -29,7 +29,6 @@ RECORD = ("perf", "record", "-q", "-e", "cpu-clock", "-F", "997", "-g", "-o")
 PEER_WINDOW = 4096  # records of NATS or Redis that wait for their ack
 OPEN_LOOP = 1 << 20  # the same when only the schedule counts
 QUANTILES = {"p50": 0.5, "p95": 0.95, "p99": 0.99, "p999": 0.999}
-COMPILED_CORES = 0.05  # a JVM whose compiler threads use less is warm
 
 
 class Plan:
@@ -46,7 +45,6 @@ class Plan:
         self.rate = 1_000 if quick else 20_000
         self.paced_s = 0.2 if quick else 1.5
         self.warm_ms = 100 if quick else 300
-        self.kafka_warm_s = {1: 0, 3: 0} if quick else {1: 20, 3: 35}  # at most, by the number of nodes
         self.one = 50 if quick else 2000
         self.transactions_ms = 100 if quick else 1000
         self.idle_s = 0.1 if quick else 2
@@ -137,21 +135,21 @@ class Bench:
         except (unittest.SkipTest, AssertionError) as why:
             self.no_kafka = str(why)
             raise Skipped(self.no_kafka) from None
-        if warm and kafka.warm_up is None:
+        if warm and not kafka.is_warm:
             self._warm_up(kafka)
         return kafka
 
     def _warm_up(self, kafka):
         """Give Kafka and its Java client each kind of load, until its compilers rest or the time is over."""
-        plan, nodes, begin = self.plan, len(kafka.addresses), time.monotonic()
+        plan, nodes = self.plan, len(kafka.addresses)
         base = Load(plan.warm, nodes=nodes, partitions=6)
         loads = [
             dataclasses.replace(base, acks=acks, **how)
             for acks in ("leader", "quorum")
             for how in ({"rate": plan.rate, "count": plan.rate // 4}, {"one": True, "count": plan.one // nodes}, {})
         ]
-        while kafka.warm_up is None:
-            started, before = time.monotonic(), kafka.compiler_s()
+
+        def each_load():
             with kafka.topic(f"t{next(self._names)}", base.partitions) as topic:
                 for load in loads:
                     measure.run(self.command("kafka", kafka, topic, load))
@@ -159,10 +157,12 @@ class Bench:
                 if nodes == 1:
                     self.java.consume(kafka, topic, 3 * plan.warm)
                     raw("raw_kafka", "consume", kafka.bootstrap, topic, base.partitions, 3 * plan.warm)
-            now = time.monotonic()
-            cores = (kafka.compiler_s() - before) / (now - started)
-            if cores < COMPILED_CORES * nodes or now - begin + (now - started) / 2 > plan.kafka_warm_s[nodes]:
-                kafka.warm_up = now - begin
+
+        if plan.quick:
+            each_load()
+        else:
+            kafka.warm_up(each_load)
+        kafka.is_warm = True
 
     @functools.cached_property
     def java(self):
@@ -209,7 +209,7 @@ class Bench:
         for _ in range(10 if kafka else 0):
             before = kafka.compiler_s()
             time.sleep(step_s)
-            if kafka.compiler_s() - before < COMPILED_CORES * step_s:
+            if kafka.compiler_s() - before < peers.COMPILED_CORES * step_s:
                 break
 
     def prepare(self, size):

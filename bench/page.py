@@ -74,14 +74,15 @@ is acknowledged. The README and the full results compare round by round, so thei
 - One node has one partition and `acks=1`. Three nodes have six partitions, `acks=all` and `min.insync.replicas=2`.
   There is no TLS and no compression, and no system syncs a record to disk before it acknowledges it.
 - StreamIt runs with the files in `etc/`. Kafka {kafka} has its defaults and a heap of 1 GB. Redis has `appendfsync everysec`. NATS stores in files.
+- Before each measurement on this page, Kafka gets the load until its compilers use less than 0.05 cores for each node, but at most for
+  a minute for each node. Its CPU time excludes compilation.
 - Batches hold up to 1 MB. Kafka's clients have `linger.ms=5` at full speed, 1 at a fixed rate, and 0 for single records.
   At a fixed rate on three nodes, librdkafka has at most five requests in flight, like the Java client.
 - Latency counts from the time at which a record was scheduled, so a stalled server cannot slow the load down.
 
 ## What is unfair
 
-- **To Kafka:** three JVMs and a client compete for the same cores. Expect Kafka to do much better on three machines. It gets up to 20 s
-  of load to compile its code, or 35 s with three nodes, which may not be enough. Its CPU time excludes that compilation.
+- **To Kafka:** three JVMs and a client compete for the same cores. Expect Kafka to do much better on three machines.
   Its failover is mostly a session timeout of 9 s, which you can lower. StreamIt sees the closed connections of a killed process at once;
   it needs a timeout too when a machine fails.
 - **To NATS and Redis:** they get a command for each record, over one connection, from a small client of ours. The others get batches.
@@ -107,7 +108,7 @@ and a group of four consumers reads them. Latency runs from the scheduled send u
 
 The client is franz-go for both systems. It shares the cores with the servers, and its own work grows with the number of partitions.
 With 10,000 partitions it needs most of two cores. Those bars show mostly its latency, and the servers get fewer, larger requests.
-Kafka gets 15 s of load to compile its code. A star means that it was still compiling, so a Kafka that has run longer does better.
+A star means that Kafka was still compiling, so a Kafka that has run longer does better.
 A latency of seconds means that the cores were too few for the load, and says nothing about larger machines. A missing bar was not measured.
 `bench/applications.py build --write` repeats this. Measured on {when:.10}, at commit {commit}.
 

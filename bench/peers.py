@@ -14,6 +14,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import threading
 import time
 import unittest
@@ -36,6 +37,8 @@ BROKER_JVM = [
     "-XX:InitiatingHeapOccupancyPercent=35",
     "-XX:-UseDynamicNumberOfCompilerThreads",
 ]
+COMPILED_CORES = 0.05  # a JVM whose compiler threads use less has finished compiling
+WARM_UP_MAX_S = 60  # for each node
 TLS_HOSTS = "localhost,127.0.0.1"
 Running = collections.namedtuple("Running", "port pid ready_s")
 
@@ -215,6 +218,21 @@ class Servers:
     def compiler_s(self):
         return self._threads_s(True)
 
+    def warm_up(self, load):
+        """Call load() at least once, and again until the compilers of a JVM rest during it."""
+        nodes, begin = len(self.addresses), time.monotonic()
+        while True:
+            started, before = time.monotonic(), self.compiler_s()
+            load()
+            now = time.monotonic()
+
+            cores = (self.compiler_s() - before) / (now - started)
+            if cores < COMPILED_CORES * nodes:
+                return
+            if now - begin > WARM_UP_MAX_S * nodes:
+                print(f"bench: {self.name} still compiles after its warm-up, on {cores:.2f} cores", file=sys.stderr)
+                return
+
     def close(self):
         for node in self.pids():
             self.kill(node)
@@ -264,7 +282,7 @@ class Kafka(Servers):
 
     def __init__(self, folder, count, more_settings=None, ca=None):
         self.folder, self.processes, self.ca = folder, {}, ca
-        self.warm_up = None  # its seconds, once it is done
+        self.is_warm = False
         self.addresses, voters = (
             {i: f"127.0.0.1:{harness.reserve_port()}" for i in range(1, count + 1)} for _ in range(2)
         )

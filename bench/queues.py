@@ -152,8 +152,8 @@ class Bench:
         yield lambda method, *args: self.ask(method, servers, topic, name, *args)
         self.ask("leave", servers, topic, name)
 
-    def rounds(self, load, warm_up_s, count):
-        """Each system first gets the load once without a result, and Kafka for up to `warm_up_s`."""
+    def rounds(self, load, count):
+        """Each system first gets the load once without a result, and Kafka until its compilers rest."""
 
         def once(servers):
             begin, before = time.monotonic(), servers.compiler_s()
@@ -161,9 +161,7 @@ class Bench:
             return {"compiler_cores": (servers.compiler_s() - before) / (time.monotonic() - begin), **values}
 
         for servers in [] if self.options.quick else self.systems():
-            end = time.monotonic() + warm_up_s * self.options.warm_up
-            while once(servers)["compiler_cores"] > table.DISTURBED["compiler_cores"] / 2 and time.monotonic() < end:
-                pass
+            servers.warm_up(lambda: load(servers))
         return [
             {name: value for servers in self.systems() for name, value in named(servers, once(servers)).items()}
             for _ in range(1 if self.options.quick else count)
@@ -184,7 +182,7 @@ class Bench:
                     "compiler_cores": (servers.compiler_s() - compiler_s) * taken["per_s"] / taken["records"],
                 }
 
-        return self.rounds(load, 25, 3)
+        return self.rounds(load, 3)
 
     def single(self):
         records = self.size(500)
@@ -201,7 +199,7 @@ class Bench:
                     "append_ms": self.ask("append", servers, "synced", "-", records)["p50"],
                 }
 
-        return self.rounds(load, 5, 3)
+        return self.rounds(load, 3)
 
     def join(self):
         self.fill(self.systems(), "join", 100, 1)
@@ -233,7 +231,7 @@ class Bench:
                 client("leave")
                 return client("crowd", base64.urlsafe_b64encode(topic_id).decode().rstrip("="), workers, ms, *silent)
 
-        (values,) = self.rounds(lambda servers: {"all_per_s": work(servers)["per_s"]}, 10, 1)
+        (values,) = self.rounds(lambda servers: {"all_per_s": work(servers)["per_s"]}, 1)
         for servers in self.systems():
             values.update(named(servers, work(servers, "silent")))
         return [values]
@@ -357,13 +355,6 @@ def arguments():
     )
     parser.add_argument(
         "--kills", type=int, default=5, help="of StreamIt's leader, and of its coordinator (default: 5)"
-    )
-    parser.add_argument(
-        "--warm-up",
-        type=float,
-        default=1,
-        metavar="FACTOR",
-        help="multiplies the limits on Kafka's warm-up, 40 s in all",
     )
     parser.add_argument("--quick", action="store_true", help="tiny loads without a warm-up: only check that it works")
     parser.add_argument("--no-kafka", action="store_true", help="skip Apache Kafka")
