@@ -1,2 +1,4 @@
 # Data folders of earlier versions, and nodes of two versions in one cluster.
 streamit_scripts(upgrade folders rolling LABELS integration cluster upgrade)
+# This builds the previous release.
+streamit_scripts(upgrade previous_release LABELS integration cluster upgrade release extra TIMEOUT 1800)

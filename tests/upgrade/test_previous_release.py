@@ -1,0 +1,80 @@
+#!/usr/bin/python3
+"""A cluster of the previous release is upgraded node by node under load, and then goes back in the same way.
+
+The previous release is built from the history of this clone in BUILD-previous, which stays for the next run.
+STREAMIT_OLD_BUILD names another build folder instead. The nodes keep the configuration of the previous release.
+"""
+
+import os
+import subprocess
+import unittest
+from unittest import mock
+
+import test_folders  # first: it sets the path
+
+import cluster
+import harness
+from cluster_load import LoadCase
+
+PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.3.0", "568415cc"
+
+
+def build_previous():
+    """Returns the build folder."""
+    archive = subprocess.run(["git", "-C", harness.ROOT, "archive", PREVIOUS_COMMIT], capture_output=True, check=False)
+    if archive.returncode != 0:
+        raise unittest.SkipTest(f"this needs a clone whose history has commit {PREVIOUS_COMMIT}")
+
+    source = os.path.join(harness.BUILD + "-previous", PREVIOUS_COMMIT)
+    os.makedirs(source, exist_ok=True)
+    subprocess.run(["tar", "--extract", "--no-same-owner", "-C", source], input=archive.stdout, check=True)
+
+    build = os.path.join(source, "build")
+    subprocess.run(["cmake", "-S", source, "-B", build, "-G", "Ninja", "--log-level=WARNING"], check=True)
+    subprocess.run(["ninja", "--quiet", "-C", build, "node"], check=True)
+    return build
+
+
+class PreviousRelease(test_folders.Folders, LoadCase):
+    def roll(self, nodes, load, daemon, topics):
+        """Restart one node after the other with this daemon. The clients go on with every mix of versions."""
+        for node in nodes.nodes.values():
+            self.assertEqual(node.stop(), 0)
+            node.daemon = daemon
+            node.start()
+            for topic in ["t", *topics]:
+                nodes.wait_in_sync(topic)
+            load.wait_progress()
+
+    def versions(self, nodes):
+        return {[line for line in node.logs() if line["event"] == "ready"][-1]["version"] for node in nodes.running}
+
+    def test_upgrade_and_back(self):
+        build = os.path.abspath(os.environ.get("STREAMIT_OLD_BUILD") or build_previous())
+        old, new = os.path.join(build, "bin", "streamitd"), harness.DAEMON
+        self.enterContext(mock.patch.object(harness, "DAEMON", old))
+        self.enterContext(mock.patch.object(cluster, "_config", lambda name: os.path.join(build, "..", "etc", name)))
+
+        def leader(topic):
+            return nodes.leader(topic, 0)
+
+        nodes, load = self.loaded(sets=test_folders.SETS + test_folders.SNAPSHOTS[1])
+        self.assertEqual(self.versions(nodes), {PREVIOUS_VERSION})
+        written = self.write(nodes.servers, leader, 3, restart=lambda: None)
+
+        self.roll(nodes, load, new, written["settings"])
+        self.assertNotIn(PREVIOUS_VERSION, self.versions(nodes))
+        self.check(nodes.servers, leader, written)
+        self.write_on(nodes.servers, leader, written)
+
+        self.roll(nodes, load, old, written["settings"])
+        self.assertEqual(self.versions(nodes), {PREVIOUS_VERSION})
+        self.check(nodes.servers, leader, written)
+        self.assertEqual([row["value"] for row in self.read(nodes.servers, "stamped", "--group", "readers")], ["new"])
+
+        self.settle(nodes, load)
+        self.assertEqual((load.history.refused, load.history.unknown), ({}, {}))
+
+
+if __name__ == "__main__":
+    harness.main()
