@@ -13,6 +13,7 @@ from cluster_load import LoadCase
 
 class Failover(LoadCase):
     def test_leader_killed(self):
+        """The node is also a follower of the other partitions."""
         cluster, load = self.loaded()
         controller = cluster.wait_formed()["controller"]
         leader = next(cluster[row["leader"]] for row in cluster.partitions("t") if row["leader"] != controller)

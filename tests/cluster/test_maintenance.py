@@ -24,11 +24,6 @@ class Maintenance(LoadCase):
         self.settle(cluster, load)
         self.assertEqual((load.history.refused, load.history.unknown), ({}, {}))
 
-    def test_follower_killed(self):
-        cluster, load = self.loaded()
-        leader = cluster.partitions("t")[0]["leader"]
-        self.lose(cluster, load, next(node for node in cluster.running if node.id != leader))
-
     def test_empty_disk(self):
         """A machine with the id of a dead one and an empty disk replaces it without a further command."""
         cluster, load = self.loaded()

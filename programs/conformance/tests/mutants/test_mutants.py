@@ -1,8 +1,7 @@
 #!/usr/bin/python3
 """Every planted bug is caught, by a case that is about it; the control without a bug passes.
 
-Quick: each mutant meets the cases named here. With STREAMIT_TEST_FULL=1 it meets the whole suite, until the first case
-fails. A bug of bugs.h that is not listed here fails the test.
+Each mutant meets the cases named here. A bug of bugs.h that is not listed here fails the test.
 """
 
 import os
@@ -13,7 +12,6 @@ import tempfile
 import unittest
 
 BUILD = os.environ["STREAMIT_BUILD"]
-FULL = os.environ.get("STREAMIT_TEST_FULL") == "1"
 TOOL = os.path.join(BUILD, "bin", "streamit-conform")
 MUTANTS = os.path.join(BUILD, "tests", "mutants")
 BUGS_H = os.path.join(os.path.dirname(os.path.abspath(__file__)), "bugs.h")
@@ -148,9 +146,7 @@ CAUGHT_BY = {
 
 JOURNALS = {
     "fdatasync": "PASS",
-    "dsync": "PASS",
     "msync": "PASS",
-    "stdio": "PASS",
     "unseen": r"SKIP storage.power_loss: durability cannot be proved: subject/journal was changed by calls that cannot",
     "elsewhere": r"SKIP storage.power_loss: durability cannot be proved: the plugin keeps no files in its folder",
     "never": r"FAIL storage.power_loss: .* after a loss of power",
@@ -201,10 +197,9 @@ class Mutants(unittest.TestCase):
     def test_engines_of_another_kind(self):
         """Syncs are seen in whatever way an engine makes them; where they cannot be, the report says why."""
         for sync, result in JOURNALS.items():
-            if FULL or sync not in ("dsync", "stdio"):
-                with self.subTest(sync=sync):
-                    done = run("journal_" + sync, "--case", "power_loss")
-                    self.assertRegex(done.stdout, r"\n" + result, done.stderr)
+            with self.subTest(sync=sync):
+                done = run("journal_" + sync, "--case", "power_loss")
+                self.assertRegex(done.stdout, r"\n" + result, done.stderr)
 
     def test_damage_without_descriptors(self):
         """Damage is tested in the files of an engine that hands none of them out."""
@@ -216,18 +211,24 @@ class Mutants(unittest.TestCase):
     def check(self, name):
         cases, reason, limit = CAUGHT_BY[name]
         args = ["--fail-fast"]
-        if not FULL:
-            args += [arg for case in cases for arg in ("--case", case)]
+        args += [arg for case in cases for arg in ("--case", case)]
         if limit is not None:
             args += ["--timeout-s", str(limit)]
         done = run(name, *args)
         self.assertEqual(done.returncode, 1, f"{name} is caught\n" + done.stdout + done.stderr)
         failed = re.search(r"^FAIL \w+\.(\w+): (.*)$", done.stdout, re.M)
         self.assertIsNotNone(failed, done.stdout)
-        if not FULL:
-            self.assertIn(failed.group(1), cases)
-            self.assertRegex(failed.group(2), reason)
-            self.assertRegex(failed.group(2), r" at \w+\.c:\d+$|did not end within")
+        self.assertIn(failed.group(1), cases)
+        self.assertRegex(failed.group(2), reason)
+        self.assertRegex(failed.group(2), r" at \w+\.c:\d+$|did not end within")
+
+
+class RareSyncs(unittest.TestCase):
+    def test_they_are_seen(self):
+        for sync in ("dsync", "stdio"):
+            with self.subTest(sync=sync):
+                done = run("journal_" + sync, "--case", "power_loss")
+                self.assertIn("\nPASS", done.stdout, done.stderr)
 
 
 def add_tests():
