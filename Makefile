@@ -19,6 +19,8 @@ SEEDS      ?= 20
 FIRST_SEED ?= 1
 # Its clients: libstreamit (grpc), librdkafka (kafka), or both in turn.
 CLIENTS    ?= grpc kafka
+# Parts of `make test-full`, e.g. PARTS='sim fuzz'; all by default. docs/TESTING.md lists them.
+PARTS      ?=
 # Extra arguments for bench/run.py, e.g. BENCH_ARGS='--dir /data --priority'.
 BENCH_ARGS ?=
 # Extra arguments for ctest, e.g. CTEST_ARGS='-R roundtrip'.
@@ -74,13 +76,11 @@ test-tsan: deps-test ## run the tests that have threads with ThreadSanitizer
 	@$$(setarch -R true 2> /dev/null && echo setarch -R) \
 	    ctest --test-dir $(BUILD)-tsan -L '^(unit|threads)$$' -LE '^one_thread$$' -j $$((2 * $(JOBS))) --output-on-failure $(CTEST_ARGS)
 
-# The long versions compute and write much more, so only one runs on each core. With CTEST_ARGS, only ctest runs.
-test-full: deps-slow build-all build-faults ## run all tests at length with new seeds, the static analyzer, the fuzzers
-	@STREAMIT_TEST_FULL=1 ctest --test-dir $(BUILD) -C full -j $(JOBS) --output-on-failure $(CTEST_ARGS)
-ifeq ($(CTEST_ARGS),)
-	@LINT=all $(MAKE) --no-print-directory lint analyze
-	@$(MAKE) --no-print-directory fuzz
-endif
+# The long versions compute and write much more, so only one runs on each core. The lock lets several shells run
+# parts in one tree.
+test-full: ## run the long tests, the static analyzer and the fuzzers, or continue them (PARTS='sim fuzz')
+	@flock -o Makefile $(MAKE) --no-print-directory deps-slow deps-lint build-all build-faults
+	@tools/full_suite.py $(BUILD) --jobs $(JOBS) $(PARTS)
 
 test-extra: build-all deps-slow deps-deb ## run the tests of images, packages, Debian 13, arm64, Go, Kafka's tools, S3 servers
 	@tools/install-deps.sh extra

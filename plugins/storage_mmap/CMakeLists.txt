@@ -24,7 +24,8 @@ target_compile_definitions(test_storage_mmap_flush PRIVATE STI_FAULT_TESTED=1)
 streamit_unit_test(test_storage_mmap_journal tests/test_journal.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_journal PRIVATE STI_FAULT_TESTED=1)
 target_link_options(test_storage_mmap_journal PRIVATE -Wl,--wrap=copy_file_range)
-streamit_unit_test(test_storage_mmap_corruption tests/test_corruption.c LINK storage_fixture storage_mmap_tested)
+streamit_unit_test(test_storage_mmap_corruption tests/test_corruption.c LINK storage_fixture storage_mmap_tested
+  LABELS unit long_form)
 streamit_unit_test(test_storage_mmap_files tests/test_files.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_files PRIVATE STI_FAULT_TESTED=1)
 streamit_unit_test(test_storage_mmap_tail_cache tests/test_tail_cache.c LINK storage_fixture storage_mmap_tested)
@@ -42,6 +43,6 @@ add_library(storage_script STATIC EXCLUDE_FROM_ALL tests/fault_script.c)
 target_compile_definitions(storage_script PUBLIC STI_FAULT_TESTED=1)
 target_link_libraries(storage_script PRIVATE streamit_flags PUBLIC storage_fixture)
 streamit_unit_test(test_storage_mmap_crash tests/test_crash.c LINK storage_script storage_fixture storage_mmap_tested
-  LABELS unit one_thread)
+  LABELS unit one_thread long_form)
 streamit_unit_test(test_storage_mmap_faults tests/test_faults.c LINK storage_script storage_fixture storage_mmap_tested
   LABELS unit one_thread slow)

@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""The large run: 1 GB of real text lines in, kill -9, and the same bytes out. With STREAMIT_TEST_FULL=1 only."""
+"""The large run: 1 GB of real text lines in, kill -9, and the same bytes out."""
 
 import hashlib
 import subprocess
@@ -71,7 +71,4 @@ class Large(harness.TestCase):
 
 
 if __name__ == "__main__":
-    if not harness.FULL:
-        print("skipped: STREAMIT_TEST_FULL is not set")
-        sys.exit(0)
     harness.main()

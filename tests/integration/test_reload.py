@@ -22,7 +22,6 @@ from client_driver import Driver
 from cluster import ClusterCase
 from grpc_client import Client, pb
 
-FULL = os.environ.get("STREAMIT_TEST_FULL") == "1"
 PLUGINS = os.path.join(harness.BUILD, "lib", "streamit")
 MOODY = f'file = "{os.path.join(harness.BUILD, "tests", "plugins", "moody.so")}";'
 GRPC = 'file = "transport_grpc.so"; host = "127.0.0.1"; port = 0;'
@@ -121,7 +120,7 @@ class Listeners(Case):
         node = self.start()
         self.ask("create-topic", "t", "--partitions", "2")
         applications = Applications(self, node, "t", [node])
-        rounds, warm = (200, 20) if FULL else (10, 5)  # in the first rounds, each arena of malloc grows to its peak
+        rounds, warm = (200, 20) if harness.FULL else (10, 5)  # at first, each arena of malloc grows to its peak
         for number in range(rounds):
             changes = {} if number % 2 else {**OTHER, **RANGE}
             gone, come = reversed(RANGE) if number % 2 else RANGE
@@ -168,7 +167,7 @@ class Listeners(Case):
         with ThreadPoolExecutor(len(requests)) as pool:
             threads = [pool.submit(come_and_go, *each) for each in requests.items()]
             try:
-                for number in range(100 if FULL else 8):
+                for number in range(100 if harness.FULL else 8):
                     self.write(**core, **(OTHER if number % 4 == 3 else {}))
                     node.process.send_signal(signal.SIGHUP)
                     harness.until(
