@@ -637,6 +637,28 @@ static void test_an_upload_needs_no_replicated_commit(void **state)
     assert_upload_without_followers(*state, true);
 }
 
+/* After an unclean election, a replica can have other records at offsets that were uploaded. */
+static void test_a_log_continues_the_remote_log_only_with_the_same_epoch(void **state)
+{
+    struct fixture *fix = *state;
+
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    produce(fix, "t", 0, 10, past_ms(fix));
+    int32_t first = fix_leader(fix, "t", 0, NULL);
+
+    int32_t second = fix_role_begin(fix, "t", 0, 1, 1);
+    run_s(1);
+    produce(fix, "t", 0, 10, past_ms(fix));
+
+    struct broker_partition *part = partition_of(fix, 0);
+    assert_int_equal(broker_log_match(part->log, 1, first), BROKER_CONTINUES);
+    assert_int_equal(broker_log_match(part->log, 1, second), BROKER_DIFFERS);
+    assert_int_equal(broker_log_match(part->log, 2, first), BROKER_DIFFERS);
+    assert_int_equal(broker_log_match(part->log, 2, second), BROKER_CONTINUES);
+    assert_int_equal(broker_log_match(part->log, 3, second), BROKER_ENDS_EARLIER);
+    broker_partition_unref(part);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -644,6 +666,7 @@ int main(void)
         TEST(test_a_slow_consumer_reads_ahead),
         TEST(test_an_upload_needs_no_replicated_abort),
         TEST(test_an_upload_needs_no_replicated_commit),
+        TEST(test_a_log_continues_the_remote_log_only_with_the_same_epoch),
         TEST(test_workers_read_from_the_store),
         TEST(test_a_slow_store_does_not_delay_local_jobs),
         TEST(test_dead_letters_are_copied_from_the_store),

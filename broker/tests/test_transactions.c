@@ -299,6 +299,46 @@ static void test_an_old_loss_of_a_single_replica_cancels_no_commit(void **state)
     assert_string_equal(visible(fix, 0), "0 <2");
 }
 
+/* The partition may have lost an abort marker. In the old protocol, the coordinator's open
+ * transaction could then be the next one of the same epoch, whose commit would expose the batch. */
+static void test_a_loss_at_a_partition_aborts_what_is_open(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
+
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+    SEND(&p, 0);
+
+    (void)fix_role_begin(fix, "t", 0, 1, 2);
+    virtual_host_run(vh, TICK_US);
+    assert_string_equal(visible(fix, 0), "<0");
+
+    fix->loss = true;
+    (void)fix_role_begin(fix, "t", 0, 1, 2);
+    virtual_host_run(vh, TICK_US);
+    assert_string_equal(visible(fix, 0), "<2");
+}
+
+/* It may have been deposed, and the new coordinator may have ended the transaction. */
+static void test_a_coordinator_that_cannot_replicate_confirms_nothing(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
+    int32_t index = (int32_t)(p.t.producer_id % PRODUCER_ID_COORDINATORS);
+
+    (void)fix_role_begin(fix, CATALOG_TRANSACTIONS_TOPIC, index, 1, 2);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+    assert_int_equal(call_once(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+
+    /* The repeated request changes no state, so only this rule makes it wait for a write. */
+    FAKE_SET(fix->fr, hold, true);
+    assert_int_equal(call_once(fix, &p, STI_TRANSACTION_ADD, 0), STI_E_UNAVAILABLE);
+
+    FAKE_SET(fix->fr, hold, false);
+    fake_replication_release(fix->fr);
+}
+
 static void test_the_lso_waits_for_the_watermark(void **state)
 {
     (void)state;
@@ -616,6 +656,8 @@ int main(void)
         TEST(test_a_transaction_that_the_coordinator_has_lost),
         TEST(test_a_loss_cancels_an_unfinished_commit_of_the_old_protocol),
         TEST(test_a_loss_at_a_single_coordinator_aborts_what_is_open),
+        TEST(test_a_loss_at_a_partition_aborts_what_is_open),
+        TEST(test_a_coordinator_that_cannot_replicate_confirms_nothing),
         TEST(test_an_old_loss_of_a_single_replica_cancels_no_commit),
         TEST(test_the_lso_waits_for_the_watermark),
         TEST(test_a_single_replica_is_synced),
