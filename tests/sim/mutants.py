@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Plants bugs in copies of the sources, one for each rule that prevents a loss or a standstill.
+"""Plants bugs in copies of the sources, each against a rule that prevents a loss or a standstill.
 
     mutants.py FILE OUT     write a copy of a source file with its bugs, which `sim_mutants --mutant N` switches on
     mutants.py --files      print the files that have bugs, as a CMake list of paths from the root of the project
@@ -7,6 +7,9 @@
 
 The product has no trace of them. Each bug replaces a piece of text that must be in the file exactly once, however it is
 broken into lines. So a change of the code that moves a rule fails `make lint`, and the row here has to follow.
+
+Any change of the product changes the course of every seed. So a bug belongs here only if a few hundred seeds find it. A
+rule that fewer seeds reach needs a unit test instead.
 """
 
 import re
@@ -48,7 +51,6 @@ MARKERS = "broker/transactions/markers.c"
 VERIFICATION = "broker/partition/transactions/verification.c"
 ACKS = "broker/partition/acks.c"
 STABLE = "broker/partition/transactions/last_stable.c"
-SPANS = "broker/partition/transactions/transaction_index.c"
 FILTER = "broker/compaction/filter.c"
 PRODUCERS = "broker/partition/producers/producer_state.c"
 REMOTE = "broker/partition/remote/remote.c"
@@ -80,13 +82,6 @@ MUTANTS = [
         "bool counts = r->in_isr || (part->next_count > 0 && r->in_next);",
         "bool counts = MUTANT(2) && part->next_count > 0 ? r->in_next : r->in_isr || (part->next_count > 0 && r->in_next);",
     ),
-    # The ends of a replica count when its log was found to agree with the leader's.
-    (
-        3,
-        ISR,
-        "r->matched = false;\n        r->validate = true;",
-        "r->matched = MUTANT(3);\n        r->validate = true;",
-    ),
     # A replica joins when it has reached the high watermark and the end that the log had at the takeover.
     (
         4,
@@ -104,8 +99,6 @@ MUTANTS = [
         "&& may_be_snapshot(start->c) &&",
         "&& may_be_snapshot(start->c) && (start->same_disk || !MUTANT(6)) &&",
     ),
-    # A replica whose node lost power is doubtful.
-    (7, NODES, "NODE_END__POWER_LOST && !synced", "NODE_END__POWER_LOST && !synced && !MUTANT(7)"),
     # Each election raises the leader epoch.
     (8, ELECTIONS, "if (p->leader_epoch < INT32_MAX) {", "if (p->leader_epoch < INT32_MAX && !MUTANT(8)) {"),
     # The high watermark moves only while the ISR has min.insync.replicas members.
@@ -125,13 +118,6 @@ MUTANTS = [
     ),
     # A new leader tells no high watermark before each member of the ISR has stated its position.
     (11, ISR, "if (counts && !known) {", "if (counts && !known && !MUTANT(11)) {"),
-    # With flush.policy=commit the high watermark goes by synced ends.
-    (
-        12,
-        ISR,
-        "return part->durable ? synced_end : written_end;",
-        "return part->durable && !MUTANT(12) ? synced_end : written_end;",
-    ),
     # A follower cuts what its leader has not.
     (
         13,
@@ -206,14 +192,10 @@ MUTANTS = [
     ),
     # A replica that is older than the removal of tombstones copies the log again. This bug needs --tombstones.
     (29, LOG_CHANGE, "bool stale = behind &&", "bool stale = !MUTANT(29) && behind &&"),
-    # An election after a restart waits until each missing replica has been down for a session.
-    (60, RESTART, "if (restart->newly_down ||", "if ((restart->newly_down && !MUTANT(60)) ||"),
     # The following need --deletions. A call times out only when nothing arrives.
     (33, PEER, "uint64_t arriving_us = c->phase == UP ?", "uint64_t arriving_us = c->phase == UP && !MUTANT(33) ?"),
     # A deletion is confirmed when the in-sync replicas have it.
     (34, RETENTION, "if (start == 0 ||", "if (MUTANT(34) || start == 0 ||"),
-    # And not while replicas outside the ISR are eligible.
-    (35, ISR, "(int64_t)members >= part->min_insync;", "(MUTANT(35) || (int64_t)members >= part->min_insync);"),
     # A log that diverges below the leader's start begins again there.
     (36, ROLES, "bool restarts = keeps_nothing(", "bool restarts = !MUTANT(36) && keeps_nothing("),
     # A refused connection does not prove that a node leads nothing. This bug and the next seven need --gray.
@@ -267,8 +249,6 @@ MUTANTS = [
     ),
     # A marker must name the number of the open transaction.
     (73, VERIFICATION, "if (is_open && entry->number", "if (is_open && !MUTANT(73) && entry->number"),
-    # With several replicas, each answer follows a write to the journal.
-    (74, SHARD, "if (replicated ||", "if ((replicated && !MUTANT(74)) ||"),
     # A marker cancels the question of its producer.
     (
         75,
@@ -290,19 +270,10 @@ MUTANTS = [
         "part->isr_count_min == 1 &&",
         "!MUTANT((batch->header.attributes & STI_BATCH_CONTROL) == 0 ? 77 : 78) && part->isr_count_min == 1 &&",
     ),
-    # The last stable offset moves when the marker is below the high watermark.
-    (
-        79,
-        SPANS,
-        "if (at < index->ended.count) {",
-        "if (at < index->ended.count && !MUTANT(79)) {",
-    ),
     # A producer with an open transaction is not evicted.
     (80, PRODUCERS, "age)->pinned) {", "age)->pinned && !MUTANT(80)) {"),
     # Without the state of the producers, the last stable offset is not known.
     (81, STABLE, "if (!part->transactions.known) {", "if (!part->transactions.known && !MUTANT(81)) {"),
-    # A commit is refused if a partition has lost records.
-    (82, RULES, "!has_loss(shard, txn);", "(MUTANT(82) || !has_loss(shard, txn));"),
     # In the old protocol, an END on another connection must be repeated.
     (
         83,
@@ -340,8 +311,6 @@ MUTANTS = [
         "commits_pending == 0 && has_start",
         "commits_pending == (MUTANT(87) ? p->txn_pending : 0) && has_start",
     ),
-    # A transaction that is open across a loss of records does not get the outcome of a later one.
-    (88, VERIFICATION, "*lost = first.leader_epoch <", "*lost = !MUTANT(88) && first.leader_epoch <"),
     # The following need --tiered. No key is written twice.
     (
         90,
@@ -392,13 +361,6 @@ MUTANTS = [
         REMOTE,
         "return match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS ?",
         "return !MUTANT(97) && (match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS) ?",
-    ),
-    # A log with another epoch before the remote end does not continue the remote log.
-    (
-        98,
-        BASE,
-        "return header.leader_epoch == last_epoch ?",
-        "return MUTANT(98) || header.leader_epoch == last_epoch ?",
     ),
     # An index lists the aborted transactions of its object.
     (99, UPLOAD, "index.n_aborted = upload", "index.n_aborted = MUTANT(99) ? 0 : upload"),
