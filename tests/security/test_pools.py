@@ -146,16 +146,23 @@ class Full(Case):
             protocols=[{"name": "p", "metadata": bytes(100000)}],
         )
 
-    def produce(self, client, records):
-        rows = [{"index": i, "records": records} for i in range(PARTITIONS)]
-        self.wires[client].call(
+    def produce(self, client, records, partitions=range(PARTITIONS)):
+        """True if all partitions have accepted the records."""
+        rows = [{"index": i, "records": records} for i in partitions]
+        response = self.wires[client].call(
             "Produce", 7, acks=-1, timeout_ms=200, topic_data=[{"name": "t", "partition_data": rows}]
         )
+        return not any(result["error_code"] for result in response["responses"][0]["partition_responses"])
 
     def producers(self, client):
-        for _ in range(8):
+        # The last client of a partition pays for all its producers. With shared partitions, the share of that client
+        # would be full before the pool.
+        own = range(CLIENTS.index(client), PARTITIONS, len(CLIENTS))
+        for _ in range(64):
             producer = self.wires[client].call("InitProducerId", 1, transactional_id=None)["producer_id"]
-            self.produce(client, kafka_wire.batch([b""], producer_id=producer, producer_epoch=0, base_sequence=0))
+            records = kafka_wire.batch([b""], producer_id=producer, producer_epoch=0, base_sequence=0)
+            if not self.produce(client, records, own):
+                return
 
     def fetch(self, max_bytes, **more):
         rows = [{"partition": i, "partition_max_bytes": 30000} for i in range(PARTITIONS)]
