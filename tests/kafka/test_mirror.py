@@ -447,7 +447,7 @@ class Unattended(Case):
     def test_a_lost_partition_of_the_target_delays_no_other_record(self):
         target = self.cluster(["broker.offsets_partitions=1"])
         self.nodes = list(self.nodes)
-        target.start().wait_formed()
+        target.start().wait_voters()
         old, self.new = self.one_node("source").kafka, target.kafka
         create(old, "t", 3, {"max.message.bytes": 50000000})
         for partition in range(3):
@@ -528,7 +528,7 @@ class Crashes(Case):
     def test_groups_are_copied_while_a_node_of_the_source_stays_down(self):
         source = self.cluster(["broker.offsets_partitions=1"], patient=False)
         self.nodes = list(self.nodes)
-        source.start().wait_formed()
+        source.start().wait_voters()
         self.old, self.target = source.kafka, self.one_node("target")
         create(self.old, "t", 3, replication=3)
         produce(self.old, "t", [b"a", b"b"])
@@ -543,7 +543,7 @@ class Crashes(Case):
     def test_two_mirrors_and_kill_9_of_every_side(self):
         target = self.cluster()
         self.nodes = list(self.nodes)
-        target.start().wait_formed()
+        target.start().wait_voters()
         source, stopped = self.one_node("source"), threading.Event()
         old = source.kafka
         create(old, "t", 3)

@@ -139,6 +139,11 @@ class Failover(cluster.ClusterCase):
                 worker.heartbeat_at, worker.stale = 0, True
                 worker.poll(wait_ms=0)
 
+            # A worker counts as crashed after a second, and the polls may take longer. So all report back first, and
+            # then each gets its assignment.
+            for worker in 2 * workers:
+                worker.heartbeat()
+
             leaders = workers[0].leaders
             own = [{leaders.get(key) for key in worker.assigned} for worker in workers]
             if sorted(map(len, own)) != leader_counts or set().union(*own) != {node.kafka for node in brokers.running}:

@@ -46,7 +46,13 @@ class Racks(cluster.ClusterCase):
         self.relay(producer, consumer)
 
     def test_a_drain_and_a_stop_send_consumers_back(self):
-        brokers = self.cluster()
+        # A stopping follower waits about fetch_wait_ms for its consumers, but only for a part of drain_timeout_ms.
+        brokers = self.cluster(
+            sets=[
+                f"plugins.replication_isr.fetch_wait_ms={harness.EXPIRY_MS}",
+                f"node.drain_timeout_ms={4 * harness.EXPIRY_MS}",
+            ]
+        )
         leader, drained, stopped = racks.start(brokers)
         producer = racks.producer(leader)
 
@@ -58,6 +64,7 @@ class Racks(cluster.ClusterCase):
         first = self.consumer(brokers, drained)
         harness.until("the follower serves", lambda: serves(drained, first))
         self.cli(brokers.servers, "drain", drained.id)
+        drained.wait_metric('streamit_cluster_nodes{state="draining"}', 1)
         self.relay(producer, first)  # ends a fetch from before the drain
         with self.subTest("drain"):
             self.assertFalse(serves(drained, first))

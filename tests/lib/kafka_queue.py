@@ -127,7 +127,7 @@ class Worker:
             0,
         )  # by address; the address that has delivered a partition last
         self.assigned = set()  # (topic id, partition); it also fetches the others, which leaders allow
-        harness.until(f"a worker has joined {group}", self._heartbeat)
+        harness.until(f"a worker has joined {group}", self.heartbeat)
 
     def __enter__(self):
         return self
@@ -135,7 +135,7 @@ class Worker:
     def __exit__(self, *_):
         self.close()
 
-    def _heartbeat(self):
+    def heartbeat(self):
         """True if the coordinator has accepted it."""
         try:
             if self.coordinator is None:
@@ -232,7 +232,7 @@ class Worker:
     def poll(self, max_records=500, wait_ms=100):
         """Ask the leaders in turn, until one delivers records."""
         if time.monotonic() >= self.heartbeat_at:
-            self._heartbeat()
+            self.heartbeat()
         if self.stale:
             self._refresh()
         addresses = sorted(set(self.leaders.values()) - {None})
@@ -273,7 +273,7 @@ class Worker:
             self._call(address, Session.acknowledge, {}, share_session_epoch=-1)
         if self.epoch > 0:
             self.epoch = -1
-            self._heartbeat()
+            self.heartbeat()
         self.crash()
 
     def crash(self):

@@ -21,7 +21,7 @@ class OpenNode(Case, cluster.ClusterCase):
             node.sets.append("plugins.metrics_prom.tls=require")
             node.https = self.ca.context()
         nodes[1].config = nodes[2].config = self.config('anonymous = "allow";', base=plain)
-        nodes.start().wait_formed()
+        nodes.start().wait_voters()
         self.cli(nodes[1], "create-topic", "secret", "--partitions", 3, "--replication", 3)
         nodes.wait_in_sync("secret")
         led = harness.until("node 3 leads", lambda: [row for row in nodes.partitions("secret") if row["leader"] == 3])[
@@ -35,14 +35,17 @@ class OpenNode(Case, cluster.ClusterCase):
         self.addCleanup(requests.put, None)
         stream = stranger.api.ProduceStream(iter(requests.get, None), **stranger.options)
 
-        def produce(number):
-            requests.put(pb.ProduceStreamRequest(id=number, partitions=[{**records("secret")[0], "partition": led}]))
+        def produce(number, **fields):
+            partitions = [{**records("secret")[0], "partition": led}]
+            requests.put(pb.ProduceStreamRequest(id=number, partitions=partitions, **fields))
             return outcome(lambda: next(stream))
 
         def anonymous(policy, more=""):
             self.config(f'anonymous = "{policy}"; {more}', base=plain)
             for node in nodes[1], nodes[2]:
+                since = len(node.logs())
                 node.process.send_signal(signal.SIGHUP)
+                node.wait_log("reloaded", since)  # the next call overwrites the file
 
         def all_is_refused():
             self.visible(nodes[3], "this node has no auth plugin, but another one requires authentication")
@@ -59,7 +62,7 @@ class OpenNode(Case, cluster.ClusterCase):
         self.assertEqual(produce(1), "OK")
         anonymous("refuse")
         all_is_refused()
-        self.assertEqual(produce(2), "UNAVAILABLE")
+        self.assertEqual(produce(2, timeout_ms=1000), "UNAVAILABLE")  # the node retries for that long
         admin.call("CreateTopic", name="new", partitions=6, replication=2)
         self.assertEqual({row.leader for row in admin.call("DescribeTopic", name="new").topic.partitions}, {1, 2})
         self.assertEqual(nodes[3].stop(), 0)
