@@ -22,7 +22,9 @@
 
 enum {
     UNWIND_MS = 2000, /* deadline for stopping instances after a failed start */
-    POLL_US = 1000
+    POLL_US = 1000,
+    WATCHDOG_STEP_US = 100000, /* the longest sleep of the watchdog */
+    WATCHDOG_GAP_US = 200000   /* time between two checks beyond this is a pause of the process */
 };
 
 /* ---- requirements -------------------------------------------------------------------------- */
@@ -377,20 +379,40 @@ struct watchdog {
     pthread_t thread;
     bool started, over;
     uint64_t started_us, timeout_us;
+    uint64_t due_us, checked_us; /* the deadline, and the time of its last update. @locks mu */
     const struct kernel_instance *broker; /* provides `shutdown`; both may be NULL */
     const struct shutdown_provider *shutdown;
     const char *instance, *phase; /* the call in progress. @locks mu */
     struct kernel_lifecycle *life;
 };
 
-/* The deadline of the stop. It moves as long as the broker makes progress. */
-static uint64_t watchdog_due_us(const struct watchdog *dog)
+/* Move the deadline if the process was paused, or the broker has made progress.
+ * @locks dog->mu held */
+static void watchdog_update(struct watchdog *dog)
 {
-    uint64_t progress_us = 0;
-    if (dog->broker != NULL) {
-        progress_us = dog->shutdown->progress_us(dog->broker->self);
+    uint64_t now_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
+    uint64_t gap_us = now_us - dog->checked_us;
+    dog->checked_us = now_us;
+
+    /* A part of each gap counts, so that a stuck stop ends on an overloaded machine too. */
+    if (gap_us > WATCHDOG_GAP_US) {
+        dog->due_us += gap_us - WATCHDOG_GAP_US;
     }
-    return MAX(dog->started_us, progress_us) + dog->timeout_us;
+
+    if (dog->broker != NULL) {
+        uint64_t progress_us = dog->shutdown->progress_us(dog->broker->self);
+        dog->due_us = MAX(dog->due_us, progress_us + dog->timeout_us);
+    }
+}
+
+/* The current deadline of the stop. */
+static uint64_t watchdog_due_us(struct watchdog *dog)
+{
+    pthread_mutex_lock(&dog->mu);
+    watchdog_update(dog);
+    uint64_t due_us = dog->due_us;
+    pthread_mutex_unlock(&dog->mu);
+    return due_us;
 }
 
 static void *watchdog_main(void *arg)
@@ -399,12 +421,12 @@ static void *watchdog_main(void *arg)
 
     pthread_mutex_lock(&dog->mu);
     while (!dog->over) {
-        /* Progress does not wake this thread, so the deadline is read again after each wait. */
-        uint64_t due_us = watchdog_due_us(dog);
-        if (kernel_clock_us(STI_CLOCK_MONOTONIC) >= due_us) {
+        watchdog_update(dog);
+        if (dog->checked_us >= dog->due_us) {
             break;
         }
 
+        uint64_t due_us = MIN(dog->due_us, dog->checked_us + WATCHDOG_STEP_US);
         struct timespec due = {.tv_sec = (time_t)(due_us / 1000000u),
                                .tv_nsec = (long)(due_us % 1000000u) * 1000};
         (void)pthread_cond_clockwait(&dog->wake, &dog->mu, CLOCK_MONOTONIC, &due);
@@ -428,6 +450,8 @@ static void watchdog_start(struct watchdog *dog, struct kernel_lifecycle *life, 
                              .instance = "",
                              .phase = "",
                              .life = life};
+    dog->checked_us = dog->started_us;
+    dog->due_us = dog->started_us + dog->timeout_us;
 
     for (size_t i = 0; i < life->registry->count; i++) {
         const struct kernel_instance *item = life->order[i];

@@ -7,8 +7,9 @@
  *
  * Deadline. kernel_lifecycle_stop has one deadline for everything, and uses up to three quarters of
  * it for the handover and for draining. It starts again whenever the broker makes progress
- * (lib/base/shutdown.h). When it has passed, a watchdog thread calls `missed`: a plugin is stuck,
- * nothing may be unmapped, and the process must end. The same applies if a stop returns an error.
+ * (lib/base/shutdown.h), and a pause of the process extends it. When it has passed, a watchdog
+ * thread calls `missed`: a plugin is stuck, nothing may be unmapped, and the process must end. The
+ * same applies if a stop returns an error.
  *
  * Errors name the instance and its file. A missing requirement or a cycle is STI_E_PLUGIN_REFUSED.
  * A failed create is STI_E_CONFIG or STI_E_NO_MEMORY. A failed start or stop returns the plugin's

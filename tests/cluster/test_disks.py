@@ -5,6 +5,7 @@ import errno
 import os
 import subprocess
 import sys
+import time
 import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
@@ -142,7 +143,12 @@ class Disks(ClusterCase):
         os.mkdir(self.disk)
         self.victim.start()
         self.only_the_second_disk_is_given_up()
-        self.assertIn("disk_failed", self.cli(self.victim, "doctor", options=["--json"], status=1).out)
+
+        def report():
+            out = self.cli(self.victim, "doctor", options=["--json"], status=1).out
+            return "node_unreachable" not in out and out
+
+        self.assertIn("disk_failed", harness.until("doctor reaches all nodes", report))
 
         self.victim.stop()
         self.assertEqual(os.listdir(self.disk), [], "nothing is written to the mount point")
@@ -240,8 +246,20 @@ class Standalone(harness.TestCase):
         self.layer.clear()
         self.layer.rule("open", error=errno.EIO)
         node.start()
-        node.wait_log("recovery_done")
-        self.assertEqual(node.events("recovery_done")[-1]["bytes"], 0, "the first disk needs no recovery")
+        recovery = node.wait_log("recovery_done", node.first_line)
+        self.assertEqual(recovery["bytes"], 0, "the first disk needs no recovery")
+
+    def test_a_pause_during_a_stop_is_not_a_hung_disk(self):
+        node = self.begin("disk2", "node.drain_timeout_ms=4000")
+        syncs = self.layer.rule("sync", path="far-*", delay_us=200000)
+        node.process.terminate()
+        harness.until("a partition is being closed", lambda: syncs.hits > 0)
+
+        node.pause()
+        time.sleep(4.5)
+        node.resume()
+        node.process.wait(harness.WAIT_S)
+        self.assertEqual(node.stop(), 0)
 
     def test_the_only_disk_has_inline_appends(self):
         node = self.begin("storage_mmap")

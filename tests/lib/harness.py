@@ -204,6 +204,7 @@ class Node:
         self.listeners = {}
         self.ready_event = {}
         self.starts = 0
+        self.first_line = 0  # where the log of the latest process begins, for `since`
         self._lines = []
         self._ready = threading.Event()
         self._reader = None
@@ -224,6 +225,7 @@ class Node:
         self._ready.clear()
         self.listeners = {}
         self.starts += 1
+        self.first_line = len(self._lines)
         self.process = spawn(self.args(), stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
         self._reader = threading.Thread(target=self._read, args=(self.process.stderr,), daemon=True)
         self._reader.start()
