@@ -65,6 +65,10 @@ static uint64_t follower_serves_until(struct broker_partition *part)
 
     uint64_t until_us =
         broker_replication(part->broker)->serve_until(part->repl, part->offsets.generation);
+    if (until_us == 0) {
+        return 0; /* a stop must still wait for the consumers that were served before */
+    }
+
     atomic_store_explicit(&part->readers.served_until_us, until_us, memory_order_relaxed);
     return now_us < until_us ? until_us : 0;
 }

@@ -5,6 +5,7 @@
  */
 #include <stdlib.h>
 
+#include "broker/partition/partition.h"
 #include "cluster_fixture.h"
 
 enum { LONG_MS = 60000, SOON_US = 20000 };
@@ -13,7 +14,7 @@ static struct fixture *fix;
 static struct fetch_call f;
 static struct sti_fetch_row *const row = &f.rows[0];
 static struct sti_request request;
-static _Atomic bool has_contact;
+static _Atomic bool has_contact, log_matches;
 
 static bool can_redirect(struct sti_replication_partition *part, int32_t node, int64_t offset)
 {
@@ -27,6 +28,9 @@ static uint64_t serve_until(struct sti_replication_partition *part, uint32_t gen
 {
     (void)part;
     (void)generation;
+    if (!log_matches) {
+        return 0;
+    }
     return has_contact ? sti_now_us(&fix->host) + SOON_US : 1;
 }
 
@@ -84,6 +88,7 @@ static int setup(void **state)
     fix->fr->vtable.can_redirect = can_redirect;
     fix->fr->vtable.serve_until = serve_until;
     has_contact = true;
+    log_matches = true;
     request = broker_internal_request;
     request.listener = "kafka";
     join_second(CATALOG_LEVEL_FOLLOWER_READS - 1); /* so the level does not rise by itself */
@@ -259,6 +264,31 @@ static void test_waits_end_without_the_leader(void **state)
     fix->vt->watch_close(fix->self, f.call.watch);
 }
 
+/* A stop waits for them, also if a fetch from the leader has failed meanwhile. */
+static void test_a_follower_remembers_its_consumers(void **state)
+{
+    (void)state;
+
+    elect(SECOND);
+    uint64_t before_us = sti_now_us(&fix->host);
+    fetch("a", 0);
+    assert_row(STI_OK, -1, 2);
+
+    log_matches = false;
+    fetch("a", 2);
+    assert_row(STI_E_NOT_LEADER, SECOND, 2);
+
+    struct broker_topic **topics;
+    int32_t at = 0;
+    assert_int_equal(broker_table_all(fix->self, &topics), 1);
+    struct broker_partition *part = broker_partition_next(topics[0], &at);
+    assert_true(broker_follower_has_consumers(part, before_us));
+
+    broker_partition_unref(part);
+    broker_topic_unref(topics[0]);
+    free(topics);
+}
+
 static void append_done(struct sti_replica_append *op, int status, const struct sti_err *err)
 {
     (void)status;
@@ -314,6 +344,7 @@ int main(void)
         TEST(a_follower_serves_below_its_watermark),
         TEST(a_follower_leaves_errors_to_the_leader),
         TEST(waits_end_without_the_leader),
+        TEST(a_follower_remembers_its_consumers),
         TEST(a_follower_hides_the_first_transaction),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
