@@ -247,8 +247,13 @@ class Nodes(ClusterCase):
         node.kill()
         node.wipe()
         node.start()
-        harness.until("the node has joined again", lambda: node.get("/ready")[0] == 200)
-        self.cli(node, "create-topic", "--name", "barrier")  # all nodes then know of the new disk
+        cluster.wait_formed()
+        self.cli(node, "create-topic", "--name", "barrier")
+
+        def has_barrier(other):
+            return "barrier" in [topic.name for topic in call([other], "ListTopics", pb.ListTopicsRequest()).topics]
+
+        harness.until("all nodes know of the new disk", lambda: all(map(has_barrier, self.nodes)))
         with self.subTest("before the election"), self.assertRaisesRegex(Refused, "^MUST_ABORT"):
             early.end(True)
 

@@ -3,6 +3,7 @@
 
 import os
 import sys
+import time
 import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
@@ -11,6 +12,8 @@ import faultfs
 import harness
 from cluster import ClusterCase
 from grpc_client import Client, pb
+
+CONFIRMATION_TIMEOUT_S = 3  # BROKER_BARRIER_TIMEOUT_US
 
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
@@ -33,18 +36,31 @@ class Changes(ClusterCase):
             def topics():
                 return {topic.name: topic.partitions for topic in reader.api.ListTopics(pb.ListTopicsRequest()).topics}
 
-            writer.api.CreateTopic(pb.CreateTopicRequest(name="t", partitions=1))
-            self.assertEqual(topics().get("t"), 1)
+            def quotas():
+                return [quota.name for quota in reader.api.ListQuotas(pb.ListQuotasRequest()).quotas]
 
-            writer.api.AlterTopic(pb.AlterTopicRequest(name="t", partitions=2))
-            self.assertEqual(topics().get("t"), 2)
+            durations = []
 
-            writer.api.DeleteTopic(pb.DeleteTopicRequest(name="t"))
-            self.assertNotIn("t", topics())
+            def change(method, request, is_applied):
+                began = time.monotonic()
+                method(request)
+                durations.append(time.monotonic() - began)
+                if is_applied():
+                    return
+
+                # The only exception is a stalled node that was awaited in vain, and reported.
+                self.assertGreaterEqual(max(durations), CONFIRMATION_TIMEOUT_S, f"node 4 lacks {request}")
+                cluster[1].wait_log("change_not_confirmed", node_id=4)
+                harness.until("node 4 has caught up", is_applied)
+
+            api = writer.api
+            change(api.CreateTopic, pb.CreateTopicRequest(name="t", partitions=1), lambda: topics().get("t") == 1)
+            change(api.AlterTopic, pb.AlterTopicRequest(name="t", partitions=2), lambda: topics().get("t") == 2)
+            change(api.DeleteTopic, pb.DeleteTopicRequest(name="t"), lambda: "t" not in topics())
 
             # Users and rules take the same path as quotas.
-            writer.api.AlterQuota(pb.Quota(name="c", of_client_id=True, producer_byte_rate=1000))
-            self.assertEqual([quota.name for quota in reader.api.ListQuotas(pb.ListQuotasRequest()).quotas], ["c"])
+            quota = pb.Quota(name="c", of_client_id=True, producer_byte_rate=1000)
+            change(api.AlterQuota, quota, lambda: quotas() == ["c"])
 
 
 if __name__ == "__main__":

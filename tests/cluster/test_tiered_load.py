@@ -222,6 +222,10 @@ class FullDisks(InFolder):
             subprocess.run(["mount", "-o", "remount,size=20m", node.data_dir], check=True)
         self.store_down()
         self.cli(leader, "produce", "t", "--acks", "leader", "--size", 100000, "--count", 500)
+        harness.until(
+            "the followers lack space",
+            lambda: all(node.events("disk_low") or node.events("disk_full") for node in followers),
+        )
         harness.until("the followers have left the ISR", lambda: self.all.partitions("t")[0]["isr"] == [leader.id])
         self.store_up()
         harness.until("all records are replicated", lambda: self.all.partitions("t")[0]["high_watermark"] == 500)

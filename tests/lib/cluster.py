@@ -335,10 +335,10 @@ class Cluster:
                 and state
             )
 
-        state = harness.until(f"nodes {sorted(ids)} are up", formed)
-        for node_id in ids:
-            self.nodes[node_id].wait_log("node_joined")
-        return state
+        # Before a restarted node has joined, the cluster may still describe its previous process.
+        for node in self.running:
+            node.wait_log("node_joined", node.first_line)
+        return harness.until(f"nodes {sorted(ids)} are up", formed)
 
     def wait_voters(self):
         """Until every node votes. Before that, a cluster that has formed may not survive the loss of one node."""
