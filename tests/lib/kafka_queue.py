@@ -40,7 +40,13 @@ def set_settings(addresses, group, settings, connect=kafka_wire.Connection):
         for key, value in settings.items()
     ]
     resources = [{"resource_type": GROUP, "resource_name": group, "configs": configs}]
-    return ask_any(addresses, connect, "IncrementalAlterConfigs", 1, resources=resources)["responses"][0]["error_code"]
+
+    def final_response():
+        """While another node is stalled, the response asks the client to try again."""
+        response = ask_any(addresses, connect, "IncrementalAlterConfigs", 1, resources=resources)["responses"][0]
+        return "has not confirmed" not in (response["error_message"] or "") and response
+
+    return harness.until("all nodes have confirmed the settings", final_response)["error_code"]
 
 
 def rows_of(answer):
