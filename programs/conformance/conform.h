@@ -133,6 +133,11 @@ int conform_responded(const char *call, int status, const struct sti_err *err);
 _Noreturn void conform_fail(const char *file, int line, const char *fmt, ...) STI_PRINTF(3, 4);
 _Noreturn void conform_skip(const char *fmt, ...) STI_PRINTF(1, 2);
 
+/* The clock for the timeout of a polling loop, in milliseconds. It skips the time in which the
+ * caller was stalled. A loop that reads it must end at its timeout, because that of the case is
+ * suspended meanwhile. @thread any; each has its own clock */
+int64_t conform_poll_ms(void);
+
 /* Delete a folder and all that it holds. */
 void conform_remove_dir(const char *path);
 

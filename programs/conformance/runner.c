@@ -20,6 +20,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
@@ -30,11 +31,13 @@
 
 enum { EXIT_PASSED = 0, EXIT_FAILED = 1, EXIT_REFUSED = 2, EXIT_INTERRUPTED = 130 };
 enum { LOG_LINES = 5 };
+enum { STALL_MS = 200 }; /* a longer gap between two polls is a stall of the process */
 enum { RESPONSE_S = 30, TIMEOUT_S = 60, TIMEOUT_FULL = 10, ROUNDS_FULL = 20, POLL_MS = 100 };
 enum outcome { RUNNING, FAILING, FAILED, PASSED, SKIPPED };
 
 struct page {
     _Atomic int outcome; /* enum outcome */
+    atomic_bool polled;  /* the case has called conform_poll_ms since the runner last looked */
     char reason[1200];
     char step[256];
     char error[400]; /* the plugin's message, if its last call failed */
@@ -148,6 +151,26 @@ uint32_t conform_below(struct conform *conform, uint32_t below)
 bool conform_one_in(struct conform *conform, uint32_t n)
 {
     return conform_below(conform, n) == 0;
+}
+
+/* The time since this thread's previous call, without a stall. */
+static int64_t elapsed_ms(void)
+{
+    static _Thread_local int64_t previous_ms;
+
+    int64_t now_ms = timespec_now_ms(CLOCK_MONOTONIC);
+    int64_t gap_ms = now_ms - previous_ms;
+    previous_ms = now_ms;
+    return MIN(gap_ms, STALL_MS);
+}
+
+int64_t conform_poll_ms(void)
+{
+    static _Thread_local int64_t clock_ms;
+
+    atomic_store(&page->polled, true);
+    clock_ms += elapsed_ms();
+    return clock_ms;
 }
 
 pid_t conform_fork(void (*run)(void *arg, int fd), void *arg, int *out)
@@ -280,7 +303,8 @@ static void run_case(const struct conform_args *args, const struct conform_suite
     atomic_store(&page->outcome, PASSED);
 }
 
-/* Wait for the child, for at most `timeout_s` seconds.
+/* Wait for the child, for at most `timeout_s` seconds outside of its polling loops. These have
+ * their own timeouts, which give a better reason.
  * @return its wait status; -1 after a timeout, -2 after an interrupt (the child is then killed) */
 static int wait_child(pid_t pid, time_t timeout_s)
 {
@@ -293,7 +317,8 @@ static int wait_child(pid_t pid, time_t timeout_s)
     sigaddset(&set, SIGINT);
     sigaddset(&set, SIGTERM);
 
-    int64_t due_ms = timespec_now_ms(CLOCK_MONOTONIC) + (int64_t)timeout_s * 1000;
+    int64_t left_ms = (int64_t)timeout_s * 1000;
+    (void)elapsed_ms(); /* count from now */
     for (;;) {
         pid_t got = waitpid(pid, &status, verdict == 0 ? WNOHANG : 0);
         if (got == pid) {
@@ -301,8 +326,12 @@ static int wait_child(pid_t pid, time_t timeout_s)
         }
 
         int signal = sigtimedwait(&set, NULL, &poll);
-        bool timed_out = timespec_now_ms(CLOCK_MONOTONIC) >= due_ms;
+        int64_t waited_ms = elapsed_ms();
+        if (!atomic_exchange(&page->polled, false)) {
+            left_ms -= waited_ms;
+        }
 
+        bool timed_out = left_ms <= 0;
         if (signal == SIGINT || signal == SIGTERM || timed_out) {
             verdict = timed_out ? -1 : -2;
             (void)kill(pid, SIGKILL);

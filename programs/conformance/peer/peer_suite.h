@@ -69,16 +69,14 @@ struct peer_bytes {
 
 /* Wait until the condition is true. A timeout fails the case with the message. */
 #define PEER_UNTIL(conform, cond, ...)                                                             \
-    for (uint64_t peer_poll_ = 0, peer_since_ = peer_now_ms(); !(cond); peer_poll_++) {            \
-        if (peer_now_ms() - peer_since_ > (conform)->response_s * 1000ull) {                       \
+    for (int64_t peer_poll_ = 0, peer_since_ = conform_poll_ms(); !(cond); peer_poll_++) {         \
+        if (conform_poll_ms() - peer_since_ > (conform)->response_s * INT64_C(1000)) {             \
             CONFORM_FAIL(__VA_ARGS__);                                                             \
         }                                                                                          \
         peer_pause((unsigned)peer_poll_);                                                          \
     }
 /* Sleep in a polling loop: for a millisecond, or less while `attempt` is small. */
 void peer_pause(unsigned attempt);
-/* Returns the time of the monotonic clock. */
-uint64_t peer_now_ms(void);
 
 const struct sti_peer *peer_vt(const struct conform_node *node);
 const char *peer_address(const struct conform_node *node);

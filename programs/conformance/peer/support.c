@@ -7,18 +7,11 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "lib/base/timespec.h"
-
 enum { QUICK_ATTEMPTS = 50, SLOW_US = 100000 };
 
 void peer_pause(unsigned attempt)
 {
     (void)usleep(attempt < QUICK_ATTEMPTS ? 100 : 1000);
-}
-
-uint64_t peer_now_ms(void)
-{
-    return (uint64_t)timespec_now_ms(CLOCK_MONOTONIC);
 }
 
 /* ---- nodes ---------------------------------------------------------------------------------- */

@@ -9,7 +9,6 @@
 #include <sys/param.h>
 #include <unistd.h>
 
-#include "lib/base/timespec.h"
 #include "lib/base/xalloc.h"
 #include "streamit/peer.h"
 #include "streamit/record_batch.h"
@@ -30,7 +29,7 @@ static struct {
 
 int64_t replication_due_ms(void)
 {
-    return timespec_now_ms(CLOCK_MONOTONIC) + (int64_t)running->response_s * 1000;
+    return conform_poll_ms() + (int64_t)running->response_s * 1000;
 }
 
 bool replication_pause(int64_t due_ms)
@@ -38,7 +37,7 @@ bool replication_pause(int64_t due_ms)
     pthread_mutex_unlock(&replication_mu);
     (void)usleep(PAUSE_US);
     pthread_mutex_lock(&replication_mu);
-    return timespec_now_ms(CLOCK_MONOTONIC) < due_ms;
+    return conform_poll_ms() < due_ms;
 }
 
 const struct sti_replication *replication_vt(void)

@@ -6,6 +6,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "lib/base/timespec.h"
 #include "lib/base/xalloc.h"
 #include "support.h"
 
@@ -36,15 +37,15 @@ void storage_waiter_end(struct storage_waiter *w)
 
 bool storage_waiter_wait(struct storage_waiter *w)
 {
-    struct timespec due;
-    int rc = 0;
-
-    (void)clock_gettime(CLOCK_MONOTONIC, &due);
-    due.tv_sec += storage_response_s;
+    enum { SLICE_MS = 100 }; /* a stall of the process uses up only one slice of the timeout */
+    uint32_t slices = storage_response_s * 1000 / SLICE_MS;
 
     pthread_mutex_lock(&w->mu);
-    while (!w->over && rc == 0) {
-        rc = pthread_cond_clockwait(&w->cond, &w->mu, CLOCK_MONOTONIC, &due);
+    while (!w->over && slices > 0) {
+        struct timespec due = timespec_in_ms(CLOCK_MONOTONIC, SLICE_MS);
+        if (pthread_cond_clockwait(&w->cond, &w->mu, CLOCK_MONOTONIC, &due) != 0) {
+            slices--;
+        }
     }
 
     bool over = w->over;

@@ -14,8 +14,6 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "lib/base/timespec.h"
-
 enum { DESCRIPTORS_MAX = 1024, PAUSE_US = 500 };
 
 union address {
@@ -31,13 +29,13 @@ static bool is_client[DESCRIPTORS_MAX];
 
 int64_t transport_due_ms(void)
 {
-    return timespec_now_ms(CLOCK_MONOTONIC) + (int64_t)response_s * 1000;
+    return conform_poll_ms() + (int64_t)response_s * 1000;
 }
 
 bool transport_pause(int64_t due_ms)
 {
     (void)usleep(PAUSE_US);
-    return timespec_now_ms(CLOCK_MONOTONIC) < due_ms;
+    return conform_poll_ms() < due_ms;
 }
 
 int transport_count(const char *folder)

@@ -141,7 +141,10 @@ static int on_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     if (IS(drain_ignored) || IS(stop_ignored)) {
         return STI_OK;
     }
-    return real->drain(self, IS(drain_cuts) ? 0 : deadline_ms, err);
+
+    /* A drain that used its time could miss the deadline before the late stop does. */
+    bool cuts = IS(drain_cuts) || IS(stop_late);
+    return real->drain(self, cuts ? 0 : deadline_ms, err);
 }
 
 static int on_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
