@@ -412,17 +412,17 @@ class Workers(Case):
         workers, committed = [self.worker(client, "jobs") for client in VERSIONS], set()
 
         def work():
-            """Keeps a backlog until each worker has a new confirmed accept in each partition."""
+            """Keeps a backlog until each worker and each partition has a new confirmed accept."""
             since = time.time() * 1000
 
             def stalled():
                 if len(committed.difference(*(worker.printed("delivered") for worker in workers))) < 400:
                     committed.update(self.feed("jobs", 20))
-                return [
-                    worker.tail()
-                    for worker in workers
-                    if len({event.partition for event in events(worker, "confirmed") if event.ms > since}) < 3
-                ]
+
+                served = [{e.partition for e in events(worker, "confirmed") if e.ms > since} for worker in workers]
+                idle = [worker.tail() for worker, partitions in zip(workers, served) if not partitions]
+                moving = set().union(*served)
+                return idle if len(moving) == 3 else [*idle, f"only these partitions move: {sorted(moving)}"]
 
             harness.until(lambda: "all workers make progress:\n" + "\n".join(stalled()), lambda: not stalled())
 
