@@ -10,6 +10,7 @@ struct sti_replication_partition {
     struct sti_replication_open args;
     struct sti_replication_role role;
     int64_t written, synced;
+    bool opened;
 };
 
 /* Tell the broker how far the local log is, unless the watermark is held back or another node moves
@@ -19,7 +20,8 @@ static void part_tell(struct sti_replication_partition *part)
     struct fake_replication *fr = part->fr;
 
     pthread_mutex_lock(&fr->mu);
-    bool tell = part->role.leader == part->role.node && !fr->hold;
+    bool held = fr->hold && part->opened; /* what is in the log at an open is safe */
+    bool tell = part->role.leader == part->role.node && !held;
     int64_t end = part->role.durable_ends ? part->synced : part->written;
     uint32_t generation = part->role.generation;
     int32_t replicas = fr->replicas, replicas_synced = fr->replicas_synced;
@@ -55,16 +57,16 @@ static int fake_open(void *self, const struct sti_replication_open *args,
         fr->parts = part;
         fr->opens++;
     }
-
-    bool hold = fr->hold;
-    fr->hold = false; /* what is in the log at an open is safe */
     pthread_mutex_unlock(&fr->mu);
 
     if (part != NULL) {
         fake_role(part, args->role);
+
+        pthread_mutex_lock(&fr->mu);
+        part->opened = true;
+        pthread_mutex_unlock(&fr->mu);
     }
 
-    FAKE_SET(fr, hold, hold);
     *out = part;
     return rc == STI_OK ? STI_OK : sti_err_set(err, rc, "replication does not open");
 }

@@ -96,7 +96,7 @@ static void test_only_those_concerned_wake(void **state)
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
     fix_wait_delayed(fix, OTHERS + 1);
-    assert_int_equal(test_host_metric(fix->th, "streamit_requests_waiting", NULL), OTHERS + 1);
+    fix_wait_metric(fix, "streamit_requests_waiting", OTHERS + 1);
 
     unsigned reads = fake_storage_get(fix->fs, &fix->fs->reads);
     fix_produce(fix, "t", 0, 1);
@@ -113,7 +113,7 @@ static void test_only_those_concerned_wake(void **state)
         fetch_fini(&others[i]);
     }
 
-    assert_int_equal(test_host_metric(fix->th, "streamit_requests_waiting", NULL), 0);
+    fix_wait_metric(fix, "streamit_requests_waiting", 0);
     assert_int_equal(test_host_metric(fix->th, "streamit_requests_expired_total", NULL), 0);
     free(others);
 }

@@ -115,12 +115,15 @@ static void test_by_age(void **state)
     struct fetch_call f;
     int64_t now = sti_now_ms(&fix->host);
 
-    assert_int_equal(fix_create(fix, "t", 1, "retention.ms", "3600000"), STI_OK);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     produce_at(fix, now - 2 * HOUR_MS);
     produce_at(fix, now - 2 * HOUR_MS);
     produce_at(fix, now - 2 * HOUR_MS);
     produce_at(fix, now); /* the segment's newest record counts */
     produce_at(fix, now - 2 * HOUR_MS);
+
+    /* Only now: a check between the appends would delete an active segment with old records. */
+    assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "3600000"), STI_OK);
     fix_wait_metric(fix, "streamit_retention_segments_total", 1);
     fix_settle(fix, "t", 0);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 2);
