@@ -236,7 +236,6 @@ static void test_timers_fire_in_order_and_cancel(void **state)
     uint64_t now = kernel_clock_us(STI_CLOCK_MONOTONIC);
 
     kernel_strand_init(executor, &order);
-    atomic_store(&fired_count, 0);
 
     for (int i = 0; i < 5; i++) {
         timers[i] = (struct sti_timer){
@@ -245,14 +244,23 @@ static void test_timers_fire_in_order_and_cancel(void **state)
 
     assert_false(kernel_timer_cancel(executor, &timers[0])); /* never armed */
     kernel_timer_arm(executor, &timers[4], now + 3600000000u);
-    kernel_timer_arm(executor, &timers[0], now + 3000);
-    kernel_timer_arm(executor, &timers[1], now + 1000);
-    kernel_timer_arm(executor, &timers[2], now + 2000);
     kernel_timer_arm(executor, &timers[3], now + 3600000000u);
     assert_true(kernel_timer_cancel(executor, &timers[3]));
     assert_false(kernel_timer_cancel(executor, &timers[3]));
 
-    gate_wait(3);
+    /* The order is defined only if all three are armed before the first one is due. */
+    bool armed_in_time = false;
+    for (int i = 0; i < 1000 && !armed_in_time; i++) {
+        atomic_store(&fired_count, 0);
+        now = kernel_clock_us(STI_CLOCK_MONOTONIC);
+        kernel_timer_arm(executor, &timers[0], now + 3000);
+        kernel_timer_arm(executor, &timers[1], now + 1000);
+        kernel_timer_arm(executor, &timers[2], now + 2000);
+        armed_in_time = kernel_clock_us(STI_CLOCK_MONOTONIC) < now + 1000;
+        gate_wait(3);
+    }
+
+    assert_true(armed_in_time);
     assert_int_equal(atomic_load(&fired_count), 3);
     assert_int_equal(fired[0], 1);
     assert_int_equal(fired[1], 2);
