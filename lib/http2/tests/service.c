@@ -205,11 +205,19 @@ void service_start(struct service *service, const struct h2_conf *conf)
     }
 }
 
+int stop_and_wait(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err)
+{
+    enum { FOREVER_MS = 3600000 }; /* so that only the first call can abort */
+
+    int rc = h2_stop(h2, deadline_ms, err);
+    return rc == STI_E_TIMED_OUT ? h2_stop(h2, FOREVER_MS, err) : rc;
+}
+
 void service_stop(struct service *service)
 {
     struct sti_err err;
 
-    if (h2_stop(service->h2, 2000, &err) != STI_OK) {
+    if (stop_and_wait(service->h2, 2000, &err) != STI_OK) {
         (void)fprintf(stderr, "%s\n", err.msg);
         abort();
     }

@@ -34,6 +34,8 @@ struct service {
 void service_defaults(struct h2_conf *conf);
 void service_start(struct service *service, const struct h2_conf *conf);
 void service_stop(struct service *service);
+/* Like h2_stop, but waits for the aborted calls even if their thread is stalled. */
+int stop_and_wait(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err);
 /* Wait until *value is `want`, for 5 s at most. */
 bool reaches(atomic_uint *value, unsigned want);
 

@@ -109,7 +109,7 @@ static int teardown(void **state)
     struct fixture *f = *state;
     struct sti_err err;
 
-    assert_int_equal(h2_stop(f->dialer, 2000, &err), STI_OK);
+    assert_int_equal(stop_and_wait(f->dialer, 2000, &err), STI_OK);
     h2_free(f->dialer);
     assert_true(reaches(&f->s.closed, atomic_load(&f->s.begun)));
     assert_true(reaches(&f->s.owners, 0));
@@ -317,7 +317,7 @@ static void test_dial_after_stop(void **state)
     struct h2_dial how = {.address = f->address, .path = "/"};
     struct h2_call *late;
 
-    assert_int_equal(h2_stop(f->dialer, 200, &err), STI_OK);
+    assert_int_equal(stop_and_wait(f->dialer, 200, &err), STI_OK);
     assert_int_equal(h2_call_dial(f->dialer, &how, &late, &err), STI_E_UNAVAILABLE);
     assert_null(late);
 }
@@ -332,7 +332,7 @@ static void test_stop(void **state)
     dial(f, &client, f->address, "/t/hang");
     dial(f, &other, f->address, "/t/bidi");
     assert_true(reaches(&f->s.begun, 2));
-    assert_int_equal(h2_stop(f->dialer, 200, &err), STI_OK);
+    assert_int_equal(stop_and_wait(f->dialer, 200, &err), STI_OK);
     assert_int_equal(atomic_load(&client.closed) + atomic_load(&other.closed), 2);
     assert_int_equal(client.code, H2_GRPC_UNAVAILABLE);
 

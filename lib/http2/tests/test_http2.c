@@ -293,7 +293,7 @@ static void test_stop_with_calls(void **state)
     test_stream_open(&stream, channel, "/t/hang", 10000);
     test_stream_send(&stream, "x", 1);
     assert_true(reaches(&s.begun, 1));
-    assert_int_equal(h2_stop(s.h2, 400, &err), STI_OK);
+    assert_int_equal(stop_and_wait(s.h2, 400, &err), STI_OK);
     assert_int_equal(atomic_load(&s.closed), 1);
 
     size_t len;
