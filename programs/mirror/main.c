@@ -217,10 +217,10 @@ static void *groups_thread(void *arg)
     return NULL;
 }
 
-static pthread_t thread_start(void *(*run)(void *), struct mirror *m)
+pthread_t thread_start(void *(*run)(void *), void *arg)
 {
     pthread_t thread;
-    int code = pthread_create(&thread, NULL, run, m);
+    int code = pthread_create(&thread, NULL, run, arg);
     if (code != 0) {
         report_line("error: RESOURCE_EXHAUSTED: cannot start a thread: %s", strerror(code));
         _exit(CLI_FAILED);

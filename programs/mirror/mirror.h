@@ -112,8 +112,9 @@ struct topic {
 };
 
 struct source {
-    rd_kafka_conf_t *conf;
-    rd_kafka_t *consumer;
+    rd_kafka_conf_t *consumer_conf;
+    rd_kafka_conf_t *conf;        /* of the verifier and the lister */
+    rd_kafka_t *_Atomic consumer; /* on_error reads it without state_lock */
     rd_kafka_t *admin;    /* has its own connections, so that no request waits behind a fetch */
     rd_kafka_t *lister;   /* lists the groups; NULL until it is needed */
     rd_kafka_t *verifier; /* fetches single records into `samples` */
@@ -122,6 +123,10 @@ struct source {
     bool needs_wake;   /* see source_consumed */
     size_t consumed_records, consumed_bytes;
     bool has_failed; /* a connection of the consumer has failed; copy.c clears it */
+    /* After source_replace: the previous clients, and the thread that destroys them. */
+    rd_kafka_t *old_consumer, *old_verifier;
+    pthread_t closer;
+    bool has_closer;
 };
 
 /* Consecutive records of one partition, which become one batch. */
@@ -136,6 +141,7 @@ struct mirror {
     struct source source;
     struct sti_client *target;
     struct hash_table topics;
+    size_t deleted_topics;          /* those that were freed, but that librdkafka still has */
     struct hash_table groups;       /* private to groups.c */
     _Atomic size_t groups_left_out; /* those with a permanent error, after the last groups_copy */
     struct run run;
@@ -254,6 +260,9 @@ void report_progress(const struct mirror *m, bool is_last);
 /* Create the clients of the source. Call source_close also after an error. */
 int source_open(struct mirror *m, struct sti_err *err);
 void source_close(struct source *source);
+/* Replace the consumer and the verifier by new clients. No topic handle or message may exist.
+ * After an error the old ones stay. @param metadata  has the current brokers */
+int source_replace(struct source *source, const rd_kafka_metadata_t *metadata, struct sti_err *err);
 /* Convert an error of librdkafka. @param what  the topic, group or request that has failed */
 int source_error(rd_kafka_resp_err_t code, const char *what, struct sti_err *err);
 /* How long a request to the source may take. */
@@ -331,5 +340,10 @@ void topics_free(struct mirror *m);
  * @param is_last  store all offsets, and make --finish fail if a group is left out */
 void groups_copy(struct mirror *m, bool is_last);
 void groups_free(struct mirror *m);
+
+/* ---- main.c ---- */
+
+/* Start a thread that the caller must join. A failure ends the program. */
+pthread_t thread_start(void *(*run)(void *), void *arg);
 
 #endif /* STREAMIT_MIRROR_H */

@@ -220,10 +220,14 @@ int source_open(struct mirror *m, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    rc = client_new(conf, &source->consumer, err);
+
+    rd_kafka_t *consumer;
+    rc = client_new(conf, &consumer, err);
     if (rc != STI_OK) {
         return rc;
     }
+    source->consumer = consumer;
+    source->consumer_conf = rd_kafka_conf_dup(conf);
 
     /* The end of a partition includes its open transactions. */
     rc = conf_set(conf, "isolation.level", "read_uncommitted", err);
@@ -254,6 +258,61 @@ int source_open(struct mirror *m, struct sti_err *err)
     return STI_OK;
 }
 
+/* This has its own thread, because it can wait for a name server, and the copy must go on. */
+static void *old_clients_destroy(void *arg)
+{
+    struct source *source = arg;
+
+    rd_kafka_destroy(source->old_consumer);
+    rd_kafka_destroy(source->old_verifier);
+    return NULL;
+}
+
+int source_replace(struct source *source, const rd_kafka_metadata_t *metadata, struct sti_err *err)
+{
+    if (source->has_closer && pthread_tryjoin_np(source->closer, NULL) != 0) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "source: older connections are still closing");
+    }
+    source->has_closer = false;
+
+    rd_kafka_t *consumer, *verifier;
+    int rc = client_new(source->consumer_conf, &consumer, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    rc = client_new(source->conf, &verifier, err);
+    if (rc != STI_OK) {
+        rd_kafka_destroy(consumer);
+        return rc;
+    }
+
+    /* The nodes of --from may be down, or may have left the cluster since the start. */
+    for (int i = 0; i < metadata->broker_cnt; i++) {
+        const rd_kafka_metadata_broker_t *broker = &metadata->brokers[i];
+        bool is_ipv6 = strchr(broker->host, ':') != NULL;
+        char address[300];
+
+        (void)snprintf(address, sizeof address, is_ipv6 ? "[%.255s]:%d" : "%.255s:%d", broker->host,
+                       broker->port);
+        (void)rd_kafka_brokers_add(consumer, address);
+        (void)rd_kafka_brokers_add(verifier, address);
+    }
+
+    rd_kafka_queue_destroy(source->records);
+    rd_kafka_queue_destroy(source->samples);
+    source->old_consumer = source->consumer;
+    source->old_verifier = source->verifier;
+    source->closer = thread_start(old_clients_destroy, source);
+    source->has_closer = true;
+
+    source->consumer = consumer;
+    source->verifier = verifier;
+    source->records = rd_kafka_queue_new(consumer);
+    source->samples = rd_kafka_queue_new(verifier);
+    rd_kafka_queue_cb_event_enable(source->records, on_records, source);
+    return STI_OK;
+}
+
 void source_lister_close(struct source *source)
 {
     if (source->lister != NULL) {
@@ -264,7 +323,14 @@ void source_lister_close(struct source *source)
 
 void source_close(struct source *source)
 {
+    if (source->has_closer) {
+        pthread_join(source->closer, NULL);
+    }
+
     source_lister_close(source);
+    if (source->consumer_conf != NULL) {
+        rd_kafka_conf_destroy(source->consumer_conf);
+    }
     if (source->conf != NULL) {
         rd_kafka_conf_destroy(source->conf);
     }

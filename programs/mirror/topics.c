@@ -4,13 +4,17 @@
  * An error that is not temporary stops its topic. The topic is tried again from time to time,
  * because somebody may have raised a limit, granted a right or deleted the copy.
  */
+#include <unistd.h>
+
 #include "mirror.h"
 #include "streamit/auth.h"
 
 enum {
     SYNC_MS = 30000,
     SYNC_PER_ROUND_MS = 500, /* so that partitions never wait long for their restart */
-    RETRY_MS = 5000
+    RETRY_MS = 5000,
+    DELETED_MIN = 100, /* fewer deleted topics are not worth a restart of all partitions */
+    MESSAGES_POLL_US = 10000
 };
 
 void topic_error(struct mirror *m, struct topic *topic, int rc, const struct sti_err *err)
@@ -138,6 +142,57 @@ static int consumer_refresh(struct mirror *m, const struct topic *topic, struct 
     return rc;
 }
 
+static void partitions_stop(struct topic *topic)
+{
+    for (int32_t i = 0; i < topic->allocated_count; i++) {
+        copy_stop(topic->partitions[i]);
+        verify_stop(topic->partitions[i]);
+    }
+}
+
+static void handles_close(struct topic *topic)
+{
+    partitions_stop(topic);
+
+    rd_kafka_topic_destroy(topic->handle);
+    if (topic->verifier_handle != NULL) {
+        rd_kafka_topic_destroy(topic->verifier_handle);
+    }
+    topic->handle = topic->verifier_handle = NULL;
+}
+
+/* librdkafka keeps every topic that it has read, and requests the metadata of a deleted one each
+ * second. Only new clients end that. The partitions then start as after a lost connection. */
+static void deleted_topics_forget(struct mirror *m, const rd_kafka_metadata_t *metadata)
+{
+    HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
+        partitions_stop(topic);
+    }
+
+    /* The thread that copies records may hold messages while it waits for the target. */
+    while (m->current != NULL || m->run.count > 0) {
+        state_unlock();
+        (void)usleep(MESSAGES_POLL_US);
+        state_lock();
+    }
+
+    HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
+        handles_close(topic);
+    }
+
+    struct sti_err err;
+    if (source_replace(&m->source, metadata, &err) == STI_OK) {
+        report_line("reconnecting to the source, to forget %zu deleted topics", m->deleted_topics);
+    } else {
+        report_line("warning: cannot forget deleted topics: %s", err.msg);
+    }
+    m->deleted_topics = 0;
+
+    HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
+        topic->handle = must(rd_kafka_topic_new(m->source.consumer, topic->name, NULL));
+    }
+}
+
 int topics_discover(struct mirror *m, struct sti_err *err)
 {
     const rd_kafka_metadata_t *metadata = NULL;
@@ -150,6 +205,10 @@ int topics_discover(struct mirror *m, struct sti_err *err)
     state_lock();
     if (code != RD_KAFKA_RESP_ERR_NO_ERROR) {
         return source_error(code, m->options.from, err);
+    }
+
+    if (m->deleted_topics >= DELETED_MIN && m->deleted_topics >= m->topics.count) {
+        deleted_topics_forget(m, metadata);
     }
 
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
@@ -241,17 +300,12 @@ static void topic_start(struct mirror *m, struct topic *topic, bool sync)
 
 static void topic_free(struct mirror *m, struct topic *topic)
 {
+    handles_close(topic);
     for (int32_t i = 0; i < topic->allocated_count; i++) {
-        copy_stop(topic->partitions[i]);
-        verify_stop(topic->partitions[i]);
         sti_appender_free(topic->partitions[i]->appender);
         free(topic->partitions[i]);
     }
 
-    rd_kafka_topic_destroy(topic->handle);
-    if (topic->verifier_handle != NULL) {
-        rd_kafka_topic_destroy(topic->verifier_handle);
-    }
     hash_table_remove(&m->topics, &topic->node);
     free(topic->partitions);
     free(topic);
@@ -277,6 +331,7 @@ static void topic_leave(struct mirror *m, struct topic *topic)
 
     if (!is_needed) {
         topic_free(m, topic);
+        m->deleted_topics++;
     }
 }
 

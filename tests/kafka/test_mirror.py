@@ -1,6 +1,8 @@
 #!/usr/bin/python3
 """streamit-mirror from StreamIt to StreamIt (decisions/kafka.md#the-mirror)."""
 
+import contextlib
+import glob
 import os
 import signal
 import sys
@@ -508,6 +510,39 @@ class Checks(Case):
         mirror.shows(stopped=0, lag=0, waiting=0, partitions=6)
         for topic in "t", "t-equal", "t-longer":
             self.assert_same(self.old, self.new, topic)
+
+    def test_deleted_topics_are_forgotten(self):
+        self.start()
+        deleted = [f"t-{number}" for number in range(100)]
+        for topic in "t", *deleted:
+            create(self.old, topic)
+            produce(self.old, topic, [b"before"])
+        mirror = self.mirror()
+        mirror.shows(partitions=101, lag=0, waiting=0)
+
+        def clients():
+            """The main threads of librdkafka's clients."""
+            threads = set()
+            for path in glob.glob(f"/proc/{mirror.process.pid}/task/*/comm"):
+                with contextlib.suppress(OSError):
+                    if harness.read(path).startswith(b"rdk:main"):
+                        threads.add(path)
+            return threads
+
+        old_clients = clients()
+        mirrors.call(self.old, "DeleteTopics", 3, topic_names=deleted, timeout_ms=60000)
+
+        def writes_until_replaced():
+            produce(self.old, "t", [b"meanwhile"])
+            return len(old_clients - clients()) >= 2
+
+        mirror.until("the consumer and the verifier are destroyed", writes_until_replaced)
+        mirror.says("to forget 100 deleted topics")
+
+        mirrors.fill(self.old, "t")  # the new consumer must skip aborted records too
+        for timestamp in -1, -2:
+            mirror.until("the copy", lambda: offset(self.new, "t", 0, timestamp) == offset(self.old, "t", 0, timestamp))
+        self.assert_same(self.old, self.new, "t")
 
     def test_a_topic_that_is_created_again_with_fewer_partitions(self):
         self.start()
