@@ -301,14 +301,14 @@ static rd_kafka_queue_t *offsets_request(struct mirror *m, const char *name)
     /* With a timeout of their own, the requests to a lost coordinator all end at the same time. */
     char reason[200];
     rd_kafka_AdminOptions_t *options =
-        rd_kafka_AdminOptions_new(m->source.admin, RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPOFFSETS);
+        rd_kafka_AdminOptions_new(m->source.offsets, RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPOFFSETS);
     (void)rd_kafka_AdminOptions_set_request_timeout(options, source_timeout_ms(m), reason,
                                                     sizeof reason);
 
-    rd_kafka_queue_t *queue = rd_kafka_queue_new(m->source.admin);
+    rd_kafka_queue_t *queue = rd_kafka_queue_new(m->source.offsets);
     rd_kafka_ListConsumerGroupOffsets_t *request =
         rd_kafka_ListConsumerGroupOffsets_new(name, NULL);
-    rd_kafka_ListConsumerGroupOffsets(m->source.admin, &request, 1, options, queue);
+    rd_kafka_ListConsumerGroupOffsets(m->source.offsets, &request, 1, options, queue);
 
     rd_kafka_ListConsumerGroupOffsets_destroy(request);
     rd_kafka_AdminOptions_destroy(options);
@@ -349,24 +349,40 @@ static int group_copy(struct mirror *m, struct group *group, rd_kafka_queue_t *q
 /* Copy up to REQUESTS_MAX groups. Their requests share the round trips to the source. */
 static void batch_copy(struct mirror *m, struct group *const *groups, size_t count, bool is_last)
 {
+    if (count == 0) {
+        return;
+    }
+
+    struct sti_err err;
+    int rc = source_offsets_open(&m->source, groups[0]->name, &err);
+    if (rc != STI_OK) {
+        report_error(m, rc, &err);
+        return;
+    }
+
     rd_kafka_queue_t *queues[REQUESTS_MAX];
     for (size_t i = 0; i < count; i++) {
         queues[i] = offsets_request(m, groups[i]->name);
     }
 
+    bool has_failed = false;
     for (size_t i = 0; i < count; i++) {
         struct group *group = groups[i];
-        struct sti_err err;
 
-        int rc = group_copy(m, group, queues[i], is_last, &err);
+        rc = group_copy(m, group, queues[i], is_last, &err);
         if (rc == STI_OK) {
             group->left_out = false;
         } else if (error_is_temporary(&err)) {
             report_error(m, rc, &err);
+            has_failed = true;
         } else if (!group->left_out) {
             group->left_out = true;
             report_line("warning: group %s is not copied: %s", group->name, err.msg);
         }
+    }
+
+    if (has_failed) {
+        source_offsets_close(&m->source);
     }
 }
 

@@ -177,6 +177,8 @@ static void round_run(struct mirror *m, struct rounds *rounds)
     struct sti_err err;
 
     int rc = topics_discover(m, &err);
+    m->source.discovery_ms = now_ms() - began_ms + 1;
+
     if (rc == STI_OK && !rounds->connected) {
         rc = first_contact(m, &err);
         rounds->connected = rc == STI_OK;

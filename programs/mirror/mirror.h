@@ -113,16 +113,18 @@ struct topic {
 
 struct source {
     rd_kafka_conf_t *consumer_conf;
-    rd_kafka_conf_t *conf;        /* of the verifier and the lister */
+    rd_kafka_conf_t *conf;        /* of the verifier, the lister and `offsets` */
     rd_kafka_t *_Atomic consumer; /* on_error reads it without state_lock */
     rd_kafka_t *admin;    /* has its own connections, so that no request waits behind a fetch */
     rd_kafka_t *lister;   /* lists the groups; NULL until it is needed */
+    rd_kafka_t *offsets;  /* fetches the offsets of groups; NULL until it is needed */
     rd_kafka_t *verifier; /* fetches single records into `samples` */
     rd_kafka_queue_t *records, *samples;
     sem_t has_records; /* posted when `records` stops being empty */
     bool needs_wake;   /* see source_consumed */
     size_t consumed_records, consumed_bytes;
-    bool has_failed; /* a connection of the consumer has failed; copy.c clears it */
+    int64_t discovery_ms; /* duration of the latest topics_discover, or 0 before the first */
+    bool has_failed;      /* a connection of the consumer has failed; copy.c clears it */
     /* After source_replace: the previous clients, and the thread that destroys them. */
     rd_kafka_t *old_consumer, *old_verifier;
     pthread_t closer;
@@ -267,6 +269,9 @@ int source_replace(struct source *source, const rd_kafka_metadata_t *metadata, s
 int source_error(rd_kafka_resp_err_t code, const char *what, struct sti_err *err);
 /* How long a request to the source may take. */
 int source_timeout_ms(const struct mirror *m);
+/* The timeout of the requests of topics_discover. librdkafka waits all of it for a broker that has
+ * failed, and no partition restarts meanwhile. So it is short, unless the source was slow. */
+int source_discovery_timeout_ms(const struct mirror *m);
 /* Wait for the result of an admin request, and destroy its queue. The caller destroys *out, also
  * after an error. Call it without state_lock. */
 int source_await(const struct mirror *m, rd_kafka_queue_t *queue, const char *what,
@@ -276,6 +281,11 @@ int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err 
 /* Call this after a failed or incomplete list. librdkafka asks every broker that a client has ever
  * known, so only a new client stops waiting for one that has left the cluster. */
 void source_lister_close(struct source *source);
+/* Create the client `offsets`, unless it exists. `group` is any group that is copied. */
+int source_offsets_open(struct source *source, const char *group, struct sti_err *err);
+/* Call this after a failed request. librdkafka keeps asking a broker that was the coordinator of a
+ * group, so only a new client finds the current one. */
+void source_offsets_close(struct source *source);
 /* Update the source offsets of all partitions that have a leader. */
 int source_offsets_update(struct mirror *m, struct sti_err *err);
 /* Count a message that was taken from the queue. */

@@ -13,6 +13,7 @@ enum {
     QUEUE_BYTES = 4000000, /* as in `fixed` */
     QUEUE_RECORDS = 20000,
     TIMEOUT_MAX_MS = 10000, /* no partition is started during a request */
+    DISCOVERY_TIMEOUT_MIN_MS = 3000,
     WAKE_MS = 1000,
     SCRAM_VERSION_MIN = 0x02060100 /* of librdkafka; older ones send their nonce twice */
 };
@@ -70,6 +71,16 @@ int source_error(rd_kafka_resp_err_t code, const char *what, struct sti_err *err
 int source_timeout_ms(const struct mirror *m)
 {
     return (int)MIN(m->options.timeout_ms, TIMEOUT_MAX_MS);
+}
+
+int source_discovery_timeout_ms(const struct mirror *m)
+{
+    if (m->source.discovery_ms == 0) {
+        return source_timeout_ms(m);
+    }
+
+    int64_t timeout_ms = MAX(m->source.discovery_ms * 3 / 2, DISCOVERY_TIMEOUT_MIN_MS);
+    return (int)MIN(timeout_ms, source_timeout_ms(m));
 }
 
 /* Kafka reports a wrong nonce as a wrong password, so name that cause once. Older brokers and
@@ -321,12 +332,40 @@ void source_lister_close(struct source *source)
     }
 }
 
+int source_offsets_open(struct source *source, const char *group, struct sti_err *err)
+{
+    if (source->offsets != NULL) {
+        (void)rd_kafka_poll(source->offsets, 0);
+        return STI_OK;
+    }
+
+    /* Without a group.id, librdkafka 2.0 crashes when a broker responds with NOT_COORDINATOR. The
+     * client only looks up the coordinator of this group, which needs no further rights. */
+    rd_kafka_conf_t *conf = rd_kafka_conf_dup(source->conf);
+    int rc = conf_set(conf, "group.id", group[0] != '\0' ? group : "streamit-mirror", err);
+    if (rc == STI_OK) {
+        rc = client_new(conf, &source->offsets, err);
+    }
+
+    rd_kafka_conf_destroy(conf);
+    return rc;
+}
+
+void source_offsets_close(struct source *source)
+{
+    if (source->offsets != NULL) {
+        rd_kafka_destroy_flags(source->offsets, RD_KAFKA_DESTROY_F_NO_CONSUMER_CLOSE);
+        source->offsets = NULL;
+    }
+}
+
 void source_close(struct source *source)
 {
     if (source->has_closer) {
         pthread_join(source->closer, NULL);
     }
 
+    source_offsets_close(source);
     source_lister_close(source);
     if (source->consumer_conf != NULL) {
         rd_kafka_conf_destroy(source->consumer_conf);
@@ -421,7 +460,7 @@ static int offsets_update(struct mirror *m, int64_t which, struct sti_err *err)
     int rc = STI_OK;
     if (list->cnt != 0) {
         rd_kafka_resp_err_t code =
-            rd_kafka_offsets_for_times(m->source.admin, list, source_timeout_ms(m));
+            rd_kafka_offsets_for_times(m->source.admin, list, source_discovery_timeout_ms(m));
         rc = source_error(code, "list offsets", err);
     }
     state_lock();

@@ -199,7 +199,7 @@ int topics_discover(struct mirror *m, struct sti_err *err)
     state_unlock();
 
     rd_kafka_resp_err_t code =
-        rd_kafka_metadata(m->source.admin, 1, NULL, &metadata, source_timeout_ms(m));
+        rd_kafka_metadata(m->source.admin, 1, NULL, &metadata, source_discovery_timeout_ms(m));
     (void)rd_kafka_poll(m->source.admin, 0);
 
     state_lock();

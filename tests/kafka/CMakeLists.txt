@@ -9,7 +9,7 @@ streamit_scripts(kafka variables LABELS integration kafka deploy)
 streamit_test(kafka_mirror_standby LABELS integration kafka COMMAND test_standby.py)
 streamit_test(kafka_mirror_move LABELS integration kafka COMMAND test_mirror.py Move)
 streamit_test(kafka_mirror_unattended LABELS integration kafka COMMAND test_mirror.py Unattended)
-streamit_test(kafka_mirror_checks LABELS integration kafka full COMMAND test_mirror.py Checks)
+streamit_test(kafka_mirror_checks LABELS integration kafka full COMMAND test_mirror.py Checks Coordinators)
 streamit_test(kafka_mirror_faults LABELS integration kafka COMMAND test_mirror.py Follow Stops Crashes)
 
 # These download Kafka's jars and other clients.

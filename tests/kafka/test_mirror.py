@@ -559,6 +559,34 @@ class Checks(Case):
         mirror.until("the new copy", lambda: offset(self.new, "t") == 1)
 
 
+class Coordinators(Case):
+    def test_groups_are_copied_after_their_coordinator_has_moved_or_died(self):
+        source = self.cluster(["broker.offsets_partitions=1"])
+        self.nodes = list(self.nodes)
+        source.start().wait_voters()
+        self.old, self.target = source.kafka, self.one_node("target")
+        create(self.old, "t", replication=3)
+        produce(self.old, "t", [b"a", b"b", b"c"])
+        mirror = self.mirror("--replication", 1)
+
+        def is_copied(at):
+            commit(",".join(node.kafka for node in source.running), "g", "t", at)
+            mirror.until(f"the commit {at}", lambda: committed(self.target.kafka, "g", "t")[0] == at)
+
+        def coordinator():
+            source.wait_in_sync("__consumer_offsets")
+            return source.leader("__consumer_offsets", 0)
+
+        is_copied(1)
+        first = coordinator()
+        self.cli(source.servers, "drain", first.id)
+        harness.until("another coordinator", lambda: coordinator() is not first)
+        is_copied(2)
+
+        coordinator().kill()
+        is_copied(3)
+
+
 class Crashes(Case):
     def test_groups_are_copied_while_a_node_of_the_source_stays_down(self):
         source = self.cluster(["broker.offsets_partitions=1"], patient=False)
