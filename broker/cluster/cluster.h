@@ -61,6 +61,7 @@ struct broker_membership {
     /* Only the periodic task uses the fields from here to known_count, once the node has
      * started. */
     bool note_written, joined, handed_over, cut_off, listeners_differ;
+    uint64_t cut_off_us; /* when `cut_off` last changed */
     bool was_open;      /* this node has served anonymous clients, and has not refused them since */
     uint64_t resign_us; /* the earliest time to resign as metadata leader again */
     bool power_lost;    /* power has failed since the last applied registration */

@@ -491,11 +491,12 @@ void broker_cluster_leave(struct broker *broker, uint32_t deadline_ms)
 
 /* ---- the periodic task ---------------------------------------------------------------------- */
 
-/* Wake all waiting fetches. After a loss of contact, their records may go to another leader. A
- * node that stops also gives up waiting for acknowledgements, since its transports wait for every
- * response.
+/* Wake all waiting fetches. After a loss of contact, their records may go to another leader.
+ * @param abandons_acks  also fail the batches that wait in partitions which this node does not
+ *                       serve. A node that stops always does, since its transports wait for every
+ *                       response.
  * @return true if a follower on this node has served a consumer in the last seconds */
-static bool wake_requests(struct broker *broker)
+static bool wake_requests(struct broker *broker, bool abandons_acks)
 {
     uint64_t now = sti_now_us(broker->host);
     bool has_consumers = false;
@@ -509,7 +510,7 @@ static bool wake_requests(struct broker *broker)
             has_consumers |= broker_follower_has_consumers(part, now);
 
             broker_wake_fetches(part, BROKER_WAKE_ALL);
-            if (broker_is_leaving(broker)) {
+            if (abandons_acks || broker_is_leaving(broker)) {
                 broker_partition_abandon_acks(part);
             }
             broker_partition_unref(part);
@@ -533,7 +534,8 @@ void broker_cluster_hand_over(void *self, uint32_t deadline_ms)
 
     /* librdkafka waits minutes for a follower that has gone without naming the leader. So stay
      * until the consumers that are between two fetches have had time for the next one. */
-    while (wake_requests(broker) && sti_now_us(broker->host) + CHECK_US < due_us) {
+    while (wake_requests(broker, /* abandons_acks */ false) &&
+           sti_now_us(broker->host) + CHECK_US < due_us) {
         (void)usleep(CHECK_US);
     }
 }
@@ -570,6 +572,7 @@ static void contact_check(struct broker *broker, bool registered)
         snprintf(detail, sizeof detail, "no contact from the controller");
     }
     if (cut_off != m->cut_off) {
+        m->cut_off_us = now;
         sti_log(
             host, cut_off ? STI_LOG_WARN : STI_LOG_INFO, cut_off ? "contact_lost" : "contact_found",
             cut_off
@@ -578,8 +581,11 @@ static void contact_check(struct broker *broker, bool registered)
                 : "this node is part of the cluster again");
     }
 
+    /* A Kafka producer looks for a new leader only after a response. But the outcome of an
+     * abandoned batch is unknown, so a short loss of contact must not cause that. */
+    bool stays_cut_off = cut_off && now - m->cut_off_us >= broker_session_us(broker);
     if (cut_off || atomic_load(&broker->stalled)) {
-        (void)wake_requests(broker); /* another node may lead by now */
+        (void)wake_requests(broker, stays_cut_off); /* another node may lead by now */
     }
 
     m->cut_off = cut_off;

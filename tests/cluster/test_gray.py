@@ -10,6 +10,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 
 import faultfs
 import harness
+import kafka_wire
 from cluster import ClusterCase
 
 
@@ -94,6 +95,18 @@ class Gray(ClusterCase):
             "node 4 is impaired", lambda: fenced() or self.impairment(cluster, follower, 4) == "followers_lost"
         )
         harness.until("doctor reports followers_lost", lambda: fenced() or reported())
+
+    def test_a_leader_that_is_cut_off_responds_to_waiting_producers(self):
+        """If the request is late, the node refuses it at once. Either way the producer can look for the new leader."""
+        cluster = self.cluster(patient=False, proxied=True).start()
+        cluster.wait_formed()
+        self.led_by(cluster, [3, 1, 2])
+
+        topics = [{"name": "t", "partition_data": [{"index": 0, "records": kafka_wire.batch([b"waits"])}]}]
+        with kafka_wire.Connection(cluster[3].kafka) as wire:
+            cluster.cut(3)
+            response = wire.call("Produce", 9, acks=-1, timeout_ms=3600000, topic_data=topics)
+        self.assertNotEqual(response["responses"][0]["partition_responses"][0]["error_code"], 0)
 
     def test_a_node_that_is_cut_off_stops_cleanly(self):
         """Calls wait at the node for acknowledgements and for the metadata, which never come."""

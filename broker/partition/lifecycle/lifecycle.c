@@ -28,7 +28,7 @@ void broker_partition_abandon_acks(struct broker_partition *part)
 
     if (broker_partition_check_serving(part, -1, NULL, &err) == STI_E_UNAVAILABLE) {
         broker_partition_fail_acks(part, STI_E_TIMED_OUT,
-                                   "has no contact to its replicas, and this node is stopping; the "
+                                   "has no contact to its replicas, and another node may lead; the "
                                    "records may be stored");
     }
 }

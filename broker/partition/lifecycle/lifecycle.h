@@ -255,7 +255,7 @@ void broker_partition_update_config(struct broker_partition *part,
 bool broker_partition_suspend_if_empty(struct broker_partition *part, const struct sti_err *reason);
 /* At shutdown, fail the batches that wait for the open, and wake all fetches. */
 void broker_partition_drain(struct broker_partition *part);
-/* At shutdown, fail the batches that wait for acknowledgement if another node may lead by now. */
+/* Fail the batches that wait for acknowledgement if another node may lead by now. */
 void broker_partition_abandon_acks(struct broker_partition *part);
 /* Stop serving and close the partition; `remove` also deletes its log. The callback `settled`
  * reports the result. */
