@@ -486,14 +486,17 @@ class Cluster(ClusterCase):
         self.wait_brokers(cluster[1], cluster.running)
         cluster.cut(1)
 
-        def closes():
+        def closes(api, version, **fields):
             with kafka_wire.Connection(cluster[1].kafka) as wire:
-                wire.send("Metadata", 12, topics=[])
+                wire.send(api, version, **fields)
                 return wire.is_closed()
 
-        harness.until("node 1 closes the connection", closes)
+        harness.until(
+            "node 1 closes connections", lambda: closes("Metadata", 12, topics=[]) and closes("ApiVersions", 0)
+        )
         self.wait_brokers(cluster[2], [cluster[2], cluster[3]])
         cluster.heal()
+        harness.until("node 1 accepts clients again", lambda: not closes("ApiVersions", 0))
 
 
 if __name__ == "__main__":

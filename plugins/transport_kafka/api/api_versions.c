@@ -2,6 +2,7 @@
 #include "api_versions.h"
 
 #include "../request.h"
+#include "metadata_view.h"
 
 /* clang-format off */
 #define API(name, flags) {&kafka_schema_##name, kafka_handle_##name, flags}
@@ -169,7 +170,7 @@ static bool is_misrouted(const struct kafka_request *request)
 
 /* A request of an unknown version has no body here. Its response has version 0, and lists the
  * versions of ApiVersions with which the client can try again. */
-void kafka_handle_api_versions(struct kafka_request *request)
+static void respond_versions(struct kafka_request *request)
 {
     const struct kafka_api_versions_request *body = request->body;
     struct kafka_api_versions_response *response = request->response;
@@ -204,4 +205,26 @@ void kafka_handle_api_versions(struct kafka_request *request)
     }
 
     kafka_respond(request);
+}
+
+static void on_snapshot(struct kafka_snapshot *snapshot)
+{
+    respond_versions(snapshot->request);
+}
+
+/* A node that refuses Metadata also refuses this first request of a connection. Otherwise
+ * librdkafka takes the node for usable and spends all retries of a Metadata request on it. A new
+ * consumer then joins its group only at the next periodic refresh, after five minutes. */
+void kafka_handle_api_versions(struct kafka_request *request)
+{
+    if (!atomic_load(&request->listener->lacks_metadata)) {
+        respond_versions(request);
+        return;
+    }
+
+    /* This closes the connection, unless the node has recovered. */
+    struct kafka_snapshot *snapshot = kafka_snapshot_new(request);
+    if (snapshot != NULL) {
+        kafka_snapshot_take(snapshot, on_snapshot);
+    }
 }
