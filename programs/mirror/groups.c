@@ -298,12 +298,13 @@ static int offsets_store(struct mirror *m, struct group *group,
 /* Ask the source for the offsets of a group. @return the queue for source_await */
 static rd_kafka_queue_t *offsets_request(struct mirror *m, const char *name)
 {
-    /* With a timeout of their own, the requests to a lost coordinator all end at the same time. */
+    /* librdkafka 2.0 aborts if it reaches the coordinator after a request has timed out. So the
+     * request gets the longest timeout, and batch_copy ends it by closing the client. */
+    enum { TIMEOUT_MS = 3600 * 1000 };
     char reason[200];
     rd_kafka_AdminOptions_t *options =
         rd_kafka_AdminOptions_new(m->source.offsets, RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPOFFSETS);
-    (void)rd_kafka_AdminOptions_set_request_timeout(options, source_timeout_ms(m), reason,
-                                                    sizeof reason);
+    (void)rd_kafka_AdminOptions_set_request_timeout(options, TIMEOUT_MS, reason, sizeof reason);
 
     rd_kafka_queue_t *queue = rd_kafka_queue_new(m->source.offsets);
     rd_kafka_ListConsumerGroupOffsets_t *request =
@@ -316,12 +317,13 @@ static rd_kafka_queue_t *offsets_request(struct mirror *m, const char *name)
 }
 
 /* Wait for the response to offsets_request, and store its offsets. */
-static int group_copy(struct mirror *m, struct group *group, rd_kafka_queue_t *queue, bool is_last,
-                      struct sti_err *err)
+static int group_copy(struct mirror *m, struct group *group, rd_kafka_queue_t *queue,
+                      int64_t due_ms, bool is_last, struct sti_err *err)
 {
     rd_kafka_event_t *event = NULL;
     const rd_kafka_topic_partition_list_t *offsets = NULL;
-    int rc = source_await(m, queue, group->name, &event, err);
+    int64_t left_ms = due_ms - now_ms();
+    int rc = source_await(queue, (int)MAX(left_ms, 0), group->name, &event, err);
     if (rc == STI_OK) {
         size_t count = 0;
         const rd_kafka_group_result_t **results = rd_kafka_ListConsumerGroupOffsets_result_groups(
@@ -365,11 +367,12 @@ static void batch_copy(struct mirror *m, struct group *const *groups, size_t cou
         queues[i] = offsets_request(m, groups[i]->name);
     }
 
+    int64_t due_ms = now_ms() + source_timeout_ms(m);
     bool has_failed = false;
     for (size_t i = 0; i < count; i++) {
         struct group *group = groups[i];
 
-        rc = group_copy(m, group, queues[i], is_last, &err);
+        rc = group_copy(m, group, queues[i], due_ms, is_last, &err);
         if (rc == STI_OK) {
             group->left_out = false;
         } else if (error_is_temporary(&err)) {

@@ -274,8 +274,8 @@ int source_timeout_ms(const struct mirror *m);
 int source_discovery_timeout_ms(const struct mirror *m);
 /* Wait for the result of an admin request, and destroy its queue. The caller destroys *out, also
  * after an error. Call it without state_lock. */
-int source_await(const struct mirror *m, rd_kafka_queue_t *queue, const char *what,
-                 rd_kafka_event_t **out, struct sti_err *err);
+int source_await(rd_kafka_queue_t *queue, int timeout_ms, const char *what, rd_kafka_event_t **out,
+                 struct sti_err *err);
 /* Ask all brokers for their consumer groups. The caller destroys *out, also after an error. */
 int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err *err);
 /* Call this after a failed or incomplete list. librdkafka asks every broker that a client has ever

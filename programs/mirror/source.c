@@ -390,10 +390,10 @@ void source_close(struct source *source)
     }
 }
 
-int source_await(const struct mirror *m, rd_kafka_queue_t *queue, const char *what,
-                 rd_kafka_event_t **out, struct sti_err *err)
+int source_await(rd_kafka_queue_t *queue, int timeout_ms, const char *what, rd_kafka_event_t **out,
+                 struct sti_err *err)
 {
-    *out = rd_kafka_queue_poll(queue, source_timeout_ms(m));
+    *out = rd_kafka_queue_poll(queue, timeout_ms);
     rd_kafka_queue_destroy(queue);
     return source_error(*out == NULL ? RD_KAFKA_RESP_ERR__TIMED_OUT : rd_kafka_event_error(*out),
                         what, err);
@@ -429,7 +429,7 @@ int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err 
     rd_kafka_queue_t *queue = rd_kafka_queue_new(source->lister);
     rd_kafka_ListConsumerGroups(source->lister, options, queue);
     rd_kafka_AdminOptions_destroy(options);
-    return source_await(m, queue, "list groups", out, err);
+    return source_await(queue, source_timeout_ms(m), "list groups", out, err);
 }
 
 /* A busy partition always lacks its newest records, so the copy is compared with an earlier end. */
