@@ -21,6 +21,9 @@ FIRST_SEED ?= 1
 CLIENTS    ?= grpc kafka
 # Parts of `make test-full`, e.g. PARTS='sim fuzz'; all by default. docs/TESTING.md lists them.
 PARTS      ?=
+# Duration and seed of `make soak`. A run has each kind of event at least once, which takes about 4 minutes.
+SOAK_MINUTES ?= 45
+SOAK_SEED    ?= 1
 # Extra arguments for bench/run.py, e.g. BENCH_ARGS='--dir /data --priority'.
 BENCH_ARGS ?=
 # Extra arguments for ctest, e.g. CTEST_ARGS='-R roundtrip'.
@@ -30,7 +33,7 @@ CTEST_ARGS ?=
 export STREAMIT_TESTS_BUILT := 1
 
 .DEFAULT_GOAL := help
-.PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra fuzz demo chaos bench bench-storage \
+.PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra fuzz demo chaos soak bench bench-storage \
         lint analyze format install dist wheel deb clean configure deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
 
 CMAKE := cmake -S . -G Ninja --log-level=WARNING $(if $(STRICT),-DSTREAMIT_STRICT=$(STRICT))
@@ -99,6 +102,9 @@ chaos: build-all ## random faults on three nodes (SEEDS=20, FIRST_SEED=1, CLIENT
 	@for clients in $(CLIENTS); do \
 	    STREAMIT_BUILD=$(BUILD) STREAMIT_CLIENTS=$$clients STREAMIT_SEEDS=$(SEEDS) STREAMIT_FIRST_SEED=$(FIRST_SEED) \
 	    tests/chaos/test_cluster.py || exit; done
+
+soak: build-all ## six nodes with all features, under load and faults (SOAK_MINUTES=45, SOAK_SEED=1)
+	@STREAMIT_BUILD=$(BUILD) tests/chaos/soak/run.py --minutes $(SOAK_MINUTES) --seed $(SOAK_SEED)
 
 # Other systems and perf are optional: without them their rows say so.
 bench: build-all deps-bench ## measure speed (15 min; BENCH_QUICK=1: 2 min)

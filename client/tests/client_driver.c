@@ -9,6 +9,7 @@
  *     topic NAME                           the one that is sent to
  *     send COUNT PARTITION PREFIX [SIZE]   values PREFIX0, PREFIX1, ...; waits for room
  *     try COUNT PARTITION PREFIX           the same without waiting
+ *     keys PREFIX COUNT                    later records have the key PREFIX(SEQUENCE % COUNT)
  *     flush MS | purge WHAT | close MS
  *     sequence PARTITION N                 the next record has this sequence number
  *     threads N COUNT PARTITION            N threads send COUNT records each, values THREAD:NUMBER
@@ -53,6 +54,8 @@ static struct {
     struct sti_producer_topic *topic;
     struct sti_consumer *consumer;
     uint64_t sequence;
+    char key_prefix[32];
+    uint32_t key_count; /* 0: records have no key */
     uint64_t resend;
     uint32_t epoch; /* of the latest records */
     struct sti_records records;
@@ -129,6 +132,14 @@ static int send_one(int32_t partition, const char *value, size_t len, uint32_t f
                                          .value_len = len,
                                          .timestamp_ms = STI_TIMESTAMP_NOW,
                                          .opaque = (void *)(uintptr_t)sequence};
+
+    char key[64];
+    if (d.key_count > 0) {
+        (void)snprintf(key, sizeof key, "%s%u", d.key_prefix, (unsigned)(sequence % d.key_count));
+        record.key = key;
+        record.key_len = strlen(key);
+    }
+
     return sti_producer_send(d.topic, &record, err);
 }
 
@@ -589,6 +600,9 @@ static bool produce_command(char **words, int *rc, struct sti_err *err)
         *rc = send_many(words, 0, err);
     } else if (strcmp(what, "try") == 0) {
         *rc = send_many(words, STI_SEND_NO_WAIT, err);
+    } else if (strcmp(what, "keys") == 0) {
+        (void)snprintf(d.key_prefix, sizeof d.key_prefix, "%s", words[1]);
+        d.key_count = (uint32_t)num(words[2]);
     } else if (strcmp(what, "threads") == 0) {
         *rc = send_threads(words, err);
     } else if (strcmp(what, "flush") == 0) {

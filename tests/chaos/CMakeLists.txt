@@ -12,3 +12,6 @@ foreach(name cluster groups)
   streamit_test(chaos_${name}_kafka LABELS chaos kafka full TIMEOUT 3600
     COMMAND env STREAMIT_CLIENTS=kafka /usr/bin/python3 ${CMAKE_CURRENT_SOURCE_DIR}/test_${name}.py)
 endforeach()
+
+# The checks of `make soak`.
+streamit_test(oracle_soak LABELS unit COMMAND soak/test_checks.py)

@@ -75,6 +75,12 @@ class Driver:
         with self.changed:
             return [line[1:] for line in self.lines if line[0] == kind]
 
+    def take(self):
+        """The lines that came since the last call. The driver forgets them."""
+        with self.changed:
+            lines, self.lines, self.times = self.lines, [], []
+        return lines
+
     def reports(self):
         """{sequence: (code, traits, offset)}; a second report of a record fails."""
         out = {}

@@ -43,6 +43,24 @@ def _inode(local, remote):
     return struct.unpack_from("=I", answer, 84)[0] if len(answer) >= 88 else 0
 
 
+def socket_owner(local, remote, pids):
+    """The key of the process in `pids` that has the socket between these addresses, or None."""
+    file = f"socket:[{_inode(local, remote)}]"
+    for key, pid in pids.items():
+        try:
+            names = os.listdir(f"/proc/{pid}/fd")
+        except OSError:  # it ends at this moment
+            continue
+
+        for name in names:
+            try:
+                if os.readlink(f"/proc/{pid}/fd/{name}") == file:
+                    return key
+            except OSError:  # it closes this file at this moment
+                pass
+    return None
+
+
 def _config(name):
     return os.path.join(harness.ROOT, "etc", name)
 
@@ -254,19 +272,23 @@ class Cluster:
     def __getitem__(self, node_id):
         return self.nodes[node_id]
 
+    def _all(self):
+        """A copy, because another thread may add or remove a node."""
+        return self.nodes.copy().values()
+
     @property
     def running(self):
-        return [node for node in self.nodes.values() if node.process is not None]
+        return [node for node in self._all() if node.process is not None]
 
     @property
     def servers(self):
         """The list of servers that a client is given."""
-        return ",".join(node.server for node in self.nodes.values())
+        return ",".join(node.server for node in self._all())
 
     @property
     def kafka(self):
         """The bootstrap servers for a Kafka client."""
-        return ",".join(node.kafka for node in self.nodes.values())
+        return ",".join(node.kafka for node in self._all())
 
     def start(self, *ids):
         """Start nodes at the same time, in this order."""
@@ -279,20 +301,8 @@ class Cluster:
 
     def owner(self, local, remote):
         """The id of the node whose process has the socket between these addresses; 0: it has gone."""
-        file = f"socket:[{_inode(local, remote)}]"
-        for node in self.running:
-            try:
-                folder = f"/proc/{node.process.pid}/fd"
-                names = os.listdir(folder)
-            except (OSError, AttributeError):  # it ends at this moment
-                continue
-            for name in names:
-                try:
-                    if os.readlink(os.path.join(folder, name)) == file:
-                        return node.id
-                except OSError:  # it closes this file at this moment
-                    pass
-        return 0
+        pids = {node.id: process.pid for node in self._all() if (process := node.process)}
+        return socket_owner(local, remote, pids) or 0
 
     def cut(self, node_id, one_way=None):
         """Separate a node from all others. one_way="out": only what it sends is lost; "in": only what is sent to it."""

@@ -330,6 +330,10 @@ class Node:
     def log_text(self):
         return b"".join(self._lines[-200:]).decode(errors="replace")
 
+    def forget_log(self):
+        """Free the memory of the log lines so far. The log file keeps them."""
+        self._lines.clear()
+
     def complaints(self):
         """What a sanitizer, or an assertion that failed, has written among the log lines."""
         return [line.decode(errors="replace") for line in self._lines if COMPLAINT.search(line)]

@@ -34,6 +34,14 @@ def configure(cluster):
         moves.add_disk(node)
 
 
+def change_listener(node):
+    """Make the next reload replace the Kafka listener. The node may be starting, so the file changes in one step."""
+    text, group = harness.read(node.config).decode(), "transport_kafka: {"
+    with open(f"{node.config}.new", "w", encoding="utf-8") as file:
+        file.write(text.replace(OPTION, "") if OPTION in text else text.replace(group, group + OPTION))
+    os.rename(f"{node.config}.new", node.config)
+
+
 class MixedLoad:
     def __init__(self, load, rng, *settings):
         self.load, self.cluster, self.rng = load, load.cluster, rng
@@ -147,11 +155,7 @@ class MixedLoad:
         return self.cluster.ask("alter-topic", TOPIC, f"--config=storage={storage}", timeout_ms=timeout_ms)
 
     def _reload(self, node, timeout_ms):
-        """Replace the Kafka listener. The node may be starting, so the file is replaced in one step."""
-        text, group = harness.read(node.config).decode(), "transport_kafka: {"
-        with open(f"{node.config}.new", "w", encoding="utf-8") as file:
-            file.write(text.replace(OPTION, "") if OPTION in text else text.replace(group, group + OPTION))
-        os.rename(f"{node.config}.new", node.config)
+        change_listener(node)
         return self.cluster.ask("reload", server=node.server, timeout_ms=timeout_ms)
 
     def _operate(self):

@@ -1,0 +1,279 @@
+"""Six nodes in three zones, a standby and its mirror; and the events that happen to them."""
+
+import errno
+import itertools
+import os
+import shutil
+import ssl
+import subprocess
+import time
+
+import certificates
+import checks
+import cluster
+import faultfs
+import harness
+import kafka_wire
+import links
+import mirrors
+import mixed_load
+
+ZONES = "abc"
+OUTAGE_S = checks.STALL_S + 5  # a client that only waits for the end of a fault must fail the test
+USER, PASSWORD = "app", "password-of-the-soak-test"
+
+# All other options have their defaults.
+RETENTION = [
+    "broker.retention_ms=4m",
+    "broker.local_retention_ms=10s",
+    "broker.segment_ms=30s",
+    "broker.retention_check_interval_ms=10s",
+    "broker.max_compaction_lag_ms=1m",
+    "broker.remote_delete_delay_ms=20s",
+    "broker.offsets_retention_ms=2m",
+    "broker.transactional_id_expiration_ms=2m",
+    "broker.producer_id_expiration_ms=3m",
+    "plugins.auth_acl.token_lifetime_ms=3m",
+    "node.audit_log_bytes_max=256k",
+]
+METADATA_RETENTION = "plugins.metadata_raft.snapshot_log_entries=1024"
+
+
+class Deployment:
+    """Only the main thread starts and stops processes."""
+
+    def __init__(self, folder, rng):
+        self.folder, self.rng = folder, rng
+        self.ca = certificates.Authority(os.path.join(folder, "ca"))
+        self.tls = self.ca.context()
+        self.password_file = self._write("password", PASSWORD)
+        self.store = os.path.join(folder, "store")
+        self.mirror = None
+        self.links = links.Links()
+
+        self.cluster = cluster.Cluster(folder, brokers=6, sets=[METADATA_RETENTION], proxied=True)
+        self.cluster.options = self.login("admin")
+        self.steady = self.cluster[1]  # it is never restarted
+        self.zones, self.disks = {}, {}  # by node id
+        for node, zone in zip(self.cluster.nodes.values(), itertools.cycle(ZONES)):
+            self._place(node, zone)
+
+        self.standby = harness.Node(folder, "standby")
+        self._configure(self.standby, self.ca.node(1000, "localhost,127.0.0.1"))
+
+    def _write(self, name, text):
+        path = os.path.join(self.folder, name)
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as file:
+            file.write(text)
+        return path
+
+    def _configure(self, node, pair, *listeners):
+        auth = f'auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{self.password_file}"; }};'
+        shared = harness.with_plugins(self.folder, auth, node.config)
+        node.config = shutil.move(shared, os.path.join(self.folder, f"{node.name}.cfg"))
+
+        node.sets += [*RETENTION, "broker.auth=auth_acl"]
+        node.sets += self.ca.sets("transport_grpc", "transport_kafka", "metrics_prom", *listeners, pair=pair)
+        node.https = self.tls
+
+    def _place(self, node, zone):
+        node.config = harness.with_store(self.folder, node.config)
+        self._configure(node, self.ca.node(node.id, node.host), "peer_grpc")
+        node.sets.append(f"broker.rack={zone}")
+
+        self.zones[node.id] = zone
+        node.proxy = links.Proxy(self.links, node, zone)
+
+        if node is not self.steady:
+            self.disks[node.id] = faultfs.Layer(self.folder, node.data_dir, name=f"disk{node.id}")
+            node.prefix = self.disks[node.id].prefix()
+
+    # ---- access
+
+    def login(self, user):
+        return ["--tls-ca", self.ca.file, "--user", user, "--password-file", self.password_file]
+
+    def kafka_login(self):
+        return {
+            "security.protocol": "SASL_SSL",
+            "ssl.ca.location": self.ca.file,
+            "sasl.mechanism": "PLAIN",
+            "sasl.username": USER,
+            "sasl.password": PASSWORD,
+        }
+
+    def connect(self, address):
+        """A Kafka connection that has logged in. Raises OSError if the node does not serve."""
+        wire = kafka_wire.Connection(address, tls=self.tls, timeout=5)
+        wire.call("SaslHandshake", 1, mechanism="PLAIN")
+        response = wire.call("SaslAuthenticate", 1, auth_bytes=f"\0{USER}\0{PASSWORD}".encode())
+        assert response["error_code"] == 0, response
+        return wire
+
+    def cli(self, *words, user="admin", server=None, data=""):
+        """Run a command that must succeed. Returns its output."""
+        command = [harness.CLI, *self.login(user), "--server", server or self.cluster.servers, *map(str, words)]
+        result = subprocess.run(command, input=data, capture_output=True, text=True, timeout=harness.WAIT_S)
+        assert result.returncode == 0, f"{words}: {result.stderr}"
+        return result.stdout
+
+    # ---- start and end
+
+    def start(self):
+        self.cluster.start().wait_formed()
+        self.standby.start()
+        self.wait_healthy()
+        harness.until("the feature level is raised", lambda: self.cluster.ask("cluster", "finalize-upgrade"))
+
+        everything = ["--topic=*", "--group=*", "--transactional-id=*"]
+        for server in self.cluster.servers, self.standby.server:
+            harness.until("the superuser can log in", lambda: self.cluster.ask("cluster", server=server))
+            self.cli("user", "create", USER, "--new-password-file", self.password_file, server=server)
+            self.cli("acl", "add", "--principal", USER, "--allow=all", *everything, server=server)
+
+    def start_mirror(self, topics, groups):
+        properties = "".join(f"{key}={value}\n" for key, value in self.kafka_login().items())
+        source = ["--from", self.cluster.kafka, "--from-config", self._write("mirror.properties", properties)]
+        target = ["--server", self.standby.server, "--replication", 1, *self.login("admin")]
+        selection = ["--topics", "|".join(topics), "--groups", "|".join(groups)]
+        self.mirror = mirrors.Mirror(os.path.join(self.folder, "mirror"), [*source, *target, *selection])
+
+        for topic in topics:
+            self.mirror.until(topic, lambda: self.cluster.ask("describe-topic", topic, server=self.standby.server))
+
+    def wait_healthy(self):
+        """Wait until the cluster can lose any zone."""
+        state = None
+
+        def healthy():
+            nonlocal state
+            time.sleep(0.5)  # each command costs a login
+            if not (state := self.cluster.ask("cluster", timeout_ms=5000)):
+                return False
+
+            all_up = {node["id"]: node["state"] for node in state["nodes"]} == dict.fromkeys(self.cluster.nodes, "up")
+            votes = sorted(node["rack"] for node in state["nodes"] if node["voter"])
+            in_sync = state["partitions"]["offline"] == state["partitions"]["under_replicated"] == 0
+            return all_up and votes == list(ZONES) and in_sync
+
+        harness.until(lambda: f"the cluster is healthy: {state}", healthy)
+
+    def check_processes(self):
+        assert self.mirror.process.poll() is None, self.mirror.result()
+        for node in *self.cluster.running, self.standby:
+            assert not node.complaints(), f"{node.name}: {node.first_complaint()}"
+            assert node.process.poll() is None, f"{node.name} has ended with {node.process.returncode}"
+            node.forget_log()
+
+    def close(self):
+        if self.mirror:
+            self.mirror.kill()
+        if self.standby.process:
+            self.standby.kill()
+        self.cluster.close()
+
+    # ---- events: each returns what it has happened to
+
+    def _restartable(self):
+        return [node for node in self.cluster.running if node is not self.steady]
+
+    def _crash(self, nodes):
+        for node in nodes:
+            node.kill()
+        time.sleep(OUTAGE_S)
+        self.cluster.start(*(node.id for node in nodes))
+
+    def crash_node(self):
+        node = self.rng.choice(self._restartable())
+        self._crash([node])
+        return node.name
+
+    def crash_zone(self):
+        zone = self.rng.choice(ZONES[1:])
+        self._crash([node for node in self.cluster.running if self.zones[node.id] == zone])
+        return f"zone {zone}"
+
+    def cut_zone(self):
+        """Clients still reach the nodes of the zone."""
+        zone = self.rng.choice(ZONES)
+        self.links.call("cut", zone)
+        time.sleep(OUTAGE_S)
+        self.links.call("heal")
+        return f"zone {zone}"
+
+    def fail_disk(self):
+        """All writes and syncs fail. Then the node gets an empty disk."""
+        node = self.rng.choice(self._restartable())
+        rule = self.disks[node.id].rule("write", "sync", error=errno.EIO)
+        end = time.monotonic() + OUTAGE_S
+        while time.monotonic() < end and node.process.poll() is None:
+            time.sleep(0.1)
+        node.kill()
+        assert rule.hits > 0, "no write has failed"
+        time.sleep(max(0, end - time.monotonic()))
+
+        rule.clear()
+        node.wipe()
+        node.start()
+        return node.name
+
+    def rolling_restart(self):
+        for node in self._restartable():
+            assert node.stop() == 0, node.log_text()
+            node.start()
+            harness.until(f"{node.name} is in sync", lambda: node.get("/in-sync")[0] == 200)
+            self.wait_healthy()
+        return f"all but {self.steady.name}"
+
+    def reload(self):
+        for node in self.cluster.running:
+            mixed_load.change_listener(node)
+            self.cli("reload", server=node.server)
+            node.wait_log("plugin_replaced")
+        return "all nodes"
+
+    def renew_certificates(self):
+        def serves(node, certificate):
+            with kafka_wire.Connection(node.kafka, tls=self.tls) as wire:
+                return wire.socket.getpeercert(binary_form=True) == ssl.PEM_cert_to_DER_cert(certificate)
+
+        for node in self.cluster.running:
+            certificate = harness.read(self.ca.node(node.id, node.host).certificate).decode()
+            harness.until(f"{node.name} has its new certificate", lambda: serves(node, certificate))
+        return "all nodes"
+
+    def replace_node(self):
+        """The nodes of node.cluster stay. So does the zone of the steady node, whose share of replicas would change."""
+        zone = self.rng.choice(ZONES[1:])
+        old = [node for node in self.cluster.running if self.zones[node.id] == zone][-1]
+
+        # Ids are used again: librdkafka 2.0, and so the mirror, keeps a thread for each id that it has ever seen.
+        new = self.cluster.add(next(each for each in itertools.count(1) if each not in self.cluster.nodes))
+        self._place(new, zone)
+        new.start()
+        self.wait_healthy()
+
+        def removed():
+            time.sleep(0.5)
+            state = self.cluster.ask("cluster")
+            return state and old.id not in [node["id"] for node in state["nodes"]]
+
+        self.cli("remove-broker", old.id)
+        harness.until(f"{old.name} has left", removed)
+        old.stop()
+        old.wipe()
+        del self.cluster.nodes[old.id]
+        self.disks.pop(old.id).close()
+        return f"{old.name} by {new.name}"
+
+
+EVENTS = [
+    Deployment.crash_node,
+    Deployment.fail_disk,
+    Deployment.crash_zone,
+    Deployment.cut_zone,
+    Deployment.rolling_restart,
+    Deployment.reload,
+    Deployment.renew_certificates,
+    Deployment.replace_node,
+]

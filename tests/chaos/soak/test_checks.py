@@ -1,0 +1,125 @@
+#!/usr/bin/python3
+"""Each check of the soak test accepts a sound history, and names what is wrong with another."""
+
+import unittest
+from xml.etree import ElementTree
+
+import checks
+import resources
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.rules = []
+
+    def report(self, rule, _subject, _details):
+        self.rules.append(rule)
+
+    def assert_reported(self, *rules):
+        self.assertEqual(self.rules, list(rules))
+        self.rules.clear()
+
+
+class Records(Case):
+    def read(self, numbers, cursor=None, aborted=(), keys=None):
+        """Four records are acknowledged, and a reader gets `numbers`. Returns the stream."""
+        stream, cursor = checks.Stream("t-0", self.report, keys), cursor or checks.Cursor("reader")
+        for number in stream.send(4):
+            stream.locate("producer", number, 10 + number)
+        if aborted:
+            stream.abort(aborted)
+
+        for number in numbers:
+            cursor.read(stream, number, 10 + number)
+        cursor.expect(stream, 4)
+        return stream
+
+    def test_loss(self):
+        self.read([0, 1, 2, 3])
+        self.assert_reported()
+        for numbers in [1, 2, 3], [0, 1, 3], [0, 1, 2], []:
+            for cursor in checks.Cursor("reader"), checks.Cursor("group", repeats=True), checks.QueueCursor("worker"):
+                self.read(numbers, cursor)
+                self.assert_reported("lost")
+
+    def test_order(self):
+        self.read([0, 2, 1, 3])
+        self.assert_reported("lost", "repeated or out of order")
+        self.read([0, 1, 1, 2, 3])
+        self.assert_reported("repeated or out of order")
+        self.read([0, 1, 0, 1, 2, 3], checks.Cursor("group", repeats=True))
+        self.assert_reported()
+
+    def test_a_record_at_another_offset_or_never_sent(self):
+        checks.Cursor("standby").read(self.read(range(4)), 0, 11)
+        self.assert_reported("two offsets")
+        self.read(range(5))
+        self.assert_reported("never sent")
+
+    def test_transactions(self):
+        self.read([0, 3], aborted=[1, 2])
+        self.assert_reported()
+        self.read([0, 2, 3], aborted=[1, 2])
+        self.assert_reported("aborted and read")
+        self.read(range(4)).abort([3])
+        self.assert_reported("aborted and read")
+
+    def test_compaction_keeps_the_last_record_of_a_key(self):
+        self.read([2, 3], keys=2)
+        self.assert_reported()
+        self.read([0, 1, 3], keys=2)
+        self.assert_reported("lost")
+
+    def test_a_queue_may_repeat_a_record_but_accepts_it_once(self):
+        cursor = checks.QueueCursor("worker")
+        stream = self.read([3, 0, 0, 2, 1], cursor)
+        cursor.accept(stream, 2)
+        self.assert_reported()
+        cursor.accept(stream, 2)
+        self.assert_reported("accepted twice")
+
+
+class Progress(Case):
+    def test_one_client_stalls(self):
+        progress = checks.Progress(self.report)
+        progress.made("slow")
+        progress.advance(15)
+        progress.made("quick")
+        self.assert_reported()
+        self.assertEqual(progress.advance(1), (16, "slow"))
+        self.assert_reported("stalled")
+
+
+class Plateau(Case):
+    def samples(self, resource, value, minutes=45):
+        """`value` is a function of the minute."""
+        return [(at_s, {(resource, "node"): value(at_s / 60)}) for at_s in range(0, minutes * 60, 7)]
+
+    def judge(self, *args):
+        return checks.check_plateau(self.samples(*args), self.report)
+
+    def test_growth(self):
+        self.judge("memory", lambda minute: 15 + minute / 3)
+        self.judge("descriptors", lambda minute: 100 + 2 * minute)
+        self.judge(resources.INTERNAL, lambda minute: minute / 10 + minute % 1)
+        self.assert_reported(*["no plateau"] * 3)
+
+    def test_warm_up_peaks_and_cycles_are_no_growth(self):
+        self.assertTrue(self.judge("memory", lambda minute: 10 * min(minute, 20)))
+        self.judge("memory", lambda minute: 60 if 40 < minute < 41 else 20)
+        for period in 0.5, 1, 2.3, 4, 4.3, 5:
+            for phase in range(10):
+                self.judge(resources.DATA, lambda minute: 100 + 100 * ((minute / period + phase / 10) % 1))
+        self.assert_reported()
+
+    def test_a_short_run_is_not_judged(self):
+        self.assertIsNone(self.judge("memory", lambda minute: 100 * minute, 39))
+        self.assert_reported()
+
+    def test_the_chart_has_the_series(self):
+        chart = ElementTree.fromstring(resources.chart(self.samples("memory", lambda _: 20), "note"))
+        self.assertEqual(len(chart.findall(".//{*}polyline")), 1)
+
+
+if __name__ == "__main__":
+    unittest.main()
