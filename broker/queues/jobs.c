@@ -246,7 +246,8 @@ static bool letters_apply(struct queue_job *job)
     }
     queue_payer_release(job->letter_payer, call->written + call->dropped);
 
-    queue->dead += call->written + call->dropped;
+    /* A loaded state may have any count, and the coordinator refuses a negative one. */
+    queue->dead += MIN((int64_t)call->written + call->dropped, INT64_MAX - queue->dead);
     queue_count(queue->group, QUEUE_DEAD_LETTERS, call->written);
     if (call->dropped > 0) {
         queue_report_loss(queue, QUEUE_DROPPED, call->dropped, last);
