@@ -65,3 +65,30 @@ target_link_options(fuzz_http2 PRIVATE -Wl,--wrap=connect)
 streamit_fuzzer(kafka LINK kafka_codec INCLUDE "${PROJECT_SOURCE_DIR}/plugins/transport_kafka/codec")
 streamit_fuzzer(answer LINK client_code)
 target_link_options(fuzz_answer PRIVATE -Wl,--wrap=client_request_run -Wl,--wrap=client_topic_get)
+if(NOT objects_s3 IN_LIST STREAMIT_LEFT_OUT)
+  streamit_fuzzer(s3_xml LINK objects_s3_code INCLUDE "${PROJECT_SOURCE_DIR}/plugins/objects_s3")
+endif()
+
+# The fuzzers that start a whole node.
+if(TARGET metadata_raft AND TARGET replication_isr)
+  set(plugins auth_acl coordinator_sticky metadata_local metadata_raft peer_sim replication_isr replication_none
+    storage_memory transport_kafka)
+  list(TRANSFORM plugins APPEND _linked)
+  set(codec "${PROJECT_SOURCE_DIR}/plugins/transport_kafka/codec")
+  add_library(fuzz_node OBJECT node/node.c node/kafka_client.c)
+  target_link_libraries(fuzz_node PUBLIC streamit_flags ${plugins} streamit_broker streamit_kernel streamit_virtual_host)
+  target_include_directories(fuzz_node PUBLIC "${codec}")
+  target_link_options(fuzz_node INTERFACE LINKER:--wrap=net_listen,--wrap=epoll_wait,--wrap=cores_available)
+
+  # Every build compiles the mutations, but they can be linked only with libFuzzer.
+  add_library(fuzz_mutations OBJECT node/mutate.c)
+  target_link_libraries(fuzz_mutations PRIVATE streamit_flags kafka_codec)
+  target_include_directories(fuzz_mutations PRIVATE "${codec}")
+  if(STREAMIT_FUZZ)
+    target_sources(fuzz_node INTERFACE $<TARGET_OBJECTS:fuzz_mutations>)
+  endif()
+
+  streamit_fuzzer(kafka_handlers LINK fuzz_node)
+  streamit_fuzzer(queues LINK fuzz_node)
+  streamit_fuzzer(console LINK fuzz_node lib_console)
+endif()

@@ -510,6 +510,19 @@ def auth():
     seed("auth", "rule-entry", b"\13\0\0rule\tUser:a\ttopic\tt*\twrite\tallow")
 
 
+def s3_xml():
+    entry = b"<Contents><Key>a%2Fb&amp;c</Key><Size>12</Size><Owner><ID>1</ID></Owner></Contents>"
+    more = b"<IsTruncated>true</IsTruncated><NextContinuationToken>%s</NextContinuationToken>"
+    for name, root, body in (
+        ("error", b"Error", b"<Code>SlowDown</Code><Message>a&#10;\xc3\xa4</Message><Region>eu</Region>"),
+        ("page", b"ListBucketResult", more % b"next" + entry * 3),
+        ("last-page", b"ListBucketResult", b"<IsTruncated>false</IsTruncated>" + entry),
+        ("long-token", b"ListBucketResult", more % (b"t" * 4094)),
+        ("sts", b"AssumeRoleWithWebIdentityResponse", b"<Credentials><AccessKeyId>A</AccessKeyId></Credentials>"),
+    ):
+        seed("s3_xml", name, b'<?xml version="1.0" encoding="UTF-8"?><%s>%s</%s>' % (root, body, root))
+
+
 class Seeds(harness.TestCase):
     def test_tiering(self):
         """The first byte is that of fuzz_tiering.c: the kind, and 8 to correct the checksums."""
@@ -579,6 +592,7 @@ class Seeds(harness.TestCase):
         validators()
         decoders()
         kafka()
+        s3_xml()
 
 
 if __name__ == "__main__":
