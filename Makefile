@@ -34,7 +34,7 @@ export STREAMIT_TESTS_BUILT := 1
 
 .DEFAULT_GOAL := help
 .PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra fuzz demo chaos soak bench bench-storage \
-        lint analyze format install dist wheel deb clean configure deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
+        coverage lint analyze format install dist wheel deb clean configure deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
 
 CMAKE := cmake -S . -G Ninja --log-level=WARNING $(if $(STRICT),-DSTREAMIT_STRICT=$(STRICT))
 
@@ -90,6 +90,13 @@ test-extra: build-all deps-slow deps-deb ## run the tests of images, packages, D
 	@tools/install-deps.sh arm64 || echo "test-extra: continues without arm64"
 	@ctest --test-dir $(BUILD) -C extra -L '^extra$$' --output-on-failure -V $(CTEST_ARGS)
 
+# Counters add up, so those of the last run are deleted first. A failed test does not prevent the report.
+coverage: deps-test deps-slow ## run the quick and slow tests, and report the lines and branches that ran, by folder
+	@export GCOV_ERROR_FILE=/dev/null; $(call variant,coverage,-DSTREAMIT_COVERAGE=ON -DSTREAMIT_FAULTS=ON,all)
+	@find $(BUILD)-coverage -name '*.gcda' -delete
+	@ctest --test-dir $(BUILD)-coverage -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS); \
+	    status=$$?; tools/coverage.py $(BUILD)-coverage && exit $$status
+
 # Built with clang, libFuzzer, AddressSanitizer and UBSan.
 fuzz: deps-build deps-lint ## run the fuzzers, FUZZ_S=60 seconds each
 	@$(call variant,fuzz,-DCMAKE_C_COMPILER=clang -DSTREAMIT_FUZZ=ON,fuzzers)
@@ -138,7 +145,7 @@ deb: deps-deb build ## build Debian packages into build/deb/
 	@tools/deb.sh $(BUILD)
 
 clean: ## remove the build folders
-	rm -rf $(BUILD) $(addprefix $(BUILD)-,arm64 asan faults fuzz tsan)
+	rm -rf $(BUILD) $(addprefix $(BUILD)-,arm64 asan coverage faults fuzz tsan)
 
 deps-build:
 	@tools/install-deps.sh build

@@ -8,6 +8,7 @@ option(STREAMIT_STRICT "For the gates: warnings are errors, and no plugin may be
 option(STREAMIT_ASAN "AddressSanitizer" OFF)
 option(STREAMIT_UBSAN "UndefinedBehaviorSanitizer" OFF)
 option(STREAMIT_TSAN "ThreadSanitizer" OFF)
+option(STREAMIT_COVERAGE "Count the lines and branches that run (gcc)" OFF)
 option(STREAMIT_FAULTS "Compile the fault points in (never in a release)" OFF)
 
 option(STREAMIT_FUZZ "Build the fuzzers for libFuzzer (clang), with AddressSanitizer and UBSan" OFF)
@@ -68,6 +69,13 @@ if(STREAMIT_FUZZ)
   # Without the depth of the stack, which is another on every machine: the same seed shall lead to the same inputs.
   add_compile_options(-fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all -fno-sanitize-coverage=stack-depth)
   add_link_options(-fsanitize=address,undefined)
+  set(STREAMIT_SANITIZED ON)
+endif()
+if(STREAMIT_COVERAGE)
+  # gcov derives most counts from others, so an increment lost between threads would mark lines that never ran.
+  add_compile_options(--coverage -fprofile-update=atomic -Og)
+  add_link_options(--coverage)
+  # As with a sanitizer, plugins stay loaded, and no test measures speed or memory or inspects the binaries.
   set(STREAMIT_SANITIZED ON)
 endif()
 include(hardening)

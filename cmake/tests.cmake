@@ -19,6 +19,10 @@ if(STREAMIT_ASAN)
     "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lib/lsan.supp:print_suppressions=0:intercept_tls_get_addr=0"
     ASAN_OPTIONS=detect_leaks=1:abort_on_error=0:halt_on_error=1:detect_stack_use_after_return=0:quarantine_size_mb=64)
 endif()
+if(STREAMIT_COVERAGE)
+  # A process that runs as another user or under a limit cannot write its counters, and must not say so in its log.
+  list(APPEND STREAMIT_TEST_ENVIRONMENT GCOV_ERROR_FILE=/dev/null)
+endif()
 if(STREAMIT_UBSAN)
   list(APPEND STREAMIT_TEST_ENVIRONMENT UBSAN_OPTIONS=print_stacktrace=1:halt_on_error=1)
 endif()

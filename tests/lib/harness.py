@@ -60,7 +60,7 @@ def _sanitized():
         return os.environ["STREAMIT_SANITIZED"] == "1"
     try:
         with open(os.path.join(BUILD, "CMakeCache.txt"), encoding="utf-8") as file:
-            return bool(re.search(r"^STREAMIT_\w+SAN:BOOL=(ON|TRUE|YES|1)$", file.read(), re.M | re.I))
+            return bool(re.search(r"^STREAMIT_(\w+SAN|COVERAGE):BOOL=(ON|TRUE|YES|1)$", file.read(), re.M | re.I))
     except FileNotFoundError:
         return False
 
