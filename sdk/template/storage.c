@@ -464,7 +464,7 @@ static int engine_truncate(struct sti_storage_partition *part, int64_t offset, s
         return STI_OK;
     }
 
-    if (part->count == 0) {
+    if (part->count == 0 || offset < part->segments[0]->base_offset) {
         int rc = out_of_range(part, offset, err);
         pthread_mutex_unlock(&part->mu);
         return rc;

@@ -89,7 +89,7 @@ void fixture_init_at(struct fixture *fx, char *dir, uint32_t threads)
                                                  .index_interval_bytes = 512};
     assert_true(sti_plugin.conf_size <= sizeof fx->conf);
 
-    for (const struct sti_option *const *o = sti_plugin.options; *o != NULL; o++) {
+    for (const struct sti_option *const *o = sti_plugin.options; o != NULL && *o != NULL; o++) {
         if ((*o)->def != NULL) {
             fixture_option(fx, (*o)->key, default_of(*o));
         }
