@@ -33,6 +33,14 @@ DIR *seglog_dir_list(int dir_fd, const char *name)
     return dir;
 }
 
+struct dirent *seglog_dir_next(DIR *dir, int *error)
+{
+    errno = 0;
+    struct dirent *entry = readdir(dir);
+    *error = entry == NULL ? errno : 0;
+    return entry;
+}
+
 int seglog_meta_write(int dir_fd, const uint8_t topic_id[16])
 {
     char text[80];
@@ -155,8 +163,8 @@ int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_e
     return rc;
 }
 
-void seglog_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
-                            struct sti_log_segment **segments)
+int seglog_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
+                           struct sti_log_segment **segments)
 {
     char *text;
     size_t len;
@@ -165,8 +173,10 @@ void seglog_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
     *point = (struct sti_recovery_point){.boot_id = ""};
     *segments = NULL;
 
-    if (sti_file_read(dir_fd, STI_FILE_RECOVERY, STI_RECOVERY_FILE_MAX, &text, &len) != 0) {
-        return;
+    int rc = sti_file_read(dir_fd, STI_FILE_RECOVERY, STI_RECOVERY_FILE_MAX, &text, &len);
+    if (rc != 0) {
+        bool is_missing_or_invalid = rc == ENOENT || rc == EFBIG || rc == ELOOP;
+        return is_missing_or_invalid ? 0 : rc;
     }
 
     if (sti_recovery_point_parse(text, len, point, &at, NULL, NULL) == STI_OK) {
@@ -176,9 +186,11 @@ void seglog_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
             count++;
         }
         point->segment_count = count; /* 0 without memory: recovery scans everything */
+        rc = *segments == NULL ? ENOMEM : 0;
     }
 
     free(text);
+    return rc;
 }
 
 int seglog_offset_write(int dir_fd, const char *name, int64_t offset)

@@ -382,7 +382,7 @@ static int mark_lost(const struct seglog_store *store, const char *name, uint32_
     int rc = 0;
     int fd = dirfd(dir);
     const struct dirent *entry;
-    while (rc == 0 && (entry = readdir(dir)) != NULL) {
+    while (rc == 0 && (entry = seglog_dir_next(dir, &rc)) != NULL) {
         int64_t token;
         if (!sti_log_name_parse(entry->d_name, SEGLOG_JOURNAL_SUFFIX, &token)) {
             continue;
@@ -407,7 +407,7 @@ static int mark_all_lost(const struct seglog_store *store, uint32_t *count)
 
     int rc = 0;
     const struct dirent *entry;
-    while (rc == 0 && (entry = readdir(dir)) != NULL) {
+    while (rc == 0 && (entry = seglog_dir_next(dir, &rc)) != NULL) {
         if (strchr(entry->d_name, '-') != NULL) { /* as in the name of each partition */
             rc = mark_lost(store, entry->d_name, count);
         }

@@ -243,13 +243,14 @@ static int find_log(int dir_fd, bool *found)
         return errno;
     }
 
-    while (!*found && (entry = readdir(dir)) != NULL) {
+    int rc = 0;
+    while (!*found && (entry = seglog_dir_next(dir, &rc)) != NULL) {
         int64_t base_offset;
         *found = sti_log_name_parse(entry->d_name, ".log", &base_offset);
     }
 
     (void)closedir(dir);
-    return 0;
+    return rc;
 }
 
 int seglog_part_probe(int dir_fd, uint8_t topic_id[16])
@@ -365,7 +366,7 @@ static bool checkpoint_is_ours(const struct sti_storage_partition *part, int dir
 {
     struct sti_recovery_point point;
     struct sti_log_segment *listed;
-    seglog_checkpoint_read(dir_fd, &point, &listed);
+    (void)seglog_checkpoint_read(dir_fd, &point, &listed);
     free(listed);
     return seglog_recover_is_ours(part, &point);
 }

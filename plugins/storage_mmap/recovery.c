@@ -45,6 +45,7 @@ struct scan {
     struct sti_recovery_point point;
     struct sti_log_segment *listed; /* the checkpoint's segments */
     uint32_t listed_next;
+    int checkpoint_error;        /* errno of reading the checkpoint, or 0 */
     int64_t durable_end;         /* all offsets below it were synced */
     bool start_known;            /* a file has recorded the log start offset */
     bool rebooted;               /* the machine has rebooted since the log was written */
@@ -66,7 +67,14 @@ static int add_segment(struct sti_storage_partition *part, int dir_fd, const cha
                        int64_t base_offset, struct sti_err *err)
 {
     struct stat st;
-    if (fstatat(dir_fd, name, &st, AT_SYMLINK_NOFOLLOW) != 0 || !S_ISREG(st.st_mode)) {
+    if (fstatat(dir_fd, name, &st, AT_SYMLINK_NOFOLLOW) != 0) {
+        if (errno == ENOENT) {
+            return STI_OK;
+        }
+        return sti_err_set(err, sti_errno_status(errno), "%s/%s: %s", part->name, name,
+                           strerror(errno));
+    }
+    if (!S_ISREG(st.st_mode)) {
         return STI_OK; /* not a segment */
     }
     if (st.st_size > (off_t)SEGLOG_POS_MAX) {
@@ -118,9 +126,10 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
     }
 
     int rc = STI_OK;
+    int error = 0;
     struct dirent *entry;
 
-    while (rc == STI_OK && (entry = readdir(dir)) != NULL) {
+    while (rc == STI_OK && (entry = seglog_dir_next(dir, &error)) != NULL) {
         int64_t base_offset;
         if (sti_log_name_parse(entry->d_name, ".log", &base_offset)) {
             rc = add_segment(part, dir_fd, entry->d_name, base_offset, err);
@@ -152,6 +161,10 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
     }
 
     (void)closedir(dir);
+    if (error != 0) {
+        return sti_err_set(err, sti_errno_status(error), "%s: list the folder: %s", part->name,
+                           strerror(error));
+    }
 
     /* The journal may have old entries. Their marker must not return after the log has changed. */
     bool may_have_entries = rc == STI_OK && part->seg_count > 0 && part->store->journal->size > 0;
@@ -1018,7 +1031,7 @@ static int read_checkpoints(struct scan *s, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
 
-    seglog_checkpoint_read(s->dir_fd, &s->point, &s->listed);
+    s->checkpoint_error = seglog_checkpoint_read(s->dir_fd, &s->point, &s->listed);
     if (!seglog_recover_is_ours(part, &s->point)) {
         bool same_topic = memcmp(s->point.topic_id, part->topic_id, sizeof part->topic_id) == 0;
         return sti_err_set(err, STI_E_NOT_FOUND, "%s: the folder holds the files of %s %" PRId32,
@@ -1069,12 +1082,17 @@ int seglog_recover(struct sti_storage_partition *part, struct sti_err *err)
 
     /* Installing swap files changes the segments, so they are loaded again. */
     if (rc == STI_OK && swaps) {
-        int saved = seglog_swaps_recover(part, s.dir_fd, s.listed, s.point.segment_count);
+        /* A scan can replace an unreadable checkpoint, but cannot tell which swap files count. */
+        int saved = s.checkpoint_error;
+        if (saved == 0) {
+            saved = seglog_swaps_recover(part, s.dir_fd, s.listed, s.point.segment_count);
+        }
+
         if (saved == 0) {
             rc = load_segments(part, s.dir_fd, &swaps, err);
         } else {
-            rc = sti_err_set(err, STI_E_IO, "%s: finish a replacement: %s", part->name,
-                             strerror(saved));
+            rc = sti_err_set(err, sti_errno_status(saved), "%s: finish a replacement: %s",
+                             part->name, strerror(saved));
         }
     }
 

@@ -231,37 +231,40 @@ static int commit_swap_files(struct sti_storage_partition *part, const struct ex
     return rc;
 }
 
-/* True if the swap file is the segment that the checkpoint `entry` describes. A client can
- * choose sizes and CRCs, so the end offset must match too. */
-static bool matches_checkpoint(int dir_fd, const char *swap, const struct sti_log_segment *entry)
+/* Set *matches if the swap file of `size` bytes is the segment that the checkpoint `entry`
+ * describes. A client can choose sizes and CRCs, so the end offset must match too.
+ * @return 0 or an errno */
+static int compare_with_checkpoint(int dir_fd, const char *swap, off_t size,
+                                   const struct sti_log_segment *entry, bool *matches)
 {
     struct seglog_walk walk;
     struct sti_batch_header first;
     struct sti_batch_header last;
-    struct stat st;
+
+    *matches = false;
+    if (entry->size == 0 || size != (off_t)entry->size) {
+        return 0;
+    }
 
     int fd = openat(dir_fd, swap, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0) {
-        return false;
-    }
-
-    bool matches = false;
-    if (entry->size == 0 || fstat(fd, &st) != 0 || st.st_size != (off_t)entry->size) {
-        goto done;
+        return errno;
     }
 
     seglog_walk_init(&walk, fd, entry->size, SEGLOG_MAY_WAIT);
-    if (seglog_walk_header(&walk, 0, &first, NULL) != STI_OK || first.crc != entry->first_crc) {
-        goto done;
+    int rc = seglog_walk_header(&walk, 0, &first, NULL);
+    if (rc == STI_OK) {
+        rc = seglog_walk_header(&walk, entry->last_pos, &last, NULL);
     }
-    if (seglog_walk_header(&walk, entry->last_pos, &last, NULL) != STI_OK) {
-        goto done;
-    }
-    matches = last.crc == entry->last_crc && sti_batch_last_offset(&last) + 1 == entry->end_offset;
-
-done:
     (void)close(fd);
-    return matches;
+
+    if (rc != STI_OK) {
+        return rc == STI_E_IO ? EIO : 0;
+    }
+
+    *matches = first.crc == entry->first_crc && last.crc == entry->last_crc &&
+               sti_batch_last_offset(&last) + 1 == entry->end_offset;
+    return 0;
 }
 
 int seglog_swaps_recover(struct sti_storage_partition *part, int dir_fd,
@@ -276,12 +279,15 @@ int seglog_swaps_recover(struct sti_storage_partition *part, int dir_fd,
     struct dirent *entry;
     int64_t base;
 
-    while (rc == 0 && (entry = readdir(dir)) != NULL) {
+    while (rc == 0 && (entry = seglog_dir_next(dir, &rc)) != NULL) {
         struct stat st;
         uint32_t i = 0;
 
-        if (!sti_log_name_parse(entry->d_name, ".log.swap", &base) ||
-            fstatat(dir_fd, entry->d_name, &st, AT_SYMLINK_NOFOLLOW) != 0) {
+        if (!sti_log_name_parse(entry->d_name, ".log.swap", &base)) {
+            continue;
+        }
+        if (fstatat(dir_fd, entry->d_name, &st, AT_SYMLINK_NOFOLLOW) != 0) {
+            rc = errno == ENOENT ? 0 : errno;
             continue;
         }
 
@@ -293,7 +299,7 @@ int seglog_swaps_recover(struct sti_storage_partition *part, int dir_fd,
         bool inside = i < count && listed[i].base_offset <= base;
         bool committed = false;
         if (inside && listed[i].base_offset == base) {
-            committed = matches_checkpoint(dir_fd, entry->d_name, &listed[i]);
+            rc = compare_with_checkpoint(dir_fd, entry->d_name, st.st_size, &listed[i], &committed);
         } else if (inside) {
             /* A listed segment covers this base offset, so the old one was merged into it. */
             committed = st.st_size == 0;
@@ -301,7 +307,7 @@ int seglog_swaps_recover(struct sti_storage_partition *part, int dir_fd,
 
         if (committed) {
             rc = commit_swap_file(part, dir_fd, base, st.st_size == 0);
-        } else {
+        } else if (rc == 0) { /* an unreadable one may be the only copy of its records */
             (void)unlinkat(dir_fd, entry->d_name, 0);
         }
     }

@@ -811,9 +811,10 @@ enum seglog_checkpoint_kind {
 int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end,
                             enum seglog_checkpoint_kind kind);
 /* Read the checkpoint. If it is missing or invalid, *point is all zero.
- * @param segments  returned: an array of point->segment_count entries, which the caller frees */
-void seglog_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
-                            struct sti_log_segment **segments);
+ * @param segments  returned: an array of point->segment_count entries, which the caller frees
+ * @return 0, or an errno if a checkpoint may exist but could not be loaded */
+int seglog_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
+                           struct sti_log_segment **segments);
 /* Write a file that holds one offset, durably. @return 0 or an errno */
 int seglog_offset_write(int dir_fd, const char *name, int64_t offset);
 /* Read a file that holds one offset. @return false if it is missing or invalid */
@@ -822,6 +823,9 @@ bool seglog_offset_read(int dir_fd, const char *name, int64_t *offset);
 void seglog_fd_close(int fd);
 /* Open a folder for readdir. @return NULL with errno set on failure */
 DIR *seglog_dir_list(int dir_fd, const char *name);
+/* Like readdir, for callers that must not take an error for the end of the folder.
+ * @param error  out: 0 or an errno */
+struct dirent *seglog_dir_next(DIR *dir, int *error);
 
 /* ---- space.c */
 /* Limit the size `step` of a reservation to a fraction of the free disk space. */
