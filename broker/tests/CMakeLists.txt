@@ -31,6 +31,7 @@ foreach(area heartbeats groups classic group_limits group_quota group_slices gro
   target_link_libraries(test_broker_${area} PRIVATE streamit_virtual_host)
 endforeach()
 
+target_link_options(test_broker_placement PRIVATE "LINKER:--wrap=calloc")
 target_link_options(test_broker_queue_store PRIVATE "LINKER:--wrap=broker_queues_resume")
 streamit_unit_test(test_broker_queue_records test_queue_records.c LINK broker_fixture)
 streamit_unit_test(test_broker_queue_threads test_queue_threads.c LINK broker_fixture)

@@ -31,6 +31,11 @@ static int guard_authenticate(void *self, const struct sti_credentials *c, char 
         return STI_OK;
     }
 
+    if (c->secret_len == 4 && memcmp(c->secret, "fail", 4) == 0) {
+        snprintf(principal, principal_max, "User:root");
+        return sti_err_set(err, STI_E_IO, "cannot read a secret file");
+    }
+
     if (c->secret_len == 0) {
         return STI_OK; /* says nobody, which is a mistake of the plugin */
     }
@@ -677,6 +682,20 @@ static void test_a_known_user_needs_no_turn_with_scram(void **state)
     assert_int_equal(logins[2].status, STI_E_CANCELLED);
 }
 
+/* The plugin has already written the claimed name when its check fails. */
+static void test_an_error_of_the_plugin_admits_nobody(void **state)
+{
+    struct fixture *fix = *state;
+    char principal[STI_PRINCIPAL_MAX + 1];
+    struct sti_err err;
+    const struct sti_credentials c = {
+        .struct_size = sizeof c, .mechanism = "bearer", .secret = "fail", .secret_len = 4};
+
+    assert_int_equal(fix->vt->authenticate(fix->self, &c, principal, sizeof principal, &err),
+                     STI_E_UNAUTHENTICATED);
+    assert_string_equal(err.msg, "the credentials could not be checked");
+}
+
 #define TEST_LOGINS(name)                                                                          \
     cmocka_unit_test_setup_teardown(test_##name, setup_logins, teardown_logins)
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)
@@ -698,6 +717,7 @@ int main(void)
         TEST_LOGINS(a_known_user_needs_no_turn_with_scram),
         cmocka_unit_test(test_binding),
         cmocka_unit_test(test_allow_all),
+        TEST(an_error_of_the_plugin_admits_nobody),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

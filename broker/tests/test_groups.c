@@ -1094,6 +1094,26 @@ static void joins_wait_while_many_removals_are_not_stored(void **state)
     assert_int_equal(reader_poll(fix, &b), STI_OK);
 }
 
+/* A consumer that found no offset would start again at the beginning or the end of its topic. */
+static void a_failed_load_loses_no_offset(void **state)
+{
+    struct fixture *fix = *state;
+
+    (void)fix_create(fix, "t", 1, NULL, NULL);
+    (void)fix_produce(fix, "t", 0, 10);
+    assert_int_equal(commit(fix, NULL, 0, 7), STI_OK);
+
+    fix_stop(fix);
+    FAKE_SET(fix->fs, read_status, STI_E_IO);
+    unsigned reads = fake_storage_get(fix->fs, &fix->fs->reads);
+    fix_start(fix);
+    virtual_host_run(vh, TICK_US);
+    assert_true(fake_storage_get(fix->fs, &fix->fs->reads) > reads);
+
+    FAKE_SET(fix->fs, read_status, STI_OK);
+    assert_int_equal(committed(fix, 0), 7);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -1132,6 +1152,7 @@ int main(void)
         TEST(a_large_machine_still_limits_the_names_of_a_subscription),
         TEST(a_hundred_members_settle),
         TEST_FIRST_LEVEL(one_member_reads_everything_and_a_restart_keeps_its_offsets),
+        TEST(a_failed_load_loses_no_offset),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

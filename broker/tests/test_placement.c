@@ -699,6 +699,38 @@ static void test_fewer_replicas_keep_all_racks(void **state)
     assert_in_three_racks(w, "t");
 }
 
+static size_t refused_count; /* calloc fails for this many elements; 0: never */
+
+void *real_calloc(size_t count, size_t size) __asm__("__real_calloc");
+void *failing_calloc(size_t count, size_t size) __asm__("__wrap_calloc");
+
+void *failing_calloc(size_t count, size_t size)
+{
+    return count > 0 && count == refused_count ? NULL : real_calloc(count, size);
+}
+
+static void test_no_memory_for_the_table_of_node_pairs(void **state)
+{
+    struct world *w = begin(state);
+    const struct catalog_selection all = {.partition = -1, .excluded_node = -1, .balance = true};
+    struct catalog_plan plan;
+    int32_t replicas[3];
+    struct sti_err err;
+
+    create(w, "t", 1, 3);
+    const struct catalog_image *image = w->catalog.image;
+    size_t nodes = image->nodes->count;
+
+    refused_count = nodes * nodes + 1;
+    int placed = catalog_place(image, "new", 1, 1, 3, NULL, replicas, &err);
+    int planned = catalog_plan(image, &all, &plan, &err);
+    refused_count = 0;
+
+    assert_int_equal(placed, STI_E_NO_MEMORY);
+    assert_int_equal(planned, STI_E_NO_MEMORY);
+    assert_null(plan.moves);
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
@@ -724,6 +756,7 @@ int main(void)
         TEST(balance_varies_the_successors),
         TEST(balance_copies_only_the_share_of_a_new_node),
         TEST(balance_hands_leaders_along_a_chain),
+        TEST(no_memory_for_the_table_of_node_pairs),
     };
     return cmocka_run_group_tests_name("broker_placement", tests, NULL, NULL);
 }

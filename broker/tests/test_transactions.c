@@ -640,6 +640,54 @@ static void snapshots_wait_for_their_turn(void **state)
     broker_partition_unref(part);
 }
 
+static int refuse_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
+{
+    (void)part;
+    (void)op;
+    return STI_E_RESOURCE_EXHAUSTED;
+}
+
+/* Without a second replica, only the sync protects the batch. */
+static void test_a_failed_sync_fails_the_batch_at_once(void **state)
+{
+    struct fixture *fix = *state;
+    const struct sti_storage working = fix->fs->vtable;
+    struct producer p = start(fix, "a", 0);
+    struct produce_call c;
+
+    SEND(&p, 0);
+    virtual_host_run(vh, MOMENT_US);
+
+    FAKE_SET(fix->fs, auto_sync, false);
+    fix->fs->vtable.sync = refuse_sync;
+    send_begin(fix, &p, 0, &c);
+    produce_fini(&c);
+    fix->fs->vtable.sync = working.sync;
+    assert_int_equal(c.rows[0].status, STI_E_TIMED_OUT);
+    assert_non_null(strstr(c.rows[0].err.msg, "could not be synced"));
+
+    SEND(&p, 0);
+}
+
+/* A coordinator that served what it has read so far would forget the open transaction. */
+static void test_a_failed_load_is_retried(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+
+    SEND(&p, 0);
+    fix_stop(fix);
+    FAKE_SET(fix->fs, read_status, STI_E_IO);
+    fix_start(fix);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(call_once(fix, &p, STI_TRANSACTION_END, true), STI_E_UNAVAILABLE);
+
+    FAKE_SET(fix->fs, read_status, STI_OK);
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    virtual_host_run(vh, MOMENT_US);
+    assert_memory_equal(visible(fix, 0), "0 <", 3); /* markers may be repeated */
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -671,6 +719,8 @@ int main(void)
         TEST(test_a_loss_counts_after_a_reassignment_to_one_replica),
         TEST(test_old_ids_stay_and_keep_room_for_their_transactions),
         TEST_FIRST_LEVEL(test_feature_level),
+        TEST(test_a_failed_sync_fails_the_batch_at_once),
+        TEST(test_a_failed_load_is_retried),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

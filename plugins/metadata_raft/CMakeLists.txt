@@ -11,3 +11,4 @@ streamit_unit_test(test_metadata_raft_cluster tests/test_cluster.c tests/cluster
   LINK metadata_raft_linked peer_sim_linked streamit_test_host streamit_virtual_host LABELS unit one_thread)
 streamit_unit_test(test_metadata_raft_log tests/test_raft_log.c
   LINK metadata_raft_linked metadata_faults lib_metadata_log streamit_test_host)
+target_link_options(test_metadata_raft_log PRIVATE "LINKER:--wrap=metalog_read_upto")

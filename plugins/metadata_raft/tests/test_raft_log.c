@@ -6,6 +6,7 @@
 #include <stdint.h>
 
 #include <cmocka.h>
+#include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -296,12 +297,111 @@ static void test_full_disk(void **state)
     end();
 }
 
+static unsigned reads_until_error; /* 0: no read fails */
+
+typedef int read_fn(int fd, void *data, size_t len, uint64_t pos, size_t *got);
+read_fn real_read __asm__("__real_metalog_read_upto");
+read_fn failing_read __asm__("__wrap_metalog_read_upto");
+
+int failing_read(int fd, void *data, size_t len, uint64_t pos, size_t *got)
+{
+    if (reads_until_error > 0 && --reads_until_error == 0) {
+        *got = 0;
+        return EIO;
+    }
+    return real_read(fd, data, len, pos, got);
+}
+
+/* Taken for the end of the log or for corruption, a read error would discard votes and entries. */
+static void test_read_errors(void **state)
+{
+    (void)state;
+    struct story s;
+    struct quorum_stored stored;
+    struct sti_err err;
+    unsigned nth = 0;
+
+    begin();
+    assert_true(live(&s));
+    quorum_log_close(&raft_log);
+
+    do {
+        reads_until_error = ++nth;
+        int rc = open_raft_log(&stored, &err);
+        assert_int_equal(rc, reads_until_error == 0 ? STI_E_IO : STI_OK);
+    } while (reads_until_error == 0);
+
+    reads_until_error = 0;
+    assert_true(nth > 10);
+    check(&s, &stored);
+    quorum_stored_fini(&stored);
+    end();
+}
+
+/* Move a file of the Raft log out of its folder, or back. */
+static void set_hidden(const char *name, bool hidden)
+{
+    char inside[400], outside[400];
+
+    (void)snprintf(inside, sizeof inside, "%s/raft/%.40s", dir, name);
+    (void)snprintf(outside, sizeof outside, "%s/%.40s", dir, name);
+    assert_int_equal(hidden ? rename(inside, outside) : rename(outside, inside), 0);
+}
+
+static void assert_data_loss(const char *message)
+{
+    struct quorum_stored stored;
+    struct sti_err err;
+
+    assert_int_equal(open_raft_log(&stored, &err), STI_E_DATA_LOSS);
+    assert_non_null(strstr(err.msg, message));
+}
+
+/* A node that started without one of these files could vote twice, or for a leader that lacks
+ * committed entries. */
+static void test_missing_files(void **state)
+{
+    (void)state;
+    struct story s;
+    char logs[3][32], snapshot[32];
+
+    begin();
+    assert_true(live(&s));
+
+    /* Each snapshot starts a log file. The last two keep the earlier files, for slow followers. */
+    assert_int_equal(take_snapshot(&s, true), STI_OK);
+    metalog_log_name(logs[0], raft_log.log.base);
+    for (unsigned i = 1; i < 3; i++) {
+        bool uncertain;
+        assert_int_equal(write_some(&s, STEPS + i), STI_OK);
+        s.snapshot = s.last;
+        assert_int_equal(
+            quorum_log_snapshot(&raft_log, s.snapshot, s.first, fill, &s, &uncertain, NULL),
+            STI_OK);
+        metalog_log_name(logs[i], raft_log.log.base);
+    }
+    quorum_log_close(&raft_log);
+
+    metalog_snapshot_name(snapshot, s.snapshot);
+    set_hidden(snapshot, true);
+    assert_data_loss("are missing");
+    set_hidden(snapshot, false);
+
+    set_hidden(logs[1], true);
+    assert_data_loss("the next file follows");
+
+    set_hidden(logs[0], true);
+    set_hidden(logs[2], true);
+    assert_data_loss("a snapshot, but no log");
+    end();
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_every_last_call),
-        cmocka_unit_test(test_damage),
-        cmocka_unit_test(test_full_disk),
+        cmocka_unit_test(test_every_last_call), cmocka_unit_test(test_damage),
+        cmocka_unit_test(test_full_disk),       cmocka_unit_test(test_read_errors),
+        cmocka_unit_test(test_missing_files),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
