@@ -59,8 +59,9 @@ static bool has_partitions(int dir_fd, bool foreign)
     }
 
     bool found = false;
+    int error = 0;
     const struct dirent *entry;
-    while (!found && (entry = readdir(dir)) != NULL) {
+    while (!found && (entry = seglog_dir_next(dir, &error)) != NULL) {
         const char *dash = strrchr(entry->d_name, '-');
         bool ends_in_number =
             dash != NULL && dash[1] != '\0' && dash[1 + strspn(dash + 1, "0123456789")] == '\0';
@@ -74,7 +75,7 @@ static bool has_partitions(int dir_fd, bool foreign)
     }
 
     (void)closedir(dir);
-    return found;
+    return found || error != 0;
 }
 
 /* True if `path` is the data folder, or lies inside of it or of the folder of another instance. The

@@ -423,7 +423,11 @@ int seglog_replay_check_missing(struct seglog_store *store, struct sti_err *err)
         "the shared journal is missing after a crash: acknowledged records may be lost";
     const struct sti_host *host = store->host;
     if (faccessat(store->dir_fd, SEGLOG_JOURNAL_IN_USE, F_OK, 0) != 0) {
-        return STI_OK;
+        if (errno == ENOENT) {
+            return STI_OK;
+        }
+        return sti_err_set(err, STI_E_IO, "%s/" SEGLOG_JOURNAL_IN_USE ": %s", host->instance,
+                           strerror(errno));
     }
 
     /* Mark the partitions first, so that a crash in between does not hide the loss. */

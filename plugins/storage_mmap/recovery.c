@@ -46,6 +46,7 @@ struct scan {
     struct sti_log_segment *listed; /* the checkpoint's segments */
     uint32_t listed_next;
     int checkpoint_error;        /* errno of reading the checkpoint, or 0 */
+    int lookahead_error;         /* errno of read_next_header, or 0 */
     int64_t durable_end;         /* all offsets below it were synced */
     bool start_known;            /* a file has recorded the log start offset */
     bool rebooted;               /* the machine has rebooted since the log was written */
@@ -318,7 +319,7 @@ static int open_segment(struct scan *s, const struct seglog_segment *seg, struct
         seglog_epochs_read(s->dir_fd, &s->epochs);
 
         /* After a failed sync, the page cache may have data that the disk has not. */
-        s->direct = faccessat(s->dir_fd, SEGLOG_FILE_SYNC_FAILED, F_OK, 0) == 0;
+        s->direct = faccessat(s->dir_fd, SEGLOG_FILE_SYNC_FAILED, F_OK, 0) == 0 || errno != ENOENT;
     }
 
     sti_log_name(name, seg->base_offset, ".log");
@@ -537,7 +538,8 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
 }
 
 /* Read the header at *pos of segment *i. At the end of a segment, both move to the next one.
- * @return false if there is no valid header with the base offset `offset` */
+ * @return false if there is no valid header with the base offset `offset`, or if
+ * s->lookahead_error was set */
 static bool read_next_header(struct scan *s, uint32_t *i, uint64_t *pos, int64_t offset,
                              struct sti_batch_header *header)
 {
@@ -555,11 +557,14 @@ static bool read_next_header(struct scan *s, uint32_t *i, uint64_t *pos, int64_t
     sti_log_name(name, s->part->segs[*i]->base_offset, ".log");
     int fd = openat(s->dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0) {
+        s->lookahead_error = errno == ENOENT ? 0 : errno; /* an empty segment may have no file */
         return false;
     }
 
     int rc = seglog_pread(fd, raw, sizeof raw, *pos, SEGLOG_MAY_WAIT, &got);
     (void)close(fd);
+
+    s->lookahead_error = rc;
     if (rc != 0 || sti_batch_header_decode(raw, got, header, NULL) != STI_OK) {
         return false;
     }
@@ -663,9 +668,16 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
     while (rc == STI_OK && pos < seg->size && !*ended) {
         rc = sti_log_walk_prove(&s->walk, pos, &header, NULL);
         int64_t next = s->expected;
-        if (rc == STI_OK &&
-            seglog_follows(&next, header.base_offset, sti_batch_last_offset(&header)) &&
-            epoch_is_plausible(s, i, pos, &header)) {
+        bool follows = rc == STI_OK &&
+                       seglog_follows(&next, header.base_offset, sti_batch_last_offset(&header));
+        bool valid = follows && epoch_is_plausible(s, i, pos, &header);
+
+        if (s->lookahead_error != 0) {
+            rc = sti_err_set(err, sti_errno_status(s->lookahead_error),
+                             "%s: segment %020" PRId64 ": read the batch after position %" PRIu64
+                             ": %s",
+                             part->name, seg->base_offset, pos, strerror(s->lookahead_error));
+        } else if (valid) {
             accept_batch(s, seg, pos, &header);
             pos += header.total_len;
         } else if (rc == STI_E_IO) {
@@ -1078,6 +1090,12 @@ int seglog_recover(struct sti_storage_partition *part, struct sti_err *err)
     int rc = read_checkpoints(&s, err);
     if (rc == STI_OK) {
         rc = load_segments(part, s.dir_fd, &swaps, err);
+    }
+
+    /* Without a checkpoint, all swap files are deleted, so none may be an only copy. */
+    bool checkpoint_lost = s.checkpoint_error == 0 && s.listed == NULL;
+    if (rc == STI_OK && swaps && checkpoint_lost) {
+        rc = seglog_swaps_check_redundant(part, s.dir_fd, err);
     }
 
     /* Installing swap files changes the segments, so they are loaded again. */

@@ -9,7 +9,7 @@
  *   - The swap files replace the old segments, and the staged indexes follow them.
  *
  * After a crash, the next open installs the swap files that match the checkpoint, and deletes the
- * others.
+ * others. If the checkpoint is lost too, they are deleted only if the segments have their offsets.
  */
 #include <dirent.h>
 #include <errno.h>
@@ -265,6 +265,96 @@ static int compare_with_checkpoint(int dir_fd, const char *swap, off_t size,
     *matches = first.crc == entry->first_crc && last.crc == entry->last_crc &&
                sti_batch_last_offset(&last) + 1 == entry->end_offset;
     return 0;
+}
+
+/* Set *end to the offset after the consecutive batches of a file, or to `base_offset` if there are
+ * none. Only headers are read.
+ * @return 0 or an errno */
+static int find_end_offset(const struct sti_storage_partition *part, int64_t base_offset,
+                           const char *suffix, int64_t *end)
+{
+    struct stat st;
+
+    *end = base_offset;
+    int fd = seglog_part_file(part, base_offset, suffix, O_RDONLY);
+    if (fd < 0 || fstat(fd, &st) != 0) {
+        int error = errno;
+        seglog_fd_close(fd);
+        return error == ENOENT ? 0 : error;
+    }
+
+    struct seglog_walk walk;
+    uint32_t size = (uint32_t)MIN(st.st_size, (off_t)SEGLOG_POS_MAX);
+    seglog_walk_init(&walk, fd, size, SEGLOG_MAY_WAIT);
+
+    int rc = STI_OK;
+    for (uint64_t pos = 0; pos < size;) {
+        struct sti_batch_header header;
+        rc = seglog_walk_header(&walk, pos, &header, NULL);
+        if (rc != STI_OK ||
+            !seglog_follows(end, header.base_offset, sti_batch_last_offset(&header))) {
+            break;
+        }
+        pos += header.total_len;
+    }
+
+    (void)close(fd);
+    return rc == STI_E_IO ? EIO : 0;
+}
+
+/* @return 0 if the segments have all offsets of a swap file; ENODATA if not; another errno */
+static int check_redundant(const struct sti_storage_partition *part, int64_t base_offset)
+{
+    int64_t swap_end;
+    int rc = find_end_offset(part, base_offset, ".log.swap", &swap_end);
+    if (rc != 0 || swap_end == base_offset) {
+        return rc;
+    }
+    if (part->seg_count == 0 || part->segs[0]->base_offset > base_offset) {
+        return ENODATA;
+    }
+
+    int64_t end = part->segs[seglog_segment_find(part, base_offset)]->base_offset;
+    while (rc == 0 && end < swap_end) {
+        int64_t from = end;
+        rc = find_end_offset(part, from, ".log", &end);
+        if (rc == 0 && end == from) {
+            rc = ENODATA;
+        }
+    }
+    return rc;
+}
+
+int seglog_swaps_check_redundant(const struct sti_storage_partition *part, int dir_fd,
+                                 struct sti_err *err)
+{
+    DIR *dir = seglog_dir_list(dir_fd, ".");
+    if (dir == NULL) {
+        return sti_err_set(err, sti_errno_status(errno), "%s: %s", part->name, strerror(errno));
+    }
+
+    int rc = 0;
+    int64_t base = 0;
+    const struct dirent *entry;
+    while (rc == 0 && (entry = seglog_dir_next(dir, &rc)) != NULL) {
+        if (sti_log_name_parse(entry->d_name, ".log.swap", &base)) {
+            rc = check_redundant(part, base);
+        }
+    }
+    (void)closedir(dir);
+
+    if (rc == ENODATA) {
+        return sti_err_set(err, STI_E_IO,
+                           "%.80s: " STI_FILE_RECOVERY
+                           " is missing or corrupt, and only %020" PRId64
+                           ".log.swap has some offsets: see docs/reference/DURABILITY.md",
+                           part->name, base);
+    }
+    if (rc != 0) {
+        return sti_err_set(err, sti_errno_status(rc), "%s: check the swap files: %s", part->name,
+                           strerror(rc));
+    }
+    return STI_OK;
 }
 
 int seglog_swaps_recover(struct sti_storage_partition *part, int dir_fd,

@@ -706,6 +706,10 @@ int seglog_roll(struct sti_storage_partition *part, int64_t base_offset, struct 
 int seglog_start_write(struct sti_storage_partition *part, int64_t start);
 
 /* ---- replace.c */
+/* At an open without a checkpoint, check that part->segs has all offsets of the swap files.
+ * @return STI_OK; STI_E_IO if it has not; the status of a failed read */
+int seglog_swaps_check_redundant(const struct sti_storage_partition *part, int dir_fd,
+                                 struct sti_err *err);
 /* At open, install the swap files that match the checkpoint's `listed` segments, and delete all
  * others.
  * @return 0 or an errno */

@@ -422,29 +422,40 @@ int seglog_store_list(void *self, int (*visit)(void *arg, const struct sti_parti
     }
 
     int rc = STI_OK;
+    int list_error = 0;
+    int probe_error = 0;
     struct dirent *entry;
-    while (rc == STI_OK && (entry = readdir(dir)) != NULL) {
+
+    while (rc == STI_OK && (entry = seglog_dir_next(dir, &list_error)) != NULL) {
         struct sti_partition_id id = {.struct_size = sizeof id};
         int part_fd =
             openat(store->dir_fd, entry->d_name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
-        if (part_fd < 0) {
+        int probed = part_fd < 0 ? errno : seglog_part_probe(part_fd, id.topic_id);
+        seglog_fd_close(part_fd);
+
+        bool is_foreign =
+            probed == ENOENT || probed == ENOTDIR || probed == ELOOP || probed == EACCES;
+        if (is_foreign || !parse_name(entry->d_name, &id)) {
             continue;
         }
-
-        int probed = seglog_part_probe(part_fd, id.topic_id);
-        (void)close(part_fd);
 
         /* A partition with invalid metadata is listed too, without a topic ID. */
         if (probed != 0) {
             memset(id.topic_id, 0, sizeof id.topic_id);
         }
-        bool is_partition = probed == 0 || probed == EPROTO || probed == EPROTONOSUPPORT;
-        if (is_partition && parse_name(entry->d_name, &id)) {
+        if (probed == 0 || probed == EPROTO || probed == EPROTONOSUPPORT) {
             rc = visit(arg, &id);
+        } else {
+            probe_error = probed;
         }
     }
-
     (void)closedir(dir);
+
+    /* An incomplete list must fail, because an instance without partitions may be removed. */
+    int error = list_error != 0 ? list_error : probe_error;
+    if (rc == STI_OK && error != 0) {
+        return sti_err_set(err, STI_E_IO, "list partitions: %s", strerror(error));
+    }
     return rc;
 }
 

@@ -2,6 +2,7 @@
 #include <dirent.h>
 #include <errno.h>
 #include <limits.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -9,6 +10,7 @@
 
 #include "log_fixture.h"
 
+#include "journal.h"
 #include "storage_mmap.h"
 
 enum { PAYLOAD = 600, LEN = PAYLOAD + STI_BATCH_HEADER_LEN };
@@ -70,6 +72,19 @@ int failing_fstatat(int dir_fd, const char *name, struct stat *st, int flags)
     return real_fstatat(dir_fd, name, st, flags);
 }
 
+typedef int access_fn(int dir_fd, const char *name, int mode, int flags);
+access_fn real_faccessat __asm__("__real_faccessat");
+access_fn failing_faccessat __asm__("__wrap_faccessat");
+
+int failing_faccessat(int dir_fd, const char *name, int mode, int flags)
+{
+    if (hook("faccessat") != 0) {
+        errno = EIO;
+        return -1;
+    }
+    return real_faccessat(dir_fd, name, mode, flags);
+}
+
 static int setup(void **state)
 {
     (void)state;
@@ -120,6 +135,14 @@ static off_t first_segment_size(const char *topic)
     return st.st_size;
 }
 
+/* The result is valid until the next call. */
+static const char *file_of(const char *name)
+{
+    static char path[600];
+    fixture_path(&fx, "t", name, path, sizeof path);
+    return path;
+}
+
 /* Close the log, and make its next open scan all of it. */
 static void close_without_checkpoint(void)
 {
@@ -166,9 +189,8 @@ static void assert_recovers(const char *point, int64_t end)
     assert_true(nth > 1);
 }
 
-/* Merge two segments, and stop after the commit point, with one of them already deleted. The swap
- * file then has the only copy of its record. */
-static void interrupt_a_replacement(void)
+/* Merge two segments, and stop after the commit point. */
+static void leave_swap_files(void)
 {
     struct sti_storage_partition *staged;
     int64_t from = 0, to = 2;
@@ -184,6 +206,12 @@ static void interrupt_a_replacement(void)
     assert_true(fault_end());
 
     (void)fx.api->close(part, NULL);
+}
+
+/* One old segment is already deleted, so the swap file has the only copy of its record. */
+static void interrupt_a_replacement(void)
+{
+    leave_swap_files();
     assert_int_equal(unlink(path_of("t", 1, ".log")), 0);
 }
 
@@ -272,6 +300,107 @@ static void test_a_truncation_ignores_an_index_that_fails(void **state)
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
+static void test_the_only_copy_is_kept_without_a_checkpoint(void **state)
+{
+    char log[600];
+    (void)state;
+
+    interrupt_a_replacement();
+    fixture_spill(file_of(STI_FILE_RECOVERY), "noise", 5);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &opened), STI_E_IO);
+
+    /* The later steps of the replacement. */
+    assert_int_equal(unlink(file_of(STI_FILE_RECOVERY)), 0);
+    assert_int_equal(unlink(path_of("t", 1, ".log.swap")), 0);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &opened), STI_E_IO);
+    assert_int_equal(unlink(path_of("t", 0, ".log")), 0);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &opened), STI_E_IO);
+
+    /* The documented remedy. */
+    fixture_segment_path(&fx, "t", 0, ".log", log, sizeof log);
+    assert_int_equal(rename(path_of("t", 0, ".log.swap"), log), 0);
+    assert_recovers("file.pread", 3);
+}
+
+static void test_redundant_swap_files_need_no_checkpoint(void **state)
+{
+    (void)state;
+
+    leave_swap_files();
+    assert_int_equal(unlink(file_of(STI_FILE_RECOVERY)), 0);
+    assert_recovers("file.pread", 3);
+    assert_int_equal(access(path_of("copy", 0, ".log.swap"), F_OK), -1);
+}
+
+/* The leader epoch file lacks epoch 5, so only the next batch confirms it. */
+static void test_a_read_error_makes_no_epoch_implausible(void **state)
+{
+    static const char epochs[] = "0\n2\n1 0\n9 100\n";
+    (void)state;
+
+    assert_int_equal(fixture_append_epoch(&fx, part, 0, 1, PAYLOAD, 1, 1, 1, NULL), STI_OK);
+    assert_int_equal(fixture_append_epoch(&fx, part, 1, 1, PAYLOAD, 1, 2, 5, NULL), STI_OK);
+    close_without_checkpoint();
+    fixture_spill(file_of(STI_FILE_EPOCHS), epochs, strlen(epochs));
+    assert_recovers("file.pread", 3);
+}
+
+static int count_partition(void *arg, const struct sti_partition_id *id)
+{
+    (void)id;
+    (*(unsigned *)arg)++;
+    return STI_OK;
+}
+
+/* An instance that lists no partitions may be removed. */
+static void test_an_incomplete_list_of_partitions_fails(void **state)
+{
+    static const char *const points[] = {"readdir", "file.read"};
+    (void)state;
+
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+    for (size_t i = 0; i < sizeof points / sizeof *points; i++) {
+        unsigned count = 0;
+        fault_begin(points[i], 1, UINT_MAX);
+        assert_int_equal(fx.api->list(fx.self, count_partition, &count, NULL), STI_E_IO);
+        assert_true(fault_end());
+
+        assert_int_equal(fx.api->list(fx.self, count_partition, &count, NULL), STI_OK);
+        assert_int_equal(count, 1);
+    }
+}
+
+/* Fail each hit of `point` in turn. The check must fail, and the next one must mark the loss. */
+static void assert_marks_lost_journal(const char *point)
+{
+    unsigned nth = 0;
+
+    for (bool failed = true; failed;) {
+        fixture_spill(path_of("t", 7, SEGLOG_JOURNAL_SUFFIX), "", 0);
+        assert_int_equal(seglog_journal_set_in_use(fx.self, true), 0);
+
+        nth++;
+        fault_begin(point, nth, nth);
+        int rc = seglog_replay_check_missing(fx.self, NULL);
+        failed = fault_end();
+        assert_int_equal(rc, failed ? STI_E_IO : STI_OK);
+
+        assert_int_equal(seglog_replay_check_missing(fx.self, NULL), STI_OK);
+        assert_int_equal(unlink(file_of(SEGLOG_JOURNAL_LOST)), 0);
+    }
+
+    assert_true(nth > 1);
+}
+
+static void test_a_read_error_hides_no_missing_journal(void **state)
+{
+    (void)state;
+
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+    assert_marks_lost_journal("readdir");
+    assert_marks_lost_journal("faccessat");
+}
+
 int main(void)
 {
 #define CASE(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
@@ -282,6 +411,11 @@ int main(void)
         CASE(test_a_failed_listing_hides_no_segment),
         CASE(test_unreadable_batches_after_corruption_are_kept),
         CASE(test_a_truncation_ignores_an_index_that_fails),
+        CASE(test_the_only_copy_is_kept_without_a_checkpoint),
+        CASE(test_redundant_swap_files_need_no_checkpoint),
+        CASE(test_a_read_error_makes_no_epoch_implausible),
+        CASE(test_an_incomplete_list_of_partitions_fails),
+        CASE(test_a_read_error_hides_no_missing_journal),
     };
 
     /* These tests sync often, and need no disk. */
