@@ -100,23 +100,30 @@ bool plugin_marker_link(int dir_fd, const char *file, char path[PATH_MAX])
     return from != NULL;
 }
 
-/* True if a folder contains anything besides the marker and the file `own`. */
+/* True if a folder contains anything besides the marker and the file `own`, or cannot be listed. */
 static bool has_entries(int dir_fd, const char *own)
 {
     /* closedir closes the descriptor, so it must not be the caller's. */
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0) {
-        return false;
+        return true;
     }
 
     DIR *dir = fdopendir(fd);
     if (dir == NULL) {
         (void)close(fd);
-        return false;
+        return true;
     }
 
     bool found = false;
-    for (struct dirent *entry = readdir(dir); entry != NULL; entry = readdir(dir)) {
+    for (;;) {
+        errno = 0;
+        const struct dirent *entry = readdir(dir);
+        if (entry == NULL) {
+            found = errno != 0;
+            break;
+        }
+
         const char *name = entry->d_name;
         bool of_file_system =
             strcmp(name, ".") == 0 || strcmp(name, "..") == 0 || strcmp(name, "lost+found") == 0;
@@ -227,8 +234,13 @@ static int folders_visit(const char *data_dir, const struct plugin_marker *const
 
     int status = STI_OK;
     while (status == STI_OK) {
+        errno = 0;
         struct dirent *entry = readdir(dir);
         if (entry == NULL) {
+            if (errno != 0) {
+                status =
+                    sti_err_set(err, STI_E_IO, "data folder %s: %s", data_dir, strerror(errno));
+            }
             break;
         }
 
@@ -241,6 +253,13 @@ static int folders_visit(const char *data_dir, const struct plugin_marker *const
         if (fd >= 0) {
             status = visit(data_dir, entry->d_name, fd, find(engines, count, entry->d_name), err);
             (void)close(fd);
+            continue;
+        }
+
+        bool is_foreign = errno == ENOENT || errno == ENOTDIR || errno == ELOOP || errno == EACCES;
+        if (!is_foreign) {
+            status =
+                sti_err_set(err, STI_E_IO, "%s/%s: %s", data_dir, entry->d_name, strerror(errno));
         }
     }
 

@@ -5,6 +5,8 @@
 
 #include <cmocka.h>
 
+#include <dirent.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -20,6 +22,21 @@ static char *dir;
 static const struct plugin_marker mapped = {.instance = "store", .engine = "storage_mmap"};
 static const struct plugin_marker memory = {.instance = "store", .engine = "storage_memory"};
 static const struct plugin_marker second = {.instance = "cache", .engine = "storage_memory"};
+
+/* The call of readdir that brings this to 0 fails. */
+static unsigned readdir_countdown;
+
+struct dirent *real_readdir(DIR *listing) __asm__("__real_readdir64");
+struct dirent *failing_readdir(DIR *listing) __asm__("__wrap_readdir64");
+
+struct dirent *failing_readdir(DIR *listing)
+{
+    if (readdir_countdown > 0 && --readdir_countdown == 0) {
+        errno = EIO;
+        return NULL;
+    }
+    return real_readdir(listing);
+}
 
 static int check(const struct plugin_marker *one, const struct plugin_marker *two,
                  struct sti_err *err)
@@ -74,6 +91,22 @@ static void written_by_mapped(void)
     folder("store");
     assert_int_equal(plugin_marker_write(dir, &mapped, &err), STI_OK);
     folder("store/t-0");
+}
+
+static void test_a_failed_listing_hides_no_data(void **state)
+{
+    (void)state;
+    struct sti_err err;
+    unsigned nth = 0;
+
+    written_by_mapped();
+    while (readdir_countdown == 0) {
+        readdir_countdown = ++nth;
+        assert_int_not_equal(check(&memory, NULL, &err), STI_OK);
+    }
+
+    readdir_countdown = 0;
+    assert_true(nth > 2);
 }
 
 static void test_the_same_engine_is_let_in(void **state)
@@ -241,6 +274,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_foreign_folders_and_old_ones_say_nothing, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_corruption_of_the_file_is_named, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_failed_listing_hides_no_data, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
