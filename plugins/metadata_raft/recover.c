@@ -213,27 +213,41 @@ static int import_logs(struct import *im, int dir_fd, const char *path,
     return write_entries(im, err);
 }
 
-/* Move the notes of the standalone folder into the folder of this instance. */
-static void move_notes(const struct quorum *quorum, int dir_fd)
+/* Move the notes of the standalone folder into the folder of this instance.
+ * @return 0 or an errno */
+static int move_notes(const struct quorum *quorum, int dir_fd)
 {
     /* closedir closes the descriptor, and `dir_fd` belongs to the caller. */
     int fd = dup(dir_fd);
     if (fd < 0) {
-        return;
-    }
-    DIR *dir = fdopendir(fd);
-    if (dir == NULL) {
-        (void)close(fd);
-        return;
+        return errno;
     }
 
-    const struct dirent *entry;
-    while ((entry = readdir(dir)) != NULL) {
-        if (strncmp(entry->d_name, "note-", 5) == 0) {
-            (void)renameat(dir_fd, entry->d_name, quorum->raft_log.dir_fd, entry->d_name);
+    int error = 0;
+    DIR *dir = fdopendir(fd);
+    if (dir == NULL) {
+        error = errno;
+        (void)close(fd);
+        return error;
+    }
+
+    while (error == 0) {
+        errno = 0;
+        const struct dirent *entry = readdir(dir);
+        if (entry == NULL) {
+            error = errno;
+            break;
+        }
+
+        bool is_note = strncmp(entry->d_name, "note-", 5) == 0;
+        if (is_note &&
+            renameat(dir_fd, entry->d_name, quorum->raft_log.dir_fd, entry->d_name) != 0) {
+            error = errno;
         }
     }
+
     (void)closedir(dir);
+    return error;
 }
 
 static int import(struct quorum *quorum, int dir_fd, const char *path, struct sti_err *err)
@@ -313,8 +327,12 @@ static int import_standalone(struct quorum *quorum, struct sti_err *err)
 {
     int dir_fd = openat(quorum->raft_log.dir_fd, standalone,
                         O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
-    if (dir_fd < 0) {
+    if (dir_fd < 0 && errno == ENOENT) {
         return STI_OK;
+    }
+    if (dir_fd < 0) { /* the node would start empty, and a later import would delete its log */
+        return sti_err_set(err, STI_E_IO, "%s/%s cannot be opened: %s",
+                           metalog_path_tail(quorum->raft_log.path), standalone, strerror(errno));
     }
 
     char *path = metalog_path_join(quorum->raft_log.path, standalone);
@@ -327,7 +345,14 @@ static int import_standalone(struct quorum *quorum, struct sti_err *err)
     }
 
     if (rc == STI_OK) {
-        move_notes(quorum, dir_fd);
+        int error = move_notes(quorum, dir_fd);
+        if (error != 0) {
+            rc = sti_err_set(err, STI_E_IO, "%s: moving its notes: %s", metalog_path_tail(path),
+                             strerror(error));
+        }
+    }
+
+    if (rc == STI_OK) {
         if (renameat(quorum->raft_log.dir_fd, standalone, quorum->raft_log.dir_fd,
                      "standalone.done") != 0 ||
             fsync(quorum->raft_log.dir_fd) != 0) {

@@ -151,7 +151,13 @@ static int logs_of(const struct folder *f, bool remove)
     }
 
     int count = 0;
-    for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
+    for (;;) {
+        errno = 0;
+        const struct dirent *entry = readdir(dir);
+        if (entry == NULL) {
+            count = errno == 0 ? count : -1;
+            break;
+        }
         if (!is_log(entry->d_name)) {
             continue;
         }
