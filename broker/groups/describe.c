@@ -8,7 +8,6 @@
  * that have just listed: their next listings check only its names, and the groups that are newer.
  */
 #include "broker/groups/admission.h"
-#include "broker/groups/requests.h"
 
 #include <stdio.h>
 #include <stdlib.h>
