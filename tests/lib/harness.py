@@ -333,6 +333,7 @@ class Node:
     def forget_log(self):
         """Free the memory of the log lines so far. The log file keeps them."""
         self._lines.clear()
+        self.first_line = 0
 
     def complaints(self):
         """What a sanitizer, or an assertion that failed, has written among the log lines."""

@@ -141,6 +141,7 @@ class Progress:
 PLATEAU_MIN_S = 40 * 60
 TOLERANCE = 0.1
 SLACK = {"memory": 2, "descriptors": 8, "disk": 1}  # MiB, or a count
+EMPTY = {"disk: object store": 1}  # MiB that folders and manifests may take without any record
 
 
 def check_plateau(samples, report):
@@ -166,4 +167,6 @@ def check_plateau(samples, report):
         results[series] = before, after, limit
         if after > limit:
             report("no plateau", f"{resource} of {source}", f"from {before:.1f} to {after:.1f}, limit {limit:.1f}")
+        elif after <= EMPTY.get(resource, 0):
+            report("not used or not measured", f"{resource} of {source}", f"{after:.1f} in the last third")
     return results

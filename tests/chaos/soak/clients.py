@@ -168,6 +168,7 @@ class Clients:
         self.reference = checks.Cursor("librdkafka reader")
         self.queue = checks.QueueCursor("queue worker")
         self.checkpoints = [(time.monotonic(), {})]  # earlier positions of self.reference
+        self.committed = {}  # the sum of each group's offsets after the latest event
         self.churned = 0
 
     def kafka_config(self, options):
@@ -318,6 +319,9 @@ class Clients:
                     self._read(cursor, words[0], int(words[1]), int(words[2]), words[3])
 
     def _work(self, cursor, topics):
+        def identify(job):
+            return self._identify(job.topic, job.partition, job.value.decode().rstrip("\0"))
+
         cluster = self.deployment.cluster
         with kafka_queue.Worker(cluster.kafka, QUEUE_GROUP, topics, self.deployment.connect) as worker:
             while not self.stop_reading.wait(0.1):
@@ -327,9 +331,12 @@ class Clients:
 
                 jobs = worker.poll()
                 for job in jobs:
-                    self._read(cursor, job.topic, job.partition, job.offset, job.value.decode().rstrip("\0"))
+                    cursor.read(*identify(job), job.offset)
+
+                # A delivery alone is no progress: a queue that confirms nothing repeats its records.
                 for job in worker.acknowledge(jobs):
-                    cursor.accept(*self._identify(job.topic, job.partition, job.value.decode().rstrip("\0")))
+                    cursor.accept(*identify(job))
+                    self.progress.made(f"{cursor.name} of {job.topic}-{job.partition}")
 
     def reread(self):
         """A new reader gets the records from before the event again: the others had them before it could lose them."""
@@ -363,9 +370,15 @@ class Clients:
             description = self.deployment.cluster.ask("describe-group", group, server=server) or {"partitions": []}
             return sum(partition["committed"] or 0 for partition in description["partitions"])
 
+        def newly_committed(group):
+            """The standby has the older offsets even if the mirror has stopped copying them."""
+            total = committed(group)
+            return total > self.committed.get(group, 0) and total
+
         standby = self.deployment.standby.server
         for group in KAFKA_GROUP, DRIVER_GROUP:
-            due = harness.until(f"the group {group} has committed", lambda: committed(group))
+            due = harness.until(f"the group {group} has committed more", lambda: newly_committed(group))
+            self.committed[group] = due
             self.deployment.mirror.until(f"the offsets of {group}", lambda: committed(group, standby) >= due)
 
     def _streams_of(self, topics):

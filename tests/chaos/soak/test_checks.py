@@ -112,6 +112,11 @@ class Plateau(Case):
                 self.judge(resources.DATA, lambda minute: 100 + 100 * ((minute / period + phase / 10) % 1))
         self.assert_reported()
 
+    def test_an_empty_series_is_no_plateau(self):
+        self.judge(resources.METADATA, lambda _: 0)
+        self.judge("disk: object store", lambda _: 0.1)
+        self.assert_reported(*["not used or not measured"] * 2)
+
     def test_a_short_run_is_not_judged(self):
         self.assertIsNone(self.judge("memory", lambda minute: 100 * minute, 39))
         self.assert_reported()
