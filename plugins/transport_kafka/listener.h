@@ -67,7 +67,6 @@ struct kafka_listener {
     bool oauth; /* it has one with STI_AUTH_OAUTH */
     char advertised_host[KAFKA_HOST_SIZE];
     atomic_int advertised_port; /* 0: it does not listen yet */
-    atomic_bool lacks_metadata; /* the latest snapshot has failed with STI_E_UNAVAILABLE */
 
     bool advertise_local;     /* advertise the address that the client has connected to */
     bool published;           /* the metrics are being collected */

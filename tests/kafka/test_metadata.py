@@ -491,12 +491,14 @@ class Cluster(ClusterCase):
                 wire.send(api, version, **fields)
                 return wire.is_closed()
 
-        harness.until(
-            "node 1 closes connections", lambda: closes("Metadata", 12, topics=[]) and closes("ApiVersions", 0)
-        )
+        software = {"client_software_name": "test", "client_software_version": "1"}
+        harness.until("node 1 refuses new clients", lambda: closes("ApiVersions", 3, **software))
+        harness.until("node 1 refuses Metadata", lambda: closes("Metadata", 12, topics=[]))
+        self.assertFalse(closes("ApiVersions", 0), "an old client would take the node for Kafka 0.9")
+
         self.wait_brokers(cluster[2], [cluster[2], cluster[3]])
         cluster.heal()
-        harness.until("node 1 accepts clients again", lambda: not closes("ApiVersions", 0))
+        harness.until("node 1 accepts clients again", lambda: not closes("ApiVersions", 3, **software))
 
 
 if __name__ == "__main__":

@@ -2,7 +2,6 @@
 #include "api_versions.h"
 
 #include "../request.h"
-#include "metadata_view.h"
 
 /* clang-format off */
 #define API(name, flags) {&kafka_schema_##name, kafka_handle_##name, flags}
@@ -207,9 +206,23 @@ static void respond_versions(struct kafka_request *request)
     kafka_respond(request);
 }
 
-static void on_snapshot(struct kafka_snapshot *snapshot)
+/* Only the status matters. A call that ends here counts for no quota. */
+static bool on_probe_begin(struct sti_topology *call, const struct sti_topology_cluster *cluster)
 {
-    respond_versions(snapshot->request);
+    (void)call;
+    (void)cluster;
+    return false;
+}
+
+static void on_probe_done(struct sti_topology *call)
+{
+    struct kafka_request *request = call->user;
+
+    if (call->status == STI_E_UNAVAILABLE) {
+        kafka_disconnect(request, call->err.msg);
+    } else {
+        respond_versions(request);
+    }
 }
 
 /* A node that refuses Metadata also refuses this first request of a connection. Otherwise
@@ -217,14 +230,26 @@ static void on_snapshot(struct kafka_snapshot *snapshot)
  * consumer then joins its group only at the next periodic refresh, after five minutes. */
 void kafka_handle_api_versions(struct kafka_request *request)
 {
-    if (!atomic_load(&request->listener->lacks_metadata)) {
+    /* Older clients, such as kafka-python 2.0, take a closed connection for a sign of Kafka 0.9. */
+    if (request->version < 3) {
         respond_versions(request);
         return;
     }
 
-    /* This closes the connection, unless the node has recovered. */
-    struct kafka_snapshot *snapshot = kafka_snapshot_new(request);
-    if (snapshot != NULL) {
-        kafka_snapshot_take(snapshot, on_snapshot);
+    struct sti_topology *call = kafka_alloc(request, 1, sizeof *call);
+    if (call == NULL) {
+        kafka_disconnect(request, "out of memory");
+        return;
+    }
+
+    *call = (struct sti_topology){.struct_size = sizeof *call,
+                                  .request = &request->context,
+                                  .begin = on_probe_begin,
+                                  .done = on_probe_done,
+                                  .user = request};
+    int rc = kafka_broker(request)->metadata(kafka_broker_self(request), call, &call->err);
+    if (rc != STI_OK) {
+        call->status = rc;
+        on_probe_done(call);
     }
 }

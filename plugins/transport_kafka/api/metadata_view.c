@@ -97,8 +97,6 @@ static void on_done(struct sti_topology *call)
     struct kafka_snapshot *s = call->user;
     struct kafka_request *request = s->request;
 
-    atomic_store(&request->listener->lacks_metadata, call->status == STI_E_UNAVAILABLE);
-
     if (s->failed) {
         kafka_disconnect(request, "out of memory");
     } else if (call->status == STI_E_RESOURCE_EXHAUSTED) {
