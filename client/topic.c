@@ -70,7 +70,8 @@ static bool refresh_apply(struct client_topic *topic, struct client_refresh *r)
     int32_t known = same_topic ? atomic_load(&topic->count) : 0;
     bool was_known = atomic_load(&topic->count) > 0;
     bool changed = false;
-    bool lacking = false; /* a partition has no usable leader */
+    bool lacking = false;  /* a partition has no usable leader */
+    bool doubtful = false; /* the response names a leader that has just failed */
 
     for (int32_t i = 0; i < r->count; i++) {
         struct client_leader *leader = &r->leaders[i];
@@ -86,6 +87,7 @@ static bool refresh_apply(struct client_topic *topic, struct client_refresh *r)
         leader->suspect = same && before.suspect && topic->lookups < LOOKUPS_MAX &&
                           r->req.conn != leader->conn; /* a leader's own response clears it */
         changed = changed || !same;
+        doubtful = doubtful || (same && before.suspect);
         lacking = lacking || leader->suspect || !reachable(leader->conn);
     }
 
@@ -104,7 +106,9 @@ static bool refresh_apply(struct client_topic *topic, struct client_refresh *r)
     } else {
         topic->lookups = 0;
     }
-    topic->last_server = lacking ? r->req.conn : NULL; /* the next lookup goes to another server */
+
+    /* The next lookup then goes to another server. A leader that is cut off keeps naming itself. */
+    topic->last_server = lacking || doubtful ? r->req.conn : NULL;
 
     if (lacking && !topic->lookup_armed && (changed || topic->lookups > 0)) {
         uint32_t pauses = MIN(topic->lookups / 3, BACKOFF_STEPS_MAX);

@@ -8,6 +8,7 @@ import time
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness
+from client_driver import Driver
 from cluster_load import LoadCase
 
 
@@ -23,6 +24,28 @@ class Maintenance(LoadCase):
         print(f"longest time without an acknowledgement: {load.longest_gap(since) * 1000:.0f} ms", file=sys.stderr)
         self.settle(cluster, load)
         self.assertEqual((load.history.refused, load.history.unknown), ({}, {}))
+
+    def test_a_consumer_leaves_its_first_server_when_that_is_cut_off(self):
+        cluster = self.cluster(patient=False, proxied=True).start()
+        cluster.wait_voters()
+        self.cli(cluster.servers, "create-topic", "t", "--partitions", 1, "--replication", 3)
+        self.cli(cluster.servers, "produce", "t", data=b"before\n")
+        cluster.wait_in_sync("t")
+        leader = cluster.leader("t", 0)
+        others = ",".join(node.server for node in cluster.running if node is not leader)
+
+        driver = Driver(f"{leader.server},{others}")
+        self.addCleanup(driver.kill)
+        driver.ok("consumer")
+        driver.ok("assign", "t", 0, 0)
+        driver.start("drain", harness.WAIT_S * 1000, 2)
+        harness.until("the first record", lambda: driver.of("record"))
+
+        cluster.cut(leader.id)
+        self.cli(others, "produce", "t", data=b"after\n")
+        self.assertEqual(driver.answer()[0], "ok")
+        self.assertEqual([record[3] for record in driver.of("record")], ["before", "after"])
+        cluster.heal()
 
     def test_empty_disk(self):
         """A machine with the id of a dead one and an empty disk replaces it without a further command."""
