@@ -284,6 +284,13 @@ static void test_refuses_without_contact(void **state)
     assert_int_equal(p.rows[0].status, STI_E_UNAVAILABLE);
 
     produce_fini(&p);
+
+    /* The others may have created or deleted a topic meanwhile. */
+    assert_int_equal(fix_delete(fix, "other"), STI_E_UNAVAILABLE);
+    topic_call_init(&t, "t", 1);
+    t.call.replication = 2;
+    assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_E_UNAVAILABLE);
+
     len = streamit__internal__ping__pack(&m, data); /* of an old controller */
     assert_int_equal(fake_peer_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
     assert_true(broker_is_cut_off(broker, sti_now_us(&fix->host)));

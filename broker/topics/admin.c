@@ -787,6 +787,12 @@ int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
         rc = kind->run(broker, call, caller, &cause);
     }
 
+    /* Clients can take these errors for success, so they must not come from outdated metadata. */
+    bool depends_on_existence = rc == STI_E_UNKNOWN_TOPIC || rc == STI_E_ALREADY_EXISTS;
+    if (depends_on_existence && broker_check_metadata_current(broker, &cause) != STI_OK) {
+        rc = STI_E_UNAVAILABLE;
+    }
+
     if (rc != STI_OK) {
         broker_topic_call_respond(call, rc, &cause);
     }
