@@ -145,7 +145,7 @@ deb: deps-deb build ## build Debian packages into build/deb/
 	@tools/deb.sh $(BUILD)
 
 clean: ## remove the build folders
-	rm -rf $(BUILD) $(addprefix $(BUILD)-,arm64 asan coverage faults fuzz tsan)
+	rm -rf $(BUILD) $(addprefix $(BUILD)-,arm64 asan coverage faults fuzz previous tsan)
 
 deps-build:
 	@tools/install-deps.sh build

@@ -14,4 +14,4 @@ foreach(name cluster groups)
 endforeach()
 
 # The checks of `make soak`.
-streamit_test(oracle_soak LABELS unit COMMAND soak/test_checks.py)
+streamit_test(chaos_soak_checks LABELS chaos COMMAND soak/test_checks.py)
