@@ -702,7 +702,9 @@ static void test_fewer_replicas_keep_all_racks(void **state)
 static size_t refused_count; /* calloc fails for this many elements; 0: never */
 
 void *real_calloc(size_t count, size_t size) __asm__("__real_calloc");
-void *failing_calloc(size_t count, size_t size) __asm__("__wrap_calloc");
+/* The linker also redirects the references of shared libraries, so this cannot be hidden. */
+__attribute__((visibility("default"))) void *failing_calloc(size_t count,
+                                                            size_t size) __asm__("__wrap_calloc");
 
 void *failing_calloc(size_t count, size_t size)
 {
