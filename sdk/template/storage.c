@@ -128,6 +128,10 @@ static int64_t segment_time(const struct segment *seg)
 /* Remove `count` segments, starting at index `first`, and release their references. */
 static void drop_segments(struct sti_storage_partition *part, uint32_t first, uint32_t count)
 {
+    if (count == 0) {
+        return; /* an empty log may have no array */
+    }
+
     for (uint32_t i = first; i < first + count; i++) {
         part->bytes -= part->segments[i]->size;
         sti_shared_unref(&part->segments[i]->shared);
