@@ -306,7 +306,7 @@ void catalog_spread_failover(const struct catalog_image *image, struct catalog_i
     }
 
     size_t size = (next->nodes->count + 1u) * sizeof(uint32_t);
-    uint32_t *leads = xmalloc(size);
+    uint32_t *leads = xcalloc(1, size);
 
     while ((old = catalog_next(image, &at)) != NULL) {
         const struct catalog_topic *topic = catalog_find_id(next, old->id);

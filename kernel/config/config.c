@@ -702,7 +702,7 @@ int kernel_config_section(struct kernel_config *config, apr_pool_t *pool, const 
         return status;
     }
 
-    if (!is_instance) {
+    if (!is_instance && filled != NULL) {
         status = fill_roots(config, pool, table, filled, err);
         if (status != STI_OK) {
             return status;
