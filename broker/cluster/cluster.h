@@ -352,13 +352,13 @@ void broker_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us)
 /* True if none of these nodes can have taken over a partition that this node leads. This is a
  * callback of struct broker_partitions_callbacks. */
 bool broker_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count);
-/* Fail if this node is stalled, or if it is cut off and other nodes may have a newer cluster state.
- * Clients must then not be given its view of the leaders.
+/* Fail if this node is stalled, is about to be removed, or is cut off while other nodes may have a
+ * newer cluster state. Clients must then not be given its view of the leaders.
  * @return STI_OK, STI_E_UNAVAILABLE */
 int broker_check_metadata_current(struct broker *broker, struct sti_err *err);
-/* The same check for a description of the cluster, which directs no client to a leader. It also
- * passes if the other nodes refuse connections: operators need the last known state when most nodes
- * are down. */
+/* The same check for calls that direct no client to a leader. It also passes before a removal, and
+ * if the other nodes refuse connections: operators need the last known state when most nodes are
+ * down. */
 int broker_check_last_known(struct broker *broker, struct sti_err *err);
 /* Returns how long this node, as the controller, has known the current process of a node. */
 uint64_t broker_registered_for_us(struct broker *broker, const struct catalog_node *node);

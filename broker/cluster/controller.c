@@ -846,8 +846,24 @@ static int check_current(struct broker *broker, bool last_known, struct sti_err 
                        "it: connect to another node");
 }
 
+/* True if the controller may take this node out of the metadata quorum at any moment. Its cluster
+ * state then stops changing, although it has contact for another session timeout. */
+static bool is_ready_for_removal(struct broker *broker)
+{
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_node *self = catalog_node(image, broker->host->node->node_id);
+    bool is_ready = self != NULL && self->leaving && catalog_replicas_on(image, self->id) == 0;
+
+    catalog_unref(image);
+    return is_ready;
+}
+
 int broker_check_metadata_current(struct broker *broker, struct sti_err *err)
 {
+    if (broker->clustered && is_ready_for_removal(broker)) {
+        return sti_err_set(err, STI_E_UNAVAILABLE,
+                           "this node is being removed from the cluster: connect to another node");
+    }
     return check_current(broker, false, err);
 }
 

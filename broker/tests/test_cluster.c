@@ -291,6 +291,9 @@ static void test_refuses_without_contact(void **state)
     t.call.replication = 2;
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_E_UNAVAILABLE);
 
+    /* A change that waited here could undo what its client has done elsewhere by then. */
+    assert_int_equal(fix_create(fix, "late", 1, NULL, NULL), STI_E_UNAVAILABLE);
+
     len = streamit__internal__ping__pack(&m, data); /* of an old controller */
     assert_int_equal(fake_peer_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
     assert_true(broker_is_cut_off(broker, sti_now_us(&fix->host)));
@@ -1143,6 +1146,29 @@ static void test_a_plan_leaves_the_thread_of_its_caller(void **state)
     fix_free(fix);
 }
 
+static void test_a_leaving_node_without_replicas_refuses_metadata(void **state)
+{
+    struct fixture *fix = cluster_new();
+    size_t len;
+    (void)state;
+
+    fix->conf.cluster.session_timeout_ms = 600000;
+    fix_start(fix);
+    fix_wait_serving(fix);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
+    /* The test, not the controller, takes the steps of the removal. */
+    struct broker *broker = fix->self;
+    broker_periodic_task_stop(&broker->cluster->maintenance.periodic_task);
+    commit(fix, catalog_encode_node(SELF, 0, CATALOG_REMOVE, 0, &len), &len);
+    assert_int_equal(broker_check_metadata_current(fix->self, NULL), STI_OK);
+
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    assert_int_equal(broker_check_metadata_current(fix->self, NULL), STI_E_UNAVAILABLE);
+    assert_int_equal(broker_check_last_known(fix->self, NULL), STI_OK);
+    fix_free(fix);
+}
+
 static void test_a_removal_that_needs_a_loss_says_so(void **state)
 {
     struct fixture *fix = controller_new();
@@ -1209,6 +1235,7 @@ int main(void)
         cmocka_unit_test(test_new_nodes_do_not_open_a_secured_cluster),
         cmocka_unit_test(test_leaves_in_order),
         cmocka_unit_test(test_refuses_without_contact),
+        cmocka_unit_test(test_a_leaving_node_without_replicas_refuses_metadata),
         cmocka_unit_test(test_a_response_that_overtakes_the_monitor_fences_no_node),
         cmocka_unit_test(test_a_silent_node_delays_changes_once),
         cmocka_unit_test(test_a_change_of_a_validator_needs_every_leader),

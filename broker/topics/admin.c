@@ -781,6 +781,12 @@ int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
         rc = call_authorize(broker, call, kind->operation, &cause);
     }
 
+    /* A proposal would wait until this node has contact again. Its client goes on at another node
+     * meanwhile, so it could bring back a topic that the client has deleted by then. */
+    if (rc == STI_OK) {
+        rc = broker_check_last_known(broker, &cause);
+    }
+
     if (rc == STI_OK) {
         char caller[CLIENT_NAME_SIZE];
         broker_owner_of(broker, call->request, caller);

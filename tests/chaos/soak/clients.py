@@ -9,6 +9,7 @@ import functools
 import itertools
 import logging
 import random
+import re
 import threading
 import time
 import traceback
@@ -469,6 +470,9 @@ class Clients:
             harness.until("all is read", lambda: not any(cursor.missing(*rest) for cursor, *rest in due), timeout=60)
         for cursor, stream, end in due:
             cursor.expect(stream, end)
+
+        if left := re.findall(r"\S+-churn-\d+", self.deployment.cli("list-topics")):
+            self.report("not deleted", "short-lived topics", " ".join(left))
 
     def close(self):
         self.stop_writing.set()
