@@ -349,7 +349,13 @@ void broker_partition_fail_acks(struct broker_partition *part, int status, const
     pthread_mutex_unlock(&part->mu);
 
     sti_metric_sub(part->broker->metrics.acks_waiting, broker_batches_count(batches));
-    broker_batches_fail(part, batches, status, reason);
+
+    struct sti_err err;
+    sti_err_set(&err, status, "%s-%d %s", part->topic, part->index, reason);
+    if (status == STI_E_NOT_LEADER) {
+        err.traits |= STI_TRAIT_INDEFINITE; /* the next leader may have fetched them */
+    }
+    broker_batches_complete(batches, status, &err);
 }
 
 void broker_partition_fail_poisoned(struct broker_partition *part)

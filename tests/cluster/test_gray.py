@@ -106,7 +106,9 @@ class Gray(ClusterCase):
         with kafka_wire.Connection(cluster[3].kafka) as wire:
             cluster.cut(3)
             response = wire.call("Produce", 9, acks=-1, timeout_ms=3600000, topic_data=topics)
-        self.assertNotEqual(response["responses"][0]["partition_responses"][0]["error_code"], 0)
+        success, request_timed_out = 0, 7
+        code = response["responses"][0]["partition_responses"][0]["error_code"]
+        self.assertNotIn(code, (success, request_timed_out))
 
     def test_a_node_that_is_cut_off_stops_cleanly(self):
         """Calls wait at the node for acknowledgements and for the metadata, which never come."""

@@ -27,7 +27,9 @@ void broker_partition_abandon_acks(struct broker_partition *part)
     struct sti_err err;
 
     if (broker_partition_check_serving(part, -1, NULL, &err) == STI_E_UNAVAILABLE) {
-        broker_partition_fail_acks(part, STI_E_TIMED_OUT,
+        /* After a timeout, a client would try this node again, and librdkafka before 2.3 can end
+         * with a fatal error at the next leader. */
+        broker_partition_fail_acks(part, STI_E_NOT_LEADER,
                                    "has no contact to its replicas, and another node may lead; the "
                                    "records may be stored");
     }
