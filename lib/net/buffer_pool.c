@@ -237,8 +237,9 @@ void net_budget_resume(struct net_loop *loop)
             failures++;
         }
 
-        if (exceeded == 0 ||
-            (failures < TRIES_MAX && (exceeded != NET_LIMIT_CLIENT || !pool_is_tight(failing)))) {
+        bool is_share_full =
+            failing != NULL && exceeded == NET_LIMIT_CLIENT && pool_is_tight(failing);
+        if (exceeded == 0 || (failures < TRIES_MAX && !is_share_full)) {
             waiter_promote_next(waiter); /* it may fit */
         }
 

@@ -114,12 +114,17 @@ static void requeue(struct list *list, struct list_node *node)
 void net_handshakes_run(struct net_loop *loop)
 {
     for (int i = 0; i < STEPS_PER_PASS && !list_is_empty(&loop->handshakes); i++) {
-        struct net_networks *networks =
-            i == 0 && list_is_linked(&loop->known_addresses.node)
-                ? &loop->known_addresses
-                : STI_CONTAINER_OF(list_first(&loop->handshakes), struct net_networks, node);
+        bool prefers_known = i == 0 && list_is_linked(&loop->known_addresses.node);
+        struct net_networks *networks = &loop->known_addresses;
+        if (!prefers_known) {
+            networks = STI_CONTAINER_OF(list_first(&loop->handshakes), struct net_networks, node);
+        }
+
+        /* net_handshake_dequeue unlinks a list when it becomes empty. */
+        STI_ASSERT(!list_is_empty(&networks->addresses));
         struct net_handshakes *queue =
             STI_CONTAINER_OF(list_first(&networks->addresses), struct net_handshakes, node);
+        STI_ASSERT(!list_is_empty(&queue->conns));
         struct net_conn *conn =
             STI_CONTAINER_OF(list_first(&queue->conns), struct net_conn, handshake_node);
 

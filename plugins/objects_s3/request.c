@@ -225,6 +225,7 @@ static bool set_method(struct s3_request *request)
 
     switch (request->op) {
     case OBJECT_GET:
+        /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): the probe sends no GET */
         (void)snprintf(range, sizeof range, "%" PRIu64 "-%" PRIu64, request->job->pos,
                        request->job->pos + request->job->len - 1);
         return SET(RANGE, range) && SET(BUFFERSIZE, (long)TRANSFER_BYTES);
