@@ -124,6 +124,7 @@ struct source {
     bool needs_wake;   /* see source_consumed */
     size_t consumed_records, consumed_bytes;
     int64_t discovery_ms; /* duration of the latest topics_discover, or 0 before the first */
+    int64_t refresh_ms;   /* duration of the latest refresh of a topic's metadata and settings */
     bool has_failed;      /* a connection of the consumer has failed; copy.c clears it */
     /* After source_replace: the previous clients, and the thread that destroys them. */
     rd_kafka_t *old_consumer, *old_verifier;
@@ -269,8 +270,9 @@ int source_replace(struct source *source, const rd_kafka_metadata_t *metadata, s
 int source_error(rd_kafka_resp_err_t code, const char *what, struct sti_err *err);
 /* How long a request to the source may take. */
 int source_timeout_ms(const struct mirror *m);
-/* The timeout of the requests of topics_discover. librdkafka waits all of it for a broker that has
- * failed, and no partition restarts meanwhile. So it is short, unless the source was slow. */
+/* The timeout of a round's requests for metadata, offsets and settings. librdkafka waits all of it
+ * for a broker that has failed, and no partition restarts meanwhile. So it is short, unless the
+ * source was slow. */
 int source_discovery_timeout_ms(const struct mirror *m);
 /* Wait for the result of an admin request, and destroy its queue. The caller destroys *out, also
  * after an error. Call it without state_lock. */

@@ -73,7 +73,7 @@ static int entries_read(struct mirror *m, const struct topic *topic, rd_kafka_ev
     rd_kafka_DescribeConfigs(m->source.admin, &resource, 1, NULL, queue);
     rd_kafka_ConfigResource_destroy(resource);
 
-    int rc = source_await(queue, source_timeout_ms(m), topic->name, event, err);
+    int rc = source_await(queue, source_discovery_timeout_ms(m), topic->name, event, err);
     if (rc != STI_OK) {
         return rc;
     }

@@ -79,7 +79,8 @@ int source_discovery_timeout_ms(const struct mirror *m)
         return source_timeout_ms(m);
     }
 
-    int64_t timeout_ms = MAX(m->source.discovery_ms * 3 / 2, DISCOVERY_TIMEOUT_MIN_MS);
+    int64_t slowest_ms = MAX(m->source.discovery_ms, m->source.refresh_ms);
+    int64_t timeout_ms = MAX(slowest_ms * 3 / 2, DISCOVERY_TIMEOUT_MIN_MS);
     return (int)MIN(timeout_ms, source_timeout_ms(m));
 }
 

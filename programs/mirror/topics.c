@@ -130,16 +130,16 @@ static void topic_note(struct mirror *m, const rd_kafka_metadata_topic_t *found)
 static int consumer_refresh(struct mirror *m, const struct topic *topic, struct sti_err *err)
 {
     const rd_kafka_metadata_t *metadata = NULL;
+
     state_unlock();
-    int rc = source_error(
-        rd_kafka_metadata(m->source.consumer, 0, topic->handle, &metadata, source_timeout_ms(m)),
-        topic->name, err);
+    rd_kafka_resp_err_t code = rd_kafka_metadata(m->source.consumer, 0, topic->handle, &metadata,
+                                                 source_discovery_timeout_ms(m));
     state_lock();
 
-    if (rc == STI_OK) {
+    if (code == RD_KAFKA_RESP_ERR_NO_ERROR) {
         rd_kafka_metadata_destroy(metadata);
     }
-    return rc;
+    return source_error(code, topic->name, err);
 }
 
 static void partitions_stop(struct topic *topic)
@@ -231,6 +231,8 @@ int topics_discover(struct mirror *m, struct sti_err *err)
 
 static int topic_sync(struct mirror *m, struct topic *topic, struct sti_err *err)
 {
+    int64_t began_ms = now_ms();
+
     int rc = STI_OK;
     if (topic->synced_ms == 0 && topic->partitions[0]->has_run) {
         rc = consumer_refresh(m, topic, err);
@@ -238,6 +240,9 @@ static int topic_sync(struct mirror *m, struct topic *topic, struct sti_err *err
     if (rc == STI_OK) {
         rc = settings_sync(m, topic, err);
     }
+
+    /* On a slow link a response waits behind a fetch. The next attempt then gets more time. */
+    m->source.refresh_ms = now_ms() - began_ms;
 
     topic->synced_ms = rc == STI_OK ? now_ms() : 0;
     return rc;
