@@ -118,7 +118,10 @@ static int file_write(int dir_fd, const char *dir_path, const char *name, uint64
     int rc = STI_OK;
     *len = 0;
 
-    w.fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
+    /* Truncating an empty file would free the space of metalog_note_reserve. */
+    struct stat st;
+    bool is_reserved = fstatat(dir_fd, tmp, &st, 0) == 0 && st.st_size == 0;
+    w.fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_CLOEXEC | (is_reserved ? 0 : O_TRUNC), 0640);
     if (w.fd < 0) {
         rc = metalog_io_error(path, err, "creating it", errno);
         goto free_writer;
@@ -264,6 +267,18 @@ int metalog_note_write(int dir_fd, const char *dir_path, const char *name, const
     uint64_t written;
     (void)snprintf(file, sizeof file, "note-%s", name);
     return file_write(dir_fd, dir_path, file, 0, note_fill, &note, &written, err);
+}
+
+void metalog_note_reserve(int dir_fd, const char *name, size_t len)
+{
+    char tmp[STI_METADATA_NOTE_MAX + 16];
+    (void)snprintf(tmp, sizeof tmp, "note-%s.tmp", name);
+
+    int fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_CLOEXEC, 0640);
+    if (fd >= 0) {
+        (void)fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, (off_t)(METALOG_SNAPSHOT_HEADER_LEN + len));
+        (void)close(fd);
+    }
 }
 
 int metalog_note_read(int dir_fd, const char *dir_path, const char *name, void **data, size_t *len,

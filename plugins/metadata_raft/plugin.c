@@ -52,7 +52,13 @@ static int raft_note_put(void *self, const char *name, const void *data, size_t 
                          struct sti_err *err)
 {
     struct quorum *quorum = self;
-    return metalog_note_write(quorum->raft_log.dir_fd, quorum->raft_log.path, name, data, len, err);
+    int dir_fd = quorum->raft_log.dir_fd;
+
+    int rc = metalog_note_write(dir_fd, quorum->raft_log.path, name, data, len, err);
+
+    /* A node must write a note to join its cluster, and must join before it can free any space. */
+    metalog_note_reserve(dir_fd, name, len);
+    return rc;
 }
 
 static int raft_note_get(void *self, const char *name, void **data, size_t *len,

@@ -18,6 +18,7 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 import harness
+from cluster import ClusterCase
 
 ROUNDS = 100 if harness.FULL else 8
 ROUNDS_EXT4 = 100 if harness.FULL else 2
@@ -390,6 +391,38 @@ class OtherWriters(DiskTest):
 
     def test_no_byte_free_on_ext4(self):
         self.zero_bytes("ext4")
+
+
+class Clusters(DiskTest, ClusterCase):
+    def restart_with_no_byte_free(self, kind):
+        """Only a node that has joined its cluster can delete a topic, and so free space."""
+        self.make_disk(kind, 128)
+        cluster = self.cluster()
+        for node in self.nodes:
+            node.data_dir = os.path.join(self.mount, f"data{node.id}")
+        cluster.start().wait_voters()
+
+        for topic in "kept", "first", "second":
+            self.cli(cluster.servers, "create-topic", topic)
+            self.cli(cluster.servers, "produce", topic, data=b"record\n")
+            cluster.wait_in_sync(topic)
+
+        for topic in "first", "second":
+            for node in self.nodes:
+                node.kill()
+            self.fill(topic)
+            cluster.start().wait_formed()
+            self.assertEqual(self.consume(cluster.servers, "kept"), b"record\n")
+
+            self.cli(cluster.servers, "delete-topic", topic)
+            folders = [node.partition_dir(topic, 0) for node in self.nodes]
+            harness.until("the deletion", lambda: not any(map(os.path.exists, folders)))
+
+    def test_tmpfs(self):
+        self.restart_with_no_byte_free("tmpfs")
+
+    def test_ext4(self):
+        self.restart_with_no_byte_free("ext4")
 
 
 class Groups(DiskTest):
