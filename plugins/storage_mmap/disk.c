@@ -1,14 +1,17 @@
 /* disk.c -- finds a disk that has failed, and keeps shared threads from waiting for a separate one.
  *
  * Idle partitions and cached reads never notice a dead disk. So each measurement of the free space
- * also asks whether the file system has shut down. A separate disk is probed too, with one direct
- * read in each period. The host runs the tasks of such an instance on threads of its own.
+ * also asks whether the file system has shut down, or the folder was deleted. A separate disk is
+ * probed too, with one direct read in each period. The host runs the tasks of such an instance on
+ * threads of its own.
  *
  * A hang is counted in periods that had a check, so a pause of the process is not taken for one.
  */
+#include <dirent.h>
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <sys/xattr.h>
 
 #include "lib/base/siphash.h"
@@ -28,11 +31,24 @@ int seglog_disk_check_present(const struct seglog_store *store, struct sti_err *
         store->host->instance, store->conf->folder);
 }
 
+/* Open files still work in a deleted folder, but their records are lost when they are closed. */
+static bool is_deleted(int dir_fd)
+{
+    struct stat st;
+    if (fstat(dir_fd, &st) != 0 || st.st_nlink > 0) {
+        return false;
+    }
+
+    /* Some file systems count no links at all. Linux refuses to list a deleted folder. */
+    struct dirent64 entry;
+    return getdents64(dir_fd, &entry, sizeof entry) < 0 && errno == ENOENT;
+}
+
 static void probe_run(struct sti_task *task)
 {
     struct seglog_store *store = STI_CONTAINER_OF(task, struct seglog_store, probe.task);
 
-    store->probe.error = seglog_folder_probe(store->dir_fd);
+    store->probe.error = is_deleted(store->dir_fd) ? ENOENT : seglog_folder_probe(store->dir_fd);
     store->probe.periods = 0;
     sti_work_end(store->work);
 }
@@ -70,8 +86,14 @@ int seglog_disk_check(struct seglog_store *store, struct sti_err *err)
     } else if (fgetxattr(store->dir_fd, "user.streamit", NULL, 0) < 0 && errno == EIO) {
         /* The attribute does not exist. Unlike statvfs, this call fails after a shutdown. */
         error = EIO;
+    } else if (is_deleted(store->dir_fd)) {
+        error = ENOENT;
     }
 
+    if (error == ENOENT) {
+        return sti_err_set(err, STI_E_IO, "the folder of %s was deleted while the node was running",
+                           instance);
+    }
     if (error != 0) {
         return sti_err_set(err, STI_E_IO, "the disk of %s has failed: %s", instance,
                            strerror(error));

@@ -22,6 +22,7 @@ streamit_test(cluster_disks LABELS integration cluster COMMAND test_disks.py
   Standalone.test_a_stop_with_a_hung_disk
   Standalone.test_the_only_disk_has_inline_appends)
 streamit_test(cluster_disks_full LABELS integration cluster full COMMAND test_disks.py
+  Disks.test_the_folders_of_a_running_node_are_deleted
   Disks.test_an_idle_disk_hangs
   Disks.test_the_whole_node_stalls_if_its_reports_have_no_effect
   Standalone.test_a_pause_during_a_stop_is_not_a_hung_disk

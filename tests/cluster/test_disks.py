@@ -3,6 +3,7 @@
 
 import errno
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -100,6 +101,21 @@ class Disks(ClusterCase):
 
         rule.clear()
         self.brokers.wait_in_sync("quiet")
+
+    def test_the_folders_of_a_running_node_are_deleted(self):
+        def delete(folder):
+            """The node may create a file meanwhile."""
+            harness.until(folder, lambda: shutil.rmtree(folder, ignore_errors=True) or not os.path.exists(folder))
+
+        self.begin()
+        self.addCleanup(self.victim.kill)
+        delete(self.disk)
+        self.only_the_second_disk_is_given_up()
+
+        delete(os.path.join(self.victim.data_dir, "storage_mmap"))
+        harness.until("the report", lambda: self.victim.metric('streamit_disk_failed{storage="storage_mmap"}') == 1)
+        self.wait_given_up("healthy")
+        self.assertEqual(self.count("healthy"), 3)
 
     def test_a_disk_hangs_under_more_partitions_than_threads(self):
         self.begin("node.executor_threads=4", patient=False)
