@@ -414,9 +414,13 @@ static bool conns_failure_text(struct sti_client *client, char *text, size_t siz
     pthread_mutex_lock(&client->mu);
     for (const struct client_conn *conn = client->conns; conn != NULL; conn = conn->next) {
         all_refuse = all_refuse && conn->refused;
-        len +=
-            (size_t)snprintf(text + len, size - len, "%s%.100s: %s", len > 0 ? "; " : "",
-                             conn->address, conn->reason[0] == '\0' ? "no answer" : conn->reason);
+
+        const char *reason = conn->reason;
+        if (reason[0] == '\0') {
+            reason = atomic_load(&conn->tried) ? "no response" : "not tried yet";
+        }
+        len += (size_t)snprintf(text + len, size - len, "%s%.100s: %s", len > 0 ? "; " : "",
+                                conn->address, reason);
         if (len >= size) {
             len = size - 1;
         }
@@ -689,6 +693,9 @@ void client_connect_start(struct client_connect *connect, struct client_conn *co
     connect->conn = conn;
     conn = connect->via = connect->trial != NULL ? connect->trial : via_of(conn);
     connect->due_us = due_us;
+    if (!atomic_load(&conn->tried)) {
+        atomic_store(&conn->tried, true);
+    }
 
     if (conn_state(conn) != GRPC_CHANNEL_TRANSIENT_FAILURE) {
         connect_step(connect);

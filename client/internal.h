@@ -164,6 +164,7 @@ static inline int client_no_memory(struct sti_err *err)
 struct client_conn {
     struct client_conn *next;
     _Atomic bool failing; /* the latest call or connection attempt failed */
+    _Atomic bool tried;   /* a connection attempt has begun */
     _Atomic bool reached; /* it has been connected */
     bool given;           /* it is one of `servers` */
     /* The server that forwards the calls of this one, which cannot be reached; NULL: none. */

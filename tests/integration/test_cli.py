@@ -161,6 +161,13 @@ class WithoutServer(harness.TestCase):
             )
             self.assertTrue(err[1].startswith("error: UNAVAILABLE: "), err)
 
+    def test_a_silent_server_does_not_blame_the_next_one(self):
+        node = self.node().start()
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            err = self.cli(f"127.0.0.1:{silent.getsockname()[1]},{node.server}", "list-topics").err
+
+        self.assertIn(f"{node.server}: not tried yet", err)
+
     def test_missing_file_is_named(self):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t")
