@@ -82,6 +82,7 @@ test-tsan: deps-test ## run the tests that have threads with ThreadSanitizer
 # The long versions compute and write much more, so only one runs on each core. The lock lets several shells run
 # parts in one tree.
 test-full: ## run the long tests, the static analyzer and the fuzzers, or continue them (PARTS='sim fuzz')
+	@tools/install-deps.sh python && tools/full_suite.py $(BUILD) --check $(PARTS)
 	@flock -o Makefile $(MAKE) --no-print-directory deps-slow deps-lint build-all build-faults
 	@tools/full_suite.py $(BUILD) --jobs $(JOBS) $(PARTS)
 

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """Run parts of `make test-full`, and print the latest result of every part.
 
-    tools/full_suite.py BUILD [--jobs N] [--list] [PART...]
+    tools/full_suite.py BUILD [--jobs N] [--list | --check] [PART...]
 
 BUILD/full/PART keeps the output of a part and the names of its passed tests. Until the source changes, these tests are
 not repeated. Different parts can run at the same time. The status is 1 if one of the selected parts has failed.
@@ -132,9 +132,13 @@ class Part:
             (self.folder / "output.log").unlink(missing_ok=True)
 
         self.save(result="unfinished")
-        remaining = [name for name in self.tests() if self.state["tests"].get(name) != "Passed"]
+        tests = self.tests()
+        remaining = [name for name in tests if self.state["tests"].get(name) != "Passed"]
 
-        if not remaining:
+        if not tests:
+            print(f"{self.build} has no tests for this part: is it a build folder?")
+            passed = False
+        elif not remaining:
             passed = True
         elif self.name in COMMAND_PARTS:
             passed = self.execute(["sh", "-c", COMMAND_PARTS[self.name]], jobs)
@@ -160,10 +164,13 @@ def main():
     parser.add_argument("parts", nargs="*", help="default: all")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="tests that run at the same time")
     parser.add_argument("--list", action="store_true", help="only list the tests and the results")
+    parser.add_argument("--check", action="store_true", help="only check the names of the parts")
     args = parser.parse_intermixed_args()
 
     if unknown := [name for name in args.parts if name not in PARTS]:
         parser.error(f"unknown part {unknown[0]}; the parts are: {' '.join(PARTS)}")
+    if args.check:
+        return 0
 
     source, failed = source_version(), False
     try:

@@ -46,7 +46,11 @@ class FullSuite(unittest.TestCase):
         self.add("script_release", "slow", long_script)
         self.add("short", "slow")
 
-        self.assertEqual(self.run_parts("sim-mutants", "sim", "node"), (0, "labelled", "script", "sim_mutant_1"))
+        self.assertEqual(self.run_parts("sim-mutants", "node"), (0, "labelled", "script", "sim_mutant_1"))
+
+    def test_a_part_without_tests_fails(self):
+        self.assertEqual(self.run_parts("sim"), (1,))
+        self.assertIn("has no tests", self.output)
 
     def test_only_failed_tests_are_repeated_until_the_source_changes(self):
         self.add("sim_bad", script="test -e mended")
