@@ -37,6 +37,7 @@ class Soak:
         self.began = time.monotonic()
         self.events, self.event = 0, "start"
         self.violations = set()
+        self.interrupted = False
         self.samples = []
         self.longest = collections.defaultdict(lambda: (0, ""))  # (seconds, client), by the number of the event
         self.ending = threading.Event()
@@ -55,14 +56,14 @@ class Soak:
 
     def report(self, rule, subject, details):
         """Print a violation, once for each event. The run continues."""
-        if (self.events, rule, subject) not in self.violations:
+        if not self.interrupted and (self.events, rule, subject) not in self.violations:
             self.violations.add((self.events, rule, subject))
             self.say(f"VIOLATION ({self.event}): {rule}: {subject}: {details}")
 
     def _guard(self, run, *args):
         try:
             run(*args)
-        except (Exception, KeyboardInterrupt):  # pylint: disable=broad-except
+        except Exception:  # pylint: disable=broad-except
             self.report("cannot continue", run.__name__, traceback.format_exc())
 
     def _watch(self):
@@ -138,7 +139,11 @@ class Soak:
     def run(self, duration_s, events):
         """Returns the exit status."""
         self.say(f"seed {self.seed}; samples and chart: {self.folder}")
-        self._guard(self._play, duration_s, events)
+        try:
+            self._guard(self._play, duration_s, events)
+        except KeyboardInterrupt:
+            self.interrupted = True  # Ctrl-C also ends the nodes, so later errors mean nothing
+
         self.ending.set()
         self.clients.close()
         self._judge()
@@ -147,6 +152,9 @@ class Soak:
         if self.violations:
             self.say(f"FAILED. Logs and data: {self.work}")
             return 1
+        if self.interrupted:
+            self.say(f"interrupted. Logs and data: {self.work}")
+            return 130
 
         shutil.rmtree(self.work)
         self.say("passed")
