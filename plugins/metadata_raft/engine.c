@@ -118,7 +118,7 @@ static bool roles_changed(const struct quorum *quorum)
 {
     for (size_t i = 0; i < quorum->members.count; i++) {
         const struct quorum_member *member = &quorum->members.items[i];
-        if (member->role != quorum_role_of(quorum, member->identity.raft_id)) {
+        if (member->role != quorum_reported_role_of(quorum, member->identity.raft_id)) {
             return true;
         }
     }

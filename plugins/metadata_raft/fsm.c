@@ -43,7 +43,7 @@ void quorum_publish(struct quorum *quorum)
 
     for (size_t i = 0; i < quorum->members.count; i++) {
         struct quorum_member *member = &quorum->members.items[i];
-        member->role = quorum_role_of(quorum, member->identity.raft_id);
+        member->role = quorum_reported_role_of(quorum, member->identity.raft_id);
     }
 
     const struct quorum_member *leader_member = quorum_member_of(&quorum->members, leader);

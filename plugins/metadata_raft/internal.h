@@ -71,7 +71,7 @@ void quorum_identity_get(struct cursor *in, struct quorum_identity *identity);
 struct quorum_member {
     struct quorum_identity identity;
     bool leaving; /* the member is to be removed */
-    int role;     /* C-Raft's role, or -1; not replicated, set by quorum_publish */
+    int role;     /* quorum_reported_role_of; not replicated, set by quorum_publish */
 
     /* What this node has observed; not replicated. */
     uint64_t heard_us;   /* when the last Raft message of the member arrived */
@@ -377,6 +377,9 @@ void quorum_members_fini(struct quorum_members *members);
 /* ---- voters.c -------------------------------------------------------------------------------- */
 /* Return the role of a member in C-Raft's configuration, or -1 if it has none. */
 int quorum_role_of(const struct quorum *quorum, uint64_t raft_id);
+/* The same, but a promotion counts only when it is committed. Until then it can be lost with the
+ * leader, so the cluster does not yet tolerate the failure that the new vote suggests. */
+int quorum_reported_role_of(const struct quorum *quorum, uint64_t raft_id);
 /* On the leader, start the next change that adjusts C-Raft's configuration to the members. */
 void quorum_voters_step(struct quorum *quorum);
 /* Transfer leadership to the connected voter with the longest log, if there is one. */

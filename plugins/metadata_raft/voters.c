@@ -47,15 +47,29 @@ struct survey {
     bool standby_lags; /* a reachable standby is not ready */
 };
 
-int quorum_role_of(const struct quorum *quorum, uint64_t raft_id)
+static int role_in(const struct raft_configuration *conf, uint64_t raft_id)
 {
-    const struct raft_configuration *conf = &quorum->raft.configuration;
-    for (unsigned i = 0; quorum->running && i < conf->n; i++) {
+    for (unsigned i = 0; i < conf->n; i++) {
         if (conf->servers[i].id == raft_id) {
             return conf->servers[i].role;
         }
     }
     return -1;
+}
+
+int quorum_role_of(const struct quorum *quorum, uint64_t raft_id)
+{
+    return quorum->running ? role_in(&quorum->raft.configuration, raft_id) : -1;
+}
+
+int quorum_reported_role_of(const struct quorum *quorum, uint64_t raft_id)
+{
+    const struct raft *raft = &quorum->raft;
+    int role = quorum_role_of(quorum, raft_id);
+
+    bool is_being_promoted = role == RAFT_VOTER && raft->configuration_uncommitted_index != 0 &&
+                             role_in(&raft->configuration_committed, raft_id) == RAFT_STANDBY;
+    return is_being_promoted ? RAFT_STANDBY : role;
 }
 
 static bool is_reachable(struct quorum *quorum, uint64_t raft_id)

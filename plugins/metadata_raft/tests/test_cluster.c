@@ -838,6 +838,29 @@ static void test_the_leader_dies_during_a_demotion(void **state)
     }
 }
 
+/* An operator who sees three voters may stop one of them. */
+static void test_a_vote_is_reported_only_when_it_is_committed(void **state)
+{
+    (void)state;
+
+    for (uint64_t seed = 1; seed <= 10; seed++) {
+        struct cluster *cluster = cluster_new(seed, 3, 3, NULL);
+
+        start_all(cluster);
+        for (int step = 0; cluster_members(cluster, true) < 3; step++) {
+            assert_true(step < 100000);
+            virtual_host_run(cluster->vh, 10);
+        }
+
+        struct node *leader = cluster_leader(cluster);
+        cluster_cut(leader, true);
+        node_kill(leader);
+
+        cluster_commit(cluster, 5, 10000);
+        cluster_free(cluster);
+    }
+}
+
 static void test_histories(void **state)
 {
     (void)state;
@@ -885,6 +908,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_vote_waits_for_its_node),
         cmocka_unit_test(test_a_dead_voter_is_replaced),
         cmocka_unit_test(test_the_leader_dies_during_a_demotion),
+        cmocka_unit_test(test_a_vote_is_reported_only_when_it_is_committed),
         cmocka_unit_test(test_histories),
     };
     uint64_t seed = argc > 1 ? strtoull(argv[1], NULL, 10) : 0;
