@@ -51,6 +51,7 @@ SETTINGS = {
     "plugins.transport_grpc.unread_bytes_per_client_max": 8 * MB,
     "plugins.transport_grpc.max_message_bytes": MB,
     "plugins.auth_acl.password_iterations": 4096,
+    "plugins.auth_acl.entries_max": 5000,  # stored rules are outside of LIMITS
     "broker.topics_per_client_max": 32,
     "broker.offsets_partitions": 1,
 }
