@@ -332,6 +332,9 @@ void sim_faults_start(struct sim *sim)
     faults->sim = sim;
     for (int32_t i = 0; i < sim->node_count; i++) {
         faults->machines[i].node = faults->cuts[i].node = &sim->nodes[i];
+
+        /* A stop can outlast the faults of the previous scenario. */
+        faults->machines[i].active = sim->nodes[i].stopping;
     }
 
     faults->timer.task.run = on_next;

@@ -568,6 +568,10 @@ void sim_node_stop(struct sim_node *node, void (*stopped)(struct sim_node *node)
     struct boot *boot = node->boot;
     const struct sti_host *host = virtual_node_host(node->process, "main");
 
+    if (node->stopping) {
+        sim_fail(node->sim, "the simulation stops node %d twice", (int)node->id);
+    }
+
     sim_note(node->sim, "node %d stops", (int)node->id);
     node->stopping = true;
     boot->stopped = stopped;
