@@ -474,7 +474,7 @@ static int engine_truncate(struct sti_storage_partition *part, int64_t offset, s
         return rc;
     }
 
-    struct sti_batch_header header;
+    struct sti_batch_header header = {.base_offset = -1}; /* the segment may have no batch */
     uint32_t i = find_segment(part, offset);
     uint64_t size = find_batch(part->segments[i], offset, &header);
     if (header.base_offset != offset) {
