@@ -692,17 +692,15 @@ int kernel_config_section(struct kernel_config *config, apr_pool_t *pool, const 
 
     config->reader = plugin;
     *conf = NULL;
-    void *filled = NULL;
-    if (table != NULL && *table != NULL) {
-        filled = apr_pcalloc(pool, conf_size);
-    }
+    bool has_options = table != NULL && *table != NULL;
+    void *filled = apr_pcalloc(pool, has_options ? conf_size : 0);
 
     int status = fill_group(config, pool, section, group, table, is_instance, filled, err);
     if (status != STI_OK) {
         return status;
     }
 
-    if (!is_instance && filled != NULL) {
+    if (!is_instance && has_options) {
         status = fill_roots(config, pool, table, filled, err);
         if (status != STI_OK) {
             return status;
@@ -715,7 +713,7 @@ int kernel_config_section(struct kernel_config *config, apr_pool_t *pool, const 
         return status;
     }
 
-    *conf = filled;
+    *conf = has_options ? filled : NULL;
     return STI_OK;
 }
 
