@@ -51,78 +51,87 @@ PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH, LINE_HEIGHT = 420, 150, 200, 21
 PAGE = """<!-- bench/page.py writes this page. -->
 # Performance
 
-StreamIt beside Apache Kafka, NATS JetStream and Redis streams, with records of 1 KB. All servers and clients share one machine.
+StreamIt beside Apache Kafka, NATS JetStream and Redis streams, with records of 1 KB. All servers and clients share one
+machine.
 
 ![Bar charts of the figures in the table below](performance.svg)
 
 {table}
 
-\\* The machine disturbed **every** round of this figure: the host stopped the CPUs, Kafka was still compiling its code, or files had left
-the page cache. Do not rely on it for a comparison.
+\\* The machine disturbed **every** round of this figure: the host stopped the CPUs, Kafka was still compiling its code,
+or files had left the page cache. Do not rely on it for a comparison.
 
-The two librdkafka columns compare **the servers**: the client and the protocol are the same. To compare **each system with its fastest
-client**, take the better of its two columns. An empty cell has no valid measurement.
+The two librdkafka columns compare **the servers**: the client and the protocol are the same. To compare **each system
+with its fastest client**, take the better of its two columns. An empty cell has no valid measurement.
 
-libstreamit is StreamIt's C client, and librdkafka a C client for Kafka. p50, p95, p99 and p99.9 are percentiles of the time until a write
-is acknowledged. The README and the full results compare round by round, so their factors can differ from the quotient of two cells.
+libstreamit is StreamIt's C client, and librdkafka a C client for Kafka. p50, p95, p99 and p99.9 are percentiles of the
+time until a write is acknowledged. The README and the full results compare round by round, so their factors can differ
+from the quotient of two cells.
 
 {facts}
 
 ## Settings
 
-- A figure is the median of three to eleven rounds, in which the systems take turns. Kafka's start and failover are measured once.
+- A figure is the median of three to eleven rounds, in which the systems take turns. Kafka's start and failover are
+  measured once.
 - One node has one partition and `acks=1`. Three nodes have six partitions, `acks=all` and `min.insync.replicas=2`.
   There is no TLS and no compression, and no system syncs a record to disk before it acknowledges it.
-- StreamIt runs with the files in `etc/`. Kafka {kafka} has its defaults and a heap of 1 GB. Redis has `appendfsync everysec`. NATS stores in files.
-- Before each measurement on this page, Kafka gets the load until its compilers use less than 0.05 cores for each node, but at most for
-  a minute for each node. Its CPU time excludes compilation.
-- Batches hold up to 1 MB. Kafka's clients have `linger.ms=5` at full speed, 1 at a fixed rate, and 0 for single records.
-  At a fixed rate on three nodes, librdkafka has at most five requests in flight, like the Java client.
+- StreamIt runs with the files in `etc/`. Kafka {kafka} has its defaults and a heap of 1 GB. Redis has
+  `appendfsync everysec`. NATS stores in files.
+- Before each measurement on this page, Kafka gets the load until its compilers use less than 0.05 cores for each node,
+  but at most for a minute for each node. Its CPU time excludes compilation.
+- Batches hold up to 1 MB. Kafka's clients have `linger.ms=5` at full speed, 1 at a fixed rate, and 0 for single
+  records. At a fixed rate on three nodes, librdkafka has at most five requests in flight, like the Java client.
 - Latency counts from the time at which a record was scheduled, so a stalled server cannot slow the load down.
 
 ## What is unfair
 
 - **To Kafka:** three JVMs and a client compete for the same cores. Expect Kafka to do much better on three machines.
-  Its failover is mostly a session timeout of 9 s, which you can lower. StreamIt sees the closed connections of a killed process at once;
-  it needs a timeout too when a machine fails.
-- **To NATS and Redis:** they get a command for each record, over one connection, from a small client of ours. The others get batches.
-  On some days, the whole machine stalls for over 10 ms during the loads of Redis. That makes its p99 several times longer.
-- **To StreamIt:** it writes to the disk during a load. Kafka and NATS leave that to the kernel, and these loads end before it starts.
-- **To all:** a load lasts a few seconds at most, and there is no real network. On a virtual machine, the host can stop the CPUs for
-  milliseconds, and tail latencies then differ several times between rounds. Trust factors, not percents.
+  Its failover is mostly a session timeout of 9 s, which you can lower. StreamIt sees the closed connections of a killed
+  process at once; it needs a timeout too when a machine fails.
+- **To NATS and Redis:** they get a command for each record, over one connection, from a small client of ours. The
+  others get batches. On some days, the whole machine stalls for over 10 ms during the loads of Redis. That makes its
+  p99 several times longer.
+- **To StreamIt:** it writes to the disk during a load. Kafka and NATS leave that to the kernel, and these loads end
+  before it starts.
+- **To all:** a load lasts a few seconds at most, and there is no real network. On a virtual machine, the host can stop
+  the CPUs for milliseconds, and tail latencies then differ several times between rounds. Trust factors, not percents.
 
 {applications}{lasting}{queues}## Repeat it
 
     make bench BENCH_ARGS='--rows figures'
 
-This takes about seven minutes and rewrites this page. [All results](../bench/RESULTS.md) have the spread of the rounds, the disturbed
-rounds, bare programs, and the figures of other features. [The method](../bench/README.md) has the details.
-To measure your own cluster, see `streamit bench --help`.
+This takes about eight minutes and rewrites this page. [All results](../bench/RESULTS.md) have the spread of the rounds,
+the disturbed rounds, bare programs, and the figures of other features. [The method](../bench/README.md) has the
+details. To measure your own cluster, see `streamit bench --help`.
 """
 APPLICATIONS_TEXT = """## Many partitions
 
-Applications have keys, many partitions and small batches. Here four producers send 5,000 records/s of 200 B with random keys and `acks=all`,
-and a group of four consumers reads them. Latency runs from the scheduled send until a consumer has the record.
+Applications have keys, many partitions and small batches. Here four producers send 5,000 records/s of 200 B with random
+keys and `acks=all`, and a group of four consumers reads them. Latency runs from the scheduled send until a consumer has
+the record.
 
 ![Latency and CPU of StreamIt and Kafka with 1 to 10,000 partitions](partitions.svg)
 
-The client is franz-go for both systems. It shares the cores with the servers, and its own work grows with the number of partitions.
-With 10,000 partitions it needs most of two cores. Those bars show mostly its latency, and the servers get fewer, larger requests.
-A star means that Kafka was still compiling, so a Kafka that has run longer does better.
-A latency of seconds means that the cores were too few for the load, and says nothing about larger machines. A missing bar was not measured.
-`bench/applications.py build --write` repeats this. Measured on {when:.10}, at commit {commit}.
+The client is franz-go for both systems. It shares the cores with the servers, and its own work grows with the number of
+partitions. With 10,000 partitions it needs most of two cores. Those bars show mostly its latency, and the servers get
+fewer, larger requests. A star means that Kafka was still compiling, so a Kafka that has run longer does better. A
+latency of seconds means that the cores were too few for the load, and says nothing about larger machines. A missing bar
+was not measured. `bench/applications.py build --write` repeats this. Measured on {when:.10}, at commit {commit}.
 
 """
 LASTING_TEXT = """## Loads that last
 
-These loads run long enough for the disk to take part: 40 MB/s of records of 1 KB into 12 partitions, with `acks=all` and a group that reads them.
-`tls` encrypts the connections of clients and replication. In `catch-up`, another consumer also reads the topic from its start, from the disk.
+These loads run long enough for the disk to take part: 40 MB/s of records of 1 KB into 12 partitions, with `acks=all`
+and a group that reads them. `tls` encrypts the connections of clients and replication. In `catch-up`, another consumer
+also reads the topic from its start, from the disk.
 
 {table}
 
-Latency runs from the scheduled send until the group has the record. All nodes and the client share the cores and one disk, so three nodes write 120 MB/s to it.
-Where Kafka's compilers use much of a core, the cores are too few for it, and a Kafka that has run longer does better.
-A hypervisor that stops a CPU also raises the p99: [all results](../bench/RESULTS.md#loads-that-last) have the longest such stall of each load.
+Latency runs from the scheduled send until the group has the record. All nodes and the client share the cores and one
+disk, so three nodes write 120 MB/s to it. Where Kafka's compilers use much of a core, the cores are too few for it, and
+a Kafka that has run longer does better. A hypervisor that stops a CPU also raises the p99:
+[all results](../bench/RESULTS.md#loads-that-last) have the longest such stall of each load.
 `bench/applications.py build --lasting --write` repeats this. Measured on {when:.10}, at commit {commit}.
 
 """
@@ -137,11 +146,13 @@ LASTING_METRICS = {
 }
 QUEUES_TEXT = """## Queues
 
-[Queue groups](guides/queues.md) beside Kafka's share groups, with records of 100 B in one partition and the same client.
+[Queue groups](guides/queues.md) beside Kafka's share groups, with records of 100 B in one partition and the same
+client.
 
 {table}
 
-A star means that Kafka was still compiling its code. `bench/queues.py build --write` repeats this. Measured on {when:.10}, at commit {commit}.
+A star means that Kafka was still compiling its code. `bench/queues.py build --write` repeats this. Measured on
+{when:.10}, at commit {commit}.
 
 """
 
