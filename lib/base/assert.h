@@ -3,8 +3,9 @@
  * An assertion states what the code itself guarantees. Input from a client, a peer or a file must
  * never be able to fail one: check such input and return an error.
  *
- * Assertions run in builds with fault points or sanitizers. A release build compiles the
- * condition but does not evaluate it, so a condition must have no side effect.
+ * STI_ASSERT also runs in a release: a node that stops does less harm than one that goes on with a
+ * broken invariant. Checks of locks and strands, and others that cost too much, run only in builds
+ * with fault points or sanitizers. A condition must have no side effect.
  */
 #ifndef STREAMIT_LIB_BASE_ASSERT_H
 #define STREAMIT_LIB_BASE_ASSERT_H
@@ -18,17 +19,23 @@
 
 #include "streamit/plugin.h"
 
-#define STI_ASSERTIONS (STREAMIT_FAULTS || STREAMIT_SANITIZED)
+#ifndef STI_DEBUG_ASSERTIONS
+#define STI_DEBUG_ASSERTIONS (STREAMIT_FAULTS || STREAMIT_SANITIZED)
+#endif
 
 /* Print the condition and its place to standard error, and abort, unless the condition holds. */
 #define STI_ASSERT(condition)                                                                      \
-    ((void)(STI_ASSERTIONS && !(condition) && assert_failed(#condition, __FILE__, __LINE__)))
+    ((void)(!(condition) && assert_failed(#condition, __FILE__, __LINE__)))
+
+/* The same for a condition that a release compiles, but does not evaluate. */
+#define STI_DEBUG_ASSERT(condition)                                                                \
+    ((void)(STI_DEBUG_ASSERTIONS && !(condition) && assert_failed(#condition, __FILE__, __LINE__)))
 
 /* The check of `@locks mu held`. `mu` points to a pthread_mutex_t. */
-#define STI_ASSERT_LOCKED(mu) STI_ASSERT(mutex_is_held(mu))
+#define STI_ASSERT_LOCKED(mu) STI_DEBUG_ASSERT(mutex_is_held(mu))
 
 /* The check of `@thread strand`. `strand` points to a struct sti_strand. */
-#define STI_ASSERT_ON_STRAND(strand) STI_ASSERT(strand_is_current(strand))
+#define STI_ASSERT_ON_STRAND(strand) STI_DEBUG_ASSERT(strand_is_current(strand))
 
 /* The last word of a strand names the thread that runs one of its tasks, or is 0. This is a private
  * agreement between our hosts and this header, and no part of the plugin ABI. */

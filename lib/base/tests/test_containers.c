@@ -219,7 +219,7 @@ static void test_an_assertion_aborts_only_in_checked_builds(void **state)
     }
 
     assert_int_equal(waitpid(child, &status, 0), child);
-    assert_int_equal(WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT, STI_ASSERTIONS);
+    assert_int_equal(WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT, STI_DEBUG_ASSERTIONS);
 }
 
 int main(void)
