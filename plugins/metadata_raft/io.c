@@ -12,6 +12,10 @@
 
 enum { BATCH_BYTES = 256 * 1024, RETRY_US = 200000, CAPACITY_KB = UINT16_MAX, HELD_MS = 1000 };
 
+/* See disk_allowance_ms. A rival needs one allowance to time out and one to sync its next vote. The
+ * third is a margin. */
+enum { ALLOWANCE_TIMEOUTS_MAX = 10, YIELD_ALLOWANCES = 3 };
+
 enum op_kind { OP_WRITE, OP_PUT, OP_GET };
 
 /* One operation for the disk strand. */
@@ -229,14 +233,16 @@ static void op_finish(struct quorum_io *io, struct quorum_op *op, int status)
     raft_free(op);
 }
 
-/* With a slow disk, a candidate would time out before its requests are sent. Restart the timer when
- * they are sent, and allow the voters as much time for their disks as this node needed. */
+/* With a slow disk, a candidate or voter would time out before its messages are sent. So its timer
+ * starts when they are sent. */
 static void restart_election_timer(struct quorum_io *io)
 {
     struct raft *raft = io->base.data;
     raft_time now = io->base.time(&io->base);
-    if (raft->state == RAFT_CANDIDATE) {
-        raft->election_timer_start = now + (now - io->vote_ms);
+
+    io->vote_sync_ms = now - io->vote_ms;
+    if (raft->state != RAFT_LEADER) {
+        raft->election_timer_start = now;
     }
 }
 
@@ -432,6 +438,7 @@ static int io_set_term(struct raft_io *base, raft_term term)
     struct quorum_io *io = io_of(base);
     io->term = term;
     io->vote = 0;
+    io->has_better_rival = false;
     io->vote_changed = true;
     return 0;
 }
@@ -583,6 +590,10 @@ void quorum_io_tick(struct quorum_io *io)
     struct raft *raft = io->base.data;
 
     io->last_tick = io_time(&io->base);
+    if (raft->state == RAFT_LEADER) {
+        io->late_votes = 0;
+    }
+
     if (raft->state == RAFT_FOLLOWER && io->trust != QUORUM_TRUSTED) {
         raft->election_timer_start = io->last_tick; /* it must not stand for election */
         return;
@@ -595,14 +606,41 @@ void quorum_io_tick(struct quorum_io *io)
     io->tick(&io->base);
 }
 
+/* Return how much longer than its timeout this node waits for the result of an election.
+ *
+ * The voters get as much time for their syncs as this node needed, and more for each response that
+ * came too late. The limit keeps a stall that has ended from delaying the next election as long.
+ *
+ * Candidates that start within one sync of each other split the vote, and the library's random
+ * timeouts are too close to separate them. So all others wait for the best one to try again. */
+static raft_time disk_allowance_ms(const struct quorum_io *io)
+{
+    struct raft *raft = io->base.data;
+    raft_time timeout = raft->election_timeout;
+    raft_time allowance =
+        MIN(io->vote_sync_ms + 2 * timeout * io->late_votes, ALLOWANCE_TIMEOUTS_MAX * timeout);
+
+    if (raft->state == RAFT_CANDIDATE && !raft->candidate_state.in_pre_vote) {
+        return io->has_better_rival ? YIELD_ALLOWANCES * allowance : allowance;
+    }
+
+    raft_id leader;
+    const char *address;
+    raft_leader(raft, &leader, &address);
+
+    bool voted_for_other = io->vote != 0 && io->vote != io->id;
+    bool awaits_result = raft->state == RAFT_FOLLOWER && leader == 0 && voted_for_other;
+    return awaits_result ? YIELD_ALLOWANCES * allowance : 0;
+}
+
 raft_time quorum_io_due_ms(const struct quorum_io *io)
 {
-    const struct raft *raft = io->base.data;
-    if (raft->state == RAFT_CANDIDATE && io->held != NULL) {
+    struct raft *raft = io->base.data;
+    if (raft->state != RAFT_LEADER && io->held != NULL) {
         return sti_now_us(io->host) / 1000u + HELD_MS; /* see restart_election_timer */
     }
 
-    raft_time due = raft_timeout(raft);
+    raft_time due = raft_timeout(raft) + disk_allowance_ms(io);
 
     /* A leader that is ticked more often than it sends heartbeats considers its followers dead. */
     raft_time earliest = io->last_tick + (raft->state == RAFT_LEADER ? raft->heartbeat_timeout : 1);

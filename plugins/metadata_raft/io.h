@@ -65,9 +65,12 @@ struct quorum_io {
     raft_index next;     /* index of the next entry to append */
     raft_term last_term; /* term of the entry before `next` */
     raft_time last_tick;
-    raft_time leader_ms;   /* when the last message of a leader arrived */
-    raft_time vote_ms;     /* when term and vote were last queued */
-    raft_index read_index; /* index and term of the snapshot that was read last */
+    raft_time leader_ms;    /* when the last message of a leader arrived */
+    raft_time vote_ms;      /* when term and vote were last queued */
+    raft_time vote_sync_ms; /* how long they took to become durable */
+    unsigned late_votes;    /* responses that came after their election, since the last leader */
+    bool has_better_rival;  /* in this term, a candidate with precedence has asked for a vote */
+    raft_index read_index;  /* index and term of the snapshot that was read last */
     raft_term read_term;
     bool vote_changed; /* term or vote has changed, and is not queued yet */
     bool stale;        /* the message that is being delivered has an old term */

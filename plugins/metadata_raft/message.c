@@ -120,6 +120,7 @@ static void deliver(struct quorum_io *io, struct raft_message *message, raft_ter
     if ((message->type == RAFT_APPEND_ENTRIES || message->type == RAFT_INSTALL_SNAPSHOT) &&
         term >= raft_current_term(raft_of(io))) {
         io->leader_ms = io->base.time(&io->base);
+        io->late_votes = 0;
     }
 
     io->stale = term < raft_current_term(raft_of(io));
@@ -317,6 +318,12 @@ static void receive_vote_request(struct quorum_io *io, struct raft_message *m)
         return;
     }
 
+    /* The more recent log has precedence, and then the lower id: see disk_allowance_ms. */
+    struct quorum_position own = {io->last_term, io->next - 1};
+    if (quorum_is_before(own, end) || (!quorum_is_before(end, own) && m->server_id < io->id)) {
+        io->has_better_rival = true;
+    }
+
     if (self == NULL || (self->role == RAFT_VOTER && io->trust == QUORUM_TRUSTED)) {
         deliver(io, m, m->request_vote.term);
         return;
@@ -419,6 +426,9 @@ void quorum_io_receive(struct quorum_io *io, raft_id from, const uint8_t *data, 
         m.request_vote_result.pre_vote = cursor_get8(&in) != 0;
         m.request_vote_result.features = (unsigned short)cursor_get32(&in);
         m.request_vote_result.capacity = (unsigned short)cursor_get32(&in);
+        if (!in.failed && !m.request_vote_result.pre_vote && term < io->term) {
+            io->late_votes++;
+        }
         break;
 
     case RAFT_APPEND_ENTRIES:

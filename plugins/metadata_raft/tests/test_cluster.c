@@ -521,6 +521,82 @@ static void test_fast_failover(void **state)
     cluster_free(cluster);
 }
 
+/* Run for 10 ms. A sync that begins meanwhile takes `sync_ms` on the nodes in the mask `slow`. */
+static void step_with_slow_disks(struct cluster *cluster, unsigned slow, uint64_t sync_ms)
+{
+    uint64_t until_us = virtual_host_now_us(cluster->vh) + sync_ms * 1000;
+    for (unsigned i = 0; i < cluster->count; i++) {
+        if ((slow >> i & 1u) != 0 && cluster->nodes[i].process != NULL) {
+            virtual_node_hang_syncs(cluster->nodes[i].process, until_us);
+        }
+    }
+    cluster_run(cluster, 10);
+}
+
+enum leader_failure { CRASHES, FALLS_SILENT, CRASHES_AHEAD_OF_A_FOLLOWER, LEADER_FAILURES };
+
+/* Return the time from the failure of the leader until the next one has committed an entry. */
+static uint64_t failover_ms(struct cluster *cluster, enum leader_failure failure, unsigned slow,
+                            uint64_t sync_ms)
+{
+    struct node *leader = cluster_leader(cluster);
+    cluster_run(cluster, 200);
+
+    if (failure == FALLS_SILENT) {
+        cluster_cut(leader, true);
+    } else if (failure == CRASHES_AHEAD_OF_A_FOLLOWER) {
+        cluster_cut_between(leader, follower(cluster, 1));
+        node_propose(leader);
+        cluster_run(cluster, 10);
+    }
+    node_kill(leader);
+    if (failure != FALLS_SILENT) {
+        cluster_heal(cluster);
+    }
+
+    uint64_t ms = 0;
+    for (; cluster_leader(cluster) == NULL && ms < 120000; ms += 10) {
+        step_with_slow_disks(cluster, slow, sync_ms);
+    }
+    return ms;
+}
+
+/* A sync takes several election timeouts, on all or some of the voters that remain. */
+static void test_elections_succeed_on_slow_disks(void **state)
+{
+    static const struct {
+        unsigned voters, slow;
+    } cases[] = {{3, 0x6}, {3, 0x2}, {3, 0x4}, {5, 0x1e}, {5, 0x18}};
+    (void)state;
+
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        for (enum leader_failure failure = 0; failure < LEADER_FAILURES; failure++) {
+            struct cluster *cluster = formed(cases[i].voters, cases[i].voters, cases[i].voters);
+            assert_int_equal(cluster_leader(cluster)->id, 1);
+
+            assert_in_range(failover_ms(cluster, failure, cases[i].slow, 1800), 0, 25000);
+            cluster_free(cluster);
+        }
+    }
+}
+
+/* The disks hang during a split vote. The next election does not wait as long again. */
+static void test_an_election_follows_soon_after_a_stall(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(3, 3, 3);
+    cluster_run(cluster, 200);
+
+    step_with_slow_disks(cluster, 7, 60000);
+    node_kill(cluster_leader(cluster));
+    cluster_run(cluster, 59000);
+    assert_null(cluster_leader(cluster));
+
+    cluster_run(cluster, 8000);
+    assert_non_null(cluster_leader(cluster));
+    cluster_free(cluster);
+}
+
 /* The role does not return to the first voters while others have not had it. */
 static void test_the_voters_lead_in_turn(void **state)
 {
@@ -956,6 +1032,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_resign),
         cmocka_unit_test(test_late_pre_vote_starts_no_election),
         cmocka_unit_test(test_fast_failover),
+        cmocka_unit_test(test_elections_succeed_on_slow_disks),
+        cmocka_unit_test(test_an_election_follows_soon_after_a_stall),
         cmocka_unit_test(test_the_voters_lead_in_turn),
         cmocka_unit_test(test_a_long_message_is_split),
         cmocka_unit_test(test_proposals_leave_room_on_the_link_to_the_leader),
