@@ -68,8 +68,12 @@ int seglog_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_
                 continue;
             }
 
-            /* Without RWF_NOWAIT in the file system, any read may wait. */
-            return errno == EOPNOTSUPP ? EAGAIN : errno;
+            /* Without RWF_NOWAIT in the file system, any read may wait. But callers take EAGAIN
+             * for "repeat it on a thread that may wait", so such a thread must not get it. */
+            if (errno == EAGAIN || errno == EOPNOTSUPP) {
+                return nowait ? EAGAIN : EIO;
+            }
+            return errno;
         }
 
         if (n == 0) {

@@ -85,6 +85,21 @@ int failing_faccessat(int dir_fd, const char *name, int mode, int flags)
     return real_faccessat(dir_fd, name, mode, flags);
 }
 
+static _Thread_local int pread_error; /* the errno of each pread of this thread, or 0 */
+
+typedef ssize_t pread_fn(int fd, void *buf, size_t len, off_t pos);
+pread_fn real_pread __asm__("__real_pread64");
+pread_fn failing_pread __asm__("__wrap_pread64");
+
+ssize_t failing_pread(int fd, void *buf, size_t len, off_t pos)
+{
+    if (pread_error != 0) {
+        errno = pread_error;
+        return -1;
+    }
+    return real_pread(fd, buf, len, pos);
+}
+
 static int setup(void **state)
 {
     (void)state;
@@ -401,6 +416,27 @@ static void test_a_read_error_hides_no_missing_journal(void **state)
     assert_marks_lost_journal("faccessat");
 }
 
+/* A network or FUSE file system can return any errno. Nobody repeats a read that may wait, so it
+ * must not end with STI_E_WOULD_BLOCK. */
+static void test_a_read_that_may_wait_always_completes(void **state)
+{
+    static const int errors[] = {EAGAIN, EOPNOTSUPP};
+    struct fixture_read read;
+    (void)state;
+
+    add_segment(0, 3);
+    for (size_t i = 0; i < sizeof errors / sizeof *errors; i++) {
+        pread_error = errors[i];
+        int rc = fixture_read(&fx, part, 1, 3, LEN, 0, &read);
+        pread_error = 0;
+
+        assert_int_equal(rc, STI_E_IO);
+        assert_true(read.responded);
+    }
+
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+}
+
 int main(void)
 {
 #define CASE(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
@@ -416,6 +452,7 @@ int main(void)
         CASE(test_a_read_error_makes_no_epoch_implausible),
         CASE(test_an_incomplete_list_of_partitions_fails),
         CASE(test_a_read_error_hides_no_missing_journal),
+        CASE(test_a_read_that_may_wait_always_completes),
     };
 
     /* These tests sync often, and need no disk. */
