@@ -31,6 +31,12 @@
 #include <stdatomic.h>
 
 #include "lib/base/assert.h"
+
+/* The process belongs to the application, so a release of this library has no assertions. That
+ * includes those in the headers below. */
+#undef STI_ASSERT
+#define STI_ASSERT STI_DEBUG_ASSERT
+
 #include "lib/base/list.h"
 #include "streamit/client.h"
 #include "streamit/v1/streamit.pb-c.h"

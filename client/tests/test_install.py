@@ -93,6 +93,14 @@ class Install(harness.TestCase):
         node = self.node().start()
         guides.check_capitals(self, node, [out, node.server], env=self.env)
 
+    def test_no_assertion_can_end_an_application(self):
+        if harness.FAULT_BUILD == harness.BUILD:
+            self.skipTest("a build with fault points has all assertions")
+
+        for name in ("libstreamit.so", "libstreamit-batch.so"):
+            strings = run("strings", os.path.join(self.lib, name))
+            self.assertEqual(re.findall(r".*assertion failed.*", strings), [], name)
+
     def declared(self):
         """The functions of the library's headers."""
         text = b"".join(
