@@ -68,7 +68,7 @@ int broker_not_leader_error(struct broker *broker, const char *topic, int32_t pa
 int broker_role_check_leader(const struct broker_partition *part, int32_t known_epoch,
                              struct sti_err *err)
 {
-    STI_ASSERT(mutex_is_held(&part->mu) || strand_is_current(&part->strand));
+    STI_DEBUG_ASSERT(mutex_is_held(&part->mu) || strand_is_current(&part->strand));
     int32_t epoch = part->role->leader_epoch;
 
     if (!part->leads) {

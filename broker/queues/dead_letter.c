@@ -112,7 +112,6 @@ static size_t headers_copy(const struct sti_record *record, struct sti_record_he
         int rc = sti_record_header_next(&pos, record->headers + record->headers_len, &header.name,
                                         &header.name_len, &value, &value_len);
         STI_ASSERT(rc == STI_OK); /* the iterator has checked the record */
-        (void)rc;
 
         if (value_len >= 0) {
             header.value = value;

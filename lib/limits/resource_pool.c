@@ -41,7 +41,7 @@ void pool_fini(struct resource_pool *pool)
 {
     pool_unpublish(pool);
     for (unsigned i = 0; i < POOL_BUCKETS; i++) {
-        STI_ASSERT(list_is_empty(&pool->buckets[i]));
+        STI_DEBUG_ASSERT(list_is_empty(&pool->buckets[i])); /* a leak does not justify a crash */
     }
     pthread_mutex_destroy(&pool->mu);
 }
@@ -147,7 +147,7 @@ __attribute__((noinline)) static void close_last(struct pool_account *account)
     pthread_mutex_unlock(&pool->mu);
 
     if (last) {
-        STI_ASSERT(pool_held(account) == 0);
+        STI_DEBUG_ASSERT(pool_held(account) == 0); /* a leak does not justify a crash */
         pool_close(account->companion);
         free(account);
     }

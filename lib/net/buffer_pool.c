@@ -203,7 +203,8 @@ bool net_buffer_fund(struct net_buffer *buffer, struct net_waiter *waiter,
                      void (*resume)(struct net_waiter *waiter))
 {
     struct net_loop *loop = buffer->conn->loop;
-    STI_ASSERT(net_on_loop(buffer->conn) && !buffer->funded);
+    STI_DEBUG_ASSERT(net_on_loop(buffer->conn));
+    STI_ASSERT(!buffer->funded);
     bool is_charged = missing_bytes(buffer) == 0;
     struct list *queue = is_charged ? &loop->waiters : queue_of(loop, buffer->account);
 

@@ -274,7 +274,7 @@ void net_conn_event(struct net_conn *conn, uint32_t events)
 
 void net_schedule_flush(struct net_conn *conn)
 {
-    STI_ASSERT(net_on_loop(conn));
+    STI_DEBUG_ASSERT(net_on_loop(conn));
     if (!list_is_linked(&conn->flush_node) && !conn->closed) {
         list_push_back(&conn->loop->flushes, &conn->flush_node);
     }
@@ -358,7 +358,8 @@ void net_conn_abort(struct net_conn *conn, enum net_abort reason)
 void net_conn_close_now(struct net_conn *conn, const char *error)
 {
     int fd = conn->fd;
-    STI_ASSERT(net_on_loop(conn) && !conn->closed);
+    STI_DEBUG_ASSERT(net_on_loop(conn));
+    STI_ASSERT(!conn->closed);
 
     if (error != NULL) {
         net_conn_set_error(conn, error);

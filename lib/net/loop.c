@@ -138,7 +138,7 @@ bool net_post(struct net_conn *conn, struct net_task *task)
 
 void net_defer(struct net_conn *conn, struct net_task *task)
 {
-    STI_ASSERT(net_on_loop(conn));
+    STI_DEBUG_ASSERT(net_on_loop(conn));
     task->next = NULL;
     task->conn = conn;
     *conn->loop->deferred_end = task;

@@ -707,7 +707,7 @@ static int open_log(const struct sti_storage_partition *part, int64_t base_offse
 int seglog_file_acquire(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
                         struct seglog_file **out, struct sti_err *err)
 {
-    STI_ASSERT(!mutex_is_held(&part->side_mu) && !mutex_is_held(&part->store->files_mu));
+    STI_DEBUG_ASSERT(!mutex_is_held(&part->side_mu) && !mutex_is_held(&part->store->files_mu));
 
     *out = NULL;
 

@@ -192,7 +192,7 @@ static int flush_index(struct sti_storage_partition *part, struct seglog_index *
 
 void seglog_index_flush(struct sti_storage_partition *part, int64_t base_offset, bool closing)
 {
-    STI_ASSERT(!part->opened || mutex_is_held(&part->write_mu));
+    STI_DEBUG_ASSERT(!part->opened || mutex_is_held(&part->write_mu));
 
     if (closing) {
         pthread_mutex_lock(&part->mu);

@@ -33,7 +33,7 @@ struct seglog_segment *seglog_segment_new(struct sti_storage_partition *part, in
 
 void seglog_segments_grow(struct sti_storage_partition *part, uint32_t more)
 {
-    STI_ASSERT(!mutex_is_held(&part->mu));
+    STI_DEBUG_ASSERT(!mutex_is_held(&part->mu));
 
     pthread_mutex_lock(&part->mu);
     if (part->seg_count + more > part->seg_capacity) {
@@ -46,14 +46,14 @@ void seglog_segments_grow(struct sti_storage_partition *part, uint32_t more)
 
 void seglog_segment_append(struct sti_storage_partition *part, struct seglog_segment *seg)
 {
-    STI_ASSERT(!part->opened || mutex_is_held(&part->mu));
+    STI_DEBUG_ASSERT(!part->opened || mutex_is_held(&part->mu));
     STI_ASSERT(part->seg_count < part->seg_capacity);
     part->segs[part->seg_count++] = seg;
 }
 
 uint32_t seglog_segment_find(const struct sti_storage_partition *part, int64_t offset)
 {
-    STI_ASSERT(!part->opened || mutex_is_held(&part->mu) || mutex_is_held(&part->write_mu));
+    STI_DEBUG_ASSERT(!part->opened || mutex_is_held(&part->mu) || mutex_is_held(&part->write_mu));
     uint32_t low = 0;
     uint32_t high = part->seg_count;
     while (high - low > 1) {
@@ -264,7 +264,7 @@ int seglog_segment_create(struct sti_storage_partition *part, struct seglog_segm
 
 int seglog_segment_unlink(struct sti_storage_partition *part, int64_t base_offset)
 {
-    STI_ASSERT(!mutex_is_held(&part->side_mu));
+    STI_DEBUG_ASSERT(!mutex_is_held(&part->side_mu));
     static const char *const suffixes[] = {".timeindex", ".index", ".log"};
     char name[SEGLOG_NAME_LEN];
     int rc = 0;

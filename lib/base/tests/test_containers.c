@@ -205,27 +205,54 @@ static void test_locks_and_strands_belong_to_one_thread(void **state)
     pthread_mutex_unlock(&mu);
 }
 
-static void test_an_assertion_aborts_only_in_checked_builds(void **state)
+/* Run `check` in a child process. @return true if it has aborted */
+static bool aborts(void (*check)(void))
 {
-    (void)state;
     int status;
 
     pid_t child = fork();
     if (child == 0) {
         (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
         (void)signal(SIGABRT, SIG_DFL);
-        STI_ASSERT_LOCKED(&mu);
+        check();
         _exit(0);
     }
 
     assert_int_equal(waitpid(child, &status, 0), child);
-    assert_int_equal(WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT, STI_DEBUG_ASSERTIONS);
+    return WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT;
+}
+
+static void insert_twice(void)
+{
+    static struct list list;
+    static struct list_node node;
+
+    list_push_back(&list, &node);
+    list_push_back(&list, &node);
+}
+
+static void test_a_broken_invariant_aborts_in_every_build(void **state)
+{
+    (void)state;
+    assert_true(aborts(insert_twice));
+}
+
+static void check_free_lock(void)
+{
+    STI_ASSERT_LOCKED(&mu);
+}
+
+static void test_a_missing_lock_aborts_only_in_checked_builds(void **state)
+{
+    (void)state;
+    assert_int_equal(aborts(check_free_lock), STI_DEBUG_ASSERTIONS);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_an_assertion_aborts_only_in_checked_builds),
+        cmocka_unit_test(test_a_broken_invariant_aborts_in_every_build),
+        cmocka_unit_test(test_a_missing_lock_aborts_only_in_checked_builds),
         cmocka_unit_test(test_list),
         cmocka_unit_test(test_hash_has_the_published_values),
         cmocka_unit_test(test_a_message_is_read_across_every_split),
