@@ -57,8 +57,8 @@ build-asan: deps-test ## build everything with AddressSanitizer, UBSan and fault
 	@$(call variant,asan,-DSTREAMIT_ASAN=ON -DSTREAMIT_UBSAN=ON -DSTREAMIT_FAULTS=ON,all)
 
 # With fault points, at which tests kill the daemon. Never install this build.
-build-faults: deps-build ## build a daemon with fault points (part of `make test-full`)
-	@$(call variant,faults,-DSTREAMIT_FAULTS=ON,node)
+build-faults: deps-build ## build a daemon and the simulation with fault points (part of `make test-full`)
+	@$(call variant,faults,-DSTREAMIT_FAULTS=ON,node sim_cluster)
 
 run: configure ## build and run a node (CONFIG=etc/standalone.cfg)
 	@ninja -C $(BUILD) -j $(JOBS) node streamit

@@ -38,6 +38,9 @@ target_link_libraries(sim_blocking_plugin PRIVATE streamit_flags streamit_sdk Th
 set_target_properties(sim_blocking_plugin PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/plugins")
 streamit_test(sim_loaded LABELS sim release COMMAND test_loaded.py)
 
+# The long runs use the build with fault points, which also checks locks and strands.
+set(sim_checked "${STREAMIT_FAULT_BUILD}/tests/sim_cluster")
+
 # sim_test(NAME QUICK SEEDS [FULL LAST] [OPTION...]): the first SEEDS seeds of a scenario. A seed takes 0.2 to 1 s of a
 # core, and five times as long with sanitizers. So only the first QUICK seeds run in `make test` and with sanitizers;
 # NAME_slow has the others. NAME_full continues up to the seed LAST.
@@ -54,7 +57,8 @@ function(sim_test name quick seeds)
 
   if(ARG_FULL)
     math(EXPR next "${seeds} + 1")
-    streamit_test(${name}_full LABELS sim full TIMEOUT 3600 COMMAND ${command} ${next}-${ARG_FULL})
+    streamit_test(${name}_full LABELS sim full TIMEOUT 3600
+      COMMAND "${sim_checked}" ${ARG_UNPARSED_ARGUMENTS} --seeds ${next}-${ARG_FULL})
   endif()
 endfunction()
 
@@ -87,7 +91,8 @@ sim_test(sim_zones_transactions 1 12 --zones --transactions)
 sim_test(sim_moves 2 16 FULL 400 --moves)
 sim_test(sim_consumer_protocol 2 16 FULL 400 --consumer-protocol)
 sim_test(sim_full_disks 2 16 FULL 400 --full-disks)
-streamit_test(sim_moves_transactions_full LABELS sim full TIMEOUT 3600 COMMAND sim_cluster --moves --transactions --seeds 1-400)
+streamit_test(sim_moves_transactions_full LABELS sim full TIMEOUT 3600
+  COMMAND "${sim_checked}" --moves --transactions --seeds 1-400)
 
 if(SIM_CLUSTER)
   # The same with known bugs. Their objects are linked in place of those of the libraries.
