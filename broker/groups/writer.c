@@ -214,7 +214,7 @@ static bool is_stuck(const struct group_shard *shard, struct sti_err *err)
     }
 
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
-    uint32_t synced = snapshot.isr_count_min;
+    uint32_t synced = snapshot.isr_count;
     int32_t min = snapshot.min_insync;
     if (min <= 0 || synced >= (uint32_t)min) {
         return false;

@@ -302,7 +302,7 @@ struct broker_partition_snapshot {
     int32_t leader, leader_epoch, partition_epoch, min_insync;
     int32_t last_epoch; /* the leader epoch of the last batch */
     int32_t loss_epoch; /* see struct broker_role */
-    uint32_t isr_count, isr_count_min, replica_count;
+    uint32_t isr_count, replica_count;
     int32_t replicas[CATALOG_REPLICATION_MAX];
     int64_t log_start, local_start, high_watermark, written_end; /* see broker_log_start */
     int64_t unreadable;                                          /* see health.unreadable */

@@ -1003,10 +1003,10 @@ static void test_isr_changes(void **state)
     assert_int_equal(change_isr(fix, &op, &outcome, 1, 0), STI_E_STALE_EPOCH);
     assert_int_equal(produce_quorum(fix, 0), STI_OK);
 
-    /* While it is not known which one is in force, the smaller ISR counts. */
+    /* A smaller ISR refuses no records before it is in force: nobody may be there to decide. */
     FAKE_SET(fix->fm, commit_status, STI_E_TIMED_OUT);
     assert_int_equal(change_isr(fix, &op, &outcome, 0, 0), STI_E_TIMED_OUT);
-    assert_int_equal(produce_quorum(fix, 0), STI_E_NOT_ENOUGH_REPLICAS);
+    assert_int_equal(produce_quorum(fix, 0), STI_OK);
 
     FAKE_SET(fix->fm, commit_status, STI_OK);
     assert_int_equal(change_isr(fix, &op, &outcome, 0, 0), STI_OK);

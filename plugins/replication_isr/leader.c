@@ -2,7 +2,7 @@
  *
  * The high watermark is the smallest log end in the ISR. A position counts if it was sent in this
  * leader epoch and session, and was validated. While a change of the ISR is pending, the members of
- * the old and the new ISR count, and both sets need min.insync.replicas members.
+ * the old and the new ISR count. Only the old one needs min.insync.replicas members.
  *
  * Lag is measured without reading a clock in an append. `lag_target` is a past end of this log that
  * the replica has not reached. When it does, the current end becomes the next target. `ticks`
@@ -85,12 +85,10 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
         }
     }
 
+    /* A pending smaller ISR does not stop the watermark, because the members that would leave still
+     * limit it. Without a controller, that change stays pending after they have caught up. */
     int64_t min = part->min_insync;
-
-    /* The first watermark of a leader epoch ignores a pending smaller ISR: all members have the
-     * records below it, and consumers may have read them already. */
-    bool enough = part->isr_count >= min &&
-                  (part->next_count == 0 || part->next_count >= min || !part->watermark_reported);
+    bool enough = part->isr_count >= min;
     bool moves = enough && low > part->high_watermark;
 
     /* With too few members, it is unknown which records the previous leader has acknowledged.

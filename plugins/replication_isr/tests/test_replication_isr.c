@@ -308,6 +308,30 @@ static void test_too_few_replicas(void **state)
     finish(w);
 }
 
+/* Nobody decides the removal of two followers, so records are acknowledged when both have them. */
+static void test_followers_pause_without_a_controller(void **state)
+{
+    (void)state;
+    struct world *w = start();
+
+    w->deaf = true;
+    world_pause(w, 1, true);
+    world_pause(w, 2, true);
+    (void)world_produce(w, 0, 0, 10);
+    world_run(w, LAG_MAX * 2);
+
+    world_pause(w, 1, false);
+    world_run(w, SECOND);
+    assert_int_equal(committed(w, 0), 0);
+
+    world_pause(w, 2, false);
+    world_run(w, SECOND);
+    assert_int_equal(committed(w, 0), 10);
+
+    w->deaf = false;
+    finish(w);
+}
+
 /* A leader that was away blames nobody for it. */
 static void test_a_paused_leader(void **state)
 {
@@ -1031,6 +1055,7 @@ int main(void)
         cmocka_unit_test(test_idle_costs_nothing),
         cmocka_unit_test(test_a_follower_lags),
         cmocka_unit_test(test_too_few_replicas),
+        cmocka_unit_test(test_followers_pause_without_a_controller),
         cmocka_unit_test(test_a_paused_leader),
         cmocka_unit_test(test_double_failover),
         cmocka_unit_test(test_older_positions),

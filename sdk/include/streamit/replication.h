@@ -38,8 +38,8 @@
  * - A follower verifies and repairs its log with `fetch_part`. The leader's plugin responds with
  *   the result of `read` or `digest`.
  * - When a follower catches up or falls behind, the leader proposes a new ISR with `change_isr`.
- *   Until `role` shows a newer partition epoch, both the old and the new ISR count, for the high
- *   watermark and for min.insync.replicas.
+ *   Until `role` shows a newer partition epoch, both the old and the new ISR limit the high
+ *   watermark. The old one counts for min.insync.replicas.
  *
  * A new leader. Its high watermark dates from its time as a follower, and consumers may have seen a
  * higher one. So the broker reports no watermark until the plugin has called set_high_watermark in
