@@ -494,6 +494,8 @@ void broker_clock_compare(struct broker *broker, int64_t ahead_ms);
 
 /* Initialize struct broker_producer_ids. */
 void broker_producer_ids_init(struct broker *broker);
+/* Request a block unless enough IDs are left. After a failure, the next producer requests it. */
+void broker_producer_ids_reserve(struct broker *broker);
 /* Implements sti_broker.init_producer. After STI_OK, the result arrives through call->done.
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_THROTTLED */
 int broker_init_producer(void *self, struct sti_init_producer *call, struct sti_err *err);

@@ -270,6 +270,7 @@ static void join(struct broker *broker)
     }
 
     broker_record_contact(broker, sti_now_us(broker->host));
+    broker_producer_ids_reserve(broker);
     broker->cluster->callbacks->joined(broker);
 
     /* Whoever waits for this line must not be refused because the node is starting. */

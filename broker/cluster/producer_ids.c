@@ -5,8 +5,9 @@
  *
  * A node obtains IDs in blocks. The command for a block names its first ID, and is refused if that
  * ID was already allocated. So no block is ever handed out twice; the unused IDs are lost when the
- * process ends. The first producer after a start waits for a block to be committed. Later blocks
- * are requested before the current one runs out.
+ * process ends. A node requests its first block when it joins a cluster, so that producers can
+ * start while the cluster has no quorum. On a standalone node, the first producer waits for it.
+ * Later blocks are requested before the current one runs out.
  *
  * The first ID of a block is derived from the wall clock, because the metadata may be restored from
  * a backup that lacks recent blocks. Partitions still remember those producers. They would treat
@@ -169,6 +170,19 @@ static void block_request(struct broker_producer_ids *ids)
     if (rc != STI_OK) {
         free(command);
         (void)block_request_end(ids, rc, &err);
+    }
+}
+
+void broker_producer_ids_reserve(struct broker *broker)
+{
+    struct broker_producer_ids *ids = &broker->cluster->producer_ids;
+
+    pthread_mutex_lock(&ids->mu);
+    bool request = block_request_begin(ids);
+    pthread_mutex_unlock(&ids->mu);
+
+    if (request) {
+        block_request(ids);
     }
 }
 

@@ -388,7 +388,7 @@ static void test_nothing_is_raised(void **state)
     unsigned proposals = fix->fm->proposals;
     cl_start(fix);
     assert_int_equal(fix_leader(fix, "t", 0, NULL), 0);
-    assert_int_equal(fix->fm->proposals, proposals);
+    assert_int_equal(fix->fm->proposals, proposals + 1); /* a block of producer IDs */
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
 }
 
