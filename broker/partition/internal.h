@@ -143,11 +143,17 @@ void broker_batches_fail(struct broker_partition *part, struct broker_batch *bat
 void broker_watermarks_schedule(struct broker *broker);
 /* Remove all topics from the table, and drop their references. */
 void broker_table_clear(struct broker *broker);
-/* Check that this node may serve clients as the leader.
+/* Check that this node is the last known leader, and may return acknowledged records.
  * @param known_epoch  the leader epoch of the request, or -1
- * @return STI_OK, STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH, STI_E_UNAVAILABLE (the
- * controller is unreachable, and another node may be the leader)
+ * @return STI_OK, STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH, STI_E_UNAVAILABLE
  * @locks part->mu held */
+int broker_role_check_reading(const struct broker_partition *part, int32_t known_epoch,
+                              struct sti_err *err);
+/* Check that no other node can have taken over. A leader that was replaced without knowing it would
+ * report an old log end, and accept records that are truncated later.
+ * @return STI_OK, STI_E_UNAVAILABLE  @locks part->mu held */
+int broker_role_check_not_replaced(const struct broker_partition *part, struct sti_err *err);
+/* Both checks: this node may serve all requests as the leader. @locks part->mu held */
 int broker_role_check_serving(const struct broker_partition *part, int32_t known_epoch,
                               struct sti_err *err);
 

@@ -102,7 +102,7 @@ int broker_records_lost_error(const struct broker_partition *part, struct sti_er
                        part->topic, part->index);
 }
 
-int broker_role_check_serving(const struct broker_partition *part, int32_t known_epoch,
+int broker_role_check_reading(const struct broker_partition *part, int32_t known_epoch,
                               struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -129,17 +129,31 @@ int broker_role_check_serving(const struct broker_partition *part, int32_t known
             part->topic, part->index);
     }
 
-    /* A leader that was replaced without knowing it would accept records that are truncated
-     * later. */
-    if (broker_is_cut_off(broker, sti_now_us(broker->host)) && !is_sole_possible_leader(part)) {
-        return sti_err_set(
-            err, STI_E_UNAVAILABLE,
-            "%s-%d: this node has lost contact to the cluster, and another one may be "
-            "the leader now",
-            part->topic, part->index);
-    }
-
     return STI_OK;
+}
+
+int broker_role_check_not_replaced(const struct broker_partition *part, struct sti_err *err)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    const struct broker *broker = part->broker;
+
+    if (!broker->clustered || part->role->replica_count == 1) {
+        return STI_OK;
+    }
+    if (!broker_is_cut_off(broker, sti_now_us(broker->host)) || is_sole_possible_leader(part)) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "%s-%d: this node has lost contact to the cluster, and another one may be "
+                       "the leader now",
+                       part->topic, part->index);
+}
+
+int broker_role_check_serving(const struct broker_partition *part, int32_t known_epoch,
+                              struct sti_err *err)
+{
+    int rc = broker_role_check_reading(part, known_epoch, err);
+    return rc != STI_OK ? rc : broker_role_check_not_replaced(part, err);
 }
 
 int broker_role_check_follower(const struct broker_partition *part, int32_t epoch,
@@ -232,6 +246,16 @@ struct broker_activity broker_partition_activity(struct broker_partition *part)
     part->follower_read = false;
     pthread_mutex_unlock(&part->mu);
     return activity;
+}
+
+int broker_partition_check_reading(struct broker_partition *part, int32_t known_epoch,
+                                   struct broker_partition_snapshot *out, struct sti_err *err)
+{
+    pthread_mutex_lock(&part->mu);
+    int rc = broker_role_check_reading(part, known_epoch, err);
+    snapshot_fill(part, out);
+    pthread_mutex_unlock(&part->mu);
+    return rc;
 }
 
 int broker_partition_check_serving(struct broker_partition *part, int32_t known_epoch,

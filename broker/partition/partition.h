@@ -499,6 +499,9 @@ struct broker_partition_snapshot broker_partition_snapshot(struct broker_partiti
  * @param out  receives a snapshot from the same critical section; may be NULL */
 int broker_partition_check_serving(struct broker_partition *part, int32_t known_epoch,
                                    struct broker_partition_snapshot *out, struct sti_err *err);
+/* The same for broker_role_check_reading. `out` is required. */
+int broker_partition_check_reading(struct broker_partition *part, int32_t known_epoch,
+                                   struct broker_partition_snapshot *out, struct sti_err *err);
 /* Return the settings that the strand has applied. @locks takes part->mu */
 struct topic_config broker_partition_config(struct broker_partition *part);
 /* Return the activity, and begin its next period. @locks takes part->mu */

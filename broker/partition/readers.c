@@ -115,6 +115,29 @@ uint32_t broker_serving_followers(struct broker_partition *part, int64_t offset,
     return count;
 }
 
+/* Every later leader has the acknowledged records, so one that may have been replaced can return
+ * them. It must not say where the log ends, or that an offset is invalid.
+ * @return as broker_role_check_not_replaced */
+static int check_replaced_leader(const struct broker_partition *part,
+                                 const struct broker_reader *reader, int64_t offset,
+                                 struct broker_range *range, struct sti_err *err)
+{
+    int rc = broker_role_check_not_replaced(part, err);
+    if (rc == STI_OK || !range->only_reads) {
+        return rc;
+    }
+
+    /* If the last stable offset is unknown, the caller loads it and asks again. */
+    int64_t end = reader->end >= 0 ? reader->end : range->high_watermark;
+    if (offset < range->start || offset >= end || range->diverges) {
+        return rc;
+    }
+
+    range->may_be_replaced = true;
+    range->high_known = false;
+    return STI_OK;
+}
+
 int broker_readable_range(struct broker_partition *part, struct broker_reader *reader,
                           struct sti_fetch_row *data, struct broker_range *range,
                           struct sti_err *err)
@@ -150,7 +173,7 @@ int broker_readable_range(struct broker_partition *part, struct broker_reader *r
 
     int rc = STI_OK;
     if (!reader->follows) {
-        rc = broker_role_check_serving(part, data->leader_epoch, err);
+        rc = broker_role_check_reading(part, data->leader_epoch, err);
     }
     reader->opening = rc == STI_OK && part->state == BROKER_PART_OPENING;
 
@@ -170,6 +193,9 @@ int broker_readable_range(struct broker_partition *part, struct broker_reader *r
         range->diverges = !range->needs_epochs &&
                           broker_epochs_diverge(part, data->offset, data->last_epoch,
                                                 &range->diverging_offset, &range->diverging_epoch);
+        if (!reader->follows) {
+            rc = check_replaced_leader(part, reader, data->offset, range, err);
+        }
     }
     pthread_mutex_unlock(&part->mu);
     return rc;

@@ -42,8 +42,10 @@ struct broker_reader {
 /* The arguments and results of broker_readable_range. */
 struct broker_range {
     bool committed, drops_empty; /* in: STI_READ_COMMITTED, STI_FETCH_NO_EMPTY */
-    bool in_rack; /* in: the consumer is in the rack of this node, so a follower may serve it */
-    bool needs_epochs; /* broker_epochs_load must run before `diverges` is known */
+    bool in_rack;    /* in: the consumer is in the rack of this node, so a follower may serve it */
+    bool only_reads; /* in: a leader that may have been replaced may serve the caller */
+    bool may_be_replaced; /* it does so, and `high_known` is false */
+    bool needs_epochs;    /* broker_epochs_load must run before `diverges` is known */
     bool high_known, diverges;
     int64_t start, stable, high_watermark, written_end;
     int64_t empty_end; /* see broker_compacted_empty_end; 0 without drops_empty */

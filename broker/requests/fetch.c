@@ -550,6 +550,7 @@ static enum partition_step partition_prepare(struct broker_fetch_partition *part
         .committed = partition->fetch->call->isolation == STI_READ_COMMITTED,
         .drops_empty = drops_empty(partition),
         .in_rack = partition->fetch->in_rack,
+        .only_reads = true,
     };
 
     int rc = broker_readable_range(part, &partition->reader, out, &range, &err);
@@ -570,6 +571,9 @@ static enum partition_step partition_prepare(struct broker_fetch_partition *part
     out->bytes = 0; /* the partition may be read for a second time */
     out->next_offset = out->offset;
     out->next_last_epoch = -1;
+    if (out->struct_size > offsetof(struct sti_fetch_row, may_be_replaced)) {
+        out->may_be_replaced = range.may_be_replaced;
+    }
 
     if (partition->reader.opening) {
         broker_open_queue_prioritize(part);

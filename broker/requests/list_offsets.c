@@ -678,7 +678,11 @@ static void partition_process(struct broker_list_offsets *o, struct broker_parti
     struct broker_partition_snapshot snapshot;
 
     int32_t known_epoch = has_epochs(entry) ? entry->known_epoch : -1;
-    entry->status = broker_partition_check_serving(part, known_epoch, &snapshot, &entry->err);
+    if (!o->deletes && entry->timestamp_ms == STI_OFFSET_EARLIEST) {
+        entry->status = broker_partition_check_reading(part, known_epoch, &snapshot, &entry->err);
+    } else {
+        entry->status = broker_partition_check_serving(part, known_epoch, &snapshot, &entry->err);
+    }
     entry->leader_epoch = snapshot.leader_epoch;
 
     if (entry->status != STI_OK) {

@@ -110,13 +110,14 @@ static void partition_describe(struct broker_partition *part, const char *storag
         out->log_end = broker_log_end(part);
     }
 
-    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
+    struct broker_partition_snapshot snapshot;
+    bool serves = broker_partition_check_serving(part, -1, &snapshot, NULL) == STI_OK;
     out->storage = snapshot.storage.name;
     if (out->storage != NULL && strcmp(out->storage, storage) != 0) {
         out->bytes_to_move = out->bytes - MIN(out->bytes, broker_move_copied(part));
     }
 
-    if (snapshot.leads && !snapshot.high_known) {
+    if (snapshot.leads && !(serves && snapshot.high_known)) {
         out->high_watermark = -1;
     } else if (snapshot.leads && snapshot.readable) {
         out->last_stable = broker_stable_offset_load(part);

@@ -126,7 +126,8 @@ static void respond(struct kafka_request *request)
         partition->out->records.slices = partition->base.slices; /* empty, never null */
         partition->out->preferred_read_replica = partition->base.preferred_replica;
 
-        if (partition->base.status != STI_OK || partition->base.high_watermark < 0) {
+        bool is_new_leader = partition->base.high_watermark < 0 && !partition->base.may_be_replaced;
+        if (partition->base.status != STI_OK || is_new_leader) {
             partition_failed(request, partition, &leaders);
             continue;
         }

@@ -69,7 +69,7 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 22
+#define STI_BROKER_MINOR 23
 /* The oldest minor that is compatible with this header. Major 0 allows any change. */
 #define STI_BROKER_MINOR_MIN 20
 
@@ -253,7 +253,9 @@ struct sti_fetch_row {
     /* Since 0.21. Result: -1, or the node from which a consumer with a `rack` should fetch next.
      * With STI_OK it is a follower, and there are no slices. With NOT_LEADER it is the leader. */
     int32_t preferred_replica;
-    uint32_t reserved;
+    /* Since 0.23. Result, with STI_OK: 1 if another node may lead by now; else 0. The slices have
+     * acknowledged records, and the high watermark is unknown. */
+    uint32_t may_be_replaced;
 };
 
 /* A set of rows that the broker keeps from one fetch to the next. A fetch with a watch reads and
