@@ -357,13 +357,23 @@ void broker_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us)
  * callback of struct broker_partitions_callbacks. */
 bool broker_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count);
 /* Fail if this node is stalled, is about to be removed, or is cut off while other nodes may have a
- * newer cluster state. Clients must then not be given its view of the leaders.
+ * newer cluster state. It cannot tell then whether a topic exists.
  * @return STI_OK, STI_E_UNAVAILABLE */
 int broker_check_metadata_current(struct broker *broker, struct sti_err *err);
 /* The same check for calls that direct no client to a leader. It also passes before a removal, and
  * if the other nodes refuse connections: operators need the last known state when most nodes are
  * down. */
 int broker_check_last_known(struct broker *broker, struct sti_err *err);
+/* Judge this node's cluster state for clients that look for leaders. Unless it is current, `err`
+ * receives the error of broker_check_metadata_current. */
+enum sti_freshness broker_metadata_freshness(struct broker *broker, struct sti_err *err);
+/* Returns the node that a client should try for a partition, or -1. That is the leader. But if
+ * replicas may have taken over without this node's knowledge, half of the calls return one of them.
+ * See decisions/replication.md#without-a-quorum.
+ * @param may_read  the client may want only acknowledged records. Otherwise this node does not name
+ *                  itself while it may have been replaced. */
+int32_t broker_guess_leader(struct broker *broker, const struct catalog_partition *partition,
+                            bool may_read);
 /* Returns how long this node, as the controller, has known the current process of a node. */
 uint64_t broker_registered_for_us(struct broker *broker, const struct catalog_node *node);
 /* True if this node, as the controller, has not yet seen a node fenced for a whole session. */

@@ -33,8 +33,9 @@
 
 enum {
     PINGS_PER_SESSION = 8,
-    APPLY_SESSIONS = 2, /* session timeouts in which a node must apply a waiting command */
-    RETRY_US = 20000    /* the delay after a failed command */
+    APPLY_SESSIONS = 2,  /* session timeouts in which a node must apply a waiting command */
+    STALE_SESSIONS = 14, /* session timeouts for which a cut-off minority sends clients away */
+    RETRY_US = 20000     /* the delay after a failed command */
 };
 
 static void monitor_schedule(struct broker *broker, uint64_t due_us)
@@ -870,6 +871,87 @@ int broker_check_metadata_current(struct broker *broker, struct sti_err *err)
 int broker_check_last_known(struct broker *broker, struct sti_err *err)
 {
     return check_current(broker, true, err);
+}
+
+/* True if other nodes probably have a controller, although this node has none. Nothing proves the
+ * opposite, because nodes behind a broken network look like nodes that are down. */
+static bool expects_quorum_elsewhere(struct broker *broker, const struct catalog_image *image)
+{
+    struct broker_controller *c = &broker->cluster->controller;
+    uint64_t session = broker_session_us(broker);
+    uint64_t now = sti_now_us(broker->host);
+    uint32_t brokers = 0;
+    uint32_t silent = 0;
+    bool is_behind_others = false;
+
+    pthread_mutex_lock(&c->mu);
+    for (uint32_t i = 0; i < image->nodes->count; i++) {
+        const struct catalog_node *node = image->nodes->nodes[i];
+        if (node->fenced || node->controller_only) {
+            continue;
+        }
+
+        brokers++;
+        const struct broker_member *member = broker_member_find(c, node->id);
+        if (member != NULL && node->id != broker->host->node->node_id) {
+            bool responds = member->responded_us != 0 && member->responded_us + session > now;
+            silent += !responds && !member->refused;
+            is_behind_others |= member->applied > image->index;
+        }
+    }
+    pthread_mutex_unlock(&c->mu);
+
+    /* A minority is more often cut off than the only survivor. If that lasts, its clients have
+     * moved, and those that still come may have no other node. */
+    bool is_minority = 2 * silent >= brokers;
+    bool is_recent = now < atomic_load(&broker->contact_until_us) + STALE_SESSIONS * session;
+    return is_behind_others || (is_minority && is_recent);
+}
+
+enum sti_freshness broker_metadata_freshness(struct broker *broker, struct sti_err *err)
+{
+    if (broker_check_metadata_current(broker, err) == STI_OK) {
+        return STI_METADATA_CURRENT;
+    }
+    if (atomic_load(&broker->stalled) || is_ready_for_removal(broker)) {
+        return STI_METADATA_STALE;
+    }
+
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_node *self = catalog_node(image, broker->host->node->node_id);
+    bool registered = self != NULL && self->incarnation == broker->host->node->incarnation;
+    bool is_stale = !registered || expects_quorum_elsewhere(broker, image);
+
+    catalog_unref(image);
+    return is_stale ? STI_METADATA_STALE : STI_METADATA_LAST_KNOWN;
+}
+
+int32_t broker_guess_leader(struct broker *broker, const struct catalog_partition *partition,
+                            bool may_read)
+{
+    if (!broker->clustered || !broker_is_cut_off(broker, sti_now_us(broker->host))) {
+        return partition->leader;
+    }
+
+    int32_t candidates[CATALOG_REPLICATION_MAX];
+    uint32_t count = 0;
+    for (uint32_t set = partition->isr | partition->eligible; set != 0; set &= set - 1) {
+        int32_t id = partition->replicas[__builtin_ctz(set)];
+        if (!broker_confirm_leadership(broker, &id, 1)) {
+            candidates[count++] = id;
+        }
+    }
+    if (count == 0) {
+        return partition->leader;
+    }
+
+    /* In a fixed order, a client with a regular pattern of requests could always get the same. */
+    uint32_t choice;
+    broker->host->random(broker->host->ctx, &choice, sizeof choice);
+
+    bool leader_may_serve = may_read || partition->leader != broker->host->node->node_id;
+    choice %= leader_may_serve ? 2 * count : count;
+    return choice < count ? candidates[choice] : partition->leader;
 }
 
 uint64_t broker_registered_for_us(struct broker *broker, const struct catalog_node *node)

@@ -38,6 +38,9 @@ void state_topic_fini(struct state_topic *state_topic);
  * @return STI_OK, STI_E_UNAVAILABLE */
 int state_topic_find(struct state_topic *state_topic, const char *key, int32_t *index,
                      int32_t *leader, struct sti_err *err);
+/* The same for a client that asks where to go: see broker_guess_leader. */
+int state_topic_find_for_client(struct state_topic *state_topic, const char *key, int32_t *leader,
+                                struct sti_err *err);
 /* Return the coordinator with the next higher node id, or else the lowest; -1 if it is not known.
  * Clients follow this ring to list everything, so they need no permission to describe the
  * cluster. */

@@ -207,6 +207,26 @@ int state_topic_find(struct state_topic *state_topic, const char *key, int32_t *
     return STI_OK;
 }
 
+int state_topic_find_for_client(struct state_topic *state_topic, const char *key, int32_t *leader,
+                                struct sti_err *err)
+{
+    int32_t index;
+    int rc = state_topic_find(state_topic, key, &index, leader, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    const struct catalog_image *image = catalog_get(state_topic->broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, state_topic->name);
+    if (topic != NULL && index < topic->partition_count && topic->partitions[index].leader >= 0) {
+        *leader = broker_guess_leader(state_topic->broker, &topic->partitions[index],
+                                      /* may_read */ false);
+    }
+
+    catalog_unref(image);
+    return STI_OK;
+}
+
 int32_t state_topic_next_node(const struct state_topic *state_topic)
 {
     struct broker *broker = state_topic->broker;

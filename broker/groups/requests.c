@@ -1069,9 +1069,8 @@ int broker_group_call(void *self, struct sti_group_call *call, struct sti_err *e
     }
 
     if (rc == STI_OK && call->operation == STI_GROUP_FIND) {
-        int32_t index;
-        rc = state_topic_find(&broker->groups->coordinator.topic, call->group, &index, &leader,
-                              &reason);
+        rc = state_topic_find_for_client(&broker->groups->coordinator.topic, call->group, &leader,
+                                         &reason);
         group_call_end(call, rc, leader, &reason);
         return STI_OK;
     }

@@ -46,6 +46,12 @@ static bool has_flag(const struct metadata_call *m, uint32_t flag)
     return (m->call->flags & flag) != 0;
 }
 
+/* Only a current image shows that a topic does not exist. */
+static bool is_current(const struct metadata_call *m)
+{
+    return m->cluster.freshness == STI_METADATA_CURRENT;
+}
+
 /* Returns those of `operations` that the client may do. */
 static uint32_t permitted(const struct metadata_call *m, uint32_t operations, int resource,
                           const char *name)
@@ -227,10 +233,14 @@ static void show_partition(const struct metadata_call *m, const struct catalog_t
     const struct catalog_partition *p = &topic->partitions[index];
     uint32_t staying = catalog_replica_mask(catalog_final_replica_count(p));
 
+    int32_t leader = has_flag(m, STI_TOPOLOGY_GUESS)
+                         ? broker_guess_leader(m->broker, p, /* may_read */ true)
+                         : p->leader;
+
     /* A client has no address for a node that is not listed, so such a leader counts as none. */
     struct sti_topology_partition out = {.struct_size = sizeof out,
                                          .partition = index,
-                                         .leader = is_listed(m, p->leader) ? p->leader : -1,
+                                         .leader = is_listed(m, leader) ? leader : -1,
                                          .leader_epoch = p->leader_epoch,
                                          .replicas = p->replicas,
                                          .replica_count = p->replica_count,
@@ -320,6 +330,9 @@ static int missing_status(struct metadata_call *m, const char *name)
     if (rc != STI_OK) {
         return rc;
     }
+    if (!is_current(m)) {
+        return STI_E_UNAVAILABLE;
+    }
     if (!has_flag(m, STI_TOPOLOGY_CREATE)) {
         return STI_E_UNKNOWN_TOPIC;
     }
@@ -352,7 +365,7 @@ static void show_named(struct metadata_call *m, uint32_t index)
 
     /* Authorize an unknown name too, so that a refusal does not reveal which topics exist. */
     if (name == NULL) {
-        out.status = STI_E_UNKNOWN_TOPIC;
+        out.status = is_current(m) ? STI_E_UNKNOWN_TOPIC : STI_E_UNAVAILABLE;
     } else if (!has_flag(m, STI_TOPOLOGY_OPERATOR)) {
         out.status = broker_authorize_action(m->broker, call->request, STI_OP_DESCRIBE,
                                              STI_RESOURCE_TOPIC, name, NULL, NULL);
@@ -541,15 +554,9 @@ static int check_access(struct broker *broker, const struct sti_topology *call, 
 
     /* An operator sees all topics. For other clients, each topic is authorized later. */
     if (is_operator) {
-        rc = broker_authorize(broker, call->request, STI_OP_DESCRIBE, "", err);
-    } else {
-        rc = broker_check_auth_plugin(broker, err);
+        return broker_authorize(broker, call->request, STI_OP_DESCRIBE, "", err);
     }
-    if (rc != STI_OK) {
-        return rc;
-    }
-
-    return broker_check_metadata_current(broker, err);
+    return broker_check_auth_plugin(broker, err);
 }
 
 int broker_metadata(void *self, struct sti_topology *call, struct sti_err *err)
@@ -560,6 +567,11 @@ int broker_metadata(void *self, struct sti_topology *call, struct sti_err *err)
     int rc = check_access(broker, call, err);
     if (rc != STI_OK) {
         return rc;
+    }
+
+    enum sti_freshness freshness = broker_metadata_freshness(broker, err);
+    if (freshness == STI_METADATA_STALE && (call->flags & STI_TOPOLOGY_ANY_FRESHNESS) == 0) {
+        return STI_E_UNAVAILABLE;
     }
 
     const struct catalog_image *image = catalog_get(broker->catalog);
@@ -575,6 +587,7 @@ int broker_metadata(void *self, struct sti_topology *call, struct sti_err *err)
     m->broker = broker;
     m->call = call;
     m->image = image;
+    m->cluster.freshness = freshness;
     m->slot_count = slot_count;
     sti_err_clear(&call->err);
     run(&m->fair_task.task);

@@ -364,6 +364,49 @@ static struct fixture *controller_new(void)
     return fix;
 }
 
+static void test_freshness_without_a_controller(void **state)
+{
+    (void)state;
+    struct fixture *fix = controller_new();
+    struct broker *broker = fix->self;
+
+    assert_int_equal(other_registers(fix, THIRD, 8, 10), STI_OK);
+    wait_dialed(fix, THIRD);
+    assert_int_equal(broker_metadata_freshness(broker, NULL), STI_METADATA_CURRENT);
+
+    /* Both other nodes are silent, so they probably go on without this one. */
+    atomic_store(&broker->contact_until_us, sti_now_us(&fix->host) - 1);
+    assert_int_equal(broker_metadata_freshness(broker, NULL), STI_METADATA_STALE);
+
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    respond_to_ping(fix, OTHER, 7, 1, false);
+    assert_int_equal(broker_metadata_freshness(broker, NULL), STI_METADATA_LAST_KNOWN);
+
+    /* A node with a newer state proves it. */
+    fake_peer_state(fix->fp, THIRD, STI_PEER_UP, 8);
+    respond_to_ping(fix, THIRD, 8, 1000, false);
+    assert_int_equal(broker_metadata_freshness(broker, NULL), STI_METADATA_STALE);
+
+    fix_free(fix);
+}
+
+static void test_a_node_that_stays_alone_admits_clients(void **state)
+{
+    (void)state;
+    struct fixture *fix = cluster_new();
+    fix_start(fix);
+    fix_wait_serving(fix);
+    assert_int_equal(other_registers(fix, OTHER, 7, 9), STI_OK);
+    wait_dialed(fix, OTHER);
+
+    struct broker *broker = fix->self;
+    atomic_store(&broker->contact_until_us,
+                 sti_now_us(&fix->host) - 15 * broker_session_us(broker));
+    assert_int_equal(broker_metadata_freshness(broker, NULL), STI_METADATA_LAST_KNOWN);
+
+    fix_free(fix);
+}
+
 static void test_a_silent_node_delays_changes_once(void **state)
 {
     struct fixture *fix = controller_new();
@@ -1267,6 +1310,8 @@ int main(void)
         cmocka_unit_test(test_new_nodes_do_not_open_a_secured_cluster),
         cmocka_unit_test(test_leaves_in_order),
         cmocka_unit_test(test_refuses_without_contact),
+        cmocka_unit_test(test_freshness_without_a_controller),
+        cmocka_unit_test(test_a_node_that_stays_alone_admits_clients),
         cmocka_unit_test(test_a_leaving_node_without_replicas_refuses_metadata),
         cmocka_unit_test(test_a_response_that_overtakes_the_monitor_fences_no_node),
         cmocka_unit_test(test_a_silent_node_delays_changes_once),

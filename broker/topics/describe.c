@@ -307,6 +307,24 @@ static bool leads_locally(struct broker *broker, const char *name, int32_t parti
     return leads;
 }
 
+/* True if each replica that could take over has confirmed that it has no newer cluster state. */
+static bool is_leader_confirmed(struct broker *broker, const char *name, int32_t partition)
+{
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, name);
+    bool confirmed = topic != NULL && partition >= 0 && partition < topic->partition_count;
+
+    if (confirmed) {
+        const struct catalog_partition *p = &topic->partitions[partition];
+        for (uint32_t set = p->isr | p->eligible; confirmed && set != 0; set &= set - 1) {
+            confirmed = broker_confirm_leadership(broker, &p->replicas[__builtin_ctz(set)], 1);
+        }
+    }
+
+    catalog_unref(image);
+    return confirmed;
+}
+
 int broker_find_leader(void *self, const struct sti_request *request, const char *name,
                        int32_t partition, struct sti_node_info *out, struct sti_err *err)
 {
@@ -321,9 +339,12 @@ int broker_find_leader(void *self, const struct sti_request *request, const char
         return rc;
     }
 
-    /* Stale metadata could name a wrong leader, so the client must ask another node. */
-    bool is_stale = broker_check_metadata_current(broker, err) != STI_OK;
-    if (is_stale && !leads_locally(broker, name, partition)) {
+    /* Old metadata could name a wrong leader, so the client must ask another node. */
+    enum sti_freshness freshness = broker_metadata_freshness(broker, err);
+    bool is_known =
+        freshness == STI_METADATA_CURRENT ||
+        (freshness == STI_METADATA_LAST_KNOWN && is_leader_confirmed(broker, name, partition));
+    if (!is_known && !leads_locally(broker, name, partition)) {
         return STI_E_UNAVAILABLE;
     }
 

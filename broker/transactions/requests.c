@@ -382,7 +382,7 @@ static int route(struct broker *broker, const struct catalog_image *image,
         return rc;
     }
     if (call->operation == STI_TRANSACTION_FIND) {
-        return state_topic_find(&coordinator->topic, id, &index, &call->leader_hint, &call->err);
+        return state_topic_find_for_client(&coordinator->topic, id, &call->leader_hint, &call->err);
     }
 
     rc = coordinator_route(coordinator, id, &index, &call->leader_hint, &call->err);

@@ -29,6 +29,9 @@ enum {
     WINDOW_BASE_BYTES = 512 << 10,
     RECHECK_US = 1000000,
     SLOW_QUERY_US = 500000,
+    QUIET_US =
+        60000, /* longer than a usual round trip, and shorter than a client's retry backoff */
+    SEND_AWAY_MAX_US = 1000000,
     REVOKED_US = 10000000 /* the time to read responses after the credentials were revoked */
 };
 
@@ -211,6 +214,35 @@ uint64_t kafka_conn_check_idle(struct kafka_conn *conn)
     return UINT64_MAX;
 }
 
+void kafka_conn_send_away(struct kafka_conn *conn)
+{
+    if (conn->sent_away_us == 0) {
+        conn->sent_away_us = net_now_us(&conn->base);
+        net_check_at(&conn->base, conn->sent_away_us + QUIET_US);
+    }
+}
+
+/* Close a connection that was sent away. A response often causes the next request, and a client
+ * may wait for this node if that one is lost.
+ * @return the time at which to call this again, or UINT64_MAX */
+static uint64_t check_sent_away(struct kafka_conn *conn)
+{
+    if (conn->sent_away_us == 0 || conn->ending) {
+        return UINT64_MAX;
+    }
+
+    uint64_t now_us = net_now_us(&conn->base);
+    uint64_t used_us = conn->active > 0 ? now_us : MAX(conn->base.read_us, conn->sent_away_us);
+    uint64_t due_us = MIN(used_us + QUIET_US, conn->sent_away_us + SEND_AWAY_MAX_US);
+    if (now_us < due_us) {
+        return due_us;
+    }
+
+    kafka_conn_fail(conn, KAFKA_CLOSE_FAILED,
+                    "the metadata of this node may be outdated: connect to another node");
+    return UINT64_MAX;
+}
+
 static uint64_t on_check(struct net_conn *base)
 {
     struct kafka_conn *conn = conn_of(base);
@@ -235,9 +267,10 @@ static uint64_t on_check(struct net_conn *base)
         recheck(conn);
     }
 
+    uint64_t close_us = check_sent_away(conn);
     uint64_t idle_us = kafka_conn_check_idle(conn);
     uint64_t due_us = MIN(stall_us(conn), recheck_us(conn));
-    due_us = MIN(due_us, idle_us);
+    due_us = MIN(due_us, MIN(idle_us, close_us));
     return conn->throttled_us != 0 ? MIN(conn->throttled_us, due_us) : due_us;
 }
 

@@ -42,6 +42,7 @@ struct kafka_conn {
     uint64_t funded_us;    /* when `frame` got its memory */
     uint64_t resumed_us;   /* when the last pause ended */
     uint64_t throttled_us; /* nothing is read before this time; 0: not throttled */
+    uint64_t sent_away_us; /* the first call of kafka_conn_send_away; 0: none */
     uint64_t checked_us;   /* the last check of the credentials */
 
     /* requests */
@@ -60,6 +61,8 @@ extern const struct net_protocol kafka_protocol;
 
 /* Read no further request, and close after the responses to the earlier ones. */
 void kafka_conn_fail(struct kafka_conn *conn, enum kafka_close why, const char *reason);
+/* Close the connection when the client pauses between requests, or else after a second. */
+void kafka_conn_send_away(struct kafka_conn *conn);
 /* A request has made progress: continue reading, if that is possible now. */
 void kafka_conn_update(struct kafka_conn *conn);
 /* Mark a connection without requests as idle, unless it may hold locks of a queue, which a close

@@ -208,6 +208,12 @@ static void finish(struct kafka_request *request)
         net_check_at(&conn->base, conn->throttled_us);
     }
 
+    const struct kafka_schema *schema = request->api->schema;
+    conn->session.uses_records |= schema == &kafka_schema_produce || schema == &kafka_schema_fetch;
+    if (request->sends_away) {
+        kafka_conn_send_away(conn);
+    }
+
     if (request->close_reason != NULL) {
         kafka_conn_fail(conn, KAFKA_CLOSE_FAILED, request->close_reason);
     }

@@ -39,9 +39,10 @@ struct kafka_request {
     int16_t version;
     bool trimmed; /* batches that the node had no memory for are empty; see codec/trim.h */
     uint32_t retry_after_ms; /* the broker sets it through `context` */
-    void *body;     /* struct kafka_X_request; its bytes and records last until the handler ends */
-    void *response; /* struct kafka_X_response, with its defaults */
-    void *state;    /* for the handler */
+    void *body;      /* struct kafka_X_request; its bytes and records last until the handler ends */
+    void *response;  /* struct kafka_X_response, with its defaults */
+    void *state;     /* for the handler */
+    bool sends_away; /* set it to close the connection soon after the response, between requests */
 
     /* Optional, for a request that waits. Set it in a step on the loop. If the connection closes or
      * drains, it is cleared and called on the loop, but only between the return of a step and the

@@ -38,6 +38,11 @@ struct kafka_session {
     void (*share_free)(void *share);
     uint64_t share_locks_end_us; /* the share session has no locks after this time */
 
+    /* For the handler of Metadata. */
+    bool admitted;               /* ApiVersions 3 or later has had a response */
+    bool uses_records;           /* the client has sent Produce or Fetch */
+    uint32_t old_metadata_count; /* responses in a row whose state was not current */
+
     /* Handlers may read the rest. */
     struct kafka_listener *listener;
     struct sti_credentials credentials;

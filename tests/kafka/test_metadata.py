@@ -484,6 +484,10 @@ class Cluster(ClusterCase):
         cluster = self.cluster(patient=False, proxied=True).start()
         cluster.wait_voters()
         self.wait_brokers(cluster[1], cluster.running)
+        software = {"client_software_name": "test", "client_software_version": "1"}
+        admitted, finder = (self.enterContext(kafka_wire.Connection(cluster[1].kafka)) for _ in range(2))
+        for wire in admitted, finder:
+            wire.call("ApiVersions", 3, **software)
         cluster.cut(1)
 
         def closes(api, version, **fields):
@@ -491,10 +495,17 @@ class Cluster(ClusterCase):
                 wire.send(api, version, **fields)
                 return wire.is_closed()
 
-        software = {"client_software_name": "test", "client_software_version": "1"}
         harness.until("node 1 refuses new clients", lambda: closes("ApiVersions", 3, **software))
         harness.until("node 1 refuses Metadata", lambda: closes("Metadata", 12, topics=[]))
         self.assertFalse(closes("ApiVersions", 0), "an old client would take the node for Kafka 0.9")
+
+        # librdkafka would repeat a request without a response at this node until the cut ends.
+        self.assertEqual(len(admitted.call("Metadata", 12, topics=[])["brokers"]), 3)
+        self.assertTrue(admitted.is_closed())
+
+        # A transactional producer would get its former coordinator again and again.
+        finder.call("FindCoordinator", 3, key="id", key_type=1)
+        self.assertTrue(finder.is_closed())
 
         self.wait_brokers(cluster[2], [cluster[2], cluster[3]])
         cluster.heal()

@@ -1,7 +1,7 @@
 /* api_versions.c -- the APIs that are served, and ApiVersions, which lists them. */
 #include "api_versions.h"
 
-#include "../request.h"
+#include "metadata_view.h"
 
 /* clang-format off */
 #define API(name, flags) {&kafka_schema_##name, kafka_handle_##name, flags}
@@ -206,28 +206,8 @@ static void respond_versions(struct kafka_request *request)
     kafka_respond(request);
 }
 
-/* Only the status matters. A call that ends here counts for no quota. */
-static bool on_probe_begin(struct sti_topology *call, const struct sti_topology_cluster *cluster)
-{
-    (void)call;
-    (void)cluster;
-    return false;
-}
-
-static void on_probe_done(struct sti_topology *call)
-{
-    struct kafka_request *request = call->user;
-
-    if (call->status == STI_E_UNAVAILABLE) {
-        kafka_disconnect(request, call->err.msg);
-    } else {
-        respond_versions(request);
-    }
-}
-
-/* A node that refuses Metadata also refuses this first request of a connection. Otherwise
- * librdkafka takes the node for usable and spends all retries of a Metadata request on it. A new
- * consumer then joins its group only at the next periodic refresh, after five minutes. */
+/* A node with stale metadata refuses this first request of a connection, so that the client chooses
+ * another node. Refusing Metadata would be too late: see kafka_handle_metadata. */
 void kafka_handle_api_versions(struct kafka_request *request)
 {
     /* Older clients, such as kafka-python 2.0, take a closed connection for a sign of Kafka 0.9. */
@@ -236,20 +216,12 @@ void kafka_handle_api_versions(struct kafka_request *request)
         return;
     }
 
-    struct sti_topology *call = kafka_alloc(request, 1, sizeof *call);
-    if (call == NULL) {
-        kafka_disconnect(request, "out of memory");
+    struct sti_err err;
+    if (kafka_metadata_is_stale(request, &err)) {
+        kafka_disconnect(request, err.msg);
         return;
     }
 
-    *call = (struct sti_topology){.struct_size = sizeof *call,
-                                  .request = &request->context,
-                                  .begin = on_probe_begin,
-                                  .done = on_probe_done,
-                                  .user = request};
-    int rc = kafka_broker(request)->metadata(kafka_broker_self(request), call, &call->err);
-    if (rc != STI_OK) {
-        call->status = rc;
-        on_probe_done(call);
-    }
+    request->session->admitted = true;
+    respond_versions(request);
 }

@@ -133,6 +133,9 @@ static void respond(struct kafka_request *request)
         }
 
         partition_succeeded(fetch, partition);
+        if (partition->base.may_be_replaced) { /* name no other leader while records are left */
+            request->session->old_metadata_count = 0;
+        }
 
         /* Only the first batch of a response may exceed the limit of its partition. */
         if (partition->base.slice_count > 0 &&

@@ -12,6 +12,9 @@ enum {
     FIRST_VERSION_WITH_IDS = 12, /* versions 10 and 11 have the fields, but may not use them */
     ENDPOINT_BROKERS = 1,
     ENDPOINT_CONTROLLERS = 2,
+    /* A tool asks no more often than this, and gets the last known leaders. A client that goes on
+     * asking has had no success with them. */
+    RESPONSES_BEFORE_GUESS = 3,
     REFUSED_TOPIC_BYTES = 128
 };
 
@@ -111,9 +114,29 @@ static bool fill_topic(const struct kafka_snapshot *s, const struct kafka_snapsh
     return true;
 }
 
+/* True if the client is better off at another node. A node that lacks a topic cannot name a replica
+ * to try. But without a quorum all nodes lack it, so records of other topics must go on. */
+static bool should_send_away(const struct kafka_snapshot *s)
+{
+    if (s->freshness != STI_METADATA_LAST_KNOWN) {
+        return s->freshness == STI_METADATA_STALE;
+    }
+
+    bool lacks_topic = false;
+    for (uint32_t i = 0; i < s->topic_count; i++) {
+        lacks_topic |= s->topics[i].info.status == STI_E_UNAVAILABLE;
+    }
+    return lacks_topic && !s->request->session->uses_records;
+}
+
 static void respond_metadata(struct kafka_snapshot *s)
 {
     struct kafka_metadata_response *response = s->request->response;
+    struct kafka_session *session = s->request->session;
+
+    bool is_current = s->freshness == STI_METADATA_CURRENT;
+    session->old_metadata_count = is_current ? 0 : session->old_metadata_count + 1;
+    s->request->sends_away = should_send_away(s);
 
     response->cluster_id = s->cluster_id;
     response->controller_id = s->controller;
@@ -222,6 +245,15 @@ void kafka_handle_metadata(struct kafka_request *request)
     s->call.cluster_operations =
         body->include_cluster_authorized_operations ? CLUSTER_OPERATIONS : 0;
     s->call.topic_operations = body->include_topic_authorized_operations ? TOPIC_OPERATIONS : 0;
+
+    /* librdkafka repeats a Metadata request only at the same node, and meanwhile asks no other node
+     * for its topics. So a client that was admitted always gets a response. */
+    if (request->session->admitted) {
+        s->call.flags |= STI_TOPOLOGY_ANY_FRESHNESS;
+    }
+    if (request->session->old_metadata_count >= RESPONSES_BEFORE_GUESS) {
+        s->call.flags |= STI_TOPOLOGY_GUESS;
+    }
 
     if (name_topics(request, by_id, &s->call)) {
         kafka_snapshot_take(s, respond_metadata);

@@ -38,6 +38,7 @@ static bool on_begin(struct sti_topology *call, const struct sti_topology_cluste
     }
 
     s->cluster_id = copy_text(s, cluster->cluster_id);
+    s->freshness = cluster->freshness;
     s->controller = cluster->controller;
     s->cluster_operations = cluster->operations;
     s->nodes = allocate(s, cluster->node_count, sizeof *s->nodes);
@@ -161,6 +162,32 @@ void kafka_snapshot_take(struct kafka_snapshot *snapshot,
     /* This also covers the broker's memory. */
     snapshot->needed = (uint64_t)snapshot->call.count * TOPIC_BYTES;
     attempt(snapshot->request);
+}
+
+/* Only the status matters. A call that ends here counts for no quota. */
+static bool on_probe_begin(struct sti_topology *call, const struct sti_topology_cluster *cluster)
+{
+    (void)call;
+    (void)cluster;
+    return false;
+}
+
+static void on_probe_done(struct sti_topology *call)
+{
+    (void)call;
+}
+
+bool kafka_metadata_is_stale(struct kafka_request *request, struct sti_err *err)
+{
+    /* A call without topics ends before it returns. */
+    struct sti_topology call = {.struct_size = sizeof call,
+                                .request = &request->context,
+                                .begin = on_probe_begin,
+                                .done = on_probe_done};
+    int rc = kafka_broker(request)->metadata(kafka_broker_self(request), &call, &call.err);
+
+    *err = call.err;
+    return (rc == STI_OK ? call.status : rc) == STI_E_UNAVAILABLE;
 }
 
 void kafka_snapshot_select(struct kafka_snapshot *snapshot, const char *topic,

@@ -28,6 +28,7 @@ struct kafka_snapshot {
     const char *cluster_id;
     int32_t controller;
     uint32_t cluster_operations;
+    uint32_t freshness; /* enum sti_freshness */
     struct sti_topology_node *nodes;
     struct sti_topology_disk *disks;
     struct kafka_snapshot_topic *topics;
@@ -49,6 +50,9 @@ struct kafka_snapshot *kafka_snapshot_new(struct kafka_request *request);
  * closes instead, so that the client asks another node. */
 void kafka_snapshot_take(struct kafka_snapshot *snapshot,
                          void (*respond)(struct kafka_snapshot *snapshot));
+
+/* True if clients should ask another node for leaders and coordinators; `err` then says why. */
+bool kafka_metadata_is_stale(struct kafka_request *request, struct sti_err *err);
 
 /* Set `selected` of some partitions; unknown ones are ignored. Only with STI_TOPOLOGY_ALL, where
  * the topics are sorted by name. */

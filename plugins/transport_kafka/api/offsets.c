@@ -1,5 +1,6 @@
 /* offsets.c -- FindCoordinator, OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete. */
 #include "group_call.h"
+#include "metadata_view.h"
 #include "partitions.h"
 #include "transaction_call.h"
 
@@ -134,6 +135,10 @@ void kafka_handle_find_coordinator(struct kafka_request *request)
                                 kafka_handle_find_coordinator)) {
         return;
     }
+
+    /* A client keeps asking on this connection, and need not send Metadata in between. */
+    struct sti_err err;
+    request->sends_away = kafka_metadata_is_stale(request, &err);
 
     response->coordinators =
         KAFKA_NEW(request, kafka_find_coordinator_response_coordinators, count);

@@ -918,7 +918,7 @@ struct sti_broker {
     /* Show the nodes, and topics by name, by id or all: see broker_topology.h.
      * Statuses: RESOURCE_EXHAUSTED (`begin` has refused), UNAVAILABLE, THROTTLED, TIMED_OUT,
      * CANCELLED, NO_MEMORY.
-     * @return STI_OK; STI_E_UNAVAILABLE (also if the node is cut off from its cluster: ask another
+     * @return STI_OK; STI_E_UNAVAILABLE (also if the state is STI_METADATA_STALE: ask another
      * node), STI_E_PERMISSION_DENIED, STI_E_THROTTLED, STI_E_NO_MEMORY: done never runs */
     int (*metadata)(void *self, struct sti_topology *call, struct sti_err *err);
     /* Find the leader of a partition.

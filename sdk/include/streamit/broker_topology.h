@@ -32,6 +32,18 @@ extern "C" {
 #define STI_TOPOLOGY_STORAGE 0x8u
 /* Also list fenced nodes. They do not count as "among the nodes" below. */
 #define STI_TOPOLOGY_FENCED 0x10u
+/* Since 0.23. Show the state even if it is STI_METADATA_STALE. */
+#define STI_TOPOLOGY_ANY_FRESHNESS 0x20u
+/* Since 0.23. For a client that keeps asking a node without contact to a controller: `leader` may
+ * be a replica that could have taken over. The client then learns the current state there. */
+#define STI_TOPOLOGY_GUESS 0x40u
+
+/* How far clients can rely on the cluster state of a node. */
+enum sti_freshness {
+    STI_METADATA_CURRENT = 0,
+    STI_METADATA_LAST_KNOWN = 1, /* the cluster may have no quorum, and then no newer state */
+    STI_METADATA_STALE = 2       /* another node probably serves clients better */
+};
 
 /* A node that clients can use: it is not fenced, takes partitions, and has a listener with the name
  * of the requesting one. */
@@ -62,13 +74,14 @@ struct sti_topology_cluster {
     uint32_t node_count, disk_count;
     uint64_t topic_count, partition_count; /* the most that the call will show */
     uint32_t operations; /* the permitted ones of cluster_operations; none without DESCRIBE */
-    uint32_t reserved;
+    uint32_t freshness;  /* since 0.23: enum sti_freshness */
 };
 
 struct sti_topology_topic {
     uint32_t struct_size;
     /* STI_OK, UNKNOWN_TOPIC, INVALID_ARGUMENT (no topic can have this name), PERMISSION_DENIED,
-     * THROTTLED (audit log), UNAVAILABLE (it is being created), or a status of create_topic. */
+     * THROTTLED (audit log), UNAVAILABLE (it is being created, or a newer state may have it), or a
+     * status of create_topic. */
     int32_t status;
     const char *name;     /* with an error, the caller's pointer; NULL if it gave an id */
     uint8_t topic_id[16]; /* with an error, the caller's id; zero if it gave a name */

@@ -1,0 +1,135 @@
+#!/usr/bin/python3
+"""Clients of a node whose metadata has stopped, because the cluster has no quorum or the node was removed."""
+
+import os
+import sys
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import confluent_kafka
+import harness
+import kafka_wire
+from cluster import PATIENT_VOTERS, ClusterCase
+
+OFFSETS_TOPIC = "__consumer_offsets"
+LATEST = -1
+NONE, LEADER_NOT_AVAILABLE = 0, 5
+
+
+def describe(wire, topic):
+    return wire.call("Metadata", 12, topics=[{"name": topic}])["topics"][0]
+
+
+def fetch(wire, topic, offset):
+    partition = {"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1000}
+    response = wire.call("Fetch", 11, max_bytes=1000, topics=[{"topic": topic, "partitions": [partition]}])
+    return response["responses"][0]["partitions"][0]
+
+
+def log_end(wire, topic):
+    partition = {"partition_index": 0, "timestamp": LATEST}
+    response = wire.call("ListOffsets", 5, replica_id=-1, topics=[{"name": topic, "partitions": [partition]}])
+    return response["topics"][0]["partitions"][0]["offset"]
+
+
+class Quorum(ClusterCase):
+    def connect(self, node):
+        return self.enterContext(kafka_wire.Connection(node.kafka))
+
+    def consumer(self, node):
+        options = {"group.id": "g", "auto.offset.reset": "earliest", "enable.auto.commit": False, "log_level": 0}
+        consumer = confluent_kafka.Consumer({"bootstrap.servers": node.kafka, **options})
+        self.addCleanup(consumer.close)
+        return consumer
+
+    def assert_reads(self, consumer, value):
+        self.assertEqual([message.value() for message in consumer.consume(1, harness.WAIT_S)], [value])
+
+    def test_the_last_of_three_nodes_serves_what_needs_no_election(self):
+        cluster = self.cluster(patient=False, sets=[PATIENT_VOTERS]).start()
+        cluster.wait_voters()
+        self.cli(cluster.servers, "create-topic", "replicated", "--partitions=1", "--replication=3")
+        self.cli(cluster.servers, "create-topic", "single", "--partitions=3", "--replication=1")
+        self.cli(cluster.servers, "produce", "replicated", "--no-idempotence", data=b"before\n")
+        self.connect(cluster[1]).call("FindCoordinator", 3, key="g")
+        cluster.wait_in_sync(OFFSETS_TOPIC)
+        own = {row["replicas"][0]: row["partition"] for row in cluster.wait_in_sync("single")}
+        node = cluster[cluster.wait_in_sync("replicated")[0]["leader"]]
+
+        # Both pause first, so that neither is fenced.
+        others = [other for other in cluster.running if other is not node]
+        for other in others:
+            other.pause()
+        for other in others:
+            other.kill()
+        wire = self.connect(node)
+        harness.until("the leader does not report its log end", lambda: log_end(wire, "replicated") == -1)
+
+        with self.subTest("acknowledged records are read, but the end is unknown"):
+            result = fetch(wire, "replicated", 0)
+            self.assertEqual(len(kafka_wire.records_of(result["records"])), 1)
+            self.assertEqual(result["high_watermark"], -1)
+            self.assertNotEqual(fetch(wire, "replicated", 1)["error_code"], NONE)
+            self.assertEqual(fetch(wire, "replicated", 2)["error_code"], fetch(wire, "replicated", 1)["error_code"])
+
+        with self.subTest("a tool gets the last known state"):
+            self.assertEqual(describe(wire, "replicated")["partitions"][0]["leader_id"], node.id)
+            self.assertEqual(describe(wire, "missing")["error_code"], LEADER_NOT_AVAILABLE)
+
+        # To this node, the others could as well run behind a firewall.
+        with self.subTest("a client that keeps asking gets each possible leader"):
+            leaders = {describe(wire, "replicated")["partitions"][0]["leader_id"] for _ in range(200)}
+            self.assertEqual(leaders, set(cluster.nodes))
+
+        with self.subTest("and each possible coordinator"):
+            asker = self.connect(node)
+            coordinators = {asker.call("FindCoordinator", 3, key="g")["node_id"] for _ in range(200)}
+            self.assertEqual(coordinators, {other.id for other in others})
+
+        with self.subTest("a client that only waits for a topic is sent away"):
+            waiter = self.connect(node)
+            describe(waiter, "missing")
+            self.assertTrue(waiter.is_closed())
+
+        with self.subTest("new Kafka clients"):
+            options = {"bootstrap.servers": node.kafka, "enable.idempotence": True, "log_level": 0}
+            producer = confluent_kafka.Producer(options)
+            producer.produce("single", b"kafka", partition=own[node.id])
+            self.assertEqual(producer.flush(harness.WAIT_S), 0)
+
+            consumer = self.consumer(node)
+            consumer.assign([confluent_kafka.TopicPartition("replicated", 0, confluent_kafka.OFFSET_BEGINNING)])
+            self.assert_reads(consumer, b"before")
+
+        with self.subTest("new native clients"):
+            single = ["single", "--partition", own[node.id]]
+            self.cli(node, "produce", *single, data=b"native\n")
+            result = self.cli(node, "consume", *single, "--from=beginning", "--until-end")
+            self.assertEqual(result.out_bytes, b"kafka\nnative\n")
+
+            result = self.cli(node, "consume", "replicated", "--from=beginning", "--count=1")
+            self.assertEqual(result.out_bytes, b"before\n")
+
+    def test_a_consumer_subscribes_after_its_node_was_removed(self):
+        cluster = self.cluster().start()
+        cluster.wait_voters()
+        self.cli(cluster.servers, "create-topic", "t", "--partitions=1")
+        self.cli(cluster.servers, "create-topic", "other", "--partitions=1")
+        self.cli(cluster.servers, "produce", "t", data=b"record\n")
+        self.connect(cluster[1]).call("FindCoordinator", 3, key="g")
+        cluster.wait_in_sync(OFFSETS_TOPIC)
+
+        node = cluster.add(4).start()
+        cluster.wait_formed()
+        consumer = self.consumer(node)
+        consumer.list_topics("other", harness.WAIT_S)
+
+        self.cli(cluster[1], "remove-broker", node.id)
+        harness.until("node 4 has left", lambda: len(cluster.ask("cluster", server=cluster[1].server)["nodes"]) == 3)
+
+        consumer.subscribe(["t"])
+        self.assert_reads(consumer, b"record")
+
+
+if __name__ == "__main__":
+    harness.main()
