@@ -155,7 +155,8 @@ void conform_kill(pid_t pid);
  *   - `end` skips the case if the plugin had no files to lose. */
 void conform_power_begin(struct conform *conform);
 void conform_power_watch(struct conform *conform, uint32_t calls);
-_Noreturn void conform_power_cut(void); /* any thread */
+_Noreturn void conform_power_cut(void);     /* any thread */
+_Noreturn void conform_power_cut_all(void); /* the same, but nothing unsynced survives */
 void conform_power_back(struct conform *conform);
 void conform_power_end(void);
 

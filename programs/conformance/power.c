@@ -832,14 +832,16 @@ static void detect_io_uring(void)
     (void)closedir(dir);
 }
 
-void conform_power_cut(void)
+static _Noreturn void cut_power(bool loses_all)
 {
     (void)enter(); /* never unlocked: this stops all other threads */
     detect_io_uring();
     survey(root, root_path, note_path);
 
     enum mood mood = (enum mood)below(6);
-    if (mood > MIXED) {
+    if (loses_all) {
+        mood = NOTHING;
+    } else if (mood > MIXED) {
         mood = MIXED;
     }
 
@@ -859,6 +861,16 @@ void conform_power_cut(void)
     for (;;) {
         (void)pause();
     }
+}
+
+void conform_power_cut(void)
+{
+    cut_power(/* loses_all */ false);
+}
+
+void conform_power_cut_all(void)
+{
+    cut_power(/* loses_all */ true);
 }
 
 /* ---- before and after it -------------------------------------------------------------------- */

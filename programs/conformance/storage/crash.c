@@ -49,7 +49,7 @@ struct note {
     uint32_t byte, len; /* for a blob: its fill byte and length */
 };
 
-enum { BATCHES_MAX = 8, OPS_MAX = 400, LIVES = 25, LOSSES = 15, CALLS_MAX = 1200 };
+enum { BATCHES_MAX = 8, OPS_MAX = 400, COMMITS = 5, LIVES = 25, LOSSES = 15, CALLS_MAX = 1200 };
 
 /* The expected state of the partition. Each child inherits a copy. */
 struct story {
@@ -758,6 +758,40 @@ static void live_recovery(void *arg, int fd)
     conform_power_cut();
 }
 
+/* A child that loses all unsynced data right after some small appends with the policy `commit`. An
+ * engine may have a separate path for these, such as a journal. In a random life, a roll or a sync
+ * request soon syncs the same records again, which hides a fault of that path. */
+static void live_commits(void *arg, int fd)
+{
+    struct story *s = arg;
+    struct storage_part *p;
+
+    s->fd = fd;
+    conform_power_watch(s->conform, UINT32_MAX);
+    storage_start(&s->fixture, s->conform);
+    s->fixture.settings.segment_bytes = 1 << 20;
+    s->fixture.settings.flush_policy = STI_FLUSH_COMMIT;
+    CONFORM_STATUS(storage_open_id(&s->fixture, "t", 0, s->topic_id, 0, &p), STI_OK);
+    (void)listen(s, p);
+
+    for (int64_t offset = s->m.end; offset < s->m.end + COMMITS; offset++) {
+        struct storage_batch batch = {
+            .base = offset, .records = 1, .len = 300, .timestamp = 5000, .epoch = s->epoch};
+        struct note note = {.kind = NOTE_APPEND};
+        report(s, (struct note){.kind = NOTE_BATCH, .batch = batch});
+        report(s, note);
+        CONFORM_STATUS(storage_append(p, &batch, 1, NULL), STI_OK);
+        report_done(s, &note);
+
+        while (storage_state(p).synced_end <= offset) {
+            (void)usleep(50);
+        }
+        claim(p, offset + 1);
+    }
+
+    conform_power_cut_all();
+}
+
 /* Run a child until the power fails, within `calls` file calls. Then install the surviving files.
  */
 static void lose_power(struct story *s, void (*run)(void *arg, int fd), uint32_t calls)
@@ -787,6 +821,10 @@ void storage_case_power_loss(struct conform *conform)
         }
         check_life(&s);
     }
+
+    conform_step("a life of small commits");
+    lose_power(&s, live_commits, CALLS_MAX);
+    check_life(&s);
 
     conform_power_end();
     storage_model_fini(&s.old);
