@@ -40,6 +40,9 @@ target_link_options(test_storage_mmap_space PRIVATE -Wl,--wrap=fstatvfs64)
 streamit_unit_test(test_storage_mmap_read_errors tests/test_read_errors.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_read_errors PRIVATE STI_FAULT_TESTED=1)
 target_link_options(test_storage_mmap_read_errors PRIVATE -Wl,--wrap=readdir64,--wrap=fstatat64,--wrap=faccessat,--wrap=pread64)
+streamit_unit_test(test_storage_mmap_sync_order tests/test_sync_order.c
+  LINK storage_fixture storage_mmap_tested streamit_file_trace)
+target_compile_definitions(test_storage_mmap_sync_order PRIVATE STI_FAULT_TESTED=1)
 
 # A life that ends, or fails, at every fault point.
 add_library(storage_script STATIC EXCLUDE_FROM_ALL tests/fault_script.c)

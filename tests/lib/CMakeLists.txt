@@ -5,6 +5,14 @@ target_include_directories(streamit_test_host PUBLIC "${CMAKE_CURRENT_SOURCE_DIR
 add_subdirectory(faultfs)
 add_subdirectory(plugins)
 
+# The order of writes and syncs. As an object, it also serves the libraries that are linked after it.
+add_library(streamit_file_trace OBJECT file_trace.c)
+foreach(call openat64 write pwrite64 pwritev64 copy_file_range ftruncate64 renameat unlinkat fsync fdatasync)
+  target_link_options(streamit_file_trace INTERFACE "LINKER:--wrap=${call}")
+endforeach()
+target_link_libraries(streamit_file_trace PRIVATE streamit_flags)
+target_include_directories(streamit_file_trace PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
+
 # A client on gRPC's C core.
 add_library(streamit_grpc_client STATIC grpc_client.c)
 target_link_libraries(streamit_grpc_client PRIVATE streamit_flags PUBLIC streamit_proto streamit_grpc)
