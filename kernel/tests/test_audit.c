@@ -15,6 +15,7 @@
 
 #include <jansson.h>
 
+#include "file_trace.h"
 #include "kernel/services/audit.h"
 #include "test_host.h"
 
@@ -306,6 +307,16 @@ static void test_a_full_file_replaces_the_previous_one(void **state)
     }
 }
 
+static void test_lines_are_synced(void **state)
+{
+    (void)state;
+
+    file_trace_start(dir);
+    add(false, "User:a", "h:1", "t");
+    kernel_audit_flush(audit);
+    assert_file_calls("write audit*", "sync audit*");
+}
+
 static int set_up(void **state)
 {
     (void)state;
@@ -349,6 +360,7 @@ int main(void)
         TEST(test_lines_wait_for_the_file),
         TEST(test_the_last_lines_go_to_the_log),
         TEST(test_a_cut_line_does_not_spoil_the_next),
+        TEST(test_lines_are_synced),
         TEST(test_long_names_have_a_share_of_the_file)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

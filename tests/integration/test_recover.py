@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 """What `streamit cluster init` and `cluster recover` do with the data folders of stopped nodes."""
 
+import errno
 import os
 import shutil
 import sys
@@ -9,6 +10,7 @@ import unittest
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
+import faultfs
 import harness
 
 
@@ -17,12 +19,12 @@ class Recover(cluster.ClusterCase):
         out = self.cli(nodes.running[0], "consume", "--topic", topic, "--from", "beginning", "--until-end")
         return sorted(out.out.split())
 
-    def offline(self, node, *words, status=0):
+    def offline(self, node, *words, status=0, prefix=()):
         """A command on the data folder of a node that does not run."""
         config = self.path("offline.cfg")
         with open(config, "w", encoding="utf-8") as file:
             file.write(f'node: {{ node_id = {getattr(node, "id", 1)}; data_dir = "{node.data_dir}"; }};\n')
-        out = self.cli(node, "cluster", *words, "--config", config, status=status)
+        out = self.cli(node, "cluster", *words, "--config", config, status=status, prefix=prefix)
         return out.out + out.err
 
     def rejoin(self, nodes, *ids):
@@ -50,6 +52,26 @@ class Recover(cluster.ClusterCase):
         self.assertEqual(self.consume(nodes, "t"), ["a", "b", "c"])
         self.cli(nodes[2], "create-topic", "--name", "new", "--replication", "3")
         nodes.wait_in_sync("new")
+
+    @unittest.skipUnless(faultfs.available(), "this build has no fault layer")
+    def test_a_command_fails_unless_its_folders_are_synced(self):
+        running = self.node("running").start()
+        layer = faultfs.Layer(self.folder, root=self.folder)
+        self.addCleanup(layer.close)
+
+        for name, folder, words in (
+            ("source", ".", ["init", "--from-standalone"]),
+            ("target", "metadata_raft", ["init", "--from-standalone"]),
+            ("join", "metadata_raft", ["recover", "--join", running.server]),
+        ):
+            with self.subTest(name):
+                node = self.node(name).start()
+                self.assertEqual(node.stop(), 0)
+
+                path = os.path.relpath(os.path.join(node.data_dir, folder), self.folder)
+                layer.rule("sync", path=path, error=errno.EIO)
+                out = self.offline(node, *words, status=1, prefix=layer.prefix())
+                self.assertIn(os.strerror(errno.EIO), out)
 
     @unittest.skipIf(os.geteuid() != 0, "this needs root")
     def test_root_leaves_no_files_of_its_own(self):

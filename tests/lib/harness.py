@@ -529,12 +529,12 @@ class TestCase(unittest.TestCase):
         self.nodes.append(node)
         return node
 
-    def cli(self, server, *args, data=None, status=0, timeout=WAIT_S, options=(), env=None):
+    def cli(self, server, *args, data=None, status=0, timeout=WAIT_S, options=(), env=None, prefix=()):
         """Run the command line against a node (or HOST:PORT, or None for no --server) and check its exit status."""
         address = server.server if isinstance(server, Node) else server
         command = [CLI] + (["--server", address] if address else []) + list(options) + [str(a) for a in args]
         process = spawn(
-            command,
+            [*prefix, *command],
             stdin=subprocess.PIPE if data is not None else subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

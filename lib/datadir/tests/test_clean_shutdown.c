@@ -13,6 +13,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "file_trace.h"
 #include "lib/datadir/clean_shutdown.h"
 #include "streamit/plugin.h"
 #include "test_host.h"
@@ -148,6 +149,23 @@ static void test_it_cannot_be_written(void **state)
     assert_int_equal(clean_shutdown_read("/nonexistent"), STI_END_UNCLEAN);
 }
 
+/* A text that a power failure undoes would hide that failure. */
+static void test_each_text_is_synced(void **state)
+{
+    (void)state;
+    char text[CLEAN_SHUTDOWN_MAX];
+    (void)unlink(file);
+
+    file_trace_start(dir);
+    clean_shutdown_running(dir);
+    assert_file_calls("write last-end", "sync last-end", "sync .");
+
+    size_t len = clean_shutdown_keep(dir, text);
+    file_trace_start(dir);
+    clean_shutdown_restore(dir, text, len);
+    assert_file_calls("write last-end", "truncate last-end", "sync last-end");
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -159,6 +177,7 @@ int main(void)
         cmocka_unit_test(test_a_copy_with_the_same_inode_number),
         cmocka_unit_test(test_another_mode_is_no_copy),
         cmocka_unit_test(test_it_cannot_be_written),
+        cmocka_unit_test(test_each_text_is_synced),
     };
 
     dir = test_dir_new("lastend");

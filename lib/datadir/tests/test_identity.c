@@ -11,6 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "file_trace.h"
 #include "lib/datadir/identity.h"
 #include "test_host.h"
 
@@ -226,6 +227,22 @@ static void test_settling(void **state)
     datadir_identity_close(&id);
 }
 
+static void test_the_file_and_each_new_folder_are_synced(void **state)
+{
+    (void)state;
+    char deep[600];
+    struct datadir_identity id;
+    struct sti_err err = {0};
+    snprintf(deep, sizeof deep, "%s/x/y", dir);
+    assert_int_equal(datadir_identity_open(deep, 7, false, &id, &err), STI_OK);
+
+    file_trace_start(dir);
+    assert_int_equal(datadir_identity_sync(&id, &err), STI_OK);
+    datadir_identity_close(&id);
+    assert_file_calls("sync .", "sync x", "write x/y/identity.tmp", "sync x/y/identity.tmp",
+                      "rename x/y/identity", "sync x/y");
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -237,6 +254,7 @@ int main(void)
         cmocka_unit_test(test_every_byte_counts),
         cmocka_unit_test(test_no_folder_can_be_made),
         cmocka_unit_test(test_settling),
+        cmocka_unit_test(test_the_file_and_each_new_folder_are_synced),
     };
     return cmocka_run_group_tests(tests, setup, teardown);
 }

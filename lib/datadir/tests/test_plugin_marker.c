@@ -14,6 +14,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "file_trace.h"
 #include "lib/datadir/plugin_marker.h"
 #include "test_host.h"
 
@@ -247,6 +248,32 @@ static void test_corruption_of_the_file_is_named(void **state)
     assert_memory_equal(bad, text, len);
 }
 
+static void test_it_is_synced_before_its_rename(void **state)
+{
+    (void)state;
+
+    file_trace_start(dir);
+    written_by_mapped();
+    assert_file_calls("write store/engine.tmp", "sync store/engine.tmp", "rename store/engine");
+}
+
+/* A link that returned after its disk was unmounted would stop the next start. */
+static void test_a_disk_is_forgotten_durably(void **state)
+{
+    (void)state;
+    char link[512];
+    struct sti_err err = {0};
+    snprintf(link, sizeof link, "id %s/disk\n", dir);
+    folder("store");
+    folder("disk");
+    put("store/" PLUGIN_MARKER_LINK, link, strlen(link));
+    put("disk/" PLUGIN_MARKER_ID, link, strlen(link));
+
+    file_trace_start(dir);
+    assert_int_equal(plugin_marker_forget(dir, NULL, 0, &err), STI_OK);
+    assert_file_calls("unlink store/folder", "sync store");
+}
+
 static int setup(void **state)
 {
     (void)state;
@@ -275,6 +302,8 @@ int main(void)
                                         teardown),
         cmocka_unit_test_setup_teardown(test_corruption_of_the_file_is_named, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_failed_listing_hides_no_data, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_it_is_synced_before_its_rename, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_disk_is_forgotten_durably, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -394,6 +394,23 @@ static void test_oversized_group(void **state)
     metalog_log_close(&log);
 }
 
+/* Until the removal of its frame is synced, a refused command may appear after a restart. */
+static void test_unsynced_undo_is_uncertain(void **state)
+{
+    struct fixture *f = *state;
+    struct metalog_log log;
+    bool uncertain;
+    assert_int_equal(metalog_log_create(&log, f->dir_fd, f->dir, 0, 4096, &uncertain, NULL),
+                     STI_OK);
+
+    fault_set(FAULT_PWRITE, 1, 1, EIO);
+    fault_set(FAULT_FDATASYNC, 1, 1, EIO);
+    assert_int_equal(append(&log, 1, 50, &uncertain), STI_E_IO);
+    assert_true(uncertain);
+
+    metalog_log_close(&log);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -408,6 +425,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_last_frame_is_written_again, setup, teardown),
         cmocka_unit_test_setup_teardown(test_reserve, setup, teardown),
         cmocka_unit_test_setup_teardown(test_oversized_group, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_unsynced_undo_is_uncertain, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
