@@ -449,6 +449,31 @@ static void create_on(struct fixture *fix, const char *topic, int32_t node_id)
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
 }
 
+static void test_only_confirmed_leaders_are_found_without_a_controller(void **state)
+{
+    (void)state;
+    struct fixture *fix = controller_new();
+    struct broker *broker = fix->self;
+    struct sti_node_info leader = {.struct_size = sizeof leader};
+    struct sti_err err;
+
+    assert_int_equal(other_registers(fix, THIRD, 8, 10), STI_OK);
+    wait_dialed(fix, THIRD);
+    create_on(fix, "near", OTHER);
+    create_on(fix, "far", THIRD);
+
+    atomic_store(&broker->contact_until_us, sti_now_us(&fix->host) - 1);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    respond_to_ping(fix, OTHER, 7, 1, false);
+
+    assert_int_equal(fix->vt->find_leader(broker, NULL, "near", 0, &leader, &err), STI_OK);
+    assert_int_equal(leader.node_id, OTHER);
+    assert_int_equal(fix->vt->find_leader(broker, NULL, "far", 0, &leader, &err),
+                     STI_E_UNAVAILABLE);
+
+    fix_free(fix);
+}
+
 static void test_a_change_of_a_validator_needs_every_leader(void **state)
 {
     struct fixture *fix = controller_new();
@@ -1310,6 +1335,7 @@ int main(void)
         cmocka_unit_test(test_new_nodes_do_not_open_a_secured_cluster),
         cmocka_unit_test(test_leaves_in_order),
         cmocka_unit_test(test_refuses_without_contact),
+        cmocka_unit_test(test_only_confirmed_leaders_are_found_without_a_controller),
         cmocka_unit_test(test_freshness_without_a_controller),
         cmocka_unit_test(test_a_node_that_stays_alone_admits_clients),
         cmocka_unit_test(test_a_leaving_node_without_replicas_refuses_metadata),

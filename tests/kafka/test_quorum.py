@@ -72,6 +72,9 @@ class Quorum(ClusterCase):
             self.assertNotEqual(fetch(wire, "replicated", 1)["error_code"], NONE)
             self.assertEqual(fetch(wire, "replicated", 2)["error_code"], fetch(wire, "replicated", 1)["error_code"])
 
+        with self.subTest("the description of the topic has no end either"):
+            self.assertIn(cluster.partitions("replicated")[0]["high_watermark"], (None, -1))
+
         with self.subTest("a tool gets the last known state"):
             self.assertEqual(describe(wire, "replicated")["partitions"][0]["leader_id"], node.id)
             self.assertEqual(describe(wire, "missing")["error_code"], LEADER_NOT_AVAILABLE)
