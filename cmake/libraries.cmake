@@ -5,8 +5,8 @@ include(CheckCSourceCompiles)
 find_package(PkgConfig REQUIRED)
 find_package(Threads REQUIRED)
 
-# streamit_find(NAME MODULE): the target PkgConfig::NAME, if pkg-config has the module. MODULE may end with >=VERSION.
-# Otherwise it appends the module to the list `missing`.
+# streamit_find(NAME MODULE): the target PkgConfig::NAME, if pkg-config has the module. MODULE may end with >=VERSION
+# or =VERSION. Otherwise it appends the module to the list `missing`.
 macro(streamit_find name module)
   pkg_check_modules(${name} QUIET IMPORTED_TARGET ${module})
   if(NOT ${name}_FOUND)
@@ -89,8 +89,8 @@ endif()
 set(STREAMIT_LEFT_OUT "")
 set(left_out "")
 
-# Older versions of C-Raft lose data in clusters (decisions/metadata.md#raft).
-streamit_find(RAFT raft>=0.22.1)
+# Older versions of C-Raft lose data in clusters, and a newer one needs a review (decisions/metadata.md#raft).
+streamit_find(RAFT raft=0.22.1)
 streamit_optional(metadata_raft "A single node works. For a cluster, use the container image or the archive (docs/guides/deploy.md).")
 
 streamit_find(CURL libcurl>=7.88)

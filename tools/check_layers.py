@@ -107,6 +107,7 @@ FIELD_OWNERS = [
     ("broker/partition", "part->close", "broker/partition/lifecycle"),
     ("broker/groups", "shard->changes", "broker/groups/subscriptions"),
     ("broker/groups", "shard->lag", "broker/groups/lag"),
+    ("plugins/metadata_raft", "raft", "plugins/metadata_raft/raft_private", ("h",)),  # <raft.h> is not a field
 ]
 
 # The host that the tests of every folder may use.

@@ -190,7 +190,7 @@ static void announce_commit(struct quorum *quorum)
 
         /* Behind an entry of this term, the member has no entries of another leader. */
         raft_index commit = MIN(match, raft_commit_index(&quorum->raft));
-        if (commit <= link->announced_commit || quorum_io_term_of(&quorum->io, match) != term) {
+        if (commit <= link->announced_commit || quorum_raft_term_of(&quorum->raft, match) != term) {
             continue;
         }
 
@@ -277,7 +277,7 @@ void quorum_run_due_work(struct quorum *quorum)
 {
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
     if (quorum->running) {
-        quorum_io_run_callbacks(&quorum->raft);
+        quorum_raft_run_callbacks(&quorum->raft);
     }
 
     if (quorum->running && !quorum->closing) {

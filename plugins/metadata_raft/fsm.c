@@ -212,10 +212,10 @@ void quorum_state_put(struct buffer *out, uint64_t index, uint64_t term,
 }
 
 /* Return the number of entries to keep after a snapshot: fewer if they are large. */
-static unsigned trailing_count(const struct quorum *quorum)
+static unsigned trailing_count(struct quorum *quorum)
 {
-    const struct raft *raft = &quorum->raft;
-    uint64_t count = raft->last_applied - raft->trail.snapshot.index + 1;
+    struct raft *raft = &quorum->raft;
+    uint64_t count = raft_last_applied(raft) - quorum_raft_snapshot(raft).index + 1;
     uint64_t fit = TRAILING_BYTES / (quorum->applied_bytes / count + 1);
     return (unsigned)MIN(MAX(fit, TRAILING_MIN), TRAILING_MAX);
 }
@@ -231,9 +231,8 @@ static int fsm_snapshot(struct raft_fsm *raft_fsm, struct raft_buffer **bufs, un
 
     /* Guard: the library may request a snapshot after it has applied a configuration change, but
      * before it marks it as committed. The old configuration in it could lead to two majorities. */
-    const struct raft *raft = &quorum->raft;
-    bool changes = raft->configuration_uncommitted_index != 0 &&
-                   raft->configuration_uncommitted_index <= raft->last_applied;
+    raft_index pending = quorum_raft_pending_change(&quorum->raft);
+    bool changes = pending != 0 && pending <= raft_last_applied(&quorum->raft);
 
     if (changes || now_us < quorum->snapshot_us) {
         return RAFT_BUSY; /* the library retries */

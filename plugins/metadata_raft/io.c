@@ -241,8 +241,8 @@ static void restart_election_timer(struct quorum_io *io)
     raft_time now = io->base.time(&io->base);
 
     io->vote_sync_ms = now - io->vote_ms;
-    if (raft->state != RAFT_LEADER) {
-        raft->election_timer_start = now;
+    if (raft_state(raft) != RAFT_LEADER) {
+        quorum_raft_restart_timer(raft, now);
     }
 }
 
@@ -590,18 +590,19 @@ void quorum_io_tick(struct quorum_io *io)
     struct raft *raft = io->base.data;
 
     io->last_tick = io_time(&io->base);
-    if (raft->state == RAFT_LEADER) {
+    if (raft_state(raft) == RAFT_LEADER) {
         io->late_votes = 0;
     }
 
-    if (raft->state == RAFT_FOLLOWER && io->trust != QUORUM_TRUSTED) {
-        raft->election_timer_start = io->last_tick; /* it must not stand for election */
+    if (raft_state(raft) == RAFT_FOLLOWER && io->trust != QUORUM_TRUSTED) {
+        quorum_raft_restart_timer(raft, io->last_tick); /* it must not stand for election */
         return;
     }
 
-    if (raft->state == RAFT_FOLLOWER && is_sole_voter(&raft->configuration, io->id)) {
+    if (raft_state(raft) == RAFT_FOLLOWER &&
+        is_sole_voter(quorum_raft_configuration(raft), io->id)) {
         /* Guard: a sole voter must lead in a new term, as in io_load. */
-        adopt_term(io, raft->current_term + 1);
+        adopt_term(io, raft_current_term(raft) + 1);
     }
     io->tick(&io->base);
 }
@@ -616,11 +617,11 @@ void quorum_io_tick(struct quorum_io *io)
 static raft_time disk_allowance_ms(const struct quorum_io *io)
 {
     struct raft *raft = io->base.data;
-    raft_time timeout = raft->election_timeout;
+    raft_time timeout = quorum_raft_election_timeout_ms(raft);
     raft_time allowance =
         MIN(io->vote_sync_ms + 2 * timeout * io->late_votes, ALLOWANCE_TIMEOUTS_MAX * timeout);
 
-    if (raft->state == RAFT_CANDIDATE && !raft->candidate_state.in_pre_vote) {
+    if (quorum_raft_requests_votes(raft)) {
         return io->has_better_rival ? YIELD_ALLOWANCES * allowance : allowance;
     }
 
@@ -629,21 +630,22 @@ static raft_time disk_allowance_ms(const struct quorum_io *io)
     raft_leader(raft, &leader, &address);
 
     bool voted_for_other = io->vote != 0 && io->vote != io->id;
-    bool awaits_result = raft->state == RAFT_FOLLOWER && leader == 0 && voted_for_other;
+    bool awaits_result = raft_state(raft) == RAFT_FOLLOWER && leader == 0 && voted_for_other;
     return awaits_result ? YIELD_ALLOWANCES * allowance : 0;
 }
 
 raft_time quorum_io_due_ms(const struct quorum_io *io)
 {
     struct raft *raft = io->base.data;
-    if (raft->state != RAFT_LEADER && io->held != NULL) {
+    if (raft_state(raft) != RAFT_LEADER && io->held != NULL) {
         return sti_now_us(io->host) / 1000u + HELD_MS; /* see restart_election_timer */
     }
 
     raft_time due = raft_timeout(raft) + disk_allowance_ms(io);
 
     /* A leader that is ticked more often than it sends heartbeats considers its followers dead. */
-    raft_time earliest = io->last_tick + (raft->state == RAFT_LEADER ? raft->heartbeat_timeout : 1);
+    raft_time earliest =
+        io->last_tick + (raft_state(raft) == RAFT_LEADER ? quorum_raft_heartbeat_ms(raft) : 1);
     return MAX(due, earliest);
 }
 
@@ -667,15 +669,15 @@ void quorum_io_leader_gone(struct quorum_io *io, raft_id leader)
 void quorum_io_rejoin(struct quorum_io *io, raft_term term, struct quorum_position goal)
 {
     struct raft *raft = io->base.data;
-    if (raft->state != RAFT_FOLLOWER) {
-        term = MAX(term, raft->current_term + 1); /* only a later term makes it step down */
+    if (raft_state(raft) != RAFT_FOLLOWER) {
+        term = MAX(term, raft_current_term(raft) + 1); /* only a later term makes it step down */
     }
-    if (term > raft->current_term) {
+    if (term > raft_current_term(raft)) {
         adopt_term(io, term);
     }
 
-    if (raft->voted_for == 0) { /* it may have voted in this term, and forgotten that */
-        raft->voted_for = io->id;
+    if (raft_voted_for(raft) == 0) { /* it may have voted in this term, and forgotten that */
+        quorum_raft_set_vote(raft, io->id);
         (void)io_set_vote(&io->base, io->id);
     }
 
@@ -686,43 +688,7 @@ void quorum_io_rejoin(struct quorum_io *io, raft_term term, struct quorum_positi
 bool quorum_io_has_caught_up(const struct quorum_io *io)
 {
     const struct raft *raft = io->base.data;
-    struct quorum_position stored = {quorum_io_term_of(io, raft->last_stored), raft->last_stored};
+    struct quorum_position stored = quorum_raft_last_stored(raft);
     return !io->vote_changed && io->votes_durable >= io->votes_queued &&
            !quorum_is_before(stored, io->goal);
-}
-
-/* This repeats a function that the library does not export. Its trail is a ring with the last index
- * of each term. */
-raft_term quorum_io_term_of(const struct quorum_io *io, raft_index index)
-{
-    const struct raft_trail *trail = &((const struct raft *)io->base.data)->trail;
-    for (unsigned i = trail->front; index > trail->offset && i != trail->back;
-         i = (i + 1) % trail->size) {
-        if (index <= trail->records[i].index) {
-            return trail->records[i].term;
-        }
-    }
-    return index == trail->snapshot.index ? trail->snapshot.term : 0;
-}
-
-/* This repeats a function of the library's own event loop, which it does not export. */
-void quorum_io_run_callbacks(struct raft *raft)
-{
-    void **queue = raft->legacy.requests;
-    while (queue[0] != (void *)queue) {
-        void **at = queue[0], **next = at[0], **prev = at[1];
-        struct raft_apply *req = STI_CONTAINER_OF(at, struct raft_apply, queue);
-        prev[0] = next;
-        next[1] = prev;
-
-        if (req->type == RAFT_COMMAND) {
-            req->cb(req, req->status, req->result);
-        } else if (req->type == RAFT_CHANGE) {
-            struct raft_change *change = (struct raft_change *)(void *)req;
-            change->cb(change, change->status);
-        } else if (req->type != RAFT_BARRIER) {
-            struct raft_transfer *transfer = (struct raft_transfer *)(void *)req;
-            transfer->cb(transfer);
-        }
-    }
 }

@@ -10,30 +10,19 @@
  * docs/internals/decisions/metadata.md#raft. The library also has rules that it does not check:
  *
  *   - append and send never fail. Callbacks of append run later, in order; that of send at once.
- *   - quorum_io_run_callbacks must run after every call into the library.
+ *   - quorum_raft_run_callbacks must run after every call into the library.
  *   - A leader must not be ticked before quorum_io_due_ms.
  *   - raft_apply gets exactly one buffer, and snapshot_trailing is not 0.
  */
 #ifndef QUORUM_IO_H
 #define QUORUM_IO_H
 
-#include <raft.h>
-
 #include "raft_log.h"
+#include "raft_private.h"
 #include "streamit/engine.h"
-
-#if !defined(RAFT_VERSION_NUMBER) || RAFT_VERSION_NUMBER < 2201
-#error "C-Raft before 0.22.1 loses data in clusters"
-#endif
 
 struct quorum_op;
 struct quorum_held;
-
-/* The position of an entry in a log. */
-struct quorum_position {
-    raft_term term;
-    raft_index index;
-};
 
 /* True if a log that ends at `a` is less recent than one that ends at `b`. */
 static inline bool quorum_is_before(struct quorum_position a, struct quorum_position b)
@@ -104,10 +93,6 @@ void quorum_io_leader_gone(struct quorum_io *io, raft_id leader);
 void quorum_io_rejoin(struct quorum_io *io, raft_term term, struct quorum_position goal);
 /* True if that term and a log that reaches the goal are durable. */
 bool quorum_io_has_caught_up(const struct quorum_io *io);
-/* Return the term of an entry; 0 if the log does not have it. */
-raft_term quorum_io_term_of(const struct quorum_io *io, raft_index index);
-/* Run the callbacks of C-Raft's finished requests. */
-void quorum_io_run_callbacks(struct raft *raft);
 /* Post the next operation to the disk strand, unless one is running. */
 void quorum_io_start(struct quorum_io *io);
 /* Finish the current operation: send the messages that waited for it, and run its callbacks. */

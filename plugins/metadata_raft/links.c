@@ -515,7 +515,7 @@ static void schedule_election(struct quorum *quorum, const struct quorum_link *l
         return;
     }
 
-    const struct raft_configuration *conf = &quorum->raft.configuration;
+    const struct raft_configuration *conf = quorum_raft_configuration(&quorum->raft);
     unsigned at = 0;
     while (at < conf->n && conf->servers[at].id != leader) {
         at++;

@@ -132,7 +132,8 @@ static void deliver(struct quorum_io *io, struct raft_message *message, raft_ter
 static bool contradicts(const struct quorum_io *io, raft_index index, raft_term term)
 {
     raft_index commit = raft_commit_index(raft_of(io));
-    raft_term commit_term = quorum_io_term_of(io, commit), own = quorum_io_term_of(io, index);
+    raft_term commit_term = quorum_raft_term_of(raft_of(io), commit),
+              own = quorum_raft_term_of(raft_of(io), index);
 
     if (index > commit) {
         return term < commit_term;
@@ -147,11 +148,12 @@ static bool contradicts(const struct quorum_io *io, raft_index index, raft_term 
 static bool check_leader(struct quorum_io *io, raft_term leader_term, raft_index index,
                          raft_term term)
 {
-    const struct raft *raft = raft_of(io);
+    struct raft *raft = raft_of(io);
 
     /* A deposed leader does no harm: the library refuses its message. */
-    bool is_deposed = leader_term < raft->current_term;
-    bool is_second_leader = leader_term == raft->current_term && raft->state == RAFT_LEADER;
+    bool is_deposed = leader_term < raft_current_term(raft);
+    bool is_second_leader =
+        leader_term == raft_current_term(raft) && raft_state(raft) == RAFT_LEADER;
     if (!is_deposed && (contradicts(io, index, term) || is_second_leader)) {
         io->contradicted = true;
     }
@@ -168,14 +170,15 @@ struct parsed_entry {
 
 static void guard_append(const struct quorum_io *io, struct raft_append_entries *a)
 {
-    const struct raft_trail *trail = &raft_of(io)->trail;
+    struct quorum_position snapshot = quorum_raft_snapshot(raft_of(io));
+    raft_index compacted = quorum_raft_last_compacted(raft_of(io));
 
     /* Guard: the library rejects entries that this node has compacted, or treats the first as new.
      * They are committed, so the correct response is that the log is complete up to the
      * snapshot. */
-    if (a->prev_log_index <= trail->offset && a->prev_log_index < trail->snapshot.index) {
-        a->prev_log_index = trail->snapshot.index;
-        a->prev_log_term = trail->snapshot.term;
+    if (a->prev_log_index <= compacted && a->prev_log_index < snapshot.index) {
+        a->prev_log_index = snapshot.index;
+        a->prev_log_term = snapshot.term;
         a->n_entries = 0;
     }
 
@@ -306,12 +309,7 @@ static void receive_snapshot(struct quorum_io *io, struct raft_message *m, struc
 static void receive_vote_request(struct quorum_io *io, struct raft_message *m)
 {
     struct raft *raft = raft_of(io);
-    struct raft_server *self = NULL;
-    for (unsigned i = 0; i < raft->configuration.n; i++) {
-        if (raft->configuration.servers[i].id == io->id) {
-            self = &raft->configuration.servers[i];
-        }
-    }
+    struct raft_server *self = quorum_raft_server(raft, io->id);
 
     struct quorum_position end = {m->request_vote.last_log_term, m->request_vote.last_log_index};
     if (io->trust == QUORUM_BEHIND && quorum_is_before(end, io->goal)) {
@@ -330,7 +328,7 @@ static void receive_vote_request(struct quorum_io *io, struct raft_message *m)
     }
 
     int role = self->role;
-    if (io->base.time(&io->base) - io->leader_ms >= raft->election_timeout) {
+    if (io->base.time(&io->base) - io->leader_ms >= quorum_raft_election_timeout_ms(raft)) {
         m->request_vote.disrupt_leader = true;
     }
 
@@ -338,15 +336,6 @@ static void receive_vote_request(struct quorum_io *io, struct raft_message *m)
     deliver(io, m, m->request_vote.term);
     self->role = role;
 }
-
-/* The leader's record of a follower, which raft.h does not define. */
-struct raft_progress {
-    unsigned short state, catch_up, features, capacity;
-    raft_index next_index, match_index;
-    raft_time last_send, last_recv;
-    raft_index snapshot_index;
-    raft_time snapshot_last_send;
-};
 
 /* Guard: a leader never resends entries that a follower has acknowledged, and aborts if it is asked
  * to. A follower that was restored from a copy needs them, so forget its acknowledgements. */
@@ -356,7 +345,7 @@ static void guard_rejection(struct quorum_io *io, raft_id from,
     struct raft *raft = raft_of(io);
     raft_index match;
 
-    if (result->rejected == 0 || result->term != raft->current_term) {
+    if (result->rejected == 0 || result->term != raft_current_term(raft)) {
         return;
     }
     if (raft_match_index(raft, from, &match) != 0) {
@@ -364,15 +353,8 @@ static void guard_rejection(struct quorum_io *io, raft_id from,
     }
 
     bool has_acknowledged_entries = result->rejected > match && result->last_log_index >= match;
-    if (has_acknowledged_entries) {
-        return;
-    }
-
-    for (unsigned i = 0; i < raft->configuration.n; i++) {
-        if (raft->configuration.servers[i].id == from) {
-            STI_ASSERT(raft->leader_state.progress[i].match_index == match);
-            raft->leader_state.progress[i].match_index = 0;
-        }
+    if (!has_acknowledged_entries) {
+        quorum_raft_forget_match(raft, from, match);
     }
 }
 

@@ -189,7 +189,7 @@ void quorum_start_put(const struct quorum *quorum, struct buffer *out)
 /* Describe the log of this node. */
 static struct quorum_report own_report(const struct quorum *quorum)
 {
-    const struct raft_configuration *conf = &quorum->raft.configuration;
+    const struct raft_configuration *conf = quorum_raft_configuration(&quorum->raft);
     struct quorum_report report = {
         .raft_id = quorum->self.raft_id,
         .term = raft_current_term(&quorum->raft),

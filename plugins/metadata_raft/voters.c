@@ -63,7 +63,7 @@ static int role_in(const struct raft_configuration *conf, uint64_t raft_id)
 
 int quorum_role_of(const struct quorum *quorum, uint64_t raft_id)
 {
-    return quorum->running ? role_in(&quorum->raft.configuration, raft_id) : -1;
+    return quorum->running ? role_in(quorum_raft_configuration(&quorum->raft), raft_id) : -1;
 }
 
 int quorum_reported_role_of(const struct quorum *quorum, uint64_t raft_id)
@@ -71,8 +71,9 @@ int quorum_reported_role_of(const struct quorum *quorum, uint64_t raft_id)
     const struct raft *raft = &quorum->raft;
     int role = quorum_role_of(quorum, raft_id);
 
-    bool is_being_promoted = role == RAFT_VOTER && raft->configuration_uncommitted_index != 0 &&
-                             role_in(&raft->configuration_committed, raft_id) == RAFT_STANDBY;
+    bool is_being_promoted =
+        role == RAFT_VOTER && quorum_raft_pending_change(raft) != 0 &&
+        role_in(quorum_raft_committed_configuration(raft), raft_id) == RAFT_STANDBY;
     return is_being_promoted ? RAFT_STANDBY : role;
 }
 
@@ -108,7 +109,7 @@ static bool has_caught_up(struct quorum *quorum, uint64_t raft_id)
 
 static bool can_remove_voter(struct quorum *quorum, const struct survey *survey, uint64_t raft_id)
 {
-    const struct raft_configuration *conf = &quorum->raft.configuration;
+    const struct raft_configuration *conf = quorum_raft_configuration(&quorum->raft);
     unsigned rest = 0, ready = 0;
     for (unsigned i = 0; i < conf->n; i++) {
         uint64_t id = conf->servers[i].id;
@@ -619,7 +620,7 @@ static void on_transfer_done(struct raft_transfer *req)
 void quorum_transfer(struct quorum *quorum)
 {
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
-    const struct raft_configuration *conf = &quorum->raft.configuration;
+    const struct raft_configuration *conf = quorum_raft_configuration(&quorum->raft);
     raft_id best = 0;
     raft_index best_match = 0;
 

@@ -52,7 +52,7 @@ class Systems(unittest.TestCase):
         raft.write_text(re.sub(r"(?m)^Version:.*", "Version: 0.22.0", current))
         self.hide("libcurl", "libmicrohttpd", "cmocka", "rdkafka")
         out = self.configure("-DGRPC_HAS_LOG_FUNCTION=")
-        self.assertIn("metadata_raft is left out, because this system lacks raft>=0.22.1. A single node works.", out)
+        self.assertIn("metadata_raft is left out, because this system lacks raft=0.22.1. A single node works.", out)
         commands = self.call("ninja", "-C", self.build, "-t", "commands", "programs")
         self.assertIn("transport_kafka.so", commands)
         for plugin in (
@@ -67,6 +67,10 @@ class Systems(unittest.TestCase):
             self.assertIn(f"{plugin} is left out", out)
             self.assertNotIn(f"{plugin}.so", commands)
         self.assertNotIn("streamit-mirror", commands)
+
+        raft.write_text(re.sub(r"(?m)^Version:.*", "Version: 0.22.2", current))
+        self.assertIn("metadata_raft is left out", self.configure())
+
         raft.write_text(current)
         self.assertNotIn("metadata_raft", self.configure())
         self.assertIn("STREAMIT_STRICT needs all parts", self.configure("-DSTREAMIT_STRICT=ON", status=1))

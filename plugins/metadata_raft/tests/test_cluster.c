@@ -56,7 +56,7 @@ static void test_commands_in_few_entries_cause_a_snapshot(void **state)
 
     cluster_run(cluster, 2000);
     const struct quorum *quorum = cluster->nodes[0].metadata;
-    assert_in_range(quorum->raft.trail.snapshot.index, 1, 100);
+    assert_in_range(quorum_raft_snapshot(&quorum->raft).index, 1, 100);
     cluster_free(cluster);
 }
 
