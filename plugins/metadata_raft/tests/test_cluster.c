@@ -503,6 +503,89 @@ static void test_late_pre_vote_starts_no_election(void **state)
     cluster_free(cluster);
 }
 
+static unsigned votes_sent;
+
+static void count_votes(void *ctx, raft_id to, const struct buffer *message)
+{
+    (void)ctx;
+    (void)to;
+    votes_sent += message->data[0] == RAFT_REQUEST_VOTE_RESULT;
+}
+
+static void receive_vote_request(struct quorum *quorum, struct quorum_event *event)
+{
+    (void)event;
+    raft_id candidate = quorum->self.raft_id + 1;
+    struct raft_message message = {.type = RAFT_REQUEST_VOTE};
+    message.request_vote = (struct raft_request_vote){.version = 2,
+                                                      .term = quorum->io.term + 1,
+                                                      .candidate_id = candidate,
+                                                      .last_log_index = quorum->io.next - 1,
+                                                      .last_log_term = quorum->io.last_term,
+                                                      .disrupt_leader = true};
+    struct buffer bytes = QUORUM_BUFFER;
+
+    quorum_message_put(&quorum->io, &message, &bytes);
+    quorum_io_receive(&quorum->io, candidate, bytes.data, bytes.len);
+    quorum_buffer_fini(&bytes);
+}
+
+/* After a power failure, the node could vote again in the same term. The second request arrives
+ * during the sync of the first vote, and needs a sync of its own. */
+static void test_a_vote_is_sent_only_when_it_is_durable(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(3, 3, 3);
+    struct node *voter = follower(cluster, 1);
+    struct quorum *quorum = voter->metadata;
+    struct quorum_event event;
+
+    cluster_run(cluster, 200);
+    quorum->io.send = count_votes;
+    uint64_t start_us = virtual_host_now_us(cluster->vh);
+
+    for (uint64_t i = 1; i <= 2; i++) {
+        virtual_node_hang_syncs(voter->process, start_us + i * 100000);
+        quorum_post(quorum, &event, receive_vote_request);
+        cluster_run(cluster, 40);
+    }
+    assert_int_equal(quorum->io.vote, quorum->self.raft_id + 1);
+    assert_int_equal(votes_sent, 0);
+
+    cluster_run(cluster, 100);
+    assert_int_equal(votes_sent, 1);
+
+    cluster_run(cluster, 100);
+    assert_int_equal(votes_sent, 2);
+    cluster_free(cluster);
+}
+
+static void report_snapshot(struct quorum *quorum, struct quorum_event *event)
+{
+    (void)event;
+    quorum_proposals_restored(quorum, raft_current_term(&quorum->raft));
+}
+
+/* The snapshot may contain the command. Sent again in the next term, it would be applied twice. */
+static void test_a_snapshot_ends_the_proposals_of_its_term(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(3, 3, 3);
+    struct node *node = follower(cluster, 1);
+    struct quorum_event event;
+
+    cluster_run(cluster, 200);
+    virtual_node_pause(cluster_leader(cluster)->process, true);
+    node_propose(node);
+    cluster_run(cluster, 10);
+    assert_int_equal(cluster->unknown, 0);
+
+    quorum_post(node->metadata, &event, report_snapshot);
+    cluster_run(cluster, 10);
+    assert_int_equal(cluster->unknown, 1);
+    cluster_free(cluster);
+}
+
 /* The others begin an election when the process of the leader has ended, and do not wait for their
  * timers. */
 static void test_fast_failover(void **state)
@@ -1031,6 +1114,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_new_disks),
         cmocka_unit_test(test_resign),
         cmocka_unit_test(test_late_pre_vote_starts_no_election),
+        cmocka_unit_test(test_a_vote_is_sent_only_when_it_is_durable),
+        cmocka_unit_test(test_a_snapshot_ends_the_proposals_of_its_term),
         cmocka_unit_test(test_fast_failover),
         cmocka_unit_test(test_elections_succeed_on_slow_disks),
         cmocka_unit_test(test_an_election_follows_soon_after_a_stall),
