@@ -6,3 +6,4 @@ target_link_libraries(replication_world PRIVATE streamit_flags PkgConfig::CMOCKA
   PUBLIC replication_isr_code peer_sim_linked streamit_virtual_host)
 streamit_unit_test(test_replication_isr tests/test_replication_isr.c LINK replication_world LABELS unit one_thread)
 streamit_unit_test(test_replication_histories tests/test_histories.c LINK replication_world LABELS unit one_thread)
+streamit_unit_test(test_replication_stale tests/test_stale.c LINK replication_world LABELS unit one_thread)

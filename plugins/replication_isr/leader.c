@@ -249,6 +249,7 @@ static bool can_join_isr(const struct isr_partition *part, const struct isr_repl
     bool is_needed = (int64_t)part->isr_count < part->min_insync && end > part->high_watermark;
     bool keeps_up = (is_needed ? r->stalled_ticks : r->ticks) <= 1;
 
+    /* No node that is up has incarnation 0, so the last comparison below would refuse it too. */
     bool knows_removal = incarnation != 0 && r->reported_epoch >= r->out_since;
     if (!r->is_replica || !knows_removal || !keeps_up) {
         return false;
