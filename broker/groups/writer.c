@@ -208,6 +208,9 @@ bool group_fill_batch(struct coordinator_shard *base)
 static bool is_stuck(const struct group_shard *shard, struct sti_err *err)
 {
     struct broker_partition *part = shard->base.part;
+
+    /* After an unload, `part` may be another partition than that of the write. No result depends
+     * on this: the calls would only get a retriable error sooner. */
     if (!shard->base.writer.busy || part == NULL ||
         shard->base.write_generation != shard->base.generation) {
         return false;
@@ -291,6 +294,8 @@ void group_written(struct coordinator_shard *base)
 
     for (; call != NULL; call = next) {
         next = group_call_state(call)->next;
+
+        /* A precaution: a load waits for this write, so a later generation has no groups yet. */
         if (current) {
             group_apply_call(shard, call, stored ? base->writer.batch.entry.base_offset : -1,
                              broker_clock_stamp(shard->broker));

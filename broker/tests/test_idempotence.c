@@ -309,6 +309,24 @@ static void test_restarts(void **state)
     assert_int_equal(produce(fix, 9, 0, 1, 1), STI_E_UNKNOWN_PRODUCER);
 }
 
+/* After a loss, a retry puts the last batch of a snapshot at its old offset. */
+static void test_a_snapshot_of_another_leader_epoch(void **state)
+{
+    struct fixture *fix = *state;
+    assert_int_equal(produce(fix, 7, 0, 0, 10), 0);
+    assert_int_equal(produce(fix, 8, 0, 0, 10), 10);
+    stop_saved(fix);
+
+    fake_storage_cut(fix->fs, "t", 0, 0);
+    fix->node.last_end = STI_END_UNCLEAN;
+    fix_start(fix);
+    assert_int_equal(produce(fix, 9, 0, 0, 10), 0);
+    assert_int_equal(produce(fix, 8, 0, 0, 10), 10);
+
+    fix_restart(fix);
+    assert_int_equal(produce(fix, 7, 0, 0, 10), 20);
+}
+
 /* The log comes back shorter than a snapshot, and grows past it: the snapshot does not count. */
 static void test_lost_records(void **state)
 {
@@ -623,6 +641,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_share_of_a_principal, start_secured, stop_secured),
         cmocka_unit_test_setup_teardown(test_share_of_an_address, start_secured, stop_secured),
         cmocka_unit_test_setup_teardown(test_snapshots, start, fix_teardown),
+        cmocka_unit_test_setup_teardown(test_a_snapshot_of_another_leader_epoch, start,
+                                        fix_teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

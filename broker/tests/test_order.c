@@ -357,15 +357,43 @@ static void test_numbers_wrap(void **state)
     check_ends(&p, STI_E_PRECONDITION);
 }
 
+/* A late batch reaches the log only if it has a producer id. */
+static void test_a_failure_of_an_older_epoch_does_not_stop_the_stream(void **state)
+{
+    struct stream stream = with_topic(state);
+    struct produce_call p, late;
+
+    produce_init(&late, STI_ACKS_LEADER);
+    add(&stream, &late, "t");
+    sti_batch_number(late.bytes[0] + STI_BATCH_PATCH_LEN, late.slices[0].len, 7, 0, 0);
+
+    new_epoch(&stream);
+    start(&stream, &p);
+    check_at(&p, 0);
+
+    FAKE_SET(stream.fix->fs, append_status, STI_E_DISK_FULL);
+    produce_send(stream.fix, &late);
+    check_ends(&late, STI_E_DISK_FULL);
+
+    FAKE_SET(stream.fix->fs, append_status, STI_OK);
+    start(&stream, &p);
+    check_at(&p, 1);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(failed_when_called),      TEST(every_way_to_fail_when_called),
-        TEST(rows_of_one_request),     TEST(failed_append),
-        TEST(others_are_unharmed),     TEST(timeouts),
-        TEST(waiting_for_the_opening), TEST(numbers_wrap),
+        TEST(failed_when_called),
+        TEST(every_way_to_fail_when_called),
+        TEST(rows_of_one_request),
+        TEST(failed_append),
+        TEST(others_are_unharmed),
+        TEST(timeouts),
+        TEST(waiting_for_the_opening),
+        TEST(numbers_wrap),
+        TEST(a_failure_of_an_older_epoch_does_not_stop_the_stream),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -109,6 +109,24 @@ static void test_sequences_wrap(void **state)
     producers_clear(&p);
 }
 
+/* The old epoch ends where the sequences wrap, so the new one seems to continue it. */
+static void test_a_batch_of_a_new_epoch_is_no_retry(void **state)
+{
+    struct producers p = {.tables = NULL};
+    const struct sti_batch_header old = batch(1, 0, INT32_MAX - 9, 10);
+    const struct sti_batch_header same_sequence = batch(1, 1, INT32_MAX - 9, 10);
+    int64_t end = 10;
+    (void)state;
+
+    producers_note(&p, &LIMITS, &old, 0, 0);
+    assert_int_equal(append(&p, &end, same_sequence), STI_E_OUT_OF_ORDER_SEQUENCE);
+    assert_true(producers_skips(&p, &same_sequence, STI_E_OUT_OF_ORDER_SEQUENCE));
+
+    assert_int_equal(append(&p, &end, batch(1, 1, 0, 1)), STI_OK);
+    assert_int_equal(append(&p, &end, same_sequence), STI_E_OUT_OF_ORDER_SEQUENCE);
+    producers_clear(&p);
+}
+
 /* The producer whose last batch is the oldest goes first. It is not taken for a new one. */
 static void test_evictions(void **state)
 {
@@ -685,6 +703,7 @@ int main(void)
         cmocka_unit_test(test_share_on_a_follower),
         cmocka_unit_test(test_forgotten_producers_are_not_new),
         cmocka_unit_test(test_memory),
+        cmocka_unit_test(test_a_batch_of_a_new_epoch_is_no_retry),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -224,6 +224,9 @@ static void a_load_fences_earlier_writers(void **state)
     assert_int_equal(store(fix, &second, &some), STI_E_STALE_EPOCH);
     assert_int_equal(store(fix, &second, NULL), STI_E_STALE_EPOCH);
     assert_int_equal(store(fix, &third, &some), STI_OK);
+
+    third.leader_epoch++; /* each epoch needs its own load */
+    assert_int_equal(store(fix, &third, &some), STI_E_STALE_EPOCH);
 }
 
 static void a_new_coordinator_continues_the_version_and_the_sequence(void **state)

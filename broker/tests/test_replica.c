@@ -5,6 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "broker/partition/internal.h"
 #include "fixture.h"
 #include "lib/base/cursor.h"
 #include "streamit/engine.h"
@@ -12,11 +13,32 @@
 
 enum { SELF = 1, OTHER = 2 };
 
+static struct sti_storage real_storage;
+
+/* Runs once, when this thread has read the state of a log and has not used it yet. */
+static _Thread_local struct {
+    void (*run)(struct fixture *fix);
+    struct fixture *fix;
+} after_state;
+
+static void state_with_hook(struct sti_storage_partition *store, struct sti_storage_state *out)
+{
+    void (*run)(struct fixture * fix) = after_state.run;
+
+    real_storage.state(store, out);
+    after_state.run = NULL;
+    if (run != NULL) {
+        run(after_state.fix);
+    }
+}
+
 static int setup(void **state)
 {
     struct fixture *fix = fix_new();
 
-    *state = fix;
+    *state = after_state.fix = fix;
+    real_storage = fix->fs->vtable;
+    fix->fs->vtable.state = state_with_hook;
     fix_start(fix);
     FAKE_SET(fix->fr, hold, true); /* the test moves the high watermark */
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
@@ -265,6 +287,9 @@ static void test_waiting_batches_are_forwarded(void **state)
     assert_int_equal(forwarded(fix, &buffer, 2, 1), 0);
     assert_int_equal(forwarded(fix, &buffer, 3, 1), 0);
     assert_int_equal(forwarded(fix, &buffer, 4, 1 << 20), 1);
+
+    elect(fix, 0); /* the batches go on waiting, and keep their epoch */
+    assert_int_equal(forwarded(fix, &buffer, 4, 1 << 20), 0);
 
     safe(fix, 0, CALLS);
     for (unsigned i = 0; i < CALLS; i++) {
@@ -910,6 +935,207 @@ static void test_logs_diverge_below_the_start(void **state)
     assert_int_equal(read.diverging_offset, 40);
 }
 
+/* ---- earlier generations and epochs -------------------------------------------------------- */
+
+static struct sti_storage_sync *held_sync;
+static struct flag sync_held;
+
+static int hold_sync(struct sti_storage_partition *store, struct sti_storage_sync *op)
+{
+    (void)store;
+    held_sync = op;
+    flag_raise(&sync_held);
+    return STI_OK;
+}
+
+/* Let t-0 follow a leader that has none of its records. */
+static void lose_all_records(struct fixture *fix)
+{
+    elect(fix, 1);
+    struct fake_replication_partition follower = part_of(fix, 0);
+    assert_int_equal(truncate_to(&follower, 0, 0), STI_OK);
+}
+
+static int64_t synced_end(struct fixture *fix)
+{
+    struct broker_partition *part = part_of(fix, 0).ctx;
+    return atomic_load(&part->offsets.synced_end);
+}
+
+/* The next records at these offsets would be acknowledged without a sync. */
+static void test_a_sync_from_before_a_truncation_does_not_count(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call p;
+
+    fix->fs->vtable.sync = hold_sync;
+    produce_init(&p, STI_ACKS_LEADER);
+    produce_add(&p, "t", 0, 10, 10, 0);
+    p.rows[0].flags = BROKER_PRODUCE_SYNC_IF_ALONE;
+    produce_send(fix, &p);
+    flag_wait(&sync_held, 1);
+    fix->fs->vtable.sync = real_storage.sync;
+
+    lose_all_records(fix);
+    produce_fini(&p);
+
+    held_sync->synced_end = 10;
+    held_sync->done(held_sync, STI_OK, NULL);
+    assert_int_equal(synced_end(fix), 0);
+}
+
+static void test_a_truncation_overtakes_a_sync_event(void **state)
+{
+    struct fixture *fix = *state;
+    fix_produce(fix, "t", 0, 10);
+
+    after_state.run = lose_all_records;
+    fake_storage_sync(fix->fs, "t", 0);
+    assert_int_equal(synced_end(fix), 0);
+}
+
+/* Append a batch of this epoch to the follower t-1. */
+static int copy_batch(struct fixture *fix, int64_t offset, int64_t end, int32_t epoch)
+{
+    struct fake_replication_partition follower = part_of(fix, 1);
+    struct sti_replica_append append;
+    uint8_t bytes[STI_BATCH_HEADER_LEN] = {0};
+    const struct sti_slice slice = sti_slice_borrow(bytes, sizeof bytes);
+
+    sti_batch_gap(bytes, offset, end - 1, epoch);
+    return append_to(&follower, &append, follower.role.leader_epoch, &slice, 1);
+}
+
+/* Let t-1 follow in epoch 3, with ten offsets of epoch 1 and ten of epoch 2. */
+static void copy_two_epochs(struct fixture *fix)
+{
+    for (int i = 0; i < 3; i++) {
+        elect(fix, 0);
+    }
+    assert_int_equal(copy_batch(fix, 0, 10, 1), STI_OK);
+    assert_int_equal(copy_batch(fix, 10, 20, 2), STI_OK);
+}
+
+/* Search the epochs of t-1 on this thread, and return the end of one. */
+static int64_t epoch_end(struct fixture *fix, int32_t epoch)
+{
+    struct broker_partition *part = part_of(fix, 1).ctx;
+    struct sti_err err;
+    int32_t found;
+    assert_int_equal(broker_epochs_load(part, part->log, &err), STI_OK);
+
+    pthread_mutex_lock(&part->mu);
+    int64_t end = broker_epochs_end(part, epoch, &found);
+    pthread_mutex_unlock(&part->mu);
+    return end;
+}
+
+static void test_a_copy_must_fit_the_epochs(void **state)
+{
+    struct fixture *fix = *state;
+    copy_two_epochs(fix);
+    assert_int_equal(epoch_end(fix, 1), 10);
+
+    assert_int_equal(copy_batch(fix, 10, 20, 1), STI_E_PRECONDITION); /* not a repetition */
+    assert_int_equal(copy_batch(fix, 20, 30, 4), STI_E_PRECONDITION); /* newer than its leader */
+}
+
+static void move_second_epoch(struct fixture *fix)
+{
+    struct fake_replication_partition follower = part_of(fix, 1);
+    assert_int_equal(truncate_to(&follower, 10, 1), STI_OK);
+    assert_int_equal(copy_batch(fix, 10, 30, 1), STI_OK);
+    assert_int_equal(copy_batch(fix, 30, 40, 2), STI_OK);
+}
+
+static void test_a_truncation_overtakes_a_search_of_epochs(void **state)
+{
+    struct fixture *fix = *state;
+    copy_two_epochs(fix);
+
+    after_state.run = move_second_epoch;
+    assert_int_equal(epoch_end(fix, 1), 30);
+}
+
+static void copy_third_epoch(struct fixture *fix)
+{
+    assert_int_equal(copy_batch(fix, 20, 30, 3), STI_OK);
+}
+
+static void test_an_append_overtakes_a_search_of_epochs(void **state)
+{
+    struct fixture *fix = *state;
+    copy_two_epochs(fix);
+
+    after_state.run = copy_third_epoch;
+    assert_int_equal(epoch_end(fix, 2), 20);
+}
+
+/* The follower may have the only copy of an epoch that the corruption hides. */
+static void test_a_corrupt_leader_does_not_deny_an_epoch(void **state)
+{
+    struct fixture *fix = *state;
+    struct sti_replica_read read;
+    struct sti_slice slice;
+
+    fix_produce(fix, "t", 0, 10);
+    elect(fix, 0);
+    struct fake_replication_partition leader = part_of(fix, 0);
+    struct broker_partition *part = leader.ctx;
+
+    pthread_mutex_lock(&part->mu);
+    part->corrupt = true;
+    pthread_mutex_unlock(&part->mu);
+
+    assert_int_equal(read_from(&leader, &read, 20, 1, &slice, 1), STI_E_UNAVAILABLE);
+    assert_int_equal(read_from(&leader, &read, 20, 0, &slice, 1), STI_OK);
+    assert_int_equal(read.diverging_offset, 10);
+}
+
+static void test_without_a_loss_a_truncation_keeps_the_start(void **state)
+{
+    struct fixture *fix = *state;
+    elect(fix, 0);
+    struct fake_replication_partition follower = part_of(fix, 1);
+    assert_int_equal(truncate_at(&follower, 20, -1, 20), STI_OK);
+    assert_int_equal(copy_batch(fix, 20, 30, 1), STI_OK);
+
+    assert_int_equal(truncate_to(&follower, 20, 1), STI_OK);
+    assert_int_equal(part_of(fix, 1).role.log_start, 20);
+}
+
+/* An append delays a new role, and behind it the reset to the start of the old leader. */
+static void test_an_election_overtakes_a_reset(void **state)
+{
+    struct fixture *fix = *state;
+    elect(fix, 0);
+
+    struct fake_replication_partition old = part_of(fix, 1);
+    uint8_t bytes[STI_BATCH_HEADER_LEN] = {0};
+    const struct sti_slice slice = sti_slice_borrow(bytes, sizeof bytes);
+    struct outcome outcome = {.status = 0};
+    struct sti_replica_append append = {.struct_size = sizeof append,
+                                        .leader_epoch = 1,
+                                        .slices = &slice,
+                                        .slice_count = 1,
+                                        .done = append_done,
+                                        .user = &outcome};
+
+    sti_batch_gap(bytes, 0, 9, 1);
+    FAKE_SET(fix->fs, hold_appends, true);
+    assert_int_equal(old.ops->append(old.ctx, &append), STI_OK);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
+
+    int32_t epoch = fix_role_begin(fix, "t", 1, OTHER, 2);
+    old.ops->set_log_start(old.ctx, old.role.generation, 50);
+    assert_int_equal(fake_storage_release_appends(fix->fs), 1);
+    flag_wait(&outcome.done, 1);
+
+    old.role.leader_epoch = epoch;
+    assert_int_equal(truncate_to(&old, 10, 1), STI_OK); /* it runs after both */
+    assert_int_equal(part_of(fix, 1).role.written_end, 10);
+}
+
 /* ---- in-sync replicas ---------------------------------------------------------------------- */
 
 /* Another node has created topic "r": this node leads, OTHER follows, and both are needed. */
@@ -1062,6 +1288,38 @@ static void test_isr_changes_together(void **state)
     assert_int_equal(produce_quorum(fix, 2), STI_OK); /* the refused one does not count */
 }
 
+/* The smaller ISR of a later proposal may still take effect. */
+static void test_a_refusal_counts_only_in_its_partition_epoch(void **state)
+{
+    struct fixture *fix = *state;
+    struct sti_isr_change ops[2];
+    struct outcome outcomes[2];
+    static const int32_t nodes[] = {SELF};
+    static const uint64_t restarted[] = {1};
+
+    create_replicated(fix, 1);
+    FAKE_SET(fix->fm, hold, true);
+
+    struct fake_replication_partition part = fake_replication_partition(fix->fr, "r", 0);
+    outcomes[0] = (struct outcome){.status = 0};
+    ops[0] = (struct sti_isr_change){.struct_size = sizeof ops[0],
+                                     .isr = nodes,
+                                     .isr_count = 1,
+                                     .incarnations = restarted,
+                                     .done = isr_done,
+                                     .user = &outcomes[0]};
+    assert_int_equal(part.ops->change_isr(part.ctx, &ops[0]), STI_OK);
+
+    fix_role(fix, "r", 0, SELF, 2);
+    assert_int_equal(change_isr(fix, &ops[1], &outcomes[1], 0, 0), STI_E_STALE_EPOCH);
+    assert_int_equal(change_isr(fix, &ops[1], &outcomes[1], 1, 0), STI_OK);
+
+    (void)fake_metadata_release(fix->fm);
+    assert_int_equal(outcome_wait(&outcomes[0], STI_OK), STI_E_PRECONDITION);
+    assert_int_equal(outcome_wait(&outcomes[1], STI_OK), STI_E_STALE_EPOCH);
+    assert_int_equal(((struct broker_partition *)part.ctx)->isr_count_min, 1);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)
 
 int main(void)
@@ -1092,6 +1350,15 @@ int main(void)
         TEST(logs_diverge_below_the_start),
         TEST(isr_changes),
         TEST(isr_changes_together),
+        TEST(a_sync_from_before_a_truncation_does_not_count),
+        TEST(a_truncation_overtakes_a_sync_event),
+        TEST(a_copy_must_fit_the_epochs),
+        TEST(a_truncation_overtakes_a_search_of_epochs),
+        TEST(an_append_overtakes_a_search_of_epochs),
+        TEST(a_corrupt_leader_does_not_deny_an_epoch),
+        TEST(without_a_loss_a_truncation_keeps_the_start),
+        TEST(an_election_overtakes_a_reset),
+        TEST(a_refusal_counts_only_in_its_partition_epoch),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -659,6 +659,47 @@ static void test_a_log_continues_the_remote_log_only_with_the_same_epoch(void **
     broker_partition_unref(part);
 }
 
+/* ---- followers ------------------------------------------------------------------------------- */
+
+static void replica_read_done(struct sti_replica_read *op, int status, const struct sti_err *err)
+{
+    (void)err;
+    assert_int_equal(status, STI_OK);
+    flag_raise(op->user);
+}
+
+/* The records before the log start are deleted, but a log must still continue the remote one. */
+static void test_a_follower_must_end_in_the_epoch_of_the_remote_log(void **state)
+{
+    struct fixture *fix = *state;
+    create_remote(fix, "old", 1, 2, 100, past_ms(fix));
+    assert_int_equal(fix_alter(fix, "old", -1, "retention.ms", "60000"), STI_OK);
+    run_s(30);
+    assert_int_equal(fix_partition(fix, "old", 0).log_start, 2);
+
+    fix_role(fix, "old", 0, 1, 1);
+    produce(fix, "old", 0, 100, sti_now_ms(&fix->host));
+
+    struct fake_replication_partition leader = fake_replication_partition(fix->fr, "old", 0);
+    struct flag done = {0};
+    struct sti_slice slice;
+    struct sti_storage_read records = {.struct_size = sizeof records,
+                                       .offset = 2,
+                                       .max_bytes = 1,
+                                       .slices = &slice,
+                                       .slice_max = 1};
+    struct sti_replica_read op = {.struct_size = sizeof op,
+                                  .leader_epoch = leader.role.leader_epoch,
+                                  .last_epoch = leader.role.leader_epoch,
+                                  .read = &records,
+                                  .done = replica_read_done,
+                                  .user = &done};
+
+    assert_int_equal(leader.ops->read(leader.ctx, &op), STI_OK);
+    flag_wait(&done, 1);
+    assert_true(op.diverging_offset >= 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -676,6 +717,8 @@ int main(void)
         TEST(test_the_partitions_of_a_fetch_load_side_by_side),
         TEST(test_the_partitions_of_a_search_load_side_by_side),
         TEST(test_a_search_ends_if_the_store_hangs),
-        TEST(test_retention_of_a_backlog_drops_what_it_would_without_tiering)};
+        TEST(test_retention_of_a_backlog_drops_what_it_would_without_tiering),
+        TEST(test_a_follower_must_end_in_the_epoch_of_the_remote_log),
+    };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

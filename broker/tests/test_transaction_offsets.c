@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "broker/groups/commits.h"
 #include "broker/groups/shard.h"
 #include "transaction_fixture.h"
 
@@ -203,6 +204,12 @@ static void a_kafka_member_gets_a_pending_partition(void **state)
         o.call.member_epoch = epochs[i];
         assert_int_equal(offsets_run(fix, &o), i == 0 ? STI_E_UNKNOWN_EPOCH : STI_OK);
     }
+
+    txn_commit_init(&o, &p, &r, 0, 9);
+    o.call.flags = STI_GROUP_KAFKA;
+    o.call.member_epoch = r.epoch - 1; /* it did not have the partition then */
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    assert_int_equal(o.rows[0].status, STI_E_STALE_EPOCH);
 
     END(&p, true);
     assert_int_equal(stable(fix, 0, STI_GROUP_AWAIT_STABLE), 2);
@@ -633,6 +640,67 @@ static void a_description_has_only_old_transactions_that_delay_the_group(void **
     assert_int_equal(wait_kind(fix, &p), -1);
 }
 
+/* The load finds the commit in the log, so the end of its write must not add it too. */
+static void a_commit_that_is_written_during_a_reload_counts_once(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0), q = start(fix, "b", 0);
+    struct offsets o;
+
+    TXN_COMMIT(&q, NULL, 1, 1);
+    TXN_COMMIT(&p, NULL, 0, 1);
+    FAKE_SET(fix->fs, hold_appends, true); /* the unload cannot cancel the write */
+    txn_commit_init(&o, &p, NULL, 1, 2);
+    send_call(fix, &o);
+
+    shard_of_g(fix)->base.leader_epoch--;
+    virtual_host_run(vh, TICK_US);
+    FAKE_SET(fix->fs, hold_appends, false);
+    assert_int_equal(fake_storage_release_appends(fix->fs), 1);
+    flag_wait(&o.done, 1);
+    virtual_host_run(vh, TICK_US);
+
+    END(&p, true);
+    assert_int_equal(stable(fix, 0, STI_GROUP_AWAIT_STABLE), 1);
+    assert_int_equal(stable(fix, 1, STI_GROUP_REQUIRE_STABLE), STI_E_UNSTABLE_OFFSET);
+}
+
+struct late_settle {
+    struct sti_task task;
+    struct group_shard *shard;
+};
+
+/* Look for markers as a shard does that has not noticed an election yet. */
+static void late_settle_run(struct sti_task *task)
+{
+    struct group_shard *shard = STI_CONTAINER_OF(task, struct late_settle, task)->shard;
+
+    shard->base.leader_epoch--;
+    group_txn_settle(shard, true);
+    shard->base.leader_epoch++;
+}
+
+static void a_marker_of_a_later_leader_epoch_applies_no_commit(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    TXN_COMMIT(&p, NULL, 0, 1);
+    virtual_host_run(vh, MOMENT_US);
+
+    struct group_shard *shard = shard_of_g(fix);
+    shard->base.check_posted = true; /* the marker does not wake the shard */
+    END(&p, true);
+    virtual_host_run(vh, MOMENT_US);
+
+    struct late_settle late = {.task.run = late_settle_run, .shard = shard};
+    fix->host.strand_post(fix->host.ctx, &shard->base.strand, &late.task);
+    virtual_host_run(vh, RETRY_US);
+    shard->base.check_posted = false;
+
+    assert_false(list_is_empty(&shard->unmarked));
+    assert_int_equal(stable(fix, 0, STI_GROUP_AWAIT_STABLE), 1);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -657,6 +725,8 @@ int main(void)
         TEST(a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic),
         TEST(markers_do_not_delay_a_load),
         TEST(lag_skips_markers_and_aborted_batches),
+        TEST(a_commit_that_is_written_during_a_reload_counts_once),
+        TEST(a_marker_of_a_later_leader_epoch_applies_no_commit),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -688,6 +688,32 @@ static void test_a_failed_load_is_retried(void **state)
     assert_memory_equal(visible(fix, 0), "0 <", 3); /* markers may be repeated */
 }
 
+static void test_a_verification_counts_for_one_producer_epoch(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 0);
+
+    struct producer ahead = p;
+    ahead.t.epoch++;
+    ahead.sequences[0] = 0;
+    assert_int_equal(send_one(fix, &ahead, 0), STI_E_FENCED);
+
+    /* Only the request names the other epoch. */
+    struct produce_call c;
+    produce_init(&c, STI_ACKS_QUORUM);
+    produce_add(&c, "t", 0, 1, 10, 1000);
+    uint8_t *rest = c.bytes[0] + STI_BATCH_PATCH_LEN;
+    sti_batch_number(rest, c.slices[0].len, p.t.producer_id, p.t.epoch, 1);
+    sti_batch_set_transactional(rest, c.slices[0].len, true);
+    c.call.transaction = &ahead.t;
+    c.call.request = &ahead.request;
+
+    produce_send(fix, &c);
+    produce_fini(&c);
+    assert_int_equal(c.rows[0].status, STI_E_INVALID_ARGUMENT);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -721,6 +747,7 @@ int main(void)
         TEST_FIRST_LEVEL(test_feature_level),
         TEST(test_a_failed_sync_fails_the_batch_at_once),
         TEST(test_a_failed_load_is_retried),
+        TEST(test_a_verification_counts_for_one_producer_epoch),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

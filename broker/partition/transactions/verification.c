@@ -332,7 +332,8 @@ static void apply_response(struct broker_partition *part, struct txn_entry *entr
     bool is_open = verification->status == STI_OK && verification->outcome == STI_OUTCOME_NONE &&
                    verification->number != 0;
 
-    /* A new transaction can follow an open one only after a loss of its marker. */
+    /* A new transaction can follow an open one only after a loss of its marker. The epochs are a
+     * precaution: `ask` gets the number of the open one first, and the new one has another. */
     bool other_number = entry->number != 0 && entry->number != verification->number;
     bool replaces = open != NULL && (open->epoch != verification->epoch || other_number);
     bool is_over = verification->status == STI_OK && (!is_open || replaces || lost);
