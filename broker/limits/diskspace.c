@@ -16,11 +16,9 @@
 #include "broker/limits/diskspace.h"
 
 #include <inttypes.h>
-#include <limits.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <unistd.h>
 
 #include "broker/limits/limits.h"
 #include "lib/base/xalloc.h"
@@ -307,15 +305,12 @@ static void disk_init(struct broker *broker, struct broker_disk *disk,
     disk->measured = STI_IFACE_HAS(vt, space);
     disk->enforced = disk->measured && (vt->iface.caps & STI_STORAGE_DURABLE) != 0;
     atomic_init(&disk->check_after_bytes, CHECK_BYTES_MIN);
+
+    if (STI_IFACE_HAS(vt, has_separate_disk) && vt->has_separate_disk(binding->self)) {
+        disk->separate = xstrdup(binding->name);
+    }
     if (!disk->measured) {
         return;
-    }
-
-    /* See lib/datadir/plugin_marker.h. */
-    char link[PATH_MAX];
-    (void)snprintf(link, sizeof link, "%s/%s/folder", host->node->data_dir, binding->name);
-    if (access(link, F_OK) == 0) {
-        disk->separate = xstrdup(binding->name);
     }
 
     disk->failed_metric =

@@ -63,7 +63,7 @@ struct broker_disk {
     _Atomic bool dropped; /* a reload has removed the instance */
     bool measured;        /* the instance reports its free space */
     bool enforced;        /* the instance is measured and durable, so the levels apply */
-    /* If the instance has a folder outside the data folder: a copy of its name. Else NULL. */
+    /* If the instance declares a separate disk: a copy of its name. Else NULL. */
     char *separate;
     _Atomic bool failed;    /* the last check has ended with an I/O error */
     _Atomic bool timed_out; /* the last check has found that the disk does not respond */

@@ -278,22 +278,10 @@ int kernel_lifecycle_create(struct kernel_lifecycle *life, struct sti_err *err)
     return STI_OK;
 }
 
-/* True for a storage instance whose option `folder` is set. */
 static bool has_separate_disk(const struct kernel_instance *item)
 {
-    const struct sti_option *const *options = item->plugin.desc->options;
-    if (options == NULL || kernel_registry_provides(item, STI_STORAGE_ID) == NULL) {
-        return false;
-    }
-
-    for (size_t i = 0; options[i] != NULL; i++) {
-        if (options[i]->type == STI_OPT_STRING && strcmp(options[i]->key, "folder") == 0) {
-            const char *folder;
-            memcpy(&folder, (const char *)item->conf + options[i]->offset, sizeof folder);
-            return folder != NULL && folder[0] != '\0';
-        }
-    }
-    return false;
+    const struct sti_storage *vt = (const void *)kernel_registry_provides(item, STI_STORAGE_ID);
+    return vt != NULL && STI_IFACE_HAS(vt, has_separate_disk) && vt->has_separate_disk(item->self);
 }
 
 static int start_one(struct kernel_lifecycle *life, struct kernel_instance *item,

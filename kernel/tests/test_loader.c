@@ -413,12 +413,12 @@ static void test_plugin_check_describes(void **state)
     copy_subject("good", 0644, path, sizeof path);
     assert_int_equal(kernel_plugin_check(path, false, &text, &err), STI_OK);
     assert_non_null(strstr(text, "good.so"));
-    assert_non_null(strstr(text, "subject 0.1.0  ABI 1.2  test.echo 1.2"));
+    assert_non_null(strstr(text, "subject 0.1.0  ABI 1.3  test.echo 1.2"));
     assert_non_null(strstr(text, "option   port = 8080: TCP port."));
 
     free(text);
     assert_int_equal(kernel_plugin_check(path, true, &text, &err), STI_OK);
-    assert_non_null(strstr(text, "\"abi\": \"1.2\""));
+    assert_non_null(strstr(text, "\"abi\": \"1.3\""));
 
     free(text);
     copy_subject("abi_minor", 0644, path, sizeof path);

@@ -12,7 +12,6 @@
 #include <unistd.h>
 
 #include "journal.h"
-#include "lib/base/storage_state.h"
 #include "storage_mmap.h"
 
 enum { INDEX_INTERVAL_DEFAULT = 4096 };
@@ -168,7 +167,7 @@ void seglog_state(struct sti_storage_partition *part, struct sti_storage_state *
     state.segment_count = part->seg_count;
     state.flags = (part->poisoned ? STI_STORAGE_STATE_POISONED : 0u) |
                   (part->corrupt ? STI_STORAGE_STATE_DAMAGED : 0u) |
-                  (part->journal_lost ? STORAGE_STATE_MAYBE_SHORT : 0u);
+                  (part->journal_lost ? STI_STORAGE_STATE_MAYBE_SHORT : 0u);
     state.recovered_bytes = part->recovered_bytes;
     state.truncated_bytes = part->truncated_bytes;
 

@@ -218,6 +218,12 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     return seglog_store_stop(store, deadline_ms, err);
 }
 
+static bool has_separate_disk(void *self)
+{
+    const char *folder = ((const struct seglog_store *)self)->conf->folder;
+    return folder != NULL && folder[0] != '\0';
+}
+
 static const struct sti_storage storage = {
     .iface = {.struct_size = sizeof(struct sti_storage),
               .major = STI_STORAGE_MAJOR,
@@ -241,6 +247,7 @@ static const struct sti_storage storage = {
     .list = seglog_store_list,
     .blob_put = seglog_blob_put,
     .blob_get = seglog_blob_get,
+    .has_separate_disk = has_separate_disk,
     .space = seglog_space,
     .discard = seglog_discard,
     .headers = seglog_headers,

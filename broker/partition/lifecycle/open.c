@@ -19,7 +19,6 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
-#include "lib/base/storage_state.h"
 #include "streamit/auth.h"
 
 /* An entry in the list of offline partitions. /ready shows the first one. */
@@ -513,7 +512,7 @@ static void load_offsets(struct broker_partition *part, struct broker_log *log,
     /* The cluster relies on what this replica has confirmed, so it must learn of a shorter log. */
     bool shorter = state->written_end < high || state->written_end < broker_log_end(part);
     bool may_be_shorter =
-        (state->flags & STORAGE_STATE_MAYBE_SHORT) != 0 && part->role->replica_count > 1;
+        (state->flags & STI_STORAGE_STATE_MAYBE_SHORT) != 0 && part->role->replica_count > 1;
     if ((shorter || may_be_shorter) && part->broker->clustered) {
         part->records_lost = true;
     }
@@ -585,7 +584,7 @@ static void log_open_result(struct broker_partition *part, int rc,
     if (rc != STI_OK && rc != STI_E_CANCELLED) {
         sti_log(host, STI_LOG_ERROR, "partition_offline", err->msg, STI_F_STR("topic", part->topic),
                 STI_F_INT("partition", part->index), STI_F_STR("code", sti_status_name(rc)));
-    } else if (rc == STI_OK && (state->flags & STORAGE_STATE_MAYBE_SHORT) != 0) {
+    } else if (rc == STI_OK && (state->flags & STI_STORAGE_STATE_MAYBE_SHORT) != 0) {
         sti_log(host, STI_LOG_ERROR, "records_may_be_lost",
                 "acknowledged records may be missing at the end of this replica",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),

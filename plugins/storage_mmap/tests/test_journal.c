@@ -15,7 +15,6 @@
 #include <unistd.h>
 
 #include "journal.h"
-#include "lib/base/storage_state.h"
 
 enum { PARTS = 4, PAYLOAD = 200, BATCH = STI_BATCH_HEADER_LEN + PAYLOAD, COUNT = 5 };
 
@@ -274,13 +273,13 @@ static void test_a_missing_journal_is_a_possible_loss(void **state)
     crash();
     fixture_start(&fx);
     expect(0, 1, 0);
-    assert_int_equal(state_of(0).flags, STORAGE_STATE_MAYBE_SHORT);
+    assert_int_equal(state_of(0).flags, STI_STORAGE_STATE_MAYBE_SHORT);
 
     /* It also outlasts an open, because the broker may not have reported it yet. */
     crash();
     fixture_start(&fx);
     expect(0, 1, 0);
-    assert_int_equal(state_of(0).flags, STORAGE_STATE_MAYBE_SHORT);
+    assert_int_equal(state_of(0).flags, STI_STORAGE_STATE_MAYBE_SHORT);
 
     commit(0, 1, 0);
     stop();

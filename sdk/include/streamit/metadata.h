@@ -42,7 +42,7 @@ extern "C" {
 
 #define STI_METADATA_ID    "streamit.metadata"
 #define STI_METADATA_MAJOR 1
-#define STI_METADATA_MINOR 1
+#define STI_METADATA_MINOR 2
 
 #define STI_METADATA_REPLICATED 0x1u /* several voters: leadership can move; needs `members` */
 
@@ -166,6 +166,11 @@ struct sti_metadata {
      * be left, or the node is the leader), STI_E_UNAVAILABLE (another change is in progress),
      * STI_E_NO_MEMORY */
     int (*remove)(void *self, int32_t node_id, struct sti_err *err);
+
+    /* Optional, since 1.2: identify the operation that waits for the disk now, so that the broker
+     * can notice one that hangs. It must not block. Any thread.
+     * @return a number that differs for each operation; 0 if none is in progress */
+    uint64_t (*disk_operation)(void *self);
 };
 
 /* The vtable behind a binding. */

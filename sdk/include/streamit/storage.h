@@ -87,7 +87,7 @@ extern "C" {
 
 #define STI_STORAGE_ID    "streamit.storage"
 #define STI_STORAGE_MAJOR 1
-#define STI_STORAGE_MINOR 0
+#define STI_STORAGE_MINOR 1
 
 #define STI_STORAGE_DURABLE 0x1u /* data survives a restart; needs `sync` */
 #define STI_STORAGE_FILES   0x2u /* slices carry file descriptors: see STI_READ_COPY_MAX */
@@ -142,6 +142,9 @@ struct sti_storage_state {
 
 #define STI_STORAGE_STATE_POISONED 0x1u
 #define STI_STORAGE_STATE_DAMAGED  0x2u
+/* Since 1.1. The open has found that synced records at the end of the log may be missing. The log
+ * is usable, but a cluster compares it with the other replicas before it can lead. */
+#define STI_STORAGE_STATE_MAYBE_SHORT 0x80000000u
 
 /* Events from storage to the broker; each may be NULL. They run on an executor thread, which may be
  * that of an append of the same partition, inside the call; never concurrently for one partition
@@ -453,6 +456,16 @@ struct sti_storage {
                     size_t len, struct sti_err *err);
     int (*blob_get)(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
                     struct sti_err *err);
+
+    /* Optional, since 1.1: true if the instance is on another disk than the data folder. Its tasks
+     * and the strands of its partitions then get their own threads. If the disk hangs, the node
+     * gives up only these partitions. The result is constant from `create` on. @thread main */
+    bool (*has_separate_disk)(void *self);
+    /* Optional, since 1.1: start a small operation that no cache can serve, unless the previous one
+     * is still in progress. The broker calls this a few times in each session timeout, to notice an
+     * idle disk that hangs. It must not block. Any thread.
+     * @return the number of probes that have ended, with any result */
+    uint64_t (*probe)(void *self);
 };
 
 /* The vtable behind a binding. */

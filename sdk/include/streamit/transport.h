@@ -35,7 +35,7 @@ extern "C" {
 
 #define STI_TRANSPORT_ID    "streamit.transport"
 #define STI_TRANSPORT_MAJOR 1
-#define STI_TRANSPORT_MINOR 0
+#define STI_TRANSPORT_MINOR 1
 
 /* What listeners offer their clients. */
 #define STI_OFFERS_TLS          0x1u
@@ -57,6 +57,12 @@ struct sti_transport {
      * to the broker's `offer`. `streamitd --check` and a reload call this after `create`.
      * @thread main */
     uint32_t (*offers)(void *self);
+
+    /* Optional, since 1.1: a disk hangs, and other nodes have taken over. Calls whose memory that
+     * disk uses cannot complete. So close each connection whose read or write of records has waited
+     * for `waited_ms`. With 0, close all connections, also those of a thread that hangs in a call.
+     * The memory of each call must stay valid until its `done`. It must not block. Any thread. */
+    void (*disconnect)(void *self, uint32_t waited_ms);
 };
 
 #ifdef __cplusplus
