@@ -13,8 +13,10 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <sys/socket.h>
 
 #include "lib/base/encoding.h"
+#include "lib/base/xalloc.h"
 #include "lib/net/oversized.h"
 
 enum {
@@ -615,6 +617,11 @@ static bool on_open(struct net_conn *base)
     pthread_mutex_init(&conn->cancel_mu, &attr);
     pthread_mutexattr_destroy(&attr);
 
+    conn->socket = base->fd;
+    pthread_mutex_lock(&conn->listener->conns_mu);
+    list_push_back(&conn->listener->conns, &conn->node);
+    pthread_mutex_unlock(&conn->listener->conns_mu);
+
     if (conn->listener->advertise_local) {
         find_local_host(conn);
     }
@@ -677,6 +684,10 @@ static void on_closed(struct net_conn *base)
         return;
     }
 
+    pthread_mutex_lock(&conn->listener->conns_mu);
+    list_remove(&conn->node);
+    pthread_mutex_unlock(&conn->listener->conns_mu);
+
     net_waiter_cancel(&conn->waiter);
     if ((has_complete_frame(conn) && kafka_frame_overlaps(conn->frame)) || rest_has_produce(conn)) {
         kafka_conn_log_drop(conn, "it had not begun when the connection closed");
@@ -707,3 +718,69 @@ const struct net_protocol kafka_protocol = {.conn_size = sizeof(struct kafka_con
                                             .drain = on_drain,
                                             .closed = on_closed,
                                             .check = on_check};
+
+/* ---- a disk that hangs ----------------------------------------------------------------------- */
+
+struct wait_check {
+    struct net_task task;
+    struct kafka_conn *conn; /* holds a reference */
+    uint64_t waited_us;
+};
+
+/* True if the oldest request reads or writes records, and has waited for this long. Responses are
+ * sent in order, so the client gets no other response either. */
+static bool waits_for_records(struct kafka_conn *conn, uint64_t waited_us)
+{
+    if (list_is_empty(&conn->queue)) {
+        return false;
+    }
+
+    const struct kafka_request *oldest =
+        STI_CONTAINER_OF(list_first(&conn->queue), struct kafka_request, node);
+    const struct kafka_schema *api = oldest->api->schema;
+    bool uses_log = api == &kafka_schema_produce || api == &kafka_schema_fetch ||
+                    api == &kafka_schema_list_offsets;
+    return uses_log && !oldest->ended &&
+           net_now_us(&conn->base) >= oldest->context.received_us + waited_us;
+}
+
+static void wait_check_free(struct wait_check *check)
+{
+    net_conn_unref(&check->conn->base);
+    free(check);
+}
+
+static void wait_check_run(struct net_task *task)
+{
+    struct wait_check *check = STI_CONTAINER_OF(task, struct wait_check, task);
+    struct kafka_conn *conn = check->conn;
+
+    if (!conn->base.closed && waits_for_records(conn, check->waited_us)) {
+        kafka_conn_fail(conn, KAFKA_CLOSE_FAILED, "a request may wait for a disk that hangs");
+        net_conn_close(&conn->base);
+    }
+    wait_check_free(check);
+}
+
+void kafka_disconnect_waiting(void *self, uint32_t waited_ms)
+{
+    struct kafka_listener *listener = self;
+
+    pthread_mutex_lock(&listener->conns_mu);
+    LIST_FOR_EACH (conn, &listener->conns, struct kafka_conn, node) {
+        /* The loop may hang. It frees the connection when it sees the end of the socket. */
+        if (waited_ms == 0) {
+            (void)shutdown(conn->socket, SHUT_RDWR);
+            continue;
+        }
+
+        struct wait_check *check = xmalloc(sizeof *check);
+        *check = (struct wait_check){
+            .task.run = wait_check_run, .conn = conn, .waited_us = (uint64_t)waited_ms * 1000};
+        net_conn_ref(&conn->base);
+        if (!net_post(&conn->base, &check->task)) {
+            wait_check_free(check);
+        }
+    }
+    pthread_mutex_unlock(&listener->conns_mu);
+}

@@ -26,6 +26,8 @@ struct kafka_conn {
     /* Any thread. Keeps a handler from ending while its `cancel` runs. It is recursive, because
      * `cancel` may end the handler itself. */
     pthread_mutex_t cancel_mu;
+    struct list_node node; /* in listener->conns */
+    int socket;            /* any thread: a copy of base.fd, valid while `node` is linked */
 
     /* input */
     uint8_t size[KAFKA_SIZE_BYTES];
@@ -69,6 +71,8 @@ void kafka_conn_update(struct kafka_conn *conn);
  * would end.
  * @return the time at which to call this again, or UINT64_MAX */
 uint64_t kafka_conn_check_idle(struct kafka_conn *conn);
+/* The slot `disconnect` of struct sti_transport. @thread any */
+void kafka_disconnect_waiting(void *self, uint32_t waited_ms);
 /* Drop one of conn->users. @thread any */
 void kafka_conn_leave(struct kafka_conn *conn);
 

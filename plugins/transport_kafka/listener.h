@@ -84,6 +84,8 @@ struct kafka_listener {
     struct resource_pool fetch_sessions;
     char fetch_session_option[NET_OPTION_NAME_SIZE];
     struct kafka_metrics metrics;
+    pthread_mutex_t conns_mu; /* a leaf */
+    struct list conns;        /* the open connections of all loops. @locks conns_mu */
 };
 
 /* ---- metrics.c */

@@ -21,6 +21,7 @@ static void destroy(void *self)
     pool_fini(&listener->unread.pool);
     fair_queue_fini(&listener->fair_queue);
     sti_work_free(listener->work);
+    pthread_mutex_destroy(&listener->conns_mu);
     free(listener->read_areas);
     free(listener);
 }
@@ -68,6 +69,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     struct kafka_listener *listener = xcalloc(1, sizeof *listener);
     listener->host = host;
     listener->conf = conf;
+    pthread_mutex_init(&listener->conns_mu, NULL);
     fair_queue_init_cpu(&listener->fair_queue, host);
     net_unread_init(&listener->unread, host, (uint64_t)conf->unread_bytes_per_client_max);
     net_memory_init(&listener->memory, host, conf->memory_bytes_max);
@@ -281,7 +283,8 @@ static const struct sti_transport transport = {.iface = {.struct_size = sizeof t
                                                          .minor = STI_TRANSPORT_MINOR,
                                                          .id = STI_TRANSPORT_ID},
                                                .endpoint = endpoint,
-                                               .offers = offers};
+                                               .offers = offers,
+                                               .disconnect = kafka_disconnect_waiting};
 static const struct sti_iface *const provides[] = {&transport.iface, NULL};
 
 static const struct sti_requirement need_broker = {.struct_size = sizeof need_broker,
