@@ -269,6 +269,7 @@ static const struct broker_partitions_callbacks partition_callbacks = {
     .forget_move = broker_move_forget,
     .unusable = broker_topics_schedule_recheck,
     .role_changed = on_role,
+    .disk_is_silent = broker_node_disk_is_silent,
     .confirm_leadership = broker_confirm_leadership,
     .ask = broker_transactions_ask,
     .transaction_ended = broker_groups_on_marker,

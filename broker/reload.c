@@ -255,6 +255,10 @@ static void commit(void *self, const void *options)
 
     /* The disks come first, because the new defaults may name a new storage. */
     broker_disks_bind(broker);
+    if (!broker->clustered) { /* it runs only while there is a separate disk */
+        broker_periodic_task_schedule(&broker->cluster->watchdog.periodic_task,
+                                      sti_now_us(broker->host));
+    }
     broker->defaults = &conf->defaults;
 
     int rc = broker_groups_bind(broker, conf->groups.assignment, &err);

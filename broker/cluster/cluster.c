@@ -70,23 +70,25 @@ int broker_cluster_start(struct broker *broker, struct sti_err *err)
         broker_periodic_task_schedule(&broker->cluster->controller.connections,
                                       sti_now_us(broker->host));
         broker_membership_start(broker);
-        broker_periodic_task_schedule(&broker->cluster->watchdog.periodic_task,
-                                      sti_now_us(broker->host));
         broker_periodic_task_schedule(&broker->cluster->recovery.periodic_task,
                                       sti_now_us(broker->host));
     }
 
+    if (rc == STI_OK) {
+        broker_periodic_task_schedule(&broker->cluster->watchdog.periodic_task,
+                                      sti_now_us(broker->host));
+    }
     return rc;
 }
 
 void broker_cluster_stop(struct broker *broker)
 {
     broker_cluster_stats_stop(broker);
+    broker_periodic_task_stop(&broker->cluster->watchdog.periodic_task);
     if (broker->clustered) {
         broker_periodic_task_stop(&broker->cluster->membership.periodic_task);
         broker_periodic_task_stop(&broker->cluster->recovery.periodic_task);
         broker_periodic_task_stop(&broker->cluster->maintenance.periodic_task);
-        broker_periodic_task_stop(&broker->cluster->watchdog.periodic_task);
         broker_controller_stop(broker);
         broker_peer_service_stop(broker);
     }

@@ -117,7 +117,8 @@ struct broker_member {
     uint64_t missed_index;  /* of the last barrier whose timeout the node has missed */
     /* The controller's verdict on the node; other nodes have it from its last ping. */
     Streamit__Internal__Impairment impairment;
-    bool not_fenced; /* the node hangs, but no healthier node can take over */
+    uint32_t silent_disks; /* its disks that hang or may hang, as a set of broker_disk_bit */
+    bool not_fenced;       /* the node hangs, but no healthier node can take over */
     bool stopping, stalled, deposed, followers_lost;
     bool pinging, deciding;
     bool refused;   /* the last attempt to connect was refused */
@@ -151,7 +152,9 @@ struct broker_backoff {
 struct broker_watchdog {
     struct broker_periodic_task periodic_task;
     _Atomic bool disk_hangs, followers_lost;
-    _Atomic bool stalled;                   /* the disk of a replicated partition hangs */
+    _Atomic bool stalled;                   /* a disk with replicated data hangs */
+    _Atomic uint32_t silent_disks;          /* see struct broker_progress_report */
+    uint8_t refusing, replaced;             /* checks: see release_clients. @thread periodic task */
     struct broker_backoff resign, handover; /* @thread periodic task */
 };
 
@@ -278,8 +281,13 @@ void broker_impairments_receive(struct broker *broker, int32_t from,
 /* Returns the name of a node's impairment, or NULL if none is known. */
 const char *broker_impairment_of(struct broker *broker, int32_t node_id);
 
+/* The callback `disk_is_silent` of struct broker_partitions_callbacks. */
+bool broker_node_disk_is_silent(struct broker *broker, int32_t node_id,
+                                const struct broker_disk *disk);
+
 /* The impairments of this node and of the others, as the watchdog needs them. */
 struct broker_surroundings {
+    bool fenced;         /* this node is not up in its own cluster state */
     bool not_fenced;     /* this node stays leader although it hangs */
     bool broker_hangs;   /* a broker that is not fenced hangs */
     bool other_healthy;  /* another node is up and not impaired */

@@ -119,6 +119,7 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
         member->applying_us = response->applied > member->applied ? now : member->applying_us;
         member->applied = response->applied;
         member->stalled = response->stalled;
+        member->silent_disks = response->silent_disks;
         member->followers_lost = response->followers_lost;
         member->clock_ms = response->clock_ms - sti_now_ms(broker->host);
         member->stopping = response->stopping;
@@ -171,7 +172,7 @@ static void ping(struct broker_controller *c, struct broker_member *member, uint
     struct broker *broker = member->broker;
     Streamit__Internal__Ping m = STREAMIT__INTERNAL__PING__INIT;
     struct broker_impaired_nodes impaired;
-    uint8_t data[96 + BROKER_IMPAIRED_MAX * 24]; /* a node takes at most 17 bytes */
+    uint8_t data[96 + BROKER_IMPAIRED_MAX * 24]; /* a node takes at most 22 bytes */
     int64_t median_ms = 0;
 
     m.term = c->leads ? c->term : 0;
@@ -369,6 +370,7 @@ static void update_self(struct broker_member *member, const struct catalog_image
     member->applied = image->index;
     member->stopping = broker_is_leaving(broker);
     member->stalled = atomic_load(&broker->cluster->watchdog.stalled);
+    member->silent_disks = atomic_load(&broker->cluster->watchdog.silent_disks);
     member->followers_lost = atomic_load(&broker->cluster->watchdog.followers_lost);
 }
 

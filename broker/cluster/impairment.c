@@ -7,7 +7,8 @@
  *
  * Nodes that share a slow disk or an overloaded machine hang together, and elections do not help
  * them. So a node that hangs is fenced only if one of its partitions works without it. Otherwise it
- * is not fenced, and keeps serving what it can.
+ * is not fenced, and keeps serving what it can. Nodes find a shared hang at different times, so a
+ * node whose disk is only silent so far is no successor either.
  */
 #include "broker/cluster/cluster.h"
 
@@ -23,6 +24,12 @@ static bool is_hanging(const struct broker_member *member)
            member->impairment == STREAMIT__INTERNAL__IMPAIRMENT__METADATA_BEHIND;
 }
 
+/* True if one of these disks, or that of the data folder, may hang on a node. */
+static bool is_silent(const struct broker_member *member, uint32_t disks)
+{
+    return (member->silent_disks & (disks | BROKER_DATA_DISK_BIT)) != 0;
+}
+
 /* True if a node is up, has responded to this controller, and does not hang. */
 static bool is_healthy(const struct broker_member *member, const struct catalog_image *image)
 {
@@ -34,21 +41,24 @@ static bool is_healthy(const struct broker_member *member, const struct catalog_
 
 /* True if a healthy replica can lead a partition that has a hanging one. If several hang, the cause
  * may be shared, and the others may only seem healthy because they get nothing to write. Then there
- * must be enough healthy replicas to acknowledge records. */
+ * must be enough healthy replicas to acknowledge records.
+ * @param disks  the silent disks of the hanging replica's node */
 static bool works_without_hanging(const struct broker_controller *c,
                                   const struct catalog_image *image,
-                                  const struct catalog_partition *p)
+                                  const struct catalog_partition *p, uint32_t disks)
 {
     uint32_t healthy = 0;
     uint32_t hanging = 0;
     for (uint32_t i = 0; i < p->replica_count; i++) {
         const struct broker_member *member = broker_member_find(c, p->replicas[i]);
         if (member != NULL) {
-            healthy |= (uint32_t)is_healthy(member, image) << i;
+            bool silent = is_silent(member, disks);
+            healthy |= (uint32_t)(is_healthy(member, image) && !silent) << i;
+
             /* A new controller must not take a node that has not responded yet for a dead one. */
             bool unknown = member->applied == 0 &&
                            member->impairment != STREAMIT__INTERNAL__IMPAIRMENT__UNREACHABLE;
-            hanging += is_hanging(member) || unknown;
+            hanging += is_hanging(member) || silent || unknown;
         }
     }
 
@@ -57,7 +67,7 @@ static bool works_without_hanging(const struct broker_controller *c,
 }
 
 static bool fencing_helps(const struct broker_controller *c, const struct catalog_image *image,
-                          int32_t id)
+                          const struct broker_member *member)
 {
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
@@ -65,7 +75,8 @@ static bool fencing_helps(const struct broker_controller *c, const struct catalo
     while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             const struct catalog_partition *p = &topic->partitions[i];
-            if (catalog_replica_index(p, id) >= 0 && works_without_hanging(c, image, p)) {
+            if (catalog_replica_index(p, member->id) >= 0 &&
+                works_without_hanging(c, image, p, member->silent_disks)) {
                 return true;
             }
         }
@@ -77,6 +88,7 @@ static void member_judge(struct broker_member *member, uint64_t now)
 {
     if (member->ended || member->timed_out) {
         member->impairment = STREAMIT__INTERNAL__IMPAIRMENT__UNREACHABLE;
+        member->silent_disks = 0;
     } else if (member->hangs) {
         member->hung_until_us = now + HUNG_SESSIONS * broker_session_us(member->broker);
         member->impairment = member->stalled ? STREAMIT__INTERNAL__IMPAIRMENT__DISK_HANGS
@@ -98,7 +110,7 @@ void broker_impairments_judge(struct broker_controller *c, const struct catalog_
 
     for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member->not_fenced = is_hanging(member) && catalog_node_is_up(image, member->id) &&
-                             !fencing_helps(c, image, member->id);
+                             !fencing_helps(c, image, member);
     }
 }
 
@@ -111,13 +123,14 @@ void broker_impairments_put(const struct broker_controller *c,
 
     ping->impaired = impaired->pointers;
     for (const struct broker_member *member = c->members; member != NULL; member = member->next) {
-        if (member->impairment != STREAMIT__INTERNAL__IMPAIRMENT__UNIMPAIRED &&
-            ping->n_impaired < BROKER_IMPAIRED_MAX) {
+        bool has_cause = member->impairment != STREAMIT__INTERNAL__IMPAIRMENT__UNIMPAIRED;
+        if ((has_cause || member->silent_disks != 0) && ping->n_impaired < BROKER_IMPAIRED_MAX) {
             Streamit__Internal__ImpairedNode *entry = &impaired->nodes[ping->n_impaired];
             streamit__internal__impaired_node__init(entry);
             entry->node_id = member->id;
             entry->cause = member->impairment;
             entry->not_fenced = member->not_fenced;
+            entry->silent_disks = member->silent_disks;
             impaired->pointers[ping->n_impaired++] = entry;
         }
     }
@@ -139,11 +152,13 @@ void broker_impairments_receive(struct broker *broker, int32_t from,
 
         member->impairment = STREAMIT__INTERNAL__IMPAIRMENT__UNIMPAIRED;
         member->not_fenced = false;
+        member->silent_disks = 0;
 
         for (size_t i = 0; i < ping->n_impaired; i++) {
             if (ping->impaired[i]->node_id == member->id) {
                 member->impairment = ping->impaired[i]->cause;
                 member->not_fenced = ping->impaired[i]->not_fenced;
+                member->silent_disks = ping->impaired[i]->silent_disks;
             }
         }
         probe = probe || member->impairment == STREAMIT__INTERNAL__IMPAIRMENT__FOLLOWERS_LOST;
@@ -177,6 +192,18 @@ const char *broker_impairment_of(struct broker *broker, int32_t node_id)
     return cause < sizeof names / sizeof *names ? names[cause] : "unknown";
 }
 
+bool broker_node_disk_is_silent(struct broker *broker, int32_t node_id,
+                                const struct broker_disk *disk)
+{
+    struct broker_controller *c = &broker->cluster->controller;
+
+    pthread_mutex_lock(&c->mu);
+    const struct broker_member *member = broker_member_find(c, node_id);
+    bool silent = member != NULL && is_silent(member, broker_disk_bit(disk));
+    pthread_mutex_unlock(&c->mu);
+    return silent;
+}
+
 struct broker_surroundings broker_surroundings_get(struct broker *broker, uint64_t now)
 {
     struct broker_controller *c = &broker->cluster->controller;
@@ -194,13 +221,14 @@ struct broker_surroundings broker_surroundings_get(struct broker *broker, uint64
             continue;
         }
 
-        around.other_healthy = around.other_healthy || is_healthy(member, image);
+        around.other_healthy |= is_healthy(member, image) && !is_silent(member, 0);
         if (is_broker && member->called_us + REACHED_SESSIONS * broker_session_us(broker) < now) {
             around.reached_by_all = false;
         }
     }
     pthread_mutex_unlock(&c->mu);
 
+    around.fenced = !catalog_node_is_up(image, broker->host->node->node_id);
     catalog_unref(image);
     return around;
 }

@@ -85,6 +85,7 @@ static void serve_ping(struct broker *broker, struct sti_peer_incoming *incoming
     m.clock_ms = sti_now_ms(broker->host);
     m.stopping = broker_is_leaving(broker);
     m.stalled = atomic_load(&broker->cluster->watchdog.stalled);
+    m.silent_disks = atomic_load(&broker->cluster->watchdog.silent_disks);
     m.followers_lost = atomic_load(&broker->cluster->watchdog.followers_lost);
     m.now_us = sti_now_us(broker->host);
     broker_peer_respond(broker, incoming, &m.base);

@@ -6,6 +6,10 @@
  * controller spares it. If it is the controller, it resigns, because its copy of the metadata may
  * be on the same disk.
  *
+ * Once other nodes lead, the requests that wait get errors. A request whose memory storage still
+ * uses cannot end, and an inline append blocks a whole network thread. So the transports then close
+ * connections, which tells a client that the outcome is unknown.
+ *
  * A node that has handed over partitions to its followers says that too, and is then not elected as
  * preferred leader. That ends after a waiting time, once all brokers reach the node.
  *
@@ -15,8 +19,11 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/recovery/recovery.h"
+#include "streamit/transport.h"
 
 enum {
+    /* A node whose metadata hangs may never learn that it is fenced. */
+    FENCE_CHECKS = 2 * BROKER_CHECKS_PER_SESSION,
     HANDOVER_SESSIONS = 15,  /* the first waiting time after a handover */
     BACKOFF_FACTOR_MAX = 128 /* the longest waiting time, as a multiple of the first one */
 };
@@ -59,13 +66,48 @@ static void report_disk(struct broker *broker, const struct broker_progress_repo
         level = STI_HEALTH_NOT_READY;
     }
 
+    atomic_store(&w->silent_disks, found->silent_disks);
     atomic_store(&w->stalled, found->replicated);
     if (changed) {
         sti_log(host, hangs ? STI_LOG_ERROR : STI_LOG_INFO, hangs ? "disk_hangs" : "disk_responds",
-                text, STI_F_UINT("partitions", found->hung));
+                text, STI_F_UINT("disks", found->hung));
     }
     if (atomic_exchange(&broker->stalled, refuses) != refuses || changed) {
         host->health(host->ctx, "disk_hangs", level, text);
+    }
+}
+
+static void disconnect(void *waited_ms, const struct sti_binding *transport)
+{
+    const struct sti_transport *vt = (const void *)transport->vtable;
+    if (STI_IFACE_HAS(vt, disconnect)) {
+        vt->disconnect(transport->self, *(uint32_t *)waited_ms);
+    }
+}
+
+/* Release the waiting clients, once for each hang. A client that is released before the election
+ * would come back to this node. */
+static void release_clients(struct broker *broker, const struct broker_progress_report *found,
+                            bool fenced)
+{
+    const struct sti_host *host = broker->host;
+    struct broker_watchdog *w = &broker->cluster->watchdog;
+    bool refuses = atomic_load(&broker->stalled);
+
+    w->refusing = broker_count_if(refuses, w->refusing);
+    w->replaced = broker_count_if(refuses && (fenced || w->refusing > FENCE_CHECKS), w->replaced);
+
+    /* The errors get the time of one check to leave. */
+    if (w->replaced == 1) {
+        broker_recovery_release_clients(broker);
+    } else if (w->replaced == 2) {
+        host->each(host->ctx, STI_TRANSPORT_ID, disconnect, &(uint32_t){0});
+    }
+
+    /* The clients of other disks keep their connections. */
+    if (found->clients_wait) {
+        uint32_t waited_ms = (uint32_t)broker->cluster->conf->session_timeout_ms / 2;
+        host->each(host->ctx, STI_TRANSPORT_ID, disconnect, &waited_ms);
     }
 }
 
@@ -89,9 +131,27 @@ static void report_followers(struct broker *broker, const struct broker_progress
     }
 }
 
+/* A standalone node can only keep a separate disk from blocking the others. */
+static uint64_t standalone_run(struct broker *broker)
+{
+    const struct broker_disks *disks = broker->limits->disks;
+
+    for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
+        if (disks->disks[i]->separate != NULL) {
+            (void)broker_progress_check(broker, /* may_hand_over */ false);
+            return sti_now_us(broker->host) + broker_session_us(broker) / BROKER_CHECKS_PER_SESSION;
+        }
+    }
+    return BROKER_NEVER; /* until a reload */
+}
+
 uint64_t broker_watchdog_run(void *ctx)
 {
     struct broker *broker = ctx;
+    if (!broker->clustered) {
+        return standalone_run(broker);
+    }
+
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
     uint64_t now = sti_now_us(broker->host);
     uint64_t term;
@@ -99,6 +159,7 @@ uint64_t broker_watchdog_run(void *ctx)
     struct broker_progress_report found = broker_progress_check(broker, !around.broker_hangs);
 
     report_disk(broker, &found, around.not_fenced);
+    release_clients(broker, &found, around.fenced);
     report_followers(broker, &found, around.reached_by_all, now);
 
     /* A controller whose disk hangs makes way for a healthy node. The backoff keeps it from

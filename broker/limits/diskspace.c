@@ -21,6 +21,7 @@
 #include <sys/param.h>
 
 #include "broker/limits/limits.h"
+#include "lib/base/hash.h"
 #include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 #include "lib/limits/resource_pool.h"
@@ -184,6 +185,14 @@ static void down_report(struct broker_disk *disk, bool down, const char *reason)
     }
 }
 
+uint32_t broker_disk_bit(const struct broker_disk *disk)
+{
+    if (disk == NULL || disk->separate == NULL) {
+        return BROKER_DATA_DISK_BIT;
+    }
+    return 2u << hash32_text(0, disk->separate) % 31;
+}
+
 int broker_disk_check_usable(const struct broker_disk *disk, struct sti_err *err)
 {
     if (!broker_disk_is_down(disk) || disk->separate == NULL) {
@@ -224,8 +233,7 @@ static void check_once(struct broker_disk *disk, bool timer)
     disk->timed_out = rc == STI_E_TIMED_OUT;
     bool down = rc == STI_E_IO || rc == STI_E_TIMED_OUT;
     if (rc == STI_OK && disk->hangs) {
-        sti_err_set(&err, STI_E_IO, "a write or sync on the disk of %s does not return",
-                    disk->storage.name);
+        sti_err_set(&err, STI_E_IO, "the disk of %s does not respond", disk->storage.name);
     }
     down_report(disk, down || err.code == STI_E_IO, err.msg);
     if (timer && down) {

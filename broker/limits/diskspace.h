@@ -55,6 +55,30 @@ struct broker_disk_limits {
     uint64_t refuse_below, refuse_until;
 };
 
+/* The calls of storage that are counted for recovery/hung_disk.c. */
+enum broker_disk_call { BROKER_DISK_OPEN, BROKER_DISK_READ, BROKER_DISK_SYNC, BROKER_DISK_CALLS };
+
+/* A sequence of operations on a disk, as the watchdog has last seen it. */
+struct broker_disk_wait {
+    uint32_t position; /* changes when an operation ends */
+    uint8_t checks;    /* consecutive checks that have found one in progress at this position */
+};
+
+/* What the watchdog keeps for a disk. Only its checks use this: see recovery/hung_disk.c. */
+struct broker_disk_watch {
+    uint8_t without_progress; /* consecutive checks */
+    uint8_t stays_silent;     /* for this many more checks */
+    bool hung;
+    struct broker_disk_findings { /* of the current check */
+        uint8_t longest;          /* the longest wait, in checks */
+        uint8_t longest_urgent;   /* the same for appends and syncs of replicated partitions */
+        bool progress;            /* a slow operation has ended */
+        bool stuck;               /* an append is too late for any backlog */
+        bool stalls_node;         /* giving up the partitions of a separate disk is not enough */
+        bool replicated;          /* the disk has a partition with other replicas */
+    } found;
+};
+
 /* The disk of one storage instance. */
 struct broker_disk {
     struct broker_disk *older; /* links all disks that the broker has had */
@@ -67,11 +91,16 @@ struct broker_disk {
     char *separate;
     _Atomic bool failed;    /* the last check has ended with an I/O error */
     _Atomic bool timed_out; /* the last check has found that the disk does not respond */
-    _Atomic bool hangs;     /* a separate disk has a hung partition: recovery/hung_disk.c */
-    bool hang_found;        /* in the current check of that file */
+    _Atomic bool hangs;     /* the watchdog has found that this separate disk hangs */
+    _Atomic bool progress;  /* see broker_disk_note_progress */
+    struct {
+        _Atomic uint32_t begun, ended;
+        struct broker_disk_wait wait;
+    } calls[BROKER_DISK_CALLS];
+    struct broker_disk_wait probe;
+    struct broker_disk_watch watch;
     _Atomic int level;
     _Atomic bool tight;                       /* see broker_disk_is_tight */
-    _Atomic uint32_t syncs;                   /* counts completed syncs, for recovery/handover.c */
     _Atomic uint64_t total_bytes, free_bytes; /* at the last check */
     _Atomic uint64_t appended_bytes;          /* since the last check */
     _Atomic uint64_t check_after_bytes;       /* check again when appended_bytes reaches this */
@@ -125,6 +154,29 @@ static inline bool broker_disk_is_down(const struct broker_disk *disk)
 {
     return disk != NULL && (disk->failed || disk->timed_out || disk->hangs);
 }
+/* Tell the watchdog that a call of storage begins, or has ended. Any thread. */
+static inline void broker_disk_call_begin(struct broker_disk *disk, enum broker_disk_call call)
+{
+    if (disk != NULL) {
+        disk->calls[call].begun++;
+    }
+}
+static inline void broker_disk_call_end(struct broker_disk *disk, enum broker_disk_call call)
+{
+    if (disk != NULL) {
+        disk->calls[call].ended++;
+    }
+}
+/* Tell the watchdog that a sync has ended, or that a recovery has advanced. Any thread. */
+static inline void broker_disk_note_progress(struct broker_disk *disk)
+{
+    if (disk != NULL) {
+        disk->progress = true;
+    }
+}
+enum { BROKER_DATA_DISK_BIT = 1 /* the disk of the data folder */ };
+/* Returns the bit of a disk in the sets that nodes exchange: see PingResponse.silent_disks. */
+uint32_t broker_disk_bit(const struct broker_disk *disk);
 /* Refuse work on a separate disk that is down, because the thread might never
  * return. Any thread. @return STI_OK, STI_E_IO */
 int broker_disk_check_usable(const struct broker_disk *disk, struct sti_err *err);

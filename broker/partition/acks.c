@@ -45,6 +45,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     struct broker_log *log = sync->log;
     (void)err;
 
+    broker_disk_call_end(log->disk, BROKER_DISK_SYNC);
     fair_queue_leave(&part->broker->partitions->syncing, sync->fair_task.client_key);
 
     pthread_mutex_lock(&part->mu);
@@ -77,6 +78,8 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
 static void sync_run(struct sti_task *task)
 {
     struct sync *sync = STI_CONTAINER_OF(task, struct sync, fair_task.task);
+
+    broker_disk_call_begin(sync->log->disk, BROKER_DISK_SYNC);
     int rc = sync->log->vt->sync(sync->log->store, &sync->op);
     if (rc != STI_OK) {
         sync_done(&sync->op, rc, NULL);

@@ -12,34 +12,12 @@ static inline void broker_strand_post(struct broker_partition *part, struct sti_
     host->strand_post(host->ctx, &part->strand, task);
 }
 
-/* Tell hung_disk.c that a task has ended, so strands that wait for a thread do not count as
- * hung. */
-static inline void broker_activity_task_ended(const struct broker_partition *part)
-{
-    _Atomic bool *progressed = &part->broker->partitions->progressed;
-    if (!atomic_load_explicit(progressed, memory_order_relaxed)) {
-        atomic_store(progressed, true);
-    }
-}
-
 /* Tell hung_disk.c that a task of this partition has ended work on the disk.
  * @locks part->mu held */
 static inline void broker_activity_progress(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    part->progressed = true;
-    if (!part->append.is_inline) {
-        broker_activity_task_ended(part);
-    }
-}
-
-/* Note that a sync has completed, so the disk of the partition does not hang. */
-static inline void broker_activity_synced(struct broker_partition *part)
-{
-    atomic_store(&part->broker->partitions->progressed, true);
-    if (part->disk != NULL) {
-        (void)atomic_fetch_add(&part->disk->syncs, 1);
-    }
+    part->tasks_ended++;
 }
 
 /* True if storage can keep small files beside the log. */

@@ -226,23 +226,28 @@ struct broker_activity broker_partition_activity(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     int64_t synced_end = atomic_load(&part->offsets.synced_end);
+    bool has_appends = part->append.active || part->append.queue.head != NULL;
+    bool lacks_thread = strand_is_queued(&part->strand);
+    bool moves = broker_pause_count(&part->append_pauses, BROKER_PAUSE_MOVE) > 0;
+
+    /* Storage learns of a new flush policy only on the strand. */
+    bool syncs = atomic_load(&part->live.acks_need_sync) && !(part->config.posted && lacks_thread);
+
     const struct broker_activity activity = {
-        .progressed = part->progressed,
         .follower_read = part->follower_read,
         .online = broker_can_append(part),
         .replicated = part->role->replica_count > 1,
-        .appends_wait = part->append.active || part->append.queue.head != NULL,
-        .paused_by_move = broker_pause_count(&part->append_pauses, BROKER_PAUSE_MOVE) > 0,
+        .appends_wait = has_appends && !lacks_thread && !moves,
+        .is_inline = part->append.is_inline,
         .acks_wait = part->acks.queue.head != NULL,
-        .settings_wait = part->config.posted,
-        .strand_waits = strand_is_queued(&part->strand),
-        .needs_sync = atomic_load(&part->live.acks_need_sync) && synced_end < broker_log_end(part),
+        .given_up = broker_is_given_up(part),
+        .elected = broker_role_latest(part)->leader == part->broker->host->node->node_id,
+        .needs_sync = syncs && synced_end < broker_log_end(part),
         .needs_followers = part->leads && part->role->isr_count < (uint32_t)part->role->min_insync,
         .partition_epoch = part->role->partition_epoch,
-        .disk_syncs = part->disk == NULL ? 0 : atomic_load(&part->disk->syncs),
+        .tasks_ended = part->tasks_ended,
         .synced_end = synced_end};
 
-    part->progressed = false;
     part->follower_read = false;
     pthread_mutex_unlock(&part->mu);
     return activity;

@@ -85,6 +85,9 @@ struct broker_partitions_callbacks {
     /* Called after contact with the controller is lost. Returns true if it is certain that none of
      * these nodes has taken over a partition from this node. @locks part->mu held */
     bool (*confirm_leadership)(struct broker *broker, const int32_t *nodes, uint32_t count);
+    /* True if another node has reported that its disk of the same name, or that of its data folder,
+     * may hang. @locks part->mu may be held */
+    bool (*disk_is_silent)(struct broker *broker, int32_t node, const struct broker_disk *disk);
     /* Send a verification to the coordinator of its producer. verification->done runs once, within
      * seconds. */
     void (*ask)(struct broker *broker, struct broker_verification *verification);
@@ -127,9 +130,8 @@ struct broker_partitions {
     struct fair_queue syncing; /* the syncs of transactions, by the owner of the topic: acks.c */
     struct broker_proposal_queue reports; /* of failed replicas: replica_failure.c */
     _Atomic uint64_t checks_without_read; /* runs of hung_disk.c since a follower last read */
-    _Atomic bool progressed;        /* some work on a disk has ended since hung_disk.c last ran */
-    _Atomic bool has_transactions;  /* see broker_has_transactions */
-    _Atomic uint32_t urgent_checks; /* urgent verifications in flight: see verification.c */
+    _Atomic bool has_transactions;        /* see broker_has_transactions */
+    _Atomic uint32_t urgent_checks;       /* urgent verifications in flight: see verification.c */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct list offline_list; /* starts with the earliest failure. @locks offline_mu */
@@ -207,13 +209,14 @@ struct broker_partition {
     struct sti_strand strand;
 
     /* The state: see the diagram in README.md. */
-    int state;         /* enum broker_part_state */
-    int offline_code;  /* why it was last offline */
-    bool corrupt;      /* storage has found corruption since the log was opened */
-    bool poisoned;     /* a write or sync has failed, so no further sync will complete */
-    bool records_lost; /* the end of the log is missing, and that is not reported yet */
-    bool disk_down;    /* see broker_replica_check_disk */
-    bool progressed, follower_read; /* since the last broker_partition_activity */
+    int state;            /* enum broker_part_state */
+    int offline_code;     /* why it was last offline */
+    bool corrupt;         /* storage has found corruption since the log was opened */
+    bool poisoned;        /* a write or sync has failed, so no further sync will complete */
+    bool records_lost;    /* the end of the log is missing, and that is not reported yet */
+    bool disk_down;       /* see broker_replica_check_disk */
+    bool follower_read;   /* since the last broker_partition_activity */
+    uint32_t tasks_ended; /* see broker_activity_progress */
 
     struct broker_log *log;           /* NULL unless the log can be read. Strand writes */
     struct sti_binding storage;       /* where the log was last found. Strand writes */
@@ -311,15 +314,17 @@ struct broker_partition_snapshot {
 
 /* What a partition waits for at one moment, for the checks of broker/recovery. */
 struct broker_activity {
-    bool progressed;    /* work on the disk has ended since the last call */
-    bool follower_read; /* a follower has read since then */
+    bool follower_read; /* a follower has read since the last call */
     bool online, replicated;
-    bool appends_wait, paused_by_move, acks_wait, settings_wait;
-    bool strand_waits;    /* for a thread */
-    bool needs_sync;      /* acknowledgements need a sync, and the log has records without one */
+    bool appends_wait; /* for the disk, and not for a thread or for the target of a move */
+    bool is_inline;    /* the active append occupies a network thread */
+    bool acks_wait;
+    bool given_up;        /* its disk is down, and another replica leads or is about to */
+    bool elected;         /* the newest role names this node as the leader */
+    bool needs_sync;      /* storage must sync each append, and the log has unsynced records */
     bool needs_followers; /* this leader has too small an ISR to acknowledge records */
     int32_t partition_epoch;
-    uint32_t disk_syncs; /* counts the syncs of all logs of its disk */
+    uint32_t tasks_ended; /* counts its work on the disk */
     int64_t synced_end;
 };
 

@@ -131,6 +131,31 @@ static int read_prepare(struct broker_partition *part, struct sti_replica_read *
     return rc;
 }
 
+static void blocking_read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
+{
+    const struct sti_replica_read *op = read->user;
+    const struct broker_log *log = op->state;
+
+    broker_disk_call_end(log->disk, BROKER_DISK_READ);
+    read_done(read, status, err);
+}
+
+/* Pass a read to storage. The watchdog sees one that may wait for the disk. */
+static int read_from_log(struct broker_log *log, struct sti_storage_read *read)
+{
+    if ((read->flags & STI_READ_NO_WAIT) != 0) {
+        return log->vt->read(log->store, read);
+    }
+
+    read->done = blocking_read_done;
+    broker_disk_call_begin(log->disk, BROKER_DISK_READ);
+    int rc = log->vt->read(log->store, read);
+    if (rc != STI_OK) {
+        broker_disk_call_end(log->disk, BROKER_DISK_READ);
+    }
+    return rc;
+}
+
 static int replica_read(void *ctx, struct sti_replica_read *op)
 {
     struct broker_partition *part = ctx;
@@ -176,7 +201,7 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
         return STI_OK;
     }
 
-    rc = log->vt->read(log->store, op->read);
+    rc = read_from_log(log, op->read);
     if (rc != STI_OK) {
         broker_log_put(log);
     }

@@ -360,7 +360,6 @@ static void retention_run(struct sti_task *task)
         }
     }
 
-    broker_activity_task_ended(part);
     broker_partition_unref(part);
 }
 

@@ -5,8 +5,8 @@
  * are up, but none of them fetches, so they probably cannot reach this node. The leader then hands
  * the partition to the eligible replicas, which have every record below the high watermark.
  *
- * So does the last member of an ISR whose disk hangs. If the disk of its successor hangs too,
- * the partition is passed on in the same way.
+ * So does the last member of an ISR whose disk hangs, unless the disks of the eligible replicas
+ * hang too.
  */
 #include <stdlib.h>
 
@@ -59,6 +59,14 @@ static void check_on_down_disk(struct broker_partition *part, struct broker_stal
     uint32_t eligible = p->eligible & catalog_replicas_up(check->image, p);
     bool leads_alone =
         p->leader == part->broker->host->node->node_id && __builtin_popcount(p->isr) == 1;
+
+    struct broker *broker = part->broker;
+    for (uint32_t i = 0; leads_alone && i < p->replica_count; i++) {
+        if (broker->partitions->callbacks->disk_is_silent(broker, p->replicas[i],
+                                                          broker_partition_disk(part))) {
+            eligible &= ~(1u << i);
+        }
+    }
 
     const struct handover handover = {
         .topic = topic, .index = part->index, .successors = eligible & ~p->restarted};

@@ -1,77 +1,107 @@
-/* hung_disk.c -- finds partitions whose disk hangs although their node runs
+/* hung_disk.c -- finds disks that hang although their node runs
  * (decisions/replication.md#gray-failures).
  *
- * An append has not ended, or a sync that acknowledgements wait for has not advanced.
- * An append that waits for a thread does not count while other partitions make progress: its owner
- * has a backlog. Nor does it count while its log is being synced further.
- * A move that holds appends waits for its target, and move_queue.c limits that time.
- * A sync does not count while its storage instance completes other syncs, or while the settings
- * that ask for it wait in such a backlog. This file only counts hung partitions; cluster/watchdog.c
- * gets the node fenced. A hang on a separate disk only marks that disk as down.
+ * A disk hangs if an operation has waited for too long, and the disk has made no progress in that
+ * time. Each check looks at the appends and the awaited syncs of each partition, at the opens,
+ * reads and requested syncs of each disk, and at the metadata log. A probe stands for all other
+ * work, for an idle disk, and for a disk whose threads all hang.
+ *
+ * Progress is the end of a sync or of a slow operation, or a step of a recovery. A quick read or
+ * write proves nothing, because the page cache serves it without the disk.
+ *
+ * A hung separate disk is marked as down. For any other, cluster/watchdog.c gets the node fenced.
+ * Earlier than that, a disk is *silent*. Nodes tell each other, so that the first to find a hang
+ * can see whether it is shared.
  *
  * Time is counted in checks, so a pause of the process is not taken for a hung disk.
  */
 #include "broker/catalog/catalog.h"
 #include "broker/recovery/recovery.h"
 
-enum { HUNG_CHECKS = 2 * BROKER_CHECKS_PER_SESSION };
+enum {
+    SLOW_CHECKS = 2, /* even the quickest operation can be in progress at one check */
+    SILENT_CHECKS = BROKER_CHECKS_PER_SESSION,
+    /* A producer waits, and another replica could serve it. */
+    URGENT_CHECKS = 2 * BROKER_CHECKS_PER_SESSION,
+    /* Other operations may have many steps, or nobody waits for them. */
+    HUNG_CHECKS = 5 * BROKER_CHECKS_PER_SESSION,
+    /* The progress of other logs does not excuse an append for longer. */
+    STUCK_CHECKS = 15 * BROKER_CHECKS_PER_SESSION,
+    FAILOVER_CHECKS = 4 * BROKER_CHECKS_PER_SESSION
+};
 
-static bool is_hung(const struct broker_activity *now, struct broker_stall_counts *state,
-                    bool others_progress)
+/* Note in one check whether an operation is in progress.
+ * @param position  any number that changes when an operation of this sequence ends */
+static void observe(struct broker_disk_watch *watch, struct broker_disk_wait *wait,
+                    bool in_progress, uint64_t position)
 {
-    bool backlog = others_progress && now->strand_waits;
-    bool appends = now->appends_wait && !backlog && !now->paused_by_move;
-
-    /* The sync still counts after the requests that waited for it have timed out. */
-    bool awaited = now->acks_wait || state->sync > 0;
-    bool syncs = awaited && now->needs_sync && !(backlog && now->settings_wait) &&
-                 now->synced_end == state->synced_end;
-
-    if (now->disk_syncs != state->disk_syncs) {
-        state->sync = 0;
+    if ((uint32_t)position != wait->position) {
+        watch->found.progress |= wait->checks >= SLOW_CHECKS;
+        *wait = (struct broker_disk_wait){.position = (uint32_t)position};
     }
 
-    /* An append may wait for the sync of older data. */
-    if (now->progressed || now->synced_end > state->synced_end) {
-        state->append = 0;
-    }
-
-    state->disk_syncs = now->disk_syncs;
-    state->synced_end = now->synced_end;
-    state->append = broker_count_if(now->online && appends, state->append);
-    state->sync = broker_count_if(now->online && syncs, state->sync);
-    return MAX(state->append, state->sync) > HUNG_CHECKS;
+    wait->checks = broker_count_if(in_progress, wait->checks);
+    watch->found.longest = MAX(watch->found.longest, wait->checks);
 }
 
-/* True if a hung partition should have got another leader long ago. The metadata may hang too. */
-static bool failover_is_overdue(const struct broker_partition *part,
-                                const struct broker_stall_counts *state,
-                                const struct catalog_image *image)
+/* End the check of a disk: decide whether it hangs, and add it to the report.
+ * @param bit  its broker_disk_bit */
+static void judge(struct broker_disk_watch *watch, uint32_t bit,
+                  struct broker_progress_report *report)
 {
-    const struct catalog_topic *topic = catalog_find_id(image, part->topic_id);
-    if (MAX(state->append, state->sync) <= 3 * HUNG_CHECKS || topic == NULL ||
-        part->index >= topic->partition_count) {
-        return false;
+    const struct broker_disk_findings found = watch->found;
+    watch->found = (struct broker_disk_findings){0};
+    watch->without_progress = broker_count_if(!found.progress, watch->without_progress);
+
+    /* A hang does not end just because its producers were released. */
+    int waited = MIN(found.longest, watch->without_progress);
+    bool urgent = found.longest_urgent > URGENT_CHECKS || watch->hung;
+    watch->hung = waited > (urgent ? URGENT_CHECKS : HUNG_CHECKS) || found.stuck;
+
+    if (watch->hung && (bit == BROKER_DATA_DISK_BIT || found.stalls_node)) {
+        report->hung++;
+        report->replicated |= found.replicated;
     }
 
-    const struct catalog_partition *agreed = &topic->partitions[part->index];
-    return agreed->leader == part->broker->host->node->node_id &&
-           __builtin_popcount(agreed->isr) > 1;
+    /* Nodes see the end of a shared hang at different times. The last one must not conclude that
+     * it hangs alone. */
+    if (watch->hung || waited > URGENT_CHECKS - SLOW_CHECKS) {
+        watch->stays_silent = 2 * SILENT_CHECKS;
+    } else if (watch->stays_silent > 0) {
+        watch->stays_silent--;
+    }
+
+    if (waited > SILENT_CHECKS || watch->stays_silent > 0) {
+        report->silent_disks |= bit;
+    }
 }
 
-/* Publish which disks hang, and have the replicas of all disks that are down given up. */
-static void disks_update(struct broker *broker)
+static void observe_partition(struct broker_disk_watch *watch, const struct broker_activity *now,
+                              struct broker_stall_counts *state)
 {
-    const struct broker_disks *disks = broker->limits->disks;
+    struct broker_disk_findings *found = &watch->found;
 
-    for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
-        struct broker_disk *disk = disks->disks[i];
-        disk->hangs = disk->hang_found;
-        disk->hang_found = false;
-        if (broker_disk_is_down(disk)) {
-            broker_recovery_check_disks(broker);
-        }
+    /* An append may wait for the sync of older data, so that advances it too. */
+    uint32_t synced_end = (uint32_t)now->synced_end;
+    observe(watch, &state->append, now->online && now->appends_wait,
+            (uint64_t)now->tasks_ended + synced_end);
+    found->stuck |= state->append.checks > STUCK_CHECKS;
+
+    /* A sync still counts after the requests that waited for it have timed out. */
+    bool awaited = now->acks_wait || (state->sync.checks > 0 && state->sync.position == synced_end);
+    observe(watch, &state->sync, now->online && now->needs_sync && awaited, synced_end);
+
+    uint8_t waited = MAX(state->append.checks, state->sync.checks);
+    if (now->replicated) {
+        found->replicated = true;
+        found->longest_urgent = MAX(found->longest_urgent, waited);
     }
+
+    /* If no other leader is elected, the metadata may hang too. A network thread that hangs stops
+     * clients of all partitions. */
+    bool late = waited > URGENT_CHECKS;
+    state->unreplaced = broker_count_if(late && now->given_up && now->elected, state->unreplaced);
+    found->stalls_node |= state->unreplaced > FAILOVER_CHECKS || (late && now->is_inline);
 }
 
 static void check_partition(struct broker_partition *part, struct broker_progress_round *check)
@@ -81,27 +111,75 @@ static void check_partition(struct broker_partition *part, struct broker_progres
     const struct broker_activity now = broker_partition_activity(part);
     struct broker_disk *disk = broker_partition_disk(part);
 
-    bool stalls_node = is_hung(&now, state, check->progressed);
-    if (stalls_node && disk != NULL && disk->separate != NULL) {
-        disk->hang_found = true;
-        stalls_node = failover_is_overdue(part, state, check->image);
+    if (disk != NULL) {
+        observe_partition(&disk->watch, &now, state);
     }
 
-    if (stalls_node) {
-        check->found.hung++;
-        check->found.replicated |= now.replicated;
+    state->replaced = broker_count_if(now.given_up && !now.elected, state->replaced);
+    check->found.clients_wait |= state->replaced == BROKER_CHECKS_PER_SESSION;
+
+    if (part->broker->clustered) {
+        broker_handover_check(part, &now, state, check);
     }
-    broker_handover_check(part, &now, state, check);
+}
+
+/* A reload cannot remove the instance during this visit. */
+static void probe(void *arg, const struct sti_binding *storage)
+{
+    const struct sti_storage *vt = sti_storage_of(storage);
+    struct broker_disk *disk = broker_disk_find(arg, storage->name);
+
+    if (disk != NULL && STI_IFACE_HAS(vt, probe)) {
+        observe(&disk->watch, &disk->probe, true, vt->probe(storage->self));
+    }
+}
+
+static void check_disk(struct broker_disk *disk, struct broker_progress_report *report)
+{
+    struct broker_disk_watch *watch = &disk->watch;
+
+    for (int i = 0; i < BROKER_DISK_CALLS; i++) {
+        uint32_t ended = disk->calls[i].ended;
+        observe(watch, &disk->calls[i].wait, disk->calls[i].begun != ended, ended);
+    }
+
+    /* The metadata log is in the data folder too. */
+    watch->found.progress |= atomic_exchange(&disk->progress, false);
+    if (disk->separate == NULL && disk->enforced) {
+        disk->broker->recovery->metadata_watch.found.progress |= watch->found.progress;
+    }
+
+    judge(watch, broker_disk_bit(disk), report);
+    if (disk->timed_out) {
+        report->silent_disks |= broker_disk_bit(disk);
+    }
+
+    disk->hangs = watch->hung && disk->separate != NULL;
+    if (broker_disk_is_down(disk)) {
+        broker_recovery_check_disks(disk->broker);
+    }
+}
+
+static void check_metadata(struct broker *broker, struct broker_progress_report *report)
+{
+    const struct sti_metadata *vt = sti_metadata_of(&broker->metadata);
+    struct broker_disk_watch *watch = &broker->recovery->metadata_watch;
+    if (!STI_IFACE_HAS(vt, disk_operation)) {
+        return;
+    }
+
+    uint64_t operation = vt->disk_operation(broker->metadata.self);
+    observe(watch, &broker->recovery->metadata_wait, operation != 0, operation);
+    watch->found.replicated = true;
+    judge(watch, BROKER_DATA_DISK_BIT, report);
 }
 
 struct broker_progress_report broker_progress_check(struct broker *broker, bool may_hand_over)
 {
     uint64_t unread = atomic_fetch_add(&broker->partitions->checks_without_read, 1);
-    struct broker_progress_round check = {
-        .image = catalog_get(broker->catalog),
-        .may_hand_over = may_hand_over,
-        .progressed = atomic_exchange(&broker->partitions->progressed, false),
-        .checks_without_read = unread};
+    struct broker_progress_round check = {.image = catalog_get(broker->catalog),
+                                          .may_hand_over = may_hand_over,
+                                          .checks_without_read = unread};
 
     /* broker_table_visit would sort the topics, which takes too long for an urgent task. */
     for (int i = 0; i < BROKER_SHARDS; i++) {
@@ -117,7 +195,13 @@ struct broker_progress_report broker_progress_check(struct broker *broker, bool 
         pthread_rwlock_unlock(&shard->lock);
     }
 
-    disks_update(broker);
+    broker->host->each(broker->host->ctx, STI_STORAGE_ID, probe, broker);
+    const struct broker_disks *disks = broker->limits->disks;
+    for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
+        check_disk(disks->disks[i], &check.found);
+    }
+    check_metadata(broker, &check.found);
+
     broker_handovers_propose(broker, &check);
     catalog_unref(check.image);
     return check.found;

@@ -46,6 +46,7 @@ static uint64_t disks_run(void *ctx)
     struct broker *broker = ctx;
     struct broker_topic **topics = NULL;
     bool again = false;
+    bool releases = atomic_exchange(&broker->recovery->releases_clients, false);
 
     /* The check completes requests, so it must not run under a lock of the table. */
     int64_t count = broker_table_all(broker, &topics);
@@ -53,6 +54,9 @@ static uint64_t disks_run(void *ctx)
         struct broker_partition *part;
         for (int32_t at = 0; (part = broker_partition_next(topics[i], &at)) != NULL;) {
             again |= broker_replica_check_disk(part);
+            if (releases && broker_partition_snapshot(part).replica_count > 1) {
+                broker_replica_release_clients(part);
+            }
             broker_partition_unref(part);
         }
         broker_topic_unref(topics[i]);
@@ -65,6 +69,12 @@ static uint64_t disks_run(void *ctx)
 void broker_recovery_check_disks(struct broker *broker)
 {
     broker_periodic_task_schedule(&broker->recovery->disks, sti_now_us(broker->host));
+}
+
+void broker_recovery_release_clients(struct broker *broker)
+{
+    broker->recovery->releases_clients = true;
+    broker_recovery_check_disks(broker);
 }
 
 void broker_recovery_init(struct broker *broker, const void *conf)

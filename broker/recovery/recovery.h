@@ -8,15 +8,17 @@ enum { BROKER_CHECKS_PER_SESSION = 4 };
 
 /* The result of broker_progress_check. */
 struct broker_progress_report {
-    uint32_t hung;        /* partitions whose write or sync does not return */
-    bool replicated;      /* one of them has other replicas */
-    uint32_t handed_over; /* partitions that are being given to their followers */
+    uint32_t hung;     /* hung disks that affect the whole node */
+    bool replicated;   /* one of them has the metadata, or a partition with other replicas */
+    bool clients_wait; /* others have led a partition of a disk that is down for a session now */
+    uint32_t silent_disks; /* disks that hang or may hang, as a set of broker_disk_bit */
+    uint32_t handed_over;  /* partitions that are being given to their followers */
 };
 
 /* One run of broker_progress_check. */
 struct broker_progress_round {
     const struct catalog_image *image;
-    bool may_hand_over, progressed;
+    bool may_hand_over;
     uint64_t checks_without_read; /* since a follower has read any partition */
     struct broker_progress_report found;
     struct buffer handovers;
@@ -24,10 +26,10 @@ struct broker_progress_round {
 
 /* What broker_progress_check keeps for each partition. The counters count consecutive checks. */
 struct broker_stall_counts {
-    uint8_t append, sync; /* an append has not ended, or a sync has not advanced */
-    uint8_t alone;        /* this leader needs its followers, and none has fetched */
-    uint32_t disk_syncs;  /* at the last check, like synced_end */
-    int64_t synced_end;
+    struct broker_disk_wait append, sync;
+    uint8_t alone;      /* this leader needs its followers, and none has fetched */
+    uint8_t unreplaced; /* it hangs and was given up, but this node is still the leader */
+    uint8_t replaced;   /* it was given up, and this node is not the leader */
     uint64_t processes; /* a sum of the replicas' incarnations when the ISR became too small */
 };
 
@@ -51,6 +53,9 @@ struct broker_recovery {
     struct broker_periodic_task periodic_task;
     struct broker_periodic_task disks; /* runs while a disk is down */
     struct broker_comparison comparison;
+    _Atomic bool releases_clients;           /* see broker_recovery_release_clients */
+    struct broker_disk_watch metadata_watch; /* the disk of the metadata log: hung_disk.c */
+    struct broker_disk_wait metadata_wait;
     size_t key; /* of struct broker_stall_counts in a partition */
 };
 
@@ -63,7 +68,9 @@ void broker_recovery_fini(struct broker *broker);
 void broker_recovery_schedule(struct broker *broker);
 /* Have the partitions of all disks that are down given up soon. Any thread. */
 void broker_recovery_check_disks(struct broker *broker);
-/* Find partitions whose disk hangs, and hand over those that this node leads without followers.
+/* Have the requests that wait in any replicated partition failed soon. Any thread. */
+void broker_recovery_release_clients(struct broker *broker);
+/* Find disks that hang, and hand over the partitions that this node leads without followers.
  * Call this BROKER_CHECKS_PER_SESSION times in a session timeout. Never blocks.
  * Calls must not overlap.
  * @param may_hand_over  false if the followers may be silent because their disks hang

@@ -820,6 +820,28 @@ static bool read_remote(struct broker_fetch *f, struct broker_fetch_partition *p
     return true;
 }
 
+static void blocking_read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
+{
+    broker_disk_call_end(STI_CONTAINER_OF(op, struct broker_fetch, read)->log->disk,
+                         BROKER_DISK_READ);
+    read_done(op, status, err);
+}
+
+/* Serve f->read from the local log. The watchdog sees a read that may wait for the disk. */
+static void read_local(struct broker_fetch *f)
+{
+    if ((f->read.flags & STI_READ_NO_WAIT) == 0) {
+        f->read.done = blocking_read_done;
+        broker_disk_call_begin(f->log->disk, BROKER_DISK_READ);
+    }
+
+    /* Storage does not call `done` for a read that it refuses. */
+    int rc = f->log->vt->read(f->log->store, &f->read);
+    if (rc != STI_OK) {
+        f->read.done(&f->read, rc, NULL);
+    }
+}
+
 /* Start the read of partitions[next_partition].
  * @return false if no read was started: the partition has its result, or would_block is set */
 static bool read_start(struct broker_fetch *f, uint32_t flags)
@@ -898,11 +920,7 @@ static bool read_start(struct broker_fetch *f, uint32_t flags)
         return read_remote(f, partition);
     }
 
-    /* Storage does not call `done` for a read that it refuses. */
-    int rc = log->vt->read(log->store, &f->read);
-    if (rc != STI_OK) {
-        read_done(&f->read, rc, NULL);
-    }
+    read_local(f);
     return true;
 }
 

@@ -1,5 +1,5 @@
 /* test_gray.c -- a leader without followers: when it hands over, to which replica, and how long.
- * And the queries of clients, which must not make a healthy node look impaired.
+ * Disks that hang. And the queries of clients, which must not make a healthy node look impaired.
  *
  * The watchdog is stopped, and the tests make its checks.
  */
@@ -29,6 +29,19 @@ static void pause_or_fail(int attempt)
 {
     assert_true(attempt < FIX_PATIENCE_S * 1000);
     nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
+}
+
+/* Make the controller ping a node, and respond if a ping waits. */
+static void respond_to_ping(struct fixture *fix, int32_t node, const uint8_t *data, size_t len)
+{
+    pthread_mutex_lock(&fix->fp->mu);
+    bool dialed = fix->fp->nodes[node].dialed;
+    pthread_mutex_unlock(&fix->fp->mu);
+
+    if (dialed) {
+        fake_peer_state(fix->fp, node, STI_PEER_UP, 100u + (uint64_t)node);
+        (void)fake_peer_respond(fix->fp, node, true, STI_OK, data, len);
+    }
 }
 
 /* The tests run the watchdog's checks themselves, and only one thread may do that. */
@@ -319,6 +332,286 @@ static void test_the_last_member_on_a_stalled_disk_hands_over(void **state)
     fix_free(fix);
 }
 
+/* ---- a disk that hangs ---------------------------------------------------------------------- */
+
+enum { URGENT_CHECKS = 8, HUNG_CHECKS = 20, STUCK_CHECKS = 60 };
+
+static _Atomic uint64_t probes_ended, metadata_operation;
+static _Atomic bool probe_hangs, is_separate;
+
+static uint64_t fake_probe(void *self)
+{
+    (void)self;
+    return probe_hangs ? probes_ended : ++probes_ended;
+}
+
+static uint64_t fake_disk_operation(void *self)
+{
+    (void)self;
+    return metadata_operation;
+}
+
+static bool fake_has_separate_disk(void *self)
+{
+    (void)self;
+    return is_separate;
+}
+
+/* This node leads t-0 and t-1, and all replicas are in sync. */
+static struct fixture *watched_new(bool separate)
+{
+    struct fixture *fix = fix_new();
+
+    is_separate = separate;
+    probe_hangs = false;
+    metadata_operation = 0;
+    fix->fs->vtable.probe = fake_probe;
+    fix->fs->vtable.has_separate_disk = fake_has_separate_disk;
+    fix->fm->vtable.disk_operation = fake_disk_operation;
+    fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
+    cl_start(fix);
+    watchdog_stop(fix);
+
+    create(fix, self_leads);
+    fix_wait_idle(fix);
+    return fix;
+}
+
+static struct broker_disk *disk_of(struct fixture *fix)
+{
+    return ((struct broker *)fix->self)->limits->disks->disks[0];
+}
+
+/* Returns how many checks pass before one finds a hang, or `max` if none of so many does. */
+static int checks_until_hung(struct fixture *fix, int max)
+{
+    int count = 0;
+    while (count < max && !broker_progress_check(fix->self, true).replicated &&
+           !disk_of(fix)->hangs) {
+        count++;
+    }
+    return count;
+}
+
+static void append_start(struct fixture *fix, struct produce_call *p, int acks)
+{
+    produce_init(p, acks);
+    produce_add(p, "t", 0, 1, 10, 1000);
+    produce_send(fix, p);
+}
+
+static int append_wait(struct produce_call *p)
+{
+    produce_wait(p);
+    produce_fini(p);
+    return p->rows[0].status;
+}
+
+static void test_an_idle_disk_hangs_but_a_slow_one_does_not(void **state)
+{
+    struct fixture *fix = watched_new(false);
+    (void)state;
+
+    /* The metadata log waits all the time, but the slow probes show progress. */
+    probe_hangs = true;
+    metadata_operation = 1;
+    for (int i = 0; i < 3; i++) {
+        probes_ended++;
+        assert_int_equal(checks_until_hung(fix, HUNG_CHECKS), HUNG_CHECKS);
+    }
+
+    metadata_operation = 0;
+    assert_int_equal(checks_until_hung(fix, MANY_CHECKS), 1);
+
+    /* The disk stays silent for a while after the hang. */
+    probe_hangs = false;
+    assert_int_equal(broker_progress_check(fix->self, true).silent_disks, BROKER_DATA_DISK_BIT);
+    assert_int_equal(checks_until_hung(fix, HUNG_CHECKS), HUNG_CHECKS);
+    assert_int_equal(broker_progress_check(fix->self, true).silent_disks, 0);
+    fix_free(fix);
+}
+
+static void test_the_metadata_log_hangs(void **state)
+{
+    struct fixture *fix = watched_new(false);
+    (void)state;
+
+    assert_int_equal(checks_until_hung(fix, MANY_CHECKS), MANY_CHECKS);
+    metadata_operation = 1;
+    assert_int_equal(checks_until_hung(fix, MANY_CHECKS), HUNG_CHECKS);
+    fix_free(fix);
+}
+
+static void test_a_read_hangs(void **state)
+{
+    struct fixture *fix = watched_new(false);
+    struct produce_call p;
+    struct fetch_call f;
+    (void)state;
+
+    append_start(fix, &p, STI_ACKS_QUORUM);
+    assert_int_equal(append_wait(&p), STI_OK);
+    fix_settle(fix, "t", 0);
+    assert_int_equal(checks_until_hung(fix, 1), 1);
+
+    FAKE_SET(fix->fs, would_block, 1);
+    FAKE_SET(fix->fs, hold_reads, true);
+    fetch_init(&f, 0);
+    fetch_add(&f, "t", 0, 0);
+    fetch_send(fix, &f);
+    fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
+    int passed = checks_until_hung(fix, MANY_CHECKS);
+
+    FAKE_SET(fix->fs, hold_reads, false);
+    fake_storage_release_reads(fix->fs);
+    fetch_wait(&f);
+    fetch_fini(&f);
+    assert_int_equal(passed, HUNG_CHECKS);
+    assert_int_equal(checks_until_hung(fix, MANY_CHECKS), MANY_CHECKS);
+    fix_free(fix);
+}
+
+static void test_progress_excuses_an_append_for_a_limited_time(void **state)
+{
+    struct fixture *fix = watched_new(false);
+    struct produce_call p;
+    (void)state;
+
+    assert_int_equal(checks_until_hung(fix, 1), 1);
+    FAKE_SET(fix->fs, hold_appends, true);
+    append_start(fix, &p, STI_ACKS_LEADER);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
+    test_host_settle(fix->th, NULL);
+    int without_progress = checks_until_hung(fix, MANY_CHECKS);
+
+    int with_progress = without_progress;
+    do {
+        broker_disk_note_progress(disk_of(fix));
+    } while (++with_progress < MANY_CHECKS && checks_until_hung(fix, 1) == 1);
+
+    fake_storage_release_appends(fix->fs);
+    assert_int_equal(append_wait(&p), STI_OK);
+    assert_int_equal(without_progress, URGENT_CHECKS);
+    assert_int_equal(with_progress, STUCK_CHECKS);
+    fix_free(fix);
+}
+
+static void test_a_stalled_node_releases_its_producers(void **state)
+{
+    struct fixture *fix = watched_new(false);
+    struct produce_call written, active, queued;
+    (void)state;
+
+    FAKE_SET(fix->fr, hold, true);
+    append_start(fix, &written, STI_ACKS_QUORUM);
+    fix_settle(fix, "t", 0);
+
+    unsigned appends = fake_storage_get(fix->fs, &fix->fs->appends);
+    FAKE_SET(fix->fs, hold_appends, true);
+    append_start(fix, &active, STI_ACKS_LEADER);
+    fake_storage_wait(fix->fs, &fix->fs->appends, appends + 1);
+    append_start(fix, &queued, STI_ACKS_LEADER);
+
+    cl_fence(fix, SELF);
+    for (int i = 0; i < MANY_CHECKS; i++) {
+        (void)broker_watchdog_run(fix->self);
+    }
+
+    assert_int_equal(append_wait(&written), STI_E_NOT_LEADER);
+    assert_true((written.rows[0].err.traits & STI_TRAIT_INDEFINITE) != 0);
+    assert_int_equal(append_wait(&queued), STI_E_UNAVAILABLE);
+
+    /* Storage still uses the records of this one. */
+    assert_int_equal(fake_storage_release_appends(fix->fs), 1);
+    (void)append_wait(&active);
+    fix_free(fix);
+}
+
+/* Let another node respond to pings until this one knows whether its disk is silent. */
+static void reports_silence(struct fixture *fix, int32_t node, bool silent)
+{
+    Streamit__Internal__PingResponse m = STREAMIT__INTERNAL__PING_RESPONSE__INIT;
+    uint8_t data[64];
+
+    m.incarnation = 100u + (uint64_t)node;
+    m.applied = 1000;
+    m.silent_disks = silent ? broker_disk_bit(disk_of(fix)) : 0;
+    size_t len = streamit__internal__ping_response__pack(&m, data);
+
+    for (int i = 0; broker_node_disk_is_silent(fix->self, node, disk_of(fix)) != silent; i++) {
+        respond_to_ping(fix, node, data, len);
+        pause_or_fail(i);
+    }
+}
+
+static void test_replicas_that_hang_together_stay_in_sync(void **state)
+{
+    struct fixture *fix = watched_new(true);
+    struct broker_partition *part;
+    (void)state;
+
+    fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
+    reports_silence(fix, SECOND, true);
+    reports_silence(fix, THIRD, true);
+    probe_hangs = true;
+    assert_true(checks_until_hung(fix, MANY_CHECKS) < MANY_CHECKS);
+
+    assert_int_equal(broker_lookup(fix->self, "t", topic_id, 0, &part, NULL), STI_OK);
+    bool paused = broker_replica_check_disk(part);
+    broker_partition_unref(part);
+    assert_false(paused);
+
+    /* One healthy replica is a reason to leave. A separate disk does not stall the node. */
+    reports_silence(fix, SECOND, false);
+    assert_int_equal(broker_progress_check(fix->self, true).hung, 0);
+    assert_int_equal(wait_isr(fix, 6).leader, SECOND);
+    fix_free(fix);
+}
+
+static void test_the_last_member_hands_over_only_to_a_disk_that_works(void **state)
+{
+    struct fixture *fix = watched_new(true);
+    uint8_t id[16];
+    (void)state;
+
+    cl_in_sync(fix, cl_self, 1);
+    wait_role(fix);
+    fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
+    reports_silence(fix, SECOND, true);
+
+    probe_hangs = true;
+    for (int i = 0; cl_agreed(fix, id).leader == SELF; i++) {
+        (void)broker_progress_check(fix->self, disk_of(fix)->hangs);
+        pause_or_fail(i);
+    }
+
+    assert_int_equal(cl_agreed(fix, id).leader, THIRD);
+    fix_free(fix);
+}
+
+static void test_the_first_node_to_find_a_shared_hang_is_not_fenced(void **state)
+{
+    struct fixture *fix = watched_new(false);
+    struct broker *broker = fix->self;
+    (void)state;
+
+    fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
+    reports_silence(fix, SECOND, true);
+    reports_silence(fix, THIRD, true);
+    probe_hangs = true;
+    for (int i = 0; broker_impairment_of(broker, SELF) == NULL; i++) {
+        (void)broker_watchdog_run(broker);
+        broker_periodic_task_schedule(&broker->cluster->controller.monitor,
+                                      sti_now_us(broker->host));
+        pause_or_fail(i);
+    }
+
+    struct broker_surroundings around = broker_surroundings_get(broker, sti_now_us(broker->host));
+    assert_true(around.not_fenced);
+    assert_false(around.other_healthy);
+    fix_free(fix);
+}
+
 /* ---- the controller ------------------------------------------------------------------------- */
 
 /* Make the controller ping the second node, and answer. */
@@ -333,14 +626,7 @@ static void second_answers(struct fixture *fix, bool followers_lost)
     size_t len = streamit__internal__ping_response__pack(&m, data);
 
     for (int i = 0; (broker_impairment_of(fix->self, SECOND) != NULL) != followers_lost; i++) {
-        pthread_mutex_lock(&fix->fp->mu);
-        bool dialed = fix->fp->nodes[SECOND].dialed;
-        pthread_mutex_unlock(&fix->fp->mu);
-
-        if (dialed) {
-            fake_peer_state(fix->fp, SECOND, STI_PEER_UP, m.incarnation);
-            (void)fake_peer_respond(fix->fp, SECOND, true, STI_OK, data, len);
-        }
+        respond_to_ping(fix, SECOND, data, len);
         pause_or_fail(i);
     }
 }
@@ -549,6 +835,14 @@ int main(void)
         cmocka_unit_test(test_a_replica_on_a_failed_disk_is_remembered),
         cmocka_unit_test(test_a_replaced_disk_is_filled_although_the_isr_is_too_small),
         cmocka_unit_test(test_the_last_member_on_a_stalled_disk_hands_over),
+        cmocka_unit_test(test_an_idle_disk_hangs_but_a_slow_one_does_not),
+        cmocka_unit_test(test_the_metadata_log_hangs),
+        cmocka_unit_test(test_a_read_hangs),
+        cmocka_unit_test(test_progress_excuses_an_append_for_a_limited_time),
+        cmocka_unit_test(test_a_stalled_node_releases_its_producers),
+        cmocka_unit_test(test_replicas_that_hang_together_stay_in_sync),
+        cmocka_unit_test(test_the_last_member_hands_over_only_to_a_disk_that_works),
+        cmocka_unit_test(test_the_first_node_to_find_a_shared_hang_is_not_fenced),
         cmocka_unit_test(test_a_leader_that_lost_its_followers_is_not_preferred),
         cmocka_unit_test(test_one_interval_elects_all_preferred_leaders),
         cmocka_unit_test(test_searches_for_other_nodes_take_the_turns_of_their_clients),

@@ -445,7 +445,7 @@ static void test_delete_records_needs_quota(void **state)
 
 /* ---- backlogs ------------------------------------------------------------------------------ */
 
-enum { BACKLOG = 4 * BROKER_CHECKS_PER_SESSION, THREADS = 4 };
+enum { BACKLOG = 6 * BROKER_CHECKS_PER_SESSION, THREADS = 4 };
 
 /* A task that keeps its thread until it is released. */
 struct blocker {
@@ -583,13 +583,13 @@ static void test_an_append_behind_deletions_does_not_hang(void **state)
     broker_partition_unref(part);
 }
 
-static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
+static void test_an_append_without_a_thread_does_not_hang(void **state)
 {
     struct fixture *fix = *state;
     struct broker_partition *part = filled_partition(fix);
     struct blocker threads[THREADS], strand;
     struct produce_call p;
-    uint32_t with_progress = 0, without = 0;
+    uint32_t count = 0;
 
     for (int i = 0; i < THREADS; i++) {
         threads[i] = (struct blocker){.task.run = blocker_run};
@@ -601,12 +601,7 @@ static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
     produce_start(fix, &p);
 
     for (int i = 0; i < BACKLOG; i++) {
-        atomic_store(&part->broker->partitions->progressed, true);
-        with_progress += broker_progress_check(fix->self, false).hung;
-    }
-
-    for (int i = 0; i < BACKLOG; i++) {
-        without += broker_progress_check(fix->self, false).hung;
+        count += broker_progress_check(fix->self, false).hung;
     }
 
     for (int i = 0; i < THREADS; i++) {
@@ -616,38 +611,8 @@ static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
     blocker_release(&strand);
     produce_wait(&p);
     produce_fini(&p);
-    assert_int_equal(with_progress, 0);
-    assert_true(without > 0);
+    assert_int_equal(count, 0);
 
-    broker_partition_unref(part);
-}
-
-/* Wait for the tasks that were posted.
- * @return true if one has reported progress since the last call */
-static bool has_progressed(struct fixture *fix, struct broker_partition *part)
-{
-    test_host_settle(fix->th, &part->strand);
-    return atomic_exchange(&part->broker->partitions->progressed, false);
-}
-
-static void release_log(struct sti_task *task)
-{
-    broker_log_resume_appends(STI_CONTAINER_OF(task, struct broker_deletion, task)->part,
-                              BROKER_PAUSE_TASK);
-}
-
-/* One request can post such tasks in thousands of partitions, and an append waits behind them. */
-static void test_tasks_that_write_nothing_are_progress(void **state)
-{
-    struct fixture *fix = *state;
-    struct broker_partition *part = filled_partition(fix);
-    struct broker_deletion job = {.task.run = release_log, .part = part};
-
-    (void)has_progressed(fix, part);
-    broker_retention_post(part);
-    assert_true(has_progressed(fix, part));
-    assert_true(broker_log_try_pause_appends(part, &job.task, BROKER_PAUSE_TASK));
-    assert_true(has_progressed(fix, part));
     broker_partition_unref(part);
 }
 
@@ -707,12 +672,10 @@ static void test_a_sync_does_not_hang_while_its_settings_wait_for_a_thread(void 
 
     pthread_mutex_lock(&part->mu);
     atomic_store(&part->offsets.synced_end, 0);
-    counts_of(part)->synced_end = 0;
-    counts_of(part)->sync = 1; /* a request has waited for the sync */
+    counts_of(part)->sync.checks = 1; /* a request has waited for the sync */
     pthread_mutex_unlock(&part->mu);
 
     for (int i = 0; i < BACKLOG; i++) {
-        atomic_store(&part->broker->partitions->progressed, true);
         count += broker_progress_check(fix->self, false).hung;
     }
 
@@ -733,12 +696,11 @@ static void test_a_sync_hangs_only_if_its_disk_completes_no_other(void **state)
     pthread_mutex_lock(&part->mu);
     atomic_store(&part->live.acks_need_sync, true);
     atomic_store(&part->offsets.synced_end, 0);
-    counts_of(part)->synced_end = 0;
-    counts_of(part)->sync = 1; /* a request has waited for the sync */
+    counts_of(part)->sync.checks = 1; /* a request has waited for the sync */
     pthread_mutex_unlock(&part->mu);
 
     for (int i = 0; i < BACKLOG; i++) {
-        broker_activity_synced(part);
+        broker_disk_note_progress(part->disk);
         with_progress += broker_progress_check(fix->self, false).hung;
     }
 
@@ -820,14 +782,14 @@ static void test_a_long_load_of_producers_does_not_hang(void **state)
     fix_settle(fix, "t", 0);
 
     pthread_mutex_lock(&part->mu);
-    part->progressed = false;
+    part->tasks_ended = 0;
     broker_strand_post(part, &job.task);
     pthread_mutex_unlock(&part->mu);
 
     block_strand(fix, part, &after);
     blocker_release(&after);
     assert_int_equal(job.offset, STI_OK);
-    assert_true(broker_partition_activity(part).progressed);
+    assert_true(broker_partition_activity(part).tasks_ended > 0);
 
     broker_partition_unref(part);
 }
@@ -855,11 +817,10 @@ int main(void)
         TEST(deletions_take_turns),
         TEST(a_deletion_behind_a_failed_reopen),
         TEST(an_append_behind_deletions_does_not_hang),
-        TEST(tasks_that_write_nothing_are_progress),
         TEST(an_append_does_not_hang_while_a_move_holds_it),
         TEST(a_sync_does_not_hang_while_its_settings_wait_for_a_thread),
         TEST(a_sync_hangs_only_if_its_disk_completes_no_other),
-        TEST(an_append_without_a_thread_hangs_only_if_all_do),
+        TEST(an_append_without_a_thread_does_not_hang),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -135,6 +135,7 @@ static void op_run(struct sti_task *task)
     STI_ASSERT_ON_STRAND(io->disk);
 
     sti_err_clear(&op->err);
+    io->disk_steps++;
     if (op->kind == OP_WRITE) {
         op->status = quorum_log_write(io->raft_log, &op->records, &uncertain, &op->err);
     } else if (op->kind == OP_PUT) {
@@ -145,6 +146,7 @@ static void op_run(struct sti_task *task)
         op->status =
             quorum_log_read_snapshot(io->raft_log, &op->index, &op->file, &op->len, &op->err);
     }
+    io->disk_steps++;
 
     bool full = op->status == STI_E_DISK_FULL && !uncertain;
     io->disk_low = full || io->raft_log->log.space_low;

@@ -74,6 +74,7 @@ struct quorum_io {
     struct quorum_op *current;            /* the operation on the disk strand, or NULL */
     struct sti_task task;                 /* runs `current` */
     struct sti_timer retry;               /* runs `current` again after a full disk */
+    _Atomic uint64_t disk_steps;          /* odd while an operation uses the disk */
     _Atomic bool disk_low;                /* only commands that free space are accepted */
     _Atomic uint64_t log_bytes;           /* size of the current log file */
 };

@@ -68,6 +68,12 @@ static int raft_note_get(void *self, const char *name, void **data, size_t *len,
     return metalog_note_read(quorum->raft_log.dir_fd, quorum->raft_log.path, name, data, len, err);
 }
 
+static uint64_t disk_operation(void *self)
+{
+    uint64_t steps = ((struct quorum *)self)->io.disk_steps;
+    return steps % 2 == 1 ? steps : 0;
+}
+
 static const struct sti_metadata raft_metadata = {
     .iface = {.struct_size = sizeof(struct sti_metadata),
               .major = STI_METADATA_MAJOR,
@@ -81,6 +87,7 @@ static const struct sti_metadata raft_metadata = {
     .members = raft_members,
     .note_put = raft_note_put,
     .note_get = raft_note_get,
+    .disk_operation = disk_operation,
     .resign = quorum_resign,
     .remove = quorum_remove};
 

@@ -5,7 +5,7 @@
  * probed too, with one direct read in each period. The host runs the tasks of such an instance on
  * threads of its own.
  *
- * A hang is counted in periods that had a check, so a pause of the process is not taken for one.
+ * The broker starts probes too, on any disk, and decides whether the disk hangs.
  */
 #include <dirent.h>
 #include <errno.h>
@@ -17,7 +17,7 @@
 #include "lib/base/siphash.h"
 #include "storage_mmap.h"
 
-enum { PROBE_PERIOD_US = 900000, HUNG_PERIODS = 10 };
+enum { PROBE_PERIOD_US = 900000 };
 
 int seglog_disk_check_present(const struct seglog_store *store, struct sti_err *err)
 {
@@ -48,28 +48,29 @@ static void probe_run(struct sti_task *task)
 {
     struct seglog_store *store = STI_CONTAINER_OF(task, struct seglog_store, probe.task);
 
-    store->probe.error = is_deleted(store->dir_fd) ? ENOENT : seglog_folder_probe(store->dir_fd);
-    store->probe.periods = 0;
+    store->probe.error =
+        is_deleted(store->dir_fd) ? ENOENT : seglog_folder_probe(store->dir_fd, store->separate);
+    store->probe.ended++;
+    store->probe.active = false;
     sti_work_end(store->work);
 }
 
-static void probe_if_due(struct seglog_store *store)
+uint64_t seglog_disk_probe(void *self)
 {
-    uint64_t now_us = sti_now_us(store->host);
-    uint64_t due_us = store->probe.due_us;
-
-    /* Of concurrent callers, only the one that moves the due time counts this period. */
-    if (now_us < due_us ||
-        !atomic_compare_exchange_strong(&store->probe.due_us, &due_us, now_us + PROBE_PERIOD_US)) {
-        return;
+    struct seglog_store *store = self;
+    if (store->missing) {
+        return ++store->probe.ended; /* `space` reports the failure */
     }
 
-    /* While a probe hangs, only the count grows: another probe would block another thread. */
-    if (atomic_fetch_add(&store->probe.periods, 1) == 0) {
+    /* While a probe hangs, another one would only block another thread. */
+    uint64_t ended = store->probe.ended;
+    if (!atomic_exchange(&store->probe.active, true)) {
+        store->probe.due_us = sti_now_us(store->host) + PROBE_PERIOD_US;
         store->probe.task.run = probe_run;
         sti_work_begin(store->work);
         store->host->post(store->host->ctx, &store->probe.task);
     }
+    return ended;
 }
 
 int seglog_disk_check(struct seglog_store *store, struct sti_err *err)
@@ -81,7 +82,9 @@ int seglog_disk_check(struct seglog_store *store, struct sti_err *err)
 
     int error = 0;
     if (store->separate) {
-        probe_if_due(store);
+        if (sti_now_us(store->host) >= store->probe.due_us) {
+            (void)seglog_disk_probe(store);
+        }
         error = store->probe.error;
     } else if (fgetxattr(store->dir_fd, "user.streamit", NULL, 0) < 0 && errno == EIO) {
         /* The attribute does not exist. Unlike statvfs, this call fails after a shutdown. */
@@ -97,9 +100,6 @@ int seglog_disk_check(struct seglog_store *store, struct sti_err *err)
     if (error != 0) {
         return sti_err_set(err, STI_E_IO, "the disk of %s has failed: %s", instance,
                            strerror(error));
-    }
-    if (store->probe.periods > HUNG_PERIODS) {
-        return sti_err_set(err, STI_E_TIMED_OUT, "the disk of %s does not respond", instance);
     }
     return STI_OK;
 }

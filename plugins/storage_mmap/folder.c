@@ -166,7 +166,7 @@ static int compare(const struct folders *f, const char *link, const char *id, st
     return STI_OK;
 }
 
-int seglog_folder_probe(int dir_fd)
+int seglog_folder_probe(int dir_fd, bool separate)
 {
     enum { BLOCK_BYTES = 4096 };
     _Alignas(BLOCK_BYTES) uint8_t block[BLOCK_BYTES];
@@ -177,7 +177,7 @@ int seglog_folder_probe(int dir_fd)
     }
 
     /* The page cache would still serve the file after the disk has died. */
-    int fd = openat(dir_fd, ID_FILE, O_RDONLY | O_DIRECT | O_CLOEXEC);
+    int fd = openat(dir_fd, separate ? ID_FILE : "engine", O_RDONLY | O_DIRECT | O_CLOEXEC);
     int error = fd < 0 || pread(fd, block, sizeof block, 0) < 0 ? errno : 0;
     seglog_fd_close(fd);
 
@@ -200,7 +200,7 @@ static bool is_missing(const struct sti_host *host, const struct folders *f, int
         error = errno;
     }
     if (error == 0) {
-        return seglog_folder_probe(f->fd) != 0;
+        return seglog_folder_probe(f->fd, /* separate */ true) != 0;
     }
 
     /* ENOENT means that the disk is not mounted. Only a cluster has other replicas to serve. */
@@ -361,7 +361,7 @@ static void *first_probe_main(void *path)
     free(path);
 
     if (fd >= 0) {
-        (void)seglog_folder_probe(fd);
+        (void)seglog_folder_probe(fd, /* separate */ true);
         (void)close(fd);
     }
     return NULL;

@@ -248,6 +248,7 @@ static const struct sti_storage storage = {
     .blob_put = seglog_blob_put,
     .blob_get = seglog_blob_get,
     .has_separate_disk = has_separate_disk,
+    .probe = seglog_disk_probe,
     .space = seglog_space,
     .discard = seglog_discard,
     .headers = seglog_headers,

@@ -137,8 +137,9 @@ struct seglog_store {
     struct {       /* disk.c */
         struct sti_task task;
         _Atomic uint64_t due_us;
-        _Atomic uint32_t periods; /* since the task was posted; 0: it has ended */
-        _Atomic int error;        /* its last result: 0 or an errno */
+        _Atomic uint64_t ended; /* the number of its runs */
+        _Atomic bool active;    /* it is posted or runs */
+        _Atomic int error;      /* its last result: 0 or an errno */
     } probe;
 
     pthread_mutex_t table_mu; /* protects the hash table of open partitions */
@@ -406,13 +407,15 @@ int seglog_folder_claim(struct seglog_store *store, struct sti_err *err);
 void seglog_folder_release(struct seglog_store *store);
 /* Open and lock it as dir_fd. @return also STI_E_IN_USE, STI_E_IO, STI_E_DISK_FULL */
 int seglog_folder_open(struct seglog_store *store, struct sti_err *err);
-/* Read the id of a separate folder from the device. @return 0, or the errno of a disk failure */
-int seglog_folder_probe(int dir_fd);
+/* Read a small file of the folder from the device. @return 0, or the errno of a disk failure */
+int seglog_folder_probe(int dir_fd, bool separate);
 /* Fail if the instance has started without its disk. @return STI_OK, STI_E_IO */
 int seglog_disk_check_present(const struct seglog_store *store, struct sti_err *err);
 /* Check the disk. Any thread.
- * @return STI_OK; STI_E_IO: it is missing or has failed; STI_E_TIMED_OUT: it hangs */
+ * @return STI_OK; STI_E_IO: it is missing or has failed */
 int seglog_disk_check(struct seglog_store *store, struct sti_err *err);
+/* The slot `probe` of struct sti_storage. */
+uint64_t seglog_disk_probe(void *self);
 /* Like seglog_read, but a read that may wait for a separate disk runs on the threads of that
  * disk. */
 int seglog_disk_read(struct sti_storage_partition *part, struct sti_storage_read *op);

@@ -13,6 +13,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 
 import faultfs
 import harness
+import kafka_wire
 import moves
 from cluster import ClusterCase
 
@@ -120,14 +121,24 @@ class Disks(ClusterCase):
     def test_a_disk_hangs_under_more_partitions_than_threads(self):
         self.begin("node.executor_threads=4", patient=False)
         self.create("busy", 12, "disk2")
-        self.layer.rule("open", "write", "sync", delay_us=FOREVER_US)
+        waiting, idle = (self.enterContext(kafka_wire.Connection(self.victim.kafka)) for _ in range(2))
+        idle.call("ApiVersions", 0)
+
+        writes = self.layer.rule("write", path="*.log", delay_us=FOREVER_US)
         self.addCleanup(self.victim.kill)
+        rows = [{"index": partition, "records": kafka_wire.batch([b"x"])} for partition in range(12)]
+        waiting.send("Produce", 9, acks=-1, timeout_ms=3600000, topic_data=[{"name": "busy", "partition_data": rows}])
+        harness.until("a write hangs", lambda: writes.hits > 0)
+
+        self.layer.rule("open", "write", "sync", delay_us=FOREVER_US)
         for partition in range(12):
             self.write_in_background("busy", partition)
 
         self.wait_given_up("busy")
         self.write("busy")
         self.only_the_second_disk_is_given_up()
+        self.assertTrue(waiting.is_closed())
+        self.assertEqual(idle.call("ApiVersions", 0)["error_code"], 0)
 
     def test_the_whole_node_stalls_if_its_reports_have_no_effect(self):
         self.begin(patient=False)
@@ -147,7 +158,7 @@ class Disks(ClusterCase):
         self.wait_given_up("quiet")
 
     def test_an_idle_disk_hangs(self):
-        self.begin()
+        self.begin(patient=False)
         self.layer.rule("open", "read", "write", "sync", delay_us=FOREVER_US)
         self.addCleanup(self.victim.kill)
         self.only_the_second_disk_is_given_up()
@@ -238,15 +249,13 @@ class Standalone(harness.TestCase):
         self.starts_without_the_disk(delay_us=FOREVER_US)
 
     def test_hung_opens_give_up_their_slots(self):
-        node = self.begin("disk2", "broker.opening_parallel=1")
+        node = self.begin("disk2", "broker.opening_parallel=1", "broker.session_timeout_ms=1000")
         node.stop()
         opens = self.layer.rule("open", path="*far-*", delay_us=FOREVER_US)
         node.start()
         self.addCleanup(node.kill)
         harness.until("an open hangs", lambda: opens.hits > 0)
 
-        # Nothing is written, so only the probe can find the hang.
-        self.layer.rule("open", delay_us=FOREVER_US)
         node.wait_log("disk_failed")
         harness.until("the queued opens have failed", lambda: len(node.events("partition_offline")) >= 2)
         self.fill(node, "healthy", "storage_mmap")

@@ -63,9 +63,17 @@ class Gray(ClusterCase):
         node.prefix = layer.prefix()
         cluster.start().wait_formed()
         self.led_by(cluster, [3, 1, 2])
-        layer.rule("write", "sync", path="storage_mmap/*", delay_us=3600 * 10**6)
+        hangs = layer.rule("write", "sync", path="storage_mmap/*", delay_us=3600 * 10**6)
         self.addCleanup(node.kill)
-        self.cli(cluster[1], "produce", "t", data=b"after\n")
+
+        # The append is inline, so it blocks the thread of its connection.
+        topics = [{"name": "t", "partition_data": [{"index": 0, "records": kafka_wire.batch([b"hangs"])}]}]
+        with kafka_wire.Connection(node.kafka) as wire:
+            wire.send("Produce", 9, acks=-1, timeout_ms=3600000, topic_data=topics)
+            harness.until("the write hangs", lambda: hangs.hits > 0)
+            self.cli(cluster[1], "produce", "t", data=b"after\n")
+            self.assertTrue(wire.is_closed())
+
         self.visible(node, "the disk of a node of a cluster hangs")
         self.named(cluster, cluster[1], 3, "disk_hangs", "disk_hangs", "a write or sync does not return")
         self.assertEqual(self.read(cluster[1]), ["before", "after"])

@@ -43,7 +43,6 @@ RETENTION = "broker/partition/retention.c"
 CONTROLLER = "broker/cluster/controller.c"
 IMPAIRMENT = "broker/cluster/impairment.c"
 WATCHDOG = "broker/cluster/watchdog.c"
-HUNG_DISK = "broker/recovery/hung_disk.c"
 HANDOVER = "broker/recovery/handover.c"
 RULES = "broker/transactions/state_machine.c"
 SHARD = "broker/transactions/shard.c"
@@ -433,7 +432,7 @@ MUTANTS = [
         "if (move->copy == NULL || broker_log_retire(old, &move->unused)) {",
     ),
     # Appends that a move holds do not count as a hung disk.
-    (112, HUNG_DISK, "!now->paused_by_move", "(MUTANT(112) || !now->paused_by_move)"),
+    (112, "broker/partition/partition.c", "!moves", "(MUTANT(112) || !moves)"),
     # The following need --consumer-protocol. A member keeps a revoked partition while it lists it as owned.
     (115, HEARTBEAT, "mark_owned(beat, true);", "mark_owned(beat, !MUTANT(115));"),
     # A heartbeat without that list releases nothing.

@@ -181,6 +181,9 @@ bool broker_replica_report_read_error(struct broker_partition *part);
  * @return true if it must be repeated
  * @locks none */
 bool broker_replica_check_disk(struct broker_partition *part);
+/* Fail the waiting batches and wake the fetches, without the strand, which may hang. Storage uses
+ * the memory of the active append, so its batches stay. @locks none */
+void broker_replica_release_clients(struct broker_partition *part);
 /* True if a replica failure must be reported to the cluster. @locks part->mu held */
 bool broker_failure_is_unreported(const struct broker_partition *part);
 /* Post a task that reports a failure of this replica, if necessary. @locks part->mu held */

@@ -124,7 +124,7 @@ static void on_synced(void *ctx, int64_t synced_end)
     }
 
     pthread_mutex_lock(&part->mu);
-    broker_activity_synced(part);
+    broker_disk_note_progress(part->disk);
     uint32_t generation;
 
     /* Storage is called without the lock, so repeat if the log was truncated meanwhile. */
@@ -227,6 +227,7 @@ static int on_recovering(void *ctx, uint64_t bytes)
     struct broker_partition *part = ((struct broker_log *)ctx)->part;
     bool closed = broker_partition_snapshot(part).closing;
     broker_open_queue_add_bytes(part, bytes);
+    broker_disk_note_progress(((struct broker_log *)ctx)->disk);
     return closed ? 1 : 0;
 }
 
@@ -270,7 +271,10 @@ static int log_open(struct broker_log *log, struct sti_storage_open *args, bool 
     args->flags = create ? STI_STORAGE_CREATE | STI_STORAGE_SET_ASIDE : 0;
     log->vt = sti_storage_of(&log->storage);
     sti_err_clear(err);
+
+    broker_disk_call_begin(log->disk, BROKER_DISK_OPEN);
     int rc = log->vt->open(log->storage.self, args, &store, state, err);
+    broker_disk_call_end(log->disk, BROKER_DISK_OPEN);
 
     /* on_synced may already read this field on another thread. */
     pthread_mutex_lock(&log->part->mu);
@@ -1021,7 +1025,6 @@ void broker_settings_run(struct sti_task *task)
         return;
     }
 
-    broker_activity_task_ended(part);
     broker_retention_post(part);
 
     pthread_mutex_lock(&part->mu);

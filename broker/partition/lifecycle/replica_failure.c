@@ -21,7 +21,8 @@
  * While a disk is down, all its replicas leave the ISR, except a last member. Their strands may
  * hang, so these reports do not use them. The logs stay open, and resume when the disk does. A
  * disk that only hangs has lost nothing, however long that lasts: its replicas are "behind", and a
- * last member hands over to an eligible replica (recovery/handover.c).
+ * last member hands over to an eligible replica (recovery/handover.c). But if the disks of all
+ * in-sync replicas hang, they all stay: the first to leave would lose its eligibility for nothing.
  *
  * Each report is a command. One new topic on a full disk causes thousands, which must not delay or
  * displace other commands. So only IN_FLIGHT_MAX are proposed at a time, and those of replicas that
@@ -332,6 +333,39 @@ static void disk_change_run(struct sti_task *task)
     }
 }
 
+/* True if this replica is in sync with others, and all their disks seem to hang too.
+ * @locks part->mu held */
+static bool isr_hangs_together(const struct broker_partition *part, const struct broker_disk *disk)
+{
+    struct broker *broker = part->broker;
+    const struct broker_role *role = broker_role_latest(part);
+    bool in_sync = false;
+
+    for (uint32_t i = 0; i < role->isr_count; i++) {
+        if (role->isr[i] == broker->host->node->node_id) {
+            in_sync = true;
+        } else if (!broker->partitions->callbacks->disk_is_silent(broker, role->isr[i], disk)) {
+            return false;
+        }
+    }
+    return in_sync && role->isr_count > 1;
+}
+
+void broker_replica_release_clients(struct broker_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    struct broker_batch *queued = broker_batches_take(&part->append.queue);
+    pthread_mutex_unlock(&part->mu);
+
+    /* After a timeout, a client would try this node again. */
+    broker_partition_fail_acks(part, STI_E_NOT_LEADER,
+                               "is on a disk that has failed or hangs, and another node takes "
+                               "over; the records may be stored");
+    broker_batches_fail(part, queued, STI_E_UNAVAILABLE,
+                        "is on a disk that has failed or hangs, and another node takes over");
+    broker_wake_fetches(part, BROKER_WAKE_ALL);
+}
+
 bool broker_replica_check_disk(struct broker_partition *part)
 {
     const struct sti_host *host = part->broker->host;
@@ -349,6 +383,10 @@ bool broker_replica_check_disk(struct broker_partition *part)
         return false;
     }
 
+    if (down && !disk->failed && isr_hangs_together(part, disk)) {
+        down = false;
+    }
+
     /* A former leader must apply its new role before it serves again. */
     bool paused = down || (part->disk_down && part->next_role != NULL);
     if (paused != part->disk_down) {
@@ -356,13 +394,7 @@ bool broker_replica_check_disk(struct broker_partition *part)
     }
     part->disk_down = paused;
     bool changed = part->health.disk_changed;
-
-    /* The strand may hang, so the waiting producers get their errors from here. */
     bool given_up = broker_is_given_up(part);
-    struct broker_batch *queued = NULL;
-    if (given_up) {
-        queued = broker_batches_take(&part->append.queue);
-    }
 
     struct report *report = NULL;
     if (down && broker_role_latest(part)->replica_count > 1) {
@@ -382,12 +414,7 @@ bool broker_replica_check_disk(struct broker_partition *part)
     }
 
     if (given_up) {
-        broker_partition_fail_acks(
-            part, STI_E_TIMED_OUT,
-            "is on a failed disk, and another node takes over; the records may be stored");
-        broker_batches_fail(part, queued, STI_E_UNAVAILABLE,
-                            "is on a failed disk, and another node takes over");
-        broker_wake_fetches(part, BROKER_WAKE_ALL);
+        broker_replica_release_clients(part);
     }
     return paused || changed;
 }
