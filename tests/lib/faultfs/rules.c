@@ -71,10 +71,17 @@ static bool hits(struct faultfs_rule *rule)
     return true;
 }
 
-static void wait_us(uint32_t us)
+/* The delay ends early if the rule is cleared, as when a hung disk responds again. */
+static void delay(const struct faultfs_rule *rule)
 {
-    struct timespec left = {.tv_sec = us / 1000000u, .tv_nsec = (long)(us % 1000000u) * 1000};
-    while (nanosleep(&left, &left) != 0) {
+    enum { STEP_US = 50000 };
+
+    for (uint32_t us = rule->delay_us; us > 0 && atomic_load(&rule->active) != 0;) {
+        uint32_t step_us = us < STEP_US ? us : STEP_US;
+        struct timespec left = {.tv_nsec = (long)step_us * 1000};
+        while (nanosleep(&left, &left) != 0) {
+        }
+        us -= step_us;
     }
 }
 
@@ -86,9 +93,8 @@ int faultfs_fault(enum faultfs_call call, const char *path, size_t *len)
         if (!matches(rule, call, path) || !hits(rule)) {
             continue;
         }
-        if (rule->delay_us != 0) {
-            wait_us(rule->delay_us);
-        }
+
+        delay(rule);
         if (rule->kill != 0) {
             (void)kill(getpid(), SIGKILL);
         }
