@@ -31,6 +31,7 @@ PATIENT = [
 ]
 PIECE = 1 << 18
 _hosts = itertools.cycle(range(1, 255))
+_owners, _owners_lock = {}, threading.Lock()  # the last scan of socket_owner: open file -> pid
 
 
 def _inode(local, remote):
@@ -43,22 +44,30 @@ def _inode(local, remote):
     return struct.unpack_from("=I", answer, 84)[0] if len(answer) >= 88 else 0
 
 
-def socket_owner(local, remote, pids):
-    """The key of the process in `pids` that has the socket between these addresses, or None."""
-    file = f"socket:[{_inode(local, remote)}]"
-    for key, pid in pids.items():
-        try:
-            names = os.listdir(f"/proc/{pid}/fd")
-        except OSError:  # it ends at this moment
-            continue
+def _open_files(pid):
+    try:
+        names = os.listdir(f"/proc/{pid}/fd")
+    except OSError:  # it ends at this moment
+        return
 
-        for name in names:
-            try:
-                if os.readlink(f"/proc/{pid}/fd/{name}") == file:
-                    return key
-            except OSError:  # it closes this file at this moment
-                pass
-    return None
+    for name in names:
+        try:
+            yield os.readlink(f"/proc/{pid}/fd/{name}")
+        except OSError:  # it closes this file at this moment
+            pass
+
+
+def socket_owner(local, remote, pids):
+    """The key of the process in `pids` that has the socket between these addresses, or None.
+
+    Connections that arrive together share one scan. Many scans at once would starve the threads of a proxy, so that
+    the nodes would time out and connect again."""
+    file = f"socket:[{_inode(local, remote)}]"
+    with _owners_lock:
+        if file not in _owners:
+            _owners.clear()
+            _owners.update((each, pid) for pid in pids.values() for each in _open_files(pid))
+        return next((key for key, pid in pids.items() if pid == _owners.get(file)), None)
 
 
 def _config(name):
