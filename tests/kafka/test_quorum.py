@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Clients of a node whose metadata has stopped, because the cluster has no quorum or the node was removed."""
+"""Clients of a node that lacks a quorum of voters or of replicas, or that was removed."""
 
 import os
 import sys
@@ -132,6 +132,27 @@ class Quorum(ClusterCase):
 
         consumer.subscribe(["t"])
         self.assert_reads(consumer, b"record")
+
+    def test_a_new_leader_with_too_few_replicas_returns_acknowledged_records(self):
+        cluster = self.cluster().start()
+        cluster.wait_voters()
+        self.cli(cluster.servers, "create-topic", "t", "--partitions=1", "--config=min.insync.replicas=3")
+        self.cli(cluster.servers, "produce", "t", data=b"acknowledged\n")
+        leader = cluster.leader("t", 0)
+        successor, lost = (node for node in cluster.running if node is not leader)
+        lost.kill()
+        harness.until("the ISR is too small", lambda: len(cluster.partitions("t")[0]["isr"]) == 2)
+
+        # The successor cannot learn whether this record was below the high watermark.
+        self.cli(leader, "produce", "t", "--acks=leader", "--no-idempotence", data=b"doubtful\n")
+        harness.until("it is copied", lambda: b"doubtful" in harness.read(successor.segments("t", 0)[0]))
+        self.cli(leader, "drain", leader.id)
+
+        wire = self.connect(successor)
+        records = harness.until("the successor returns records", lambda: fetch(wire, "t", 0)["records"])
+        self.assertEqual(len(kafka_wire.records_of(records)), 1)
+        self.assertEqual(fetch(wire, "t", 0)["high_watermark"], -1)
+        self.assertNotEqual(fetch(wire, "t", 1)["error_code"], NONE)
 
 
 if __name__ == "__main__":

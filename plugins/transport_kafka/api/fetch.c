@@ -126,8 +126,11 @@ static void respond(struct kafka_request *request)
         partition->out->records.slices = partition->base.slices; /* empty, never null */
         partition->out->preferred_read_replica = partition->base.preferred_replica;
 
+        /* A new leader with too few in-sync replicas does not learn the high watermark until one
+         * returns. The records that it has read are acknowledged all the same. */
         bool is_new_leader = partition->base.high_watermark < 0 && !partition->base.may_be_replaced;
-        if (partition->base.status != STI_OK || is_new_leader) {
+        bool must_retry = is_new_leader && partition->base.slice_count == 0;
+        if (partition->base.status != STI_OK || must_retry) {
             partition_failed(request, partition, &leaders);
             continue;
         }
