@@ -13,13 +13,19 @@
  * With --conditional, each batch expects the last log end that its producer has seen; odd producers
  * put that into headers. After a conflict the records go into a new batch, so a false conflict
  * stores them twice.
+ *
+ * With --lasting, produce and fetch calls have the default timeouts of Kafka's clients, unless
+ * their node has ended or is frozen. Half of the producers start as a new client after each batch,
+ * and each partition gets one new consumer after the other.
  */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "sim.h"
 #include "streamit/record_batch.h"
+#include "streamit/transport.h"
 
 enum {
     PRODUCERS = 6,
@@ -37,7 +43,11 @@ enum {
     REREAD_BYTES = 100000,
     REPEAT_US_MAX = 6000000, /* delay until an acknowledged batch is sent again */
     TIER_US_MAX = 8000000,   /* delay until tiering is turned on */
-    CREATE_S = 60
+    CREATE_S = 60,
+    /* with --lasting */
+    KAFKA_PATIENCE_US = 60000000,
+    KAFKA_ACK_TIMEOUT_MS = 30000,
+    CONNECTION_CHECK_US = 200000
 };
 
 struct call;
@@ -49,8 +59,10 @@ struct client {
     void (*step)(struct client *client);
     void (*responded)(struct client *client, struct call *call);
     unsigned target; /* array index of the presumed leader */
+    unsigned guesses;
     int32_t partition;
     bool done;
+    uint64_t served_us; /* the end of its pause after the last success */
     /* producers only */
     /* first, count: the current batch; count is 0 if there is none */
     uint32_t number, first, count;
@@ -73,6 +85,7 @@ enum topic_operation { CREATE, TIER, UNTIER, DELETE };
 struct sim_clients {
     struct client admin, producers[PRODUCERS], consumers[CONSUMERS];
     struct client deleters[SIM_PARTITIONS_MAX], rereaders[SIM_PARTITIONS_MAX];
+    struct client new_consumers[SIM_PARTITIONS_MAX];
     enum topic_operation operation; /* of `admin` */
     struct {
         int32_t epoch;
@@ -93,6 +106,9 @@ struct call {
     struct sim_node *node;
     struct client *owner; /* NULL after the client has timed out */
     void (*send)(struct call *call);
+    const struct virtual_node *process; /* that got the call */
+    uint64_t sent_us;
+    bool patient; /* the client waits for KAFKA_PATIENCE_US while it is connected */
     int status;
     int32_t leader_hint;
     struct sti_err err;
@@ -178,6 +194,8 @@ static struct call *call_new(struct client *client, void (*send)(struct call *ca
     call->go.task.run = on_go;
     call->back.task.run = on_back;
     call->leader_hint = -1;
+    call->sent_us = sti_now_us(client->sim->host);
+    call->patient = client->sim->lasting;
     call->request = (struct sti_request){.struct_size = sizeof call->request,
                                          .principal = "User:anonymous",
                                          .client_id = "sim",
@@ -192,7 +210,9 @@ static void client_send(struct client *client, struct call *call)
 {
     client->call = call;
     call->owner = client;
-    arm(client->sim->host, &client->timer, PATIENCE_US);
+    call->process = call->node->process;
+    arm(client->sim->host, &client->timer,
+        client->sim->lasting ? CONNECTION_CHECK_US : PATIENCE_US);
 
     if (call->node->process == NULL) {
         send_back(call, STI_E_UNAVAILABLE); /* connection refused */
@@ -208,16 +228,62 @@ static void client_later(struct client *client, uint64_t us)
     arm(client->sim->host, &client->timer, us);
 }
 
+/* Note a success, and pause for up to `us_max`. */
+static void client_served(struct client *client, uint64_t us_max)
+{
+    uint64_t us = 1 + sim_random(client->sim, sim_slowdown(client->sim) * us_max);
+    client->served_us = sti_now_us(client->sim->host) + us;
+    client_later(client, us);
+}
+
+static void on_disconnect(void *self, uint32_t waited_ms)
+{
+    struct sim_node *node = self;
+    uint64_t sent_us = sti_now_us(node->sim->host) - waited_ms * UINT64_C(1000);
+    node->disconnected_us = MAX(node->disconnected_us, sent_us);
+}
+
+void sim_clients_attach(struct sim_node *node)
+{
+    static const struct sti_transport transport = {.iface = {.struct_size = sizeof transport,
+                                                             .major = STI_TRANSPORT_MAJOR,
+                                                             .minor = STI_TRANSPORT_MINOR,
+                                                             .id = STI_TRANSPORT_ID},
+                                                   .disconnect = on_disconnect};
+    virtual_node_provide(node->process, "transport", &transport.iface, node);
+}
+
+static bool is_worth_waiting_for(const struct call *call)
+{
+    const struct sim_node *node = call->node;
+    bool connected = node->process == call->process && call->sent_us > node->disconnected_us;
+    bool timed_out = sti_now_us(call->sim->host) >= call->sent_us + KAFKA_PATIENCE_US;
+    return call->patient && connected && !node->paused && !timed_out;
+}
+
+/* Choose a node without a hint. If its time is judged, a client must not depend on luck. */
+static unsigned guess_leader(struct client *client)
+{
+    unsigned count = (unsigned)client->sim->node_count;
+    return client->sim->lasting ? client->guesses++ % count
+                                : (unsigned)sim_random(client->sim, count);
+}
+
 static void client_timer(struct sti_task *task)
 {
     struct client *client =
         (struct client *)(void *)((char *)task - offsetof(struct client, timer.task));
+    if (client->call != NULL && is_worth_waiting_for(client->call)) {
+        client_later(client, CONNECTION_CHECK_US);
+        return;
+    }
+
     if (client->call != NULL) { /* timeout */
         sim_note(client->sim, "client %u: no answer from node %d", client->number,
                  (int)client->call->node->id);
         client->call->owner = NULL;
         client->call = NULL;
-        client->target = (unsigned)sim_random(client->sim, (uint64_t)client->sim->node_count);
+        client->target = guess_leader(client);
     }
     client->step(client);
 }
@@ -231,8 +297,8 @@ static void client_again(struct client *client, const struct call *call)
              sti_status_name(call->status), call->err.msg);
     client->target = call->leader_hint >= 1 && call->leader_hint <= sim->node_count
                          ? (unsigned)call->leader_hint - 1
-                         : (unsigned)sim_random(sim, (uint64_t)sim->node_count);
-    client_later(client, 1 + sim_random(sim, BACKOFF_US_MAX));
+                         : guess_leader(client);
+    client_later(client, 1 + sim_random(sim, (sim->lasting ? 3 : 1) * BACKOFF_US_MAX));
 }
 
 static void client_init(struct sim *sim, struct client *client, void (*step)(struct client *client),
@@ -463,6 +529,7 @@ static void producer_step(struct client *client)
 {
     if (client->producer_id < 0) {
         struct call *call = call_new(client, init_send, 0);
+        call->patient = false; /* any node can respond */
         call->of.init = (struct sti_init_producer){.struct_size = sizeof call->of.init,
                                                    .request = &call->request,
                                                    .done = init_done,
@@ -496,9 +563,10 @@ static void producer_step(struct client *client)
             STI_PRODUCE_GAPS | (uses_headers(client) ? 0 : STI_PRODUCE_CONDITIONAL);
     }
 
+    uint32_t timeout_ms = client->sim->lasting ? KAFKA_ACK_TIMEOUT_MS : ACK_TIMEOUT_MS;
     call->of.produce.args = (struct sti_produce){.struct_size = sizeof call->of.produce.args,
                                                  .acks = STI_ACKS_QUORUM,
-                                                 .timeout_ms = ACK_TIMEOUT_MS,
+                                                 .timeout_ms = timeout_ms,
                                                  .row_count = 1,
                                                  .request = &call->request,
                                                  .rows = call->of.produce.rows,
@@ -577,8 +645,13 @@ static void producer_answered(struct client *client, struct call *call)
         client->sequence += (int32_t)client->count;
         client->count = 0;
 
+        if (sim->lasting && client->number >= PRODUCERS / 2) {
+            client->sequence = 0;
+            client_init(sim, client, producer_step, producer_answered);
+        }
+
         /* A tiered run has fewer outages, and must not take longer. */
-        client_later(client, 1 + sim_random(sim, (sim->tiered ? 3 : 1) * THINK_US_MAX));
+        client_served(client, (sim->tiered ? 3 : 1) * THINK_US_MAX);
         return;
     }
 
@@ -762,7 +835,15 @@ static void consumer_answered(struct client *client, struct call *call)
 {
     if (call->status == STI_OK) {
         consumer_read(client, call);
-        client_later(client, 1 + sim_random(client->sim, THINK_US_MAX / 3));
+        if (call->record_count > 0) {
+            client_served(client, THINK_US_MAX / 3);
+        } else {
+            client_later(client, 1 + sim_random(client->sim, THINK_US_MAX / 3));
+        }
+
+        if (client->offset >= sim_history_end(client->sim, client->partition)) {
+            client->served_us = client->timer.due_us;
+        }
     } else if (call->status == STI_E_OFFSET_OUT_OF_RANGE) {
         sim_fail(client->sim, "node %d: partition %d has no offset %lld, which a consumer reached",
                  (int)call->node->id, (int)client->partition, (long long)client->offset);
@@ -773,6 +854,20 @@ static void consumer_answered(struct client *client, struct call *call)
         }
         client_again(client, call);
     }
+}
+
+/* Once it has got the first records, another consumer takes its place. */
+static void new_consumer_answered(struct client *client, struct call *call)
+{
+    if (call->status != STI_OK || call->record_count == 0) {
+        client_again(client, call);
+        return;
+    }
+
+    consumer_read(client, call);
+    client->offset = client->watermark = 0;
+    client_init(client->sim, client, consumer_step, new_consumer_answered);
+    client_served(client, 2 * THINK_US_MAX);
 }
 
 /* ---- rereaders ----------------------------------------------------------------------------- */
@@ -940,6 +1035,29 @@ void sim_clients_start(struct sim *sim)
         client->partition = p;
         client_later(client, sim_random(sim, REREAD_US_MAX));
     }
+
+    for (int32_t p = 0; sim->lasting && p < sim->partition_count; p++) {
+        struct client *client = &clients->new_consumers[p];
+        client_init(sim, client, consumer_step, new_consumer_answered);
+        client->number = PRODUCERS + CONSUMERS + 2 * SIM_PARTITIONS_MAX + (uint32_t)p;
+        client->partition = p;
+        client_later(client, sim_random(sim, THINK_US_MAX));
+    }
+}
+
+uint64_t sim_clients_served_us(const struct sim *sim, int32_t partition, enum sim_service service)
+{
+    const struct sim_clients *clients = sim->clients;
+    uint64_t served_us = clients->new_consumers[partition].served_us;
+
+    for (uint32_t i = 0; service == SIM_WRITES && i < PRODUCERS + CONSUMERS; i++) {
+        const struct client *client =
+            i < PRODUCERS ? &clients->producers[i] : &clients->consumers[i - PRODUCERS];
+        if (client->partition == partition) {
+            served_us = MIN(served_us, client->served_us);
+        }
+    }
+    return served_us;
 }
 
 void sim_clients_undo_deletion(struct sim *sim, int32_t partition, int64_t start)

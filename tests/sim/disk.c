@@ -165,8 +165,13 @@ static void sync_log(struct log *log)
     unsigned cuts = log->cuts;
     int64_t end = written_end(log);
 
-    take_time(log->disk, SYNC_US_MAX);
-    if (cuts == log->cuts && end > log->synced_end) {
+    uint64_t now_us = virtual_host_now_us(log->disk->sim->vh);
+    if (log->disk->syncs_hang_until_us > now_us) {
+        disk_sleep(log->disk->syncs_hang_until_us - now_us);
+    }
+
+    take_time(log->disk, SYNC_US_MAX + log->disk->slow_sync_us);
+    if (!log->disk->failed && cuts == log->cuts && end > log->synced_end) {
         log->synced_end = end;
     }
 }
@@ -175,7 +180,8 @@ static void want_sync(struct opened *o)
 {
     if (!o->syncing && !o->closed && written_end(o->log) > o->log->synced_end) {
         o->syncing = true;
-        uint64_t delay_us = o->commit ? 0 : sim_random(o->log->disk->sim, LAZY_US_MAX);
+        uint64_t delay_us =
+            o->commit && !o->log->disk->failed ? 0 : sim_random(o->log->disk->sim, LAZY_US_MAX);
         o->host->timer_arm(o->host->ctx, &o->timer, sti_now_us(o->host) + delay_us);
     }
 }
@@ -204,6 +210,7 @@ static int on_sync(struct sti_storage_partition *part, struct sti_storage_sync *
     int rc = moves_on_write(log, true);
     if (rc == STI_OK) {
         sync_log(log);
+        rc = log->disk->failed ? STI_E_IO : STI_OK;
     }
 
     op->synced_end = log->synced_end;
@@ -251,6 +258,10 @@ static int on_open(void *self, const struct sti_storage_open *args,
 
     plain.settings = &settings;
     take_time(disk, SYNC_US_MAX);
+    if (disk->failed) {
+        *part = NULL;
+        return sti_err_set(err, STI_E_IO, "the disk has failed");
+    }
 
     if ((args->flags & STI_STORAGE_CREATE) != 0 &&
         disk_log(disk, args->id->topic, args->id->partition) == NULL &&
@@ -332,7 +343,7 @@ static int on_append(struct sti_storage_partition *part, struct sti_storage_appe
     if (log == NULL) {
         return append_if_space(disk_of(part), part, op);
     }
-    if (moves_on_write(log, false) != STI_OK) {
+    if (log->disk->failed || moves_on_write(log, false) != STI_OK) {
         return STI_E_IO;
     }
     if (log->bad > log->bad_from) {
@@ -661,12 +672,29 @@ static int on_list(void *self, int (*visit)(void *arg, const struct sti_partitio
 static int on_space(void *self, struct sti_storage_space *out, struct sti_err *err)
 {
     const struct sim_disk *disk = self;
+    if (disk->failed) {
+        return sti_err_set(err, STI_E_IO, "the disk has failed");
+    }
     if (!disk->limited) {
         return MEMORY->space(disk->store, out, err);
     }
 
     *out = space_measure(disk);
     return STI_OK;
+}
+
+static bool on_has_separate_disk(void *self)
+{
+    return ((const struct sim_disk *)self)->sim->separate_disks;
+}
+
+static uint64_t on_probe(void *self)
+{
+    struct sim_disk *disk = self;
+    bool syncs_hang = disk->syncs_hang_until_us > virtual_host_now_us(disk->sim->vh);
+
+    disk->probes += hang_us(disk) == 0 && !syncs_hang;
+    return disk->probes;
 }
 
 static struct sti_storage vtable;
@@ -695,6 +723,8 @@ static void vtable_init(void)
     vtable.stage = on_stage;
     vtable.replace = on_replace;
     vtable.blob_put = on_blob_put;
+    vtable.has_separate_disk = on_has_separate_disk;
+    vtable.probe = current->lasting ? on_probe : NULL; /* an engine need not have it */
 }
 
 /* ---- real files ---------------------------------------------------------------------------- */

@@ -1,4 +1,5 @@
-/* disk.h -- what the files of the simulated disks share: disk.c, handles.c, moves.c and space.c. */
+/* disk.h -- what the files of the simulated disks share: disk.c, handles.c, moves.c, space.c and
+ * lasting.c. */
 #ifndef STREAMIT_TESTS_SIM_DISK_H
 #define STREAMIT_TESTS_SIM_DISK_H
 
@@ -18,6 +19,10 @@ struct sim_disk {
     struct log *logs;
     const struct sti_host *host; /* the host of the process that uses the disk */
     uint64_t hangs_until_us;
+    uint64_t syncs_hang_until_us; /* the page cache still takes writes */
+    uint64_t slow_sync_us;        /* a sync takes up to this much longer */
+    bool failed;                  /* opens, appends and syncs fail; the records stay */
+    uint64_t probes;
     enum disk_instance instance;
     struct sim_disk *other; /* with --moves: the other disk of the machine */
     bool limited;           /* with --full-disks: the logs have room for `limit_bytes` only */

@@ -130,6 +130,7 @@ struct sim_group {
     struct member members[MEMBERS];
     uint8_t topic_id[16]; /* from the assignments */
     bool finish;
+    uint64_t served_us;
     unsigned doubts; /* how often the last commits and epochs may have been lost */
     int64_t processed[SIM_PARTITIONS_MAX]; /* the highest offset that any member has reached */
     int64_t committed[SIM_PARTITIONS_MAX]; /* the acknowledged commits */
@@ -421,7 +422,7 @@ static void commit_step(struct lane *lane)
 
     if (count == 0) {
         free(e);
-        arm(sim->host, &lane->timer, 1 + sim_random(sim, THINK_US_MAX));
+        arm(sim->host, &lane->timer, 1 + sim_random(sim, sim_slowdown(sim) * THINK_US_MAX));
         return;
     }
 
@@ -458,6 +459,8 @@ static void commit_answered(struct lane *lane, struct errand *e)
             sim_fail(sim, "member %u commits partition %d in epoch %d, which another has since %d",
                      member->number, (int)p, (int)e->of.commit.member_epoch, (int)e->committed[p]);
         }
+
+        group->served_us = sti_now_us(sim->host);
         if (row->offset > group->committed[p] && e->doubts == group->doubts) {
             group->committed[p] = row->offset;
         }
@@ -474,7 +477,7 @@ static void commit_answered(struct lane *lane, struct errand *e)
         forget(member);
     }
 
-    arm(sim->host, &lane->timer, 1 + sim_random(sim, THINK_US_MAX));
+    arm(sim->host, &lane->timer, 1 + sim_random(sim, sim_slowdown(sim) * THINK_US_MAX));
 }
 
 /* ---- classic members ------------------------------------------------------------------------ */
@@ -874,6 +877,11 @@ void sim_group_doubt(struct sim *sim)
             member->replaced_epoch = 0;
         }
     }
+}
+
+uint64_t sim_group_served_us(const struct sim *sim)
+{
+    return sim->group->served_us;
 }
 
 void sim_group_finish(struct sim *sim)

@@ -8,6 +8,7 @@
  *     --deletions    a client deletes old records; in some seeds the links are slow, and stay so
  *     --members      replace a node repeatedly, or restore its metadata; no other faults
  *     --gray         the only fault is hung disks, a firewall, or a leader without followers
+ *     --lasting      a fault lasts for minutes, and a second one begins; clients are judged meanwhile
  *     --restore      start machines from copies of their disks
  *     --tombstones   start a machine from a copy that has deleted keys of a compacted topic
  *     --recover      continue with the old metadata of one machine
@@ -169,6 +170,9 @@ static void sim_init(struct sim *sim, uint64_t seed)
         heartbeats ? SIM_PARTITIONS_MAX : 1 + (int32_t)sim_random(sim, SIM_PARTITIONS_MAX);
     sim->flush_policy = (int32_t)sim_random(sim, 3);
 
+    if (scenario == sim_faults_lasting) {
+        sim_lasting_init(sim);
+    }
     if (backups && seed % 2 == 0) {
         sim->node_count = sim->replication = 1;
     }
@@ -182,16 +186,17 @@ static void sim_init(struct sim *sim, uint64_t seed)
     (void)snprintf(sim->weather[1], sizeof sim->weather[1], "delay_max_us=%u",
                    (unsigned)sim_random(sim, sim_chance(sim, 4) ? 20000 : 1000));
     (void)snprintf(sim->weather[2], sizeof sim->weather[2], "lost_per_million=%u",
-                   sim_chance(sim, 2) || sim_has_slow_move(sim) ? 0
-                                                                : (unsigned)sim_random(sim, 1000));
+                   sim_chance(sim, 2) || sim_has_slow_move(sim) || sim->lasting
+                       ? 0
+                       : (unsigned)sim_random(sim, 1000));
     (void)snprintf(sim->weather[3], sizeof sim->weather[3], "detect_ms=%u",
                    200 + (unsigned)sim_random(sim, 3000));
     sim->bandwidth = bandwidth ? (uint64_t)BANDWIDTH_MIN << sim_random(sim, 4) : 0;
     sim_history_init(sim);
 
     /* Other choices go by the lowest bits of the seed. */
-    sim->tiered =
-        tiered || (!gray && scenario != sim_faults_tombstones && !__builtin_parityll(seed));
+    sim->tiered = tiered || (!gray && !sim->lasting && scenario != sim_faults_tombstones &&
+                             !__builtin_parityll(seed));
     if (sim->tiered) {
         sim_tiers_init(sim);
         /* A recovered cluster that does not know that the topic is tiered needs `restore-topic`. */
@@ -397,7 +402,7 @@ static uint64_t sim_run(uint64_t seed)
     for (int32_t i = 0; i < sim->node_count; i++) {
         sim_node_boot(&sim->nodes[i]);
     }
-    if (sim->zones) {
+    if (sim->zones || sim->lasting) {
         sim_zones_form(sim);
     }
 
@@ -467,7 +472,7 @@ static int usage(void)
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--replication FILE.so] "
           "[--files] [--controllers] [--racks | --zones] [--replay] "
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
-          "[--gray] [--conditional] [--validator] [--moves] [--full-disks] "
+          "[--gray | --lasting] [--conditional] [--validator] [--moves] [--full-disks] "
           "[--classic | --consumer-protocol] [--transactions | --queues] [--tiered] [--mutant N] "
           "[--bandwidth] [-v]\n",
           stderr);
@@ -521,6 +526,8 @@ static bool set_mode(const char *option)
         scenario = sim_faults_recover;
     } else if (SIM_CLUSTER && strcmp(option, "--zones") == 0) {
         scenario = sim_faults_zones;
+    } else if (SIM_CLUSTER && strcmp(option, "--lasting") == 0) {
+        scenario = sim_faults_lasting;
     } else {
         return false;
     }
@@ -549,6 +556,11 @@ static const char *modes_conflict(void)
     }
     if (scenario == sim_faults_zones && (racks || controllers || members || gray || backups)) {
         return "--zones excludes --racks and the other scenarios";
+    }
+    if (scenario == sim_faults_lasting &&
+        (files || tiered || deletions || transactions || racks || controllers || members || gray)) {
+        return "--lasting needs simulated disks and the plain clients, and excludes other "
+               "scenarios";
     }
     if (heartbeats && (classic || transactions || backups)) {
         return "--consumer-protocol excludes --classic, --transactions and --backups";

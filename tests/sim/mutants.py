@@ -44,6 +44,7 @@ CONTROLLER = "broker/cluster/controller.c"
 IMPAIRMENT = "broker/cluster/impairment.c"
 WATCHDOG = "broker/cluster/watchdog.c"
 HANDOVER = "broker/recovery/handover.c"
+FAILURE = "broker/partition/lifecycle/replica_failure.c"
 RULES = "broker/transactions/state_machine.c"
 SHARD = "broker/transactions/shard.c"
 MARKERS = "broker/transactions/markers.c"
@@ -544,6 +545,18 @@ MUTANTS = [
         "if (group->rejoin_us != 0) {",
         "if (group->rejoin_us != 0 && !MUTANT(139)) {",
     ),
+    # A replica on a stalled disk may have the last copy of a record, so an unclean election waits for it.
+    (150, FAILURE, "isr_hangs_together(part, disk)", "(!MUTANT(150) && isr_hangs_together(part, disk))"),
+    (150, FAILURE, "disk_report_new(part, disk->failed)", "disk_report_new(part, disk->failed || MUTANT(150))"),
+    (150, FAILURE, "if (state == CATALOG_UNWRITABLE) {", "if (state == CATALOG_UNWRITABLE && !MUTANT(150)) {"),
+    (
+        150,
+        RESTART,
+        "if (known >= 2 && known >= p->min_insync) {",
+        "if (MUTANT(150) || (known >= 2 && known >= p->min_insync)) {",
+    ),
+    # The vote of a rack that is down does not give another rack the majority.
+    (151, VOTERS, "if (survey->racks < 3) {", "if (survey->racks < 3 || MUTANT(151)) {"),
 ]
 
 

@@ -243,12 +243,17 @@ void sim_node_boot(struct sim_node *node)
     boot->parts[5] = (struct part){
         &sti_broker_plugin,
         "broker",
-        {"storage=storage", "replica_compare_interval_ms=1000", "offsets_partitions=2",
+        {"storage=storage",
+         sim->lasting ? "replica_compare_interval_ms=20s" : "replica_compare_interval_ms=1000",
+         "offsets_partitions=2",
          sim->compacts ? "compaction_interval_ms=100" : "compaction_interval_ms=15000",
          "opening_parallel=3", /* the default depends on the number of cores */
          node->id <= sim->controllers ? "controller_only=true" : NULL, NULL}};
     set_for_scenario(node, &boot->parts[5]);
 
+    if (sim->lasting) {
+        sim_clients_attach(node);
+    }
     if (sim->tiered) {
         sim_store_attach(sim, node->process);
     }

@@ -87,6 +87,15 @@ enum sim_reached {
     SIM_REACHED
 };
 
+/* What the clients of a partition can do. Each service includes those before it. */
+enum sim_service {
+    SIM_NO_SERVICE,
+    SIM_READS,  /* of old records */
+    SIM_WRITES, /* and reads of the newest records */
+    SIM_COMMITS_OFFSETS,
+    SIM_SERVICES
+};
+
 /* Define the function that the linker calls in place of `name` (--wrap). */
 #define SIM_WRAP(result, name, ...)                                                                \
     extern result __real_##name(__VA_ARGS__);                                                      \
@@ -114,6 +123,7 @@ struct sim_node {
     void *peer;                   /* the process's instance of peer_sim */
     void *broker;                 /* NULL until the broker has started */
     struct boot *boot;            /* the plugins of the process */
+    uint64_t disconnected_us;     /* calls of clients that were sent until then get no response */
     bool paused, stopping;
 };
 
@@ -134,6 +144,8 @@ struct sim {
     bool conditional;    /* all appends are conditional, and two mirrors fill SIM_COPIES */
     bool racks;          /* consumers name racks, and read from followers */
     bool zones;          /* six machines stand in three racks, and whole racks fail */
+    bool lasting;        /* faults last; clients are slow and patient, and new ones arrive */
+    bool separate_disks; /* the logs are not on the disk of the data folder */
     bool compacts;       /* compaction runs often */
     bool validated;      /* SIM_TOPIC has a validator */
     bool transactions;   /* the clients are those of transactions/ */
@@ -176,6 +188,12 @@ static inline bool sim_is_tiered(const struct sim *sim, const char *topic)
 static inline uint32_t sim_min_insync(const struct sim *sim)
 {
     return sim->replication > 2 ? 2 : 1;
+}
+
+/* The factor for the pauses of clients. A long run must not have more calls than a short one. */
+static inline uint64_t sim_slowdown(const struct sim *sim)
+{
+    return sim->lasting ? 30 : 1;
 }
 
 /* ---- main.c */
@@ -258,6 +276,10 @@ bool sim_racks_check(const struct sim_node *node, const struct sti_fetch_row *ro
 const char *sim_zone_option(const struct sim_node *node);
 /* Wait until all nodes have registered, so that new topics have a replica in each rack. */
 void sim_zones_form(struct sim *sim);
+/* The machines in the rack of this one, with one bit for each node id. */
+uint32_t sim_zone_nodes(int32_t node_id);
+/* Wait until the clients commit, all replicas are in sync, and any racks have one vote each. */
+void sim_zones_await_health(struct sim *sim);
 /* Instead of random faults, lose one rack at a time, also while a vote moves. */
 void sim_faults_zones(struct sim *sim);
 
@@ -367,8 +389,13 @@ void sim_replication_load(const char *file);
 /* ---- client.c: producers and consumers */
 
 void sim_clients_start(struct sim *sim);
+/* Give a new process a transport, through which it can disconnect the clients that wait. */
+void sim_clients_attach(struct sim_node *node);
 /* Accept that the records from `start` on come back, if their deletion was confirmed before now. */
 void sim_clients_undo_deletion(struct sim *sim, int32_t partition, int64_t start);
+/* The time since which the slowest client of a partition has waited for SIM_READS or SIM_WRITES.
+ * It is in the future if all of them pause. */
+uint64_t sim_clients_served_us(const struct sim *sim, int32_t partition, enum sim_service service);
 /* Stop the producers from starting new batches. */
 void sim_clients_finish(struct sim *sim);
 /* True if every batch was acknowledged and every record was read. */
@@ -386,6 +413,8 @@ void sim_group_start(struct sim *sim);
 /* Record that the last commits may be lost, because a machine has lost power, and perhaps all have.
  */
 void sim_group_doubt(struct sim *sim);
+/* The time of the last acknowledged commit. */
+uint64_t sim_group_served_us(const struct sim *sim);
 /* Stop crashing members. */
 void sim_group_finish(struct sim *sim);
 /* The offset below which the group has committed all records of a partition. */
@@ -496,6 +525,13 @@ void sim_gray_hang(struct sim_node *node, uint64_t us);
 /* Instead of random faults, inject one that lasts. The other nodes must take over while it does,
  * unless they have it too. SIM_GRAY_FOLLOWERS needs one dedicated controller. */
 void sim_gray_run(struct sim *sim, enum sim_gray kind);
+
+/* ---- lasting.c: faults that outlast the timers of the nodes */
+
+/* Choose the machines and their disks, before the first one starts. */
+void sim_lasting_init(struct sim *sim);
+/* Instead of random faults, inject two that overlap, and judge the service meanwhile. */
+void sim_faults_lasting(struct sim *sim);
 
 /* ---- keys.c: a compacted topic; in a set of keys, bit i stands for key i */
 

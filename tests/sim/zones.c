@@ -49,6 +49,11 @@ const char *sim_zone_option(const struct sim_node *node)
     return options[zone_of(node->id)];
 }
 
+uint32_t sim_zone_nodes(int32_t node_id)
+{
+    return ((1u << ZONE_NODES) - 1) << (1 + zone_of(node_id) * ZONE_NODES);
+}
+
 #if SIM_CLUSTER
 static bool describe_node(void *ctx, int32_t node_id, struct sti_metadata_node *out)
 {
@@ -292,13 +297,19 @@ void sim_zones_form(struct sim *sim)
     expect(sim, all_are_up, WAIT_US, "the nodes form no cluster");
 }
 
-void sim_faults_zones(struct sim *sim)
+void sim_zones_await_health(struct sim *sim)
 {
     virtual_host_watch(sim->vh, on_logged, sim);
 
     /* The first commits create the internal topics, which need all racks too. */
     expect(sim, commits_continue, WAIT_US, "the clients do not start");
-    expect(sim, votes_are_spread, WAIT_US, "the votes are not in three racks");
+    expect(sim, sim->zones ? votes_are_spread : is_healthy, WAIT_US,
+           "the votes are not in three racks, or a replica is not in sync");
+}
+
+void sim_faults_zones(struct sim *sim)
+{
+    sim_zones_await_health(sim);
 
     lose_zone(sim, (int)(sim->seed % ZONES));
     expect_progress(sim);
