@@ -26,6 +26,7 @@ TEST_PARTS = {
     "sim": r"sim_",
     "conformance": r"conformance_|test_",
     "chaos-cluster": r"chaos_(cluster|groups|copy)",
+    "chaos-lasting": r"chaos_lasting",
     "chaos-node": r"chaos_",
     "cluster": r"cluster_|groups_|upgrade_",
     "security": r"security_",

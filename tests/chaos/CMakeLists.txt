@@ -13,5 +13,8 @@ foreach(name cluster groups)
     COMMAND env STREAMIT_CLIENTS=kafka /usr/bin/python3 ${CMAKE_CURRENT_SOURCE_DIR}/test_${name}.py)
 endforeach()
 
+streamit_test(chaos_lasting LABELS chaos kafka COMMAND test_lasting.py Lasting.test_most_voters_are_down)
+streamit_test(chaos_lasting_full LABELS chaos kafka full SERIAL TIMEOUT 3600 COMMAND test_lasting.py)
+
 # The checks of `make soak`.
 streamit_test(chaos_soak_checks LABELS chaos COMMAND soak/test_checks.py)
