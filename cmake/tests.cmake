@@ -27,9 +27,9 @@ if(STREAMIT_UBSAN)
   list(APPEND STREAMIT_TEST_ENVIRONMENT UBSAN_OPTIONS=print_stacktrace=1:halt_on_error=1)
 endif()
 if(STREAMIT_TSAN)
-  # ThreadSanitizer cannot follow a thread that takes the locks of all shards, as a reload of quotas does. So it does
-  # not check the order of locks, which docs/internals/LOCKS.md describes.
-  set(options ignore_noninstrumented_modules=1:detect_deadlocks=0:history_size=4:intercept_tls_get_addr=0)
+  # The check of the order of locks ends the process if one thread holds more than 64 of them.
+  set(options ignore_noninstrumented_modules=1:history_size=4:intercept_tls_get_addr=0)
+  string(APPEND options :detect_deadlocks=1:second_deadlock_stack=1)
   list(APPEND STREAMIT_TEST_ENVIRONMENT "TSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lib/tsan.supp:${options}")
 endif()
 
