@@ -79,8 +79,10 @@ static ssize_t record(const char *verb, int fd, const char *name, ssize_t result
     return result;
 }
 
+/* The libraries of the sanitizers use these functions too, so a wrapper must not be hidden. */
 #define WRAP(type, name, ...)                                                                      \
     type real_##name(__VA_ARGS__) __asm__("__real_" #name);                                        \
+    __attribute__((visibility("default")))                                                         \
     type traced_##name(__VA_ARGS__) __asm__("__wrap_" #name);                                      \
     type traced_##name(__VA_ARGS__)
 
