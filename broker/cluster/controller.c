@@ -898,16 +898,17 @@ static bool expects_quorum_elsewhere(struct broker *broker, const struct catalog
         if (member != NULL && node->id != broker->host->node->node_id) {
             bool responds = member->responded_us != 0 && member->responded_us + session > now;
             silent += !responds && !member->refused;
-            is_behind_others |= member->applied > image->index;
+            is_behind_others |= responds && member->applied > image->index;
         }
     }
     pthread_mutex_unlock(&c->mu);
 
     /* A minority is more often cut off than the only survivor. If that lasts, its clients have
-     * moved, and those that still come may have no other node. */
+     * moved, and those that still come may have no other node. The limit also holds for a node
+     * that is behind, because it cannot catch up without a quorum. */
     bool is_minority = 2 * silent >= brokers;
     bool is_recent = now < atomic_load(&broker->contact_until_us) + STALE_SESSIONS * session;
-    return is_behind_others || (is_minority && is_recent);
+    return is_recent && (is_behind_others || is_minority);
 }
 
 enum sti_freshness broker_metadata_freshness(struct broker *broker, struct sti_err *err)
@@ -931,18 +932,23 @@ enum sti_freshness broker_metadata_freshness(struct broker *broker, struct sti_e
 int32_t broker_guess_leader(struct broker *broker, const struct catalog_partition *partition,
                             bool may_read)
 {
-    if (!broker->clustered || !broker_is_cut_off(broker, sti_now_us(broker->host))) {
+    bool is_cut_off = broker->clustered && broker_is_cut_off(broker, sti_now_us(broker->host));
+    if (!is_cut_off || partition->leader < 0) {
         return partition->leader;
     }
 
+    /* A node that refuses connections is a candidate, because it may run behind a firewall. */
+    const struct catalog_image *image = catalog_get(broker->catalog);
     int32_t candidates[CATALOG_REPLICATION_MAX];
     uint32_t count = 0;
     for (uint32_t set = partition->isr | partition->eligible; set != 0; set &= set - 1) {
         int32_t id = partition->replicas[__builtin_ctz(set)];
-        if (!broker_confirm_leadership(broker, &id, 1)) {
+        if (catalog_node_is_up(image, id) && !broker_confirm_leadership(broker, &id, 1)) {
             candidates[count++] = id;
         }
     }
+    catalog_unref(image);
+
     if (count == 0) {
         return partition->leader;
     }

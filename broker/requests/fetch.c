@@ -437,6 +437,13 @@ static void partition_fail_out_of_range(struct broker_fetch_partition *partition
 {
     struct sti_err err;
 
+    /* Retention can overtake a read at a leader that was replaced. Its successor must decide. */
+    if (!partition->reader.follows &&
+        broker_partition_check_serving(partition->part, -1, NULL, &err) != STI_OK) {
+        partition_fail(partition, err.code, &err);
+        return;
+    }
+
     /* The object store may still have the offset, so the consumer must not reset its position. */
     if (partition->data->offset < log_start && broker_start_is_unknown(partition->part)) {
         partition_fail(partition, broker_start_unknown_error(partition->part, &err), &err);

@@ -277,6 +277,18 @@ static void test_refuses_without_contact(void **state)
     assert_int_equal(f.rows[0].status, STI_E_UNAVAILABLE);
 
     fetch_fini(&f);
+
+    /* Retention overtakes a read. A later leader may still have the offset. */
+    FAKE_SET(fix->fs, read_status, STI_E_OFFSET_OUT_OF_RANGE);
+    fetch_init(&f, 0);
+    fetch_add(&f, "t", 0, 0);
+    fetch_send(fix, &f);
+    fetch_wait(&f);
+    assert_int_equal(f.rows[0].status, STI_E_UNAVAILABLE);
+    assert_int_equal(f.rows[0].high_watermark, -1);
+    FAKE_SET(fix->fs, read_status, STI_OK);
+
+    fetch_fini(&f);
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 1000);
     produce_send(fix, &p);
@@ -387,6 +399,41 @@ static void test_freshness_without_a_controller(void **state)
     respond_to_ping(fix, THIRD, 8, 1000, false);
     assert_int_equal(broker_metadata_freshness(broker, NULL), STI_METADATA_STALE);
 
+    /* It counts only while it responds. */
+    struct broker_controller *c = &broker->cluster->controller;
+    pthread_mutex_lock(&c->mu);
+    broker_member_find(c, THIRD)->responded_us = 0;
+    pthread_mutex_unlock(&c->mu);
+    assert_int_equal(broker_metadata_freshness(broker, NULL), STI_METADATA_LAST_KNOWN);
+
+    fix_free(fix);
+}
+
+static void test_only_possible_successors_are_guessed(void **state)
+{
+    (void)state;
+    struct fixture *fix = controller_new();
+    struct broker *broker = fix->self;
+    int32_t self = fix->node.node_id;
+    int32_t replicas[] = {self, OTHER};
+    struct catalog_partition led = {.leader = self, .replicas = replicas, .isr = 1, .eligible = 2};
+    struct catalog_partition leaderless = {.leader = -1, .replicas = replicas, .eligible = 2};
+
+    uint64_t contact_until_us = atomic_exchange(&broker->contact_until_us, 1);
+    assert_int_equal(broker_guess_leader(broker, &led, false), OTHER);
+    for (int i = 0; i < 64; i++) {
+        assert_int_equal(broker_guess_leader(broker, &leaderless, true), -1);
+    }
+
+    atomic_store(&broker->contact_until_us, contact_until_us);
+    lead(fix, true, 5);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_GONE, 0);
+    wait_image(fix, other_is_fenced);
+    lead(fix, false, 6);
+
+    atomic_store(&broker->contact_until_us, 1);
+    assert_int_equal(broker_guess_leader(broker, &led, false), self);
+
     fix_free(fix);
 }
 
@@ -402,6 +449,11 @@ static void test_a_node_that_stays_alone_admits_clients(void **state)
     struct broker *broker = fix->self;
     atomic_store(&broker->contact_until_us,
                  sti_now_us(&fix->host) - 15 * broker_session_us(broker));
+    assert_int_equal(broker_metadata_freshness(broker, NULL), STI_METADATA_LAST_KNOWN);
+
+    /* Without a quorum, it may never catch up with a node that is ahead. */
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    respond_to_ping(fix, OTHER, 7, 1000, false);
     assert_int_equal(broker_metadata_freshness(broker, NULL), STI_METADATA_LAST_KNOWN);
 
     fix_free(fix);
@@ -1337,6 +1389,7 @@ int main(void)
         cmocka_unit_test(test_refuses_without_contact),
         cmocka_unit_test(test_only_confirmed_leaders_are_found_without_a_controller),
         cmocka_unit_test(test_freshness_without_a_controller),
+        cmocka_unit_test(test_only_possible_successors_are_guessed),
         cmocka_unit_test(test_a_node_that_stays_alone_admits_clients),
         cmocka_unit_test(test_a_leaving_node_without_replicas_refuses_metadata),
         cmocka_unit_test(test_a_response_that_overtakes_the_monitor_fences_no_node),

@@ -117,6 +117,11 @@ static void partition_describe(struct broker_partition *part, const char *storag
         out->bytes_to_move = out->bytes - MIN(out->bytes, broker_move_copied(part));
     }
 
+    /* A leader that may have been replaced does not know where the partition ends. */
+    if (snapshot.leads && snapshot.state == BROKER_PART_ONLINE && !serves) {
+        out->log_end = -1;
+    }
+
     if (snapshot.leads && !(serves && snapshot.high_known)) {
         out->high_watermark = -1;
     } else if (snapshot.leads && snapshot.readable) {
