@@ -74,10 +74,26 @@ class Quorum(ClusterCase):
 
         with self.subTest("the description of the topic has no end either"):
             self.assertIn(cluster.partitions("replicated")[0]["high_watermark"], (None, -1))
+            self.assertIn(cluster.partitions("replicated")[0]["log_end"], (None, -1))
+
+        for api, version in ("ListPartitionReassignments", 0), ("DescribeLogDirs", 2):
+            with self.subTest("an operator is sent to another node", api=api):
+                operator = self.connect(node)
+                operator.send(api, version, topics=None)
+                self.assertTrue(operator.is_closed())
+
+        with self.subTest("a monitor gets no guesses, and is sent away if it keeps asking"):
+            monitor = self.connect(node)
+            responses = [monitor.call("Metadata", 12, topics=None)["topics"] for _ in range(4)]
+            self.assertTrue(all(response == responses[0] for response in responses))
+            self.assertTrue(monitor.is_closed())
 
         with self.subTest("a tool gets the last known state"):
             self.assertEqual(describe(wire, "replicated")["partitions"][0]["leader_id"], node.id)
             self.assertEqual(describe(wire, "missing")["error_code"], LEADER_NOT_AVAILABLE)
+            self.assertEqual(len(wire.call("DescribeCluster", 0)["brokers"]), 3)
+            page = wire.call("DescribeTopicPartitions", 0, topics=[{"name": "single"}], response_partition_limit=9)
+            self.assertEqual(len(page["topics"][0]["partitions"]), 3)
 
         # To this node, the others could as well run behind a firewall.
         with self.subTest("a client that keeps asking gets each possible leader"):

@@ -114,12 +114,23 @@ static bool fill_topic(const struct kafka_snapshot *s, const struct kafka_snapsh
     return true;
 }
 
+/* True if the client probably displays the leaders, so that a guess would mislead it. */
+static bool is_monitor(const struct kafka_snapshot *s)
+{
+    return (s->call.flags & STI_TOPOLOGY_ALL) != 0 && !s->request->session->uses_records;
+}
+
 /* True if the client is better off at another node. A node that lacks a topic cannot name a replica
  * to try. But without a quorum all nodes lack it, so records of other topics must go on. */
 static bool should_send_away(const struct kafka_snapshot *s)
 {
     if (s->freshness != STI_METADATA_LAST_KNOWN) {
         return s->freshness == STI_METADATA_STALE;
+    }
+
+    /* It gets no guesses, so only another node can show it new leaders. */
+    if (is_monitor(s)) {
+        return s->request->session->old_metadata_count > RESPONSES_BEFORE_GUESS;
     }
 
     bool lacks_topic = false;
@@ -251,11 +262,12 @@ void kafka_handle_metadata(struct kafka_request *request)
     if (request->session->admitted) {
         s->call.flags |= STI_TOPOLOGY_ANY_FRESHNESS;
     }
-    if (request->session->old_metadata_count >= RESPONSES_BEFORE_GUESS) {
+    if (request->session->old_metadata_count >= RESPONSES_BEFORE_GUESS && !is_monitor(s)) {
         s->call.flags |= STI_TOPOLOGY_GUESS;
     }
 
     if (name_topics(request, by_id, &s->call)) {
+        s->accepts_last_known = true;
         kafka_snapshot_take(s, respond_metadata);
     } else {
         kafka_disconnect(request, "out of memory");
@@ -420,6 +432,7 @@ void kafka_handle_describe_topic_partitions(struct kafka_request *request)
         s->call.count = body->topics_count;
         s->call.topic_operations = TOPIC_OPERATIONS;
         s->sorted = true;
+        s->accepts_last_known = true;
         kafka_snapshot_take(s, respond_page);
     }
 }
@@ -473,6 +486,7 @@ void kafka_handle_describe_cluster(struct kafka_request *request)
         s->call.cluster_operations =
             body->include_cluster_authorized_operations ? CLUSTER_OPERATIONS : 0;
         s->call.flags = body->include_fenced_brokers ? STI_TOPOLOGY_FENCED : 0;
+        s->accepts_last_known = true;
         kafka_snapshot_take(s, respond_cluster);
     }
 }

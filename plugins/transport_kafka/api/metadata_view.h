@@ -22,6 +22,7 @@ struct kafka_snapshot_topic {
 struct kafka_snapshot {
     struct sti_topology call; /* the handler sets the flags, the topics and the operations */
     bool sorted;              /* set it to get named topics in the order of their names */
+    bool accepts_last_known;  /* set it if a state that is not current is no error */
     struct kafka_request *request;
 
     /* Results. The nodes have their final addresses, and a rack that is not set is NULL. */
