@@ -48,6 +48,7 @@ static void probe_run(struct sti_task *task)
 {
     struct seglog_store *store = STI_CONTAINER_OF(task, struct seglog_store, probe.task);
 
+    store->probe.queued = false;
     store->probe.error =
         is_deleted(store->dir_fd) ? ENOENT : seglog_folder_probe(store->dir_fd, store->separate);
     store->probe.ended++;
@@ -62,11 +63,18 @@ uint64_t seglog_disk_probe(void *self)
         return ++store->probe.ended; /* `space` reports the failure */
     }
 
+    /* A backlog of the shared threads says nothing about the disk, so this probe is skipped. The
+     * threads of a separate disk work only for that disk. */
+    if (store->probe.queued && !store->separate) {
+        return ++store->probe.ended;
+    }
+
     /* While a probe hangs, another one would only block another thread. */
     uint64_t ended = store->probe.ended;
     if (!atomic_exchange(&store->probe.active, true)) {
         store->probe.due_us = sti_now_us(store->host) + PROBE_PERIOD_US;
         store->probe.task.run = probe_run;
+        store->probe.queued = true;
         sti_work_begin(store->work);
         store->host->post(store->host->ctx, &store->probe.task);
     }

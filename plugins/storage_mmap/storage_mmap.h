@@ -137,8 +137,9 @@ struct seglog_store {
     struct {       /* disk.c */
         struct sti_task task;
         _Atomic uint64_t due_us;
-        _Atomic uint64_t ended; /* the number of its runs */
+        _Atomic uint64_t ended; /* the number of probes that have run or were skipped */
         _Atomic bool active;    /* it is posted or runs */
+        _Atomic bool queued;    /* it waits for a thread */
         _Atomic int error;      /* its last result: 0 or an errno */
     } probe;
 

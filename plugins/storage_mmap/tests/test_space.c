@@ -6,6 +6,7 @@
 #include "storage_fixture.h"
 
 #include <errno.h>
+#include <semaphore.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -26,8 +27,22 @@ static struct {
     int error;
 } told;
 
+static sem_t blocked, released;
+static _Atomic bool next_call_blocks;
+
+static void block(struct sti_task *task)
+{
+    (void)task;
+    (void)sem_post(&blocked);
+    (void)sem_wait(&released);
+}
+
 int __wrap_fstatvfs64(int fd, struct statvfs *st)
 {
+    if (atomic_exchange(&next_call_blocks, false)) {
+        block(NULL);
+    }
+
     if (told.error != 0) {
         errno = told.error;
         return -1;
@@ -506,9 +521,38 @@ static void test_padding_is_no_loss_and_hides_none(void **state)
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
+static void test_a_probe_is_in_progress_only_once_it_has_a_thread(void **state)
+{
+    struct sti_task backlog = {.run = block};
+    (void)state;
+
+    (void)sem_init(&blocked, 0, 0);
+    (void)sem_init(&released, 0, 0);
+    fixture_init(&fx, 1);
+    fixture_start(&fx);
+
+    const struct sti_host *host = ((struct seglog_store *)fx.self)->host;
+    host->post(host->ctx, &backlog);
+    (void)sem_wait(&blocked);
+    uint64_t before = fx.api->probe(fx.self);
+    uint64_t ended_while_queued = fx.api->probe(fx.self) - before;
+
+    next_call_blocks = true;
+    (void)sem_post(&released);
+    (void)sem_wait(&blocked);
+    before = fx.api->probe(fx.self);
+    uint64_t ended_while_running = fx.api->probe(fx.self) - before;
+
+    (void)sem_post(&released);
+    fixture_fini(&fx);
+    assert_int_equal(ended_while_queued, 1);
+    assert_int_equal(ended_while_running, 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_a_probe_is_in_progress_only_once_it_has_a_thread),
         cmocka_unit_test_setup_teardown(test_tells_the_file_system, setup, teardown),
         cmocka_unit_test_setup_teardown(test_scarce_inodes_count_as_space, setup, teardown),
         cmocka_unit_test_setup_teardown(test_quiet_partitions_give_back, setup, teardown),
