@@ -727,8 +727,8 @@ struct wait_check {
     uint64_t waited_us;
 };
 
-/* True if the oldest request reads or writes records, and has waited for this long. Responses are
- * sent in order, so the client gets no other response either. */
+/* True if the oldest request reads or writes records, and has waited for this long beyond its
+ * long poll. Responses are sent in order, so the client gets no other response either. */
 static bool waits_for_records(struct kafka_conn *conn, uint64_t waited_us)
 {
     if (list_is_empty(&conn->queue)) {
@@ -740,8 +740,8 @@ static bool waits_for_records(struct kafka_conn *conn, uint64_t waited_us)
     const struct kafka_schema *api = oldest->api->schema;
     bool uses_log = api == &kafka_schema_produce || api == &kafka_schema_fetch ||
                     api == &kafka_schema_list_offsets;
-    return uses_log && !oldest->ended &&
-           net_now_us(&conn->base) >= oldest->context.received_us + waited_us;
+    uint64_t due_us = oldest->context.received_us + (uint64_t)oldest->long_poll_ms * 1000;
+    return uses_log && !oldest->ended && net_now_us(&conn->base) >= due_us + waited_us;
 }
 
 static void wait_check_free(struct wait_check *check)

@@ -435,6 +435,7 @@ static bool fetch_new(struct kafka_request *request, struct sti_watch *watch)
         .watch = watch,
         .rack = body->rack_id};
     fetch->unread.account = pool_ref(request->session->unread);
+    request->long_poll_ms = fetch->call.max_wait_ms;
     request->state = fetch;
     request->release = release;
     return true;

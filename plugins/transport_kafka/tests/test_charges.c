@@ -21,7 +21,7 @@
 #include "test_host.h"
 
 enum { CLIENT = 1, NOW_US = 1000000, HEADER = 14 };
-enum { FAILS = 1 << 20 };
+enum { FAILS = 1 << 20, FETCH_WAIT_MS = 500 };
 
 static const struct kafka_conf conf = {.max_message_bytes = 1 << 20,
                                        .requests_per_connection_max = 1,
@@ -438,6 +438,8 @@ static void send_fetch(uint32_t rows)
     store_be16(frame + KAFKA_SIZE_BYTES, (uint16_t)kafka_schema_fetch.key);
     store_be16(frame + KAFKA_SIZE_BYTES + 2, 4);
     store_be32(frame + HEADER, UINT32_MAX); /* a consumer */
+    store_be32(frame + HEADER + 4, FETCH_WAIT_MS);
+    store_be32(frame + HEADER + 8, 1); /* min_bytes */
     store_be32(frame + HEADER + 17, 1);
     store_be32(frame + ROWS_POS, rows);
 
@@ -470,6 +472,25 @@ static void test_a_fetch_of_a_closed_connection_is_not_encoded(void **state)
     net_loop_pass(listener.net->loops);
     complete_fetch_on_another_thread();
     assert_int_equal(((const struct kafka_request *)open_fetch->user)->out_bytes, 0);
+    net_loop_pass(listener.net->loops);
+}
+
+static void test_a_long_poll_is_not_taken_for_a_hung_read(void **state)
+{
+    enum { OVERDUE_MS = NOW_US / 1000 - FETCH_WAIT_MS };
+    (void)state;
+
+    send_fetch(1);
+    ((struct kafka_request *)open_fetch->user)->context.received_us = 0;
+    kafka_disconnect_waiting(&listener, OVERDUE_MS + 1);
+    net_loop_pass(listener.net->loops);
+    assert_false(conn->closed);
+
+    kafka_disconnect_waiting(&listener, OVERDUE_MS);
+    net_loop_pass(listener.net->loops);
+    assert_true(conn->closed);
+
+    complete_fetch_on_another_thread();
     net_loop_pass(listener.net->loops);
 }
 
@@ -622,6 +643,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_a_producer_is_slowed_to_the_speed_of_its_acks, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_a_fetch_of_a_closed_connection_is_not_encoded, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_a_long_poll_is_not_taken_for_a_hung_read, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_only_a_slow_query_ends_when_its_client_closes, setup,
                                         teardown),
