@@ -4,7 +4,7 @@
  * A disk hangs if an operation has waited for too long, and the disk has made no progress in that
  * time. Each check looks at the appends and the awaited syncs of each partition, at the opens,
  * reads and requested syncs of each disk, and at the metadata log. A probe stands for all other
- * work, for an idle disk, and for a disk whose threads all hang.
+ * work, for an idle disk, and for a separate disk whose threads all hang.
  *
  * Progress is the end of a sync or of a slow operation, or a step of a recovery. A quick read or
  * write proves nothing, because the page cache serves it without the disk.
@@ -26,6 +26,8 @@ enum {
     /* Other operations may have many steps, or nobody waits for them. */
     HUNG_CHECKS = 5 * BROKER_CHECKS_PER_SESSION,
     /* The progress of other logs does not excuse an append for longer. */
+    STUCK_INLINE_CHECKS = URGENT_CHECKS, /* it blocks the clients of a whole network thread */
+    STUCK_REPLICATED_CHECKS = 3 * BROKER_CHECKS_PER_SESSION,
     STUCK_CHECKS = 15 * BROKER_CHECKS_PER_SESSION,
     FAILOVER_CHECKS = 4 * BROKER_CHECKS_PER_SESSION
 };
@@ -76,6 +78,15 @@ static void judge(struct broker_disk_watch *watch, uint32_t bit,
     }
 }
 
+/* Returns for how many checks an append may wait on a disk that makes progress. */
+static int append_checks_max(const struct broker_activity *now)
+{
+    if (now->is_inline) {
+        return STUCK_INLINE_CHECKS;
+    }
+    return now->replicated ? STUCK_REPLICATED_CHECKS : STUCK_CHECKS;
+}
+
 static void observe_partition(struct broker_disk_watch *watch, const struct broker_activity *now,
                               struct broker_stall_counts *state)
 {
@@ -85,7 +96,13 @@ static void observe_partition(struct broker_disk_watch *watch, const struct brok
     uint32_t synced_end = (uint32_t)now->synced_end;
     observe(watch, &state->append, now->online && now->appends_wait,
             (uint64_t)now->tasks_ended + synced_end);
-    found->stuck |= state->append.checks > STUCK_CHECKS;
+
+    /* The same append may be stuck on all replicas, so the disk becomes silent first. */
+    int checks_left = append_checks_max(now) - state->append.checks;
+    found->stuck |= checks_left < 0;
+    if (checks_left < SILENT_CHECKS) {
+        watch->stays_silent = MAX(watch->stays_silent, SILENT_CHECKS);
+    }
 
     /* A sync still counts after the requests that waited for it have timed out. */
     bool awaited = now->acks_wait || (state->sync.checks > 0 && state->sync.position == synced_end);
@@ -115,7 +132,9 @@ static void check_partition(struct broker_partition *part, struct broker_progres
         observe_partition(&disk->watch, &now, state);
     }
 
-    state->replaced = broker_count_if(now.given_up && !now.elected, state->replaced);
+    /* No producer waits for a replica that has only followed. */
+    state->led = now.elected || (state->led && now.given_up);
+    state->replaced = broker_count_if(state->led && !now.elected, state->replaced);
     check->found.clients_wait |= state->replaced == BROKER_CHECKS_PER_SESSION;
 
     if (part->broker->clustered) {
@@ -140,7 +159,14 @@ static void check_disk(struct broker_disk *disk, struct broker_progress_report *
 
     for (int i = 0; i < BROKER_DISK_CALLS; i++) {
         uint32_t ended = disk->calls[i].ended;
-        observe(watch, &disk->calls[i].wait, disk->calls[i].begun != ended, ended);
+        bool in_progress = disk->calls[i].begun != ended;
+        struct broker_disk_wait *wait = &disk->calls[i].wait;
+
+        /* These calls overlap. While one remains, those that ended may all have been quick. */
+        if (in_progress && ended != wait->position) {
+            wait->checks = 0;
+        }
+        observe(watch, wait, in_progress, ended);
     }
 
     /* The metadata log is in the data folder too. */

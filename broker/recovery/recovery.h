@@ -29,7 +29,8 @@ struct broker_stall_counts {
     struct broker_disk_wait append, sync;
     uint8_t alone;      /* this leader needs its followers, and none has fetched */
     uint8_t unreplaced; /* it hangs and was given up, but this node is still the leader */
-    uint8_t replaced;   /* it was given up, and this node is not the leader */
+    uint8_t replaced;   /* it was given up, and this node has lost the leadership */
+    bool led;           /* this node is the leader, or was when it gave the partition up */
     uint64_t processes; /* a sum of the replicas' incarnations when the ISR became too small */
 };
 

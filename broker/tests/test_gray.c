@@ -334,7 +334,7 @@ static void test_the_last_member_on_a_stalled_disk_hands_over(void **state)
 
 /* ---- a disk that hangs ---------------------------------------------------------------------- */
 
-enum { URGENT_CHECKS = 8, HUNG_CHECKS = 20, STUCK_CHECKS = 60 };
+enum { URGENT_CHECKS = 8, HUNG_CHECKS = 20, STUCK_CHECKS = 12 };
 
 static _Atomic uint64_t probes_ended, metadata_operation;
 static _Atomic bool probe_hangs, is_separate;
@@ -494,6 +494,98 @@ static void test_progress_excuses_an_append_for_a_limited_time(void **state)
     assert_int_equal(without_progress, URGENT_CHECKS);
     assert_int_equal(with_progress, STUCK_CHECKS);
     fix_free(fix);
+}
+
+static void test_progress_does_not_excuse_an_inline_append(void **state)
+{
+    struct fixture *fix = watched_new(false);
+    struct broker_partition *part;
+    struct broker_progress_report found;
+    struct produce_call p;
+    int passed = 0, silent = 0;
+    (void)state;
+
+    FAKE_SET(fix->fs, hold_appends, true);
+    append_start(fix, &p, STI_ACKS_LEADER);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
+    test_host_settle(fix->th, NULL);
+
+    assert_int_equal(broker_lookup(fix->self, "t", topic_id, 0, &part, NULL), STI_OK);
+    pthread_mutex_lock(&part->mu);
+    part->append.is_inline = true;
+    pthread_mutex_unlock(&part->mu);
+    broker_partition_unref(part);
+
+    do {
+        broker_disk_note_progress(disk_of(fix));
+        found = broker_progress_check(fix->self, true);
+        silent += found.hung == 0 && found.silent_disks != 0;
+    } while (found.hung == 0 && ++passed < MANY_CHECKS);
+
+    fake_storage_release_appends(fix->fs);
+    assert_int_equal(append_wait(&p), STI_OK);
+    fix_free(fix);
+    assert_int_equal(passed, URGENT_CHECKS);
+    assert_int_equal(silent, BROKER_CHECKS_PER_SESSION);
+}
+
+static void test_cached_reads_beside_a_hung_one_are_no_progress(void **state)
+{
+    struct fixture *fix = watched_new(false);
+    struct broker_disk *disk = disk_of(fix);
+    int passed = 0;
+    (void)state;
+
+    assert_int_equal(checks_until_hung(fix, 1), 1);
+    probe_hangs = true;
+    probes_ended++;
+    broker_disk_call_begin(disk, BROKER_DISK_READ);
+    while (passed < MANY_CHECKS && checks_until_hung(fix, 2) == 2) {
+        passed += 2;
+        broker_disk_call_begin(disk, BROKER_DISK_READ);
+        broker_disk_call_end(disk, BROKER_DISK_READ);
+    }
+
+    /* The end of the slow read is progress. */
+    (void)checks_until_hung(fix, 1);
+    broker_disk_call_end(disk, BROKER_DISK_READ);
+    int after_its_end = checks_until_hung(fix, 1);
+
+    fix_free(fix);
+    assert_int_equal(passed, HUNG_CHECKS);
+    assert_int_equal(after_its_end, 1);
+}
+
+static void test_only_a_replaced_leader_disconnects_clients(void **state)
+{
+    static const int32_t replicas[2][6] = {{SECOND, SELF, THIRD, SECOND, SELF, THIRD},
+                                           {SELF, SECOND, THIRD, SECOND, SELF, THIRD}};
+    (void)state;
+
+    for (int leads = 0; leads < 2; leads++) {
+        struct fixture *fix = cluster_new();
+        struct broker_partition *part;
+        int disconnects = 0;
+
+        create(fix, replicas[leads]);
+        fix_wait_idle(fix);
+        assert_false(broker_progress_check(fix->self, false).clients_wait);
+
+        FAKE_SET(fix->fs, space_status, STI_E_TIMED_OUT);
+        assert_int_equal(broker_lookup(fix->self, "t", topic_id, 0, &part, NULL), STI_OK);
+        struct broker_activity now = {0};
+        for (int i = 0; !now.given_up || now.elected; i++) {
+            pause_or_fail(i);
+            now = broker_partition_activity(part);
+        }
+        broker_partition_unref(part);
+
+        for (int i = 0; i < MANY_CHECKS; i++) {
+            disconnects += broker_progress_check(fix->self, false).clients_wait;
+        }
+        fix_free(fix);
+        assert_int_equal(disconnects, leads);
+    }
 }
 
 static void test_a_stalled_node_releases_its_producers(void **state)
@@ -839,6 +931,9 @@ int main(void)
         cmocka_unit_test(test_the_metadata_log_hangs),
         cmocka_unit_test(test_a_read_hangs),
         cmocka_unit_test(test_progress_excuses_an_append_for_a_limited_time),
+        cmocka_unit_test(test_progress_does_not_excuse_an_inline_append),
+        cmocka_unit_test(test_cached_reads_beside_a_hung_one_are_no_progress),
+        cmocka_unit_test(test_only_a_replaced_leader_disconnects_clients),
         cmocka_unit_test(test_a_stalled_node_releases_its_producers),
         cmocka_unit_test(test_replicas_that_hang_together_stay_in_sync),
         cmocka_unit_test(test_the_last_member_hands_over_only_to_a_disk_that_works),
