@@ -58,10 +58,10 @@ static void report_disk(struct broker *broker, const struct broker_progress_repo
         text = "the disk responds again";
         level = STI_HEALTH_OK;
     } else if (not_fenced) {
-        text = "a write or sync does not return, and no healthier node can take over";
+        text = "a disk operation does not return, and no healthier node can take over";
         level = STI_HEALTH_DEGRADED;
     } else {
-        text = "a write or sync does not return: healthier replicas, if there are "
+        text = "a disk operation does not return: healthier replicas, if there are "
                "any, take over the partitions of this node";
         level = STI_HEALTH_NOT_READY;
     }

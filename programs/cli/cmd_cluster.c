@@ -46,7 +46,7 @@ const char *cli_impairment_text(const char *name)
         {"unreachable",
          "it has stopped, or the network or a firewall keeps the controller from it"},
         {"cut_off", "it has no contact to a controller"},
-        {"disk_hangs", "a write or sync does not return"},
+        {"disk_hangs", "a disk operation does not return"},
         {"metadata_behind", "it does not apply changes of the metadata"},
         {"followers_lost", "its followers did not reach it, so it gave partitions to them"}};
 

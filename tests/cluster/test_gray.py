@@ -75,7 +75,7 @@ class Gray(ClusterCase):
             self.assertTrue(wire.is_closed())
 
         self.visible(node, "the disk of a node of a cluster hangs")
-        self.named(cluster, cluster[1], 3, "disk_hangs", "disk_hangs", "a write or sync does not return")
+        self.named(cluster, cluster[1], 3, "disk_hangs", "disk_hangs", "a disk operation does not return")
         self.assertEqual(self.read(cluster[1]), ["before", "after"])
 
     def test_followers_cannot_reach_their_leader(self):
