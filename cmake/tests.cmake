@@ -27,8 +27,9 @@ if(STREAMIT_UBSAN)
   list(APPEND STREAMIT_TEST_ENVIRONMENT UBSAN_OPTIONS=print_stacktrace=1:halt_on_error=1)
 endif()
 if(STREAMIT_TSAN)
-  # The check of the order of locks ends the process if one thread holds more than 64 of them.
-  set(options ignore_noninstrumented_modules=1:history_size=4:intercept_tls_get_addr=0)
+  # ThreadSanitizer cannot see how other libraries synchronize, so it must ignore their calls of memcpy and free.
+  # ignore_noninstrumented_modules does that too, but also hides every report on the order of locks.
+  set(options ignore_interceptors_accesses=1:history_size=4:intercept_tls_get_addr=0)
   string(APPEND options :detect_deadlocks=1:second_deadlock_stack=1)
   list(APPEND STREAMIT_TEST_ENVIRONMENT "TSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lib/tsan.supp:${options}")
 endif()
