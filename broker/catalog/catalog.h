@@ -44,7 +44,11 @@ enum {
     CATALOG_LEVEL_FOUR_QUOTAS = 5,    /* stored quotas of time and of topic changes */
     CATALOG_LEVEL_SHARED_JOURNAL = 5, /* partitions share the sync of a journal */
     CATALOG_LEVEL_QUEUES = 5,         /* queue groups, and the settings of groups */
-    CATALOG_LEVEL = 5                 /* the highest level that this release supports */
+    CATALOG_LEVEL_LAST_COPIES = 6,    /* an unclean election keeps may_lack_records */
+    CATALOG_LEVEL_MIXED_GROUPS = 6,   /* classic members and those of KIP-848 share a group */
+    CATALOG_LEVEL_GROUP_SESSIONS = 6, /* the settings of a group that begin with consumer. */
+    CATALOG_LEVEL_SITE_RULES = 6,     /* rules for a host, and quotas of a user's client ID */
+    CATALOG_LEVEL = 6                 /* the highest level that this release supports */
 };
 
 /* True if the cluster has finalized `level`, so that its formats and rules may be used. */

@@ -791,8 +791,8 @@ static void test_levels(void **state)
     uint64_t index = m->index;
     assert_int_equal(finalize(m, NEXT, &err), STI_E_UNSUPPORTED); /* fatal: see the index */
     assert_int_equal(m->index, index);
-    assert_string_equal(err.msg, "the cluster uses feature level 6, but this version supports only "
-                                 "levels up to 5: upgrade StreamIt");
+    assert_string_equal(err.msg, "the cluster uses feature level 7, but this version supports only "
+                                 "levels up to 6: upgrade StreamIt");
 
     struct catalog_image *next = catalog_image_copy(m->image, 0);
     next->level = NEXT; /* as newer nodes go on */
