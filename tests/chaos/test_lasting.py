@@ -23,6 +23,7 @@ import harness
 import kafka_wire
 import moves
 from cluster import ClusterCase
+from kafka_wire import Error
 
 PARTITIONS = range(3)
 LASTS_S = 65  # the timers that react to a failure take up to a minute, in nodes and in clients
@@ -162,7 +163,7 @@ class Lasting(ClusterCase):
         }
         with kafka_wire.Connection(replicas[0].kafka) as wire:
             response = wire.call("CreateTopics", 5, topics=[request], timeout_ms=harness.WAIT_S * 1000)
-        self.assertEqual(response["topics"][0]["error_code"], 0, response)
+        self.assertEqual(response["topics"][0]["error_code"], Error.NONE, response)
 
         clients = Clients(self.fleet, topic)
         self.addCleanup(clients.consumer.close)

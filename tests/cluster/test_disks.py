@@ -16,6 +16,7 @@ import harness
 import kafka_wire
 import moves
 from cluster import ClusterCase
+from kafka_wire import Error
 
 FOREVER_US = 3600 * 10**6
 
@@ -138,7 +139,7 @@ class Disks(ClusterCase):
         self.write("busy")
         self.only_the_second_disk_is_given_up()
         self.assertTrue(waiting.is_closed())
-        self.assertEqual(idle.call("ApiVersions", 0)["error_code"], 0)
+        self.assertEqual(idle.call("ApiVersions", 0)["error_code"], Error.NONE)
 
     def test_the_whole_node_stalls_if_its_reports_have_no_effect(self):
         self.begin(patient=False)

@@ -15,8 +15,9 @@ import cluster
 import grpc_client
 import harness
 import kafka_wire
+from kafka_wire import Error
 
-ROUNDS, IN_FLIGHT, INVALID_RECORD, TOPIC_ALREADY_EXISTS = 5, 30, 87, 36
+ROUNDS, IN_FLIGHT = 5, 30
 
 
 class Reload(cluster.ClusterCase):
@@ -39,7 +40,7 @@ class Reload(cluster.ClusterCase):
                     )
                 for value in values:
                     row = wire.receive()["responses"][0]["partition_responses"][0]
-                    self.assertEqual(row["error_code"], INVALID_RECORD if value == b"bad" else 0, row)
+                    self.assertEqual(row["error_code"], Error.INVALID_RECORD if value == b"bad" else Error.NONE, row)
                 acknowledged += [value for value in values if value != b"bad"]
 
     def test_no_record_is_lost_or_unchecked(self):
@@ -94,8 +95,8 @@ class Setting(cluster.ClusterCase):
                 "assignments": [{"partition_index": 0, "broker_ids": [3]}],
             }
             return call(nodes[1], "CreateTopics", 4, topics=[topic], timeout_ms=60000)["topics"][0]["error_code"] in (
-                0,
-                TOPIC_ALREADY_EXISTS,
+                Error.NONE,
+                Error.TOPIC_ALREADY_EXISTS,
             )
 
         def alter():
@@ -118,16 +119,16 @@ class Setting(cluster.ClusterCase):
 
         def names_the_leader():
             response = alter()
-            self.assertNotEqual(response["error_code"], 0)
+            self.assertNotEqual(response["error_code"], Error.NONE)
             return "node 3 has not confirmed" in (response["error_message"] or "")
 
         def is_refused():
             code = produce()
-            self.assertNotEqual(code, 0)
-            return code == INVALID_RECORD
+            self.assertNotEqual(code, Error.NONE)
+            return code == Error.INVALID_RECORD
 
         harness.until("the topic exists", create)
-        harness.until("node 3 leads", lambda: produce() == 0)
+        harness.until("node 3 leads", lambda: produce() == Error.NONE)
 
         # The only replica of a partition serves it without the cluster.
         nodes.cut(3)
@@ -135,7 +136,7 @@ class Setting(cluster.ClusterCase):
         harness.until("the change fails", names_the_leader)
 
         nodes.heal()
-        harness.until("the change succeeds", lambda: alter()["error_code"] == 0)
+        harness.until("the change succeeds", lambda: alter()["error_code"] == Error.NONE)
         harness.until("the record is refused", is_refused)
 
 

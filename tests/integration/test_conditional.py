@@ -13,10 +13,10 @@ import grpc_client
 import harness
 import kafka_wire
 from grpc_client import grpc, pb
+from kafka_wire import Error
 from record_batch import Record
 
 HEADER = "streamit-expected-offset"
-INVALID_RECORD = 87
 
 
 def append(client, **fields):
@@ -64,7 +64,7 @@ class Conditional(cluster.ClusterCase):
             )
         row = response["responses"][0]["partition_responses"][0]
         self.assertEqual(
-            (row["error_code"], [error["batch_index"] for error in row["record_errors"]]), (INVALID_RECORD, [1])
+            (row["error_code"], [error["batch_index"] for error in row["record_errors"]]), (Error.INVALID_RECORD, [1])
         )
         self.assertIn("expected offset 2 does not follow", row["record_errors"][0]["batch_index_error_message"])
 
@@ -82,7 +82,7 @@ class Conditional(cluster.ClusterCase):
                 on_delivery=lambda error, message: results.append(error.code() if error else message.offset()),
             )
             producer.flush(harness.WAIT_S)
-        self.assertEqual(results, [0, INVALID_RECORD, 1])
+        self.assertEqual(results, [0, Error.INVALID_RECORD, 1])
 
     def test_appenders_compete_through_a_crash(self):
         node, count = self.start(), 300

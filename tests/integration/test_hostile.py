@@ -16,6 +16,7 @@ import harness
 import http2
 import kafka_wire
 from grpc_client import Client, grpc, pb
+from kafka_wire import Error
 
 SERVICE = "/streamit.v1.StreamIt/"
 # What may stay behind: gRPC keeps some threads and buffers, and the heap the holes between them.
@@ -455,7 +456,10 @@ class FewFiles(Hostile):
     def kafka_is_served(self, stack):
         """The connection stays open. It is refused while connections that wait for a starved loop hold all files."""
         with contextlib.suppress(kafka_wire.Closed):
-            return stack.enter_context(kafka_wire.Connection(self.host.kafka)).call("ApiVersions", 0)["error_code"] == 0
+            return (
+                stack.enter_context(kafka_wire.Connection(self.host.kafka)).call("ApiVersions", 0)["error_code"]
+                == Error.NONE
+            )
         return False
 
     def test_exhausted(self):

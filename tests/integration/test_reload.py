@@ -21,6 +21,7 @@ from both_wires import Applications
 from client_driver import Driver
 from cluster import ClusterCase
 from grpc_client import Client, pb
+from kafka_wire import Error
 
 PLUGINS = os.path.join(harness.BUILD, "lib", "streamit")
 MOODY = f'file = "{os.path.join(harness.BUILD, "tests", "plugins", "moody.so")}";'
@@ -442,7 +443,8 @@ class InUse(Case):
                 "topic_partitions": [],
             }
             self.assertEqual(
-                wire.call("ConsumerGroupHeartbeat", 1, group_id="g", server_assignor="range", **join)["error_code"], 112
+                wire.call("ConsumerGroupHeartbeat", 1, group_id="g", server_assignor="range", **join)["error_code"],
+                Error.UNSUPPORTED_ASSIGNOR,
             )
         self.assertEqual(
             self.reload(coordinator_range="", broker='assignment = "coordinator_range";'),

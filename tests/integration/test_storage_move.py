@@ -15,6 +15,7 @@ import kafka_queue
 import kafka_transactions
 import kafka_wire
 import moves
+from kafka_wire import Error
 from moves import BATCH, add_disk, copies, value_of
 from record_batch import Record
 
@@ -66,7 +67,9 @@ class Moves(Case):
         self.start("broker.offsets_partitions=1")
         self.create()
         self.fill(2)
-        self.assertEqual(kafka_queue.set_settings(self.server.kafka, "g", {"share.auto.offset.reset": "earliest"}), 0)
+        self.assertEqual(
+            kafka_queue.set_settings(self.server.kafka, "g", {"share.auto.offset.reset": "earliest"}), Error.NONE
+        )
         with kafka_queue.Worker(self.server.kafka, "g", ["t"]) as worker:
             held = worker.take(BATCH)
             self.move("storage_memory", "--allow-data-loss")
@@ -269,7 +272,7 @@ class Moves(Case):
             return wire.call("IncrementalAlterConfigs", 1, resources=[resource])["responses"][0]
 
         self.assertIn("--allow-data-loss", alter("storage_memory")["error_message"])
-        self.assertEqual(alter("disk2")["error_code"], 0)
+        self.assertEqual(alter("disk2")["error_code"], Error.NONE)
         self.wait_moved("disk2")
         stream.check()
 

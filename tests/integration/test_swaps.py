@@ -16,6 +16,7 @@ import harness
 import kafka_wire
 from cluster import ClusterCase
 from kafka_transactions import codes, settled
+from kafka_wire import Error
 
 STANDALONE = harness.read(harness.CONFIG).decode()
 PLUGINS = os.path.join(harness.BUILD, "lib", "streamit")
@@ -140,12 +141,13 @@ class Check(Swaps):
         wire = self.enterContext(kafka_wire.Connection(node.kafka))
         topics = [{"name": "t", "num_partitions": 1, "replication_factor": 1}]
         harness.until(
-            "the node has joined", lambda: codes(wire.call("CreateTopics", 4, timeout_ms=60000, topics=topics)) == [0]
+            "the node has joined",
+            lambda: codes(wire.call("CreateTopics", 4, timeout_ms=60000, topics=topics)) == [Error.NONE],
         )
         data = [{"name": "t", "partition_data": [{"index": 0, "records": kafka_wire.batch([b"record"])}]}]
         harness.until(
             "the record is stored",
-            lambda: codes(wire.call("Produce", 7, acks=-1, timeout_ms=60000, topic_data=data)) == [0],
+            lambda: codes(wire.call("Produce", 7, acks=-1, timeout_ms=60000, topic_data=data)) == [Error.NONE],
         )
         topics = [{"topic": "t", "partitions": [{"partition_max_bytes": 1 << 20}]}]
         [row] = settled(wire, "Fetch", 12, session_epoch=-1, topics=topics)["responses"][0]["partitions"]
@@ -153,7 +155,8 @@ class Check(Swaps):
         settled(wire, "FindCoordinator", 3, key="g")
         topics = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": 1}]}]
         self.assertEqual(
-            codes(settled(wire, "OffsetCommit", 7, group_id="g", generation_id_or_member_epoch=-1, topics=topics)), [0]
+            codes(settled(wire, "OffsetCommit", 7, group_id="g", generation_id_or_member_epoch=-1, topics=topics)),
+            [Error.NONE],
         )
 
     def use_grpc(self, node, tiered):

@@ -20,6 +20,7 @@ import kafka_transactions
 import kafka_wire
 import record_batch
 from grpc_client import pb
+from kafka_wire import Error
 from record_batch import Record
 
 BATCH = 10  # records
@@ -226,7 +227,7 @@ class Reads(Tiered):
                 wire, "Fetch", 12, isolation_level=1, session_epoch=-1, max_wait_ms=1000, min_bytes=1, topics=topics
             )
             row = answer["responses"][0]["partitions"][0]
-            self.assertEqual((row["error_code"], row["log_start_offset"]), (0, 0))
+            self.assertEqual((row["error_code"], row["log_start_offset"]), (Error.NONE, 0))
             values += kafka_transactions.visible(row)
             offset = max([offset] + [batch.next_offset for batch in kafka_wire.batches_of(row["records"])])
         self.assertEqual(list(map(int, values)), list(range(0, 20, 2)))
@@ -870,7 +871,7 @@ class Faults(Tiered):
                 self.assertIn(
                     self.cli(self.server, "verify-remote", f"copy{i}", "--records", status=None).status, (0, 1)
                 )
-        self.assertEqual(codes, {0, 1})
+        self.assertEqual(codes, {Error.NONE, Error.OFFSET_OUT_OF_RANGE})
         self.assertEqual(self.server.stop(), 0)
 
 

@@ -16,10 +16,10 @@ import harness
 import kafka_wire
 from client_driver import Driver
 from grpc_client import pb
+from kafka_wire import Error
 from record_batch import ZSTD, Record
 from schema_registry import Registry, framed
 
-MESSAGE_TOO_LARGE, INVALID_RECORD = 10, 87
 JSON = 'file = "validator_json.so";'
 GATE = f'file = "{os.path.join(harness.BUILD, "tests", "plugins", "validator_gate.so")}";'
 
@@ -60,7 +60,7 @@ class Case(harness.TestCase):
 
     def accepted(self, *values, **options):
         row = self.produce(*values, **options)
-        self.assertEqual(row["error_code"], 0, row)
+        self.assertEqual(row["error_code"], Error.NONE, row)
         return row["base_offset"]
 
     def refused(self, reason, *values, **options):
@@ -68,7 +68,7 @@ class Case(harness.TestCase):
         row = self.produce(*values, **options)
         self.assertEqual(
             (row["error_code"], [error["batch_index"] for error in row["record_errors"]]),
-            (INVALID_RECORD, [len(values) - 1]),
+            (Error.INVALID_RECORD, [len(values) - 1]),
             row,
         )
         self.assertIn(reason, row["record_errors"][0]["batch_index_error_message"])
@@ -174,7 +174,7 @@ class Broker(Case):
         self.cli(self.host, "produce", "plain", "--compression", "zstd", data=b"a" * 1000)
         gate.unlink()
         for self.wire in wires:
-            self.assertEqual(self.result()["error_code"], 0)
+            self.assertEqual(self.result()["error_code"], Error.NONE)
         self.host.wait_log("validator_slow", instance="v", topic="t")
 
     def test_libstreamit_names_the_record_and_continues(self):
@@ -226,7 +226,7 @@ class Json(Case):
     def test_a_validator_gets_no_large_batch(self):
         self.begin(JSON)
         result = self.produce(*[b"1".ljust(1 << 20)] * 17, codec=ZSTD)
-        self.assertEqual(result["error_code"], MESSAGE_TOO_LARGE)
+        self.assertEqual(result["error_code"], Error.MESSAGE_TOO_LARGE)
         self.assertIn("has a validator", result["error_message"])
 
     def test_the_time_does_not_grow_with_the_required_names(self):
@@ -351,7 +351,7 @@ class SchemaIds(Case):
         self.registry.outage = None
         self.wait_doctor("schema registry has failed", False)
         self.registry.subjects.clear()
-        harness.until("the id is refused", lambda: self.produce(known)["error_code"] == INVALID_RECORD)
+        harness.until("the id is refused", lambda: self.produce(known)["error_code"] == Error.INVALID_RECORD)
 
 
 if __name__ == "__main__":

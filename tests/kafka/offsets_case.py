@@ -8,8 +8,9 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import certificates
 import harness
 import kafka_wire
+from kafka_wire import Error
 
-NOT_READY = (14, 15, 16)
+NOT_READY = (Error.COORDINATOR_LOAD_IN_PROGRESS, Error.COORDINATOR_NOT_AVAILABLE, Error.NOT_COORDINATOR)
 
 
 def settled(call, code=lambda answer: answer["error_code"]):
@@ -98,7 +99,7 @@ class Case(harness.TestCase):
             )
             return [p["error_code"] for t in answer["topics"] for p in t["partitions"]]
 
-        return settled(call, lambda codes: next((code for code in codes if code in NOT_READY), 0))
+        return settled(call, lambda codes: next((code for code in codes if code in NOT_READY), Error.NONE))
 
     def fetch(self, topics=None, version=9, group="g", **member):
         """The answer for one group. `topics` is {name: partitions}, or None for all."""
@@ -118,7 +119,7 @@ class Case(harness.TestCase):
 
     def offsets(self, *args, field="committed_offset", **kwargs):
         answer = self.fetch(*args, **kwargs)
-        self.assertEqual(answer.get("error_code", 0), 0)
+        self.assertEqual(answer.get("error_code", 0), Error.NONE)
         return {(t["name"], p["partition_index"]): p[field] for t in answer["topics"] for p in t["partitions"]}
 
     def delete(self, group="g", **topics):

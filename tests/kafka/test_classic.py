@@ -12,6 +12,7 @@ import harness
 import kafka_wire
 from cluster import ClusterCase
 from group_member import Member
+from kafka_wire import Error
 from offsets_case import Case, settled
 
 LONG_MS = 600000  # no session ends during a test
@@ -66,7 +67,7 @@ class Classic:
 
     def joined(self):
         answer = self.wire.receive()
-        if answer["error_code"] in (0, 79):
+        if answer["error_code"] in (Error.NONE, Error.MEMBER_ID_REQUIRED):
             self.id, self.generation, self.protocol = (
                 answer["member_id"],
                 answer["generation_id"],
@@ -97,12 +98,12 @@ class Classic:
     def leave(self):
         self.send("LeaveGroup", 5, "members", {"members": [{"member_id": self.id, "group_instance_id": self.instance}]})
         answer = self.wire.receive()
-        return answer["error_code"] or (answer["members"][0]["error_code"] if self.version >= 3 else 0)
+        return answer["error_code"] or (answer["members"][0]["error_code"] if self.version >= 3 else Error.NONE)
 
     def lead(self):
         """Join an empty group, and take partition 1."""
         answer = self.join()
-        answer = self.join() if answer["error_code"] == 79 else answer
+        answer = self.join() if answer["error_code"] == Error.MEMBER_ID_REQUIRED else answer
         assert self.sync((self, assignment(1)))["assignment"] == assignment(1)
         return answer
 
@@ -140,7 +141,8 @@ class OneNode(Case):
                 [(row["member_id"], row["metadata"]) for row in answer["members"]], [(member.id, SUBSCRIPTION)]
             )
             self.assertEqual(
-                [member.heartbeat(), member.heartbeat(generation_id=2), member.heartbeat(member_id="x")], [0, 22, 25]
+                [member.heartbeat(), member.heartbeat(generation_id=2), member.heartbeat(member_id="x")],
+                [Error.NONE, Error.ILLEGAL_GENERATION, Error.UNKNOWN_MEMBER_ID],
             )
             info = describe(self.wire, group, min(version, 5))
             self.assertEqual(
@@ -151,24 +153,27 @@ class OneNode(Case):
                 [("/127.0.0.1", SUBSCRIPTION, assignment(1))],
             )
             self.assertEqual(self.groups(min(version, 5))[group]["protocol_type"], "consumer")
-            self.assertEqual(self.remove(group, version=min(version, 2)), [68])
-            self.assertEqual([member.leave(), member.leave()], [0, 25])
+            self.assertEqual(self.remove(group, version=min(version, 2)), [Error.NON_EMPTY_GROUP])
+            self.assertEqual([member.leave(), member.leave()], [Error.NONE, Error.UNKNOWN_MEMBER_ID])
             self.assertEqual(describe(self.wire, group)["group_state"], "Empty")
-            self.assertEqual(self.remove(group, group, "", version=min(version, 2)), [0, 69, 69])
+            self.assertEqual(
+                self.remove(group, group, "", version=min(version, 2)),
+                [Error.NONE, Error.GROUP_ID_NOT_FOUND, Error.GROUP_ID_NOT_FOUND],
+            )
             self.assertEqual(describe(self.wire, group)["group_state"], "Dead")
         leader, other = self.member(), self.member()
         leader.lead()
         for code, changes in [
-            (24, {"group_id": ""}),
-            (26, {"session_timeout_ms": 1}),
-            (26, {"session_timeout_ms": 2**31 - 1}),
-            (25, {"member_id": "x"}),
-            (25, {"group_id": "new", "member_id": "x"}),
-            (23, {"protocol_type": "connect"}),
-            (23, {"protocols": []}),
-            (23, {"group_id": "new", "protocol_type": "streamit"}),
-            (23, {"protocols": [{"name": "x", "metadata": b""}]}),
-            (81, {"protocols": [{"name": "range", "metadata": bytes(8 << 20)}]}),
+            (Error.INVALID_GROUP_ID, {"group_id": ""}),
+            (Error.INVALID_SESSION_TIMEOUT, {"session_timeout_ms": 1}),
+            (Error.INVALID_SESSION_TIMEOUT, {"session_timeout_ms": 2**31 - 1}),
+            (Error.UNKNOWN_MEMBER_ID, {"member_id": "x"}),
+            (Error.UNKNOWN_MEMBER_ID, {"group_id": "new", "member_id": "x"}),
+            (Error.INCONSISTENT_GROUP_PROTOCOL, {"protocol_type": "connect"}),
+            (Error.INCONSISTENT_GROUP_PROTOCOL, {"protocols": []}),
+            (Error.INCONSISTENT_GROUP_PROTOCOL, {"group_id": "new", "protocol_type": "streamit"}),
+            (Error.INCONSISTENT_GROUP_PROTOCOL, {"protocols": [{"name": "x", "metadata": b""}]}),
+            (Error.GROUP_MAX_SIZE_REACHED, {"protocols": [{"name": "range", "metadata": bytes(8 << 20)}]}),
         ]:
             answer = other.join(**changes)
             self.assertEqual((answer["error_code"], answer["generation_id"], answer["protocol_name"]), (code, -1, None))
@@ -177,28 +182,34 @@ class OneNode(Case):
                 leader.sync(**changes)["error_code"]
                 for changes in ({"generation_id": 0}, {"protocol_name": "x"}, {"group_id": "new"})
             ],
-            [22, 23, 25],
+            [Error.ILLEGAL_GENERATION, Error.INCONSISTENT_GROUP_PROTOCOL, Error.UNKNOWN_MEMBER_ID],
         )
 
     def test_a_rebalance_a_static_member_and_what_tools_show(self):
         self.start(NO_DELAY, t=2)
         a, b = self.member(instance="a", protocols=("sticky", "range")), self.member()
         self.assertEqual(a.lead()["protocol_name"], "sticky")
-        self.assertEqual((a.id[:2], b.join()["error_code"]), ("a-", 79))
+        self.assertEqual((a.id[:2], b.join()["error_code"]), ("a-", Error.MEMBER_ID_REQUIRED))
         b.send_join()
-        harness.until("the rebalance", lambda: a.heartbeat() == 27)
+        harness.until("the rebalance", lambda: a.heartbeat() == Error.REBALANCE_IN_PROGRESS)
         self.assertEqual(
             self.groups(states_filter=["preparingrebalance"], types_filter=["Classic"])["g"]["group_state"],
             "PreparingRebalance",
         )
-        self.assertEqual(self.commit(("t", 0, 0), member=a.id, epoch=1), [0])
+        self.assertEqual(self.commit(("t", 0, 0), member=a.id, epoch=1), [Error.NONE])
         self.assertEqual((len(a.join()["members"]), b.joined()["members"], b.protocol), (2, [], "range"))
         self.assertEqual(describe(self.wire)["group_state"], "CompletingRebalance")
-        self.assertEqual([self.commit(("t", 0, 0), member=a.id, epoch=epoch)[0] for epoch in (1, 2)], [22, 27])
+        self.assertEqual(
+            [self.commit(("t", 0, 0), member=a.id, epoch=epoch)[0] for epoch in (1, 2)],
+            [Error.ILLEGAL_GENERATION, Error.REBALANCE_IN_PROGRESS],
+        )
         b.send_sync()
         self.assertEqual(a.sync((a, assignment(0)), (b, assignment(1)))["assignment"], assignment(0))
         self.assertEqual(b.wire.receive()["assignment"], assignment(1))
-        self.assertEqual((self.commit(("t", 0, 0)), self.delete(t=[0])), ([25], [86]))
+        self.assertEqual(
+            (self.commit(("t", 0, 0)), self.delete(t=[0])),
+            ([Error.UNKNOWN_MEMBER_ID], [Error.GROUP_SUBSCRIBED_TO_TOPIC]),
+        )
         for version in (8, 9):
             again = self.member(version=version, instance="a")
             answer = again.join()
@@ -207,13 +218,14 @@ class OneNode(Case):
                 (2, a.id, None) if version == 8 else (2, again.id, True),
             )
             self.assertEqual(
-                (again.sync()["assignment"], a.heartbeat(), a.leave(), b.heartbeat()), (assignment(0), 82, 82, 0)
+                (again.sync()["assignment"], a.heartbeat(), a.leave(), b.heartbeat()),
+                (assignment(0), Error.FENCED_INSTANCE_ID, Error.FENCED_INSTANCE_ID, Error.NONE),
             )
             a = again
         shown = self.cli(self.host, "--json", "describe-group", "g").out
         self.assertEqual((shown.count(a.id) >= 2, shown.count(b.id) >= 2), (True, True), shown)
         a.id = ""
-        self.assertEqual((a.leave(), b.heartbeat()), (0, 27))
+        self.assertEqual((a.leave(), b.heartbeat()), (Error.NONE, Error.REBALANCE_IN_PROGRESS))
 
     def test_a_server_driven_group_is_shown_and_becomes_classic_when_it_is_empty(self):
         self.start(NO_DELAY, t=2)
@@ -226,7 +238,7 @@ class OneNode(Case):
         )
         self.assertEqual((self.groups()["g"]["group_type"], self.groups(types_filter=["classic"])), ("consumer", {}))
         member = self.member()
-        self.assertEqual(member.join()["error_code"], 23)
+        self.assertEqual(member.join()["error_code"], Error.INCONSISTENT_GROUP_PROTOCOL)
         polling.leave()
         member.lead()
         self.assertEqual((self.groups()["g"]["group_type"], self.offsets()), ("classic", {("t", 0): 0, ("t", 1): 0}))
@@ -235,7 +247,7 @@ class OneNode(Case):
         self.start()
         member = Classic(self, self.host.kafka)
         member.send_join()
-        self.assertEqual(member.joined()["error_code"], 16)
+        self.assertEqual(member.joined()["error_code"], Error.NOT_COORDINATOR)
 
     def test_rights(self):
         self.start_secured(("read", "group", "g"))
@@ -248,9 +260,12 @@ class OneNode(Case):
                 denied.heartbeat(),
                 denied.leave(),
             ],
-            [30] * 4,
+            [Error.GROUP_AUTHORIZATION_FAILED] * 4,
         )
-        self.assertEqual((describe(self.wire, "secret")["error_code"], self.remove("g")), (30, [30]))
+        self.assertEqual(
+            (describe(self.wire, "secret")["error_code"], self.remove("g")),
+            (Error.GROUP_AUTHORIZATION_FAILED, [Error.GROUP_AUTHORIZATION_FAILED]),
+        )
         self.assertEqual(
             describe(self.wire, include_authorized_operations=True)["authorized_operations"] & (1 << 3 | 1 << 6), 1 << 3
         )
@@ -316,27 +331,32 @@ class RollingDeployment(Case):
 
     def assert_waits(self, member):
         member.send_join()
-        self.assertEqual(member.joined()["error_code"], 14)
+        self.assertEqual(member.joined()["error_code"], Error.COORDINATOR_LOAD_IN_PROGRESS)
 
     def test_members_with_the_other_protocol_wait_and_find_the_offsets(self):
         self.start(NO_DELAY, t=2)
         old, back = self.member(), self.member()
         old.lead()
         self.assertEqual(
-            (self.beat("new"), old.heartbeat(), self.commit(("t", 1, 7), member=old.id, epoch=1)), (14, 0, [0])
+            (self.beat("new"), old.heartbeat(), self.commit(("t", 1, 7), member=old.id, epoch=1)),
+            (Error.COORDINATOR_LOAD_IN_PROGRESS, Error.NONE, [Error.NONE]),
         )
         self.assertIn("127.0.0.1", self.host.wait_log("group_member_waits")["peer"])
-        self.assertEqual({self.beat("new") for _ in range(20)}, {14})
+        self.assertEqual({self.beat("new") for _ in range(20)}, {Error.COORDINATOR_LOAD_IN_PROGRESS})
         self.assertIn("another group.protocol", self.cli(self.host, "describe-group", "g").out)
         self.assertLess(len(self.host.events("group_member_waits")), 4, "not one for each attempt")
-        self.assertEqual((old.leave(), self.beat("new")), (0, 0))
+        self.assertEqual((old.leave(), self.beat("new")), (Error.NONE, Error.NONE))
         self.assertNotIn("another group.protocol", self.cli(self.host, "describe-group", "g").out)
         self.assert_waits(back)
-        self.assertEqual((back.join(protocol_type="connect")["error_code"], self.beat("new", -1)), (23, 0))
-        back.lead()
-        self.assertEqual(self.beat("new", 3), 25, "a member that was removed joins again")
         self.assertEqual(
-            (self.member("c", 3).join(protocol_type="connect")["error_code"], self.beat("new", group="c")), (0, 69)
+            (back.join(protocol_type="connect")["error_code"], self.beat("new", -1)),
+            (Error.INCONSISTENT_GROUP_PROTOCOL, Error.NONE),
+        )
+        back.lead()
+        self.assertEqual(self.beat("new", 3), Error.UNKNOWN_MEMBER_ID, "a member that was removed joins again")
+        self.assertEqual(
+            (self.member("c", 3).join(protocol_type="connect")["error_code"], self.beat("new", group="c")),
+            (Error.NONE, Error.GROUP_ID_NOT_FOUND),
         )
         self.restart()
         self.assertEqual(self.offsets(), {("t", 1): 7})
@@ -344,12 +364,15 @@ class RollingDeployment(Case):
     def test_a_static_member_does_not_wait_for_its_predecessor_with_the_other_protocol(self):
         self.start(NO_DELAY, t=2)
         self.member(instance="a").lead()
-        self.assertEqual([self.beat(name, instance_id=name) for name in "bab"], [14, 0, 0])
+        self.assertEqual(
+            [self.beat(name, instance_id=name) for name in "bab"],
+            [Error.COORDINATOR_LOAD_IN_PROGRESS, Error.NONE, Error.NONE],
+        )
         a, b = self.member(instance="a"), self.member(instance="b")
-        self.assertEqual(self.beat("a", -2, instance_id="a"), 0)
+        self.assertEqual(self.beat("a", -2, instance_id="a"), Error.NONE)
         self.assert_waits(a)
         self.assert_waits(b)  # its predecessor still runs
-        self.assertEqual(self.beat("b", -2, instance_id="b"), 0)
+        self.assertEqual(self.beat("b", -2, instance_id="b"), Error.NONE)
         b.lead()
         self.restart()
         self.assertEqual([row["member_id"] for row in describe(self.wire)["members"]], [b.id])
@@ -366,7 +389,8 @@ class RollingDeployment(Case):
         ):
             member = self.member(instance="a")
             self.assertEqual(
-                (member.join(protocols=protocols)["generation_id"], member.sync()["error_code"]), (generation, 0)
+                (member.join(protocols=protocols)["generation_id"], member.sync()["error_code"]),
+                (generation, Error.NONE),
             )
 
     def test_a_new_coordinator_asks_the_members_for_their_other_assignors(self):
@@ -377,25 +401,25 @@ class RollingDeployment(Case):
         old.wire, new = self.member().wire, self.member(version=3, protocols=("sticky",))
         self.assertEqual(describe(self.wire)["group_state"], "Stable")
         self.assert_waits(new)
-        self.assertEqual(old.heartbeat(), 27)
+        self.assertEqual(old.heartbeat(), Error.REBALANCE_IN_PROGRESS)
         old.lead()
-        self.assertEqual(self.member(protocols=("other",)).join()["error_code"], 23)
+        self.assertEqual(self.member(protocols=("other",)).join()["error_code"], Error.INCONSISTENT_GROUP_PROTOCOL)
         new.send_join()
-        harness.until("the rebalance", lambda: old.heartbeat() == 27)
-        self.assertEqual((old.join()["protocol_name"], new.joined()["error_code"]), ("sticky", 0))
+        harness.until("the rebalance", lambda: old.heartbeat() == Error.REBALANCE_IN_PROGRESS)
+        self.assertEqual((old.join()["protocol_name"], new.joined()["error_code"]), ("sticky", Error.NONE))
 
     def test_a_full_group_has_room_for_its_assignments(self):
         self.start(NO_DELAY)
         large = offer("t", bytes((1 << 20) - 1000), ("range", "sticky"))
         members = [self.member() for _ in range(8)]
-        self.assertEqual([member.join()["error_code"] for member in members], [79] * 8)
+        self.assertEqual([member.join()["error_code"] for member in members], [Error.MEMBER_ID_REQUIRED] * 8)
         for member in members:
             member.send_join(protocols=large)
         (leader,) = [member for member in members if member.joined()["members"]]
-        self.assertEqual(self.member().join(protocols=large)["error_code"], 81)
+        self.assertEqual(self.member().join(protocols=large)["error_code"], Error.GROUP_MAX_SIZE_REACHED)
         self.assertEqual(
             [leader.sync(*((member, bytes(size)) for member in members))["error_code"] for size in (600000, 500000)],
-            [-1, 0],
+            [-1, Error.NONE],
         )
         self.restart()
         self.assertEqual([len(row["member_assignment"]) for row in describe(self.wire)["members"]], [500000] * 8)
@@ -409,7 +433,7 @@ class Failover(ClusterCase):
         def coordinator():
             for node in cluster.running:
                 with kafka_wire.Connection(node.kafka) as wire:
-                    if wire.call("DescribeGroups", 5, groups=["g"])["groups"][0]["error_code"] == 0:
+                    if wire.call("DescribeGroups", 5, groups=["g"])["groups"][0]["error_code"] == Error.NONE:
                         return node
             return None
 
@@ -423,7 +447,7 @@ class Failover(ClusterCase):
         self.addCleanup(member.wire.close)
         self.assertEqual(
             (member.heartbeat(), member.sync()["assignment"], describe(member.wire)["group_state"]),
-            (0, assignment(1), "Stable"),
+            (Error.NONE, assignment(1), "Stable"),
         )
 
 

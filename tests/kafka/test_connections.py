@@ -16,6 +16,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import certificates
 import harness
 import kafka_wire
+from kafka_wire import Error
 
 SOFTWARE = {"client_software_name": "test", "client_software_version": "1.0"}
 MB = 1 << 20
@@ -61,7 +62,7 @@ class Case(harness.TestCase):
         return self.enterContext(kafka_wire.Connection(self.host.kafka, **options))
 
     def serves(self, connection):
-        return connection.call("ApiVersions", 0)["error_code"] == 0
+        return connection.call("ApiVersions", 0)["error_code"] == Error.NONE
 
     def closed(self, reason, count=1):
         self.host.wait_metric(f'streamit_kafka_connections_closed_total{{reason="{reason}"}}', count)
@@ -77,13 +78,20 @@ class Frames(Case):
         connection = self.connect(client_id=None)
         for version in kafka_wire.versions("ApiVersions"):
             response = connection.call("ApiVersions", version, **(SOFTWARE if version >= 3 else {}))
-            self.assertEqual(response["error_code"], 0)
+            self.assertEqual(response["error_code"], Error.NONE)
             self.assertIn({"api_key": 18, "min_version": 0, "max_version": 5}, response["api_keys"])
         self.assertEqual(
-            connection.call("ApiVersions", 3, client_software_name="a b", client_software_version="1")["error_code"], 42
+            connection.call("ApiVersions", 3, client_software_name="a b", client_software_version="1")["error_code"],
+            Error.INVALID_REQUEST,
         )
         own = connection.call("DescribeCluster", 0)["cluster_id"]
-        for cluster, node, code in (own, 1, 0), (own, 2, 129), ("other", 1, 129), (own, -1, 42), (None, 1, 42):
+        for cluster, node, code in (
+            (own, 1, Error.NONE),
+            (own, 2, Error.REBOOTSTRAP_REQUIRED),
+            ("other", 1, Error.REBOOTSTRAP_REQUIRED),
+            (own, -1, Error.INVALID_REQUEST),
+            (None, 1, Error.INVALID_REQUEST),
+        ):
             self.assertEqual(
                 connection.call("ApiVersions", 5, cluster_id=cluster, node_id=node, **SOFTWARE)["error_code"],
                 code,
@@ -95,14 +103,16 @@ class Frames(Case):
         connection = self.connect()
         for version in 6, 99:
             connection.send_frame(header(18, version) + b"\x00any body")
-            self.assertEqual(connection.receive_frame(), struct.pack(">ihihhh", 7, 35, 1, 18, 0, 5))
+            self.assertEqual(
+                connection.receive_frame(), struct.pack(">ihihhh", 7, Error.UNSUPPORTED_VERSION, 1, 18, 0, 5)
+            )
         self.assertTrue(self.serves(connection))
 
     def test_a_thousand_requests_in_one_write(self):
         self.start()
         connection = self.connect()
         connection.socket.sendall(b"".join(connection.frame("ApiVersions", i % 3) for i in range(1000)))
-        self.assertEqual({connection.receive()["error_code"] for _ in range(1000)}, {0})
+        self.assertEqual({connection.receive()["error_code"] for _ in range(1000)}, {Error.NONE})
         self.holds_nothing()
 
     def test_one_byte_at_a_time(self):
@@ -111,7 +121,7 @@ class Frames(Case):
         for byte in slow.frame("ApiVersions", 3, **SOFTWARE) + slow.frame("ApiVersions", 0):
             slow.socket.sendall(bytes([byte]))
             self.assertTrue(self.serves(other))  # the node reads the byte meanwhile
-        self.assertEqual([slow.receive()["error_code"] for _ in range(2)], [0, 0])
+        self.assertEqual([slow.receive()["error_code"] for _ in range(2)], [Error.NONE, Error.NONE])
 
     def test_garbage_costs_only_its_own_connection(self):
         rng = random.Random(harness.seed())
@@ -128,7 +138,7 @@ class Frames(Case):
         ):
             bad = self.connect()
             bad.socket.sendall(bad.frame("ApiVersions", 0) + struct.pack(">i", len(frame)) + frame)
-            self.assertEqual(bad.receive()["error_code"], 0, "the request before it is answered")
+            self.assertEqual(bad.receive()["error_code"], Error.NONE, "the request before it is answered")
             self.assertTrue(bad.is_closed(), frame)
         self.closed("malformed", 4)
         self.closed("unsupported", 3)
@@ -165,7 +175,9 @@ class Limits(Case):
         silent, partial, idle = self.connect(), self.connect(), self.connect()
         partial.socket.sendall(partial.frame("ApiVersions", 0) + struct.pack(">i", MB) + b"\x00")
         idle.send("ApiVersions", 0)
-        self.assertEqual([connection.receive()["error_code"] for connection in (partial, idle)], [0, 0])
+        self.assertEqual(
+            [connection.receive()["error_code"] for connection in (partial, idle)], [Error.NONE, Error.NONE]
+        )
         self.assertTrue(silent.is_closed() and partial.is_closed() and idle.is_closed())
         self.holds_nothing()
 
@@ -211,7 +223,7 @@ class Limits(Case):
         self.assertTrue(self.serves(self.connect(source_address=("127.0.0.2", 0))))
         self.assertEqual(self.host.metric('streamit_kafka_requests_total{api="ApiVersions"}'), 1)
         holder.close()
-        self.assertEqual(waiter.receive()["error_code"], 0)
+        self.assertEqual(waiter.receive()["error_code"], Error.NONE)
 
     def test_one_frame_cannot_take_all_memory(self):
         self.start(memory_bytes_max="64M", stall_timeout_ms=0)
@@ -291,7 +303,9 @@ class Limits(Case):
         frames = [connection.frame("Produce", 9, **fields) for fields in (request, produce([b"behind"]))]
         connection.socket.sendall(b"".join(frames))
         rows = connection.receive()["responses"][0]["partition_responses"]
-        self.assertEqual([row["error_code"] for row in rows], [0, 10, 0])  # MESSAGE_TOO_LARGE
+        self.assertEqual(
+            [row["error_code"] for row in rows], [Error.NONE, Error.MESSAGE_TOO_LARGE, Error.NONE]
+        )  # MESSAGE_TOO_LARGE
         self.assertIn("node.memory_bytes_max", rows[1]["error_message"])
         self.assertEqual(offset_of(connection.receive()), 1)
         self.host.wait_log("batch_too_large")
@@ -306,7 +320,7 @@ class Limits(Case):
             connection.call("ApiVersions", 0)
             response = connection.call("Produce", 9, **produce([bytes(MB)]))
             [row] = response["responses"][0]["partition_responses"]
-            self.assertEqual(row["error_code"], 10)  # MESSAGE_TOO_LARGE
+            self.assertEqual(row["error_code"], Error.MESSAGE_TOO_LARGE)  # MESSAGE_TOO_LARGE
             self.assertIn("max_message_bytes", row["error_message"])
             self.assertGreaterEqual(offset_of(connection.call("Produce", 9, **produce([b"behind"]))), 0)
 
@@ -389,7 +403,7 @@ class Limits(Case):
                 protocol_type="x",
                 protocols=[{"name": "p", "metadata": b""}],
             )
-            return response["error_code"] == 0 and {
+            return response["error_code"] == Error.NONE and {
                 "group_id": "g",
                 "generation_id": response["generation_id"],
                 "member_id": response["member_id"],
@@ -401,7 +415,7 @@ class Limits(Case):
             member.call("SyncGroup", 2, **ids, assignments=[{"member_id": ids["member_id"], "assignment": assignment}])[
                 "error_code"
             ],
-            0,
+            Error.NONE,
         )
         self.holds_nothing()
         holder.socket.sendall(struct.pack(">i", 3 * MB // 2))
@@ -409,7 +423,7 @@ class Limits(Case):
             "the frame is charged",
             lambda: self.host.metric('streamit_resource_used{transport_kafka,resource="call_bytes"}') > MB,
         )
-        self.assertEqual(member.call("Heartbeat", 2, **ids)["error_code"], 0)
+        self.assertEqual(member.call("Heartbeat", 2, **ids)["error_code"], Error.NONE)
         with self.assertRaises(kafka_wire.Closed):
             member.call("SyncGroup", 2, **ids)
         harness.until("the log names the option", lambda: "memory_bytes_max = " in self.host.log_text())
@@ -540,7 +554,9 @@ class Unread(Case):
             [kafka_wire.records_of(row["records"])[0].value for row in answer["responses"][0]["partitions"]],
             [b"x"] * 260,
         )
-        self.assertEqual(reader.call("DeleteTopics", 4, topic_names=["small"])["responses"][0]["error_code"], 0)
+        self.assertEqual(
+            reader.call("DeleteTopics", 4, topic_names=["small"])["responses"][0]["error_code"], Error.NONE
+        )
         harness.until(
             "the unread response keeps no file of the topic open",
             lambda: len(os.listdir(f"/proc/{self.host.process.pid}/fd")) < 260,
@@ -559,7 +575,7 @@ class Secured(Case):
             self.serves(plain)
         old = self.connect(tls=self.ca.context())
         old.socket.sendall(b"".join(old.frame("ApiVersions", 0) for _ in range(1000)))
-        self.assertEqual({old.receive()["error_code"] for _ in range(1000)}, {0})
+        self.assertEqual({old.receive()["error_code"] for _ in range(1000)}, {Error.NONE})
         old.send_frame(header(18, 0).ljust(MB, b"\x00"))
         self.assertFalse(old.is_closed())
         renewed = ssl.PEM_cert_to_DER_cert(harness.read(self.ca.node().certificate).decode())
@@ -627,7 +643,7 @@ class Secured(Case):
         context = self.ca.context()
         for size in [65536] * 32 + [16384] * 130:  # together more than memory_bytes_max
             stranger = self.connect(tls=context)
-            self.assertEqual(stranger.call("SaslHandshake", 1, mechanism="PLAIN")["error_code"], 0)
+            self.assertEqual(stranger.call("SaslHandshake", 1, mechanism="PLAIN")["error_code"], Error.NONE)
             stranger.socket.sendall(struct.pack(">i", size))
         harness.until(
             "their share is used up",
@@ -640,7 +656,8 @@ class Secured(Case):
             login = self.connect(tls=context)
             login.call("SaslHandshake", 1, mechanism="PLAIN")
             self.assertEqual(
-                login.call("SaslAuthenticate", 1, auth_bytes=b"x" * size)["error_code"], 58
+                login.call("SaslAuthenticate", 1, auth_bytes=b"x" * size)["error_code"],
+                Error.SASL_AUTHENTICATION_FAILED,
             )  # SASL_AUTHENTICATION_FAILED
         anonymous, root = self.connect(tls=context), self.connect(tls=self.ca.context(self.ca.client("root")))
         for connection, size in ((anonymous, 30000), (root, 3 * MB)):

@@ -11,6 +11,7 @@ import harness
 import kafka_queue
 import kafka_wire
 import record_batch
+from kafka_wire import Error
 from test_security import ALTER_CONFIGS, GROUP, READ, TOPIC, WRITE, Case, Refused, Wire, rule
 
 SETTINGS = {
@@ -19,7 +20,6 @@ SETTINGS = {
     "errors.deadletterqueue.topic.name": "dead",
     "errors.deadletterqueue.copy.record.enable": "true",
 }
-GROUP_AUTHORIZATION_FAILED = 30
 
 
 class DeadLetters(Case, cluster.ClusterCase):
@@ -48,22 +48,27 @@ class DeadLetters(Case, cluster.ClusterCase):
             node.config = config
         nodes.start()
         admin, reader, _ = (self.login(nodes[node_id].kafka) for node_id in (1, 2, 3))
-        harness.until("the user is created", lambda: admin.set_user("eve") == 0)
-        self.assertEqual(alter(), GROUP_AUTHORIZATION_FAILED)
-        self.assertEqual(admin.create(rule(GROUP, "g", ALTER_CONFIGS), rule(TOPIC, "t", READ)), [0, 0])
-        harness.until("the new cluster takes the settings", lambda: alter() == 0)
+        harness.until("the user is created", lambda: admin.set_user("eve") == Error.NONE)
+        self.assertEqual(alter(), Error.GROUP_AUTHORIZATION_FAILED)
+        self.assertEqual(
+            admin.create(rule(GROUP, "g", ALTER_CONFIGS), rule(TOPIC, "t", READ)), [Error.NONE, Error.NONE]
+        )
+        harness.until("the new cluster takes the settings", lambda: alter() == Error.NONE)
         topics = [
             {"name": name, "num_partitions": -1, "replication_factor": -1, "assignments": [{"broker_ids": ids}]}
             for name, ids in (("t", [1]), ("dead", [2, 3]))
         ]
-        self.assertEqual([row["error_code"] for row in admin.call("CreateTopics", 6, topics=topics)["topics"]], [0, 0])
+        self.assertEqual(
+            [row["error_code"] for row in admin.call("CreateTopics", 6, topics=topics)["topics"]],
+            [Error.NONE, Error.NONE],
+        )
         records = [record_batch.Record(key=b"k%d" % i, value=b"%d" % i * 100000) for i in range(3)]
         data = [{"name": "t", "partition_data": [{"records": record_batch.encode(records, codec=record_batch.GZIP)}]}]
         self.assertEqual(
             admin.call("Produce", 9, acks=-1, timeout_ms=60000, topic_data=data)["responses"][0]["partition_responses"][
                 0
             ]["error_code"],
-            0,
+            Error.NONE,
         )
 
         with kafka_queue.Worker(nodes.kafka, "g", ["t"], self.login) as worker:
@@ -72,7 +77,7 @@ class DeadLetters(Case, cluster.ClusterCase):
         self.assertIn("User:eve may not write", str(nodes[1].wait_log("queue_dead_letters_failed")))
         self.assertEqual(letters(), [])
 
-        self.assertEqual(admin.create(rule(TOPIC, "dead", WRITE)), [0])
+        self.assertEqual(admin.create(rule(TOPIC, "dead", WRITE)), [Error.NONE])
         harness.until("both dead letters", lambda: len(letters()) >= 2)
         for letter, (offset, message) in zip(
             letters(), ((0, "rejected by a worker"), (2, "share.delivery.count.limit was reached")), strict=True
@@ -94,7 +99,8 @@ class DeadLetters(Case, cluster.ClusterCase):
         harness.until(
             "the group is deleted",
             lambda: any(
-                self.login(node.kafka).call("DeleteGroups", 2, groups_names=["g"])["results"][0]["error_code"] == 0
+                self.login(node.kafka).call("DeleteGroups", 2, groups_names=["g"])["results"][0]["error_code"]
+                == Error.NONE
                 for node in nodes.running
             ),
         )

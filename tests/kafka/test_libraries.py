@@ -20,6 +20,7 @@ import harness
 import kafka_wire
 import record_batch
 import test_security
+from kafka_wire import Error
 from packages import install
 from record_batch import Record
 
@@ -268,16 +269,17 @@ class Library:
         with kafka_wire.Connection(self.host.kafka) as wire:
             offsets = [{"name": "kept", "partitions": [{"partition_index": 0, "committed_offset": 0}]}]
             harness.until(
-                "the group has a coordinator", lambda: wire.call("FindCoordinator", 2, key="g")["error_code"] == 0
+                "the group has a coordinator",
+                lambda: wire.call("FindCoordinator", 2, key="g")["error_code"] == Error.NONE,
             )
             harness.until(
                 "the group exists",
                 lambda: wire.call("OffsetCommit", 7, group_id="g", topics=offsets)["topics"][0]["partitions"][0][
                     "error_code"
                 ]
-                == 0,
+                == Error.NONE,
             )
-            harness.until("all groups are loaded", lambda: wire.call("ListGroups", 2)["error_code"] == 0)
+            harness.until("all groups are loaded", lambda: wire.call("ListGroups", 2)["error_code"] == Error.NONE)
             self.assertEqual(self.call("admin", "new"), ["2000000", "g"])
             topics = wire.call("Metadata", 1, topics=None)["topics"]
         self.assertEqual(

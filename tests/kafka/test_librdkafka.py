@@ -18,6 +18,7 @@ import compatibility
 import harness
 import kafka_java
 import test_security
+from kafka_wire import Error
 from test_security import PASSWORD
 
 CACHE = os.path.join(harness.BUILD, "extra", "librdkafka")
@@ -178,7 +179,7 @@ class Suite(test_security.Case, cluster.ClusterCase):
         """0109 runs as a user. The others skip themselves if they have to log in."""
         self.start(*SETTINGS, "broker.compaction_interval_ms=1000", "plugins.auth_acl.anonymous=rules")
         env, admin = self.scripts(), self.admin()
-        self.assertEqual(admin.set_user("eve"), 0)
+        self.assertEqual(admin.set_user("eve"), Error.NONE)
         rules = [
             test_security.rule(kind, "*", test_security.ALL, principal=f"User:{name}")
             for kind in (test_security.TOPIC, test_security.GROUP)

@@ -13,6 +13,7 @@ import certificates
 import harness
 import kafka_wire
 from cluster import ClusterCase
+from kafka_wire import Error
 
 NOT_ASKED = -1 << 31
 READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = (
@@ -111,7 +112,12 @@ class OneNode(harness.TestCase):
             )
             self.assertEqual(
                 [(t["name"], t["error_code"]) for t in answer["topics"]],
-                [("t", 0), ("missing", 3), ("a b", 17), ("", 17)],
+                [
+                    ("t", Error.NONE),
+                    ("missing", Error.UNKNOWN_TOPIC_OR_PARTITION),
+                    ("a b", Error.INVALID_TOPIC_EXCEPTION),
+                    ("", Error.INVALID_TOPIC_EXCEPTION),
+                ],
             )
             self.assertEqual(answer["topics"][0].get("topic_authorized_operations", NOT_ASKED), NOT_ASKED)
             self.assertEqual(
@@ -119,7 +125,7 @@ class OneNode(harness.TestCase):
                     (p["partition_index"], p["error_code"], p["leader_id"], p["replica_nodes"], p["isr_nodes"])
                     for p in answer["topics"][0]["partitions"]
                 ],
-                [(i, 0, me, [me], [me]) for i in range(2)],
+                [(i, Error.NONE, me, [me], [me]) for i in range(2)],
             )
             self.assertIn(
                 "t", [t["name"] for t in wire.call("Metadata", version, topics=None if version else [])["topics"]]
@@ -130,10 +136,12 @@ class OneNode(harness.TestCase):
                 (t["name"], t["topic_id"], t["error_code"])
                 for t in topics(wire, topic_id, STRANGE_ID, "ignored", topic_id)
             ],
-            [("t", topic_id, 0), (None, STRANGE_ID, 100)],
+            [("t", topic_id, Error.NONE), (None, STRANGE_ID, Error.UNKNOWN_TOPIC_ID)],
         )
-        self.assertEqual(errors(topics(wire, topic_id, "t", version=11)), [42, 42])
-        self.assertEqual(errors(topics(wire, kafka_wire.NO_UUID)), [42])
+        self.assertEqual(
+            errors(topics(wire, topic_id, "t", version=11)), [Error.INVALID_REQUEST, Error.INVALID_REQUEST]
+        )
+        self.assertEqual(errors(topics(wire, kafka_wire.NO_UUID)), [Error.INVALID_REQUEST])
         self.assertEqual([t["is_internal"] for t in topics(wire, "__consumer_offsets", "__other")], [True, False])
 
         for version in range(3):
@@ -141,7 +149,10 @@ class OneNode(harness.TestCase):
             self.assertEqual((answer["cluster_id"], answer["controller_id"]), (newest["cluster_id"], me))
             self.assertEqual([f"{b['host']}:{b['port']}" for b in answer["brokers"]], [self.host.kafka])
             self.assertEqual(answer["cluster_authorized_operations"], ON_BOTH | CLUSTER_ACTION | IDEMPOTENT_WRITE)
-        self.assertEqual(errors(wire.call("DescribeCluster", 1, endpoint_type=kind) for kind in (2, 3)), [114, 115])
+        self.assertEqual(
+            errors(wire.call("DescribeCluster", 1, endpoint_type=kind) for kind in (2, 3)),
+            [Error.MISMATCHED_ENDPOINT_TYPE, Error.UNSUPPORTED_ENDPOINT_TYPE],
+        )
 
         for version in range(1, 5):
             sizes = log_dirs(wire, version)["storage_mmap"]
@@ -150,10 +161,23 @@ class OneNode(harness.TestCase):
         self.assertEqual(log_dirs(wire, only=only), {"storage_mmap": {("t", 1): sizes["t", 1]}})
 
         for version in range(3):
-            self.assertEqual(elect(wire, "t", [0, 2, -1], version), [84, 3, 3])
-        self.assertEqual([elect(wire, "t", [0], election_type=kind) for kind in (1, 2)], [[84], [42]])
+            self.assertEqual(
+                elect(wire, "t", [0, 2, -1], version),
+                [Error.ELECTION_NOT_NEEDED, Error.UNKNOWN_TOPIC_OR_PARTITION, Error.UNKNOWN_TOPIC_OR_PARTITION],
+            )
         self.assertEqual(
-            reassign(wire, "t", (0, [me]), (0, [me + 1]), (0, []), (1, None), (2, [me])), [0, 39, 39, 85, 3]
+            [elect(wire, "t", [0], election_type=kind) for kind in (1, 2)],
+            [[Error.ELECTION_NOT_NEEDED], [Error.INVALID_REQUEST]],
+        )
+        self.assertEqual(
+            reassign(wire, "t", (0, [me]), (0, [me + 1]), (0, []), (1, None), (2, [me])),
+            [
+                Error.NONE,
+                Error.INVALID_REPLICA_ASSIGNMENT,
+                Error.INVALID_REPLICA_ASSIGNMENT,
+                Error.NO_REASSIGNMENT_IN_PROGRESS,
+                Error.UNKNOWN_TOPIC_OR_PARTITION,
+            ],
         )
         self.assertEqual(wire.call("ListPartitionReassignments", 0)["topics"], [])
 
@@ -173,12 +197,17 @@ class OneNode(harness.TestCase):
         self.assertEqual(pages(wire, limit=2), [{"a": [0, 1]}, {"b": [0, 1]}, {"b": [2], "c": [0]}])
         self.assertEqual(
             pages(wire, "c", "missing", "a", "c", "a b", limit=-1),
-            [{"a": [0]}, {"a": [1]}, {"a b": 17, "c": [0]}, {"missing": 3}],
+            [
+                {"a": [0]},
+                {"a": [1]},
+                {"a b": Error.INVALID_TOPIC_EXCEPTION, "c": [0]},
+                {"missing": Error.UNKNOWN_TOPIC_OR_PARTITION},
+            ],
         )
         for name, index, page in (
             ("a", 2**31 - 1, {"a": [], "c": [0]}),
-            ("a", -1, {"a": 42, "c": 42}),
-            ("b", 0, {"a": 42, "c": 42}),
+            ("a", -1, {"a": Error.INVALID_REQUEST, "c": Error.INVALID_REQUEST}),
+            ("b", 0, {"a": Error.INVALID_REQUEST, "c": Error.INVALID_REQUEST}),
         ):
             self.assertEqual(pages(wire, "a", "c", cursor={"topic_name": name, "partition_index": index}), [page])
 
@@ -188,31 +217,39 @@ class OneNode(harness.TestCase):
         wire = self.connect()
         self.assertEqual([quorum(wire, version) for version in range(3)], [(1, [1], [])] * 3)
         self.assertEqual(
-            wire.call("DescribeQuorum", 2, topics=[{"topic_name": "t", "partitions": [{}]}])["error_code"], 3
+            wire.call("DescribeQuorum", 2, topics=[{"topic_name": "t", "partitions": [{}]}])["error_code"],
+            Error.UNKNOWN_TOPIC_OR_PARTITION,
         )
         for version, types, code, listed in (
-            (0, [], 0, []),
-            (1, [], 0, [(4, "1"), (2, "t")]),
-            (1, [2, 2, 32], 0, [(2, "t")]),
-            (1, [4], 0, [(4, "1")]),
-            (1, [2, 3], 35, []),
+            (0, [], Error.NONE, []),
+            (1, [], Error.NONE, [(4, "1"), (2, "t")]),
+            (1, [2, 2, 32], Error.NONE, [(2, "t")]),
+            (1, [4], Error.NONE, [(4, "1")]),
+            (1, [2, 3], Error.UNSUPPORTED_VERSION, []),
         ):
             answer = wire.call("ListConfigResources", version, resource_types=types)
             self.assertEqual(
                 (answer["error_code"], [(r["resource_type"], r["resource_name"]) for r in answer["config_resources"]]),
                 (code, listed),
             )
-        self.assertEqual([move_to_disk(wire, "t", version) for version in (1, 2)], [[42], [42]])
+        self.assertEqual(
+            [move_to_disk(wire, "t", version) for version in (1, 2)], [[Error.INVALID_REQUEST], [Error.INVALID_REQUEST]]
+        )
         self.assertIn("alter-topic", self.host.wait_log("replica_move_refused")["message"])
         for api in (f"{verb}DelegationToken" for verb in ("Create", "Renew", "Expire", "Describe")):
-            self.assertEqual({wire.call(api, version)["error_code"] for version in kafka_wire.versions(api)}, {61})
+            self.assertEqual(
+                {wire.call(api, version)["error_code"] for version in kafka_wire.versions(api)},
+                {Error.DELEGATION_TOKEN_AUTH_DISABLED},
+            )
 
     def test_a_missing_topic_is_logged_once(self):
         self.start(NO_CREATION)
         wire, names = self.connect(), [f"t{i}" for i in range(40)]
-        self.assertEqual(errors(topics(wire, "described", allow_auto_topic_creation=False)), [3])
+        self.assertEqual(
+            errors(topics(wire, "described", allow_auto_topic_creation=False)), [Error.UNKNOWN_TOPIC_OR_PARTITION]
+        )
         for asked in names[:1], names, names, ["typo"]:
-            self.assertEqual(errors(topics(wire, *asked)), [3] * len(asked))
+            self.assertEqual(errors(topics(wire, *asked)), [Error.UNKNOWN_TOPIC_OR_PARTITION] * len(asked))
         self.assertIn("broker.auto_create_topics", self.host.wait_log("topic_missing", topic="typo")["message"])
         self.assertEqual([line["topic"] for line in self.host.events("topic_missing")], [*names, "typo"])
 
@@ -258,12 +295,24 @@ class OneNode(harness.TestCase):
     def test_creation_on_first_use(self):
         self.start()
         wire = self.connect()
-        self.assertEqual(errors(topics(wire, "never", allow_auto_topic_creation=False)), [3])
-        self.assertEqual(errors(topics(wire, "new", "a b", "__cluster_metadata", version=3)), [5, 17, 3])
-        harness.until("the topic exists", lambda: errors(topics(wire, "new", allow_auto_topic_creation=False)) == [0])
-        self.assertEqual(errors(topics(wire, "never", allow_auto_topic_creation=False)), [3])
+        self.assertEqual(
+            errors(topics(wire, "never", allow_auto_topic_creation=False)), [Error.UNKNOWN_TOPIC_OR_PARTITION]
+        )
+        self.assertEqual(
+            errors(topics(wire, "new", "a b", "__cluster_metadata", version=3)),
+            [Error.LEADER_NOT_AVAILABLE, Error.INVALID_TOPIC_EXCEPTION, Error.UNKNOWN_TOPIC_OR_PARTITION],
+        )
+        harness.until(
+            "the topic exists", lambda: errors(topics(wire, "new", allow_auto_topic_creation=False)) == [Error.NONE]
+        )
+        self.assertEqual(
+            errors(topics(wire, "never", allow_auto_topic_creation=False)), [Error.UNKNOWN_TOPIC_OR_PARTITION]
+        )
         for name in "__consumer_offsets", "__transaction_state":
-            self.assertEqual(errors(topics(wire, name, allow_auto_topic_creation=False) + topics(wire, name)), [3, 5])
+            self.assertEqual(
+                errors(topics(wire, name, allow_auto_topic_creation=False) + topics(wire, name)),
+                [Error.UNKNOWN_TOPIC_OR_PARTITION, Error.LEADER_NOT_AVAILABLE],
+            )
             self.host.wait_log("internal_topic_created", topic=name)
             self.assertEqual(len(topics(wire, name)[0]["partitions"]), 16)
 
@@ -275,7 +324,10 @@ class OneNode(harness.TestCase):
         for wire in wires:
             wire.send("Metadata", 1, topics=[{"name": "t" if i % 2 else f"t{i}"} for i in range(3000)])
         for wire in wires:
-            self.assertEqual(errors(wire.receive()["topics"]), [3, 0] + [3] * 1499)
+            self.assertEqual(
+                errors(wire.receive()["topics"]),
+                [Error.UNKNOWN_TOPIC_OR_PARTITION, Error.NONE] + [Error.UNKNOWN_TOPIC_OR_PARTITION] * 1499,
+            )
         count = 100000
         wires[0].send_frame(struct.pack(">hhihi", 3, 1, 7, -1, count) + b"\x00\x01t" * count)
         self.assertLess(len(wires[0].receive_frame()), 1000)
@@ -320,11 +372,15 @@ class OneNode(harness.TestCase):
         )
         self.assertEqual(
             [(t["error_code"], t["topic_id"], t["partitions"]) for t in topics(app, "secret", "missing", "open-new")],
-            [(29, kafka_wire.NO_UUID, [])] * 3,
+            [(Error.TOPIC_AUTHORIZATION_FAILED, kafka_wire.NO_UUID, [])] * 3,
         )
-        self.assertEqual(errors(topics(app, "open-new", allow_auto_topic_creation=False)), [3])
-        self.assertEqual([(t["error_code"], t["name"]) for t in topics(app, secret_id)], [(29, None)])
-        self.assertEqual(app.call("DescribeCluster", 1)["error_code"], 0)
+        self.assertEqual(
+            errors(topics(app, "open-new", allow_auto_topic_creation=False)), [Error.UNKNOWN_TOPIC_OR_PARTITION]
+        )
+        self.assertEqual(
+            [(t["error_code"], t["name"]) for t in topics(app, secret_id)], [(Error.TOPIC_AUTHORIZATION_FAILED, None)]
+        )
+        self.assertEqual(app.call("DescribeCluster", 1)["error_code"], Error.NONE)
         refused = [
             app.call("DescribeLogDirs", 4, topics=None),
             app.call("ListPartitionReassignments", 0),
@@ -334,10 +390,11 @@ class OneNode(harness.TestCase):
         ]
         self.assertEqual(
             errors(refused) + elect(app, "open", [0]) + reassign(app, "open", (0, None)) + move_to_disk(app, "open"),
-            [31] * 8,
+            [Error.CLUSTER_AUTHORIZATION_FAILED] * 8,
         )
         self.assertEqual(
-            pages(app, limit=1) + pages(app, "secret", "missing"), [{"open": [0]}, {"missing": 29, "secret": 29}]
+            pages(app, limit=1) + pages(app, "secret", "missing"),
+            [{"open": [0]}, {"missing": Error.TOPIC_AUTHORIZATION_FAILED, "secret": Error.TOPIC_AUTHORIZATION_FAILED}],
         )
         self.cli(
             self.host, "acl", "add", "--principal", "Cert:app", "--allow", "describe", "--cluster", options=options
@@ -350,7 +407,7 @@ class OneNode(harness.TestCase):
         self.cli(self.host, "create-topic", "--name", "wide", "--partitions", 200, options=options)
         self.connect(tls=ca.context(ca.client("app"))).socket.sendall(struct.pack(">i", (4 << 20) - 30000))
         app.call("ApiVersions", 0)  # gives the node time to charge that frame
-        self.assertEqual(errors(topics(app, "wide")), [29])
+        self.assertEqual(errors(topics(app, "wide")), [Error.TOPIC_AUTHORIZATION_FAILED])
 
 
 class Cluster(ClusterCase):
@@ -411,8 +468,24 @@ class Cluster(ClusterCase):
         for node in cluster.running:
             self.wait_brokers(node, [one, two])
         self.cli(cluster.servers, "create-topic", "--name", "t", "--partitions", 1, "--replication", 1)
-        self.wait_partition(one, error_code=0)
-        self.change(one, reassign, "t", (0, [3]), (0, [1, 1]), (0, [9]), (0, [2]), expected=[[39, 39, 39, 0]])
+        self.wait_partition(one, error_code=Error.NONE)
+        self.change(
+            one,
+            reassign,
+            "t",
+            (0, [3]),
+            (0, [1, 1]),
+            (0, [9]),
+            (0, [2]),
+            expected=[
+                [
+                    Error.INVALID_REPLICA_ASSIGNMENT,
+                    Error.INVALID_REPLICA_ASSIGNMENT,
+                    Error.INVALID_REPLICA_ASSIGNMENT,
+                    Error.NONE,
+                ]
+            ],
+        )
         self.wait_partition(one, leader_id=2, replica_nodes=[2])
         self.cli(cluster.servers, "produce", "t", data=b"idempotent")
         self.wait_producers(one, 6, 0)
@@ -420,7 +493,7 @@ class Cluster(ClusterCase):
         self.wait_partition(one, leader_id=2, replica_nodes=[1, 2], isr_nodes=[1, 2])
         self.wait_producers(one, 0, 1)  # find-hanging asks followers too
         self.wait_moved(one)
-        self.change(one, elect, "t", [0], expected=[[0], [84]])
+        self.change(one, elect, "t", [0], expected=[[Error.NONE], [Error.ELECTION_NOT_NEEDED]])
         self.wait_partition(one, leader_id=1)
         self.assertEqual(
             list(self.ask(one, log_dirs, only=[{"topic": "t", "partitions": [0]}])["storage_mmap"]), [("t", 0)]
@@ -433,7 +506,7 @@ class Cluster(ClusterCase):
             (0, [2, 1]),
             version=1,
             allow_replication_factor_change=False,
-            expected=[[38, 0]],
+            expected=[[Error.INVALID_REPLICATION_FACTOR, Error.NONE]],
         )
         self.wait_moved(one)
         self.change(one, elect_all, expected=[[0], [0, 0]])
@@ -447,10 +520,12 @@ class Cluster(ClusterCase):
             self.assertEqual(
                 ([(b["broker_id"], b["is_fenced"]) for b in answer["brokers"]], answer["controller_id"]), (brokers, 1)
             )
-        self.wait_partition(one, error_code=0, leader_id=1, replica_nodes=[2, 1], isr_nodes=[1], offline_replicas=[2])
-        self.wait_partition(one, version=0, error_code=9, replica_nodes=[1])
-        self.change(one, elect, "t", [0], expected=[[80]])
-        self.change(one, elect, "t", [0], election_type=1, expected=[[84]])
+        self.wait_partition(
+            one, error_code=Error.NONE, leader_id=1, replica_nodes=[2, 1], isr_nodes=[1], offline_replicas=[2]
+        )
+        self.wait_partition(one, version=0, error_code=Error.REPLICA_NOT_AVAILABLE, replica_nodes=[1])
+        self.change(one, elect, "t", [0], expected=[[Error.PREFERRED_LEADER_NOT_AVAILABLE]])
+        self.change(one, elect, "t", [0], election_type=1, expected=[[Error.ELECTION_NOT_NEEDED]])
 
         self.change(one, reassign, "t", (0, [1]), expected=[[0]])
         self.wait_partition(one, replica_nodes=[1])
@@ -463,7 +538,7 @@ class Cluster(ClusterCase):
             self.call(one, "ListPartitionReassignments", 0, topics=[{"name": "t", "partition_indexes": [1]}])["topics"],
             [],
         )
-        self.change(one, reassign, "t", (0, None), expected=[[0], [85]])
+        self.change(one, reassign, "t", (0, None), expected=[[Error.NONE], [Error.NO_REASSIGNMENT_IN_PROGRESS]])
         self.assertEqual(self.call(one, "ListPartitionReassignments", 0)["topics"], [])
 
     def test_every_node_describes_the_quorum(self):

@@ -5,6 +5,7 @@ import confluent_kafka
 from offsets_case import Case, harness, kafka_wire, settled
 
 import grpc_client  # offsets_case has set the path
+from kafka_wire import Error
 
 
 class Offsets(Case):
@@ -19,10 +20,13 @@ class Offsets(Case):
 
             found = settled(find)
             self.assertEqual(
-                (found["error_code"], found["host"], found["port"], found.get("key", "g")), (0, "127.0.0.1", port, "g")
+                (found["error_code"], found["host"], found["port"], found.get("key", "g")),
+                (Error.NONE, "127.0.0.1", port, "g"),
             )
             if version >= 1:
-                self.assertEqual((find(key_type=2)["error_code"], find(key_type=2)["node_id"]), (42, -1))
+                self.assertEqual(
+                    (find(key_type=2)["error_code"], find(key_type=2)["node_id"]), (Error.INVALID_REQUEST, -1)
+                )
         for version in kafka_wire.versions("OffsetCommit"):
             self.assertEqual(
                 self.commit(
@@ -33,20 +37,29 @@ class Offsets(Case):
                     ("t", 1, 1, "x" * 4097),
                     version=version,
                 ),
-                [0, 3, 3, 3, 12],
+                [
+                    Error.NONE,
+                    Error.UNKNOWN_TOPIC_OR_PARTITION,
+                    Error.UNKNOWN_TOPIC_OR_PARTITION,
+                    Error.UNKNOWN_TOPIC_OR_PARTITION,
+                    Error.OFFSET_METADATA_TOO_LARGE,
+                ],
             )
             self.assertEqual(self.offsets(), {("t", 0): version})
             self.assertEqual(self.offsets(field="committed_leader_epoch"), {("t", 0): 4 if version >= 6 else -1})
             self.assertEqual(
                 self.commit(("t", 0, 1), version=version, group="missing", member="m", epoch=1),
-                [69 if version >= 9 else 22],
+                [Error.GROUP_ID_NOT_FOUND if version >= 9 else Error.ILLEGAL_GENERATION],
             )
-            self.assertEqual(self.commit(("t", 0, 1), version=version, member="m", epoch=1), [25])
+            self.assertEqual(self.commit(("t", 0, 1), version=version, member="m", epoch=1), [Error.UNKNOWN_MEMBER_ID])
             self.assertEqual(
                 self.commit(("t", 3, 1), ("t", 0, 1), ("missing", 0, 1), version=version, member="m", epoch=1),
-                [3, 25, 3],
+                [Error.UNKNOWN_TOPIC_OR_PARTITION, Error.UNKNOWN_MEMBER_ID, Error.UNKNOWN_TOPIC_OR_PARTITION],
             )
-            self.assertEqual(self.commit(("t", 3, 1), version=version, group="missing", member="m", epoch=1), [3])
+            self.assertEqual(
+                self.commit(("t", 3, 1), version=version, group="missing", member="m", epoch=1),
+                [Error.UNKNOWN_TOPIC_OR_PARTITION],
+            )
         for version in kafka_wire.versions("OffsetFetch"):
             asked = {"t": [0, 1, 7], "missing": [0]}
             self.assertEqual(
@@ -63,31 +76,35 @@ class Offsets(Case):
         )["groups"]
         self.assertEqual(
             [(g["group_id"], g["error_code"], len(g["topics"])) for g in groups],
-            [("missing", 0, 0), ("", 24, 0), ("g", 0, 1)],
+            [("missing", Error.NONE, 0), ("", Error.INVALID_GROUP_ID, 0), ("g", Error.NONE, 1)],
         )
 
     def test_what_is_stored_and_deleted(self):
         self.start(t=4, u=1)
         text = "zero \0 tab \t é"
         self.assertEqual(
-            self.commit(("t", 0, 5, text), ("t", 1, 6, "x" * 4096), ("t", 2, 7), ("t", 3, 8), ("u", 0, 9)), [0] * 5
+            self.commit(("t", 0, 5, text), ("t", 1, 6, "x" * 4096), ("t", 2, 7), ("t", 3, 8), ("u", 0, 9)),
+            [Error.NONE] * 5,
         )
-        self.assertEqual(self.commit(("t", 2, -1)), [0])
-        self.assertEqual(self.delete(t=[3, 2, 4], missing=[0]), [0, 0, 3, 3])
-        self.assertEqual(self.delete("missing", t=[0]), 69)
+        self.assertEqual(self.commit(("t", 2, -1)), [Error.NONE])
+        self.assertEqual(
+            self.delete(t=[3, 2, 4], missing=[0]),
+            [Error.NONE, Error.NONE, Error.UNKNOWN_TOPIC_OR_PARTITION, Error.UNKNOWN_TOPIC_OR_PARTITION],
+        )
+        self.assertEqual(self.delete("missing", t=[0]), Error.GROUP_ID_NOT_FOUND)
         self.cli_admin("delete-topic", "u")
         self.create("u", 1)
         self.assertEqual(self.offsets({"u": [0]}), {("u", 0): -1})
         self.restart()
         self.assertEqual(self.offsets(), {("t", 0): 5, ("t", 1): 6})
         self.assertEqual(self.offsets(field="metadata"), {("t", 0): text, ("t", 1): "x" * 4096})
-        self.assertEqual(self.commit(("t", 0, 5, b"\xff\xfe")), [0])
+        self.assertEqual(self.commit(("t", 0, 5, b"\xff\xfe")), [Error.NONE])
         self.cli_admin("describe-group", "g")
 
     def test_repeated_metadata_cannot_fill_the_memory_of_a_listener(self):
         self.start("plugins.transport_kafka.memory_bytes_max=64M", "plugins.transport_grpc.memory_bytes_max=64M", t=1)
         self.cli_admin("create-topic", "wide", "--partitions", "800", "--config", "storage=storage_memory")
-        self.assertEqual(self.commit(("t", 0, 1, "x" * 4096), group="a"), [0])
+        self.assertEqual(self.commit(("t", 0, 1, "x" * 4096), group="a"), [Error.NONE])
         self.wire.send("OffsetFetch", 8, groups=[{"group_id": "a", "topics": None}] * 2000)  # fits until it is encoded
         self.assertTrue(self.wire.is_closed())
         with grpc_client.Client(self.host) as client:
@@ -106,8 +123,8 @@ class Offsets(Case):
     def test_a_long_topic_name_is_cut_for_the_broker_but_not_in_the_response(self):
         self.start(t=1)
         one, other = "t" * 32000, "t" * 32001
-        self.assertEqual(self.commit((one, 0, 1), ("t", 0, 5)), [3, 0])
-        self.assertEqual(self.delete(**{one: [0]}), [3])
+        self.assertEqual(self.commit((one, 0, 1), ("t", 0, 5)), [Error.UNKNOWN_TOPIC_OR_PARTITION, Error.NONE])
+        self.assertEqual(self.delete(**{one: [0]}), [Error.UNKNOWN_TOPIC_OR_PARTITION])
         for version in (1, 9):
             self.assertEqual(
                 self.offsets({one: [0, 1], "none": [], other: [0], "t": [0]}, version),
@@ -115,16 +132,21 @@ class Offsets(Case):
             )
         data = [{"name": one, "partition_data": [{"index": 0, "records": kafka_wire.batch([b"x"])}]}]
         topic = self.wire.call("Produce", 9, acks=1, topic_data=data)["responses"][0]
-        self.assertEqual((topic["name"], topic["partition_responses"][0]["error_code"]), (one, 3))
+        self.assertEqual(
+            (topic["name"], topic["partition_responses"][0]["error_code"]), (one, Error.UNKNOWN_TOPIC_OR_PARTITION)
+        )
         # Both names are the same after the cut, so the partition counts as repeated.
         topics = self.wire.call(
             "ListOffsets", 1, topics=[{"name": name, "partitions": [{"timestamp": -1}]} for name in (one, other)]
         )["topics"]
-        self.assertEqual([(t["name"], t["partitions"][0]["error_code"]) for t in topics], [(one, 42), (other, 42)])
+        self.assertEqual(
+            [(t["name"], t["partitions"][0]["error_code"]) for t in topics],
+            [(one, Error.INVALID_REQUEST), (other, Error.INVALID_REQUEST)],
+        )
 
     def test_names_that_are_not_utf8_are_shown(self):
         self.start("broker.group_initial_rebalance_delay_ms=0", t=1)
-        self.assertEqual(self.commit(("t", 0, 1), group=b"a\xff"), [0])
+        self.assertEqual(self.commit(("t", 0, 1), group=b"a\xff"), [Error.NONE])
         self.wire.call(
             "JoinGroup",
             5,
@@ -149,7 +171,9 @@ class Offsets(Case):
 
     def test_the_log_names_the_limit_that_refuses_a_commit_or_a_join(self):
         self.start("broker.retained_bytes_max=128k", "broker.group_bytes_max=16k", t=20)
-        self.assertEqual(self.commit(*[("t", p, 1, "x" * 4096) for p in range(20)])[-1], 28)
+        self.assertEqual(
+            self.commit(*[("t", p, 1, "x" * 4096) for p in range(20)])[-1], Error.INVALID_COMMIT_OFFSET_SIZE
+        )
         answer = self.wire.call(
             "JoinGroup",
             3,
@@ -159,7 +183,7 @@ class Offsets(Case):
             protocol_type="consumer",
             protocols=[{"name": "p", "metadata": bytes(8192)}],
         )
-        self.assertEqual(answer["error_code"], 81)
+        self.assertEqual(answer["error_code"], Error.GROUP_MAX_SIZE_REACHED)
         for api, option in (("OffsetCommit", "retained_bytes_max"), ("JoinGroup", "group_bytes_max")):
             self.assertIn(
                 f"node.client_share_percent of broker.{option}", str(self.host.wait_log("group_refused", api=api))
@@ -169,22 +193,30 @@ class Offsets(Case):
         self.start_secured(
             ("read", "group", "g"), ("read", "topic", "t"), ("describe", "topic", "seen"), t=1, seen=1, secret=1
         )
-        self.assertEqual(self.wire.call("FindCoordinator", 3, key="theirs")["error_code"], 30)
-        self.assertEqual(self.commit(("t", 0, 1), ("seen", 0, 1), ("missing", 0, 1)), [0, 29, 29])
-        self.assertEqual(self.commit(("t", 0, 1), group="theirs"), [30])
+        self.assertEqual(
+            self.wire.call("FindCoordinator", 3, key="theirs")["error_code"], Error.GROUP_AUTHORIZATION_FAILED
+        )
+        self.assertEqual(
+            self.commit(("t", 0, 1), ("seen", 0, 1), ("missing", 0, 1)),
+            [Error.NONE, Error.TOPIC_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED],
+        )
+        self.assertEqual(self.commit(("t", 0, 1), group="theirs"), [Error.GROUP_AUTHORIZATION_FAILED])
         self.assertEqual(
             self.offsets({"t": [0], "seen": [0], "secret": [0]}, field="error_code"),
-            {("t", 0): 0, ("seen", 0): 0, ("secret", 0): 29},
+            {("t", 0): 0, ("seen", 0): 0, ("secret", 0): Error.TOPIC_AUTHORIZATION_FAILED},
         )
-        self.assertEqual(self.fetch(group="theirs")["error_code"], 30)
-        self.assertEqual(self.offsets({"t": [0]}, 1, group="theirs", field="error_code"), {("t", 0): 30})
-        self.assertEqual(self.delete(t=[0]), 30)
+        self.assertEqual(self.fetch(group="theirs")["error_code"], Error.GROUP_AUTHORIZATION_FAILED)
+        self.assertEqual(
+            self.offsets({"t": [0]}, 1, group="theirs", field="error_code"),
+            {("t", 0): Error.GROUP_AUTHORIZATION_FAILED},
+        )
+        self.assertEqual(self.delete(t=[0]), Error.GROUP_AUTHORIZATION_FAILED)
         self.allow(("delete", "group", "g"))
-        self.assertEqual(self.delete(t=[0], seen=[0]), [0, 29])
+        self.assertEqual(self.delete(t=[0], seen=[0]), [Error.NONE, Error.TOPIC_AUTHORIZATION_FAILED])
 
     def test_librdkafka_commits_and_reads(self):
         self.start(t=2)
-        self.assertEqual(self.commit(("t", 0, 7)), [0])
+        self.assertEqual(self.commit(("t", 0, 7)), [Error.NONE])
         consumer = confluent_kafka.Consumer(
             {"bootstrap.servers": self.host.kafka, "group.id": "g", "enable.auto.commit": False}
         )

@@ -16,6 +16,7 @@ import kafka_load
 import kafka_queue
 import kafka_wire
 from kafka_queue import ACCEPT, REJECT, RELEASE, Session, Worker
+from kafka_wire import Error
 
 PARTITIONS, WORKERS = 3, 4
 DEAD_LETTERS = {"errors.deadletterqueue.topic.name": "dead", "errors.deadletterqueue.copy.record.enable": "true"}
@@ -74,7 +75,10 @@ class Failover(cluster.ClusterCase):
                 row = kafka_queue.rows_of(answer)[key]
                 self.assertEqual(
                     (row["error_code"], row["current_leader"]),
-                    (6, {"leader_id": leader.id, "leader_epoch": topic["partitions"][0]["leader_epoch"]}),
+                    (
+                        Error.NOT_LEADER_OR_FOLLOWER,
+                        {"leader_id": leader.id, "leader_epoch": topic["partitions"][0]["leader_epoch"]},
+                    ),
                 )
                 self.assertEqual(
                     [f"{node['host']}:{node['port']}" for node in answer["node_endpoints"]], [leader.kafka]
@@ -89,7 +93,7 @@ class Failover(cluster.ClusterCase):
         resources = [{"resource_type": kafka_queue.GROUP, "resource_name": "g", "configuration_keys": [key]}]
         wires = [self.enterContext(kafka_wire.Connection(node.kafka)) for node in brokers.running]
         for value, node in enumerate(3 * list(brokers.running), 1):
-            self.assertEqual(kafka_queue.set_settings(node.kafka, "g", {key: value}), 0)
+            self.assertEqual(kafka_queue.set_settings(node.kafka, "g", {key: value}), Error.NONE)
             seen = [
                 wire.call("DescribeConfigs", 4, resources=resources)["results"][0]["configs"][0]["value"]
                 for wire in wires
@@ -140,7 +144,7 @@ class Failover(cluster.ClusterCase):
             kafka_queue.set_settings(
                 brokers.kafka, "g", {"share.heartbeat.interval.ms": 500, "share.session.timeout.ms": 1800000}
             ),
-            0,
+            Error.NONE,
         )
 
         def join(*topics):
@@ -174,7 +178,8 @@ class Failover(cluster.ClusterCase):
             self.cli(brokers.servers, "create-topic", topic, "--partitions", partitions, "--replication", 3)
             brokers.wait_in_sync(topic)
         self.assertEqual(
-            kafka_queue.set_settings(brokers.kafka, "g", {**DEAD_LETTERS, "share.delivery.count.limit": 100}), 0
+            kafka_queue.set_settings(brokers.kafka, "g", {**DEAD_LETTERS, "share.delivery.count.limit": 100}),
+            Error.NONE,
         )
         workers = [self.enterContext(Worker(brokers.kafka, "g", ["t"])) for _ in range(WORKERS)]
         self.check_leader_hint(brokers)

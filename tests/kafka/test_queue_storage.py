@@ -4,6 +4,7 @@
 from offsets_case import Case, harness, kafka_wire, settled
 
 from kafka_queue import REJECT, RELEASE, Worker, set_settings
+from kafka_wire import Error
 
 
 class Storage(Case):
@@ -13,7 +14,7 @@ class Storage(Case):
             self.wire.call("Produce", 9, acks=-1, topic_data=data)["responses"][0]["partition_responses"][0][
                 "error_code"
             ],
-            0,
+            Error.NONE,
         )
 
     def worker(self, group="g"):
@@ -26,7 +27,7 @@ class Storage(Case):
     def reset(self, group, offset):
         topics = [{"topic_name": "t", "partitions": [{"start_offset": offset}]}]
         answer = settled(lambda: self.wire.call("AlterShareGroupOffsets", 0, group_id=group, topics=topics))
-        self.assertEqual(answer["responses"][0]["partitions"][0]["error_code"], 0)
+        self.assertEqual(answer["responses"][0]["partitions"][0]["error_code"], Error.NONE)
 
     def test_a_topic_in_memory_is_delivered_from_its_beginning_after_a_restart(self):
         self.start()
@@ -34,7 +35,7 @@ class Storage(Case):
         self.produce([b"old"] * 5)
         self.cli_admin("delete-records", "t", "--before", 2)
         for group in ("earliest", "latest"):
-            self.assertEqual(set_settings(self.host.kafka, group, {"share.auto.offset.reset": group}), 0)
+            self.assertEqual(set_settings(self.host.kafka, group, {"share.auto.offset.reset": group}), Error.NONE)
             self.worker(group).close()
         self.reset("reset", 3)
         self.reset("working", 3)
@@ -72,7 +73,7 @@ class Storage(Case):
         self.start(plugins=b'v: { file = "validator_json.so"; };', t=1)
         self.cli_admin("create-topic", "dead", "--config", "validator=v")
         settings = {"errors.deadletterqueue.topic.name": "dead", "errors.deadletterqueue.copy.record.enable": "true"}
-        self.assertEqual(set_settings(self.host.kafka, "g", settings), 0)
+        self.assertEqual(set_settings(self.host.kafka, "g", settings), Error.NONE)
         with self.worker() as worker:
             self.produce([b"1", b"bad", b"3"])
             self.assertTrue(worker.acknowledge(worker.take(1), REJECT))

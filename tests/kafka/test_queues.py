@@ -8,6 +8,7 @@ from offsets_case import Case, harness, kafka_wire, settled
 
 import kafka_queue
 from kafka_queue import ACCEPT, GAP, GROUP, REJECT, RELEASE, RENEW, Session, Worker, locks_of, rows_of
+from kafka_wire import Error
 
 LONG_MS = 600000
 LIMIT = "share.delivery.count.limit"
@@ -22,7 +23,7 @@ class QueueCase(Case):
 
     def begin(self, *sets, partitions=1):
         self.start(*sets, t=partitions)
-        self.assertEqual(self.set({"share.record.lock.duration.ms": LONG_MS}), 0)
+        self.assertEqual(self.set({"share.record.lock.duration.ms": LONG_MS}), Error.NONE)
         self.join()
 
     def set(self, settings, group="g"):
@@ -34,7 +35,7 @@ class QueueCase(Case):
 
     def join(self):
         answer = self.beat()
-        self.assertEqual(answer["error_code"], 0, answer)
+        self.assertEqual(answer["error_code"], Error.NONE, answer)
         self.key = answer["assignment"]["topic_partitions"][0]["topic_id"], 0
 
     def produce(self, count, value=b"v", partition=0):
@@ -43,7 +44,7 @@ class QueueCase(Case):
             self.wire.call("Produce", 9, acks=-1, topic_data=data)["responses"][0]["partition_responses"][0][
                 "error_code"
             ],
-            0,
+            Error.NONE,
         )
 
     def session(self, group="g", version=2, **options):
@@ -56,7 +57,7 @@ class QueueCase(Case):
     def take(self, session, *acks, **fields):
         """Wait for records. Returns their delivery counts."""
         row = rows_of(session.fetch({self.key: acks}, max_wait_ms=LONG_MS, **fields))[self.key]
-        self.assertEqual((row["error_code"], row["acknowledge_error_code"]), (0, 0), row)
+        self.assertEqual((row["error_code"], row["acknowledge_error_code"]), (Error.NONE, Error.NONE), row)
         self.assertLessEqual(set(locks_of(row)), {record.offset for record in kafka_wire.records_of(row["records"])})
         return locks_of(row)
 
@@ -110,18 +111,19 @@ class Sessions(QueueCase):
         self.produce(10)
         self.assertEqual(self.take(first, max_records=3), counted(range(10), 1))
         self.assertEqual(self.take(second, max_records=3, share_acquire_mode=1), counted(range(10, 13), 1))
-        self.assertEqual(self.ack(second, (9, 12, ACCEPT)), 121)
+        self.assertEqual(self.ack(second, (9, 12, ACCEPT)), Error.INVALID_RECORD_STATE)
         answer = second.fetch({self.key: [(10, 12, RENEW)]}, is_renew_ack=True, min_bytes=0, max_bytes=0, max_records=0)
         row = rows_of(answer)[self.key]
         self.assertEqual(
-            (answer["acquisition_lock_timeout_ms"], row["acknowledge_error_code"], row["records"]), (LONG_MS, 0, b"")
+            (answer["acquisition_lock_timeout_ms"], row["acknowledge_error_code"], row["records"]),
+            (LONG_MS, Error.NONE, b""),
         )
         self.assertEqual(self.take(second, (10, 12, ACCEPT)), counted(range(13, 20), 1))
-        self.assertEqual(self.ack(first, (0, 4, ACCEPT, GAP, RELEASE, RELEASE, REJECT), (5, 9, ACCEPT)), 0)
+        self.assertEqual(self.ack(first, (0, 4, ACCEPT, GAP, RELEASE, RELEASE, REJECT), (5, 9, ACCEPT)), Error.NONE)
         self.assertEqual(self.take(second, (13, 19, ACCEPT)), {2: 2, 3: 2})
         self.assertEqual(self.progress(), {("t", 0): (2, 2)})
         self.restart()
-        self.assertEqual(self.beat(member_epoch=1)["error_code"], 25)
+        self.assertEqual(self.beat(member_epoch=1)["error_code"], Error.UNKNOWN_MEMBER_ID)
         with Worker(self.host.kafka, "g", ["t"]) as worker:
             self.assertEqual(
                 [(each.offset, each.count) for each in worker.acknowledge(worker.take(2))], [(2, 2), (3, 2)]
@@ -138,22 +140,23 @@ class Sessions(QueueCase):
                 self.ack(session),
                 self.ack(session, share_session_epoch=1),
             ],
-            [42, 123, 122],
+            [Error.INVALID_REQUEST, Error.INVALID_SHARE_SESSION_EPOCH, Error.SHARE_SESSION_NOT_FOUND],
         )
         self.take(session)
         for code, fields in (
-            (42, {"group_id": None}),
-            (42, {"member_id": None}),
-            (42, {"member_id": "m" * 37}),
-            (42, {"is_renew_ack": True}),
-            (42, {"share_acquire_mode": 2}),
-            (122, {"member_id": "other"}),
-            (122, {"group_id": "other"}),
-            (123, {"share_session_epoch": 9}),
+            (Error.INVALID_REQUEST, {"group_id": None}),
+            (Error.INVALID_REQUEST, {"member_id": None}),
+            (Error.INVALID_REQUEST, {"member_id": "m" * 37}),
+            (Error.INVALID_REQUEST, {"is_renew_ack": True}),
+            (Error.INVALID_REQUEST, {"share_acquire_mode": 2}),
+            (Error.SHARE_SESSION_NOT_FOUND, {"member_id": "other"}),
+            (Error.SHARE_SESSION_NOT_FOUND, {"group_id": "other"}),
+            (Error.INVALID_SHARE_SESSION_EPOCH, {"share_session_epoch": 9}),
         ):
             self.assertEqual(session.fetch(**fields)["error_code"], code, fields)
         self.assertEqual(
-            self.ack(thief, (0, 4, ACCEPT), member_id=session.member, share_session_epoch=session.epoch), 122
+            self.ack(thief, (0, 4, ACCEPT), member_id=session.member, share_session_epoch=session.epoch),
+            Error.SHARE_SESSION_NOT_FOUND,
         )
         for ack in (
             (1, 1),
@@ -165,22 +168,27 @@ class Sessions(QueueCase):
             (1, 1, RENEW),
             (-(2**63), 2**63 - 1, ACCEPT, GAP),
         ):
-            self.assertEqual(self.ack(session, (0, 0, ACCEPT), ack), 42, ack)
-        self.assertIn(self.ack(session, (0, 2**63 - 1, ACCEPT)), (42, 121))
+            self.assertEqual(self.ack(session, (0, 0, ACCEPT), ack), Error.INVALID_REQUEST, ack)
+        self.assertIn(self.ack(session, (0, 2**63 - 1, ACCEPT)), (Error.INVALID_REQUEST, Error.INVALID_RECORD_STATE))
         twice = [
             {"topic_id": self.key[0], "partitions": [{"acknowledgement_batches": [{"acknowledge_types": [ACCEPT]}]}]}
         ] * 2
-        self.assertEqual(self.ack(session, topics=twice), 42)
-        unknown = {(b"?" * 16, 0): 100, (kafka_wire.NO_UUID, 0): 100, (self.key[0], 1): 3, (self.key[0], -1): 3}
+        self.assertEqual(self.ack(session, topics=twice), Error.INVALID_REQUEST)
+        unknown = {
+            (b"?" * 16, 0): Error.UNKNOWN_TOPIC_ID,
+            (kafka_wire.NO_UUID, 0): Error.UNKNOWN_TOPIC_ID,
+            (self.key[0], 1): Error.UNKNOWN_TOPIC_OR_PARTITION,
+            (self.key[0], -1): Error.UNKNOWN_TOPIC_OR_PARTITION,
+        }
         rows = rows_of(session.fetch(dict.fromkeys(unknown, [(0, 0, ACCEPT)])))
         for field in "error_code", "acknowledge_error_code":
             self.assertEqual({key: row[field] for key, row in rows.items()}, unknown)
-        self.assertEqual(self.ack(session, (0, 4, RELEASE)), 0)
+        self.assertEqual(self.ack(session, (0, 4, RELEASE)), Error.NONE)
 
     def test_a_connection_is_idle_only_after_its_locks(self):
         self.begin()
         self.produce(1)
-        self.assertEqual(self.set({"share.record.lock.duration.ms": 100}, "brief"), 0)
+        self.assertEqual(self.set({"share.record.lock.duration.ms": 100}, "brief"), Error.NONE)
         self.host.stop()
         self.host.sets = [*self.host.sets, "plugins.transport_kafka.connection_idle_ms=300"]
         self.host.start()
@@ -189,10 +197,10 @@ class Sessions(QueueCase):
         busy = self.session()
         self.assertEqual(self.take(busy), {0: 1})
         brief = self.session("brief")
-        self.assertEqual(brief.fetch()["error_code"], 0)
+        self.assertEqual(brief.fetch()["error_code"], Error.NONE)
 
         self.assertEqual(brief.wire.socket.recv(1), b"")
-        self.assertEqual(self.ack(busy, (0, 0, ACCEPT)), 0)
+        self.assertEqual(self.ack(busy, (0, 0, ACCEPT)), Error.NONE)
 
     def test_locks_end_with_their_session(self):
         self.begin()
@@ -209,7 +217,10 @@ class Sessions(QueueCase):
             end(session)
         session = self.session()
         self.assertEqual(self.take(session), {0: 5})
-        self.assertEqual([self.ack(session, (0, 0, ACCEPT), share_session_epoch=-1), self.ack(session)], [0, 122])
+        self.assertEqual(
+            [self.ack(session, (0, 0, ACCEPT), share_session_epoch=-1), self.ack(session)],
+            [Error.NONE, Error.SHARE_SESSION_NOT_FOUND],
+        )
         self.assertEqual(self.progress(), {("t", 0): (1, 0)})
 
     def test_a_session_keeps_its_partitions_until_it_forgets_them(self):
@@ -230,7 +241,7 @@ class Sessions(QueueCase):
         )
         self.assertEqual(
             {key: (row["acknowledge_error_code"], locks_of(row)) for key, row in rows.items()},
-            {self.key: (0, {0: 1}), other: (0, {})},
+            {self.key: (Error.NONE, {0: 1}), other: (Error.NONE, {})},
         )
         session.send("ShareFetch", max_wait_ms=LONG_MS)
         self.cli_admin("delete-topic", "t")
@@ -248,7 +259,9 @@ class Sessions(QueueCase):
             file.write(text)
         self.cli_admin("reload")
         row = rows_of(session.receive())[self.key]
-        self.assertEqual((row["error_code"], row["acknowledge_error_code"], session.wire.is_closed()), (0, 0, True))
+        self.assertEqual(
+            (row["error_code"], row["acknowledge_error_code"], session.wire.is_closed()), (Error.NONE, Error.NONE, True)
+        )
         session.wire.close()
         session = self.session()
         self.assertEqual(self.take(session), {1: 2})
@@ -276,7 +289,9 @@ class Limits(QueueCase):
             "entity": [{"entity_type": "client-id", "entity_name": "slow"}],
             "ops": [{"key": "consumer_byte_rate", "value": 1}],
         }
-        self.assertEqual(self.wire.call("AlterClientQuotas", 1, entries=[entry])["entries"][0]["error_code"], 0)
+        self.assertEqual(
+            self.wire.call("AlterClientQuotas", 1, entries=[entry])["entries"][0]["error_code"], Error.NONE
+        )
         answer = self.session(client_id="slow").fetch({self.key: []}, max_wait_ms=LONG_MS)
         self.assertEqual(locks_of(rows_of(answer)[self.key]), {0: 1})
         self.assertGreater(answer["throttle_time_ms"], LONG_MS)
@@ -302,7 +317,7 @@ class Limits(QueueCase):
                 self.set({LIMIT: 2}),
                 self.overrides(),
             ],
-            [30] * 8,
+            [Error.GROUP_AUTHORIZATION_FAILED] * 8,
         )
         self.allow(("read", "group", "g"))
         self.assertEqual(
@@ -311,14 +326,19 @@ class Limits(QueueCase):
                 rows_of(session.fetch({self.key: []}))[self.key]["error_code"],
                 self.set({LIMIT: 2}),
             ],
-            [29, 29, 30],
+            [Error.TOPIC_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED, Error.GROUP_AUTHORIZATION_FAILED],
         )
         self.allow(("read", "topic", "t"))
         self.join()
         self.produce(2)
         self.assertEqual(self.take(session), {0: 1, 1: 1})
-        self.assertEqual(self.progress(t=[0], secret=[0]), {("t", 0): (0, 2), ("secret", 0): 29})
-        for resource, name, code in ("--topic", "t", 29), ("--group", "g", 30):
+        self.assertEqual(
+            self.progress(t=[0], secret=[0]), {("t", 0): (0, 2), ("secret", 0): Error.TOPIC_AUTHORIZATION_FAILED}
+        )
+        for resource, name, code in [
+            ("--topic", "t", Error.TOPIC_AUTHORIZATION_FAILED),
+            ("--group", "g", Error.GROUP_AUTHORIZATION_FAILED),
+        ]:
             self.cli_admin("acl", "add", "--principal", "User:anonymous", "--deny", "read", resource, name)
             self.assertEqual(self.ack(session, (0, 0, ACCEPT)), code)
 
@@ -334,7 +354,7 @@ class Groups(QueueCase):
             {"member_epoch": -2},
             {"subscribed_topic_names": []},
         ):
-            self.assertEqual(self.beat(**fields)["error_code"], 42, fields)
+            self.assertEqual(self.beat(**fields)["error_code"], Error.INVALID_REQUEST, fields)
         self.beat(member_id="n", subscribed_topic_names=["t", "a", "none"], rack_id="r")
         members = {
             row["member_id"]: (
@@ -344,7 +364,7 @@ class Groups(QueueCase):
             for row in self.describe()["members"]
         }
         self.assertEqual(members, {"m": (None, {"t": [0, 1]}), "n": ("r", {"t": [0, 1], "a": [0]})})
-        self.assertEqual(self.commit(("t", 0, 0), group="c"), [0])
+        self.assertEqual(self.commit(("t", 0, 0), group="c"), [Error.NONE])
         self.assertEqual(
             self.wire.call("ListGroups", 5, types_filter=["Share"])["groups"],
             [{"group_id": "g", "protocol_type": "share", "group_state": "Stable", "group_type": "share"}],
@@ -358,14 +378,16 @@ class Groups(QueueCase):
                 self.forget("c"),
                 rows_of(self.session("c").fetch({self.key: []}, max_wait_ms=LONG_MS))[self.key]["error_code"],
             ],
-            [69] * 6,
+            [Error.GROUP_ID_NOT_FOUND] * 6,
         )
         self.assertEqual(
             [*self.commit(("t", 0, 0)), self.delete(t=[0]), self.describe(api="ConsumerGroupDescribe")["error_code"]],
-            [69] * 3,
+            [Error.GROUP_ID_NOT_FOUND] * 3,
         )
         self.assertEqual([self.offsets(), self.offsets({"t": [0]})], [{}, {("t", 0): -1}])
-        self.assertEqual(self.wire.call("LeaveGroup", 0, group_id="g", member_id="m")["error_code"], 25)
+        self.assertEqual(
+            self.wire.call("LeaveGroup", 0, group_id="g", member_id="m")["error_code"], Error.UNKNOWN_MEMBER_ID
+        )
         self.assertEqual(self.wire.call("DescribeGroups", 5, groups=["g"])["groups"][0]["group_state"], "Dead")
 
     def test_offsets_change_only_without_members(self):
@@ -376,16 +398,25 @@ class Groups(QueueCase):
         self.take(session)
         self.assertEqual(
             [self.ack(session, (0, 4, ACCEPT)), self.reset(3), self.forget(), delete()["results"][0]["error_code"]],
-            [0, 68, 68, 68],
+            [Error.NONE, Error.NON_EMPTY_GROUP, Error.NON_EMPTY_GROUP, Error.NON_EMPTY_GROUP],
         )
         self.beat(member_epoch=-1)
-        self.assertEqual([self.reset(3), self.reset(3, topic="none"), self.reset(1, "new")], [0, 3, 0])
+        self.assertEqual(
+            [self.reset(3), self.reset(3, topic="none"), self.reset(1, "new")],
+            [Error.NONE, Error.UNKNOWN_TOPIC_OR_PARTITION, Error.NONE],
+        )
         self.assertEqual(
             self.progress(t=[1, 0], none=[0]), {("t", 0): (3, 2), ("t", 1): (-1, -1), ("none", 0): (-1, -1)}
         )
         self.assertEqual(self.take(session), {3: 1, 4: 1})
-        self.assertEqual([self.forget("new", "none"), self.forget("new"), self.progress("new")], [3, 0, {}])
-        self.assertEqual([delete()["results"][0]["error_code"], self.describe()["error_code"]], [0, 69])
+        self.assertEqual(
+            [self.forget("new", "none"), self.forget("new"), self.progress("new")],
+            [Error.UNKNOWN_TOPIC_OR_PARTITION, Error.NONE, {}],
+        )
+        self.assertEqual(
+            [delete()["results"][0]["error_code"], self.describe()["error_code"]],
+            [Error.NONE, Error.GROUP_ID_NOT_FOUND],
+        )
 
     def test_settings(self):
         self.start()
@@ -405,16 +436,25 @@ class Groups(QueueCase):
                 alter("IncrementalAlterConfigs", {"name": LIMIT, "value": "3", "config_operation": 2}),
                 alter("AlterConfigs", {"name": LIMIT, "value": "3"}, validate_only=True),
             ],
-            [0, 40, 40, 42, 40, 0],
+            [
+                Error.NONE,
+                Error.INVALID_CONFIG,
+                Error.INVALID_CONFIG,
+                Error.INVALID_REQUEST,
+                Error.INVALID_CONFIG,
+                Error.NONE,
+            ],
         )
-        self.assertEqual([self.overrides(), self.overrides("other"), self.overrides("")], [settings, {}, 42])
+        self.assertEqual(
+            [self.overrides(), self.overrides("other"), self.overrides("")], [settings, {}, Error.INVALID_REQUEST]
+        )
         listed = self.wire.call("ListConfigResources", 1)["config_resources"]
         self.assertEqual([(row["resource_type"], row["resource_name"]) for row in listed], [(4, "1"), (GROUP, "g")])
         self.assertEqual(
             [alter("AlterConfigs", {"name": LIMIT, "value": "3"}), self.overrides()],
-            [0, {LIMIT: "3", "share.retry.backoff.ms": "7"}],
+            [Error.NONE, {LIMIT: "3", "share.retry.backoff.ms": "7"}],
         )
-        self.assertEqual([self.set(dict.fromkeys(settings)), self.overrides()], [0, {}])
+        self.assertEqual([self.set(dict.fromkeys(settings)), self.overrides()], [Error.NONE, {}])
 
 
 if __name__ == "__main__":

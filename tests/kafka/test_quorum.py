@@ -10,10 +10,10 @@ import confluent_kafka
 import harness
 import kafka_wire
 from cluster import PATIENT_VOTERS, ClusterCase
+from kafka_wire import Error
 
 OFFSETS_TOPIC = "__consumer_offsets"
 LATEST = -1
-NONE, LEADER_NOT_AVAILABLE = 0, 5
 
 
 def describe(wire, topic):
@@ -69,7 +69,7 @@ class Quorum(ClusterCase):
             result = fetch(wire, "replicated", 0)
             self.assertEqual(len(kafka_wire.records_of(result["records"])), 1)
             self.assertEqual(result["high_watermark"], -1)
-            self.assertNotEqual(fetch(wire, "replicated", 1)["error_code"], NONE)
+            self.assertNotEqual(fetch(wire, "replicated", 1)["error_code"], Error.NONE)
             self.assertEqual(fetch(wire, "replicated", 2)["error_code"], fetch(wire, "replicated", 1)["error_code"])
 
         with self.subTest("the description of the topic has no end either"):
@@ -90,7 +90,7 @@ class Quorum(ClusterCase):
 
         with self.subTest("a tool gets the last known state"):
             self.assertEqual(describe(wire, "replicated")["partitions"][0]["leader_id"], node.id)
-            self.assertEqual(describe(wire, "missing")["error_code"], LEADER_NOT_AVAILABLE)
+            self.assertEqual(describe(wire, "missing")["error_code"], Error.LEADER_NOT_AVAILABLE)
             self.assertEqual(len(wire.call("DescribeCluster", 0)["brokers"]), 3)
             page = wire.call("DescribeTopicPartitions", 0, topics=[{"name": "single"}], response_partition_limit=9)
             self.assertEqual(len(page["topics"][0]["partitions"]), 3)
@@ -168,7 +168,7 @@ class Quorum(ClusterCase):
         records = harness.until("the successor returns records", lambda: fetch(wire, "t", 0)["records"])
         self.assertEqual(len(kafka_wire.records_of(records)), 1)
         self.assertEqual(fetch(wire, "t", 0)["high_watermark"], -1)
-        self.assertNotEqual(fetch(wire, "t", 1)["error_code"], NONE)
+        self.assertNotEqual(fetch(wire, "t", 1)["error_code"], Error.NONE)
 
 
 if __name__ == "__main__":

@@ -15,6 +15,7 @@ import grpc_client
 import harness
 import kafka_wire
 import record_batch
+from kafka_wire import Error
 from record_batch import Record
 
 try:
@@ -260,7 +261,9 @@ class Failover(cluster.ClusterCase):
 
             answer = harness.until("the follower knows the leader", refusal)
         row, (endpoint,) = answer["responses"][0]["partition_responses"][0], answer["node_endpoints"]
-        self.assertEqual((row["error_code"], row["current_leader"]["leader_id"]), (6, leader.id))
+        self.assertEqual(
+            (row["error_code"], row["current_leader"]["leader_id"]), (Error.NOT_LEADER_OR_FOLLOWER, leader.id)
+        )
         self.assertEqual((endpoint["node_id"], f"{endpoint['host']}:{endpoint['port']}"), (leader.id, leader.kafka))
 
 

@@ -14,7 +14,7 @@ import harness
 import http2
 import kafka_wire
 import record_batch
-from kafka_wire import batch, batches_of, records_of
+from kafka_wire import Error, batch, batches_of, records_of
 from record_batch import Record
 
 HOUR_MS = 3600000
@@ -82,7 +82,7 @@ class OpenFiles(Case):
     def test_unread_responses_shrink_the_next_ones_on_grpc(self):
         self.begin("plugins.transport_grpc.unread_bytes_per_client_max=2M")
         for _ in range(20):
-            self.assertEqual(self.produce(batch([b"x" * 100000]))["error_code"], 0)
+            self.assertEqual(self.produce(batch([b"x" * 100000]))["error_code"], Error.NONE)
         request = grpc_client.pb.FetchRequest(partitions=[{"topic": "t"}])
         with http2.Wire(self.server.server, timeout=harness.WAIT_S) as wire:
             wire.begin(initial_window=0)
@@ -98,7 +98,7 @@ class OpenFiles(Case):
     def test_unread_responses_keep_few_files_open_on_grpc(self):
         self.begin("plugins.transport_grpc.unread_bytes_per_client_max=4M", partitions=40)
         for partition in range(40):
-            self.assertEqual(self.produce(batch([b"x"]), partition=partition)["error_code"], 0)
+            self.assertEqual(self.produce(batch([b"x"]), partition=partition)["error_code"], Error.NONE)
         request = grpc_client.pb.FetchRequest(partitions=[{"topic": "t", "partition": i} for i in range(40)])
         with http2.Wire(self.server.server, timeout=harness.WAIT_S) as wire:
             wire.begin(initial_window=0)
@@ -118,13 +118,17 @@ class Produce(Case):
     def test_every_version_of_produce_and_fetch(self):
         self.begin()
         for version in range(3):
-            self.assertEqual(pick(self.produce(batch([b"old"]), version), "error_code", "base_offset"), (35, -1))
+            self.assertEqual(
+                pick(self.produce(batch([b"old"]), version), "error_code", "base_offset"),
+                (Error.UNSUPPORTED_VERSION, -1),
+            )
         sent = [
             batch([Record(b"v%d" % version, b"k", [(b"h", None)], NOW)], codec=version % 4) for version in range(3, 14)
         ]
         for offset, data in enumerate(sent):
             self.assertEqual(
-                pick(self.produce(data, offset + 3), "error_code", "base_offset", "log_append_time_ms"), (0, offset, -1)
+                pick(self.produce(data, offset + 3), "error_code", "base_offset", "log_append_time_ms"),
+                (Error.NONE, offset, -1),
             )
         sent.append(batch([b"grpc" * 50000], codec=record_batch.NONE))
         self.grpc.produce("t", 0, sent[-1])
@@ -137,7 +141,7 @@ class Produce(Case):
             row = self.fetch(0, version=version)
             self.assertEqual(
                 pick(row, "error_code", "high_watermark", "last_stable_offset", "aborted_transactions"),
-                (0, 12, 12, None),
+                (Error.NONE, 12, 12, None),
             )
             self.assertEqual(row["records"], stored)
             self.assertEqual(
@@ -148,30 +152,30 @@ class Produce(Case):
         self.begin("broker.auto_create_kafka_only=false", settings={"max.message.bytes": "1024"})
         good = batch([b"x"])
         for code, records, fields in [
-            (87, None, {}),
-            (87, b"", {}),
-            (87, good + good, {}),
-            (87, batch([b"x"], base_offset=5), {}),
-            (87, good[:-1], {}),
-            (87, good[:30], {}),
-            (87, batch([]), {}),
-            (2, batch([b"x"], crc=1), {}),
-            (43, batch([b"x"], magic=1), {}),
-            (76, batch([b"x"], attributes=5), {}),
-            (76, batch([b"x"], codec=record_batch.ZSTD), {"version": 6}),
-            (10, batch([bytes(1000)]), {}),
-            (21, good, {"acks": 2}),
+            (Error.INVALID_RECORD, None, {}),
+            (Error.INVALID_RECORD, b"", {}),
+            (Error.INVALID_RECORD, good + good, {}),
+            (Error.INVALID_RECORD, batch([b"x"], base_offset=5), {}),
+            (Error.INVALID_RECORD, good[:-1], {}),
+            (Error.INVALID_RECORD, good[:30], {}),
+            (Error.INVALID_RECORD, batch([]), {}),
+            (Error.CORRUPT_MESSAGE, batch([b"x"], crc=1), {}),
+            (Error.UNSUPPORTED_FOR_MESSAGE_FORMAT, batch([b"x"], magic=1), {}),
+            (Error.UNSUPPORTED_COMPRESSION_TYPE, batch([b"x"], attributes=5), {}),
+            (Error.UNSUPPORTED_COMPRESSION_TYPE, batch([b"x"], codec=record_batch.ZSTD), {"version": 6}),
+            (Error.MESSAGE_TOO_LARGE, batch([bytes(1000)]), {}),
+            (Error.INVALID_REQUIRED_ACKS, good, {"acks": 2}),
             (
-                87,
+                Error.INVALID_RECORD,
                 batch([b"x"], attributes=0x10, producer_id=1, producer_epoch=0, base_sequence=0),
                 {"transactional_id": "a"},
             ),
-            (3, good, {"topic": "missing"}),
-            (3, good, {"topic": ""}),
-            (3, good, {"partition": 2}),
-            (3, good, {"partition": -1}),
-            (100, good, {"version": 13, "topic_id": OTHER_ID}),
-            (100, good, {"version": 13, "topic_id": bytes(16)}),
+            (Error.UNKNOWN_TOPIC_OR_PARTITION, good, {"topic": "missing"}),
+            (Error.UNKNOWN_TOPIC_OR_PARTITION, good, {"topic": ""}),
+            (Error.UNKNOWN_TOPIC_OR_PARTITION, good, {"partition": 2}),
+            (Error.UNKNOWN_TOPIC_OR_PARTITION, good, {"partition": -1}),
+            (Error.UNKNOWN_TOPIC_ID, good, {"version": 13, "topic_id": OTHER_ID}),
+            (Error.UNKNOWN_TOPIC_ID, good, {"version": 13, "topic_id": bytes(16)}),
         ]:
             with self.subTest(code=code, fields=fields):
                 self.assertEqual(
@@ -181,7 +185,7 @@ class Produce(Case):
         self.assertEqual(self.wire.call("Produce", 9, acks=1)["responses"], [])
         self.assertEqual(self.server.events("topic_auto_create"), [])
         for epoch, sequence in (0, 0), (-1, 0):  # what some clients send without a producer id
-            self.assertEqual(self.produce(numbered(-1, sequence, epoch))["error_code"], 0)
+            self.assertEqual(self.produce(numbered(-1, sequence, epoch))["error_code"], Error.NONE)
 
     def test_acks_0_and_pipelining(self):
         self.begin("broker.inflight_bytes_max=8k")  # requests behind a compressed one have to wait
@@ -203,32 +207,36 @@ class Produce(Case):
     def test_idempotence(self):
         self.begin(settings={"max.message.bytes": "1024"})
         answers = [self.wire.call("InitProducerId", version, transactional_id=None) for version in range(5)]
-        self.assertEqual({pick(answer, "error_code", "producer_epoch") for answer in answers}, {(0, 0)})
+        self.assertEqual({pick(answer, "error_code", "producer_epoch") for answer in answers}, {(Error.NONE, 0)})
         first, second, third, _, _ = {answer["producer_id"] for answer in answers}
-        for code, fields in (42, {"transactional_id": ""}), (42, {"transactional_id": None, "producer_id": 1}):
+        for code, fields in [
+            (Error.INVALID_REQUEST, {"transactional_id": ""}),
+            (Error.INVALID_REQUEST, {"transactional_id": None, "producer_id": 1}),
+        ]:
             self.assertEqual(
                 pick(self.wire.call("InitProducerId", 4, **fields), "error_code", "producer_id", "producer_epoch"),
                 (code, -1, -1),
             )
         too_large = batch([bytes(1000)], producer_id=third, producer_epoch=0, base_sequence=10)
         for data, expected in [
-            (numbered(first, 0), (0, 0)),
-            (numbered(first, 2), (0, 2)),
-            (numbered(first, 0), (0, 0)),
-            (numbered(first, 6), (45, -1)),
-            (numbered(first, 0, 1), (0, 4)),
-            (numbered(first, 4), (47, -1)),
-            (numbered(second, 70), (0, 6)),  # an unknown producer continues
-            (too_large, (10, -1)),
-            (numbered(third, 11), (59, -1)),
-            (numbered(third, 10), (0, 8)),
+            (numbered(first, 0), (Error.NONE, 0)),
+            (numbered(first, 2), (Error.NONE, 2)),
+            (numbered(first, 0), (Error.NONE, 0)),
+            (numbered(first, 6), (Error.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)),
+            (numbered(first, 0, 1), (Error.NONE, 4)),
+            (numbered(first, 4), (Error.INVALID_PRODUCER_EPOCH, -1)),
+            (numbered(second, 70), (Error.NONE, 6)),  # an unknown producer continues
+            (too_large, (Error.MESSAGE_TOO_LARGE, -1)),
+            (numbered(third, 11), (Error.UNKNOWN_PRODUCER_ID, -1)),
+            (numbered(third, 10), (Error.NONE, 8)),
         ]:  # but skips no refused batch
             self.assertEqual(pick(self.produce(data), "error_code", "base_offset"), expected)
 
     def test_another_client_cannot_erase_a_refusal(self):
         self.begin(settings={"max.message.bytes": "1024"})
         self.assertEqual(
-            self.produce(batch([bytes(1000)], producer_id=1, producer_epoch=0, base_sequence=0))["error_code"], 10
+            self.produce(batch([bytes(1000)], producer_id=1, producer_epoch=0, base_sequence=0))["error_code"],
+            Error.MESSAGE_TOO_LARGE,
         )
         with kafka_wire.Connection(self.server.kafka, source_address=("127.0.0.2", 0)) as other:
             data = numbered(2, 0)
@@ -240,7 +248,10 @@ class Produce(Case):
                     {"name": "missing", "partition_data": [{"index": i, "records": data} for i in range(8000)]}
                 ],
             )
-        self.assertEqual([self.produce(numbered(1, sequence))["error_code"] for sequence in (1, 0)], [59, 0])
+        self.assertEqual(
+            [self.produce(numbered(1, sequence))["error_code"] for sequence in (1, 0)],
+            [Error.UNKNOWN_PRODUCER_ID, Error.NONE],
+        )
 
     def test_a_quota_delays_also_new_connections(self):
         config = self.path("quota.cfg")
@@ -258,7 +269,7 @@ class Produce(Case):
         with kafka_wire.Connection(self.server.kafka) as wire:
             answer = wire.call("Produce", 9, **self.produce_fields(batch([bytes(9000)])))
             self.assertEqual(
-                pick(answer["responses"][0]["partition_responses"][0], "error_code", "base_offset"), (0, 0)
+                pick(answer["responses"][0]["partition_responses"][0], "error_code", "base_offset"), (Error.NONE, 0)
             )
             self.assertGreater(answer["throttle_time_ms"], HOUR_MS)
         answer = self.wire.call("Fetch", 12, **self.fetch_fields({}))
@@ -287,12 +298,12 @@ class Fetch(Case):
             self.produce(timed(1, 2), partition=partition)
             self.produce(timed(3), partition=partition)
         for code, offset, row, fields in [
-            (1, 4, {}, {}),
-            (1, -1, {}, {}),
-            (3, 0, {"partition": 2}, {}),
-            (3, 0, {}, {"topic": "missing"}),
-            (100, 0, {}, {"version": 13, "topic_id": OTHER_ID}),
-            (75, 0, {"current_leader_epoch": 9}, {}),
+            (Error.OFFSET_OUT_OF_RANGE, 4, {}, {}),
+            (Error.OFFSET_OUT_OF_RANGE, -1, {}, {}),
+            (Error.UNKNOWN_TOPIC_OR_PARTITION, 0, {"partition": 2}, {}),
+            (Error.UNKNOWN_TOPIC_OR_PARTITION, 0, {}, {"topic": "missing"}),
+            (Error.UNKNOWN_TOPIC_ID, 0, {}, {"version": 13, "topic_id": OTHER_ID}),
+            (Error.UNKNOWN_LEADER_EPOCH, 0, {"current_leader_epoch": 9}, {}),
         ]:
             answer = self.fetch(offset, row, min_bytes=1, max_wait_ms=HOUR_MS, **fields)
             self.assertEqual(
@@ -312,10 +323,10 @@ class Fetch(Case):
         wait = {"min_bytes": 1, "max_wait_ms": HOUR_MS}
         self.assertEqual(
             pick(self.wire.call("Fetch", 12, session_epoch=0, **wait), "error_code", "session_id", "responses"),
-            (0, 0, []),
+            (Error.NONE, 0, []),
         )
         answer = self.wire.call("Fetch", 12, **self.fetch_fields({}, session_id=5, session_epoch=1, **wait))
-        self.assertEqual(pick(answer, "error_code", "responses"), (70, []))
+        self.assertEqual(pick(answer, "error_code", "responses"), (Error.FETCH_SESSION_ID_NOT_FOUND, []))
         self.assertEqual(self.fetch(0, min_bytes=0, max_wait_ms=HOUR_MS)["records"], b"")
         with kafka_wire.Connection(self.server.kafka) as gone:
             for wire in self.wire, gone:
@@ -379,7 +390,7 @@ class Fetch(Case):
         self.wire.call("DeleteRecords", 2, topics=[{"name": "t", "partitions": [{"offset": 1}]}], timeout_ms=HOUR_MS)
         self.assertEqual(harness.until("the row is reported", lambda: fetch(max_wait_ms=1))[0]["log_start_offset"], 1)
         self.wire.call("DeleteTopics", 4, topic_names=["t"], timeout_ms=HOUR_MS)
-        self.assertEqual([fetch()[0]["error_code"] for _ in range(2)], [100, 100])
+        self.assertEqual([fetch()[0]["error_code"] for _ in range(2)], [Error.UNKNOWN_TOPIC_ID, Error.UNKNOWN_TOPIC_ID])
 
     def test_sessions_are_private_and_bounded(self):
         self.begin("plugins.transport_kafka.fetch_session_bytes_max=8192", partitions=8)
@@ -391,13 +402,18 @@ class Fetch(Case):
         ids = {"session_id": first["session_id"]}
         with kafka_wire.Connection(self.server.kafka) as other:
             self.assertEqual(
-                [other.call("Fetch", 12, session_epoch=epoch, **ids)["error_code"] for epoch in (1, -1)], [70, 0]
+                [other.call("Fetch", 12, session_epoch=epoch, **ids)["error_code"] for epoch in (1, -1)],
+                [Error.FETCH_SESSION_ID_NOT_FOUND, Error.NONE],
             )
-        self.assertEqual(self.wire.call("Fetch", 12, session_epoch=2, **ids)["error_code"], 71)
-        self.assertEqual(self.wire.call("Fetch", 13, session_epoch=1, **ids)["error_code"], 106)
-        self.assertEqual([fetch(max_wait_ms=0), fetch(*many)], [{}, 70])
+        self.assertEqual(
+            self.wire.call("Fetch", 12, session_epoch=2, **ids)["error_code"], Error.INVALID_FETCH_SESSION_EPOCH
+        )
+        self.assertEqual(
+            self.wire.call("Fetch", 13, session_epoch=1, **ids)["error_code"], Error.FETCH_SESSION_TOPIC_ID_ERROR
+        )
+        self.assertEqual([fetch(max_wait_ms=0), fetch(*many)], [{}, Error.FETCH_SESSION_ID_NOT_FOUND])
         _, fetch = self.open_session({})
-        self.assertEqual([fetch(forget=[0]), fetch()], [{}, 70])
+        self.assertEqual([fetch(forget=[0]), fetch()], [{}, Error.FETCH_SESSION_ID_NOT_FOUND])
         self.open_session({})
         self.assertGreater(self.server.metric(used), 0)
         self.wire.close()
@@ -409,7 +425,11 @@ class Fetch(Case):
             settings={**COMPACT, **{f"message.timestamp.{side}.max.ms": str(year_ms) for side in ("before", "after")}}
         )
         good = Record(b"v", b"k", timestamp=now)
-        for code, key, years in (87, None, 0), (32, b"k", 2), (32, b"k", -2):
+        for code, key, years in (
+            (Error.INVALID_RECORD, None, 0),
+            (Error.INVALID_TIMESTAMP, b"k", 2),
+            (Error.INVALID_TIMESTAMP, b"k", -2),
+        ):
             bad = Record(b"v", key, timestamp=now + years * year_ms)
             for codec, index in (0, 0), (0, 2), (1, 70):
                 with self.subTest(key=key, years=years, index=index):
@@ -418,11 +438,11 @@ class Fetch(Case):
                         (result["error_code"], [error["batch_index"] for error in result["record_errors"]]),
                         (code, [index]),
                     )
-        self.assertEqual(pick(self.produce(batch([good])), "error_code", "base_offset"), (0, 0))
+        self.assertEqual(pick(self.produce(batch([good])), "error_code", "base_offset"), (Error.NONE, 0))
 
     def test_batches_without_records_are_left_out(self):
         self.begin("broker.compaction_interval_ms=20", settings=COMPACT)
-        self.assertEqual(self.produce(batch([b"no key"]))["error_code"], 87)
+        self.assertEqual(self.produce(batch([b"no key"]))["error_code"], Error.INVALID_RECORD)
         for i in range(40):
             records = [Record(os.urandom(2000), b"live-%d" % i if i % 4 == 3 else b"old", timestamp=NOW)]
             self.produce(
@@ -450,7 +470,7 @@ class Fetch(Case):
         response = self.wire.call(
             "IncrementalAlterConfigs", 1, resources=[{"resource_type": 2, "resource_name": "t", "configs": configs}]
         )
-        self.assertEqual(response["responses"][0]["error_code"], 0)
+        self.assertEqual(response["responses"][0]["error_code"], Error.NONE)
 
     def test_compacted_partitions_fill_a_fetch(self):
         self.begin(
@@ -553,10 +573,21 @@ class Offsets(Case):
             self.topic_id = wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"][0]["topic_id"]
         self.wire = self.enterContext(kafka_wire.Connection(node.kafka, tls=ca.context(ca.client("app"))))
         for right, expected in (
-            (None, [29] * 7),
-            ("write", [0, 0, 29, 29, 0, 0, 29]),
-            ("read", [0] * 6 + [29]),
-            ("delete", [0] * 7),
+            (None, [Error.TOPIC_AUTHORIZATION_FAILED] * 7),
+            (
+                "write",
+                [
+                    Error.NONE,
+                    Error.NONE,
+                    Error.TOPIC_AUTHORIZATION_FAILED,
+                    Error.TOPIC_AUTHORIZATION_FAILED,
+                    Error.NONE,
+                    Error.NONE,
+                    Error.TOPIC_AUTHORIZATION_FAILED,
+                ],
+            ),
+            ("read", [Error.NONE] * 6 + [Error.TOPIC_AUTHORIZATION_FAILED]),
+            ("delete", [Error.NONE] * 7),
         ):
             if right:
                 self.cli(
@@ -571,7 +602,7 @@ class Offsets(Case):
             ]
             self.assertEqual([row["error_code"] for row in rows] + [self.epoch_end(0)[0], self.delete(0)[0]], expected)
         self.assertEqual(len(records_of(self.fetch(0)["records"])), 6)
-        self.assertEqual(self.fetch(0, topic="missing")["error_code"], 29)
+        self.assertEqual(self.fetch(0, topic="missing")["error_code"], Error.TOPIC_AUTHORIZATION_FAILED)
 
     def epoch_end(self, epoch, version=4, **row):
         topics = [{"topic": "t", "partitions": [{"leader_epoch": epoch, **row}]}]
@@ -593,19 +624,19 @@ class Offsets(Case):
 
     def test_list_offsets(self):
         self.begin()
-        self.assertEqual(pick(self.offset(-3), "error_code", "offset", "timestamp"), (0, -1, -1))
+        self.assertEqual(pick(self.offset(-3), "error_code", "offset", "timestamp"), (Error.NONE, -1, -1))
         for data in timed(10, 20), timed(30, 90, 90, 40), timed(50):
             self.produce(data)
         for version in range(1, 8):
             for timestamp, expected in (-1, (7, -1)), (-2, (0, -1)), (NOW + 11, (1, NOW + 20)), (NOW + 91, (-1, -1)):
                 self.assertEqual(
-                    pick(self.offset(timestamp, version), "error_code", "offset", "timestamp"), (0, *expected)
+                    pick(self.offset(timestamp, version), "error_code", "offset", "timestamp"), (Error.NONE, *expected)
                 )
         self.assertEqual(pick(self.offset(-3), "offset", "timestamp"), (3, NOW + 90))
         for code, answer in (
-            (35, self.offset(-3, 6)),
-            (35, self.offset(-(1 << 63))),
-            (3, self.offset(-1, topic="missing")),
+            (Error.UNSUPPORTED_VERSION, self.offset(-3, 6)),
+            (Error.UNSUPPORTED_VERSION, self.offset(-(1 << 63))),
+            (Error.UNKNOWN_TOPIC_OR_PARTITION, self.offset(-1, topic="missing")),
         ):
             self.assertEqual(pick(answer, "error_code", "offset", "leader_epoch"), (code, -1, -1))
         topics = [
@@ -613,7 +644,7 @@ class Offsets(Case):
         ]
         self.assertEqual(
             [row["error_code"] for row in self.wire.call("ListOffsets", 7, topics=topics)["topics"][0]["partitions"]],
-            [42, 0, 42],
+            [Error.INVALID_REQUEST, Error.NONE, Error.INVALID_REQUEST],
         )
 
     def test_epochs_and_deletion(self):
@@ -629,31 +660,49 @@ class Offsets(Case):
         )
         self.assertEqual(
             [self.offset(-1, current_leader_epoch=epoch)["error_code"] for epoch in (middle, last, last + 1)],
-            [74, 0, 75],
+            [Error.FENCED_LEADER_EPOCH, Error.NONE, Error.UNKNOWN_LEADER_EPOCH],
         )
         for version in range(2, 5):
             self.assertEqual(
                 [self.epoch_end(epoch, version) for epoch in (-1, 0, middle, last, last + 1)],
-                [(0, -1, -1), (0, 0, 2), (0, middle, 4), (0, last, 4), (0, -1, -1)],
+                [
+                    (Error.NONE, -1, -1),
+                    (Error.NONE, 0, 2),
+                    (Error.NONE, middle, 4),
+                    (Error.NONE, last, 4),
+                    (Error.NONE, -1, -1),
+                ],
             )
-        self.assertEqual(self.epoch_end(0, current_leader_epoch=0), (74, -1, -1))
+        self.assertEqual(self.epoch_end(0, current_leader_epoch=0), (Error.FENCED_LEADER_EPOCH, -1, -1))
         self.assertEqual(self.fetch(3, {"last_fetched_epoch": 0})["diverging_epoch"], {"epoch": 0, "end_offset": 2})
         answer = self.wire.call("Fetch", 16, **self.fetch_fields({"current_leader_epoch": 0}))
         row, (node,) = answer["responses"][0]["partitions"][0], answer["node_endpoints"]
         self.assertEqual(
-            (row["error_code"], row["current_leader"]), (74, {"leader_id": node["node_id"], "leader_epoch": last})
+            (row["error_code"], row["current_leader"]),
+            (Error.FENCED_LEADER_EPOCH, {"leader_id": node["node_id"], "leader_epoch": last}),
         )
         self.assertEqual(f"{node['host']}:{node['port']}", self.server.kafka)
 
-        self.assertEqual([self.delete(version + 1, version) for version in range(3)], [(0, 1), (0, 2), (0, 3)])
+        self.assertEqual(
+            [self.delete(version + 1, version) for version in range(3)],
+            [(Error.NONE, 1), (Error.NONE, 2), (Error.NONE, 3)],
+        )
         self.assertEqual(
             [self.delete(1), self.delete(5), self.delete(-2), self.delete(0, topic="missing")],
-            [(0, 3), (1, -1), (1, -1), (3, -1)],
+            [
+                (Error.NONE, 3),
+                (Error.OFFSET_OUT_OF_RANGE, -1),
+                (Error.OFFSET_OUT_OF_RANGE, -1),
+                (Error.UNKNOWN_TOPIC_OR_PARTITION, -1),
+            ],
         )
         self.assertEqual(pick(self.offset(-2), "offset", "leader_epoch"), (3, middle))
-        self.assertEqual((self.epoch_end(0), self.fetch(2)["error_code"], self.delete(-1)), ((0, 0, 3), 1, (0, 4)))
+        self.assertEqual(
+            (self.epoch_end(0), self.fetch(2)["error_code"], self.delete(-1)),
+            ((Error.NONE, 0, 3), Error.OFFSET_OUT_OF_RANGE, (Error.NONE, 4)),
+        )
         self.grpc.create("compacted", config=COMPACT)
-        self.assertEqual(self.delete(0, topic="compacted"), (44, -1))
+        self.assertEqual(self.delete(0, topic="compacted"), (Error.POLICY_VIOLATION, -1))
 
 
 if __name__ == "__main__":

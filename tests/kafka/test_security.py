@@ -21,6 +21,7 @@ import harness
 import kafka
 import kafka_wire
 from kafka_transactions import Producer, codes
+from kafka_wire import Error
 
 PASSWORD = "a secret password"
 SHA_256, SHA_512 = "SCRAM-SHA-256", "SCRAM-SHA-512"
@@ -63,13 +64,13 @@ class Wire(kafka_wire.Connection):
             self.send_frame(data)
             return self.receive_frame()
         answer = self.call("SaslAuthenticate", self.version, auth_bytes=data)
-        if answer["error_code"] != 0:
+        if answer["error_code"] != Error.NONE:
             raise Refused(answer["error_code"], answer["error_message"])
         self.lifetime_ms = answer.get("session_lifetime_ms")
         return answer["auth_bytes"]
 
     def login(self, user, password=PASSWORD, mechanism="PLAIN", handshake=1, nonce=lambda both: both):
-        assert self.handshake(mechanism, handshake) == 0
+        assert self.handshake(mechanism, handshake) == Error.NONE
         if mechanism == "PLAIN":
             assert self.token(f"\0{user}\0{password}".encode()) == b""
             return self
@@ -231,7 +232,7 @@ class Sasl(Case):
                 wire.version = version
                 self.assertEqual(wire.login("admin", mechanism=mechanism, handshake=handshake).rules(), [])
                 self.assertEqual(wire.lifetime_ms, 0 if version > 0 else None)
-        self.assertEqual(wire.handshake("PLAIN"), 34)
+        self.assertEqual(wire.handshake("PLAIN"), Error.ILLEGAL_SASL_STATE)
         self.assertTrue(wire.is_served())
         self.assertTrue(self.connect().login("admin", mechanism=SHA_256, nonce=lambda both: "nonce" + both).is_served())
 
@@ -240,15 +241,18 @@ class Sasl(Case):
         self.assertFalse(self.connect().is_served())
         wire = self.connect()
         self.assertEqual(
-            wire.call("SaslHandshake", 1, mechanism="GSSAPI"), {"error_code": 33, "mechanisms": MECHANISMS}
+            wire.call("SaslHandshake", 1, mechanism="GSSAPI"),
+            {"error_code": Error.UNSUPPORTED_SASL_MECHANISM, "mechanisms": MECHANISMS},
         )
         self.assertTrue(wire.is_closed())
-        self.assertEqual(self.refusal(lambda wire: wire.token(b"\0admin\0" + PASSWORD.encode()))[0], 34)
+        self.assertEqual(
+            self.refusal(lambda wire: wire.token(b"\0admin\0" + PASSWORD.encode()))[0], Error.ILLEGAL_SASL_STATE
+        )
         for mechanism in MECHANISMS:
             for user, password in [("admin", "wrong"), ("nobody", PASSWORD)]:
                 self.assertEqual(
                     self.refusal(lambda wire: wire.login(user, password, mechanism)),
-                    (58, "wrong user name or password"),
+                    (Error.SASL_AUTHENTICATION_FAILED, "wrong user name or password"),
                 )
             with self.assertRaises(kafka_wire.Closed):
                 self.connect().login("admin", "wrong", mechanism, handshake=0)
@@ -262,9 +266,13 @@ class Sasl(Case):
                 b"eve\0admin\0" + PASSWORD.encode(),
                 b"\0admin\0" + PASSWORD.encode() + b"\0",
             ]:
-                self.assertEqual(self.refusal(lambda wire: wire.handshake(mechanism) or wire.token(message))[0], 58)
+                self.assertEqual(
+                    self.refusal(lambda wire: wire.handshake(mechanism) or wire.token(message))[0],
+                    Error.SASL_AUTHENTICATION_FAILED,
+                )
         self.assertEqual(
-            self.refusal(lambda wire: wire.login("admin", mechanism=SHA_256, nonce=lambda both: both + "x"))[0], 58
+            self.refusal(lambda wire: wire.login("admin", mechanism=SHA_256, nonce=lambda both: both + "x"))[0],
+            Error.SASL_AUTHENTICATION_FAILED,
         )
         wire = self.connect()
         wire.handshake(SHA_512)
@@ -315,7 +323,7 @@ class Sasl(Case):
         before = challenge("nobody")
         self.assertEqual(len(before), len(challenge("admin")))
         self.assertNotEqual(before, challenge("somebody"))
-        self.assertEqual(self.admin().set_user("aaron"), 0)
+        self.assertEqual(self.admin().set_user("aaron"), Error.NONE)
         self.host.stop()
         self.host.start()
         self.assertEqual(challenge("nobody"), before)
@@ -323,14 +331,16 @@ class Sasl(Case):
     def test_reauthentication_keeps_the_principal(self):
         self.start("plugins.transport_kafka.reauthentication_ms=3600000")
         wire = self.admin()
-        self.assertEqual((wire.lifetime_ms, wire.set_user("eve")), (3600000, 0))
+        self.assertEqual((wire.lifetime_ms, wire.set_user("eve")), (3600000, Error.NONE))
         self.assertTrue(wire.login("admin", mechanism=SHA_512).is_served())
-        self.assertEqual(self.refusal(lambda wire: wire.login("eve").login("admin"))[0], 58)
+        self.assertEqual(
+            self.refusal(lambda wire: wire.login("eve").login("admin"))[0], Error.SASL_AUTHENTICATION_FAILED
+        )
 
     def test_a_second_login_has_small_messages_too(self):
         self.start("plugins.transport_kafka.reauthentication_ms=3600000", "plugins.transport_kafka.stall_timeout_ms=0")
         wire = self.admin()
-        self.assertEqual(wire.handshake("PLAIN"), 0)
+        self.assertEqual(wire.handshake("PLAIN"), Error.NONE)
         wire.socket.sendall((1 << 20).to_bytes(4, "big"))
         self.assertTrue(wire.is_closed())
 
@@ -345,7 +355,7 @@ class Sasl(Case):
         for mechanism in MECHANISMS:
             self.assertIn("without TLS", self.refusal(lambda wire: wire.login("admin", mechanism=mechanism))[1])
         admin = self.connect(tls=ca.context()).login("admin")
-        self.assertEqual(admin.create(rule(CLUSTER, "kafka-cluster", DESCRIBE, principal="Cert:app")), [0])
+        self.assertEqual(admin.create(rule(CLUSTER, "kafka-cluster", DESCRIBE, principal="Cert:app")), [Error.NONE])
         self.assertEqual(len(self.connect(tls=ca.context(ca.client("app"))).rules()), 1)
         for mechanism in MECHANISMS:
             options = {
@@ -385,23 +395,29 @@ class Credentials(Case):
     def test_a_change_closes_the_connections_of_the_user(self):
         self.start()
         admin = self.admin()
-        self.assertEqual(admin.create(rule(TOPIC, "t", READ)), [0])
-        self.assertEqual(admin.set_user("eve", 2, salt=bytes(512), iterations=8192), 0)
-        self.assertEqual(self.refusal(lambda wire: wire.login("eve", mechanism=SHA_256))[0], 58)
+        self.assertEqual(admin.create(rule(TOPIC, "t", READ)), [Error.NONE])
+        self.assertEqual(admin.set_user("eve", 2, salt=bytes(512), iterations=8192), Error.NONE)
+        self.assertEqual(
+            self.refusal(lambda wire: wire.login("eve", mechanism=SHA_256))[0], Error.SASL_AUTHENTICATION_FAILED
+        )
         wires = [self.connect().login("eve", mechanism=mechanism) for mechanism in ["PLAIN", SHA_512]]
-        self.assertEqual((wires[0].users(), wires[0].set_user("admin")), (31, 31))
-        self.assertEqual(admin.set_user("eve", 1, "new password"), 0)
+        self.assertEqual(
+            (wires[0].users(), wires[0].set_user("admin")),
+            (Error.CLUSTER_AUTHORIZATION_FAILED, Error.CLUSTER_AUTHORIZATION_FAILED),
+        )
+        self.assertEqual(admin.set_user("eve", 1, "new password"), Error.NONE)
         self.assertEqual([wire.is_served() for wire in wires], [False, False])
         self.assertEqual(admin.users(), {"admin": [(1, 4096), (2, 4096)], "eve": [(1, 4096), (2, 8192)]})
         self.assertEqual(
-            admin.users(["eve", "admin", "nobody", "eve"]), {"admin": [(1, 4096), (2, 4096)], "eve": 92, "nobody": 91}
+            admin.users(["eve", "admin", "nobody", "eve"]),
+            {"admin": [(1, 4096), (2, 4096)], "eve": Error.DUPLICATE_RESOURCE, "nobody": Error.RESOURCE_NOT_FOUND},
         )
         self.assertTrue(self.connect().login("eve", "new password").is_served())
         self.assertEqual(
             [admin.alter_users(deletions=[{"name": "eve", "mechanism": 1}])["eve"] for _ in range(2)], [0, 91]
         )
         wire = self.connect().login("eve", mechanism=SHA_512)
-        self.assertEqual(admin.alter_users(deletions=[{"name": "eve", "mechanism": 2}]), {"eve": 0})
+        self.assertEqual(admin.alter_users(deletions=[{"name": "eve", "mechanism": 2}]), {"eve": Error.NONE})
         self.assertEqual(
             (wire.is_served(), list(admin.users()), admin.rules()), (False, ["admin"], [rule(TOPIC, "t", READ)])
         )
@@ -417,10 +433,21 @@ class Credentials(Case):
         ]
         self.assertEqual(
             admin.alter_users(upsertions=wrong, deletions=[{"name": "f", "mechanism": 2}]),
-            {"a": 33, "b": 93, "c": 93, "d": 93, "": 93, "e": 93, "f": 92, "g": 0},
+            {
+                "a": Error.UNSUPPORTED_SASL_MECHANISM,
+                "b": Error.UNACCEPTABLE_CREDENTIAL,
+                "c": Error.UNACCEPTABLE_CREDENTIAL,
+                "d": Error.UNACCEPTABLE_CREDENTIAL,
+                "": Error.UNACCEPTABLE_CREDENTIAL,
+                "e": Error.UNACCEPTABLE_CREDENTIAL,
+                "f": Error.DUPLICATE_RESOURCE,
+                "g": Error.NONE,
+            },
         )
-        self.assertEqual(admin.alter_users(deletions=[{"name": "admin", "mechanism": 1}]), {"admin": 0})
-        self.assertEqual(self.admin().alter_users(deletions=[{"name": "admin", "mechanism": 2}]), {"admin": 42})
+        self.assertEqual(admin.alter_users(deletions=[{"name": "admin", "mechanism": 1}]), {"admin": Error.NONE})
+        self.assertEqual(
+            self.admin().alter_users(deletions=[{"name": "admin", "mechanism": 2}]), {"admin": Error.INVALID_REQUEST}
+        )
 
     def test_a_change_ends_what_the_old_password_has_begun(self):
         self.start("plugins.transport_kafka.stall_timeout_ms=0")
@@ -428,11 +455,11 @@ class Credentials(Case):
         admin.call(
             "CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000
         )
-        self.assertEqual([admin.set_user("eve"), *admin.create(rule(TOPIC, "t", READ))], [0, 0])
+        self.assertEqual([admin.set_user("eve"), *admin.create(rule(TOPIC, "t", READ))], [Error.NONE, Error.NONE])
         sending, fetching, idle = [self.connect().login("eve") for _ in range(3)]
         sending.socket.sendall((1 << 20).to_bytes(4, "big"))
         fetching.send("Fetch", 12, max_wait_ms=600000, min_bytes=1, topics=[{"topic": "t", "partitions": [{}]}])
-        self.assertEqual((admin.set_user("eve", password="new password"), admin.produce()[0]), (0, 0))
+        self.assertEqual((admin.set_user("eve", password="new password"), admin.produce()[0]), (Error.NONE, Error.NONE))
         idle.send("ApiVersions", 0)
         with contextlib.suppress(kafka_wire.Closed):
             self.assertFalse(fetching.receive()["responses"][0]["partitions"][0]["records"])
@@ -441,7 +468,7 @@ class Credentials(Case):
     def test_the_same_settings_again_close_no_connection(self):
         self.start()
         admin = self.admin()
-        self.assertEqual(admin.set_user("eve", 2), 0)
+        self.assertEqual(admin.set_user("eve", 2), Error.NONE)
         eve = self.connect().login("eve", mechanism=SHA_512)
         for _ in range(2):
             self.assertEqual(
@@ -450,7 +477,7 @@ class Credentials(Case):
                     *admin.create(rule(TOPIC, "t", READ)),
                     admin.set_quota({"user": "eve"}, producer_byte_rate=9),
                 ],
-                [0] * 3,
+                [Error.NONE] * 3,
             )
             self.own(
                 "user", "create", "eve", "--replace", "--new-password-file", self.path("password")
@@ -461,13 +488,19 @@ class Credentials(Case):
     def test_a_user_with_two_passwords(self):
         self.start()
         admin = self.admin()
-        self.assertEqual([admin.set_user("eve", 1, "other password"), admin.set_user("eve", 2)], [0, 0])
+        self.assertEqual(
+            [admin.set_user("eve", 1, "other password"), admin.set_user("eve", 2)], [Error.NONE, Error.NONE]
+        )
         eve = self.connect().login("eve")
-        self.assertEqual([admin.set_user("eve", 2), admin.set_user("eve", 1, "other password")], [0, 0])
+        self.assertEqual(
+            [admin.set_user("eve", 2), admin.set_user("eve", 1, "other password")], [Error.NONE, Error.NONE]
+        )
         self.assertTrue(eve.is_served() and self.connect().login("eve").is_served())
         self.own("user", "create", "eve", "--replace", "--new-password-file", self.path("password"))
         self.assertFalse(eve.is_served())
-        self.assertEqual(self.refusal(lambda wire: wire.login("eve", "other password", SHA_256))[0], 58)
+        self.assertEqual(
+            self.refusal(lambda wire: wire.login("eve", "other password", SHA_256))[0], Error.SASL_AUTHENTICATION_FAILED
+        )
 
     def test_new_entries_wait_for_the_feature_level(self):
         self.start(level=2)
@@ -476,11 +509,18 @@ class Credentials(Case):
             self.skipTest("only a build with fault points can run at an older level")
         self.own("user", "create", "admin", "--replace", "--new-password-file", self.path("password"))
         self.assertEqual(admin.users(), {"admin": [(1, 4096)]})
-        self.assertEqual(admin.create(rule(TOPIC, "t", ALL)) + admin.create(rule(TOPIC, "t", ALTER_CONFIGS)), [0, 35])
         self.assertEqual(
-            admin.create(rule(TOPIC, "__t", ALL)) + admin.create(rule(TOPIC, "__t", ALL, PREFIXED)), [0, 35]
+            admin.create(rule(TOPIC, "t", ALL)) + admin.create(rule(TOPIC, "t", ALTER_CONFIGS)),
+            [Error.NONE, Error.UNSUPPORTED_VERSION],
         )
-        self.assertEqual((admin.set_user("eve"), admin.set_quota({"user": "eve"}, producer_byte_rate=1)), (35, 35))
+        self.assertEqual(
+            admin.create(rule(TOPIC, "__t", ALL)) + admin.create(rule(TOPIC, "__t", ALL, PREFIXED)),
+            [Error.NONE, Error.UNSUPPORTED_VERSION],
+        )
+        self.assertEqual(
+            (admin.set_user("eve"), admin.set_quota({"user": "eve"}, producer_byte_rate=1)),
+            (Error.UNSUPPORTED_VERSION, Error.UNSUPPORTED_VERSION),
+        )
         self.host.stop()
         self.host.prefix = []
         self.host.start()
@@ -511,26 +551,29 @@ class Acls(Case):
         admin.call(
             "CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000
         )
-        self.assertEqual([admin.set_user("eve"), *admin.create(rule(TOPIC, "t", READ, principal="User:eve"))], [0, 0])
+        self.assertEqual(
+            [admin.set_user("eve"), *admin.create(rule(TOPIC, "t", READ, principal="User:eve"))],
+            [Error.NONE, Error.NONE],
+        )
         eve, epochs = self.connect().login("eve", mechanism=SHA_256), itertools.count(1)
         first = eve.call("Fetch", 12, session_epoch=0, topics=[{"topic": "t", "partitions": [{}]}])
-        self.assertEqual(first["responses"][0]["partitions"][0]["error_code"], 0)
+        self.assertEqual(first["responses"][0]["partitions"][0]["error_code"], Error.NONE)
         admin.delete(acl_filter())
         topics = harness.until(
             "the row is reported",
             lambda: eve.call("Fetch", 12, session_id=first["session_id"], session_epoch=next(epochs))["responses"],
         )
-        self.assertEqual(topics[0]["partitions"][0]["error_code"], 29)
+        self.assertEqual(topics[0]["partitions"][0]["error_code"], Error.TOPIC_AUTHORIZATION_FAILED)
 
     def test_rules_are_listed_as_they_were_created(self):
         self.start()
         admin = self.admin()
         for version in kafka_wire.versions("CreateAcls"):
-            self.assertEqual(admin.create(*self.RULES, version=version), [0] * len(self.RULES))
+            self.assertEqual(admin.create(*self.RULES, version=version), [Error.NONE] * len(self.RULES))
             self.assertEqual(admin.rules(version), sorted(self.RULES))
             self.assertEqual(
                 admin.delete(acl_filter(GROUP), acl_filter(pattern=0), acl_filter(), version=version),
-                [[self.RULES[4]], 42, sorted(self.RULES)],
+                [[self.RULES[4]], Error.INVALID_REQUEST, sorted(self.RULES)],
             )
             self.assertEqual(admin.rules(version), [])
         wrong = [
@@ -547,7 +590,9 @@ class Acls(Case):
             rule(TOPIC, "t", READ, principal="eve"),
             rule(GROUP, "g", WRITE),
         ]
-        self.assertEqual(admin.create(*wrong, *self.RULES), [42] * len(wrong) + [0] * len(self.RULES))
+        self.assertEqual(
+            admin.create(*wrong, *self.RULES), [Error.INVALID_REQUEST] * len(wrong) + [Error.NONE] * len(self.RULES)
+        )
         for fields, rows in [
             ({"name": "orders"}, [0, 1, 4]),
             ({"name": "ord"}, [2]),
@@ -565,23 +610,32 @@ class Acls(Case):
         ]:
             self.assertEqual(admin.rules(**fields), sorted(self.RULES[row] for row in rows), fields)
         many = [rule(TOPIC, f"t{i}", READ, principal="User:many") for i in range(1100)]
-        self.assertEqual(admin.create(*many), [0] * len(many))
+        self.assertEqual(admin.create(*many), [Error.NONE] * len(many))
         self.assertEqual(admin.delete(acl_filter(principal="User:many")), [sorted(many)])
         self.assertEqual((admin.create(), admin.delete(), admin.rules()), ([], [], sorted(self.RULES)))
 
     def test_rights(self):
         self.start()
         admin = self.admin()
-        self.assertEqual(admin.create(*self.RULES) + [admin.set_user("eve")], [0] * (len(self.RULES) + 1))
+        self.assertEqual(admin.create(*self.RULES) + [admin.set_user("eve")], [Error.NONE] * (len(self.RULES) + 1))
         eve = self.connect().login("eve")
-        self.assertEqual((eve.rules(), eve.quotas(), eve.produce("other")[0]), (31, 31, 29))
+        self.assertEqual(
+            (eve.rules(), eve.quotas(), eve.produce("other")[0]),
+            (Error.CLUSTER_AUTHORIZATION_FAILED, Error.CLUSTER_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED),
+        )
         admin.create(rule(CLUSTER, "kafka-cluster", DESCRIBE_CONFIGS))
         self.assertEqual(
-            (eve.rules(), eve.quotas(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)), (31, {}, 31)
+            (eve.rules(), eve.quotas(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)),
+            (Error.CLUSTER_AUTHORIZATION_FAILED, {}, Error.CLUSTER_AUTHORIZATION_FAILED),
         )
         admin.create(rule(CLUSTER, "kafka-cluster", ALL))
-        self.assertEqual((eve.rules(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)), (admin.rules(), 0))
-        self.assertEqual((eve.create(rule(TOPIC, "*", ALL)), eve.delete(acl_filter())), ([31], [31]))
+        self.assertEqual(
+            (eve.rules(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)), (admin.rules(), Error.NONE)
+        )
+        self.assertEqual(
+            (eve.create(rule(TOPIC, "*", ALL)), eve.delete(acl_filter())),
+            ([Error.CLUSTER_AUTHORIZATION_FAILED], [Error.CLUSTER_AUTHORIZATION_FAILED]),
+        )
 
     def test_rights_of_transactions(self):
         self.start()
@@ -592,47 +646,59 @@ class Acls(Case):
             topics=[{"name": name, "num_partitions": 1, "replication_factor": 1} for name in ("t", "secret")],
         )
         self.assertEqual(
-            admin.create(rule(TOPIC, "t", ALL), rule(GROUP, "g", READ)) + [admin.set_user("eve")], [0, 0, 0]
+            admin.create(rule(TOPIC, "t", ALL), rule(GROUP, "g", READ)) + [admin.set_user("eve")],
+            [Error.NONE, Error.NONE, Error.NONE],
         )
         theirs, producer = Producer(admin, "theirs", True).start(), Producer(
             self.connect().login("eve"), "pay-1", False
         )
-        self.assertEqual(producer.find() + producer.init() + producer.add(("t", 0)) + producer.end(True), [53] * 4)
-        self.assertEqual((admin.create(pay), admin.rules(resource=TRANSACTIONAL_ID)), ([0], [pay]))
-        producer.start()
-        self.assertEqual(producer.add(("t", 0), ("secret", 0)) + producer.produce("secret", 0, b"x"), [55, 29, 29])
-        self.assertEqual(producer.add_group("theirs") + producer.commit_offsets("theirs", ("t", 0, 1)), [30, 30])
         self.assertEqual(
-            producer.add_group("g") + producer.commit_offsets("g", ("t", 0, 1), ("secret", 0, 1)), [0, 29, 29]
+            producer.find() + producer.init() + producer.add(("t", 0)) + producer.end(True),
+            [Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED] * 4,
+        )
+        self.assertEqual((admin.create(pay), admin.rules(resource=TRANSACTIONAL_ID)), ([Error.NONE], [pay]))
+        producer.start()
+        self.assertEqual(
+            producer.add(("t", 0), ("secret", 0)) + producer.produce("secret", 0, b"x"),
+            [Error.OPERATION_NOT_ATTEMPTED, Error.TOPIC_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED],
+        )
+        self.assertEqual(
+            producer.add_group("theirs") + producer.commit_offsets("theirs", ("t", 0, 1)),
+            [Error.GROUP_AUTHORIZATION_FAILED, Error.GROUP_AUTHORIZATION_FAILED],
+        )
+        self.assertEqual(
+            producer.add_group("g") + producer.commit_offsets("g", ("t", 0, 1), ("secret", 0, 1)),
+            [Error.NONE, Error.TOPIC_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED],
         )
         self.assertEqual(
             (
                 producer.call("ListTransactions"),
                 [row["transactional_id"] for row in producer.answer["transaction_states"]],
             ),
-            ([0], ["pay-1"]),
+            ([Error.NONE], ["pay-1"]),
         )
         topics = [{"name": "secret", "partition_indexes": [0]}]
         self.assertEqual(
             producer.call("DescribeProducers", topics=topics)
             + producer.call("WriteTxnMarkers", markers=[{"topics": topics}]),
-            [29, 31],
+            [Error.TOPIC_AUTHORIZATION_FAILED, Error.CLUSTER_AUTHORIZATION_FAILED],
         )
         theirs.wire = producer.wire
         self.assertEqual(
-            theirs.produce("t", 0, b"x") + theirs.commit_offsets("g", ("t", 0, 1)) + codes(theirs.state()), [53] * 3
+            theirs.produce("t", 0, b"x") + theirs.commit_offsets("g", ("t", 0, 1)) + codes(theirs.state()),
+            [Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED] * 3,
         )
         theirs.id = producer.id  # their producer id under eve's name
-        self.assertEqual(theirs.produce("t", 0, b"x"), [49])
+        self.assertEqual(theirs.produce("t", 0, b"x"), [Error.INVALID_PRODUCER_ID_MAPPING])
 
     def test_a_denial_hides_settings_from_grpc_too(self):
         self.start()
         admin = self.admin()
-        self.assertEqual(admin.create(rule(TOPIC, "t", ALL)) + [admin.set_user("eve")], [0, 0])
+        self.assertEqual(admin.create(rule(TOPIC, "t", ALL)) + [admin.set_user("eve")], [Error.NONE, Error.NONE])
         options = ["--allow-plaintext", "--user", "eve", "--password-file", self.path("password"), "--json"]
         self.cli(self.host, "create-topic", "t", options=options)
         self.assertIn("retention.ms", str(self.cli(self.host, "describe-topic", "t", options=options).json))
-        self.assertEqual(admin.create(rule(TOPIC, "t", DESCRIBE_CONFIGS, permission=DENY)), [0])
+        self.assertEqual(admin.create(rule(TOPIC, "t", DESCRIBE_CONFIGS, permission=DENY)), [Error.NONE])
         self.assertNotIn("retention.ms", str(self.cli(self.host, "describe-topic", "t", options=options).json))
 
 
@@ -650,7 +716,7 @@ class KafkasMeaning(Case):
         )["topics"]
         return (
             {bit for bit in range(13) if row["topic_authorized_operations"] >> bit & 1}
-            if row["error_code"] != 29
+            if row["error_code"] != Error.TOPIC_AUTHORIZATION_FAILED
             else set()
         )
 
@@ -675,22 +741,22 @@ class KafkasMeaning(Case):
         admin.call(
             "CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000
         )
-        self.assertEqual(admin.set_user("eve"), 0)
+        self.assertEqual(admin.set_user("eve"), Error.NONE)
         eve = self.connect().login("eve")
 
         def only(*fields):
             admin.delete(acl_filter())
-            self.assertEqual(admin.create(rule(*fields)), [0])
+            self.assertEqual(admin.create(rule(*fields)), [Error.NONE])
 
         for operation, settings in [
-            (READ, [29, 29]),
-            (WRITE, [29, 29]),
-            (CREATE, [29, 29]),
-            (DELETE, [29, 29]),
-            (DESCRIBE, [29, 29]),
-            (DESCRIBE_CONFIGS, [0, 29]),
-            (ALTER_CONFIGS, [0, 0]),
-            (ALTER, [29, 29]),
+            (READ, [Error.TOPIC_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED]),
+            (WRITE, [Error.TOPIC_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED]),
+            (CREATE, [Error.TOPIC_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED]),
+            (DELETE, [Error.TOPIC_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED]),
+            (DESCRIBE, [Error.TOPIC_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED]),
+            (DESCRIBE_CONFIGS, [Error.NONE, Error.TOPIC_AUTHORIZATION_FAILED]),
+            (ALTER_CONFIGS, [Error.NONE, Error.NONE]),
+            (ALTER, [Error.TOPIC_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED]),
         ]:
             only(TOPIC, "t", operation)
             visible = set() if operation in (CREATE, DESCRIBE_CONFIGS, ALTER_CONFIGS) else {operation, DESCRIBE}
@@ -698,30 +764,34 @@ class KafkasMeaning(Case):
         grown = eve.call(
             "CreatePartitions", 3, topics=[{"name": "t", "count": 2, "assignments": None}], timeout_ms=600000
         )
-        self.assertEqual(grown["results"][0]["error_code"], 0)
+        self.assertEqual(grown["results"][0]["error_code"], Error.NONE)
         only(TOPIC, "new", CREATE)
         (created,) = eve.call(
             "CreateTopics", 5, topics=[{"name": "new", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000
         )["topics"]
-        self.assertEqual((created["error_code"], created["topic_config_error_code"]), (0, 29))
+        self.assertEqual(
+            (created["error_code"], created["topic_config_error_code"]), (Error.NONE, Error.TOPIC_AUTHORIZATION_FAILED)
+        )
         for operation, settings in [
-            (DESCRIBE, [31, 31]),
-            (ALTER, [31, 31]),
-            (DESCRIBE_CONFIGS, [0, 31]),
-            (ALTER_CONFIGS, [0, 0]),
+            (DESCRIBE, [Error.CLUSTER_AUTHORIZATION_FAILED, Error.CLUSTER_AUTHORIZATION_FAILED]),
+            (ALTER, [Error.CLUSTER_AUTHORIZATION_FAILED, Error.CLUSTER_AUTHORIZATION_FAILED]),
+            (DESCRIBE_CONFIGS, [Error.NONE, Error.CLUSTER_AUTHORIZATION_FAILED]),
+            (ALTER_CONFIGS, [Error.NONE, Error.NONE]),
         ]:
             only(CLUSTER, "kafka-cluster", operation)
             self.assertEqual(self.settings(eve, 4, ""), settings, operation)
         for operation in (DESCRIBE_CONFIGS, ALTER_CONFIGS):
             only(GROUP, "g", operation)
-            self.assertEqual(eve.call("DescribeGroups", 5, groups=["g"])["groups"][0]["error_code"], 30)
+            self.assertEqual(
+                eve.call("DescribeGroups", 5, groups=["g"])["groups"][0]["error_code"], Error.GROUP_AUTHORIZATION_FAILED
+            )
             only(TRANSACTIONAL_ID, "pay", operation)
-            self.assertEqual(Producer(eve, "pay", False).find(), [53])
+            self.assertEqual(Producer(eve, "pay", False).find(), [Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED])
 
     def test_other_rules_keep_their_meaning_and_new_ones_wait_for_the_level(self):
         self.start(level=4)
         admin, stored, new = self.admin(), rule(TOPIC, "stored", ALTER), rule(TOPIC, "new", ALTER)
-        self.assertEqual(admin.set_user("eve"), 0)
+        self.assertEqual(admin.set_user("eve"), Error.NONE)
         self.own("acl", "add", "--principal", "eve", "--allow", "alter", "--topic", "stored")
         rules = [
             stored,
@@ -732,13 +802,24 @@ class KafkasMeaning(Case):
             rule(TOPIC, "x", READ, principal="User:*", permission=DENY),
             rule(GROUP, "g", READ, principal="Oidc:app"),
         ]
-        self.assertEqual([admin.create(each)[0] for each in rules], [0, 0, 0, 35, 35, 35, 35])
+        self.assertEqual(
+            [admin.create(each)[0] for each in rules],
+            [
+                Error.NONE,
+                Error.NONE,
+                Error.NONE,
+                Error.UNSUPPORTED_VERSION,
+                Error.UNSUPPORTED_VERSION,
+                Error.UNSUPPORTED_VERSION,
+                Error.UNSUPPORTED_VERSION,
+            ],
+        )
         self.host.stop()
         self.host.prefix = []
         self.host.start()
         self.own("cluster", "finalize-upgrade")
         admin, eve = self.admin(), self.connect().login("eve")
-        self.assertEqual(admin.create(stored, new), [0, 0])
+        self.assertEqual(admin.create(stored, new), [Error.NONE, Error.NONE])
         wide = {ALTER, DESCRIBE, ALTER_CONFIGS, DESCRIBE_CONFIGS}
         self.assertEqual([self.operations(eve, name) for name in ("stored", "new")], [wide, {ALTER, DESCRIBE}])
         self.own("acl", "add", "--principal", "eve", "--allow", "alter", "--topic", "new")
@@ -758,7 +839,7 @@ class KafkasMeaning(Case):
                 rule(TOPIC, "all", ALL, principal="User:*", permission=DENY),
                 rule(TOPIC, "anonymous", ALL, principal="User:ANONYMOUS", permission=DENY),
             ),
-            [0] * 4,
+            [Error.NONE] * 4,
         )
         self.own("acl", "add", "--principal", "User:*", "--deny", "all", "--topic", "own")
         self.assertEqual(
@@ -784,7 +865,7 @@ class KafkasMeaning(Case):
             except urllib.error.HTTPError as error:
                 http = error.close()
             return [
-                self.connect(tls=ca.context(pair)).rules() != 31,
+                self.connect(tls=ca.context(pair)).rules() != Error.CLUSTER_AUTHORIZATION_FAILED,
                 self.cli(self.host, "cluster", options=options, status=None).status == 0,
                 bool(http),
             ]
@@ -807,7 +888,7 @@ class KafkasMeaning(Case):
         self.assertEqual(
             admin.create(rule(TOPIC, "t", WRITE, principal="Cert:app"))
             + [admin.set_quota({"user": "Cert:app"}, producer_byte_rate=1000)],
-            [0, 0],
+            [Error.NONE, Error.NONE],
         )
         producer_id = harness.until(
             "an ID", lambda: max(before.call("InitProducerId", 4, transactional_id=None)["producer_id"], 0)
@@ -819,7 +900,7 @@ class KafkasMeaning(Case):
                     for name in (subject, "User:CN=app", "User:CN=*", "User:O=\u00e4")
                 )
             ),
-            [0, 0, 42, 42],
+            [Error.NONE, Error.NONE, Error.INVALID_REQUEST, Error.INVALID_REQUEST],
         )
         self.assertEqual((statuses(ours), statuses(theirs), before.is_served()), ([True] * 3, [False] * 3, False))
         partition = {
@@ -831,10 +912,10 @@ class KafkasMeaning(Case):
         )
         self.assertEqual(
             (answer["responses"][0]["partition_responses"][0]["error_code"], answer["throttle_time_ms"] > 0),
-            (0, True),
+            (Error.NONE, True),
             "it keeps the rules, producer IDs and quota of Cert:app",
         )
-        self.assertEqual(admin.create(rule(TOPIC, "t", ALL, principal=subject, permission=DENY)), [0])
+        self.assertEqual(admin.create(rule(TOPIC, "t", ALL, principal=subject, permission=DENY)), [Error.NONE])
         self.assertEqual(
             [self.operations(self.connect(tls=ca.context(pair)), "t") for pair in (ours, theirs)],
             [set(), {WRITE, DESCRIBE}],
@@ -858,8 +939,10 @@ class Cluster(Case, cluster.ClusterCase):
         for node in nodes.running:
             harness.until("the superuser's second verifier", lambda: logs_in(node, "admin"))
         admins = [self.enterContext(Wire(node.kafka)).login("admin") for node in nodes.running]
-        harness.until("the user is created", lambda: admins[0].set_user("eve", 2) == 0)
-        harness.until("the quota is stored", lambda: admins[1].set_quota({"user": "eve"}, consumer_byte_rate=5) == 0)
+        harness.until("the user is created", lambda: admins[0].set_user("eve", 2) == Error.NONE)
+        harness.until(
+            "the quota is stored", lambda: admins[1].set_quota({"user": "eve"}, consumer_byte_rate=5) == Error.NONE
+        )
         harness.until("another node has the quota", lambda: admins[2].quotas() == {("user", "eve"): {FETCH_RATE: 5}})
         eve = self.enterContext(Wire(nodes[3].kafka)).login("eve", mechanism=SHA_512)
         harness.until(
@@ -878,18 +961,21 @@ class OpenNode(Case):
         wire = self.connect()
         self.assertEqual(
             (wire.handshake("PLAIN"), wire.rules(), wire.create(rule(TOPIC, "t", READ)), wire.delete(acl_filter())),
-            (34, 54, [54], [54]),
+            (Error.ILLEGAL_SASL_STATE, Error.SECURITY_DISABLED, [Error.SECURITY_DISABLED], [Error.SECURITY_DISABLED]),
         )
-        self.assertEqual((wire.users(), wire.users(["eve"]), wire.set_user("eve")), ({}, {"eve": 91}, 54))
+        self.assertEqual(
+            (wire.users(), wire.users(["eve"]), wire.set_user("eve")),
+            ({}, {"eve": Error.RESOURCE_NOT_FOUND}, Error.SECURITY_DISABLED),
+        )
         self.host.wait_log("sasl_refused")
 
     def test_quotas_of_time_and_of_topic_changes(self):
         wire = self.connect()
         self.assertEqual(
-            wire.set_quota({"client-id": "busy"}, request_percentage=0.5, controller_mutation_rate=None), 0
+            wire.set_quota({"client-id": "busy"}, request_percentage=0.5, controller_mutation_rate=None), Error.NONE
         )
-        self.assertEqual(wire.set_quota({"client-id": "maker"}, controller_mutation_rate=0.001), 0)
-        self.assertEqual(wire.set_quota({"client-id": "maker"}, producer_byte_rate=7), 0)
+        self.assertEqual(wire.set_quota({"client-id": "maker"}, controller_mutation_rate=0.001), Error.NONE)
+        self.assertEqual(wire.set_quota({"client-id": "maker"}, producer_byte_rate=7), Error.NONE)
         self.assertEqual(
             wire.quotas(),
             {
@@ -897,7 +983,7 @@ class OpenNode(Case):
                 ("client-id", "maker"): {"controller_mutation_rate": 0.001, PRODUCE_RATE: 7},
             },
         )
-        for name, code in [("a", 0), ("b", 89)]:
+        for name, code in [("a", Error.NONE), ("b", Error.THROTTLING_QUOTA_EXCEEDED)]:
             answer = self.connect(client_id="maker").call(
                 "CreateTopics", 6, topics=[{"name": name, "num_partitions": 1, "replication_factor": 1}]
             )
@@ -914,10 +1000,12 @@ class OpenNode(Case):
         wire = self.connect()
         self.cli(self.host, "create-topic", "--name", "t")
         for version, entity in enumerate([{"user": "eve"}, {"user": None}]):
-            self.assertEqual(wire.set_quota(entity, version, producer_byte_rate=2.0**63, consumer_byte_rate=1e9), 0)
-        self.assertEqual(wire.set_quota({"user": "eve"}, producer_byte_rate=None), 0)
-        self.assertEqual(wire.set_quota({"client-id": "slow"}, producer_byte_rate=1), 0)
-        self.assertEqual(wire.set_quota({"client-id": None}, validate_only=True, producer_byte_rate=1), 0)
+            self.assertEqual(
+                wire.set_quota(entity, version, producer_byte_rate=2.0**63, consumer_byte_rate=1e9), Error.NONE
+            )
+        self.assertEqual(wire.set_quota({"user": "eve"}, producer_byte_rate=None), Error.NONE)
+        self.assertEqual(wire.set_quota({"client-id": "slow"}, producer_byte_rate=1), Error.NONE)
+        self.assertEqual(wire.set_quota({"client-id": None}, validate_only=True, producer_byte_rate=1), Error.NONE)
         for entity in [
             {},
             {"user": "a", "client-id": "b"},
@@ -926,13 +1014,13 @@ class OpenNode(Case):
             {"client-id": "*"},
             {"client-id": "a\tb"},
         ]:
-            self.assertEqual(wire.set_quota(entity, producer_byte_rate=1), 42, entity)
+            self.assertEqual(wire.set_quota(entity, producer_byte_rate=1), Error.INVALID_REQUEST, entity)
         for rates in [
             {"connection_creation_rate": 1},
             {"request_percentage": -1},
             *({PRODUCE_RATE: value} for value in [0, -1, 1.5, 1e30, float("nan")]),
         ]:
-            self.assertEqual(wire.set_quota({"user": "a"}, **rates), 42, rates)
+            self.assertEqual(wire.set_quota({"user": "a"}, **rates), Error.INVALID_REQUEST, rates)
         self.host.stop()
         self.host.start()
         wire = self.connect()
@@ -941,7 +1029,7 @@ class OpenNode(Case):
         self.assertEqual(wire.quotas(version=1), {**eve, **slow, **default})
         self.assertEqual(
             [wire.quotas(("user", *match)) for match in [(0, "eve"), (1, None), (2, None), (0, None)]],
-            [eve, default, {**eve, **default}, 42],
+            [eve, default, {**eve, **default}, Error.INVALID_REQUEST],
         )
         self.assertEqual(
             [
@@ -949,13 +1037,13 @@ class OpenNode(Case):
                 wire.quotas(("user", 2, None), ("client-id", 2, None)),
                 wire.quotas(("x", 2, None)),
             ],
-            [{}, {}, 35],
+            [{}, {}, Error.UNSUPPORTED_VERSION],
         )
-        harness.until("the partition", lambda: wire.produce() == (0, 0))
+        harness.until("the partition", lambda: wire.produce() == (Error.NONE, 0))
         code, delay_ms = self.connect(client_id="slow").produce(size=100000)
-        self.assertEqual((code, delay_ms > 0), (0, True))
-        self.assertEqual(wire.set_quota({"client-id": "slow"}, producer_byte_rate=None), 0)
-        self.assertEqual(self.connect(client_id="slow").produce(size=100000), (0, 0))
+        self.assertEqual((code, delay_ms > 0), (Error.NONE, True))
+        self.assertEqual(wire.set_quota({"client-id": "slow"}, producer_byte_rate=None), Error.NONE)
+        self.assertEqual(self.connect(client_id="slow").produce(size=100000), (Error.NONE, 0))
         self.assertEqual(self.host.events("users_ignored"), [])
 
 

@@ -11,7 +11,7 @@ import harness
 import kafka_wire
 from cluster import ClusterCase
 from confluent_kafka import KafkaException, admin
-from kafka_wire import NO_UUID, versions
+from kafka_wire import NO_UUID, Error, versions
 
 TOPIC, BROKER = 2, 4
 SET, DELETE, APPEND, SUBTRACT = range(4)
@@ -139,7 +139,7 @@ class OneNode(harness.TestCase):
         wire = self.wire
         for version in versions("CreateTopics"):
             row = wire.create(f"t{version - 1}", {"retention.ms": "70000"}, partitions=2, version=version)
-            self.assertEqual((row["error_code"], row["error_message"]), (0, None))
+            self.assertEqual((row["error_code"], row["error_message"]), (Error.NONE, None))
             if version >= 5:
                 self.assertEqual((row["num_partitions"], row["replication_factor"]), (2, 1))
                 self.assertEqual(
@@ -148,12 +148,12 @@ class OneNode(harness.TestCase):
                 )
                 self.assertEqual({c["name"] for c in row["configs"]}, set(wire.describe("t1")))
         for version in versions("CreatePartitions"):
-            self.assertEqual(wire.grow("t1", 3 + version, version=version), 0)
+            self.assertEqual(wire.grow("t1", 3 + version, version=version), Error.NONE)
         for version in versions("AlterConfigs"):
-            self.assertEqual(wire.replace("t1", {"segment.ms": f"1{version}"}, version=version), 0)
+            self.assertEqual(wire.replace("t1", {"segment.ms": f"1{version}"}, version=version), Error.NONE)
             self.assertEqual(wire.values("t1"), {"segment.ms": f"1{version}"})
         for version in versions("IncrementalAlterConfigs"):
-            self.assertEqual(wire.update("t1", (SET, "retention.ms", f"2{version}"), version=version), 0)
+            self.assertEqual(wire.update("t1", (SET, "retention.ms", f"2{version}"), version=version), Error.NONE)
             self.assertEqual(wire.values("t1"), {"segment.ms": "12", "retention.ms": f"2{version}"})
         for version in versions("DescribeConfigs"):
             rows = wire.describe(
@@ -168,35 +168,39 @@ class OneNode(harness.TestCase):
                 self.assertEqual(rows["segment.ms"]["config_type"], 5)
                 self.assertIn("segment", rows["segment.ms"]["documentation"])
         for version in versions("DeleteTopics"):
-            self.assertEqual([wire.delete(f"t{version}", version=version)["error_code"] for _ in range(2)], [0, 3])
+            self.assertEqual(
+                [wire.delete(f"t{version}", version=version)["error_code"] for _ in range(2)],
+                [Error.NONE, Error.UNKNOWN_TOPIC_OR_PARTITION],
+            )
 
     def test_topics(self):
         wire = self.wire
         row = wire.create("t", partitions=3, validate_only=True)
         self.assertEqual(
-            (row["error_code"], row["num_partitions"], row["topic_id"], wire.describe("t")), (0, 3, NO_UUID, 3)
+            (row["error_code"], row["num_partitions"], row["topic_id"], wire.describe("t")),
+            (Error.NONE, 3, NO_UUID, Error.UNKNOWN_TOPIC_OR_PARTITION),
         )
         created = wire.create("t", lists=[(1, [1]), (0, [1])])
-        self.assertEqual((created["error_code"], created["num_partitions"]), (0, 2))
+        self.assertEqual((created["error_code"], created["num_partitions"]), (Error.NONE, 2))
         for code, request in [
-            (36, topic("t", replication=3)),
-            (17, topic("a b")),
-            (17, topic("")),
-            (17, topic("__transaction_state")),
-            (37, topic("u", partitions=0)),
-            (38, topic("u", replication=0)),
-            (38, topic("u", replication=2)),
-            (44, topic("u", partitions=2**31 - 1)),
-            (42, topic("u", partitions=1, lists=[(0, [1])])),
-            (40, topic("u", {"other": "1"})),
-            (40, topic("u", {"retention.ms": None})),
-            (40, topic("u", {"retention.ms": "x"})),
-            (40, topic("u", {"remote.storage.enable": "true"})),
-            (40, topic("u", {"retention.ms": "1" * 5000})),
-            (40, topic("u", {"leader.replication.throttled.rate": "1"})),
-            (40, topic("u", {str(i): "" for i in range(70)})),
+            (Error.TOPIC_ALREADY_EXISTS, topic("t", replication=3)),
+            (Error.INVALID_TOPIC_EXCEPTION, topic("a b")),
+            (Error.INVALID_TOPIC_EXCEPTION, topic("")),
+            (Error.INVALID_TOPIC_EXCEPTION, topic("__transaction_state")),
+            (Error.INVALID_PARTITIONS, topic("u", partitions=0)),
+            (Error.INVALID_REPLICATION_FACTOR, topic("u", replication=0)),
+            (Error.INVALID_REPLICATION_FACTOR, topic("u", replication=2)),
+            (Error.POLICY_VIOLATION, topic("u", partitions=2**31 - 1)),
+            (Error.INVALID_REQUEST, topic("u", partitions=1, lists=[(0, [1])])),
+            (Error.INVALID_CONFIG, topic("u", {"other": "1"})),
+            (Error.INVALID_CONFIG, topic("u", {"retention.ms": None})),
+            (Error.INVALID_CONFIG, topic("u", {"retention.ms": "x"})),
+            (Error.INVALID_CONFIG, topic("u", {"remote.storage.enable": "true"})),
+            (Error.INVALID_CONFIG, topic("u", {"retention.ms": "1" * 5000})),
+            (Error.INVALID_CONFIG, topic("u", {"leader.replication.throttled.rate": "1"})),
+            (Error.INVALID_CONFIG, topic("u", {str(i): "" for i in range(70)})),
             *(
-                (39, topic("u", lists=lists))
+                (Error.INVALID_REPLICA_ASSIGNMENT, topic("u", lists=lists))
                 for lists in (
                     [(0, [2])],
                     [(0, [1, 1])],
@@ -212,10 +216,15 @@ class OneNode(harness.TestCase):
                 row = wire.call("CreateTopics", 7, topics=[request])["topics"][0]
                 self.assertEqual(row["error_code"], code, row["error_message"])
         rows = wire.call("CreateTopics", 7, topics=[topic("a"), topic("b"), topic("a")])["topics"]
-        self.assertEqual([(row["name"], row["error_code"]) for row in rows], [("a", 42), ("b", 0)])
+        self.assertEqual(
+            [(row["name"], row["error_code"]) for row in rows], [("a", Error.INVALID_REQUEST), ("b", Error.NONE)]
+        )
 
-        self.assertEqual([wire.grow("t", count) for count in (-1, 1, 2)], [37] * 3)
-        self.assertEqual([wire.grow("t", 4, lists) for lists in ([], [[1]], [[1], [2]], [[1, 1], [1, 1]])], [39] * 4)
+        self.assertEqual([wire.grow("t", count) for count in (-1, 1, 2)], [Error.INVALID_PARTITIONS] * 3)
+        self.assertEqual(
+            [wire.grow("t", 4, lists) for lists in ([], [[1]], [[1], [2]], [[1, 1], [1, 1]])],
+            [Error.INVALID_REPLICA_ASSIGNMENT] * 4,
+        )
         self.assertEqual(
             [
                 wire.grow("missing", 4),
@@ -223,15 +232,18 @@ class OneNode(harness.TestCase):
                 wire.grow("t", 4, [[1], [1]]),
                 wire.grow("t", 4),
             ],
-            [3, 0, 0, 37],
+            [Error.UNKNOWN_TOPIC_OR_PARTITION, Error.NONE, Error.NONE, Error.INVALID_PARTITIONS],
         )
 
-        self.assertEqual([wire.delete()["error_code"], wire.delete("t", created["topic_id"])["error_code"]], [42, 42])
+        self.assertEqual(
+            [wire.delete()["error_code"], wire.delete("t", created["topic_id"])["error_code"]],
+            [Error.INVALID_REQUEST, Error.INVALID_REQUEST],
+        )
         row = wire.delete(topic_id=created["topic_id"])
-        self.assertEqual((row["error_code"], row["name"], row["topic_id"]), (0, "t", created["topic_id"]))
+        self.assertEqual((row["error_code"], row["name"], row["topic_id"]), (Error.NONE, "t", created["topic_id"]))
         again = wire.create("t")
         row = wire.delete(topic_id=created["topic_id"])
-        self.assertEqual((row["error_code"], row["name"]), (100, None))
+        self.assertEqual((row["error_code"], row["name"]), (Error.UNKNOWN_TOPIC_ID, None))
         self.assertEqual(wire.delete("t")["topic_id"], again["topic_id"])
 
     def test_the_items_of_a_request_share_commits(self):
@@ -248,7 +260,7 @@ class OneNode(harness.TestCase):
             self.wire.call("DeleteTopics", 5, topic_names=names)["responses"],
         ):
             self.assertEqual(
-                [(each.get("name") or each["resource_name"], each["error_code"] != 0) for each in results],
+                [(each.get("name") or each["resource_name"], each["error_code"] != Error.NONE) for each in results],
                 [(name, "bad" in name) for name in names],
             )
         self.assertLess(self.host.metric("streamit_metadata_syncs_total") - before, 3 * 72)
@@ -263,7 +275,9 @@ class OneNode(harness.TestCase):
             created = wire.call(
                 "CreateTopics", 5, topics=[topic(name, {"storage": "storage_memory"}, 6) for name in names]
             )["topics"]
-        self.assertEqual([(each["name"], each["error_code"]) for each in created], [(name, 0) for name in names])
+        self.assertEqual(
+            [(each["name"], each["error_code"]) for each in created], [(name, Error.NONE) for name in names]
+        )
 
     def test_settings(self):
         wire = self.wire
@@ -282,7 +296,9 @@ class OneNode(harness.TestCase):
             "leader.replication.throttled.replicas": ("0:1, 1:1", "0:1,1:1"),
             "follower.replication.throttled.replicas": (",".join(f"{i}:1" for i in range(1000)), "*"),
         }
-        self.assertEqual(wire.create("t", kept | {key: pair[0] for key, pair in changed.items()})["error_code"], 0)
+        self.assertEqual(
+            wire.create("t", kept | {key: pair[0] for key, pair in changed.items()})["error_code"], Error.NONE
+        )
         self.host.restart()
         wire = self.enterContext(Admin(self.host.kafka))
         self.assertEqual(wire.values("t"), kept | {key: pair[1] for key, pair in changed.items()})
@@ -293,14 +309,16 @@ class OneNode(harness.TestCase):
         self.assertLessEqual({"storage", "flush.policy", "append.mode", "validator"}, own)
         self.assertEqual({key for key, row in rows.items() if row["read_only"]}, own)
 
-        self.assertEqual(wire.replace("t", wire.values("t", source=None)), 0)  # a tool sends back all that it has read
-        self.assertEqual(wire.replace("t", {"retention.ms": "5"}), 0)
+        self.assertEqual(
+            wire.replace("t", wire.values("t", source=None)), Error.NONE
+        )  # a tool sends back all that it has read
+        self.assertEqual(wire.replace("t", {"retention.ms": "5"}), Error.NONE)
         self.assertEqual(
             {key for key, row in wire.describe("t").items() if row["config_source"] == OWN and not row["read_only"]},
             {"retention.ms"},
         )
         self.assertEqual(wire.values("t")["flush.policy"], "interval")
-        self.assertEqual(wire.update("t", (SET, "flush.messages", "1"), (DELETE, "other", None)), 0)
+        self.assertEqual(wire.update("t", (SET, "flush.messages", "1"), (DELETE, "other", None)), Error.NONE)
         self.assertEqual(wire.values("t")["flush.policy"], "commit")
 
         for operation, value, result in [
@@ -310,23 +328,32 @@ class OneNode(harness.TestCase):
         ]:
             self.assertEqual(
                 (wire.update("t", (operation, "cleanup.policy", value)), wire.values("t")["cleanup.policy"]),
-                (0, result),
+                (Error.NONE, result),
             )
         for code, *changes in [
-            (40, (APPEND, "retention.ms", "1")),
-            (40, (SET, "other", "1")),
-            (40, (SET, "storage", "other")),
-            (42, (SET, "retention.ms", None)),
-            (42, (9, "retention.ms", "1")),
-            (42, (SET, "retention.ms", "1"), (DELETE, "retention.ms", None)),
-            (40, (SET, "retention.ms", "1"), (SUBTRACT, "cleanup.policy", "compact")),
+            (Error.INVALID_CONFIG, (APPEND, "retention.ms", "1")),
+            (Error.INVALID_CONFIG, (SET, "other", "1")),
+            (Error.INVALID_CONFIG, (SET, "storage", "other")),
+            (Error.INVALID_REQUEST, (SET, "retention.ms", None)),
+            (Error.INVALID_REQUEST, (9, "retention.ms", "1")),
+            (Error.INVALID_REQUEST, (SET, "retention.ms", "1"), (DELETE, "retention.ms", None)),
+            (Error.INVALID_CONFIG, (SET, "retention.ms", "1"), (SUBTRACT, "cleanup.policy", "compact")),
         ]:
             self.assertEqual(wire.update("t", *changes), code, changes)
-        self.assertEqual(wire.update("t", (SET, "retention.ms", "1"), validate_only=True), 0)
+        self.assertEqual(wire.update("t", (SET, "retention.ms", "1"), validate_only=True), Error.NONE)
         self.assertEqual(wire.values("t")["retention.ms"], "5")
-        self.assertEqual([wire.update("missing"), wire.update(""), wire.update("t", kind=16)], [3, 42, 42])
         self.assertEqual(
-            [wire.describe("missing"), wire.describe(""), wire.describe("a b"), wire.describe("t", 16)], [3, 17, 17, 42]
+            [wire.update("missing"), wire.update(""), wire.update("t", kind=16)],
+            [Error.UNKNOWN_TOPIC_OR_PARTITION, Error.INVALID_REQUEST, Error.INVALID_REQUEST],
+        )
+        self.assertEqual(
+            [wire.describe("missing"), wire.describe(""), wire.describe("a b"), wire.describe("t", 16)],
+            [
+                Error.UNKNOWN_TOPIC_OR_PARTITION,
+                Error.INVALID_TOPIC_EXCEPTION,
+                Error.INVALID_TOPIC_EXCEPTION,
+                Error.INVALID_REQUEST,
+            ],
         )
 
     def without_effect(self, name):
@@ -355,7 +382,7 @@ class OneNode(harness.TestCase):
                         wire.update("t", (SET, key, value), validate_only=True),
                         wire.replace("t", {key: value}),
                     ]
-                    self.assertEqual(codes, [40 if table is REFUSED else 0] * 3)
+                    self.assertEqual(codes, [Error.INVALID_CONFIG if table is REFUSED else Error.NONE] * 3)
                     if table is REFUSED:
                         self.assertIn(key, created["error_message"])
                     else:
@@ -365,9 +392,12 @@ class OneNode(harness.TestCase):
                             (shown, row["documentation"].startswith("No effect")), ({value}, table is REPORTED)
                         )
         self.assertEqual(
-            wire.replace("t", {key: values[0] for key, values in APPLIED.items() if key != "min.compaction.lag.ms"}), 0
+            wire.replace("t", {key: values[0] for key, values in APPLIED.items() if key != "min.compaction.lag.ms"}),
+            Error.NONE,
         )
-        self.assertEqual(wire.create("tuned", {key: values[0] for key, values in REPORTED.items()})["error_code"], 0)
+        self.assertEqual(
+            wire.create("tuned", {key: values[0] for key, values in REPORTED.items()})["error_code"], Error.NONE
+        )
         self.assertEqual(
             (self.without_effect("t"), self.without_effect("tuned"), self.doctor()), (set(), set(REPORTED), {"tuned"})
         )
@@ -383,7 +413,7 @@ class OneNode(harness.TestCase):
             "plain": {},
             "interval": {"flush.policy": "interval", "flush.interval.ms": "9", "flush.ms": "5"},
         }.items():
-            self.assertEqual(wire.create(name, settings)["error_code"], 0)
+            self.assertEqual(wire.create(name, settings)["error_code"], Error.NONE)
         self.assertEqual(
             (self.without_effect("policy"), self.without_effect("interval")), ({"flush.policy"}, {"flush.interval.ms"})
         )
@@ -393,13 +423,13 @@ class OneNode(harness.TestCase):
                 wire.update("", (SET, key, "2147483647"), kind=BROKER)
                 for key in ("log.segment.bytes", "message.max.bytes")
             ],
-            [40, 40],
+            [Error.INVALID_CONFIG, Error.INVALID_CONFIG],
         )
         self.assertEqual(
             wire.update(
                 "", (SET, "min.insync.replicas", "2"), (SET, "log.cleaner.min.compaction.lag.ms", "9"), kind=BROKER
             ),
-            0,
+            Error.NONE,
         )
         self.assertEqual(self.without_effect("plain"), {"min.insync.replicas"})
         self.assertEqual(self.without_effect("lag"), {"min.insync.replicas", "max.compaction.lag.ms"})
@@ -424,24 +454,34 @@ class OneNode(harness.TestCase):
                     1,
                     resources=[{"resource_type": TOPIC, "resource_name": "t", "configs": configs}],
                 )
-            self.assertEqual([wire.receive()["responses"][0]["error_code"] for wire in wires], [0] * len(items))
+            self.assertEqual(
+                [wire.receive()["responses"][0]["error_code"] for wire in wires], [Error.NONE] * len(items)
+            )
             self.assertEqual(sorted(self.wire.values("t")[key].split(",")), expected)
 
     def test_an_internal_topic_accepts_only_throttles(self):
         name, keys = "__consumer_offsets", [f"{role}.replication.throttled.replicas" for role in ("leader", "follower")]
-        harness.until("the offsets topic", lambda: self.wire.call("FindCoordinator", 1, key="g")["error_code"] == 0)
+        harness.until(
+            "the offsets topic", lambda: self.wire.call("FindCoordinator", 1, key="g")["error_code"] == Error.NONE
+        )
         before = self.wire.values(name)
-        self.assertEqual(self.wire.update(name, *((SET, key, "0:1") for key in keys)), 0)
-        self.assertEqual(self.wire.update(name, (SET, keys[0], "*"), (SET, "cleanup.policy", "delete")), 42)
-        self.assertEqual([self.wire.replace(name, {keys[0]: "*"}), self.wire.grow(name, 999)], [42, 42])
-        self.assertEqual(self.wire.update(name, *((DELETE, key, None) for key in keys)), 0)
+        self.assertEqual(self.wire.update(name, *((SET, key, "0:1") for key in keys)), Error.NONE)
+        self.assertEqual(
+            self.wire.update(name, (SET, keys[0], "*"), (SET, "cleanup.policy", "delete")), Error.INVALID_REQUEST
+        )
+        self.assertEqual(
+            [self.wire.replace(name, {keys[0]: "*"}), self.wire.grow(name, 999)],
+            [Error.INVALID_REQUEST, Error.INVALID_REQUEST],
+        )
+        self.assertEqual(self.wire.update(name, *((DELETE, key, None) for key in keys)), Error.NONE)
         self.assertEqual(self.wire.values(name), before)
 
     def test_brokers(self):
         wire = self.wire
         wire.create("t")
         self.assertEqual(
-            [wire.describe("", BROKER), wire.describe("2", BROKER), wire.describe("x", BROKER)], [{}, 42, 42]
+            [wire.describe("", BROKER), wire.describe("2", BROKER), wire.describe("x", BROKER)],
+            [{}, Error.INVALID_REQUEST, Error.INVALID_REQUEST],
         )
         self.assertTrue(all(row["read_only"] for row in wire.describe("1", BROKER).values()))
         expected = {
@@ -454,9 +494,9 @@ class OneNode(harness.TestCase):
             "log.flush.interval.messages": UNLIMITED,
         }
         self.assertLessEqual(expected.items(), wire.values("1", BROKER, None).items())
-        self.assertEqual(wire.update("1", (SET, "log.retention.ms", "9"), kind=BROKER), 42)
+        self.assertEqual(wire.update("1", (SET, "log.retention.ms", "9"), kind=BROKER), Error.INVALID_REQUEST)
         self.assertEqual(
-            wire.update("", (SET, "log.retention.ms", "9"), (SET, "min.insync.replicas", "2"), kind=BROKER), 0
+            wire.update("", (SET, "log.retention.ms", "9"), (SET, "min.insync.replicas", "2"), kind=BROKER), Error.NONE
         )
         self.assertEqual(wire.values("t", source=CLUSTER), {"retention.ms": "9", "min.insync.replicas": "1"})
         rates = [
@@ -464,13 +504,13 @@ class OneNode(harness.TestCase):
             "follower.replication.throttled.rate",
             "replica.alter.log.dirs.io.max.bytes.per.second",
         ]
-        self.assertEqual(wire.update("1", *((SET, rate, "1000") for rate in rates), kind=BROKER), 0)
+        self.assertEqual(wire.update("1", *((SET, rate, "1000") for rate in rates), kind=BROKER), Error.NONE)
         self.assertEqual(
             wire.values("", BROKER, CLUSTER),
             {"log.retention.ms": "9", "min.insync.replicas": "2"} | dict.fromkeys(rates, "1000"),
         )
-        self.assertEqual(wire.update("1", *((DELETE, rate, None) for rate in rates), kind=BROKER), 0)
-        self.assertEqual(wire.replace("", {"log.cleanup.policy": "compact"}, BROKER), 0)
+        self.assertEqual(wire.update("1", *((DELETE, rate, None) for rate in rates), kind=BROKER), Error.NONE)
+        self.assertEqual(wire.replace("", {"log.cleanup.policy": "compact"}, BROKER), Error.NONE)
         self.assertEqual(wire.values("", BROKER, None), {"log.cleanup.policy": "compact"})
 
     def test_librdkafka(self):
@@ -524,14 +564,18 @@ class Rights(harness.TestCase):
         }
         for name, settings in streams.items():
             self.assertEqual(
-                app.create(f"app-{name}", settings | {"message.timestamp.type": "CreateTime"})["error_code"], 0
+                app.create(f"app-{name}", settings | {"message.timestamp.type": "CreateTime"})["error_code"], Error.NONE
             )
         self.assertEqual(
-            [app.create("app-small", {"segment.ms": "1"})["error_code"], app.create("other")["error_code"]], [44, 29]
+            [app.create("app-small", {"segment.ms": "1"})["error_code"], app.create("other")["error_code"]],
+            [Error.POLICY_VIOLATION, Error.TOPIC_AUTHORIZATION_FAILED],
         )
 
         secret = maker.create("secret")
-        self.assertEqual((secret["error_code"], secret["topic_config_error_code"], secret["configs"]), (0, 29, []))
+        self.assertEqual(
+            (secret["error_code"], secret["topic_config_error_code"], secret["configs"]),
+            (Error.NONE, Error.TOPIC_AUTHORIZATION_FAILED, []),
+        )
         for name in ("secret", "missing"):
             self.assertEqual(
                 [
@@ -541,11 +585,14 @@ class Rights(harness.TestCase):
                     app.grow(name, 2),
                     app.delete(name)["error_code"],
                 ],
-                [29] * 5,
+                [Error.TOPIC_AUTHORIZATION_FAILED] * 5,
             )
         row = app.delete(topic_id=secret["topic_id"])
-        self.assertEqual((row["error_code"], row["name"]), (29, None))
-        self.assertEqual([app.describe("1", BROKER), app.describe("", BROKER), app.update("", kind=BROKER)], [31] * 3)
+        self.assertEqual((row["error_code"], row["name"]), (Error.TOPIC_AUTHORIZATION_FAILED, None))
+        self.assertEqual(
+            [app.describe("1", BROKER), app.describe("", BROKER), app.update("", kind=BROKER)],
+            [Error.CLUSTER_AUTHORIZATION_FAILED] * 3,
+        )
 
 
 class Cluster(ClusterCase):
@@ -559,7 +606,7 @@ class Cluster(ClusterCase):
                 "this node knows all brokers", lambda: len(wire.call("Metadata", 12, topics=[])["brokers"]) == 3
             )
             created = wire.call("CreateTopics", 7, topics=[topic(name, replication=1) for name in names])["topics"]
-            self.assertEqual({each["error_code"] for each in created}, {0})
+            self.assertEqual({each["error_code"] for each in created}, {Error.NONE})
             topics = wire.call("Metadata", 12, topics=[{"name": name} for name in names])["topics"]
 
         self.assertEqual(sorted(each["partitions"][0]["replica_nodes"][0] for each in topics), sorted([1, 2, 3] * 4))
@@ -588,24 +635,28 @@ class Cluster(ClusterCase):
                 lambda wire: wire.create("t", {"min.insync.replicas": "2"}, lists=[(1, [3, 1]), (0, [2, 3])])[
                     "error_code"
                 ]
-                == 36
+                == Error.TOPIC_ALREADY_EXISTS
             ),
         )
-        harness.until("t has grown", lambda: ask(lambda wire: wire.grow("t", 3, [[1, 2]]) == 37))
+        harness.until("t has grown", lambda: ask(lambda wire: wire.grow("t", 3, [[1, 2]]) == Error.INVALID_PARTITIONS))
         harness.until("t has these replicas", lambda: ask(replicas) == [[2, 3], [3, 1], [1, 2]])
         with Admin(cluster.running[0].kafka) as wire:
-            self.assertEqual(wire.update("t", (SET, "min.insync.replicas", "3")), 40)
+            self.assertEqual(wire.update("t", (SET, "min.insync.replicas", "3")), Error.INVALID_CONFIG)
             self.assertEqual(wire.values("t"), {"min.insync.replicas": "2"})
-            self.assertEqual([wire.grow("t", 4, [nodes]) for nodes in ([1], [1, 1], [1, 4])], [39] * 3)
-            self.assertEqual(wire.create("u", replication=4)["error_code"], 38)
-            self.assertEqual(wire.update("t", (DELETE, "min.insync.replicas", None)), 0)
+            self.assertEqual(
+                [wire.grow("t", 4, [nodes]) for nodes in ([1], [1, 1], [1, 4])], [Error.INVALID_REPLICA_ASSIGNMENT] * 3
+            )
+            self.assertEqual(wire.create("u", replication=4)["error_code"], Error.INVALID_REPLICATION_FACTOR)
+            self.assertEqual(wire.update("t", (DELETE, "min.insync.replicas", None)), Error.NONE)
             move = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": [2]}]}]
             self.assertEqual(
                 wire.call("AlterPartitionReassignments", 0, topics=move)["responses"][0]["partitions"][0]["error_code"],
-                0,
+                Error.NONE,
             )
             self.assertEqual(
-                wire.update("t", (SET, "min.insync.replicas", "2")), 40, "partition 0 could take no records"
+                wire.update("t", (SET, "min.insync.replicas", "2")),
+                Error.INVALID_CONFIG,
+                "partition 0 could take no records",
             )
 
 

@@ -13,6 +13,7 @@ import offsets_case
 from offsets_case import harness, kafka_wire
 
 from kafka_transactions import Producer, codes, settled, visible  # offsets_case has set the path
+from kafka_wire import Error
 
 LATEST = -1
 
@@ -63,13 +64,13 @@ class Case(offsets_case.Case):
         return answer["topics"][0]["partitions"][0]["committed_offset"], codes(answer)[0]
 
     def wait_offset(self, offset):
-        harness.until(f"offset {offset} is committed", lambda: self.pending() == (offset, 0))
+        harness.until(f"offset {offset} is committed", lambda: self.pending() == (offset, Error.NONE))
 
 
 class Wire(Case):
     def test_both_protocols(self):
         self.start(t=2)
-        self.assertEqual(self.commit(("t", 0, 0)), [0])
+        self.assertEqual(self.commit(("t", 0, 0)), [Error.NONE])
         self.check_feature()
         self.check_every_version()
         self.check_errors()
@@ -110,16 +111,24 @@ class Wire(Case):
         for version in range(3, 14):
             producer.new, commit = version >= 12, version % 2 == 0
             old = min(version - 3, 4)
-            self.assertEqual(producer.find(1 + version % 6) + producer.init(version=version % 6), [0, 0])
+            self.assertEqual(
+                producer.find(1 + version % 6) + producer.init(version=version % 6), [Error.NONE, Error.NONE]
+            )
             if not producer.new:
                 self.assertEqual(
-                    producer.add(("t", 0), version=version % 4) + producer.add_group("g", version=old), [0, 0]
+                    producer.add(("t", 0), version=version % 4) + producer.add_group("g", version=old),
+                    [Error.NONE, Error.NONE],
                 )
             epoch, start = producer.epoch, self.end_offset(0)
-            self.assertEqual(producer.produce("t", 0, b"%d" % version, topic_id, version=version), [0])
-            self.assertEqual(producer.commit_offsets("g", ("t", 0, version), version=5 if producer.new else old), [0])
-            self.assertEqual((self.end_offset(1), self.end_offset(0), self.pending()), (start, start + 1, (-1, 88)))
-            self.assertEqual(producer.end(commit, version=5 if producer.new else old), [0])
+            self.assertEqual(producer.produce("t", 0, b"%d" % version, topic_id, version=version), [Error.NONE])
+            self.assertEqual(
+                producer.commit_offsets("g", ("t", 0, version), version=5 if producer.new else old), [Error.NONE]
+            )
+            self.assertEqual(
+                (self.end_offset(1), self.end_offset(0), self.pending()),
+                (start, start + 1, (-1, Error.UNSTABLE_OFFSET_COMMIT)),
+            )
+            self.assertEqual(producer.end(commit, version=5 if producer.new else old), [Error.NONE])
             self.assertEqual(producer.epoch, epoch + producer.new)
             producer.wait_ended()
             self.wait_offset(0 if version == 3 else version - version % 2)
@@ -130,40 +139,70 @@ class Wire(Case):
     def check_errors(self):
         zombie = self.producer(False)
         producer = self.producer(False)
-        self.assertEqual([zombie.init(version=version, **zombie.names()) for version in (3, 4)], [[47], [90]])
-        for version, code in (1, 47), (2, 90):
+        self.assertEqual(
+            [zombie.init(version=version, **zombie.names()) for version in (3, 4)],
+            [[Error.INVALID_PRODUCER_EPOCH], [Error.PRODUCER_FENCED]],
+        )
+        for version, code in (1, Error.INVALID_PRODUCER_EPOCH), (2, Error.PRODUCER_FENCED):
             self.assertEqual(
                 zombie.add(("t", 0), version=version)
                 + zombie.add_group("g", version=version)
                 + zombie.end(True, version=version),
                 [code] * 3,
             )
-        self.assertEqual(zombie.produce("t", 0, b"x") + zombie.commit_offsets("g", ("t", 0, 1)), [47, 47])
+        self.assertEqual(
+            zombie.produce("t", 0, b"x") + zombie.commit_offsets("g", ("t", 0, 1)),
+            [Error.INVALID_PRODUCER_EPOCH, Error.INVALID_PRODUCER_EPOCH],
+        )
         zombie.id = "unknown"
         self.assertEqual(
-            zombie.produce("t", 0, b"x") + zombie.commit_offsets("g", ("t", 0, 1)) + zombie.end(True), [49] * 3
-        )
-        self.assertEqual([producer.produce("t", 0, b"x", version=version) for version in (10, 11)], [[48], [120]])
-        self.assertEqual(
-            [producer.commit_offsets("g", ("t", 0, 1), version=version) for version in (3, 4)], [[48], [120]]
+            zombie.produce("t", 0, b"x") + zombie.commit_offsets("g", ("t", 0, 1)) + zombie.end(True),
+            [Error.INVALID_PRODUCER_ID_MAPPING] * 3,
         )
         self.assertEqual(
-            producer.produce("t", 0, b"x", acks=1) + producer.produce("t", 0, b"x", transactional_id=None), [21, 53]
+            [producer.produce("t", 0, b"x", version=version) for version in (10, 11)],
+            [[Error.INVALID_TXN_STATE], [Error.TRANSACTION_ABORTABLE]],
         )
-        self.assertEqual(producer.add(("t", 0), ("t", 2), ("missing", 0), ("__consumer_offsets", 0)), [55, 3, 3, 17])
-        self.assertEqual(producer.add_group("") + producer.end(True), [24, 48])
-        self.assertEqual([producer.init(transaction_timeout_ms=ms) for ms in (0, -1, 3600001)], [[50]] * 3)
-        self.assertEqual(producer.init(transactional_id="x" * 256), [42])
+        self.assertEqual(
+            [producer.commit_offsets("g", ("t", 0, 1), version=version) for version in (3, 4)],
+            [[Error.INVALID_TXN_STATE], [Error.TRANSACTION_ABORTABLE]],
+        )
+        self.assertEqual(
+            producer.produce("t", 0, b"x", acks=1) + producer.produce("t", 0, b"x", transactional_id=None),
+            [Error.INVALID_REQUIRED_ACKS, Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED],
+        )
+        self.assertEqual(
+            producer.add(("t", 0), ("t", 2), ("missing", 0), ("__consumer_offsets", 0)),
+            [
+                Error.OPERATION_NOT_ATTEMPTED,
+                Error.UNKNOWN_TOPIC_OR_PARTITION,
+                Error.UNKNOWN_TOPIC_OR_PARTITION,
+                Error.INVALID_TOPIC_EXCEPTION,
+            ],
+        )
+        self.assertEqual(producer.add_group("") + producer.end(True), [Error.INVALID_GROUP_ID, Error.INVALID_TXN_STATE])
+        self.assertEqual(
+            [producer.init(transaction_timeout_ms=ms) for ms in (0, -1, 3600001)],
+            [[Error.INVALID_TRANSACTION_TIMEOUT]] * 3,
+        )
+        self.assertEqual(producer.init(transactional_id="x" * 256), [Error.INVALID_REQUEST])
         self.host.wait_log("transaction_refused")
-        self.assertEqual(producer.add_group("g") + producer.commit_offsets("g", ("t", 0, 1), ("t", 2, 1)), [0, 3, 3])
         self.assertEqual(
-            producer.commit_offsets("missing", ("t", 0, 1), member_id="m", generation_id_or_member_epoch=1), [22]
+            producer.add_group("g") + producer.commit_offsets("g", ("t", 0, 1), ("t", 2, 1)),
+            [Error.NONE, Error.UNKNOWN_TOPIC_OR_PARTITION, Error.UNKNOWN_TOPIC_OR_PARTITION],
         )
         self.assertEqual(
-            producer.end(False) + [producer.end(True, version=version)[0] for version in (3, 4, 5)], [0, 59, 59, 59]
+            producer.commit_offsets("missing", ("t", 0, 1), member_id="m", generation_id_or_member_epoch=1),
+            [Error.ILLEGAL_GENERATION],
+        )
+        self.assertEqual(
+            producer.end(False) + [producer.end(True, version=version)[0] for version in (3, 4, 5)],
+            [Error.NONE, Error.UNKNOWN_PRODUCER_ID, Error.UNKNOWN_PRODUCER_ID, Error.UNKNOWN_PRODUCER_ID],
         )
         plain = [{"name": "t", "partition_data": [{"index": 1, "records": kafka_wire.batch([b"plain"])}]}]
-        self.assertEqual(codes(self.wire.call("Produce", 9, transactional_id="", acks=1, topic_data=plain)), [0])
+        self.assertEqual(
+            codes(self.wire.call("Produce", 9, transactional_id="", acks=1, topic_data=plain)), [Error.NONE]
+        )
 
     def check_a_session(self):
         producer, offset = self.producer(True), self.end_offset(0)
@@ -197,11 +236,16 @@ class Wire(Case):
             delayed = b"".join(
                 abandoned.frame("EndTxn", 5 if new else 1, committed=True, **producer.names()) for _ in range(2)
             )
-            self.assertEqual(producer.end(True), [0])
+            self.assertEqual(producer.end(True), [Error.NONE])
             producer.write("t", 1, b"aborted")
             abandoned.socket.sendall(delayed)
-            self.assertEqual([abandoned.receive()["error_code"] for _ in range(2)], [0, 0] if new else [14, 14])
-            self.assertEqual((producer.state()["transaction_state"], producer.end(False)), ("Ongoing", [0]))
+            self.assertEqual(
+                [abandoned.receive()["error_code"] for _ in range(2)],
+                [Error.NONE, Error.NONE]
+                if new
+                else [Error.COORDINATOR_LOAD_IN_PROGRESS, Error.COORDINATOR_LOAD_IN_PROGRESS],
+            )
+            self.assertEqual((producer.state()["transaction_state"], producer.end(False)), ("Ongoing", [Error.NONE]))
             producer.wait_ended()
         self.assertEqual(visible(self.read(1)), [b"plain", b"committed", b"committed"])
 
@@ -231,7 +275,7 @@ class Wire(Case):
                 listed(transactional_id_pattern=text)
                 for text in ("tool-[01]", "tool", "(", "(.*.*.*.*.*.*.*.*.*.*.*.*)*[xy]")
             ],
-            [names[:2], [], 128, []],
+            [names[:2], [], Error.INVALID_REGULAR_EXPRESSION, []],
         )
         state = first.state()
         self.assertEqual(
@@ -239,7 +283,8 @@ class Wire(Case):
             (first.producer_id, 600000, [{"topic": "t", "partitions": [0, 1]}]),
         )
         self.assertEqual(
-            codes(settled(self.wire, "DescribeTransactions", 0, transactional_ids=["missing", "", "id"])), [105, 42, 0]
+            codes(settled(self.wire, "DescribeTransactions", 0, transactional_ids=["missing", "", "id"])),
+            [Error.TRANSACTIONAL_ID_NOT_FOUND, Error.INVALID_REQUEST, Error.NONE],
         )
         answer = self.wire.call("DescribeProducers", 0, topics=[{"name": "t", "partition_indexes": [2, 0]}])
         starts = {
@@ -247,7 +292,8 @@ class Wire(Case):
             for row in answer["topics"][0]["partitions"][1]["active_producers"]
         }
         self.assertEqual(
-            (codes(answer), [starts[producer.producer_id] - offset for producer in producers]), ([3, 0], list(range(6)))
+            (codes(answer), [starts[producer.producer_id] - offset for producer in producers]),
+            ([Error.UNKNOWN_TOPIC_OR_PARTITION, Error.NONE], list(range(6))),
         )
 
         marker = {
@@ -259,12 +305,12 @@ class Wire(Case):
             codes(
                 self.wire.call("WriteTxnMarkers", 1, markers=[{**marker, "transaction_result": True}, marker, marker])
             ),
-            [42, 0, 48],
+            [Error.INVALID_REQUEST, Error.NONE, Error.INVALID_TXN_STATE],
         )
         first.wait_ended()
         self.assertEqual(self.end_offset(1), offset + 1)
         self.assertEqual(
-            copy.copy(first).end(True) + first.end(False), [90, 0]
+            copy.copy(first).end(True) + first.end(False), [Error.PRODUCER_FENCED, Error.NONE]
         )  # as after a timeout, an abort lets it continue
         first.write("t", 0, b"open")
 
@@ -343,7 +389,7 @@ class Librdkafka(Case):
             state["producer_epoch"],
             1,
         )
-        self.assertEqual(abandoned.produce("t", 0, b"abandoned"), [0])
+        self.assertEqual(abandoned.produce("t", 0, b"abandoned"), [Error.NONE])
         producer.abort_transaction(harness.WAIT_S)
         write(b"refused")
         with self.assertRaises(confluent_kafka.KafkaException) as caught:
@@ -392,7 +438,7 @@ class Librdkafka(Case):
         proxy.holds = True
         producer.commit_transaction(harness.WAIT_S)  # by a retry on another connection
         write(b"aborted", 2)
-        self.assertEqual(proxy.release(), 14)
+        self.assertEqual(proxy.release(), Error.COORDINATOR_LOAD_IN_PROGRESS)
         producer.abort_transaction(harness.WAIT_S)
         self.assertEqual(consumer.committed([confluent_kafka.TopicPartition("t", 0)], harness.WAIT_S)[0].offset, 1)
         write(b"last", 3)

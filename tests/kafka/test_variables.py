@@ -8,6 +8,7 @@ from unittest import mock
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 import harness
 import kafka_wire
+from kafka_wire import Error
 
 DEV, CLUSTER = (os.path.join(harness.ROOT, "deploy/docker", name) for name in ("dev.cfg", "streamit.cfg"))
 SECRET = "correct-horse-battery"
@@ -106,7 +107,10 @@ class Variables(harness.TestCase):
         )
         self.assertEqual(advertised(port), ("127.0.0.1", port))
         with kafka_wire.Connection(node.kafka) as connection:
-            self.assertEqual(connection.call("Metadata", 1, topics=[{"name": "t"}])["topics"][0]["error_code"], 3)
+            self.assertEqual(
+                connection.call("Metadata", 1, topics=[{"name": "t"}])["topics"][0]["error_code"],
+                Error.UNKNOWN_TOPIC_OR_PARTITION,
+            )
             connection.call(
                 "CreateTopics",
                 4,

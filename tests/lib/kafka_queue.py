@@ -11,12 +11,28 @@ import uuid
 
 import harness
 import kafka_wire
+from kafka_wire import Error
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 GROUP = 32  # the type of a resource with settings
-NO_COORDINATOR, NO_MEMBER, NO_SESSION = (14, 15, 16), (25, 110), (122, 123, 133)
-FETCH_AGAIN = (3, 6, 56, 100)  # for other errors of a partition, Kafka's clients raise an exception
-NOT_ACKNOWLEDGED = (3, 6, 7, 100, 121)
+NO_COORDINATOR, NO_MEMBER, NO_SESSION = (
+    (Error.COORDINATOR_LOAD_IN_PROGRESS, Error.COORDINATOR_NOT_AVAILABLE, Error.NOT_COORDINATOR),
+    (Error.UNKNOWN_MEMBER_ID, Error.FENCED_MEMBER_EPOCH),
+    (Error.SHARE_SESSION_NOT_FOUND, Error.INVALID_SHARE_SESSION_EPOCH, Error.SHARE_SESSION_LIMIT_REACHED),
+)
+FETCH_AGAIN = (
+    Error.UNKNOWN_TOPIC_OR_PARTITION,
+    Error.NOT_LEADER_OR_FOLLOWER,
+    Error.STORAGE_ERROR,
+    Error.UNKNOWN_TOPIC_ID,
+)  # for other errors of a partition, Kafka's clients raise an exception
+NOT_ACKNOWLEDGED = (
+    Error.UNKNOWN_TOPIC_OR_PARTITION,
+    Error.NOT_LEADER_OR_FOLLOWER,
+    Error.REQUEST_TIMED_OUT,
+    Error.UNKNOWN_TOPIC_ID,
+    Error.INVALID_RECORD_STATE,
+)
 
 
 class Delivery(collections.namedtuple("Delivery", "topic partition offset count record")):
@@ -107,7 +123,7 @@ class Session:
 
     def receive(self):
         answer = self.wire.receive()
-        self.epoch += answer["error_code"] == 0
+        self.epoch += answer["error_code"] == Error.NONE
         return answer
 
     def fetch(self, rows=None, **fields):
@@ -148,7 +164,7 @@ class Worker:
                 found = ask_any(self.addresses, self.connect, "FindCoordinator", 3, key=self.group)
                 if found is None or found["error_code"] in NO_COORDINATOR:
                     return False
-                assert found["error_code"] == 0, found
+                assert found["error_code"] == Error.NONE, found
                 self.coordinator = self.connect(f"{found['host']}:{found['port']}")
             answer = self.coordinator.call(
                 "ShareGroupHeartbeat",
@@ -165,7 +181,7 @@ class Worker:
         elif answer["error_code"] in NO_MEMBER:
             self.epoch = 0
         else:
-            assert answer["error_code"] == 0, answer
+            assert answer["error_code"] == Error.NONE, answer
             self.epoch, self.heartbeat_at = (
                 answer["member_epoch"],
                 time.monotonic() + answer["heartbeat_interval_ms"] / 1000,
@@ -173,7 +189,7 @@ class Worker:
             if answer["assignment"] is not None:
                 self.assigned = keys_of(answer["assignment"])
                 self.stale = True
-        return answer["error_code"] == 0
+        return answer["error_code"] == Error.NONE
 
     def _drop_coordinator(self):
         if self.coordinator is not None:
@@ -206,7 +222,7 @@ class Worker:
                 self.sessions[address] = Session(self.connect(address), self.group, self.member)
             answer = method(self.sessions[address], rows, **fields)
             if answer["error_code"] not in NO_SESSION:
-                assert answer["error_code"] == 0, answer
+                assert answer["error_code"] == Error.NONE, answer
                 return rows_of(answer)
         if address in self.sessions:
             self.sessions.pop(address).wire.close()
@@ -226,8 +242,8 @@ class Worker:
             max_wait_ms=wait_ms,
             share_acquire_mode=1,
         ).items():
-            assert row["error_code"] in (0, *FETCH_AGAIN), row
-            self.stale |= row["error_code"] != 0
+            assert row["error_code"] in (Error.NONE, *FETCH_AGAIN), row
+            self.stale |= row["error_code"] != Error.NONE
             records = {record.offset: record for record in kafka_wire.records_of(row["records"])}
             for offset, count in locks_of(row).items():
                 self.sources[key] = address
@@ -269,7 +285,7 @@ class Worker:
                 self.sources[key], Session.acknowledge, {key: sorted(set(acks))}, is_renew_ack=kind == RENEW
             ).values():
                 if row["error_code"] not in NOT_ACKNOWLEDGED:
-                    assert row["error_code"] == 0, row
+                    assert row["error_code"] == Error.NONE, row
                     confirmed.add(key)
         return [delivery for delivery in deliveries if (self.ids[delivery.topic], delivery.partition) in confirmed]
 

@@ -6,11 +6,19 @@ import time
 
 import harness
 import kafka_wire
+from kafka_wire import Error
 from record_batch import Record
 
 HOUR_MS = 3600000
 TRANSACTIONAL, CONTROL = 0x10, 0x20  # attributes of a batch
-TRY_AGAIN = {6, 14, 15, 16, 19, 51}
+TRY_AGAIN = {
+    Error.NOT_LEADER_OR_FOLLOWER,
+    Error.COORDINATOR_LOAD_IN_PROGRESS,
+    Error.COORDINATOR_NOT_AVAILABLE,
+    Error.NOT_COORDINATOR,
+    Error.NOT_ENOUGH_REPLICAS,
+    Error.CONCURRENT_TRANSACTIONS,
+}
 OLD = {"Produce": 11, "TxnOffsetCommit": 4, "EndTxn": 4}  # the last versions of the old protocol
 
 
@@ -79,7 +87,7 @@ class Producer:
         )
 
     def start(self, **fields):
-        assert self.find() + self.init(**fields) == [0, 0], self.answer
+        assert self.find() + self.init(**fields) == [Error.NONE, Error.NONE], self.answer
         return self
 
     def add(self, *rows, version=None):
@@ -106,13 +114,13 @@ class Producer:
         result = self.call(
             "Produce", **{"transactional_id": self.id, "acks": -1, "timeout_ms": HOUR_MS, "topic_data": data, **fields}
         )
-        self.sequences[topic, partition] += result == [0]
+        self.sequences[topic, partition] += result == [Error.NONE]
         return result
 
     def write(self, topic, partition, value, **fields):
         """Add the partition if the protocol needs that, and produce."""
-        assert self.new or self.add((topic, partition)) == [0], self.answer
-        assert self.produce(topic, partition, value, **fields) == [0], self.answer
+        assert self.new or self.add((topic, partition)) == [Error.NONE], self.answer
+        assert self.produce(topic, partition, value, **fields) == [Error.NONE], self.answer
 
     def commit_offsets(self, group, *rows, **fields):
         """`rows` are (topic, partition, offset)."""

@@ -2,13 +2,13 @@
 
     with kafka_wire.Connection(node.kafka) as wire:
         answer = wire.call("Metadata", 12, topics=[{"name": "t"}])
-        answer["topics"][0]["error_code"]
+        answer["topics"][0]["error_code"] == Error.NONE
 
 The layouts come from the tables of the plugin; the code that reads and writes them is independent of the plugin's.
 A struct is a dict with the names of the tables. A field that is left out has its default, and a field that the version
 lacks is not sent. An answer has only the fields of its version, and must be encoded strictly. Null is None. A UUID is
 16 bytes. Records are bytes: see `batch` and `records_of`. Strings are str, and may be given as bytes. The key "_tags"
-holds unknown tagged fields, as {tag: bytes}.
+holds unknown tagged fields, as {tag: bytes}. An error code is an `Error`: an integer that a failed test prints by name.
 """
 
 import glob
@@ -21,6 +21,7 @@ import struct
 from dataclasses import dataclass
 
 import record_batch
+from kafka_errors import Error
 
 TABLES = os.path.join(
     os.path.dirname(os.path.abspath(__file__)), "..", "..", "plugins", "transport_kafka", "codec", "tables"
@@ -179,7 +180,8 @@ class Reader:
 
     def value(self, field):
         if field.kind in NUMBERS:
-            return self.number(NUMBERS[field.kind])
+            number = self.number(NUMBERS[field.kind])
+            return Error(number) if field.name.endswith("error_code") else number
         if field.kind == "UUID":
             return self.take(16)
         if field.kind in ("STRUCT", "POINTER"):

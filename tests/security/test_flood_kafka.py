@@ -17,6 +17,7 @@ import kafka_queue
 import kafka_transactions
 import kafka_wire
 import test_flood
+from kafka_wire import Error
 from test_authorization import PASSWORD
 from test_flood import (
     LARGE_BATCH,
@@ -29,8 +30,12 @@ from test_flood import (
 
 setUpModule, tearDownModule = test_flood.setUpModule, test_flood.tearDownModule
 
-INVALID, DENIED = {42}, {29, 30, 31, 53}  # error codes
-SESSION_LIMIT = 133
+INVALID, DENIED = {Error.INVALID_REQUEST}, {
+    Error.TOPIC_AUTHORIZATION_FAILED,
+    Error.GROUP_AUTHORIZATION_FAILED,
+    Error.CLUSTER_AUTHORIZATION_FAILED,
+    Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+}  # error codes
 LOCKS = 2000  # of one worker
 ALWAYS_INVALID = {"AlterReplicaLogDirs"}
 ITEMS_MAX = 100000 - 8  # in all arrays of a request, of which the other arrays need some
@@ -217,7 +222,7 @@ def connect(address, user):
     if user != "stranger":
         wire.call("SaslHandshake", 1, mechanism="PLAIN")
         answer = wire.call("SaslAuthenticate", 1, auth_bytes=f"\0{user}\0{PASSWORD}".encode())
-        assert answer["error_code"] == 0, answer
+        assert answer["error_code"] == Error.NONE, answer
     return wire
 
 
@@ -234,7 +239,7 @@ class OtherUser:
             "Produce", 9, acks=-1, topic_data=[{"name": "shop", "partition_data": [{"records": records}]}]
         )
         row = answer["responses"][0]["partition_responses"][0]
-        assert row["error_code"] == 0, f"Produce: {row}"
+        assert row["error_code"] == Error.NONE, f"Produce: {row}"
         offset = row["base_offset"]
         answer = self.wire.call(
             "Fetch", 12, topics=[{"topic": "shop", "partitions": [{"fetch_offset": offset, "partition_max_bytes": MB}]}]
@@ -244,12 +249,14 @@ class OtherUser:
         answer = self.wire.call(
             "OffsetCommit", 8, group_id="shop", topics=[{"name": "shop", "partitions": [{"committed_offset": offset}]}]
         )
-        assert error_codes(answer) == {0}, f"OffsetCommit: {answer}"
+        assert error_codes(answer) == {Error.NONE}, f"OffsetCommit: {answer}"
         answer = self.queue.fetch({self.key: []}, max_wait_ms=300000)
-        locks = kafka_queue.locks_of(kafka_queue.rows_of(answer)[self.key]) if error_codes(answer) == {0} else {}
+        locks = (
+            kafka_queue.locks_of(kafka_queue.rows_of(answer)[self.key]) if error_codes(answer) == {Error.NONE} else {}
+        )
         assert locks, f"ShareFetch: no records, errors {error_codes(answer)}"
         answer = self.queue.acknowledge({self.key: [(min(locks), max(locks), kafka_queue.ACCEPT)]})
-        assert error_codes(answer) == {0}, f"ShareAcknowledge: {answer}"
+        assert error_codes(answer) == {Error.NONE}, f"ShareAcknowledge: {answer}"
 
 
 class Target(test_flood.Target):
@@ -276,7 +283,7 @@ class Target(test_flood.Target):
                     group_id=f"{topic}-queue",
                     topics=[{"topic_name": topic, "partitions": [{}]}],
                 )
-                assert error_codes(answer) == {0}, answer
+                assert error_codes(answer) == {Error.NONE}, answer
         self.frames, self.allowed_user = {}, functools.cache(self.find_allowed_user)
         return OtherUser, self.node.kafka, self.topic_ids["shop"]
 
@@ -399,7 +406,8 @@ class Quick(test_flood.FloodCase):
         self.assertTrue(any(map(fragment, range(20))), "the locks have no limit")
         partitions = {(key[0], number): [] for number in range(SOME)}
         self.assertIn(
-            SESSION_LIMIT, (session(number).fetch(partitions, max_records=0)["error_code"] for number in range(20))
+            Error.SHARE_SESSION_LIMIT_REACHED,
+            (session(number).fetch(partitions, max_records=0)["error_code"] for number in range(20)),
         )
         test_flood.OTHER.wait_rounds(3)
         self.assertEqual(test_flood.OTHER.stop(), [])

@@ -13,6 +13,7 @@ import cluster
 import harness
 import kafka_wire
 import oidc
+from kafka_wire import Error
 
 SASL_FAILED, CLOSED = 58, "closed"
 PLAIN = "allow_plaintext = true;"
@@ -24,7 +25,7 @@ class Wire(kafka_wire.Connection):
     def login(self, token, authorization_id=""):
         """The error code, or CLOSED."""
         try:
-            assert self.call("SaslHandshake", 1, mechanism="OAUTHBEARER")["error_code"] == 0
+            assert self.call("SaslHandshake", 1, mechanism="OAUTHBEARER")["error_code"] == Error.NONE
             self.answer = self.call("SaslAuthenticate", 2, auth_bytes=oidc.sasl_message(token, authorization_id))
         except kafka_wire.Closed:
             return CLOSED
@@ -142,7 +143,7 @@ class Tokens(Case):
                 self.assertIn(reason, wire.answer["error_message"])
                 self.assertEqual(self.results(node, text), REFUSED)
         self.assertEqual(self.wire(node).login(token(groups="g" * 13000)), SASL_FAILED)
-        self.assertEqual([self.wire(node).login(token(), name) for name in ("app", "root")], [0, SASL_FAILED])
+        self.assertEqual([self.wire(node).login(token(), name) for name in ("app", "root")], [Error.NONE, SASL_FAILED])
         for text in token("short", "RS256"), token("encrypts"), token("evil", header={"jwk": oidc.jwk("evil")}):
             self.assertEqual(self.bearer(node, text).code("ListTopics"), "UNAVAILABLE")
             self.command(node, token(sub="root"), "reload")
@@ -246,7 +247,7 @@ class Tokens(Case):
                 }
             ],
         )
-        self.assertEqual(by_token.login(app.token), 0)
+        self.assertEqual(by_token.login(app.token), Error.NONE)
         rows = [{"name": "own", "partition_data": [{"index": 0, "records": kafka_wire.batch([bytes(200000)])}]}]
         self.assertGreater(
             by_token.call("Produce", 9, acks=1, timeout_ms=600000, topic_data=rows)["throttle_time_ms"], 0
@@ -273,7 +274,7 @@ class Tokens(Case):
             wires, caller = [self.wire(node) for _ in range(5)], self.bearer(node, token)
             codes = [wire.login(token) for wire in wires]
             stream = caller.api.FetchStream(pb.FetchRequest(partitions=[{"topic": "t"}]), **caller.options)
-            if codes == [0] * len(wires):
+            if codes == [Error.NONE] * len(wires):
                 wires[0].send(
                     "Fetch",
                     4,
@@ -289,14 +290,14 @@ class Tokens(Case):
             return token, wires, stream, codes
 
         token, (waiting, renewed, idle, late, other), stream, codes = self.short_lived(begin)
-        self.assertEqual(codes, [0, "OK"])
+        self.assertEqual(codes, [Error.NONE, "OK"])
         self.assertTrue(
             0 < idle.answer["session_lifetime_ms"] < 80_000_000 < renewed.answer["session_lifetime_ms"] <= 86_400_000
         )
         self.assertEqual(outcome(lambda: list(stream)), STRANGER)
         self.assertFalse(idle.is_served())
         self.assertTrue(waiting.is_closed() or waiting.is_closed())  # the fetch may get an empty response first
-        self.assertEqual((late.login(lasting), late.is_served(), renewed.is_served()), (0, True, True))
+        self.assertEqual((late.login(lasting), late.is_served(), renewed.is_served()), (Error.NONE, True, True))
         self.assertEqual(other.login(self.token()), SASL_FAILED)
         self.assertEqual(self.results(node, token)[1:], REFUSED[1:])
 
@@ -305,7 +306,7 @@ class Keys(Case):
     def test_rotation(self):
         node, old, new = self.started(), self.token(), self.token("next")
         wire = self.wire(node)
-        self.assertEqual(wire.login(old), 0)
+        self.assertEqual(wire.login(old), Error.NONE)
         self.provider.answering.clear()
         self.provider.publish(oidc.jwk("next"))
         self.assertEqual((self.results(node, new), self.results(node, old)), (RETRY, ACCEPTED))
@@ -337,7 +338,7 @@ class Keys(Case):
     def test_the_last_key_can_be_removed(self):
         node, token = self.started(), self.token(sub="root")
         wire = self.wire(node)
-        self.assertEqual(wire.login(token), 0)
+        self.assertEqual(wire.login(token), Error.NONE)
         self.provider.publish()
         self.assertEqual(self.results(node, self.token("next")), RETRY)
         node.wait_log("oidc_fetch_failed")

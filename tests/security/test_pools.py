@@ -15,10 +15,10 @@ import confluent_kafka
 import harness
 import http2
 import kafka_wire
+from kafka_wire import Error
 from record_batch import ZSTD, Record
 
 MB = 1 << 20
-MESSAGE_TOO_LARGE = 10
 PARTITIONS = 64
 CLIENTS = [(f"127.0.0.{i}", 0) for i in range(2, 6)]
 
@@ -66,14 +66,17 @@ class Small(Case):
     def test_the_memory_limits_a_decompressed_batch(self):
         self.start(128 * MB)
         self.cli(self.host, "create-topic", "t")
-        self.assertEqual([self.produce_zeros(size * MB, codec=ZSTD) for size in (25, 26)], [0, MESSAGE_TOO_LARGE])
+        self.assertEqual(
+            [self.produce_zeros(size * MB, codec=ZSTD) for size in (25, 26)], [Error.NONE, Error.MESSAGE_TOO_LARGE]
+        )
         self.host.wait_log("limit_reached", option="node.memory_bytes_max")
 
     def test_a_stored_batch_beyond_the_memory_is_readable_but_not_compacted(self):
         self.start(1024 * MB)
         self.cli(self.host, "create-topic", "t", "--config", "segment.bytes=1M")
         self.assertEqual(
-            [self.produce_zeros(17 * MB, codec=ZSTD), self.produce_zeros(600000), self.produce_zeros(600000)], [0] * 3
+            [self.produce_zeros(17 * MB, codec=ZSTD), self.produce_zeros(600000), self.produce_zeros(600000)],
+            [Error.NONE] * 3,
         )
         self.host.stop()
 
@@ -200,7 +203,7 @@ class Full(Case):
                 lambda kind=kind: self.wires[CLIENTS[0]].call("FindCoordinator", 1, key="k", key_type=kind)[
                     "error_code"
                 ]
-                == 0,
+                == Error.NONE,
             )
         before = self.anonymous_bytes()
         self.produce(CLIENTS[0], kafka_wire.batch([bytes(29000)]))

@@ -16,6 +16,7 @@ import harness
 import kafka_wire
 import record_batch
 from grpc_client import Client, pb, status_error
+from kafka_wire import Error
 
 PASSWORD = "a secret password"
 EXAMPLE = os.path.join(harness.ROOT, "etc", "quotas.cfg")
@@ -26,7 +27,6 @@ RATES = {
     "controller_mutation_rate": 0.05,
 }
 BATCH = kafka_wire.batch([bytes(2000)])
-THROTTLING_QUOTA_EXCEEDED = 89
 
 
 class Case(harness.TestCase):
@@ -138,7 +138,9 @@ class Commands(Case):
             wire = Kafka(self, user).wire
             topic = {"name": user, "num_partitions": 5, "replication_factor": 1}
             answer = wire.call("CreateTopics", 6, topics=[topic], timeout_ms=600000)
-            self.assertEqual((answer["topics"][0]["error_code"], answer["throttle_time_ms"] > 0), (0, user != "admin"))
+            self.assertEqual(
+                (answer["topics"][0]["error_code"], answer["throttle_time_ms"] > 0), (Error.NONE, user != "admin")
+            )
         self.assertNotIn("no_quotas", self.admin("doctor", "--json", status=None).out)
 
 
@@ -243,14 +245,14 @@ class Kafka:
         self.wire = case.enterContext(kafka_wire.Connection(case.host.kafka))
         self.wire.call("SaslHandshake", 1, mechanism="PLAIN")
         case.assertEqual(
-            self.wire.call("SaslAuthenticate", 1, auth_bytes=f"\0{user}\0{PASSWORD}".encode())["error_code"], 0
+            self.wire.call("SaslAuthenticate", 1, auth_bytes=f"\0{user}\0{PASSWORD}".encode())["error_code"], Error.NONE
         )
 
     def produce(self, batch):
         answer = self.wire.call(
             "Produce", 9, acks=1, timeout_ms=600000, topic_data=[{"name": "t", "partition_data": [{"records": batch}]}]
         )
-        assert answer["responses"][0]["partition_responses"][0]["error_code"] == 0, answer
+        assert answer["responses"][0]["partition_responses"][0]["error_code"] == Error.NONE, answer
         return len(batch)
 
     def fetch(self):
@@ -263,8 +265,8 @@ class Kafka:
         [row] = self.wire.call(
             "CreateTopics", 6, topics=[{"name": name, "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000
         )["topics"]
-        assert row["error_code"] in (0, THROTTLING_QUOTA_EXCEEDED), row
-        return int(row["error_code"] == 0)
+        assert row["error_code"] in (Error.NONE, Error.THROTTLING_QUOTA_EXCEEDED), row
+        return int(row["error_code"] == Error.NONE)
 
 
 class Flood(Case):

@@ -19,6 +19,7 @@ import kafka_queue
 import kafka_wire
 import queue_states
 from cluster_load import LoadCase
+from kafka_wire import Error
 
 OLD_DAEMON = os.path.join(os.path.abspath(os.environ.get("STREAMIT_OLD_BUILD") or harness.BUILD), "bin", "streamitd")
 OLD_ETC = os.path.join(
@@ -28,7 +29,6 @@ OLD_ETC = os.path.join(
     "etc",
 )
 QUEUES_LEVEL = 5
-UNSUPPORTED_VERSION, INVALID_CONFIG = 35, 40  # Kafka's error codes
 
 
 class Upgrade(LoadCase):
@@ -100,7 +100,9 @@ class Upgrade(LoadCase):
                     "ShareGroupHeartbeat", 1, group_id="q", member_id="m", member_epoch=0, subscribed_topic_names=["t"]
                 ),
             ]
-        self.assertEqual([answer["error_code"] for answer in answers], [INVALID_CONFIG, UNSUPPORTED_VERSION])
+        self.assertEqual(
+            [answer["error_code"] for answer in answers], [Error.INVALID_CONFIG, Error.UNSUPPORTED_VERSION]
+        )
         for answer in answers:
             self.assertIn("finalize-upgrade", answer["error_message"])
 

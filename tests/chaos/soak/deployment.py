@@ -17,6 +17,7 @@ import kafka_wire
 import links
 import mirrors
 import mixed_load
+from kafka_wire import Error
 
 ZONES = "abc"
 OUTAGE_S = checks.STALL_S + 5  # a client that only waits for the end of a fault must fail the test
@@ -107,7 +108,7 @@ class Deployment:
         wire = kafka_wire.Connection(address, tls=self.tls, timeout=5)
         wire.call("SaslHandshake", 1, mechanism="PLAIN")
         response = wire.call("SaslAuthenticate", 1, auth_bytes=f"\0{USER}\0{PASSWORD}".encode())
-        assert response["error_code"] == 0, response
+        assert response["error_code"] == Error.NONE, response
         return wire
 
     def cli(self, *words, user="admin", server=None, data=""):

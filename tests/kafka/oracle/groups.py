@@ -3,6 +3,7 @@
 import struct
 
 import harness
+from kafka_wire import Error
 
 from .admin import own
 from .peer import scenario
@@ -28,7 +29,7 @@ def join_fields(group, metadata=b"metadata", **fields):
 def join(peer, group, name="first", **fields):
     """Join an empty group. @return the fields that name the member in later requests"""
     answer = peer.call("JoinGroup", 5 if "group_instance_id" in fields else 3, **join_fields(group, **fields))
-    assert answer["error_code"] == 0, answer
+    assert answer["error_code"] == Error.NONE, answer
     return {
         "group_id": group,
         "member_id": peer.alias(answer["member_id"], name),
@@ -41,7 +42,7 @@ def stable(peer, group, name="first", **fields):
     answer = peer.call(
         "SyncGroup", 1, **member, assignments=[{"member_id": member["member_id"], "assignment": b"assignment"}]
     )
-    assert answer["error_code"] == 0, answer
+    assert answer["error_code"] == Error.NONE, answer
     return member
 
 
@@ -49,7 +50,9 @@ def start_rebalance(peer, member, version=3, **fields):
     """A second member joins. @return the connection on which it waits"""
     second = peer.connect()
     second.send("JoinGroup", version, **join_fields(member["group_id"], b"second", **fields))
-    harness.until("the group rebalances", lambda: peer.call("Heartbeat", 0, **member)["error_code"] == 27)
+    harness.until(
+        "the group rebalances", lambda: peer.call("Heartbeat", 0, **member)["error_code"] == Error.REBALANCE_IN_PROGRESS
+    )
     return second
 
 
@@ -57,7 +60,7 @@ def commit(peer, group, topic, **row):
     answer = peer.call(
         "OffsetCommit", 7, group_id=group, topics=[{"name": topic, "partitions": [{"committed_offset": 5, **row}]}]
     )
-    assert answer["topics"][0]["partitions"][0]["error_code"] == 0, answer
+    assert answer["topics"][0]["partitions"][0]["error_code"] == Error.NONE, answer
 
 
 def heartbeat_fields(group, topic, member="member-1", **fields):
@@ -77,7 +80,7 @@ def consumer(peer, group, topic, **fields):
 
     def beat(**request):
         answer = peer.call("ConsumerGroupHeartbeat", 1, **{**request, **member})
-        assert answer["error_code"] == 0, answer
+        assert answer["error_code"] == Error.NONE, answer
         member["member_epoch"] = answer["member_epoch"]
         return answer["assignment"] and answer["assignment"]["topic_partitions"]
 

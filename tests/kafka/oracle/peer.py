@@ -7,6 +7,7 @@ import itertools
 import harness
 import kafka_wire
 from kafka_transactions import TRANSACTIONAL
+from kafka_wire import Error
 
 PASSWORDS = {"admin": "admin-password", "alice": "alice-password"}  # alice has no rights
 UNKNOWN_ID = b"an unknown topic"
@@ -70,7 +71,7 @@ class Peer:
         if self.secured and user:
             wire.call("SaslHandshake", 1, mechanism="PLAIN")
             answer = wire.call("SaslAuthenticate", 1, auth_bytes=f"\0{user}\0{PASSWORDS[user]}".encode())
-            assert answer["error_code"] == 0, answer
+            assert answer["error_code"] == Error.NONE, answer
         return wire
 
     def close(self):
@@ -121,7 +122,7 @@ class Peer:
                 }
             ],
         )["topics"]
-        assert row["error_code"] == 0, row
+        assert row["error_code"] == Error.NONE, row
         self.wait_topic(name, partitions)
         return name, self.alias(row["topic_id"], f"id of {suffix}")
 
@@ -147,15 +148,16 @@ class Peer:
             timeout_ms=60000,
             topic_data=[{"name": topic, "partition_data": [{"index": partition, "records": records}]}],
         )
-        assert answer["responses"][0]["partition_responses"][0]["error_code"] == 0, answer
+        assert answer["responses"][0]["partition_responses"][0]["error_code"] == Error.NONE, answer
 
     def group(self, suffix="g"):
         """The name of a group, once its coordinator is ready."""
         name = self.name(suffix)
         harness.until(
             "the coordinator is ready",
-            lambda: self.call("FindCoordinator", 1, key=name)["error_code"] == 0
-            and self.call("Heartbeat", 0, group_id=name, member_id="m")["error_code"] not in (14, 15, 16),
+            lambda: self.call("FindCoordinator", 1, key=name)["error_code"] == Error.NONE
+            and self.call("Heartbeat", 0, group_id=name, member_id="m")["error_code"]
+            not in (Error.COORDINATOR_LOAD_IN_PROGRESS, Error.COORDINATOR_NOT_AVAILABLE, Error.NOT_COORDINATOR),
         )
         return name
 

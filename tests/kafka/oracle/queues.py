@@ -4,6 +4,7 @@ import harness
 import kafka_queue
 import kafka_wire
 from kafka_queue import ACCEPT, GAP, GROUP, REJECT, RELEASE, RENEW, Session
+from kafka_wire import Error
 from record_batch import Record
 
 from .admin import configs, own
@@ -19,7 +20,7 @@ def worker(peer, group, topic, **fields):
 
     def beat():
         answer = peer.call("ShareGroupHeartbeat", 1, subscribed_topic_names=[topic], **member, **fields)
-        assert answer["error_code"] == 0, answer
+        assert answer["error_code"] == Error.NONE, answer
         member["member_epoch"] = answer["member_epoch"]
         return answer["assignment"] and answer["assignment"]["topic_partitions"]
 
@@ -37,7 +38,7 @@ class Queue:
 
     def __init__(self, peer, version=2):
         self.group = peer.group()
-        assert kafka_queue.set_settings(peer.address, self.group, {"share.auto.offset.reset": "earliest"}) == 0
+        assert kafka_queue.set_settings(peer.address, self.group, {"share.auto.offset.reset": "earliest"}) == Error.NONE
         self.topic, topic_id = peer.topic(partitions=1)
         self.key = topic_id, 0
         for _ in range(3):

@@ -2,7 +2,7 @@
 
 import harness
 import kafka_wire
-from kafka_wire import batch
+from kafka_wire import Error, batch
 from record_batch import GZIP, ZSTD, Record
 
 from .peer import UNKNOWN_ID, scenario
@@ -19,7 +19,7 @@ def new_producer(peer):
 
     def attempt():
         answer = peer.call("InitProducerId", 1, transactional_id=None)
-        return answer["error_code"] == 0 and answer
+        return answer["error_code"] == Error.NONE and answer
 
     return harness.until("there is a producer ID", attempt)["producer_id"]
 

@@ -4,6 +4,7 @@ import copy
 
 import harness
 from kafka_transactions import Producer, codes, settled
+from kafka_wire import Error
 
 from .groups import consumer, join, stable, start_rebalance
 from .peer import scenario
@@ -319,7 +320,7 @@ def write_txn_markers(peer, version):
         return answer["topics"][0]["partitions"][0]["offset"]
 
     ask("old epoch", producer_epoch=0)
-    assert codes(ask("abort")) == [0]
+    assert codes(ask("abort")) == [Error.NONE]
     harness.until("the transaction is aborted", lambda: stable_offset() > 4)
     ask("again")
     ask("commit", transaction_result=True)
