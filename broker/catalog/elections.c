@@ -565,6 +565,22 @@ static void elect_compared(struct catalog_partition *p, int replica, uint32_t sh
     set_leader(p, replica, CLEAN);
 }
 
+/* Elect a replica that may lack records. If it is one of several that were in sync last, the others
+ * keep their mark until enough replicas are in sync again. Should the leader fail before that, their
+ * logs then still count for more than one that fell behind earlier. */
+static void elect_unclean(const struct catalog_image *image, struct catalog_partition *p,
+                          int replica)
+{
+    bool was_last_in_sync =
+        (p->isr | p->eligible) == 0 && (p->may_lack_records & bit(replica)) != 0;
+    uint32_t others = p->may_lack_records & catalog_replicas_up(image, p) & ~bit(replica);
+
+    set_leader(p, replica, UNCLEAN);
+    if (was_last_in_sync && catalog_level_finalized(image, CATALOG_LEVEL_LAST_COPIES)) {
+        p->may_lack_records = others;
+    }
+}
+
 static bool elect_change(void *ctx, const struct catalog_image *image, struct catalog_topic *topic,
                          struct catalog_partition *p)
 {
@@ -594,7 +610,7 @@ static bool elect_change(void *ctx, const struct catalog_image *image, struct ca
         }
     } else if (replica >= 0 && p->leader < 0 && entry->accept_loss) {
         /* A loss is accepted only to get a leader, never to replace one. */
-        set_leader(p, replica, UNCLEAN);
+        elect_unclean(image, p, replica);
     } else {
         catalog_elect_leader(image, p, -1);
     }

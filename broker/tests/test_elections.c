@@ -970,6 +970,29 @@ static void test_two_doubtful_logs_wait_only_for_a_replica_that_is_up(void **sta
     assert_int_equal(COMPARE(w, 99, LOG(0, 1, 1), LOG(0, 5, 5), stalled).leader, -1);
 }
 
+static void test_an_unclean_election_remembers_the_other_last_copy(void **state_at)
+{
+    struct world *w = begin(state_at, 3, NULL, NULL);
+    size_t len;
+    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_LAST_COPIES, &len);
+    assert_int_equal(apply(w, command, len), STI_OK);
+
+    change(w, 3, CATALOG_FENCE);
+    restart(w, 2, CATALOG_END_POWER_LOST);
+    restart(w, 1, CATALOG_END_POWER_LOST);
+    assert_int_equal(elect(w, 1, true), STI_OK);
+    EXPECT(w, "1 isr 1 eligible doubtful 2");
+
+    restart(w, 1, CATALOG_END_POWER_LOST);
+    EXPECT(w, "-1 isr eligible doubtful 1,2");
+    assert_true(election_is_due(w));
+
+    /* An operator has given up on a replica that is down. */
+    change(w, 2, CATALOG_FENCE);
+    assert_int_equal(elect(w, 1, true), STI_OK);
+    EXPECT(w, "1 isr 1 eligible doubtful");
+}
+
 static void test_a_leader_that_nobody_followed_does_not_win(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
@@ -1028,6 +1051,7 @@ int main(void)
         TEST(no_snapshot_is_possible),
         TEST(recovered),
         TEST(the_last_member_reports_a_loss),
+        TEST(an_unclean_election_remembers_the_other_last_copy),
         TEST(one_doubtful_log_waits_for_all_others),
         TEST(a_leader_that_nobody_followed_does_not_win),
         TEST(the_second_of_two_replicas_is_awaited),
