@@ -444,6 +444,17 @@ static bool lacks_voters(const struct quorum *quorum, const struct survey *surve
     return survey->voters < (unsigned)quorum->conf->voters_max || survey->voters == 2;
 }
 
+/* True if a rack has so many votes that it would still have the majority of `total`. */
+static bool rack_keeps_majority(const struct survey *survey, unsigned total)
+{
+    for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
+        if (seat->votes && gives_rack_majority(survey, seat, NULL, total)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Promote a standby if there are too few voters. @return false if none is promoted */
 static bool add_voter(struct quorum *quorum, const struct survey *survey)
 {
@@ -459,6 +470,10 @@ static bool add_voter(struct quorum *quorum, const struct survey *survey)
 
     /* The aim is the next odd number. A single voter has the majority in its rack anyway. */
     unsigned total = survey->voters == 1 ? ANY_RACK : (survey->voters + 1) | 1u;
+    if (survey->voters >= 3 && rack_keeps_majority(survey, total)) {
+        return false; /* its votes move first, while there are standbys to take them */
+    }
+
     const struct seat *best =
         survey->voters == 2 ? third_voter(survey) : best_candidate(survey, NULL, total);
     if (best == NULL) {

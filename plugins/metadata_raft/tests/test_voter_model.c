@@ -283,14 +283,14 @@ static void print(const void *state, unsigned event)
     putchar('\n');
 }
 
-/* The first nodes vote at the start. */
-static void check_layout(const char *racks, unsigned voters)
+/* The first `voters` nodes vote at the start. */
+static void check_layout(const char *racks, unsigned voters, unsigned voters_max)
 {
     struct world initial = {0};
 
     layout = racks;
     node_count = (unsigned)strlen(racks);
-    conf.voters_max = voters;
+    conf.voters_max = voters_max;
     for (unsigned i = 0; i < node_count; i++) {
         initial.roles[i] = i < voters ? RAFT_VOTER : RAFT_STANDBY;
         links[i] = (struct quorum_link){.next = i + 1 < node_count ? &links[i + 1] : NULL,
@@ -311,24 +311,25 @@ static void check_layout(const char *racks, unsigned voters)
 static void test_three_voters(void **state)
 {
     (void)state;
-    check_layout("abcab", 3);
-    check_layout("aabbcc", 3);
-    check_layout("abcda", 3);
-    check_layout("aabb", 3);
+    check_layout("abcab", 3, 3);
+    check_layout("aabbcc", 3, 3);
+    check_layout("abcda", 3, 3);
+    check_layout("aabb", 3, 3);
 }
 
 static void test_dedicated_controllers(void **state)
 {
     (void)state;
-    check_layout("abcAB", 3);
-    check_layout("AAAbc", 3);
+    check_layout("abcAB", 3, 3);
+    check_layout("AAAbc", 3, 3);
 }
 
 static void test_five_voters(void **state)
 {
     (void)state;
-    check_layout("abcabc", 5);
-    check_layout("abcaba", 5);
+    check_layout("abcabc", 5, 5);
+    check_layout("abcaba", 5, 5);
+    check_layout("aaabc", 3, 5);
 }
 
 int main(void)
