@@ -114,6 +114,16 @@ class Clients:
         finally:
             new_consumer.close()
 
+    def transact(self, limit_s):
+        """A new producer commits a transaction on all partitions. The next round reads its records."""
+        deadline = time.monotonic() + limit_s + START_S
+        producer = confluent_kafka.Producer({**self.settings, "transactional.id": f"{self.topic}-{next(self.numbers)}"})
+
+        producer.init_transactions(limit_s + START_S)
+        producer.begin_transaction()
+        self.send(producer)
+        producer.commit_transaction(max(0, deadline - time.monotonic()))
+
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
 class Lasting(ClusterCase):
@@ -172,6 +182,7 @@ class Lasting(ClusterCase):
     def in_use(self, topic, replicas, **options):
         """Like create, but the clients have connected and written."""
         clients = self.create(topic, replicas, **options)
+        clients.transact(harness.WAIT_S)
         for _ in range(2):  # the group of the second round has records to read
             clients.round(harness.WAIT_S)
         self.fleet.wait_in_sync(topic)
@@ -188,6 +199,8 @@ class Lasting(ClusterCase):
         longest = clients.round(limit_s, **services)
         while time.monotonic() < end:
             time.sleep(1)
+            if services.get("groups", True):  # their coordinators have the same needs
+                clients.transact(limit_s)
             longest |= clients.round(limit_s, **services)
         print(f"\n{' and '.join(failures)}: clients waited up to {dict(longest)}", flush=True)
 
@@ -215,6 +228,35 @@ class Lasting(ClusterCase):
         self.goes_on(readable, "most voters are down", for_s=0, writes=False, groups=False)
 
         self.fleet.start(*(node.id for node in lost))
+        self.goes_on(readable, RETURNS, for_s=0)
+
+    def test_most_voters_freeze(self):
+        self.begin(nodes=5)
+        lost = self.voters()[:2]
+        others = [node for node in self.nodes if node not in lost]
+        intact = self.in_use("intact", others)
+
+        for node in lost:
+            node.pause()
+        self.goes_on(intact, "most voters freeze or lose power", groups=False)
+
+        for node in lost:
+            node.resume()
+        self.goes_on(intact, RETURNS, for_s=0)
+
+    def test_the_only_node_that_has_not_frozen_returns_records(self):
+        self.begin()
+        *lost, survivor = self.voters()
+        readable = self.in_use("readable", [survivor, *lost], one_leader=True)
+
+        since = len(survivor.logs())
+        for node in lost:
+            node.pause()
+        survivor.wait_log("contact_lost", since)
+        self.goes_on(readable, "most voters freeze or lose power", writes=False, groups=False)
+
+        for node in lost:
+            node.resume()
         self.goes_on(readable, RETURNS, for_s=0)
 
     def test_followers_pause_without_controllers(self):
