@@ -127,6 +127,19 @@ class OneNode(Case):
             row["error_code"] for row in self.wire.call("DeleteGroups", version, groups_names=list(names))["results"]
         ]
 
+    def test_a_missing_group_is_an_error_from_version_6_on(self):
+        self.start(t=1)
+        self.commit(("t", 0, 0))
+
+        for name, version, code, state in [
+            ("g", 6, Error.NONE, "Empty"),
+            ("missing", 6, Error.GROUP_ID_NOT_FOUND, "Dead"),
+            ("", 6, Error.GROUP_ID_NOT_FOUND, "Dead"),
+            ("missing", 5, Error.NONE, "Dead"),
+        ]:
+            group = describe(self.wire, name, version)
+            self.assertEqual((group["error_code"], group["group_state"]), (code, state), name)
+
     def test_every_version_and_the_refusals(self):
         self.start(NO_DELAY, t=2)
         for version in range(10):

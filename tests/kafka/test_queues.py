@@ -389,6 +389,8 @@ class Groups(QueueCase):
             self.wire.call("LeaveGroup", 0, group_id="g", member_id="m")["error_code"], Error.UNKNOWN_MEMBER_ID
         )
         self.assertEqual(self.wire.call("DescribeGroups", 5, groups=["g"])["groups"][0]["group_state"], "Dead")
+        (described,) = self.wire.call("DescribeGroups", 6, groups=["g"])["groups"]
+        self.assertEqual(described["error_code"], Error.GROUP_ID_NOT_FOUND)
 
     def test_offsets_change_only_without_members(self):
         self.begin()

@@ -14,6 +14,8 @@
 #define CONSUMER "consumer" /* a protocol type, and also the type of a server-driven group */
 #define SHARE    "share"    /* likewise for a queue group */
 
+enum { NOT_FOUND_VERSION = 6 }; /* from here on, DescribeGroups fails for a missing group */
+
 /* True if there is no such group. No group has an invalid name. */
 static bool is_missing(const struct sti_group_call *call)
 {
@@ -246,6 +248,11 @@ static void describe_respond(struct kafka_request *request)
     out->group_id = call->group;
     if (is_missing(call) || (call->status == STI_OK && call->groups[0]->kind == STI_GROUP_QUEUE)) {
         out->group_state = "Dead";
+        if (request->version >= NOT_FOUND_VERSION) {
+            out->error_code = KAFKA_GROUP_ID_NOT_FOUND;
+            out->error_message =
+                is_missing(call) ? "the group does not exist" : "the group is a share group";
+        }
     } else if (call->status != STI_OK) {
         out->error_code = kafka_group_call_error(call);
     } else if (!kafka_reserve_or_retry(request, description_len(call->groups[0]),
