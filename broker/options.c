@@ -79,6 +79,9 @@ static const struct sti_option *const own_options[] = {
     OPTION_INT(CONF, "default_replication", topics.default_replication, "0", 0, 1000, NULL,
                "Replicas of a new topic that does not specify a number; 0: three, or the number "
                "of brokers if there are fewer."),
+    OPTION_BOOL(CONF, "delete_topics", topics.delete_topics, "true",
+                "Whether clients can delete topics through this node. With false, not even a "
+                "superuser can. Give all nodes the same value."),
     OPTION_INT(
         CONF, "disk_check_interval_ms", limits.disk.check_interval_ms, "1000", 10, 60000, "ms",
         "How often free disk space is checked; four times as often while a disk is low or full."),

@@ -6,6 +6,12 @@
 static int delete_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
                       struct sti_err *err)
 {
+    if (!broker->topics->conf->delete_topics) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "topic deletion is disabled: to allow it, restart the node with "
+                           "broker.delete_topics = true");
+    }
+
     int rc = broker_topic_check_not_reserved(call->name, err);
     if (rc != STI_OK) {
         return rc;

@@ -21,6 +21,7 @@ struct broker_declared {
 struct broker_topics_conf {
     struct sti_option_rows declared; /* of struct broker_declared */
     bool auto_create_topics, auto_create_kafka_only;
+    bool delete_topics;
     int64_t auto_create_parallel;
     int64_t default_partitions;
     int64_t default_replication; /* 0: broker_topic_default_replication */

@@ -146,6 +146,7 @@ static const struct {
     const struct kafka_schema *api;
     int16_t code, since, older;
 } renamed[] = {
+    {&kafka_schema_delete_topics, KAFKA_TOPIC_DELETION_DISABLED, 3, KAFKA_INVALID_REQUEST},
     {&kafka_schema_list_offsets, KAFKA_OFFSET_NOT_AVAILABLE, 5, KAFKA_LEADER_NOT_AVAILABLE},
     {&kafka_schema_offset_commit, KAFKA_GROUP_ID_NOT_FOUND, 9, KAFKA_ILLEGAL_GENERATION},
     {&kafka_schema_produce, KAFKA_TRANSACTION_ABORTABLE, 11, KAFKA_INVALID_TXN_STATE},

@@ -33,6 +33,7 @@ static const struct setting {
 } settings[] = {{"ADVERTISED_HOST_NAME", "plugins." INSTANCE ".advertised_host", ""},
                 {"ADVERTISED_PORT", "plugins." INSTANCE ".advertised_port", ""},
                 {"AUTO_CREATE_TOPICS_ENABLE", "broker.auto_create_topics", ""},
+                {"DELETE_TOPIC_ENABLE", "broker.delete_topics", ""},
                 {"NUM_PARTITIONS", "broker.default_partitions", ""},
                 {"MESSAGE_MAX_BYTES", "broker.max_message_bytes", ""},
                 {"LOG_CLEANUP_POLICY", "broker.cleanup_policy", ""},

@@ -81,6 +81,26 @@ class Variables(harness.TestCase):
             self.assertEqual(node.listeners["transport_kafka_b"].rpartition(":")[0], second or "0.0.0.0")
             self.assertEqual(node.stop(), 0)
 
+    def test_the_deletion_of_topics_can_be_disabled(self):
+        node = self.start(LISTENERS="PLAINTEXT://127.0.0.1:0", DELETE_TOPIC_ENABLE="false")
+        self.cli(node, "create-topic", "t")
+        wire = self.enterContext(kafka_wire.Connection(node.kafka))
+        (topic,) = wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"]
+
+        for version, fields, code in [
+            (2, {"topic_names": ["t"]}, Error.INVALID_REQUEST),
+            (3, {"topic_names": ["t"]}, Error.TOPIC_DELETION_DISABLED),
+            (3, {"topic_names": ["missing"]}, Error.TOPIC_DELETION_DISABLED),
+            (6, {"topics": [{"name": None, "topic_id": topic["topic_id"]}]}, Error.TOPIC_DELETION_DISABLED),
+        ]:
+            self.assertEqual(wire.call("DeleteTopics", version, **fields)["responses"][0]["error_code"], code, fields)
+        self.assertIn("broker.delete_topics", self.cli(node, "delete-topic", "t", status=1).err)
+        self.cli(node, "describe-topic", "t")
+
+        broker = {"resource_type": 4, "resource_name": "1", "configuration_keys": ["delete.topic.enable"]}
+        (shown,) = wire.call("DescribeConfigs", 4, resources=[broker])["results"][0]["configs"]
+        self.assertEqual(shown["value"], "false")
+
     def test_advertised_listeners_alone_give_the_ports(self):
         port = harness.reserve_port()
         self.start(ADVERTISED_LISTENERS=f"PLAINTEXT://kafka:{port}")

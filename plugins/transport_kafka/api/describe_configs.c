@@ -22,6 +22,7 @@ static const struct {
     {"compaction_parallel", "log.cleaner.threads", KAFKA_CONFIG_INT, 0},
     {"default_partitions", "num.partitions", KAFKA_CONFIG_INT, 0},
     {"default_replication", "default.replication.factor", KAFKA_CONFIG_INT, 0},
+    {"delete_topics", "delete.topic.enable", KAFKA_CONFIG_BOOLEAN, 0},
     {"fetch_bytes_max", "fetch.max.bytes", KAFKA_CONFIG_INT, 0},
     {"group_members_max", "group.max.size", KAFKA_CONFIG_INT, 0},
     {"group_session_timeout_max_ms", "group.max.session.timeout.ms", KAFKA_CONFIG_INT, 0},
@@ -238,8 +239,6 @@ static int broker_describe(struct description *d, struct sti_err *err)
     option_add(d, "node.id", KAFKA_CONFIG_INT, name, STI_CONFIG_NODE, "The option node.node_id.");
     option_add(d, "log.dirs", KAFKA_CONFIG_LIST, node->data_dir, STI_CONFIG_NODE,
                "The option node.data_dir.");
-    option_add(d, "delete.topic.enable", KAFKA_CONFIG_BOOLEAN, "true", STI_CONFIG_DEFAULT,
-               "Topics can always be deleted. Use ACL rules to forbid it.");
     return kafka_broker(request)->describe_options(kafka_broker_self(request), &request->context,
                                                    visit_option, d, err);
 }

@@ -108,6 +108,10 @@ static int16_t error_of(const struct kafka_request *request, const struct sti_to
         break;
     }
 
+    if (schema == &kafka_schema_delete_topics && call->status == STI_E_PRECONDITION) {
+        return kafka_error_in_version(KAFKA_TOPIC_DELETION_DISABLED, schema, request->version);
+    }
+
     bool of_cluster = (call->flags & STI_TOPIC_DEFAULTS) != 0;
     return kafka_error(call->status, of_cluster ? KAFKA_IN_CLUSTER : KAFKA_IN_TOPIC);
 }

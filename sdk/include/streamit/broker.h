@@ -852,7 +852,8 @@ struct sti_broker {
      * effect on this node.
      * Statuses: ALREADY_EXISTS, INVALID_ARGUMENT, UNSUPPORTED, RESOURCE_EXHAUSTED, NOT_FOUND (a
      * storage instance), UNKNOWN_TOPIC, PERMISSION_DENIED, THROTTLED, TIMED_OUT, UNAVAILABLE,
-     * NO_MEMORY, and those of struct sti_proposal (metadata.h).
+     * NO_MEMORY, and those of struct sti_proposal (metadata.h). PRECONDITION of delete_topic means
+     * that deletion is disabled.
      * @return STI_OK; STI_E_UNAVAILABLE (starting or draining): done never runs */
     int (*create_topic)(void *self, struct sti_topic_change *call, struct sti_err *err);
     int (*alter_topic)(void *self, struct sti_topic_change *call, struct sti_err *err);
