@@ -107,6 +107,7 @@ struct group_block {
     struct sti_admin_group_offset *offsets;
     struct sti_admin_queue_partition *progress;
     struct sti_admin_config *config;
+    size_t config_count;
     struct sti_admin_queue queue; /* all zero for a consumer group */
     struct sti_admin_lag_causes causes;
     struct sti_admin_wait waits[];
@@ -183,10 +184,6 @@ static void queue_fill(struct group_block *block, const Streamit__V1__DescribeGr
         }
     }
 
-    for (size_t i = 0; i < m->n_config; i++) {
-        block->config[i] = client_config_of(m->config[i]);
-    }
-
     block->queue = (struct sti_admin_queue){.partitions = block->progress,
                                             .config_count = m->n_config,
                                             .config = block->config,
@@ -228,6 +225,11 @@ static int describe_parse(struct client_request *req)
     block->group.state = state_word(m->state);
     block->group.epoch = m->epoch;
     causes_fill(block, m);
+
+    block->config_count = m->n_config;
+    for (size_t i = 0; i < m->n_config; i++) {
+        block->config[i] = client_config_of(m->config[i]);
+    }
 
     if (m->type == STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE) {
         queue_fill(block, m);
@@ -284,6 +286,14 @@ sti_admin_group_queue(const struct sti_admin_group_description *description)
 {
     const struct group_block *block = (const void *)description;
     return block->queue.partitions == NULL ? NULL : &block->queue;
+}
+
+const struct sti_admin_config *
+sti_admin_group_config(const struct sti_admin_group_description *description, size_t *count)
+{
+    const struct group_block *block = (const void *)description;
+    *count = block->config_count;
+    return block->config;
 }
 
 void sti_admin_group_description_free(struct sti_admin_group_description *description)

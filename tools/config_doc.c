@@ -465,7 +465,8 @@ static void markdown_group_settings(FILE *out)
     snprintf(
         text, sizeof text,
         "## Settings of a group\n\n"
-        "They apply to queue groups. Set them with `streamit alter-group --name GROUP --config "
+        "Those that begin with `consumer.` apply to consumer groups, and the others to queue "
+        "groups. Set them with `streamit alter-group --name GROUP --config "
         "KEY=VALUE`, also before the group exists. "
         "They stay when the group is deleted. A cluster can have settings for %d groups, and a "
         "client that may not alter the cluster for %d.\n\n"

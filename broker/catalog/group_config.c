@@ -17,6 +17,23 @@
 enum { HOUR_MS = 3600000, DIGITS_MAX = 9 };
 
 const struct group_setting group_settings[GROUP_SETTING_COUNT] = {
+    [GROUP_CONSUMER_INTERVAL] =
+        {.key = "consumer.heartbeat.interval.ms",
+         .def = "1000",
+         .min = 50,
+         .max = HOUR_MS,
+         .unit = "ms",
+         .help = "Time between the heartbeats of a member with group.protocol=consumer while no "
+                 "partitions move. A member gets at most half of its session timeout or rebalance "
+                 "timeout."},
+    [GROUP_CONSUMER_SESSION] =
+        {.key = "consumer.session.timeout.ms",
+         .def = "45000",
+         .min = 100,
+         .max = INT64_C(24) * HOUR_MS,
+         .unit = "ms",
+         .help = "Replaces broker.group_session_timeout_ms for this group. Must be between "
+                 "broker.group_session_timeout_min_ms and broker.group_session_timeout_max_ms."},
     [GROUP_DEAD_LETTER_COPIES] =
         {.key = "errors.deadletterqueue.copy.record.enable",
          .def = "false",
@@ -106,11 +123,8 @@ int group_setting_find(const char *key, struct sti_err *err)
     }
 
     /* Kafka has these settings, so "unknown" would mislead. */
-    if (strncmp(key, "consumer.", 9) == 0 || strncmp(key, "streams.", 8) == 0) {
-        (void)sti_err_set(err, STI_E_CONFIG,
-                          "%.80s is not supported: only queue groups have settings (share.* and "
-                          "errors.deadletterqueue.*)",
-                          key);
+    if (strncmp(key, "consumer.assign", 15) == 0 || strncmp(key, "streams.", 8) == 0) {
+        (void)sti_err_set(err, STI_E_CONFIG, "Kafka's group setting %.80s is not supported", key);
         return -1;
     }
 
@@ -207,6 +221,10 @@ static bool parse_value(int index, const char *value, struct group_config *confi
 {
     const struct group_setting *setting = &group_settings[index];
     switch (index) {
+    case GROUP_CONSUMER_INTERVAL:
+        return parse_number(setting, value, &config->consumer_interval_ms);
+    case GROUP_CONSUMER_SESSION:
+        return parse_number(setting, value, &config->consumer_session_ms);
     case GROUP_DEAD_LETTER_COPIES:
         return parse_bool(value, &config->dead_letter_copies);
     case GROUP_DEAD_LETTER_TOPIC:

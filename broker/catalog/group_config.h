@@ -10,6 +10,9 @@ enum group_offset_reset { GROUP_RESET_LATEST, GROUP_RESET_EARLIEST, GROUP_RESET_
 
 /* The values that apply to one group. Strings are borrowed from the image. */
 struct group_config {
+    uint32_t consumer_session_ms, consumer_interval_ms; /* of a consumer group; 0: not set */
+
+    /* The rest applies to a queue group. */
     enum group_offset_reset offset_reset;
     int64_t offset_reset_ms; /* with GROUP_RESET_BY_DURATION: the age of the first record */
     uint32_t lock_ms, retry_backoff_ms, session_timeout_ms, heartbeat_interval_ms;
@@ -25,6 +28,8 @@ struct group_config {
 
 /* The indexes of the settings, in the order of their keys. They are not stored. */
 enum {
+    GROUP_CONSUMER_INTERVAL,
+    GROUP_CONSUMER_SESSION,
     GROUP_DEAD_LETTER_COPIES,
     GROUP_DEAD_LETTER_TOPIC,
     GROUP_OFFSET_RESET,
@@ -38,6 +43,12 @@ enum {
     GROUP_SESSION_TIMEOUT,
     GROUP_SETTING_COUNT
 };
+
+/* True for a setting of consumer groups, false for one of queue groups. */
+static inline bool group_setting_is_for_consumers(int index)
+{
+    return index == GROUP_CONSUMER_INTERVAL || index == GROUP_CONSUMER_SESSION;
+}
 
 struct group_setting {
     const char *key, *def, *help;
@@ -81,6 +92,8 @@ struct catalog_group_change {
 
 /* Returns the entry of a group, which lives as long as the image, or NULL. */
 const struct catalog_group *catalog_group_find(const struct catalog_image *image, const char *name);
+/* True if a setting of queue groups is set for this name. */
+bool catalog_group_has_queue_settings(const struct catalog_image *image, const char *name);
 /* Iterate over the entries, as catalog_next does over topics. */
 const struct catalog_group *catalog_group_next(const struct catalog_image *image,
                                                struct catalog_cursor *at);

@@ -50,6 +50,17 @@ const struct catalog_group *catalog_group_find(const struct catalog_image *image
     return search(image, name, &at);
 }
 
+bool catalog_group_has_queue_settings(const struct catalog_image *image, const char *name)
+{
+    const struct catalog_group *group = catalog_group_find(image, name);
+    for (int i = 0; group != NULL && i < GROUP_SETTING_COUNT; i++) {
+        if (group->values[i] != NULL && !group_setting_is_for_consumers(i)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 void group_config_get(const struct catalog_image *image, const char *group,
                       struct group_config *out)
 {

@@ -49,7 +49,7 @@ bool group_creates_queue(struct group_shard *shard, const struct consumer_group 
                          const struct sti_group_call *call)
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
-    bool wanted = group_is_of_queue(call) || catalog_group_find(image, group->name) != NULL;
+    bool wanted = group_is_of_queue(call) || catalog_group_has_queue_settings(image, group->name);
     catalog_unref(image);
     return wanted && group_check_kind(group, true, STI_E_NOT_FOUND, NULL) == STI_OK;
 }

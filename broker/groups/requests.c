@@ -12,11 +12,10 @@
 #include "broker/groups/commits.h"
 #include "broker/groups/queue_groups.h"
 #include "broker/groups/requests.h"
+#include "broker/groups/settings.h"
 #include "broker/partition/producers/producers.h"
 
 enum {
-    SESSION_MS = 10000, /* the defaults of broker.group_session_timeout_ms */
-    HEARTBEAT_SESSION_MS = 45000,
     FINISHING_MS = 100,        /* longest wait of a poll while its member has revoked partitions */
     QUICK_TOPICS_MAX = 32,     /* with more topics, a poll does not run on the caller's thread */
     QUICK_PARTITIONS_MAX = 256 /* nor does another call with more entries */
@@ -43,12 +42,6 @@ int group_dispatch(struct broker *broker, const struct sti_request *request, con
 static bool is_set(const char *text)
 {
     return text != NULL && text[0] != '\0';
-}
-
-static uint32_t timeout_of(uint32_t requested, int64_t normal, int64_t min, int64_t max)
-{
-    int64_t timeout = requested == 0 ? normal : requested;
-    return (uint32_t)(timeout < min ? min : MIN(timeout, max));
 }
 
 /* Delay a poll until the assignment changes or the wait ends. An earlier poll of the member, or of
@@ -145,16 +138,11 @@ static void poll_run(struct sti_task *task)
     const struct broker_groups_conf *conf = shard->broker->groups->conf;
     uint64_t now = sti_now_us(shard->broker->host);
 
-    int64_t session_ms = conf->session_timeout_ms;
-    if (session_ms == 0) {
-        session_ms = group_is_heartbeat(call) ? HEARTBEAT_SESSION_MS : SESSION_MS;
-    }
-    const struct group_times times = {
-        .now_us = now,
-        .session_ms = timeout_of(call->session_timeout_ms, session_ms, conf->session_timeout_min_ms,
-                                 conf->session_timeout_max_ms),
-        .rebalance_ms =
-            timeout_of(call->rebalance_timeout_ms, conf->rebalance_timeout_ms, 1, INT32_MAX)};
+    int64_t rebalance_ms =
+        call->rebalance_timeout_ms != 0 ? call->rebalance_timeout_ms : conf->rebalance_timeout_ms;
+    const struct group_times times = {.now_us = now,
+                                      .session_ms = group_session_ms(shard->broker, call),
+                                      .rebalance_ms = (uint32_t)MIN(rebalance_ms, INT32_MAX)};
 
     struct consumer_group *group = NULL;
     struct sti_err err;

@@ -1,6 +1,7 @@
 /* response.c -- completes the polls and the other group calls of clients. */
 #include "broker/groups/admission.h"
 
+#include "broker/groups/settings.h"
 #include "lib/base/xalloc.h"
 
 #include <stdlib.h>
@@ -140,6 +141,21 @@ static bool gets_recreated_topic(const struct consumer_group *group,
     return false;
 }
 
+/* The time between the heartbeats of a member while no partitions move. */
+static uint32_t stable_interval_ms(const struct group_shard *shard,
+                                   const struct consumer_group *group,
+                                   const struct group_member *member)
+{
+    uint32_t own_ms = group_own_interval_ms(shard->broker, group->name);
+    if (own_ms == 0) {
+        return MIN((uint32_t)INTERVAL_MS, member->session_ms / 3);
+    }
+
+    /* The rebalance timeout runs from a revocation, which the member sees only at a heartbeat. */
+    uint32_t timeout_ms = MIN(member->session_ms, member->rebalance_ms);
+    return MIN(own_ms, timeout_ms / 2);
+}
+
 /* Respond to a heartbeat if its changes are stored. An assignment that is not stored yet is left to
  * the next one. */
 static void notify_heartbeat(struct group_shard *shard, const struct consumer_group *group,
@@ -160,8 +176,9 @@ static void notify_heartbeat(struct group_shard *shard, const struct consumer_gr
     }
 
     bool moving = group->moving > 0 || group->stale || !stored;
-    uint32_t interval_ms = moving ? INTERVAL_MOVING_MS : INTERVAL_MS;
-    call->heartbeat->interval_ms = MIN(interval_ms, member->session_ms / 3);
+    uint32_t interval_ms = stable_interval_ms(shard, group, member);
+    call->heartbeat->interval_ms =
+        moving ? MIN(interval_ms, (uint32_t)INTERVAL_MOVING_MS) : interval_ms;
 
     /* After an error a member sends all fields, and expects its whole assignment. */
     bool asks = call->owned != NULL && call->rebalance_timeout_ms != 0;

@@ -6,11 +6,13 @@
 #include "broker/groups/settings.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 
 #include "broker/catalog/group_config.h"
 #include "broker/cluster/cluster.h"
 #include "broker/common/propose.h"
 #include "broker/coordinator/record_fields.h"
+#include "broker/groups/shard.h"
 #include "broker/limits/limits.h"
 #include "broker/topics/topics.h"
 #include "lib/base/xalloc.h"
@@ -19,6 +21,9 @@
  * flight, and cannot make one step of the state machine long. */
 enum { CHANGE_COST_BYTES = 1 << 20 };
 
+/* The defaults of broker.group_session_timeout_ms, for gRPC and for KIP-848. */
+enum { POLL_SESSION_MS = 10000, HEARTBEAT_SESSION_MS = 45000 };
+
 /* A change that is being committed. */
 struct alteration {
     struct broker_proposal proposal;
@@ -26,6 +31,92 @@ struct alteration {
     bool limited; /* the client may not alter the cluster, and holds `reservation` */
     struct broker_reservation reservation;
 };
+
+/* ---- the timeouts of consumer groups --------------------------------------------------------- */
+
+/* The session timeout that applies on this node. @param wanted_ms  0: the default */
+static uint32_t session_ms_of(const struct broker *broker, int64_t wanted_ms, bool of_heartbeats)
+{
+    const struct broker_groups_conf *conf = broker->groups->conf;
+    int64_t ms = wanted_ms != 0 ? wanted_ms : conf->session_timeout_ms;
+
+    if (ms == 0) {
+        ms = of_heartbeats ? HEARTBEAT_SESSION_MS : POLL_SESSION_MS;
+    }
+    ms = MIN(ms, conf->session_timeout_max_ms);
+    return (uint32_t)MAX(ms, conf->session_timeout_min_ms);
+}
+
+/* The current settings of a group. Only the numbers are valid. */
+static struct group_config config_of(struct broker *broker, const char *group)
+{
+    struct group_config config;
+    const struct catalog_image *image = catalog_get(broker->catalog);
+
+    group_config_get(image, group, &config);
+    catalog_unref(image);
+    return config;
+}
+
+uint32_t group_session_ms(struct broker *broker, const struct sti_group_poll *call)
+{
+    uint32_t wanted_ms = call->session_timeout_ms;
+    if (wanted_ms == 0) {
+        wanted_ms = config_of(broker, call->group).consumer_session_ms;
+    }
+    return session_ms_of(broker, wanted_ms, group_is_heartbeat(call));
+}
+
+uint32_t group_own_interval_ms(struct broker *broker, const char *group)
+{
+    return config_of(broker, group).consumer_interval_ms;
+}
+
+/* Check the timeouts that a valid change leads to. The state machine cannot do that, because they
+ * depend on the options of a node. @return STI_OK, STI_E_CONFIG */
+static int timeouts_check(const struct broker *broker, const struct catalog_image *image,
+                          const struct catalog_group_change *change, struct sti_err *err)
+{
+    const struct broker_groups_conf *conf = broker->groups->conf;
+    struct group_config old;
+
+    group_config_get(image, change->name, &old);
+    uint32_t session_ms = old.consumer_session_ms;
+    uint32_t interval_ms = old.consumer_interval_ms;
+
+    for (uint32_t i = 0; i < change->setting_count; i++) {
+        const struct catalog_setting *setting = &change->settings[i];
+        int index = group_setting_find(setting->key, err);
+        if (group_setting_is_for_consumers(index)) {
+            uint32_t *ms = index == GROUP_CONSUMER_SESSION ? &session_ms : &interval_ms;
+            *ms = setting->value == NULL ? 0 : (uint32_t)strtoul(setting->value, NULL, 10);
+        }
+    }
+
+    /* Values that were set under other options must not block unrelated changes. */
+    if (session_ms == old.consumer_session_ms && interval_ms == old.consumer_interval_ms) {
+        return STI_OK;
+    }
+
+    uint32_t applied_ms = session_ms_of(broker, session_ms, true);
+    if (session_ms != 0 && session_ms != applied_ms) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "consumer.session.timeout.ms=%u must be between "
+                           "broker.group_session_timeout_min_ms (%lld) and "
+                           "broker.group_session_timeout_max_ms (%lld)",
+                           session_ms, (long long)conf->session_timeout_min_ms,
+                           (long long)conf->session_timeout_max_ms);
+    }
+    if (interval_ms >= applied_ms) {
+        return sti_err_set(
+            err, STI_E_CONFIG,
+            "consumer.session.timeout.ms=%u must be longer than consumer.heartbeat.interval.ms=%u",
+            applied_ms, interval_ms);
+    }
+    return STI_OK;
+}
+
+/* ---- the calls ------------------------------------------------------------------------------- */
 
 static const char *principal_of(const struct sti_request *request)
 {
@@ -43,27 +134,59 @@ static int group_authorize(struct broker *broker, struct sti_group_settings *cal
                                      call->group, &call->err);
 }
 
+/* Show one setting to the caller. @param own  the value of the group, or NULL */
+static void setting_visit(const struct broker *broker, const struct sti_group_settings *call,
+                          int index, const char *own)
+{
+    const struct group_setting *entry = &group_settings[index];
+    char number[UNITS_TEXT_MAX];
+    struct sti_topic_config config = {
+        .struct_size = sizeof config,
+        .source = STI_CONFIG_DEFAULT,
+        .key = entry->key,
+        .help = entry->help,
+        .values = {[STI_CONFIG_DEFAULT] = entry->def, [STI_CONFIG_TOPIC] = own}};
+
+    uint32_t node_ms = session_ms_of(broker, 0, true);
+    if (index == GROUP_CONSUMER_SESSION && node_ms != HEARTBEAT_SESSION_MS) {
+        units_text(NULL, node_ms, number);
+        config.values[STI_CONFIG_NODE] = number;
+        config.source = STI_CONFIG_NODE;
+    }
+    if (own != NULL) {
+        config.source = STI_CONFIG_TOPIC;
+    }
+
+    config.value = config.values[config.source];
+    call->visit_config(call->user, &config);
+}
+
 static int settings_describe(struct broker *broker, const struct catalog_image *image,
                              struct sti_group_settings *call)
 {
-    int rc = group_authorize(broker, call, STI_OP_DESCRIBE_CONFIGS);
-    const struct catalog_group *group =
-        rc == STI_OK ? catalog_group_find(image, call->group) : NULL;
+    bool of_queue = (call->flags & STI_GROUP_SETTINGS_OF_QUEUE) != 0;
+    bool of_consumers = (call->flags & STI_GROUP_SETTINGS_OF_CONSUMERS) != 0;
+    const struct catalog_group *group = catalog_group_find(image, call->group);
 
-    for (int i = 0; rc == STI_OK && i < GROUP_SETTING_COUNT; i++) {
-        const struct group_setting *entry = &group_settings[i];
-        const char *own = group == NULL ? NULL : group->values[i];
-        const struct sti_topic_config config = {
-            .struct_size = sizeof config,
-            .source = own != NULL ? STI_CONFIG_TOPIC : STI_CONFIG_DEFAULT,
-            .key = entry->key,
-            .value = own != NULL ? own : entry->def,
-            .help = entry->help,
-            .values = {[STI_CONFIG_DEFAULT] = entry->def, [STI_CONFIG_TOPIC] = own}};
-        call->visit_config(call->user, &config);
+    /* Few consumer groups have settings. Tools that watch the others must not fill the audit log
+     * with refusals. */
+    if (of_consumers && group == NULL) {
+        return STI_OK;
     }
 
-    return rc;
+    int rc = group_authorize(broker, call, STI_OP_DESCRIBE_CONFIGS);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
+        const char *own = group == NULL ? NULL : group->values[i];
+        bool is_of_other_kind = group_setting_is_for_consumers(i) ? of_queue : of_consumers;
+        if (!is_of_other_kind && (own != NULL || !of_consumers)) {
+            setting_visit(broker, call, i, own);
+        }
+    }
+    return STI_OK;
 }
 
 static int settings_list(struct broker *broker, const struct catalog_image *image,
@@ -87,7 +210,8 @@ static int settings_list(struct broker *broker, const struct catalog_image *imag
 }
 
 /* Add the entries of a call to `change` in their stored form, for which it borrows `numbers`. */
-static int entries_read(struct sti_group_settings *call, struct catalog_group_change *change,
+static int entries_read(const struct catalog_image *image, struct sti_group_settings *call,
+                        struct catalog_group_change *change,
                         char numbers[GROUP_SETTING_COUNT][UNITS_TEXT_MAX])
 {
     bool given[GROUP_SETTING_COUNT] = {false};
@@ -107,6 +231,16 @@ static int entries_read(struct sti_group_settings *call, struct catalog_group_ch
         if (index == GROUP_DEAD_LETTER_TOPIC && value != NULL && value[0] != '\0' &&
             broker_topic_name_check(value, &cause) != STI_OK) {
             return sti_err_set(&call->err, STI_E_CONFIG, "%s: %.200s", key, cause.msg);
+        }
+
+        /* An older node would refuse the whole command for this key, even in a reset. */
+        if (group_setting_is_for_consumers(index) &&
+            !catalog_level_finalized(image, CATALOG_LEVEL_GROUP_SESSIONS)) {
+            if (value == NULL) {
+                continue;
+            }
+            return catalog_level_require(image, CATALOG_LEVEL_GROUP_SESSIONS,
+                                         "settings of consumer groups", &call->err);
         }
 
         change->settings[change->setting_count++] = (struct catalog_setting){
@@ -206,16 +340,18 @@ static int settings_alter(struct broker *broker, const struct catalog_image *ima
     int rc = group_authorize(broker, call, STI_OP_ALTER_CONFIGS);
     if (rc == STI_OK) {
         rc = catalog_level_require(image, CATALOG_LEVEL_QUEUES, "settings of groups", &call->err);
-        call->retry_after_ms = rc == STI_E_UNAVAILABLE ? BROKER_RETRY_AFTER_MS : 0;
     }
-
     if (rc == STI_OK) {
-        rc = entries_read(call, &change, numbers);
+        rc = entries_read(image, call, &change, numbers);
     }
+    call->retry_after_ms = rc == STI_E_UNAVAILABLE ? BROKER_RETRY_AFTER_MS : 0;
 
     if (rc == STI_OK) {
         broker_owner_of(broker, call->request, owner);
         rc = catalog_check_group(image, &change, &call->err);
+    }
+    if (rc == STI_OK) {
+        rc = timeouts_check(broker, image, &change, &call->err);
     }
 
     if (rc == STI_OK && change.setting_count > 0 &&

@@ -6,6 +6,8 @@
 #define SESSION   "share.session.timeout.ms"
 #define HEARTBEAT "share.heartbeat.interval.ms"
 
+#define CONSUMER_SESSION "consumer.session.timeout.ms"
+
 static struct settings_call last;
 static char shown[1024];
 
@@ -63,8 +65,8 @@ static void assert_config(struct group_config c, const char *expected)
 static void test_every_setting_is_stored(void **state)
 {
     static const char *const values[GROUP_SETTING_COUNT] = {
-        "True",   "dead", "earliest", "1",  "1s",  "read_committed",
-        "100000", "100",  "FALSE",    "1m", "2000"};
+        "9s",     "1m",  "True",  "dead", "earliest", "1", "1s", "read_committed",
+        "100000", "100", "FALSE", "1m",   "2000"};
     static const char defaults[] = "0 [] 0 5 5000 10000 30000 1 0 45000";
     struct fixture *fix = *state;
 
@@ -82,7 +84,7 @@ static void test_every_setting_is_stored(void **state)
         assert_string_equal(config_of(fix, "g").dead_letter_principal, "User:eve");
         assert_string_equal(
             show(fix, &bob, "g"),
-            "true dead earliest 1 1000 read_committed 100000 100 false 60000 2000 ");
+            "9000 60000 true dead earliest 1 1000 read_committed 100000 100 false 60000 2000 ");
 
         if (round == 1) {
             fake_metadata_compact(fix->fm);
@@ -129,8 +131,11 @@ static void test_refusals(void **state)
 {
     static const char *const cases[][3] = {
         {"share.isolation.level", "read_uncommitted", "only committed records"},
-        {"consumer.session.timeout.ms", "9000", "only queue groups"},
-        {"streams.num.standby.replicas", "1", "only queue groups"},
+        {CONSUMER_SESSION, "999", "group_session_timeout_min_ms (1000)"},
+        {CONSUMER_SESSION, "1h", "group_session_timeout_max_ms (1800000)"},
+        {"consumer.heartbeat.interval.ms", "45s", "=45000 must be longer"},
+        {"consumer.session.timeout", "9000", "did you mean \"" CONSUMER_SESSION},
+        {"streams.num.standby.replicas", "1", "not supported"},
         {"share.auto.ofset.reset", "latest", "did you mean \"" RESET},
         {"share.partition.max.record.locks", "100001", "100000"},
         {"share.delivery.count.limit", "0", "found \"0\""},
@@ -183,6 +188,24 @@ static void test_feature_level(void **state)
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_E_UNSUPPORTED);
     free(command);
     assert_string_equal(show(fix, &root, "g"), "");
+}
+
+static void test_feature_level_of_consumer_settings(void **state)
+{
+    struct fixture *fix = *state;
+    size_t len;
+    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_GROUP_SESSIONS - 1, &len);
+
+    fake_metadata_append(fix->fm, command, len);
+    free(command);
+    fix->node.last_end = STI_END_ORDERLY;
+    fix_start(fix);
+    assert_int_equal(set(fix, &root, "g", CONSUMER_SESSION, "1m"), STI_E_UNSUPPORTED);
+    assert_says(last.call.err.msg, "finalize-upgrade");
+
+    /* Kafka's AlterConfigs resets every key that it leaves out. No command may have this one. */
+    FAKE_SET(fix->fm, commit_status, STI_E_IO);
+    assert_int_equal(set(fix, &root, "g", CONSUMER_SESSION, NULL), STI_OK);
 }
 
 static void test_rights(void **state)
@@ -313,6 +336,7 @@ int main(void)
         cmocka_unit_test(test_durations),
         NODE_TEST(test_refusals),
         NODE_TEST(test_feature_level),
+        NODE_TEST(test_feature_level_of_consumer_settings),
         NODE_TEST(test_rights),
         NODE_TEST(test_changes_in_flight),
         NODE_TEST(test_quota_and_owner),

@@ -1,8 +1,10 @@
 /* test_heartbeats.c -- members of KIP-848: their timeouts, and groups that also have other
  * members. */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
+#include "broker/catalog/group_config.h"
 #include "broker/common/regex.h"
 #include "broker/groups/shard.h"
 #include "broker/users/users.h"
@@ -70,6 +72,55 @@ static void the_operator_sets_the_session_timeout(void **state)
         virtual_host_run(vh, 2 * TICK_US);
         assert_int_equal(member_count(fix), 0);
     }
+}
+
+static void timeouts_set(struct fixture *fix, const char *group, const char *session,
+                         const char *interval)
+{
+    const struct catalog_group_change change = {
+        .name = group,
+        .owner = "",
+        .principal = "",
+        .settings = {{"consumer.session.timeout.ms", session},
+                     {"consumer.heartbeat.interval.ms", interval}},
+        .setting_count = 2};
+    struct sti_err err;
+    uint64_t index;
+    size_t len;
+
+    uint8_t *command = catalog_encode_group(&change, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
+    free(command);
+    virtual_host_run(vh, TICK_US);
+}
+
+static void the_settings_of_a_group_apply_to_its_running_members(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    kafka_init(&r, "k");
+    r.call.session_timeout_ms = 0;
+    reader_await(fix, &r, 2);
+
+    timeouts_set(fix, "other", "2000", "500");
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    assert_int_equal(heartbeat.interval_ms, 1000);
+
+    timeouts_set(fix, "g", "60000", "9000");
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    assert_int_equal(heartbeat.interval_ms, 9000);
+
+    /* The member must see a revocation before its time for it is over. */
+    r.call.rebalance_timeout_ms = 6000;
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    assert_int_equal(heartbeat.interval_ms, 3000);
+
+    virtual_host_run(vh, 60000000 - 2 * TICK_US);
+    assert_int_equal(member_count(fix), 1);
+    virtual_host_run(vh, 3 * TICK_US);
+    assert_int_equal(member_count(fix), 0);
 }
 
 static void a_member_that_does_not_release_is_removed(void **state)
@@ -554,6 +605,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(the_operator_sets_the_session_timeout),
+        TEST(the_settings_of_a_group_apply_to_its_running_members),
         TEST(only_the_session_timeout_removes_a_member),
         TEST(a_member_that_does_not_release_is_removed),
         TEST(a_paused_member_gives_up_partitions_at_once),

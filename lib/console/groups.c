@@ -186,6 +186,7 @@ static json_t *settings_of(struct console_query *q, const struct sti_group_info 
 
     struct sti_group_settings call = {.struct_size = sizeof call,
                                       .operation = STI_GROUP_SETTINGS_DESCRIBE,
+                                      .flags = STI_GROUP_SETTINGS_OF_QUEUE,
                                       .request = &q->request,
                                       .group = group->name,
                                       .visit_config = on_setting,

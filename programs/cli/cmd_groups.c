@@ -189,8 +189,13 @@ static void describe_text(const struct sti_admin_group_description *g, const jso
         cli_print_table(partitions, queue == NULL ? of_partitions : of_queues);
     }
 
+    size_t setting_count;
+    const struct sti_admin_config *settings = sti_admin_group_config(g, &setting_count);
     if (queue != NULL) {
         queue_text(g, queue);
+    } else if (setting_count > 0) {
+        putchar('\n');
+        cli_print_settings(settings, setting_count);
     }
 
     const char *gap = "\n";
@@ -259,9 +264,9 @@ static void describe_print(const struct cli *cli, const struct sti_admin_group_d
     }
 
     if (cli->json) {
-        json_t *config = queue == NULL || queue->config_count == 0
-                             ? NULL
-                             : cli_settings_json(queue->config, queue->config_count);
+        size_t count;
+        const struct sti_admin_config *settings = sti_admin_group_config(g, &count);
+        json_t *config = count == 0 ? NULL : cli_settings_json(settings, count);
         cli_print_json(json_pack("{s:s,s:s*,s:s,s:i,s:O,s:O,s:o*,s:O*}", "group", g->name, "type",
                                  queue == NULL ? NULL : "queue", "state", g->state, "epoch",
                                  g->epoch, "members", members, "partitions", partitions, "config",
@@ -340,15 +345,19 @@ static void warn_of_settings(const struct cli *cli, const char *name,
     }
 
     (void)sti_admin_describe_group(impatient.client, name, &group, &(struct sti_err){0});
+    const struct sti_admin_queue *queue = group == NULL ? NULL : sti_admin_group_queue(group);
+    bool exists = group != NULL && (queue == NULL || !queue->settings_only);
+
     for (const struct sti_admin_setting *row = settings->rows;
          row < settings->rows + settings->count; row++) {
         if (row->value == NULL) {
             continue;
         }
 
-        if (group != NULL && sti_admin_group_queue(group) == NULL) {
-            cli_line(stderr, "warning: %s is a consumer group, so %s has no effect", name,
-                     row->key);
+        bool is_for_queues = strncmp(row->key, "consumer.", strlen("consumer.")) != 0;
+        if (exists && is_for_queues != (queue != NULL)) {
+            cli_line(stderr, "warning: %s is a %s group, so %s has no effect", name,
+                     queue != NULL ? "queue" : "consumer", row->key);
         } else if (strcmp(row->key, "errors.deadletterqueue.topic.name") == 0) {
             warn_of_dead_letter_topic(impatient.client, group, row->value);
         } else if (strcmp(row->key, "share.auto.offset.reset") == 0 && group != NULL &&
@@ -597,8 +606,9 @@ const struct cli_command cli_describe_group = {
     "A group is stalled if a member cannot read a partition; in JSON that partition has "
     "\"error\".\n"
     "The last lines say if a transaction that has been open for 5 s delays the group, or if the "
-    "group rebalances again and again; in JSON they are \"causes\".\n\n"
-    "A queue group also shows its settings; in JSON it has \"type\" and \"config\". COMMITTED is "
+    "group rebalances again and again; in JSON they are \"causes\".\n"
+    "Settings from `alter-group` are shown too; in JSON they are \"config\".\n\n"
+    "A queue group shows all its settings; in JSON it has \"type\" and \"config\". COMMITTED is "
     "its first unfinished record, and LAG counts the unfinished and the undelivered records. "
     "UNFINISHED records are locked, or wait for another delivery or for their dead letters. DEAD "
     "records have become dead letters, or were dropped. These numbers are stored with each "
@@ -614,11 +624,12 @@ static const struct cli_option alter_group_options[] = {
     {0},
 };
 const struct cli_command cli_alter_group = {
-    "alter-group", "change the settings of a queue group",
-    "The group need not exist yet. Common settings are share.auto.offset.reset, "
+    "alter-group", "change the settings of a group",
+    "The group need not exist yet. A consumer group has consumer.session.timeout.ms and "
+    "consumer.heartbeat.interval.ms; members with Kafka's classic protocol use their own values.\n"
+    "Common settings of a queue group are share.auto.offset.reset, "
     "share.record.lock.duration.ms, share.delivery.count.limit, share.retry.backoff.ms and "
-    "errors.deadletterqueue.topic.name; `describe-group` lists all. They have no effect on a "
-    "consumer group.\n"
+    "errors.deadletterqueue.topic.name; `describe-group` lists all.\n"
     "Dead letters are written with the rights of the user who has last changed a setting for "
     "them.\n\n"
     "Example:\n"

@@ -215,18 +215,19 @@ def config():
     seed(
         "group_settings",
         "all",
-        b"agTrue\nbgdead\ncgby_duration:P1DT2H3M4.5S\ndg3\neg1s\nfgread_committed\ngg10\nhg2m\nigfalse\njg5\nkg9s\nbg\neg9s",
+        b"cgTrue\ndgdead\negby_duration:P1DT2H3M4.5S\nfg3\ngg1s\nhgread_committed\nig10\njg2m\nkgfalse\nlg5\nmg9s\ndg\ngg9s",
     )
     seed(
         "group_settings",
         "one-page",
-        b"cqearliest\nc\xb1latest\nc1by_duration:7d\ncq\nb1__consumer_offsets\nf1read_uncommitted",
+        b"eqearliest\ne\xb1latest\ne1by_duration:7d\neq\nd1__consumer_offsets\nh1read_uncommitted",
     )
     seed(
         "group_settings",
         "message",
         b"\x0a\x01g\x12\x26\x0a\x21errors.deadletterqueue.topic.name\x12\x01d\x1a\x01o\x22\x01p",
     )
+    seed("group_settings", "consumers", b"ag9s\nbg1m\nag")
     seed("properties", "line", b" sasl.password = a=b#c\n")
     seed("properties", "comment", b"# a=b\n")
     with open(harness.CONFIG, "rb") as file:

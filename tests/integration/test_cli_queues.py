@@ -62,6 +62,19 @@ class OneNode(harness.TestCase):
         with kafka_queue.Worker(self.server.kafka, "q", ["t"]) as worker:
             self.assertEqual(worker.take(1)[0].value, b"b")
 
+    def test_the_settings_of_consumers_make_no_queue_group(self):
+        self.ask("alter-group", "c", "--config", "consumer.session.timeout.ms=1m")
+        before = self.ask("describe-group", "c")
+        self.ask("reset-offsets", "--group", "c", "--topic", "t", "--to", "end")
+
+        for group in before, self.ask("describe-group", "c"):
+            self.assertNotIn("type", group)
+            self.assertEqual(group["config"], {"consumer.session.timeout.ms": {"value": "60000", "source": "group"}})
+        self.assertRegex(self.cli(self.server, "describe-group", "c").out, r"consumer.session.timeout.ms +60000")
+
+        self.ask("alter-group", "c", "--config", "consumer.session.timeout.ms=")
+        self.assertNotIn("config", self.ask("describe-group", "c"))
+
     def test_describe_reset_and_delete(self):
         half_done(self, self.server, self.server.kafka, "q", "t")
         wait_for(self, self.server, "q", committed=1, end=10, unfinished=2, dead=1, lag=6)
@@ -114,6 +127,8 @@ class OneNode(harness.TestCase):
         for group, setting, warning in [
             ("c", f"{LOCK}=1s", "is a consumer group"),
             ("c", f"{LOCK}=", "^$"),
+            ("c", "consumer.session.timeout.ms=1m", "^$"),
+            ("q", "consumer.session.timeout.ms=1m", "is a queue group"),
             ("q", f"{DEAD_LETTER_TOPIC}=typo", "typo does not exist"),
             ("q", f"{DEAD_LETTER_TOPIC}=t", "no more records of t"),
             ("q", "share.auto.offset.reset=earliest", "reset-offsets"),

@@ -429,6 +429,7 @@ class Groups(QueueCase):
             )["responses"][0]["error_code"]
 
         settings = {LIMIT: "2", "share.auto.offset.reset": "earliest", "share.retry.backoff.ms": "7"}
+        settings["consumer.heartbeat.interval.ms"] = "9000"
         self.assertEqual(
             [
                 self.set(settings),

@@ -37,7 +37,12 @@ struct sti_admin_queue {
 STI_CLIENT_API const struct sti_admin_queue *
 sti_admin_group_queue(const struct sti_admin_group_description *description);
 
-/* Change `count` settings of a queue group, which need not exist yet. All apply, or none.
+/* Return the `count` settings in such a result: all of a queue group, or those that are set for a
+ * consumer group. There are none without DESCRIBE_CONFIGS. They are freed with the result. */
+STI_CLIENT_API const struct sti_admin_config *
+sti_admin_group_config(const struct sti_admin_group_description *description, size_t *count);
+
+/* Change `count` settings of a group, which need not exist yet. All apply, or none.
  * @return STI_OK; STI_E_INVALID_ARGUMENT (name or setting); STI_E_RESOURCE_EXHAUSTED (the client
  * has settings for too many groups); a request error */
 STI_CLIENT_API int sti_admin_alter_group(struct sti_client *client, const char *group,

@@ -126,6 +126,10 @@ enum sti_group_settings_operation {
 };
 
 #define STI_GROUP_SETTINGS_VALIDATE_ONLY 0x1u /* ALTER: change nothing */
+/* DESCRIBE, since 0.23: only the settings of queue groups. */
+#define STI_GROUP_SETTINGS_OF_QUEUE 0x2u
+/* Likewise, only those of consumer groups that are set. A name without any needs no permission. */
+#define STI_GROUP_SETTINGS_OF_CONSUMERS 0x4u
 
 /* Read or change the settings of groups, at any node. DESCRIBE and LIST run their visits and `done`
  * before the call returns. ALTER is done when the change applies on all nodes that are not fenced.

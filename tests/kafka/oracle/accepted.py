@@ -80,13 +80,13 @@ ACCEPTED = [
     ("AlterShareGroupOffsets", r"unknown partition: .*topic_id", "The topic id is zero"),
     (
         "DescribeConfigs",
-        r"group defaults: .*\[(consumer\.|streams\.|share.assignment|share.retry)",
-        "only the settings of queue groups",
+        r"group defaults: .*\[(consumer.assign|streams\.|share.assignment|share.retry)",
+        "none for assignors or Streams",
     ),
     (
         "DescribeConfigs",
-        r"group defaults: .*\[share.(isolation.level|partition.max.record.locks)\].value",
-        "only the settings of queue groups",
+        r"group defaults: .*\[(consumer.heartbeat.interval.ms|share.(isolation.level|partition.max.record.locks))\].value",
+        "StreamIt's defaults and ranges",
     ),
     ("IncrementalAlterConfigs", r"group, uncommitted: .* Kafka 0, StreamIt 40", "read_uncommitted"),
     ("InitProducerId", r"open transaction: producer_epoch", "the epoch rises once"),

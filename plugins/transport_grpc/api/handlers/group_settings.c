@@ -1,4 +1,4 @@
-/* group_settings.c -- the settings of queue groups: AlterGroup, and their part of DescribeGroup.
+/* group_settings.c -- the settings of groups: AlterGroup, and their part of DescribeGroup.
  * They are cluster metadata, so each node can read and change them. */
 #include "rpc.h"
 #include "streamit/broker_queues.h"
@@ -94,8 +94,11 @@ static void on_described(struct sti_group_settings *call)
 int rpc_group_settings_describe(struct rpc_call *rpc, Streamit__V1__DescribeGroupResponse *response,
                                 struct sti_err *err)
 {
+    bool is_queue = response->type == STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE;
     struct rpc_list list = {.arena = &rpc->arena};
     struct sti_group_settings call = {.operation = STI_GROUP_SETTINGS_DESCRIBE,
+                                      .flags = is_queue ? STI_GROUP_SETTINGS_OF_QUEUE
+                                                        : STI_GROUP_SETTINGS_OF_CONSUMERS,
                                       .group = response->group,
                                       .visit_config = on_setting,
                                       .done = on_described,

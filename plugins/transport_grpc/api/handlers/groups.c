@@ -757,13 +757,11 @@ static void respond_description(struct rpc_call *rpc, const struct sti_group_inf
         response.rebalances = &rebalances;
     }
 
-    if (from->kind == STI_GROUP_QUEUE) {
-        struct sti_err err;
-        int rc = rpc_group_settings_describe(rpc, &response, &err);
-        if (rc != STI_OK) {
-            rpc_finish(rpc, rc, &err);
-            return;
-        }
+    struct sti_err err;
+    int rc = rpc_group_settings_describe(rpc, &response, &err);
+    if (rc != STI_OK && rc != STI_E_UNSUPPORTED) {
+        rpc_finish(rpc, rc, &err);
+        return;
     }
 
     if (!members_out(rpc, from, &response)) {
@@ -798,6 +796,12 @@ static void respond_missing(struct rpc_call *rpc, const struct sti_group_call *c
         if (response.config[i]->source == STREAMIT__V1__CONFIG_SOURCE__CONFIG_GROUP) {
             response.settings_only = true;
         }
+    }
+
+    if (rc == STI_OK && !response.settings_only) {
+        response.type = STREAMIT__V1__GROUP_TYPE__GROUP_CONSUMER;
+        rc = rpc_group_settings_describe(rpc, &response, &err);
+        response.settings_only = rc == STI_OK && response.n_config > 0;
     }
 
     if (response.settings_only) {
