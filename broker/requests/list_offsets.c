@@ -144,10 +144,18 @@ static bool is_search(const struct sti_list_offsets_row *entry)
     return entry->timestamp_ms >= 0 || asks_for(entry, STI_OFFSET_MAX_TIMESTAMP);
 }
 
+/* True if the entry asks where the local log begins, or where the remote log ends. */
+static bool asks_for_tier(const struct sti_list_offsets_row *entry)
+{
+    return asks_for(entry, STI_OFFSET_LOCAL_START) || asks_for(entry, STI_OFFSET_LAST_REMOTE) ||
+           asks_for(entry, STI_OFFSET_NEXT_UPLOAD);
+}
+
 /* True if the response may need the header of a batch. */
 static bool reads_headers(const struct sti_list_offsets_row *entry)
 {
-    return asks_for(entry, STI_OFFSET_EARLIEST) || asks_for(entry, STI_OFFSET_EPOCH_END);
+    return asks_for(entry, STI_OFFSET_EARLIEST) || asks_for(entry, STI_OFFSET_EPOCH_END) ||
+           asks_for_tier(entry);
 }
 
 /* Find the largest timestamp below `end` by a binary search in the time index; 0 if there is none.
@@ -630,6 +638,37 @@ static void partition_read_epoch(struct broker_partition *part, struct sti_list_
     broker_log_put(log);
 }
 
+/* Find the offset of an entry for which asks_for_tier is true, and its epoch. */
+static void partition_find_tier(struct broker *broker, struct broker_partition *part,
+                                const struct broker_partition_snapshot *snapshot,
+                                struct sti_list_offsets_row *entry)
+{
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find_id(image, part->topic_id);
+    bool tiered = topic != NULL && topic->remotes != NULL;
+    const struct catalog_remote remote =
+        tiered ? topic->remotes[part->index] : (struct catalog_remote){0};
+    catalog_unref(image);
+
+    if (entry->timestamp_ms == STI_OFFSET_LAST_REMOTE && remote.end > remote.start) {
+        entry->offset = remote.end - 1;
+        entry->leader_epoch = remote.last_epoch;
+        return;
+    }
+
+    if (entry->timestamp_ms == STI_OFFSET_LOCAL_START) {
+        entry->offset = MAX(snapshot->log_start, snapshot->local_start);
+    } else if (entry->timestamp_ms == STI_OFFSET_NEXT_UPLOAD && tiered) {
+        entry->offset = MAX(snapshot->log_start, remote.end);
+    }
+
+    if (entry->offset < 0) {
+        entry->leader_epoch = -1;
+    } else if (entry->offset < snapshot->written_end) {
+        partition_read_epoch(part, entry);
+    }
+}
+
 /* Charge an entry that may move the start of a log to the produce quota. The end of the log is no
  * test for that, because it can grow before the deletion runs.
  * @return STI_OK, STI_E_THROTTLED */
@@ -718,7 +757,7 @@ static void partition_process(struct broker_list_offsets *o, struct broker_parti
     } else if (asks_for(entry, STI_OFFSET_EPOCH_END)) {
         partition_read_epoch(part, entry);
     } else if (entry->timestamp_ms != STI_OFFSET_LATEST &&
-               entry->timestamp_ms != STI_OFFSET_EARLIEST) {
+               entry->timestamp_ms != STI_OFFSET_EARLIEST && !asks_for_tier(entry)) {
         entry->status = sti_err_set(&entry->err, STI_E_INVALID_ARGUMENT,
                                     "timestamp %lld: expected -1 (end), -2 (start) or a time",
                                     (long long)entry->timestamp_ms);
@@ -726,6 +765,8 @@ static void partition_process(struct broker_list_offsets *o, struct broker_parti
         partition_not_open(part, entry);
     } else if (entry->timestamp_ms == STI_OFFSET_LATEST) {
         entry->offset = end;
+    } else if (asks_for_tier(entry)) {
+        partition_find_tier(o->broker, part, &snapshot, entry);
     } else {
         /* The epoch is that of the first batch. An empty log reports the leader's epoch. */
         entry->offset = snapshot.log_start;

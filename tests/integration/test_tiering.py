@@ -232,6 +232,11 @@ class Reads(Tiered):
             offset = max([offset] + [batch.next_offset for batch in kafka_wire.batches_of(row["records"])])
         self.assertEqual(list(map(int, values)), list(range(0, 20, 2)))
 
+        # The log start, the local start, the last remote offset, and the next upload.
+        for timestamp, expected in (-2, 0), (-4, stable), (-5, stable - 1), (-6, stable):
+            answer = wire.call("ListOffsets", 11, topics=[{"name": "t", "partitions": [{"timestamp": timestamp}]}])
+            self.assertEqual(answer["topics"][0]["partitions"][0]["offset"], expected, timestamp)
+
     def test_a_retry_of_an_uploaded_batch_is_not_stored_again(self):
         """A topic in memory loses its local log at a restart, so the producer is known only from the manifest."""
         self.start()

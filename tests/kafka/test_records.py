@@ -627,12 +627,19 @@ class Offsets(Case):
         self.assertEqual(pick(self.offset(-3), "error_code", "offset", "timestamp"), (Error.NONE, -1, -1))
         for data in timed(10, 20), timed(30, 90, 90, 40), timed(50):
             self.produce(data)
-        for version in range(1, 8):
+        for version in kafka_wire.versions("ListOffsets"):
             for timestamp, expected in (-1, (7, -1)), (-2, (0, -1)), (NOW + 11, (1, NOW + 20)), (NOW + 91, (-1, -1)):
                 self.assertEqual(
                     pick(self.offset(timestamp, version), "error_code", "offset", "timestamp"), (Error.NONE, *expected)
                 )
         self.assertEqual(pick(self.offset(-3), "offset", "timestamp"), (3, NOW + 90))
+
+        # The local start, the last remote offset and the next upload of a topic that is not tiered.
+        for timestamp, since, expected in (-4, 8, (0, 0)), (-5, 9, (-1, -1)), (-6, 11, (-1, -1)):
+            answer = self.offset(timestamp, since)
+            self.assertEqual(pick(answer, "error_code", "offset", "leader_epoch"), (Error.NONE, *expected))
+            self.assertEqual(self.offset(timestamp, since - 1)["error_code"], Error.UNSUPPORTED_VERSION)
+
         for code, answer in (
             (Error.UNSUPPORTED_VERSION, self.offset(-3, 6)),
             (Error.UNSUPPORTED_VERSION, self.offset(-(1 << 63))),

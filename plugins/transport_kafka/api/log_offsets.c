@@ -8,7 +8,6 @@
 #include "partitions.h"
 
 enum {
-    MAX_TIMESTAMP_VERSION = 7,
     DELETE_TIMEOUT_MIN_MS = 1000, /* Kafka deletes even with timeout 0, and the broker would not */
     RESPONSE_PARTITION_BYTES = 64
 };
@@ -114,12 +113,27 @@ static void lookup_start(struct kafka_request *request,
 
 /* ---- ListOffsets ----------------------------------------------------------------------------- */
 
+/* The first version in which a request may have this timestamp. */
+static int first_version_with(int64_t timestamp_ms)
+{
+    switch (timestamp_ms) {
+    case STI_OFFSET_MAX_TIMESTAMP:
+        return 7;
+    case STI_OFFSET_LOCAL_START:
+        return 8;
+    case STI_OFFSET_LAST_REMOTE:
+        return 9;
+    case STI_OFFSET_NEXT_UPLOAD:
+        return 11;
+    default:
+        return timestamp_ms >= STI_OFFSET_EARLIEST ? 0 : INT16_MAX;
+    }
+}
+
 static void respond_offset(const struct kafka_request *request,
                            const struct lookup_partition *partition)
 {
     struct kafka_list_offsets_response_partitions *out = partition->out;
-    int64_t oldest =
-        request->version >= MAX_TIMESTAMP_VERSION ? STI_OFFSET_MAX_TIMESTAMP : STI_OFFSET_EARLIEST;
 
     out->error_code =
         kafka_error_in_version(kafka_error(partition->base.status, KAFKA_IN_LIST_OFFSETS),
@@ -127,7 +141,7 @@ static void respond_offset(const struct kafka_request *request,
 
     if (partition->repeated) {
         out->error_code = KAFKA_INVALID_REQUEST;
-    } else if (partition->base.timestamp_ms < oldest) {
+    } else if (request->version < first_version_with(partition->base.timestamp_ms)) {
         out->error_code = KAFKA_UNSUPPORTED_VERSION;
     } else if (out->error_code == KAFKA_NONE) {
         out->offset = partition->base.offset;

@@ -346,6 +346,11 @@ static inline void sti_fetch_release(struct sti_fetch *call)
 #define STI_OFFSET_EARLIEST (-2) /* the log start      */
 /* With STI_OFFSETS_EPOCHS. The first record with the largest timestamp. */
 #define STI_OFFSET_MAX_TIMESTAMP (-3)
+/* Likewise, since 0.23. The first offset on the leader's disk; the last one in the object store, or
+ * -1; and the first one that is not uploaded, or -1 unless the topic is tiered. */
+#define STI_OFFSET_LOCAL_START (-4)
+#define STI_OFFSET_LAST_REMOTE (-5)
+#define STI_OFFSET_NEXT_UPLOAD (-6)
 /* Likewise. The offset at which `ended_epoch` ends, and in leader_epoch the largest epoch up to it
  * that has records. Both are -1 for a future epoch. */
 #define STI_OFFSET_EPOCH_END INT64_MIN

@@ -187,7 +187,7 @@ def list_offsets(peer, version):
     def ask(case, *rows, name=topic, **fields):
         peer.ask(case, replica_id=-1, **fields, topics=[{"name": name, "partitions": list(rows)}])
 
-    for timestamp in (-1, -2, -3, -4, -9, 0, 1500, 3000, 5000, 5001):
+    for timestamp in (-1, -2, -3, -4, -5, -6, -9, 0, 1500, 3000, 5000, 5001):
         ask(f"timestamp {timestamp}", {"timestamp": timestamp}, {"partition_index": 1, "timestamp": timestamp})
     ask("read committed", {"timestamp": -1}, isolation_level=1)
     ask("repeated partition", {"timestamp": -1}, {"timestamp": -2})
