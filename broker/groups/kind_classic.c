@@ -347,6 +347,7 @@ static void note_member(struct group_shard *shard, struct consumer_group *group,
         }
     }
 
+    member->classic->opaque = in.failed;
     group_names_seal(&member->classic->missing, member->charge.account);
     group_spend(shard, &member->charge, steps + (metadata == NULL ? 0 : metadata->len - in.left));
 

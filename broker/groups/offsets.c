@@ -303,6 +303,16 @@ static bool may_repeat_tombstones(const struct consumer_group *group,
     return repeats;
 }
 
+static bool has_opaque_subscription(const struct consumer_group *group)
+{
+    for (uint32_t i = 0; group->classic != NULL && i < group->member_count; i++) {
+        if (group->members[i]->classic->opaque) {
+            return true;
+        }
+    }
+    return false;
+}
+
 int group_delete_partitions(struct group_shard *shard, struct sti_group_call *call,
                             struct sti_err *err)
 {
@@ -324,6 +334,7 @@ int group_delete_partitions(struct group_shard *shard, struct sti_group_call *ca
     }
 
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
+    bool may_read_all = has_opaque_subscription(group);
     size_t len = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *entry = call->rows[i];
@@ -336,8 +347,11 @@ int group_delete_partitions(struct group_shard *shard, struct sti_group_call *ca
         const struct group_topic *topic = group_find_topic(group, entry->topic);
         const struct group_partition *p =
             group_find_partition(group, entry->topic, entry->topic_id, entry->partition);
-        bool in_use = (topic != NULL && topic->subscribed) || (p != NULL && p->assignee != NULL);
-        if (in_use) {
+
+        /* A member of KIP-848 that has unsubscribed needs no offset to give up its partitions. */
+        bool is_held =
+            p != NULL && p->assignee != NULL && (group->classic != NULL || !p->assignee->kafka);
+        if (may_read_all || is_held || (topic != NULL && topic->subscribed)) {
             group_offset_fail(entry, STI_E_IN_USE, "a member of the group subscribes to the topic");
         } else if (p == NULL || (p->offset < 0 && p->commits_pending == 0)) {
             group_offset_fail(entry, STI_E_NOT_FOUND, "the partition has no offset");

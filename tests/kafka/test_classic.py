@@ -140,6 +140,17 @@ class OneNode(Case):
             group = describe(self.wire, name, version)
             self.assertEqual((group["error_code"], group["group_state"]), (code, state), name)
 
+    def test_an_unreadable_subscription_protects_all_offsets(self):
+        self.start(NO_DELAY, t=1)
+        member = self.member(version=3)
+        member.join(protocols=[{"name": "range", "metadata": b"?"}])
+        member.sync()
+        self.assertEqual(self.commit(("t", 0, 5), member=member.id, epoch=member.generation), [Error.NONE])
+
+        self.assertEqual(self.delete(t=[0]), [Error.GROUP_SUBSCRIBED_TO_TOPIC])
+        member.leave()
+        self.assertEqual(self.delete(t=[0]), [Error.NONE])
+
     def test_every_version_and_the_refusals(self):
         self.start(NO_DELAY, t=2)
         for version in range(10):

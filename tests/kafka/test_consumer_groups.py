@@ -119,6 +119,7 @@ class ConsumerGroups(Case):
         )
         a.wait(4)
         self.assertEqual(a.beat(subscribed_topic_names=[]), Error.NONE)
+        self.assertEqual(self.delete(t=[mine[1]]), [Error.NONE])
         a.wait(0)
         self.assertEqual((a.beat(member_epoch=-1), self.describe()["group_state"]), (Error.NONE, "Empty"))
 

@@ -32,6 +32,7 @@ struct group_classic_member {
     size_t len; /* at least the bytes of the member in the record, without its assignment */
     uint8_t *assignment;
     uint32_t assignment_len;
+    bool opaque;     /* its subscription cannot be read, so it may have any topic */
     bool joined;     /* it has joined for the next generation */
     bool synced;     /* it has asked for its assignment in this generation */
     char *former_id; /* of a leader that has restarted in this generation, until the response */
