@@ -724,6 +724,15 @@ static void partition_process(struct broker_list_offsets *o, struct broker_parti
     }
     entry->leader_epoch = snapshot.leader_epoch;
 
+    /* A follower also says whose metadata is old. It may be about to learn that it leads. */
+    if (entry->status == STI_E_NOT_LEADER && known_epoch >= 0 &&
+        known_epoch != snapshot.leader_epoch) {
+        entry->status = sti_err_set(&entry->err,
+                                    known_epoch < snapshot.leader_epoch ? STI_E_STALE_EPOCH
+                                                                        : STI_E_UNKNOWN_EPOCH,
+                                    "%s-%d: the request has leader epoch %d, this follower has %d",
+                                    part->topic, part->index, known_epoch, snapshot.leader_epoch);
+    }
     if (entry->status != STI_OK) {
         return;
     }

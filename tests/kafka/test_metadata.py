@@ -460,6 +460,21 @@ class Cluster(ClusterCase):
 
         harness.until(lambda: f"other producers than {found()}", lambda: found() == (code, count))
 
+    def check_epochs_at_follower(self, node):
+        epoch = self.ask(node, topics, "t")[0]["partitions"][0]["leader_epoch"]
+        for known, code in [
+            (-1, Error.NOT_LEADER_OR_FOLLOWER),
+            (epoch, Error.NOT_LEADER_OR_FOLLOWER),
+            (epoch - 1, Error.FENCED_LEADER_EPOCH),
+            (epoch + 1, Error.UNKNOWN_LEADER_EPOCH),
+        ]:
+            for api, key in ("ListOffsets", "name"), ("OffsetForLeaderEpoch", "topic"):
+                asked = [{key: "t", "partitions": [{"current_leader_epoch": known}]}]
+                harness.until(
+                    f"{api} with epoch {known} gets {code!r}",
+                    lambda: errors(self.call(node, api, 4, topics=asked)["topics"][0]["partitions"]) == [code],
+                )
+
     def test_moves_and_elections(self):
         cluster = self.cluster(["broker.leader_rebalance_interval_ms=0"])
         one, two, controller = cluster.nodes.values()
@@ -493,6 +508,7 @@ class Cluster(ClusterCase):
         self.wait_partition(one, leader_id=2, replica_nodes=[1, 2], isr_nodes=[1, 2])
         self.wait_producers(one, 0, 1)  # find-hanging asks followers too
         self.wait_moved(one)
+        self.check_epochs_at_follower(one)
         self.change(one, elect, "t", [0], expected=[[Error.NONE], [Error.ELECTION_NOT_NEEDED]])
         self.wait_partition(one, leader_id=1)
         self.assertEqual(
