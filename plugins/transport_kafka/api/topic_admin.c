@@ -88,7 +88,12 @@ static int16_t error_of(const struct kafka_request *request, const struct sti_to
 {
     const struct kafka_schema *schema = request->api->schema;
     switch (call->refused) {
-    case STI_TOPIC_PART_NAME: /* these two only look for an existing topic */
+    case STI_TOPIC_PART_NAME:
+        if (sti_topic_is_internal(call->name)) {
+            return KAFKA_INVALID_REQUEST;
+        }
+
+        /* These two only look for an existing topic. */
         return schema == &kafka_schema_delete_topics || schema == &kafka_schema_create_partitions
                    ? KAFKA_UNKNOWN_TOPIC_OR_PARTITION
                    : KAFKA_INVALID_TOPIC_EXCEPTION;
