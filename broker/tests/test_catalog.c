@@ -777,7 +777,7 @@ static void test_levels(void **state)
     assert_int_equal(join(m, 2, CATALOG_LEVEL, &err), STI_OK);
     assert_int_equal(join(m, 3, CATALOG_LEVEL, &err), STI_OK);
     assert_int_equal(finalize(m, NEXT, &err), STI_E_PRECONDITION);
-    assert_string_equal(err.msg, "not every node supports feature level 6: upgrade or remove "
+    assert_string_equal(err.msg, "not every node supports feature level 7: upgrade or remove "
                                  "node 2, node 3 first");
     assert_int_equal(finalize(m, CATALOG_LEVEL, &err), STI_OK);
     assert_int_equal(finalize(m, CATALOG_LEVEL, &err), STI_OK); /* as it is */

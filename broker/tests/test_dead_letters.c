@@ -434,7 +434,7 @@ static struct fixture *start_cluster(void **state)
     fix->fp->vtable.respond = on_respond;
     cl_start(fix);
 
-    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_QUEUES, &len);
+    uint8_t *command = catalog_encode_level(CATALOG_LEVEL, &len);
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &t.err), STI_OK);
     free(command);
     cl_create(fix, "dead", cl_second_self, 2);
