@@ -233,3 +233,15 @@ bool reaches(atomic_uint *value, unsigned want)
     }
     return atomic_load(value) == want;
 }
+
+bool all_calls_close(struct service *service)
+{
+    for (int i = 0; i < 60000; i++) {
+        unsigned closed = atomic_load(&service->closed);
+        if (closed == atomic_load(&service->begun)) {
+            return true;
+        }
+        (void)nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
+    }
+    return false;
+}

@@ -39,4 +39,7 @@ int stop_and_wait(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err);
 /* Wait until *value is `want`, for 5 s at most. */
 bool reaches(atomic_uint *value, unsigned want);
 
+/* Wait until every call that has begun is closed. A call that was cut may still begin meanwhile. */
+bool all_calls_close(struct service *service);
+
 #endif /* STREAMIT_LIB_HTTP2_TESTS_SERVICE_H */

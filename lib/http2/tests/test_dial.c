@@ -111,7 +111,7 @@ static int teardown(void **state)
 
     assert_int_equal(stop_and_wait(f->dialer, 2000, &err), STI_OK);
     h2_free(f->dialer);
-    assert_true(reaches(&f->s.closed, atomic_load(&f->s.begun)));
+    assert_true(all_calls_close(&f->s));
     assert_true(reaches(&f->s.owners, 0));
 
     service_stop(&f->s);

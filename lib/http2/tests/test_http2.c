@@ -14,7 +14,7 @@
 
 static void check_end(struct service *s)
 {
-    assert_true(reaches(&s->closed, atomic_load(&s->begun)));
+    assert_true(all_calls_close(s));
     assert_true(reaches(&s->owners, 0));
     service_stop(s);
 }

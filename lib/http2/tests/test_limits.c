@@ -22,7 +22,7 @@ enum { WAIT_MS = 60000 };
 
 static void end(struct service *s)
 {
-    assert_true(reaches(&s->closed, atomic_load(&s->begun)));
+    assert_true(all_calls_close(s));
     assert_true(reaches(&s->owners, 0));
     service_stop(s);
 }
