@@ -4,7 +4,7 @@
 import itertools
 import os
 import sys
-from time import time_ns
+from time import monotonic, time_ns
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -317,6 +317,14 @@ class Fetch(Case):
                 *({"partition": partition, "partition_max_bytes": limit} for partition in (1, 0)), **fields
             )
             self.assertEqual([len(row["records"]) for row in rows], [len(timed(1, 2)), 0])
+
+    def test_an_error_that_can_last_comes_after_a_pause(self):
+        self.begin()
+        for _ in range(5):
+            began = monotonic()
+            answer = self.fetch(0, topic="missing", min_bytes=1, max_wait_ms=HOUR_MS)
+            self.assertEqual(answer["error_code"], Error.UNKNOWN_TOPIC_OR_PARTITION)
+            self.assertGreater(monotonic() - began, 0.015)
 
     def test_waiting_and_sessions(self):
         self.begin(f"broker.fetch_wait_max_ms={HOUR_MS}")

@@ -20,6 +20,7 @@ enum {
     EMPTY_END_VERSION = 5,
     HINT_VERSION = 12,
     ENDPOINTS_VERSION = 16,
+    ERROR_PAUSE_MS = 20,         /* short, because new records of other partitions wait too */
     BROKER_PARTITION_BYTES = 128 /* about what the broker allocates for a partition */
 };
 
@@ -114,6 +115,33 @@ static void partition_succeeded(const struct fetch *fetch, const struct fetch_pa
     }
 }
 
+/* A new leader with too few in-sync replicas does not learn the high watermark until one returns.
+ * The records that it has read are acknowledged all the same. */
+static bool must_retry(const struct sti_fetch_row *row)
+{
+    bool is_new_leader = row->high_watermark < 0 && !row->may_be_replaced;
+    return row->status == STI_OK && is_new_leader && row->slice_count == 0;
+}
+
+/* The delay of a response that has no records, and an error that can last. Java fetches again
+ * without a backoff. An error that sends the client to another node causes no delay. */
+static uint32_t error_pause_ms(const struct sti_fetch *call)
+{
+    bool lasts = false;
+
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        const struct sti_fetch_row *row = call->rows[i];
+        if (row->slice_count > 0) {
+            return 0;
+        }
+
+        bool is_unreadable = row->status == STI_E_UNAVAILABLE || row->status == STI_E_IO ||
+                             row->status == STI_E_POISONED || row->status == STI_E_UNKNOWN_TOPIC;
+        lasts = lasts || is_unreadable || must_retry(row);
+    }
+    return lasts ? MIN(call->max_wait_ms, (uint32_t)ERROR_PAUSE_MS) : 0;
+}
+
 static void respond(struct kafka_request *request)
 {
     struct fetch *fetch = request->state;
@@ -126,11 +154,7 @@ static void respond(struct kafka_request *request)
         partition->out->records.slices = partition->base.slices; /* empty, never null */
         partition->out->preferred_read_replica = partition->base.preferred_replica;
 
-        /* A new leader with too few in-sync replicas does not learn the high watermark until one
-         * returns. The records that it has read are acknowledged all the same. */
-        bool is_new_leader = partition->base.high_watermark < 0 && !partition->base.may_be_replaced;
-        bool must_retry = is_new_leader && partition->base.slice_count == 0;
-        if (partition->base.status != STI_OK || must_retry) {
+        if (partition->base.status != STI_OK || must_retry(&partition->base)) {
             partition_failed(request, partition, &leaders);
             continue;
         }
@@ -219,7 +243,12 @@ static void respond_within_limits(struct kafka_request *request)
         kafka_disconnect(request, err.msg);
     } else if (rc == STI_OK &&
                (size.aborted_bytes == 0 || copy_aborted(request, fetch, size.aborted_bytes))) {
-        respond(request);
+        uint32_t pause_ms = error_pause_ms(call);
+        if (pause_ms > 0) {
+            kafka_continue(request, pause_ms, respond_later);
+        } else {
+            respond(request);
+        }
     } else {
         (void)net_unread_release(&fetch->unread, 0);
         sti_fetch_release(call);

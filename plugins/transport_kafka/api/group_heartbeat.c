@@ -2,7 +2,10 @@
 #include "group_call.h"
 #include "share_session.h"
 
-enum { ENTRY_BYTES = sizeof(struct sti_group_row) + sizeof(void *) };
+enum {
+    ENTRY_BYTES = sizeof(struct sti_group_row) + sizeof(void *),
+    RETRY_PAUSE_MS = 100 /* before an error of the coordinator */
+};
 
 static const char no_memory[] = "out of memory";
 
@@ -94,6 +97,20 @@ static bool assignment_fill(struct kafka_request *request, const struct sti_grou
     return true;
 }
 
+static void heartbeat_refuse(struct kafka_request *request)
+{
+    const struct heartbeat *state = request->state;
+    refuse(request, heartbeat_error(&state->poll), state->poll.err.msg);
+}
+
+/* True for the errors after which Java skips its backoff: while it joins, or because it expects to
+ * find another coordinator. Their cause can last for seconds. */
+static bool is_repeated_at_once(int16_t code)
+{
+    return code == KAFKA_COORDINATOR_LOAD_IN_PROGRESS || code == KAFKA_COORDINATOR_NOT_AVAILABLE ||
+           code == KAFKA_NOT_COORDINATOR;
+}
+
 static void heartbeat_done(struct sti_group_poll *poll)
 {
     struct kafka_request *request = poll->user;
@@ -104,7 +121,8 @@ static void heartbeat_done(struct sti_group_poll *poll)
     }
 
     if (poll->status != STI_OK) {
-        refuse(request, heartbeat_error(poll), poll->err.msg);
+        uint32_t pause_ms = is_repeated_at_once(heartbeat_error(poll)) ? RETRY_PAUSE_MS : 0;
+        kafka_continue(request, pause_ms, heartbeat_refuse);
         return;
     }
 
