@@ -166,9 +166,8 @@ static int64_t guaranteed(int64_t max)
 static int check_member_count(const struct broker *broker, const struct consumer_group *group,
                               const struct pool_account *payer, struct sti_err *err)
 {
-    const struct group_classic *classic = group->classic;
     int64_t max = broker->groups->conf->members_max, left = guaranteed(max);
-    if (group->member_count + (classic == NULL ? 0 : classic->pending_count) < max) {
+    if (group->member_count + group->pending_count < max) {
         return STI_OK;
     }
 
@@ -176,8 +175,7 @@ static int check_member_count(const struct broker *broker, const struct consumer
         left -= group->members[i]->charge.account == payer;
     }
 
-    for (const struct group_pending *p = classic == NULL ? NULL : classic->pending;
-         left > 0 && p != NULL; p = p->next) {
+    for (const struct group_pending *p = group->pending; left > 0 && p != NULL; p = p->next) {
         left -= p->charge.account == payer;
     }
 
@@ -252,7 +250,7 @@ static size_t poll_cost(const struct consumer_group *group, const struct group_m
     const struct group_subscription *s =
         group_find_subscription(group, call->topics, call->topic_count);
     const struct group_subscription *old = member == NULL ? NULL : member->subscription;
-    if (member != NULL && old == s) {
+    if (old != NULL && old == s) {
         return member->charge.bytes;
     }
 
@@ -270,7 +268,9 @@ int group_admit_poll(struct group_shard *shard, struct consumer_group *group,
     bool joins = call->member_id[0] == '\0';
     const struct group_member *member = group_find_caller(group, call);
 
-    if (group->classic != NULL && group->member_count > 0) {
+    bool meets_classic = (group->classic != NULL && group->member_count > 0) ||
+                         (member != NULL && member->classic != NULL);
+    if (meets_classic && !group_is_heartbeat(call)) {
         return sti_err_set(
             err, STI_E_PRECONDITION,
             "group %.80s has members of Kafka's classic protocol: stop them first, or "
@@ -281,11 +281,10 @@ int group_admit_poll(struct group_shard *shard, struct consumer_group *group,
         return STI_OK; /* group_member_poll rejects the unknown member */
     }
 
-    bool same =
-        member != NULL && group_has_topics(member->subscription, call->topics, call->topic_count);
+    bool same = !joins && group_has_topics(member->subscription, call->topics, call->topic_count);
 
     /* A member from a record without an owner gets one with its next heartbeat. */
-    if (!joins && same && !rewrites &&
+    if (same && !rewrites &&
         (member->charge.account == payer || group_charged_client(&member->charge)[0] == '\0')) {
         return STI_OK;
     }
@@ -401,7 +400,8 @@ int group_admit_queue_state(struct group_shard *shard, struct group_partition *p
 static int check_record_len(const struct consumer_group *group, size_t len, size_t max,
                             struct sti_err *err)
 {
-    return group_classic_len(group) + len <= max
+    size_t used = group->classic == NULL ? 0 : group_classic_len(group);
+    return used + len <= max
                ? STI_OK
                : sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                              "the members of group %.80s would take over %zu MiB: split the group, "

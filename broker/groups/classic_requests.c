@@ -1,4 +1,4 @@
-/* classic_requests.c -- the calls of the members of classic groups.
+/* classic_requests.c -- the calls of classic members, in classic and in mixed groups.
  *
  * As in requests.c, the calling thread validates and authorizes a call, and the rest runs on the
  * strand of the group's shard.
@@ -6,6 +6,7 @@
 #include "broker/groups/admission.h"
 #include "broker/groups/queue_groups.h"
 #include "broker/groups/requests.h"
+#include "broker/groups/state/mixed.h"
 
 #include <string.h>
 #include <sys/param.h>
@@ -62,11 +63,21 @@ static void call_wait(struct group_shard *shard, struct consumer_group *group,
         group_end_cancelled_polls(shard);
     }
 
-    group_classic_advance(shard, group);
+    if (group->classic != NULL) {
+        group_classic_advance(shard, group);
+    } else if (member->classic->call != NULL) {
+        group_mixed_wait(shard, group, member);
+    }
     group_mark_dirty(shard, group);
 }
 
 /* ---- JOIN ---------------------------------------------------------------------------------- */
+
+/* True if the server will assign the partitions of a classic member that joins this group. */
+static bool joins_mixed(const struct consumer_group *group)
+{
+    return group != NULL && group->classic == NULL && group->member_count > 0;
+}
 
 static bool has_kafka_member(const struct consumer_group *group)
 {
@@ -82,17 +93,21 @@ static bool has_kafka_member(const struct consumer_group *group)
 static int protocols_check(struct group_shard *shard, struct consumer_group *group,
                            struct sti_group_classic *call, struct sti_err *err)
 {
-    bool changes = group != NULL && strcmp(call->protocol_type, GROUP_CONSUMER_TYPE) == 0 &&
-                   has_kafka_member(group);
+    if (joins_mixed(group) && !has_kafka_member(group)) {
+        return sti_err_set(
+            err, STI_E_PRECONDITION,
+            "group %.80s has only gRPC members: stop them before classic members join",
+            call->group);
+    }
 
-    int rc = changes ? group_change_protocol(shard, group, call->request, call->instance_id, err)
-                     : STI_OK;
-    if (rc == STI_OK) {
-        rc = group_classic_check_protocols(group, call, err);
-        if (rc == STI_E_UNAVAILABLE && group != NULL) {
-            group_classic_rebalance(group, sti_now_us(shard->broker->host));
-            group_mark_dirty(shard, group);
-        }
+    int rc = group_classic_check_protocols(group, call, err);
+    if (rc == STI_OK && joins_mixed(group)) {
+        rc = group_check_mixable(shard, group, call->request, call->instance_id, err);
+    } else if (rc == STI_E_PRECONDITION && joins_mixed(group)) {
+        call->result.member = ""; /* as in Kafka */
+    } else if (rc == STI_E_UNAVAILABLE && group != NULL && group->classic != NULL) {
+        group_classic_rebalance(group, sti_now_us(shard->broker->host));
+        group_mark_dirty(shard, group);
     }
 
     call->refusal = rc == STI_E_UNAVAILABLE ? STI_CLASSIC_NOT_YET : STI_CLASSIC_OTHER;
@@ -129,10 +144,10 @@ static int join_check(struct group_shard *shard, struct consumer_group *group,
                : group_classic_find(group, call->member_id, call->instance_id, member, err);
 }
 
-/* Process a JOIN within the limits. After STI_OK the call waits, or has been completed. */
-static int join_admitted(struct group_shard *shard, struct consumer_group *group,
-                         struct group_member *member, struct sti_group_classic *call,
-                         struct pool_account *payer, struct sti_err *err)
+/* Admit and process a JOIN. After STI_OK the call waits, or has been completed. */
+static int join_group(struct group_shard *shard, struct consumer_group *group,
+                      struct group_member *member, struct sti_group_classic *call,
+                      struct pool_account *payer, struct sti_err *err)
 {
     struct broker *broker = shard->broker;
     char id[ID_SIZE];
@@ -142,27 +157,42 @@ static int join_admitted(struct group_shard *shard, struct consumer_group *group
                                         .new_id = id,
                                         .payer = payer};
 
-    group_classic_begin(group);
+    bool mixed = joins_mixed(group);
+    bool needs_id = call->member_id[0] == '\0' && call->instance_id[0] == '\0' &&
+                    (call->flags & STI_CLASSIC_ID_FIRST) != 0;
+
+    /* The limits for a member of a mixed group are those of a poll: see group_mixed_join. */
+    int rc = mixed && !needs_id ? STI_OK : group_admit_join(shard, group, member, call, payer, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (!mixed) {
+        group_classic_begin(group);
+    }
     new_id(broker, call, id);
     group->active_ms = broker_clock_stamp(broker);
 
     /* As in Kafka, a new dynamic member first gets only its ID. A client that loses the response
      * and retries then leaves no member behind that a rebalance would wait for. */
-    if (call->member_id[0] == '\0' && call->instance_id[0] == '\0' &&
-        (call->flags & STI_CLASSIC_ID_FIRST) != 0) {
+    if (needs_id) {
         uint64_t due_us = joiner.now_us + (uint64_t)call->session_timeout_ms * 1000;
         group_pending_add(group, id, due_us, payer);
         call->refusal = STI_CLASSIC_NEEDS_ID;
-        call->result.member = group->classic->pending->id;
+        call->result.member = group->pending->id;
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "join again with the new member id");
     }
 
-    if (!group_classic_join(group, call, &joiner, &member)) {
-        return no_memory(err);
+    if (mixed) {
+        rc = group_mixed_join(shard, group, call, &joiner, &member, err);
+    } else if (!group_classic_join(group, call, &joiner, &member)) {
+        rc = no_memory(err);
     }
 
-    call_wait(shard, group, member, call);
-    return STI_OK;
+    if (rc == STI_OK) {
+        call_wait(shard, group, member, call);
+    }
+    return rc;
 }
 
 static int join(struct group_shard *shard, struct sti_group_classic *call, struct sti_err *err)
@@ -179,11 +209,7 @@ static int join(struct group_shard *shard, struct sti_group_classic *call, struc
         rc = group_admit_group(shard, call->group, payer, &group, err);
     }
     if (rc == STI_OK && group != NULL) {
-        rc = group_admit_join(shard, group, member, call, payer, err);
-    }
-
-    if (rc == STI_OK && group != NULL) {
-        rc = join_admitted(shard, group, member, call, payer, err);
+        rc = join_group(shard, group, member, call, payer, err);
     }
 
     pool_close(payer);
@@ -192,12 +218,14 @@ static int join(struct group_shard *shard, struct sti_group_classic *call, struc
 
 /* ---- the other calls ----------------------------------------------------------------------- */
 
-static int rebalancing(const struct consumer_group *group, struct sti_err *err)
+static int rebalancing(const struct consumer_group *group, const struct group_member *member,
+                       struct sti_err *err)
 {
-    return group->classic->phase != GROUP_JOINING
-               ? STI_OK
-               : sti_err_set(err, STI_E_REBALANCE_IN_PROGRESS,
-                             "the group is rebalancing: join again");
+    bool must_join = group->classic != NULL ? group->classic->phase == GROUP_JOINING
+                                            : group_mixed_must_join(group, member);
+    return !must_join ? STI_OK
+                      : sti_err_set(err, STI_E_REBALANCE_IN_PROGRESS,
+                                    "the group is rebalancing: join again");
 }
 
 static int take_assignments(struct group_shard *shard, struct consumer_group *group,
@@ -228,13 +256,15 @@ static int sync_member(struct group_shard *shard, struct consumer_group *group,
                        struct sti_err *err)
 {
     const struct group_classic *classic = group->classic;
+
+    /* A group that was mixed until now has no protocol yet. */
     if (differs(call->protocol_type, classic->protocol_type) ||
-        differs(call->protocol, classic->protocol)) {
+        (classic->protocol[0] != '\0' && differs(call->protocol, classic->protocol))) {
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has another protocol",
                            group->name);
     }
 
-    int rc = rebalancing(group, err);
+    int rc = rebalancing(group, member, err);
     if (rc == STI_OK && classic->phase == GROUP_SYNCING && classic->leader == member) {
         rc = take_assignments(shard, group, call, err);
     }
@@ -244,6 +274,20 @@ static int sync_member(struct group_shard *shard, struct consumer_group *group,
         call_wait(shard, group, member, call);
     }
     return rc;
+}
+
+/* Like sync_member. The member gets its newest assignment, even if it must join again. */
+static int sync_mixed(struct group_shard *shard, struct consumer_group *group,
+                      struct group_member *member, struct sti_group_classic *call,
+                      struct sti_err *err)
+{
+    if (differs(call->protocol_type, GROUP_CONSUMER_TYPE) ||
+        (call->protocol != NULL && group_classic_metadata(member, call->protocol) == NULL)) {
+        return sti_err_set(err, STI_E_PRECONDITION, "the member has joined with another protocol");
+    }
+
+    call_wait(shard, group, member, call);
+    return STI_OK;
 }
 
 static int sync_or_heartbeat(struct group_shard *shard, struct sti_group_classic *call,
@@ -258,8 +302,11 @@ static int sync_or_heartbeat(struct group_shard *shard, struct sti_group_classic
         return rc;
     }
 
-    return call->operation == STI_CLASSIC_SYNC ? sync_member(shard, group, member, call, err)
-                                               : rebalancing(group, err);
+    if (call->operation == STI_CLASSIC_HEARTBEAT) {
+        return rebalancing(group, member, err);
+    }
+    return group->classic != NULL ? sync_member(shard, group, member, call, err)
+                                  : sync_mixed(shard, group, member, call, err);
 }
 
 /* Tools remove members this way from groups of any kind. */
@@ -279,9 +326,8 @@ static int leave(struct group_shard *shard, struct sti_group_classic *call, stru
                  ? STI_OK
                  : group_find_named(group, call->member_id, call->instance_id, &member, err);
 
-    struct group_pending **pending = member == NULL && group != NULL && group->classic != NULL
-                                         ? group_pending_find(group, call->member_id)
-                                         : NULL;
+    struct group_pending **pending =
+        member == NULL && group != NULL ? group_pending_find(group, call->member_id) : NULL;
     if (pending != NULL) { /* an id that was not used yet */
         group_pending_remove(group, pending);
         group_mark_dirty(shard, group); /* a rebalance may have waited for it */

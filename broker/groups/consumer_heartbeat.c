@@ -32,7 +32,7 @@ struct beat {
 
 /* ---- the member ---------------------------------------------------------------------------- */
 
-/* A join waits for classic consumers to leave, as it waits for a load. */
+/* Check a join to a classic group. If it must be repeated, it gets the error of a load. */
 static int classic_check(const struct beat *beat, struct sti_err *err)
 {
     struct sti_group_poll *call = beat->call;
@@ -46,7 +46,7 @@ static int classic_check(const struct beat *beat, struct sti_err *err)
                            group->name, group->classic->protocol_type);
     }
 
-    int rc = group_change_protocol(beat->shard, group, call->request, call->instance_id, err);
+    int rc = group_check_mixable(beat->shard, group, call->request, call->instance_id, err);
     if (rc != STI_OK) {
         call->leader_hint = beat->shard->broker->host->node->node_id;
     }
@@ -60,11 +60,14 @@ static int joiner_find(struct beat *beat, struct sti_err *err)
     struct group_member *same = group_find_member(beat->group, call->member_id);
     struct group_member *holder = group_find_instance(beat->group, call->instance_id);
 
-    if (same != NULL && (!same->kafka || strcmp(same->instance_id, call->instance_id) != 0)) {
+    if (same != NULL && (!same->kafka || same->classic != NULL ||
+                         strcmp(same->instance_id, call->instance_id) != 0)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "another member has the id %.80s",
                            same->id);
     }
-    if (holder != NULL && holder != same && !holder->paused) {
+
+    /* A static classic member does not report that it stops, so it can always be replaced. */
+    if (holder != NULL && holder != same && !holder->paused && holder->classic == NULL) {
         return sti_err_set(err, STI_E_IN_USE, "member %.80s still has the instance id %.80s",
                            holder->id, call->instance_id);
     }
@@ -89,7 +92,10 @@ static int member_find(struct beat *beat, struct sti_err *err)
         member = group_find_member(beat->group, call->member_id);
     }
 
-    if (member == NULL || !member->kafka) {
+    /* A member that a classic one has replaced must be fenced, or it would join again. */
+    bool is_classic = member != NULL && member->classic != NULL;
+    if (member == NULL ||
+        (is_classic ? strcmp(member->id, call->member_id) == 0 : !member->kafka)) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
     }
@@ -313,9 +319,18 @@ static int view_run(struct beat *beat, struct group_times times, const char *new
         rc = group_admit_poll(beat->shard, beat->group, &beat->view, rewrites, payer, err);
     }
 
+    /* This is the last step that can refuse, so a refused join does not disturb the members. */
+    if (rc == STI_OK && beat->group->classic != NULL && beat->group->member_count > 0) {
+        rc = group_make_mixed(beat->shard, beat->group, err);
+    }
+
     call->retry_after_ms = beat->view.retry_after_ms;
     if (rc != STI_OK) {
         return rc;
+    }
+
+    if (old != NULL && old->classic != NULL) {
+        group_fence(beat->shard, beat->group, beat->member);
     }
 
     bool releases = old != NULL && old->revoking > 0 && call->member_epoch > 0;

@@ -34,10 +34,7 @@ static struct sti_group_info info_of(const struct group_shard *shard,
     struct sti_group_info info = {.struct_size = sizeof info,
                                   .member_count = group->member_count,
                                   .name = group->name,
-                                  .keeps_rebalancing = group_churn_is_high(&group->churn, now_us),
-                                  .member_waits = group->waiter_logged_us != 0 &&
-                                                  now_us < group->waiter_logged_us +
-                                                               2 * (uint64_t)GROUP_WAITER_LOG_US};
+                                  .keeps_rebalancing = group_churn_is_high(&group->churn, now_us)};
 
     shard->kinds[group->kind]->describe(group, &info);
     info.state = group->member_count == 0 ? STI_GROUP_EMPTY : info.state;

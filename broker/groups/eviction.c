@@ -48,40 +48,14 @@ void group_evict(struct group_shard *shard, struct consumer_group *group,
     group_mark_dirty(shard, group);
 }
 
-int group_change_protocol(struct group_shard *shard, struct consumer_group *group,
-                          const struct sti_request *request, const char *instance_id,
-                          struct sti_err *err)
+void group_fence(struct group_shard *shard, const struct consumer_group *group,
+                 struct group_member *member)
 {
-    /* A static member that restarts with the other protocol must not wait for its own old session
-     * to expire. */
-    struct group_member *former = group_find_instance(group, instance_id);
-    if (former != NULL && (former->classic != NULL || former->paused)) {
-        group_set_cause(group, request);
-        group_evict(shard, group, former, NULL);
-        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host));
-    }
+    struct sti_err err;
 
-    if (group->member_count == 0) {
-        return STI_OK;
-    }
-
-    const char *protocol = group->classic != NULL ? "classic" : "consumer";
-    uint64_t now_us = sti_now_us(shard->broker->host);
-
-    /* The client keeps retrying, so limit the rate of the warning. */
-    if (group->waiter_logged_us == 0 || now_us >= group->waiter_logged_us + GROUP_WAITER_LOG_US) {
-        group->waiter_logged_us = now_us;
-        sti_log(
-            shard->broker->host, STI_LOG_WARN, "group_member_waits",
-            "a consumer with another group.protocol waits until all members have left its group",
-            STI_F_STR("group", group->name), STI_F_STR("protocol", protocol),
-            STI_F_UINT("members", group->member_count), STI_F_STR("client_id", request->client_id),
-            STI_F_STR("peer", request->peer));
-    }
-
-    return sti_err_set(err, STI_E_UNAVAILABLE,
-                       "group %.80s still has members with group.protocol=%s; try again",
-                       group->name, protocol);
+    sti_err_set(&err, STI_E_FENCED, "group %s: another member has taken over the instance id",
+                group->name);
+    shard->kinds[group->kind]->fail_member(shard, member, -1, &err);
 }
 
 void group_evict_denied(struct group_shard *shard, struct consumer_group *group)

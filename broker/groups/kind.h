@@ -29,7 +29,8 @@ struct group_kind {
      * @param left  out: the remaining work @return as group_refresh */
     bool (*refresh)(struct group_shard *shard, struct consumer_group *group,
                     const struct catalog_image *image, enum group_refresh *left);
-    /* Continue the rebalance of a dirty group, before and after its refresh. Either may be NULL. */
+    /* Continue the rebalance of a dirty group, before and after its refresh. Either may be NULL.
+     * The first can change the kind of the group. */
     void (*advance)(struct group_shard *shard, struct consumer_group *group);
     void (*reconcile)(struct consumer_group *group, uint64_t now);
     /* Respond to the waiting calls whose result is stored. */

@@ -35,9 +35,8 @@ void group_classic_complete(struct broker *broker, struct sti_group_classic *cal
     call->done(call);
 }
 
-/* Complete the waiting call of a member. Its session starts again. */
-static void call_end(struct group_shard *shard, struct group_member *member, int status,
-                     const struct sti_err *err)
+void group_classic_respond(struct group_shard *shard, struct group_member *member, int status,
+                           const struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct sti_group_classic *call = member->classic->call;
@@ -53,7 +52,7 @@ void group_classic_fail(struct group_shard *shard, struct group_member *member, 
 {
     if (member->classic->call != NULL) {
         member->classic->call->leader_hint = leader;
-        call_end(shard, member, err->code, err);
+        group_classic_respond(shard, member, err->code, err);
     }
 }
 
@@ -111,7 +110,7 @@ static void send_generation(struct group_shard *shard, const struct consumer_gro
         result->member_count = group->member_count;
     }
 
-    call_end(shard, member, err.code, &err);
+    group_classic_respond(shard, member, err.code, &err);
     free(entries);
     free(former_id);
 }
@@ -140,7 +139,7 @@ static void notify(struct group_shard *shard, struct consumer_group *group)
         bool syncs = call->operation == STI_CLASSIC_SYNC;
         if (syncs && (classic->phase == GROUP_JOINING || call->generation != classic->generation)) {
             sti_err_set(&err, STI_E_REBALANCE_IN_PROGRESS, "the group is rebalancing: join again");
-            call_end(shard, member, err.code, &err);
+            group_classic_respond(shard, member, err.code, &err);
         } else if ((syncs ? classic->phase == GROUP_STABLE : classic->phase != GROUP_JOINING) &&
                    !awaits_write(group, member)) {
             send_generation(shard, group, member);
@@ -197,27 +196,12 @@ static void restart_deadlines(struct consumer_group *group, uint64_t now)
     }
 }
 
-/* Forget the ids that were not used in time. @return the next such deadline */
-static uint64_t expire_pending(struct consumer_group *group, uint64_t now)
-{
-    uint64_t due = GROUP_NEVER;
-    for (struct group_pending **at = &group->classic->pending; *at != NULL;) {
-        if ((*at)->due_us <= now) {
-            group_pending_remove(group, at);
-        } else {
-            due = MIN(due, (*at)->due_us);
-            at = &(*at)->next;
-        }
-    }
-    return due;
-}
-
 static uint64_t tick(struct group_shard *shard, struct consumer_group *group, uint64_t now,
                      const struct sti_err *not_serving)
 {
     struct group_classic *classic = group->classic;
     struct sti_err not_stored;
-    uint64_t due = expire_pending(group, now);
+    uint64_t due = GROUP_NEVER;
 
     /* Members cannot renew their deadlines while the shard refuses their calls. */
     if (not_serving != NULL) {
@@ -273,7 +257,7 @@ static void end_cancelled(struct group_shard *shard, struct consumer_group *grou
             return;
         }
 
-        call_end(shard, member, err->code, err);
+        group_classic_respond(shard, member, err->code, err);
         if (unreachable) {
             group_evict(shard, group, member, "the client has disconnected before it got its id");
         }

@@ -1,8 +1,16 @@
 /* kind_server_driven.c -- runs a group whose members poll, and whose partitions a plugin
- * assigns. */
+ * assigns. For its classic members, see mixed_groups.c. */
 #include "broker/groups/admission.h"
 
 #include <sys/param.h>
+
+#include "broker/groups/requests.h"
+
+/* The waiting JOIN or SYNC of a member, or NULL. */
+static struct sti_group_classic *classic_call(const struct group_member *member)
+{
+    return member->classic == NULL ? NULL : member->classic->call;
+}
 
 /* True if the topics of a member are authorized and matched, except perhaps for new ones. */
 static bool is_settled(struct broker *broker, const struct group_member *member)
@@ -123,6 +131,9 @@ static void members_loaded(struct consumer_group *group, uint64_t now)
         if (member->revoking > 0) {
             member->revoke_due_us = member->session_due_us + member->rebalance_ms * UINT64_C(1000);
         }
+        if (member->classic != NULL) {
+            group->mixed_generation = MAX(group->mixed_generation, member->classic->generation);
+        }
     }
 }
 
@@ -171,12 +182,16 @@ uint64_t group_polling_tick(struct group_shard *shard, struct consumer_group *gr
             const struct sti_err *err =
                 not_serving != NULL ? not_serving : wait_error(shard, group, member->poll);
             group_poll_end(shard, member, err == NULL ? STI_OK : err->code, err);
+        } else if (classic_call(member) != NULL && member->poll_due_us <= now) {
+            struct sti_err err;
+            sti_err_set(&err, STI_E_UNAVAILABLE, "the group is not stored yet; try again");
+            group_classic_fail(shard, member, -1, &err);
         }
 
         due = MIN(due, session_us);
         due = MIN(due, member->revoke_due_us);
 
-        if (member->poll != NULL) {
+        if (member->poll != NULL || classic_call(member) != NULL) {
             due = MIN(due, member->poll_due_us);
         }
     }
@@ -191,6 +206,11 @@ void group_polling_end_cancelled(struct group_shard *shard, struct consumer_grou
 
     for (uint32_t k = 0; k < group->member_count; k++) {
         struct group_member *member = group->members[k];
+        struct sti_group_classic *call = classic_call(member);
+        if (call != NULL && atomic_load(&group_classic_state(call)->cancelled)) {
+            group_classic_fail(shard, member, -1, err);
+        }
+
         if (member->poll == NULL || !atomic_load(&group_poll_state(member->poll)->cancelled)) {
             continue;
         }
@@ -208,7 +228,8 @@ static void notify(struct group_shard *shard, struct consumer_group *group)
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     uint64_t before = shard->steps;
     for (uint32_t i = 0; i < group->member_count; i++) {
-        if (group->members[i]->poll == NULL) {
+        struct group_member *member = group->members[i];
+        if (member->poll == NULL && classic_call(member) == NULL) {
             continue;
         }
 
@@ -216,14 +237,21 @@ static void notify(struct group_shard *shard, struct consumer_group *group)
             group_refresh_later(shard, group, "");
             return;
         }
-        group_notify_member(shard, group, group->members[i]);
+
+        if (member->classic != NULL) {
+            group_mixed_notify(shard, group, member);
+        } else {
+            group_notify_member(shard, group, member);
+        }
     }
 }
 
 void group_polling_fail_member(struct group_shard *shard, struct group_member *member,
                                int32_t leader, const struct sti_err *err)
 {
-    if (member->poll != NULL) {
+    if (member->classic != NULL) {
+        group_classic_fail(shard, member, leader, err);
+    } else if (member->poll != NULL) {
         member->poll->leader_hint = leader;
         group_poll_end(shard, member, err->code, err);
     }
@@ -259,6 +287,11 @@ void group_polling_describe_member(const struct consumer_group *group,
     info->epoch = member->epoch;
     info->regex = group_regex_of(member->subscription);
     info->rack = member->rack;
+
+    if (member->classic != NULL) { /* its metadata is not kept, but marks it as classic */
+        info->epoch = member->classic->generation;
+        info->metadata = (const uint8_t *)"";
+    }
 }
 
 const struct group_kind group_server_driven_kind = {.rebalances = true,
@@ -266,6 +299,7 @@ const struct group_kind group_server_driven_kind = {.rebalances = true,
                                                     .tick = group_polling_tick,
                                                     .end_cancelled = group_polling_end_cancelled,
                                                     .refresh = match_and_assign,
+                                                    .advance = group_mixed_advance,
                                                     .reconcile = group_reconcile,
                                                     .notify = notify,
                                                     .fail_member = group_polling_fail_member,

@@ -88,6 +88,13 @@ static int member_find(const struct consumer_group *group, const struct sti_grou
                              call->group, call->member_id);
 }
 
+static bool names_classic_member(const struct consumer_group *group,
+                                 const struct sti_group_call *call)
+{
+    const struct group_member *member = group_find_member(group, call->member_id);
+    return member != NULL && member->classic != NULL;
+}
+
 static int stale_epoch(const struct group_member *member, int32_t epoch, struct sti_err *err)
 {
     return sti_err_set(
@@ -115,7 +122,7 @@ int group_kafka_committer_check(const struct consumer_group *group,
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
 
-    if (group->classic != NULL) {
+    if (group->classic != NULL || names_classic_member(group, call)) {
         int rc = group_classic_check_commit(group, call->member_id, instance_id, call->member_epoch,
                                             now_us, err);
         /* As in Kafka, the generation is enough in a transaction: that error ends a producer. */
@@ -149,7 +156,7 @@ static int reader_check(const struct consumer_group *group, const struct sti_gro
     }
 
     int rc = member_find(group, call, &member, err);
-    return member != NULL && call->member_epoch != member->notified_epoch
+    return member != NULL && member->classic == NULL && call->member_epoch != member->notified_epoch
                ? stale_epoch(member, call->member_epoch, err)
                : rc;
 }

@@ -49,14 +49,10 @@ static bool is_set(const char *text)
 static void poll_wait(struct group_shard *shard, struct consumer_group *group,
                       struct group_member *member, struct sti_group_poll *call, uint64_t now)
 {
-    struct sti_err err;
-
     if (member->poll != NULL && call->member_id[0] != '\0') {
         group_poll_end(shard, member, STI_OK, NULL);
     } else if (member->poll != NULL) { /* the poll of the replaced static member */
-        sti_err_set(&err, STI_E_FENCED, "group %s: another member has taken over the instance id",
-                    group->name);
-        group_poll_end(shard, member, STI_E_FENCED, &err);
+        group_fence(shard, group, member);
     }
 
     uint32_t wait_ms = member->session_ms / 3;

@@ -10,11 +10,41 @@
 /* Complete a call, which can then no longer be cancelled. @thread any */
 void group_classic_complete(struct broker *broker, struct sti_group_classic *call, int status,
                             const struct sti_err *err);
+/* Complete the waiting call of a member. Its session starts again. */
+void group_classic_respond(struct group_shard *shard, struct group_member *member, int status,
+                           const struct sti_err *err);
 /* Fail the waiting call of a member, if it has one. `leader` is a hint, or -1. */
 void group_classic_fail(struct group_shard *shard, struct group_member *member, int32_t leader,
                         const struct sti_err *err);
 /* After a change: start the next generation if it is due, and respond to waiting calls. */
 void group_classic_advance(struct group_shard *shard, struct consumer_group *group);
+
+/* ---- mixed_groups.c ---- */
+
+/* Check that a Kafka consumer can now join a group with members of Kafka's other protocol. This may
+ * remove the static member that the consumer succeeds.
+ * @param instance_id  of the consumer, or ""
+ * @return STI_OK; STI_E_UNAVAILABLE: the group is rebalancing, or the feature level is too low */
+int group_check_mixable(struct group_shard *shard, struct consumer_group *group,
+                        const struct sti_request *request, const char *instance_id,
+                        struct sti_err *err);
+/* After that check, make a classic group with members server-driven.
+ * @return STI_OK; STI_E_PRECONDITION: nothing has changed */
+int group_make_mixed(struct group_shard *shard, struct consumer_group *group, struct sti_err *err);
+/* Make a server-driven group classic if group_mixed_is_over. */
+void group_mixed_advance(struct group_shard *shard, struct consumer_group *group);
+/* Admit and process a JOIN whose protocols fit its server-driven group.
+ * @param member  as with group_classic_join
+ * @return as group_admit_poll; STI_E_PRECONDITION, STI_E_UNAVAILABLE, STI_E_NO_MEMORY */
+int group_mixed_join(struct group_shard *shard, struct consumer_group *group,
+                     struct sti_group_classic *call, const struct group_joiner *joiner,
+                     struct group_member **member, struct sti_err *err);
+/* Start the deadline of the new waiting call of a member, or respond to it at once. */
+void group_mixed_wait(struct group_shard *shard, struct consumer_group *group,
+                      struct group_member *member);
+/* Respond to the waiting call of a classic member if its result is stored. */
+void group_mixed_notify(struct group_shard *shard, struct consumer_group *group,
+                        struct group_member *member);
 
 /* ---- offsets.c ---- */
 

@@ -36,8 +36,7 @@ enum {
     GROUP_WRITE_MAX = 8 << 20,
     /* Bytes of the record of a classic group. New members fill only GROUP_WRITE_MAX of it. The rest
      * is for the assignments, and for metadata that grows with them. */
-    GROUP_CLASSIC_RECORD_MAX = 12 << 20,
-    GROUP_WAITER_LOG_US = 15000000 /* between the log lines on a group's waiting consumers */
+    GROUP_CLASSIC_RECORD_MAX = 12 << 20
 };
 
 /* What the broker keeps in the `state` of a poll, so that a poll needs no allocation. */
@@ -224,13 +223,9 @@ void group_call_end(struct sti_group_call *call, int status, int32_t leader,
 /* Remove a member, and log it. @param reason  NULL if the member has asked to leave */
 void group_evict(struct group_shard *shard, struct consumer_group *group,
                  struct group_member *member, const char *reason);
-/* For a Kafka consumer that joins a group whose members use Kafka's other protocol. It removes the
- * static member that the consumer succeeds, because that would stay until its session ends.
- * @param instance_id  of the consumer, or ""
- * @return STI_OK if the group is empty now; STI_E_UNAVAILABLE: the consumer must try again */
-int group_change_protocol(struct group_shard *shard, struct consumer_group *group,
-                          const struct sti_request *request, const char *instance_id,
-                          struct sti_err *err);
+/* Fail the waiting call of a static member, because a successor is about to take its place. */
+void group_fence(struct group_shard *shard, const struct consumer_group *group,
+                 struct group_member *member);
 /* For a loop that removes members: true for the first one, and for more until the slice is over.
  * The timer removes the rest. @param removed  counts the removals; 0 before the loop */
 bool group_may_evict(struct group_shard *shard, uint32_t *removed);

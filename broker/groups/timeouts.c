@@ -184,8 +184,9 @@ uint64_t group_tick(struct coordinator_shard *base, uint64_t *visited)
             excuse_pause(group, now, now - base->tick_due_us);
         }
 
+        uint64_t pending_due = group_pending_expire(group, now);
         uint64_t group_due = shard->kinds[group->kind]->tick(shard, group, now, not_serving);
-        due = MIN(due, group_due);
+        due = MIN(due, MIN(pending_due, group_due));
 
         if (group_plan_refresh(shard, group, image, is_round)) {
             due = MIN(due, shard->round_us);

@@ -75,6 +75,7 @@ static int send_change(struct group_shard *shard, struct consumer_group *group, 
     }
     if (kind->advance != NULL) {
         kind->advance(shard, group);
+        kind = shard->kinds[group->kind];
     }
 
     if (group->stale) {

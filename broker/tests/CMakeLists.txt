@@ -4,7 +4,7 @@ target_link_libraries(broker_fixture PRIVATE streamit_flags
   PUBLIC streamit_broker streamit_test_host streamit_batch streamit_proto_internal PkgConfig::CMOCKA)
 target_include_directories(broker_fixture PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 
-foreach(area group groups group_slices classic cluster membership gray elections histories placement auth quota context settings catalog ids admin topic_creation owners timestamp boot role moves metadata faults repair replica epochs open_queue produce conditions idempotence order inflate inline job acks timeouts fetch watch seek retention reopen diskspace deletion metrics threads)
+foreach(area group groups group_slices classic mixed_groups cluster membership gray elections histories placement auth quota context settings catalog ids admin topic_creation owners timestamp boot role moves metadata faults repair replica epochs open_queue produce conditions idempotence order inflate inline job acks timeouts fetch watch seek retention reopen diskspace deletion metrics threads)
   streamit_unit_test(test_broker_${area} test_${area}.c LINK broker_fixture)
 endforeach()
 streamit_unit_test(test_broker_group_limits test_group_limits.c LINK broker_fixture)
@@ -28,7 +28,7 @@ streamit_unit_test(test_broker_tiered_reads test_tiered_reads.c LINK broker_fixt
 foreach(area transactions transaction_limits transaction_cleanup transaction_offsets tiered_reads)
   target_sources(test_broker_${area} PRIVATE transaction_fixture.c)
 endforeach()
-foreach(area heartbeats groups classic group_limits group_quota group_slices group_time transactions transaction_limits transaction_cleanup transaction_offsets)
+foreach(area heartbeats groups classic mixed_groups group_limits group_quota group_slices group_time transactions transaction_limits transaction_cleanup transaction_offsets)
   target_sources(test_broker_${area} PRIVATE group_fixture.c)
   target_link_libraries(test_broker_${area} PRIVATE streamit_virtual_host)
 endforeach()

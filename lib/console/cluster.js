@@ -226,8 +226,7 @@ async function showCauses(box, groups) {
   };
   const ofRebalances = ([n, first, last, departure]) =>
     [` rebalances again and again: ${count(n)} times in ${duration(first / 1000)}, last ${duration(last / 1000)} ago.`, departure && ` Most recently, ${departure}.`];
-  const lines = groups.flatMap(({name, waits = [], rebalances, memberWaits}) => [...waits.map(ofWait), ...rebalances ? [ofRebalances(rebalances)] : [],
-    ...memberWaits ? [[' has a consumer with another group.protocol, which waits until all members have left.']] : []]
+  const lines = groups.flatMap(({name, waits = [], rebalances}) => [...waits.map(ofWait), ...rebalances ? [ofRebalances(rebalances)] : []]
     .map(parts => element('p', 'notice', 'Group ', link(name, {group: name}), ...parts)));
   sync(box, lines.map(p => ({key: p.textContent, p})), ({p}) => p);
 }

@@ -23,7 +23,7 @@ static const char *state_of(const struct sti_group_info *group)
 
 static bool has_causes(const struct sti_group_info *group)
 {
-    return group->struct_size > offsetof(struct sti_group_info, member_waits);
+    return group->struct_size > offsetof(struct sti_group_info, keeps_rebalancing);
 }
 
 struct group_work {
@@ -210,12 +210,10 @@ static void on_group(struct sti_group_call *call)
             (void)json_array_append_new(rows, partition_of(group, group->rows[i]));
         }
 
-        out =
-            json_pack("{s:o,s:s,s:i,s:o,s:O,s:o,s:o,s:o*,s:o*}", "name", console_text(group->name),
-                      "state", state_of(group), "count", (int)group->row_count, "members",
-                      members_of(group), "partitions", rows, "waits", waits_of(group), "rebalances",
-                      rebalances_of(group), "settings", settings_of(q, group), "memberWaits",
-                      has_causes(group) && group->member_waits ? json_true() : NULL);
+        out = json_pack("{s:o,s:s,s:i,s:o,s:O,s:o,s:o,s:o*}", "name", console_text(group->name),
+                        "state", state_of(group), "count", (int)group->row_count, "members",
+                        members_of(group), "partitions", rows, "waits", waits_of(group),
+                        "rebalances", rebalances_of(group), "settings", settings_of(q, group));
     }
 
     json_decref(rows);

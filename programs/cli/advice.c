@@ -161,9 +161,6 @@ const struct advice advice[] = {
     {"records_deleted", false, "Records were deleted before a worker had finished them.",
      "Start workers, and keep retention.ms and retention.bytes above the longest backlog. If the "
      "group is no longer used, run `streamit delete-group`."},
-    {"member_waits", false, "That consumer reads nothing.",
-     "Finish the deployment, or take it back. The log event group_member_waits names the "
-     "consumer."},
     {"repeated_rebalances", false, "Members pause at each rebalance, and may read records twice.",
      "Unless a deployment is running, look for a member that crashes, or exceeds "
      "max.poll.interval.ms. See StreamItLagGrowing in docs/reference/OPERATIONS.md."},

@@ -94,15 +94,6 @@ json_t *cli_lag_causes(const struct sti_admin_group_description *group,
     }
 
     char what[600];
-    if (causes->member_waits) {
-        snprintf(what, sizeof what,
-                 "group %s has a consumer with another group.protocol, which waits until all "
-                 "members have left",
-                 group->name);
-        json_array_append_new(
-            rows, json_pack("{s:s,s:o}", "cause", "member_waits", "what", cli_json_name(what)));
-    }
-
     if (causes->rebalances > 0) {
         double first_s = (double)causes->first_ms / 1000, last_s = (double)causes->last_ms / 1000;
         snprintf(what, sizeof what,

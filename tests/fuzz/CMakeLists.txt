@@ -34,6 +34,7 @@ streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/state/memory
   "${PROJECT_SOURCE_DIR}/broker/groups/state/group.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/records.c"
   "${PROJECT_SOURCE_DIR}/broker/groups/state/classic.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/classic_records.c"
   "${PROJECT_SOURCE_DIR}/broker/groups/state/record_writer.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/queue.c"
+  "${PROJECT_SOURCE_DIR}/broker/groups/state/mixed.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/consumer_protocol.c"
   LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(replica WORLD SOURCES "${PROJECT_SOURCE_DIR}/plugins/replication_isr/plugin.c" LINK replication_isr_code
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/replication_isr")

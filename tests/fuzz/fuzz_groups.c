@@ -3,10 +3,12 @@
  * Each record of the input has one byte (1: no value), a two-byte key length, a two-byte value
  * length, the key and the value. The decoded state is encoded and decoded again, and must be the
  * same. A classic group is also run through a rebalance, whatever its record says. Each value is
- * also decoded as the state of a queue, which nodes send to each other.
+ * also decoded as the state of a queue, which nodes send to each other, and as the subscription and
+ * the assignment of a classic member, whose group then becomes mixed and classic again.
  */
 #include <string.h>
 
+#include "broker/groups/state/mixed.h"
 #include "broker/groups/state/queue.h"
 #include "broker/groups/state/records.h"
 #include "fuzz.h"
@@ -49,6 +51,36 @@ static void check_queue_state(uint8_t *data, uint32_t len)
     free(ranges);
 }
 
+static void check_consumer_bytes(const uint8_t *data, uint32_t len)
+{
+    static const uint8_t no_topics[10], topic_id[16];
+    static const char *const topics[] = {"t"};
+
+    for (int is_assignment = 0; is_assignment < 2; is_assignment++) {
+        struct group_table table = {.partitions_max = PARTITIONS_MAX};
+        struct consumer_group *group = group_get(&table, "g", NULL);
+        const struct sti_classic_entry protocol = {.name = "",
+                                                   .data = is_assignment ? no_topics : data,
+                                                   .len = is_assignment ? sizeof no_topics : len};
+        const struct sti_classic_entry *const protocols[] = {&protocol};
+
+        group_classic_begin(group);
+        struct group_member *member = group_classic_add(group, "member", "", "", "");
+        FUZZ_EXPECT(group_topic_put(group, "t", topic_id, PARTITIONS_MAX, NULL) != NULL);
+        FUZZ_EXPECT(group_classic_set_protocols(member, protocols, 1, NULL));
+        FUZZ_EXPECT(group_classic_set_assignment(member, data, is_assignment ? len : 0));
+        group_classic_set_phase(group, GROUP_STABLE, 0);
+
+        if (group_mixed_check(group, GROUP_NAMES_MAX, NULL) == STI_OK) {
+            FUZZ_EXPECT(group_subscribe(group, member, topics, 1, NULL) != NULL);
+            group_mixed_begin(group, 0);
+            FUZZ_EXPECT(member->revoking <= PARTITIONS_MAX && group_mixed_is_over(group));
+            group_mixed_end(group, 0);
+        }
+        group_clear(&table);
+    }
+}
+
 static void read_input(struct group_table *table, const uint8_t *data, size_t len)
 {
     while (len > 0) {
@@ -67,6 +99,7 @@ static void read_input(struct group_table *table, const uint8_t *data, size_t le
         int rc = group_read_record(table, &record, &err);
         FUZZ_EXPECT(rc == STI_OK || rc == STI_E_UNSUPPORTED || rc == STI_E_CORRUPT_BATCH);
         check_queue_state(value, value_len);
+        check_consumer_bytes(value, value_len);
 
         free(key);
         free(value);
@@ -135,6 +168,10 @@ static void read_batch(struct group_table *table, const uint8_t *data, size_t le
 static void rebalance_all(const struct group_table *table)
 {
     GROUP_FOR_EACH (group, table) {
+        if (group->kind == GROUP_SERVER_DRIVEN && group_mixed_is_over(group)) {
+            group_mixed_end(group, 0);
+        }
+
         while (group->classic != NULL && group->member_count > 0) {
             for (uint32_t i = 0; i < group->member_count; i++) {
                 struct group_classic_member *member = group->members[i]->classic;

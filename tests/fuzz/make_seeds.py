@@ -422,6 +422,16 @@ def groups():
     split += record(struct.pack(">h", 1001) + who, struct.pack(">hii", 0, 60000, 10000) + assignment)
     split += record(struct.pack(">h", 1002) + text(b"g"), struct.pack(">hi", 0, 1) + subscription)
     seed("groups", "split", group + split)
+    names = b"\0\0" + text(b"member") + text(b"client") + text(b"host")
+    protocols = struct.pack(">bbhhb", 0, 0, -1, 3, 2) + text(b"range") + text(b"sticky")
+    mixed = record(struct.pack(">h", 1000) + who, names + subscription + protocols)
+    mixed += record(
+        struct.pack(">h", 1001) + who, struct.pack(">hii", 0, 60000, 10000) + assignment + struct.pack(">12xii", 2, 5)
+    )
+    seed("groups", "mixed", split + mixed)
+    partitions = struct.pack(">i", 1) + text(b"t") + struct.pack(">iii", 2, 0, 5)
+    owner = struct.pack(">hi", 1, 1) + text(b"t") + block(b"") + partitions
+    seed("groups", "consumer", record(b"", owner) + record(b"", b"\0\1" + partitions + block(b"")))
     members = b"".join(
         text(b"member%d" % i)
         + text(b"instance" if i else None)

@@ -4,6 +4,7 @@
 import os
 import struct
 import sys
+import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -357,49 +358,87 @@ class RollingDeployment(Case):
         member.send_join()
         self.assertEqual(member.joined()["error_code"], Error.COORDINATOR_LOAD_IN_PROGRESS)
 
-    def test_members_with_the_other_protocol_wait_and_find_the_offsets(self):
+    def member_types(self):
+        group = settled(lambda: self.wire.call("ConsumerGroupDescribe", 1, group_ids=["g"])["groups"][0])
+        return {row["member_id"]: row["member_type"] for row in group["members"]}
+
+    def test_members_of_both_protocols_share_a_group(self):
         self.start(NO_DELAY, t=2)
-        old, back = self.member(), self.member()
+        old = self.member()
         old.lead()
+        self.assertEqual((self.beat("new"), old.heartbeat()), (Error.NONE, Error.REBALANCE_IN_PROGRESS))
+        self.assertEqual(self.commit(("t", 1, 7), member=old.id, epoch=1), [Error.NONE])
+        self.assertEqual((old.join()["leader"], old.sync()["assignment"]), ("", assignment(1)))
+        self.assertEqual(self.commit(("t", 1, 6), member=old.id, epoch=1), [Error.ILLEGAL_GENERATION])
+        self.assertEqual(self.member_types(), {old.id: 0, "new": 1})
         self.assertEqual(
-            (self.beat("new"), old.heartbeat(), self.commit(("t", 1, 7), member=old.id, epoch=1)),
-            (Error.COORDINATOR_LOAD_IN_PROGRESS, Error.NONE, [Error.NONE]),
+            {row["member_id"]: row["member_assignment"] for row in describe(self.wire)["members"]},
+            {old.id: assignment(1), "new": assignment(0)},
         )
-        self.assertIn("127.0.0.1", self.host.wait_log("group_member_waits")["peer"])
-        self.assertEqual({self.beat("new") for _ in range(20)}, {Error.COORDINATOR_LOAD_IN_PROGRESS})
-        self.assertIn("another group.protocol", self.cli(self.host, "describe-group", "g").out)
-        self.assertLess(len(self.host.events("group_member_waits")), 4, "not one for each attempt")
-        self.assertEqual((old.leave(), self.beat("new")), (Error.NONE, Error.NONE))
-        self.assertNotIn("another group.protocol", self.cli(self.host, "describe-group", "g").out)
-        self.assert_waits(back)
-        self.assertEqual(
-            (back.join(protocol_type="connect")["error_code"], self.beat("new", -1)),
-            (Error.INCONSISTENT_GROUP_PROTOCOL, Error.NONE),
-        )
-        back.lead()
+        deleted = self.wire.call("DeleteGroups", 2, groups_names=["g"])["results"][0]
+        self.assertEqual(deleted["error_code"], Error.NON_EMPTY_GROUP)
+
+        self.assertEqual((self.beat(old.id, 1), old.heartbeat(member_id="new")), (Error.UNKNOWN_MEMBER_ID,) * 2)
+        for wrong in (
+            {"protocol_type": "connect"},
+            {"protocols": offer("t", protocols=["sticky"])},
+            {"protocols": [{"name": "range", "metadata": SUBSCRIPTION[:7]}]},
+        ):
+            self.assertEqual(self.member(version=3).join(**wrong)["error_code"], Error.INCONSISTENT_GROUP_PROTOCOL)
+
+        self.assertEqual(self.beat("new", -1), Error.NONE)
+        self.host.wait_log("group_protocol_changed", protocol="classic")
+        self.assertEqual(old.lead()["leader"], old.id)
         self.assertEqual(self.beat("new", 3), Error.UNKNOWN_MEMBER_ID, "a member that was removed joins again")
-        self.assertEqual(
-            (self.member("c", 3).join(protocol_type="connect")["error_code"], self.beat("new", group="c")),
-            (Error.NONE, Error.GROUP_ID_NOT_FOUND),
-        )
         self.restart()
         self.assertEqual(self.offsets(), {("t", 1): 7})
 
-    def test_a_static_member_does_not_wait_for_its_predecessor_with_the_other_protocol(self):
+    def test_a_classic_member_of_a_mixed_group_subscribes_to_no_hidden_topic(self):
+        self.start_secured(("read", "group", "g"), ("read", "topic", "t"), t=2, u=1)
+        old = self.member(version=3)
+        old.join(protocols=offer("tu"))
+        old.sync((old, assignment(1)))
+        self.assertEqual(self.beat("new"), Error.NONE)
+        self.assertEqual(old.join(protocols=offer("tu*"))["error_code"], Error.NONE)
+        self.assertEqual(old.sync()["assignment"], assignment(1))
+        delete = ["delete-group", "g", "--topic", "u"]
+        self.assertIn("NOT_FOUND", self.cli(self.host, *delete, options=self.credentials, status=1).err)
+
+    def test_a_group_that_needs_its_own_assignor_stays_classic(self):
         self.start(NO_DELAY, t=2)
-        self.member(instance="a").lead()
-        self.assertEqual(
-            [self.beat(name, instance_id=name) for name in "bab"],
-            [Error.COORDINATOR_LOAD_IN_PROGRESS, Error.NONE, Error.NONE],
-        )
-        a, b = self.member(instance="a"), self.member(instance="b")
-        self.assertEqual(self.beat("a", -2, instance_id="a"), Error.NONE)
-        self.assert_waits(a)
-        self.assert_waits(b)  # its predecessor still runs
-        self.assertEqual(self.beat("b", -2, instance_id="b"), Error.NONE)
-        b.lead()
-        self.restart()
-        self.assertEqual([row["member_id"] for row in describe(self.wire)["members"]], [b.id])
+        with_user_data = assignment(1)[:-4] + struct.pack(">i1s", 1, b"x")
+        for protocol, protocol_type, assigned, expected in (
+            ("default", "connect", assignment(1), Error.GROUP_ID_NOT_FOUND),
+            ("stream", "consumer", with_user_data, Error.GROUP_ID_NOT_FOUND),
+            ("range", "consumer", assignment(1)[:11], Error.GROUP_ID_NOT_FOUND),
+            ("cooperative-sticky", "consumer", with_user_data, Error.NONE),
+        ):
+            old = self.member(protocol, 3, protocols=[protocol])
+            old.join(protocol_type=protocol_type)
+            old.sync((old, assigned))
+            self.assertEqual(self.beat("new", group=protocol), expected, protocol)
+            self.assertEqual(old.heartbeat(), Error.NONE if expected else Error.REBALANCE_IN_PROGRESS)
+
+    def test_a_join_during_a_classic_rebalance_is_refused_after_a_pause(self):
+        self.start(NO_DELAY, t=2)
+        self.member(instance="a").join()
+        began = time.monotonic()
+        self.assertEqual(self.beat("new"), Error.COORDINATOR_LOAD_IN_PROGRESS)
+        self.assertGreater(time.monotonic() - began, 0.09)
+        self.assertEqual(self.beat("new", instance_id="a"), Error.NONE, "it does not wait for its own predecessor")
+
+    def test_librdkafka_follows_the_assignments_of_the_server(self):
+        self.start(NO_DELAY, t=2)
+        for strategy in ("range", "cooperative-sticky"):
+            settings = {"heartbeat.interval.ms": 50, "partition.assignment.strategy": strategy, "fetch.wait.max.ms": 20}
+            settings |= {"session.timeout.ms": LONG_MS, "max.poll.interval.ms": LONG_MS}
+            old = confluent_kafka.Consumer({"bootstrap.servers": self.host.kafka, "group.id": strategy, **settings})
+            self.addCleanup(old.close)
+            old.subscribe(["t"])
+            for epoch, count in (None, 2), (0, 1), (-1, 2):
+                if epoch is not None:
+                    self.assertEqual(self.beat("new", epoch, strategy), Error.NONE)
+                harness.until(f"{count} partitions", lambda: old.poll(0.02) is None and len(old.assignment()) == count)
 
     def test_a_static_member_starts_a_rebalance_only_with_other_topics_or_another_assignor(self):
         self.start(NO_DELAY)

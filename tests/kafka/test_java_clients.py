@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Kafka's Java clients against three nodes, with both group protocols. The checks are in java/Clients.java."""
+"""Kafka's Java clients against three nodes, with both group protocols. The checks are in java/."""
 
 import java_case  # first: it sets the path
 
@@ -19,7 +19,6 @@ CHECKS = {
     "KIP-848 group: join, leave, commit, new partitions": ["group", *CONSUMER],
     "KIP-848 group: static member, restarted and removed": ["staticMember", *CONSUMER],
     "KIP-848 group: subscription by pattern": ["pattern", *CONSUMER],
-    "rolling deployment from the classic protocol to KIP-848 and back": ["rollout", "group.protocol=classic"],
 }
 
 
@@ -30,6 +29,13 @@ class Clients(java_case.Case):
         for number, (what, args) in enumerate(CHECKS.items()):
             with self.subTest(what), java_case.judged("kafka-clients (Java)", what):
                 self.main("Clients", nodes.kafka, f"check{number}", *args)
+
+    @java_case.judged("kafka-clients (Java)", "rolling deployment from the classic protocol to KIP-848 and back")
+    def test_ten_consumers_change_their_protocol_one_by_one_and_back(self):
+        java_case.classes()
+        nodes = self.three_nodes()
+        for assignor in "RangeAssignor", "CooperativeStickyAssignor":
+            print(self.main("Rollout", nodes.kafka, assignor, f"org.apache.kafka.clients.consumer.{assignor}"))
 
 
 if __name__ == "__main__":

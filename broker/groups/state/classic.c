@@ -125,18 +125,18 @@ void group_pending_add(struct consumer_group *group, const char *id, uint64_t du
     memcpy(pending->id, id, len);
     pending->due_us = due_us;
     group_charge_set(&pending->charge, payer, GROUP_MEMBER_BYTES);
-    pending->next = group->classic->pending;
-    group->classic->pending = pending;
-    group->classic->pending_count++;
+    pending->next = group->pending;
+    group->pending = pending;
+    group->pending_count++;
 }
 
-struct group_pending **group_pending_find(const struct consumer_group *group, const char *id)
+struct group_pending **group_pending_find(struct consumer_group *group, const char *id)
 {
-    if (group == NULL || group->classic == NULL) {
+    if (group == NULL) {
         return NULL;
     }
 
-    struct group_pending **at = &group->classic->pending;
+    struct group_pending **at = &group->pending;
     while (*at != NULL && strcmp((*at)->id, id) != 0) {
         at = &(*at)->next;
     }
@@ -147,9 +147,23 @@ void group_pending_remove(struct consumer_group *group, struct group_pending **a
 {
     struct group_pending *pending = *at;
     *at = pending->next;
-    group->classic->pending_count--;
+    group->pending_count--;
     group_charge_end(&pending->charge);
     free(pending);
+}
+
+uint64_t group_pending_expire(struct consumer_group *group, uint64_t now_us)
+{
+    uint64_t due = GROUP_NEVER;
+    for (struct group_pending **at = &group->pending; *at != NULL;) {
+        if ((*at)->due_us <= now_us) {
+            group_pending_remove(group, at);
+        } else {
+            due = MIN(due, (*at)->due_us);
+            at = &(*at)->next;
+        }
+    }
+    return due;
 }
 
 /* ---- phases -------------------------------------------------------------------------------- */
@@ -198,7 +212,7 @@ void group_classic_rebalance(struct consumer_group *group, uint64_t now_us)
 
 static void count_generation(struct group_classic *classic)
 {
-    classic->generation = classic->generation < INT32_MAX ? classic->generation + 1 : 1;
+    classic->generation = group_generation_after(classic->generation);
     classic->delay_due_us = 0;
 }
 
@@ -257,8 +271,13 @@ int group_find_named(const struct consumer_group *group, const char *member_id,
 int group_classic_find(const struct consumer_group *group, const char *member_id,
                        const char *instance_id, struct group_member **out, struct sti_err *err)
 {
-    bool is_classic = group != NULL && group->classic != NULL;
-    return group_find_named(is_classic ? group : NULL, member_id, instance_id, out, err);
+    int rc = group_find_named(group, member_id, instance_id, out, err);
+    if (rc == STI_OK && (*out)->classic == NULL) {
+        *out = NULL;
+        sti_err_set(err, STI_E_UNKNOWN_MEMBER, "member %.80s uses another protocol", member_id);
+        return STI_E_UNKNOWN_MEMBER;
+    }
+    return rc;
 }
 
 int group_classic_touch(const struct consumer_group *group, const char *member_id,
@@ -269,9 +288,12 @@ int group_classic_touch(const struct consumer_group *group, const char *member_i
     if (rc != STI_OK) {
         return rc;
     }
-    if (generation != group->classic->generation) {
+
+    int32_t current =
+        group->classic != NULL ? group->classic->generation : (*out)->classic->generation;
+    if (generation != current) {
         return sti_err_set(err, STI_E_STALE_EPOCH, "group %.80s is in generation %d, not %d",
-                           group->name, group->classic->generation, generation);
+                           group->name, current, generation);
     }
 
     (*out)->session_due_us = now_us + (*out)->session_ms * UINT64_C(1000);
@@ -284,9 +306,12 @@ int group_classic_check_commit(const struct consumer_group *group, const char *m
 {
     struct group_member *member;
     int rc = group_classic_touch(group, member_id, instance_id, generation, now_us, &member, err);
+    if (rc != STI_OK || group->classic == NULL) {
+        return rc;
+    }
 
     /* While the group is JOINING, members commit what they have read before they join again. */
-    if (rc == STI_OK && group->classic->phase != GROUP_JOINING && !group_classic_is_stable(group)) {
+    if (group->classic->phase != GROUP_JOINING && !group_classic_is_stable(group)) {
         rc = sti_err_set(err, STI_E_REBALANCE_IN_PROGRESS,
                          "group %.80s waits for the assignments of its leader", group->name);
     }
@@ -315,7 +340,7 @@ static enum support support_of(const struct consumer_group *group,
     enum support support = COMMON;
     for (uint32_t i = 0; support != NOT_COMMON && i < group->member_count; i++) {
         const struct group_member *member = group->members[i];
-        if (member != except && member->classic->protocol_count > 0 &&
+        if (member != except && member->classic != NULL && member->classic->protocol_count > 0 &&
             group_classic_metadata(member, protocol) == NULL) {
             support = member->classic->may_offer_more ? MAYBE_COMMON : NOT_COMMON;
         }
@@ -327,17 +352,13 @@ int group_classic_check_protocols(const struct consumer_group *group,
                                   const struct sti_group_classic *call, struct sti_err *err)
 {
     bool empty = group == NULL || group->member_count == 0;
-    if (!empty && group->classic == NULL) {
-        return sti_err_set(err, STI_E_PRECONDITION,
-                           "the server assigns the partitions of group %.80s: stop its members "
-                           "before classic members join",
-                           call->group);
-    }
+    const char *type =
+        empty || group->classic == NULL ? GROUP_CONSUMER_TYPE : group->classic->protocol_type;
 
     /* The record of a group with the type of the server would be loaded as server-driven. */
     bool is_invalid =
         call->protocol_type[0] == '\0' || strcmp(call->protocol_type, GROUP_SERVER_TYPE) == 0;
-    if (is_invalid || (!empty && strcmp(call->protocol_type, group->classic->protocol_type) != 0)) {
+    if (is_invalid || (!empty && strcmp(call->protocol_type, type) != 0)) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "the protocol type \"%.80s\" does not fit group %.80s",
                            call->protocol_type, call->group);
@@ -424,8 +445,7 @@ static bool member_update(struct consumer_group *group, struct group_member *mem
     }
 
     member->session_ms = (uint32_t)call->session_timeout_ms;
-    member->rebalance_ms =
-        call->rebalance_timeout_ms > 0 ? (uint32_t)call->rebalance_timeout_ms : member->session_ms;
+    member->rebalance_ms = group_classic_rebalance_ms(call);
     member->session_due_us = joiner->now_us + member->session_ms * UINT64_C(1000);
     return true;
 }
@@ -553,7 +573,7 @@ bool group_classic_join(struct consumer_group *group, const struct sti_group_cla
 bool group_classic_join_is_over(const struct consumer_group *group, uint64_t now_us)
 {
     const struct group_classic *classic = group->classic;
-    bool all = classic->pending == NULL && now_us >= classic->delay_due_us;
+    bool all = group->pending == NULL && now_us >= classic->delay_due_us;
     for (uint32_t i = 0; all && i < group->member_count; i++) {
         all = group->members[i]->classic->joined;
     }

@@ -38,6 +38,11 @@ struct group_classic_member {
     char *former_id; /* of a leader that has restarted in this generation, until the response */
     struct group_names missing;     /* the subscribed names for which the group got no topic */
     struct sti_group_classic *call; /* the waiting JOIN or SYNC; the shard sets it */
+    /* Only in a mixed group, where `protocols` have no metadata: see mixed.h. */
+    int32_t generation;
+    int32_t synced_epoch; /* the epoch of the assignment in its last SYNC; 0: there was none */
+    uint16_t version;     /* of the consumer protocol */
+    struct group_charge charge; /* for `protocols` */
 };
 
 /* An id that was given to a client, which has not joined with it yet. */
@@ -54,14 +59,12 @@ struct group_classic {
     int32_t assigned_epoch; /* the group epoch that stores the assignments */
     char protocol_type[GROUP_NAME_MAX + 1], protocol[GROUP_NAME_MAX + 1];
     struct group_member *leader; /* NULL if it was removed */
-    struct group_pending *pending;
-    uint32_t pending_count;
-    uint64_t phase_due_us;      /* members must have joined or synced by then; or GROUP_NEVER */
-    uint64_t delay_due_us;      /* the first rebalance waits for more members until then; else 0 */
-    uint64_t store_due_us;      /* calls that wait for a write fail after this time */
-    uint64_t parsed_index;      /* topics created before this metadata index are noted; 0: none */
-    uint32_t parsed_count;      /* the members whose topics are noted up to that index */
-    struct group_charge charge; /* for the assignments; the leader that has sent them pays */
+    uint64_t phase_due_us;       /* members must have joined or synced by then; or GROUP_NEVER */
+    uint64_t delay_due_us;       /* the first rebalance waits for more members until then; else 0 */
+    uint64_t store_due_us;       /* calls that wait for a write fail after this time */
+    uint64_t parsed_index;       /* topics created before this metadata index are noted; 0: none */
+    uint32_t parsed_count;       /* the members whose topics are noted up to that index */
+    struct group_charge charge;  /* for the assignments; the leader that has sent them pays */
 };
 
 /* What the shard adds to a JOIN. */
@@ -70,6 +73,19 @@ struct group_joiner {
     const char *new_id; /* for a member that has none */
     struct pool_account *payer;
 };
+
+/* The generation that follows another one. It does not overflow. */
+static inline int32_t group_generation_after(int32_t generation)
+{
+    return generation < INT32_MAX ? generation + 1 : 1;
+}
+
+/* The rebalance timeout of a JOIN. The oldest clients send none. */
+static inline uint32_t group_classic_rebalance_ms(const struct sti_group_classic *call)
+{
+    int32_t own_ms = call->rebalance_timeout_ms;
+    return (uint32_t)(own_ms > 0 ? own_ms : call->session_timeout_ms);
+}
 
 /* Make a group without members classic. */
 void group_classic_begin(struct consumer_group *group);
@@ -104,15 +120,17 @@ bool group_classic_is_stable(const struct consumer_group *group);
 void group_pending_add(struct consumer_group *group, const char *id, uint64_t due_us,
                        struct pool_account *payer);
 /* Find such an id. @return the link that points to it, or NULL */
-struct group_pending **group_pending_find(const struct consumer_group *group, const char *id);
+struct group_pending **group_pending_find(struct consumer_group *group, const char *id);
 /* Forget the id that the link points to. */
 void group_pending_remove(struct consumer_group *group, struct group_pending **at);
+/* Forget the ids that were not used in time. @return the next such deadline, or GROUP_NEVER */
+uint64_t group_pending_expire(struct consumer_group *group, uint64_t now_us);
 
 /* Find the member that a call names. `group` may be NULL or of any kind; `instance_id` may be "".
  * @return STI_OK, STI_E_UNKNOWN_MEMBER, STI_E_FENCED (the instance id has another member id) */
 int group_find_named(const struct consumer_group *group, const char *member_id,
                      const char *instance_id, struct group_member **out, struct sti_err *err);
-/* Like group_find_named, but only members of classic groups are known. */
+/* Like group_find_named, but only classic members are known. */
 int group_classic_find(const struct consumer_group *group, const char *member_id,
                        const char *instance_id, struct group_member **out, struct sti_err *err);
 /* Like group_classic_find. Also check the generation, and renew the session.
@@ -125,8 +143,8 @@ int group_classic_touch(const struct consumer_group *group, const char *member_i
 int group_classic_check_commit(const struct consumer_group *group, const char *member_id,
                                const char *instance_id, int32_t generation, uint64_t now_us,
                                struct sti_err *err);
-/* Check that a JOIN has a protocol in common with all other members. `group` may be NULL or of any
- * kind. @return STI_OK, STI_E_PRECONDITION, STI_E_UNAVAILABLE (only a rebalance can show that) */
+/* Check that a JOIN has a protocol in common with all other classic members. `group` may be NULL.
+ * @return STI_OK, STI_E_PRECONDITION, STI_E_UNAVAILABLE (only a rebalance can show that) */
 int group_classic_check_protocols(const struct consumer_group *group,
                                   const struct sti_group_classic *call, struct sti_err *err);
 /* Process a JOIN that has passed all checks, and start a rebalance if one is needed.

@@ -61,16 +61,22 @@ void group_free_loaded(struct group_member *member)
     member->loaded_len = 0;
 }
 
-static void member_free(struct group_member *member)
+void group_classic_member_end(struct group_member *member)
 {
     if (member->classic != NULL) {
         free(member->classic->protocols);
         free(member->classic->assignment);
         free(member->classic->former_id);
         group_names_free(&member->classic->missing);
+        group_charge_end(&member->classic->charge);
         free(member->classic);
+        member->classic = NULL;
     }
+}
 
+static void member_free(struct group_member *member)
+{
+    group_classic_member_end(member);
     group_free_loaded(member);
     group_charge_end(&member->charge);
     free(member->id);
@@ -161,13 +167,6 @@ void group_classic_end(struct consumer_group *group)
         return;
     }
 
-    while (classic->pending != NULL) {
-        struct group_pending *pending = classic->pending;
-        classic->pending = pending->next;
-        group_charge_end(&pending->charge);
-        free(pending);
-    }
-
     group_charge_end(&classic->charge);
     group_charge_set(&group->charge, group->charge.account,
                      group->charge.bytes - GROUP_CLASSIC_BYTES);
@@ -205,6 +204,7 @@ void group_drop(struct group_table *table, struct consumer_group *group)
         subscription_free(subscription);
     }
 
+    (void)group_pending_expire(group, GROUP_NEVER);
     group_classic_end(group);
     group_set_stored(group, INT32_MAX);
     group_forget_callers(group);
@@ -593,6 +593,7 @@ static void replace_static_member(struct consumer_group *group, struct group_mem
     rename_member(group, member, call, new_id);
     member->epoch = member->join_epoch = group_raise_epoch(group);
     member->paused = false;
+    group_classic_member_end(member); /* the successor may use another protocol */
     release_revoked(group, member, INT32_MAX, !group_is_heartbeat(call));
 }
 
@@ -732,10 +733,6 @@ void group_remove_released(struct consumer_group *group, struct group_member *me
     group->members[member->index] = last;
     last->index = member->index;
 
-    if (group->member_count == 0) {
-        group->waiter_logged_us = 0;
-    }
-
     group_index_remove(group, member);
     group_index_fit(group);
     group->stale = true;
@@ -782,7 +779,7 @@ void group_topic_drop(struct consumer_group *group, struct group_topic *topic)
         struct group_partition *p = &topic->partitions[i];
         if (p->assignee != NULL) {
             p->assignee->epoch = p->assignee->dropped_epoch = group->epoch;
-            p->assignee->dropped |= p->assignee->kafka ? bit : 0;
+            p->assignee->dropped |= p->assignee->kafka && p->assignee->classic == NULL ? bit : 0;
             group_release(group, p);
         }
     }

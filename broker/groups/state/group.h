@@ -50,6 +50,7 @@ struct group_topic;
 struct group_caller;
 struct group_classic;
 struct group_classic_member;
+struct group_pending;
 
 /* The assignment plugin that a member asks for. The numbers are stored. */
 enum group_assignor {
@@ -118,9 +119,9 @@ struct group_member {
     bool over_quota; /* it may only release all revoked partitions at once: see group_run_poll */
     uint32_t unreadable; /* number of its partitions with a `read_status` */
     uint32_t session_ms, rebalance_ms;
-    struct group_subscription *subscription;
-    struct group_classic_member *classic; /* in a classic group, in the place of `subscription` */
-    uint64_t session_due_us;              /* deadline for the next poll */
+    struct group_subscription *subscription; /* NULL in a classic group */
+    struct group_classic_member *classic;    /* NULL unless it uses the classic protocol */
+    uint64_t session_due_us;                 /* deadline for the next poll */
     uint64_t allowed_rules; /* group_rules_version with which its topics were last allowed */
     uint64_t excused_us;    /* `session_due_us` after the last pause of the process */
     uint64_t revoke_due_us; /* deadline for releasing revoked partitions, or GROUP_NEVER */
@@ -132,7 +133,7 @@ struct group_member {
     size_t loaded_len;
     bool embedded;                /* it was loaded from the record of the group */
     bool restored;                /* it was loaded, and its matches are not charged yet */
-    bool kafka;                   /* it sends the heartbeats of KIP-848 */
+    bool kafka;                   /* it uses KIP-848, or is a classic member of a mixed group */
     bool polled;                  /* it has polled since the load, so `start` is known */
     struct sti_group_start start; /* where to start in topics without offsets */
     /* Only with `kafka`. */
@@ -146,7 +147,7 @@ struct group_member {
     int32_t dropped_epoch;
     uint64_t assignment_hash; /* in a queue group: of the partitions that it has in `epoch` */
     struct group_node_range leaders; /* in a queue group: of those partitions */
-    /* The shard sets these fields: the waiting poll, and when it times out. */
+    /* The shard sets these fields: the waiting poll, and when that or a classic call times out. */
     struct sti_group_poll *poll;
     uint64_t poll_due_us;
 };
@@ -208,7 +209,7 @@ struct group_topic {
 };
 
 /* The protocol of the members. kind.h has the differences. A consumer group changes between the
- * first two while it is empty. A queue group keeps its kind until it is deleted. */
+ * first two, also with members (mixed.h). A queue group keeps its kind until it is deleted. */
 enum group_kind_id { GROUP_SERVER_DRIVEN, GROUP_CLASSIC, GROUP_QUEUE, GROUP_KINDS };
 
 /* What is left of the *refresh* of a group, which follows the metadata and computes the assignment.
@@ -250,6 +251,9 @@ struct consumer_group {
     bool stale;        /* members, subscriptions or topics have changed since group_assign */
     uint32_t moving;   /* number of partitions that are being revoked or reassigned */
     int64_t active_ms; /* wall-clock time of the last commit, or when the last member left */
+    struct group_pending *pending; /* the ids that classic members will join with */
+    uint32_t pending_count;
+    int32_t mixed_generation; /* the one that the classic members of a mixed group move to */
     /* Only in a queue group. */
     bool has_workers;      /* stored: it has members, or `rejoin_us` is set */
     bool deleting_offsets; /* a client's tombstones are queued or being written */
@@ -277,9 +281,6 @@ struct consumer_group {
     struct list_node lag_node; /* in a list of its owner */
     uint32_t lag_topic;        /* the index of the next topic to query */
     struct group_churn churn;
-    /* When the log has last named a consumer that waits to join with Kafka's other protocol;
-     * or 0. */
-    uint64_t waiter_logged_us;
     /* transactional_offsets.c */
     struct list txn_commits; /* commits in transactions that have not ended, the oldest first */
     struct list waiters;     /* calls that wait for the end of one of them */

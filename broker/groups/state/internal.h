@@ -45,8 +45,10 @@ static inline struct pool_account *get_owner(const struct group_table *table, st
     return account_of(table, owner);
 }
 
-/* Make a group server-driven, if it is classic. It must have no members then. */
+/* Make a group server-driven, if it is classic. Its members do not change. */
 void group_classic_end(struct consumer_group *group);
+/* Free the classic part of a member, if it has one. No call may be waiting in it. */
+void group_classic_member_end(struct group_member *member);
 /* Resize the index of the members, with room for one more. */
 void group_index_fit(struct consumer_group *group);
 /* Add a member to the index, or remove it. Its ids must not change in between. */

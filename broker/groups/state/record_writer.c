@@ -307,6 +307,16 @@ static void write_header(struct writing *w)
     write_part(w, KEY_GROUP, NULL);
 }
 
+static void put_protocols(struct buffer *out, const struct group_classic_member *member)
+{
+    buffer_put16(out, member->version);
+    buffer_put8(out, (uint8_t)member->protocol_count);
+
+    for (uint32_t i = 0; i < member->protocol_count; i++) {
+        put_text(out, member->protocols[i].name);
+    }
+}
+
 /* Append those records of a member that have changed. */
 static void write_member(struct writing *w, const struct holdings *h,
                          const struct group_member *member)
@@ -326,6 +336,9 @@ static void write_member(struct writing *w, const struct holdings *h,
             buffer_put8(&w->value, (uint8_t)member->assignor);
             put_text(&w->value, member->rack);
         }
+        if (member->classic != NULL) {
+            put_protocols(&w->value, member->classic);
+        }
         write_part(w, KEY_MEMBER, member);
     }
 
@@ -335,9 +348,13 @@ static void write_member(struct writing *w, const struct holdings *h,
         buffer_put32(&w->value, member->session_ms);
         put_assignment(&w->value, h, member);
 
-        if (member->dropped != 0) {
+        if (member->dropped != 0 || member->classic != NULL) {
             buffer_put64(&w->value, member->dropped);
             buffer_put32(&w->value, (uint32_t)member->dropped_epoch);
+        }
+        if (member->classic != NULL) {
+            buffer_put32(&w->value, (uint32_t)member->classic->generation);
+            buffer_put32(&w->value, (uint32_t)member->classic->synced_epoch);
         }
         write_part(w, KEY_ASSIGNED, member);
     }

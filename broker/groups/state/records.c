@@ -7,6 +7,7 @@
 #include <sys/param.h>
 
 #include "broker/groups/state/internal.h"
+#include "broker/groups/state/mixed.h"
 #include "broker/groups/state/queue.h"
 #include "broker/groups/state/topics.h"
 
@@ -574,6 +575,35 @@ static void read_kafka_member(struct group_member *member, struct cursor *value)
     group_set_rack(member, rack);
 }
 
+/* Read what follows in the record of a classic member. Any other record ends before it. */
+static int read_protocols(struct group_member *member, struct cursor *value, struct sti_err *err)
+{
+    char names[STI_CLASSIC_PROTOCOLS_MAX][GROUP_NAME_MAX + 1];
+    struct sti_classic_entry entries[STI_CLASSIC_PROTOCOLS_MAX];
+    const struct sti_classic_entry *protocols[STI_CLASSIC_PROTOCOLS_MAX];
+
+    group_classic_member_end(member);
+    if (value->failed || value->left == 0) {
+        return STI_OK;
+    }
+
+    uint16_t version = cursor_get16(value);
+    uint32_t count = cursor_get8(value);
+    for (uint32_t i = 0; i < MIN(count, STI_CLASSIC_PROTOCOLS_MAX); i++) {
+        get_name(value, names[i]);
+        entries[i] = (struct sti_classic_entry){.name = names[i]};
+        protocols[i] = &entries[i];
+    }
+
+    if (value->failed || count == 0 || count > STI_CLASSIC_PROTOCOLS_MAX) {
+        return malformed(err, "the protocols of a member");
+    }
+
+    group_mixed_set_protocols(member, protocols, count);
+    member->classic->version = version;
+    return STI_OK;
+}
+
 static int read_group(struct group_table *table, const char *name, struct cursor *value,
                       struct sti_err *err)
 {
@@ -635,6 +665,9 @@ static int read_split_member(const struct group_table *table, struct consumer_gr
     read_kafka_member(member, value);
 
     int rc = read_subscription(table, group, member, subscription, err);
+    if (rc == STI_OK) {
+        rc = read_protocols(member, value, err);
+    }
     if (rc != STI_OK) {
         remove_member(group, member);
     }
@@ -653,6 +686,13 @@ static int read_assigned(struct group_table *table, struct consumer_group *group
     member->dropped_epoch = has_dropped ? (int32_t)cursor_get32(value) : 0;
     member->rebalance_ms = (uint32_t)rebalance_ms;
     member->session_ms = (uint32_t)session_ms;
+
+    struct group_classic_member *classic = member->classic;
+    if (classic != NULL && value->left > 0) {
+        classic->generation = (int32_t)(cursor_get32(value) & INT32_MAX);
+        classic->synced_epoch = (int32_t)cursor_get32(value);
+        classic->may_offer_more = classic->synced_epoch == 0;
+    }
 
     int rc = value->failed || rebalance_ms < 0 || session_ms < 0
                  ? malformed(err, "an assignment")

@@ -20,10 +20,12 @@
  *
  *     member   key    int16 1000, str group, str instance id, str id ("" for a static member)
  *              value  int16 0, str id, str client id, str host, subscription; for a member of
- *                     KIP-848 also int8 paused, int8 assignor, str rack or null
+ *                     KIP-848 also int8 paused, int8 assignor, str rack or null; for a classic one
+ *                     after these int16 version, int8 count, str names of its protocols
  *     assigned key    int16 1001, and the rest as in the key of the member
  *              value  int16 0, int32 rebalance timeout, int32 session timeout, assignment; for a
- *                     member with `dropped` topics also int64 dropped, int32 dropped_epoch
+ *                     member with `dropped` topics also int64 dropped, int32 dropped_epoch; for a
+ *                     classic one these two, int32 generation, int32 synced_epoch
  *     past     key    int16 1002, str group
  *              value  int16 0, int32 count, past subscriptions
  *

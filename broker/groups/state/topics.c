@@ -331,8 +331,7 @@ bool group_needs_start(const struct group_partition *p)
 
 bool group_is_empty(const struct consumer_group *group)
 {
-    bool empty = group->epoch == 0 && group->caller_count == 0 &&
-                 (group->classic == NULL || group->classic->pending == NULL);
+    bool empty = group->epoch == 0 && group->caller_count == 0 && group->pending == NULL;
     for (uint32_t t = 0; empty && t < group->topic_count; t++) {
         for (int32_t i = 0; empty && i < group->topics[t]->count; i++) {
             const struct group_partition *p = &group->topics[t]->partitions[i];

@@ -219,7 +219,7 @@ static int find_matches(struct group_shard *shard, struct consumer_group *group,
 
 bool group_has_old_rules(struct broker *broker, const struct group_member *member)
 {
-    return broker_managed_auth(broker) != NULL && member->classic == NULL &&
+    return broker_managed_auth(broker) != NULL && member->subscription != NULL &&
            group_charged_client(&member->charge)[0] != '\0' &&
            member->allowed_rules != group_rules_version(broker);
 }

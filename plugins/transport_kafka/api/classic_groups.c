@@ -126,7 +126,7 @@ static void join_respond(struct kafka_request *request, const struct sti_group_c
     const struct sti_classic_result *result = &call->result;
 
     response->error_code = error_of(call);
-    response->member_id = call->refusal == STI_CLASSIC_NEEDS_ID ? result->member : call->member_id;
+    response->member_id = result->member != NULL ? result->member : call->member_id;
     response->protocol_name = NULL;
 
     if (call->status != STI_OK) {

@@ -14,7 +14,7 @@ enum {
 
 static const char no_memory[] = "out of memory";
 
-enum { MEMBER_TYPE_CONSUMER = 1 };
+enum { MEMBER_TYPE_CLASSIC = 0, MEMBER_TYPE_CONSUMER = 1 };
 
 /* Copy a string of the broker; NULL stays NULL. @param ok  cleared if memory has run out */
 static const char *copy(struct kafka_request *request, const char *text, bool *ok)
@@ -44,7 +44,7 @@ static bool member_fill(struct kafka_request *request, const struct sti_group_me
     out->subscribed_topic_names = names;
     out->subscribed_topic_names_count = member->topic_count;
     out->subscribed_topic_regex = copy(request, member->regex == NULL ? "" : member->regex, &ok);
-    out->member_type = MEMBER_TYPE_CONSUMER;
+    out->member_type = member->metadata != NULL ? MEMBER_TYPE_CLASSIC : MEMBER_TYPE_CONSUMER;
     return ok && out->client_host != NULL;
 }
 

@@ -6,9 +6,9 @@
  * call brings the assignments, and each member gets its own. A HEARTBEAT tells a member when it
  * must join again. Metadata and assignments are opaque bytes.
  *
- * A group has either classic members or members that poll (broker.h). It can change its kind while
- * it is empty, and keeps its offsets. Members commit with STI_GROUP_COMMIT; their `member_epoch` is
- * the generation.
+ * Consumers can share a group with members of KIP-848 (broker.h). The broker then assigns the
+ * partitions: no member is the leader, and a JOIN does not wait for the others. Members commit with
+ * STI_GROUP_COMMIT; their `member_epoch` is the generation.
  */
 #ifndef STREAMIT_BROKER_CLASSIC_H
 #define STREAMIT_BROKER_CLASSIC_H
@@ -41,8 +41,8 @@ enum sti_classic_refusal {
     STI_CLASSIC_BAD_SESSION = 2, /* INVALID_ARGUMENT: the session timeout is outside the limits */
     STI_CLASSIC_NEEDS_ID = 3,    /* UNKNOWN_MEMBER: join again with the id in `result.member` */
     STI_CLASSIC_LOADING = 4,     /* UNAVAILABLE: this node is loading the group */
-    /* UNAVAILABLE, for a JOIN: members of KIP-848 must leave first, or the members must tell a new
-     * coordinator their protocols */
+    /* UNAVAILABLE, for a JOIN: the members must tell a new coordinator their protocols, or the
+     * group has members of KIP-848 and the feature level is below 6 */
     STI_CLASSIC_NOT_YET = 5
 };
 
@@ -72,7 +72,7 @@ struct sti_classic_result {
  *   REBALANCE_IN_PROGRESS  the member must join again
  *   STALE_EPOCH            `generation` is not the current one
  *   PRECONDITION           the member has no protocol in common with the group, or the group has
- *                          members that poll; but see STI_CLASSIC_NOT_YET
+ *                          only members that poll without KIP-848
  *   UNSUPPORTED            the feature level of the cluster is below 3
  */
 struct sti_group_classic {

@@ -147,24 +147,6 @@ public class Clients {
         equal(admin.describeConsumerGroups(List.of(name)).all().get().get(name).members().size(), 0);
     }
 
-    /** A member with the other protocol waits for the old one, and continues at its offsets. */
-    void rollout() {
-        var old = member();
-        old.subscribe(List.of(name));
-        for (String protocol : List.of("consumer", "classic")) {
-            exchange("before " + protocol);
-            settings.put("group.protocol", protocol);
-            var next = member();
-            next.subscribe(List.of(name));
-            pollUntil("several attempts to join", () -> next.metrics().entrySet().stream().anyMatch(
-                metric -> metric.getKey().name().equals("response-total") && (double) metric.getValue().metricValue() > 20));
-            exchange("while " + protocol + " waits");
-            leave(old);
-            old = next;
-        }
-        exchange("afterwards");
-    }
-
     static void refused(Class<? extends Exception> expected, Runnable call) {
         try {
             call.run();

@@ -745,9 +745,6 @@ static void respond_description(struct rpc_call *rpc, const struct sti_group_inf
     response.type = type_of(from);
 
     /* The struct of an older broker ends before these fields. */
-    response.member_waits =
-        from->struct_size > offsetof(struct sti_group_info, member_waits) && from->member_waits;
-
     Streamit__V1__GroupRebalances rebalances = STREAMIT__V1__GROUP_REBALANCES__INIT;
     if (STI_HAS(from, rebalances)) {
         rebalances.count = from->rebalances->count;
