@@ -3,6 +3,7 @@
 
 import functools
 import socket
+import time
 
 from offsets_case import Case, harness, kafka_wire, settled
 
@@ -129,6 +130,17 @@ class Sessions(QueueCase):
                 [(each.offset, each.count) for each in worker.acknowledge(worker.take(2))], [(2, 2), (3, 2)]
             )
         self.assertEqual(self.progress(), {("t", 0): (20, 0)})
+
+    def test_a_new_session_waits_for_its_partitions_even_without_min_bytes(self):
+        self.begin()
+        self.produce(2)
+        session = self.session()
+
+        started = time.monotonic()
+        rows = rows_of(session.fetch({self.key: []}, min_bytes=0, max_wait_ms=LONG_MS))
+        if time.monotonic() - started < 1:  # on a busy machine, the load can outlast the wait
+            self.assertEqual([locks_of(row) for row in rows.values()], [{0: 1, 1: 1}])
+        self.assertEqual(session.fetch(min_bytes=0, max_wait_ms=LONG_MS)["error_code"], Error.NONE)
 
     def test_invalid_requests_change_nothing(self):
         self.begin()

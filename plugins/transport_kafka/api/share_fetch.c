@@ -20,6 +20,7 @@ enum {
     MODE_BATCH_OPTIMIZED = 0,
     MODE_RECORD_LIMIT = 1,
     REFUSAL_PAUSE_MS = 100, /* Java opens a new session at once after an error */
+    OPENING_WAIT_MS = 1000, /* see wait_ms_of */
     ITEM_BYTES = 512,       /* for a partition of the response, with its message and encoding */
     LOCK_BYTES = 48         /* likewise for a range of locks */
 };
@@ -421,6 +422,18 @@ static void release(struct kafka_request *request)
     pool_close(share->unread.account);
 }
 
+/* How long a request waits for its first record. With min_bytes 0 it takes what is there. But a new
+ * session sees nothing until the state of its partitions is loaded. */
+static uint32_t wait_ms_of(const struct kafka_share_fetch_request *body)
+{
+    uint32_t wait_ms = (uint32_t)MAX(body->max_wait_ms, 0);
+    if (body->min_bytes > 0) {
+        return wait_ms;
+    }
+    return body->share_session_epoch == KAFKA_SHARE_OPEN ? MIN(wait_ms, (uint32_t)OPENING_WAIT_MS)
+                                                         : 0;
+}
+
 static void submit(struct kafka_request *request)
 {
     struct share *share = request->state;
@@ -435,7 +448,7 @@ static void submit(struct kafka_request *request)
         call->flags = body->share_acquire_mode == MODE_RECORD_LIMIT ? STI_QUEUE_RECORD_LIMIT : 0;
         call->max_records = (uint32_t)body->max_records;
         call->max_bytes = (uint32_t)MAX(granted, 1);
-        call->max_wait_ms = body->min_bytes > 0 ? (uint32_t)MAX(body->max_wait_ms, 0) : 0;
+        call->max_wait_ms = wait_ms_of(body);
     }
 
     memset((void *)call->state, 0, sizeof call->state);
