@@ -76,8 +76,13 @@ class Offsets(Case):
         )["groups"]
         self.assertEqual(
             [(g["group_id"], g["error_code"], len(g["topics"])) for g in groups],
-            [("missing", Error.NONE, 0), ("", Error.INVALID_GROUP_ID, 0), ("g", Error.NONE, 1)],
+            [("missing", Error.NONE, 0), ("", Error.NONE, 0), ("g", Error.NONE, 1)],
         )
+
+        self.assertEqual(self.offsets({"t": [0]}, group=""), {("t", 0): -1})
+        self.assertEqual(self.commit(("t", 0, 1), group=""), [Error.INVALID_GROUP_ID])
+        self.assertEqual(self.commit(("t", 0, 1), group="", member="m", epoch=1), [Error.GROUP_ID_NOT_FOUND])
+        self.assertEqual(self.fetch(group="a\n")["error_code"], Error.INVALID_GROUP_ID)
 
     def test_what_is_stored_and_deleted(self):
         self.start(t=4, u=1)

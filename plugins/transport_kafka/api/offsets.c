@@ -153,8 +153,19 @@ void kafka_handle_find_coordinator(struct kafka_request *request)
 
 /* ---- OffsetCommit and TxnOffsetCommit -------------------------------------------------------- */
 
+/* Kafka has a group with the empty name, the default of Java consumers before 2.2. Here it cannot
+ * be created, so it is like a group that does not exist. */
+static bool has_empty_name(const struct sti_group_call *call)
+{
+    return call->status == STI_E_INVALID_ARGUMENT && call->group[0] == '\0';
+}
+
 static int16_t commit_error(const struct sti_group_call *call)
 {
+    if (has_empty_name(call) && call->member_epoch >= 0) {
+        return KAFKA_GROUP_ID_NOT_FOUND;
+    }
+
     switch (call->status) {
     case STI_E_FENCED:
         return call->transaction_refused ? KAFKA_INVALID_PRODUCER_EPOCH : KAFKA_FENCED_INSTANCE_ID;
@@ -426,7 +437,8 @@ static void fetch_respond(struct kafka_request *request)
 
     /* As in Kafka, a queue group has no offsets here. Monitoring tools ask for every listed
      * group. */
-    bool succeeds = call->status == STI_OK || call->status == STI_E_NOT_FOUND;
+    bool succeeds =
+        call->status == STI_OK || call->status == STI_E_NOT_FOUND || has_empty_name(call);
     uint32_t count = succeeds || request->version == 1 ? call->row_count : 0;
     uint32_t topics = 0;
     uint64_t bytes = 0;
