@@ -296,7 +296,11 @@ int broker_authorize_partition(struct broker *broker, const struct sti_request *
                                const uint8_t id[16], char buffer[STI_TOPIC_NAME_MAX + 1],
                                struct sti_err *err)
 {
-    bool by_id = (*name)[0] == '\0' && !broker_id_is_zero(id);
+    bool by_id = (*name)[0] == '\0';
+    if (by_id && broker_id_is_zero(id)) {
+        return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "the request names no topic");
+    }
+
     if (by_id) {
         const struct catalog_image *image = catalog_get(broker->catalog);
         const struct catalog_topic *topic = catalog_find_id(image, id);

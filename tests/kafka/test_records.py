@@ -580,6 +580,11 @@ class Offsets(Case):
         with kafka_wire.Connection(node.kafka, tls=ca.context(root)) as wire:
             self.topic_id = wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"][0]["topic_id"]
         self.wire = self.enterContext(kafka_wire.Connection(node.kafka, tls=ca.context(ca.client("app"))))
+
+        no_topic = {"version": 13, "topic_id": kafka_wire.NO_UUID}
+        self.assertEqual(self.produce(batch([b"x"]), **no_topic)["error_code"], Error.UNKNOWN_TOPIC_ID)
+        self.assertEqual(self.fetch(0, **no_topic)["error_code"], Error.UNKNOWN_TOPIC_ID)
+
         for right, expected in (
             (None, [Error.TOPIC_AUTHORIZATION_FAILED] * 7),
             (
