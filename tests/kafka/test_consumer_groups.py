@@ -299,6 +299,12 @@ class ConsumerGroups(Case):
             (m.join("t", group_id="theirs"), m.join("t", "secret"), m.join("t", server_assignor="other")),
             (Error.GROUP_AUTHORIZATION_FAILED, Error.TOPIC_AUTHORIZATION_FAILED, Error.UNSUPPORTED_ASSIGNOR),
         )
+
+        invalid = Member(self, "")
+        self.assertEqual(invalid.join("t", group_id="theirs"), Error.GROUP_AUTHORIZATION_FAILED)
+        self.assertEqual(invalid.join("t", "secret"), Error.TOPIC_AUTHORIZATION_FAILED)
+        self.assertEqual(invalid.join("t"), Error.INVALID_REQUEST)
+
         self.assertEqual(m.join(subscribed_topic_regex=".*"), Error.NONE)
         m.wait(1)
         self.assertEqual(

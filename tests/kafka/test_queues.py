@@ -344,6 +344,8 @@ class Limits(QueueCase):
         self.join()
         self.produce(2)
         self.assertEqual(self.take(session), {0: 1, 1: 1})
+        self.allow(("delete", "group", "missing"))
+        self.assertEqual(self.forget("missing", "secret"), Error.TOPIC_AUTHORIZATION_FAILED)
         self.assertEqual(
             self.progress(t=[0], secret=[0]), {("t", 0): (0, 2), ("secret", 0): Error.TOPIC_AUTHORIZATION_FAILED}
         )

@@ -1,5 +1,6 @@
 /* group_heartbeat.c -- ConsumerGroupHeartbeat (KIP-848) and ShareGroupHeartbeat (KIP-932). */
 #include "group_call.h"
+#include "partitions.h"
 #include "share_session.h"
 
 enum {
@@ -205,6 +206,37 @@ static const char *consumer_problem(const struct kafka_request *request)
                : NULL;
 }
 
+static bool is_denied(struct kafka_request *request, int operation, int resource, const char *name,
+                      struct sti_err *err)
+{
+    return kafka_broker(request)->authorize(kafka_broker_self(request), &request->context,
+                                            operation, resource, name,
+                                            err) == STI_E_PERMISSION_DENIED;
+}
+
+/* Refuse a request that has a consumer_problem. As elsewhere, a missing permission comes first. */
+static void consumer_refuse(struct kafka_request *request)
+{
+    enum { CHECKED_TOPICS_MAX = 32 }; /* bounds the time on the loop; the request fails anyway */
+    const struct kafka_consumer_group_heartbeat_request *body = request->body;
+    struct sti_err err;
+
+    if (is_denied(request, STI_OP_READ, STI_RESOURCE_GROUP, body->group_id, &err)) {
+        refuse(request, KAFKA_GROUP_AUTHORIZATION_FAILED, err.msg);
+        return;
+    }
+
+    for (uint32_t i = 0; i < body->subscribed_topic_names_count && i < CHECKED_TOPICS_MAX; i++) {
+        const char *topic = kafka_partition_topic(request, body->subscribed_topic_names[i]);
+        if (is_denied(request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic, &err)) {
+            refuse(request, KAFKA_TOPIC_AUTHORIZATION_FAILED, err.msg);
+            return;
+        }
+    }
+
+    refuse(request, KAFKA_INVALID_REQUEST, consumer_problem(request));
+}
+
 /* @return false if memory has run out */
 static bool owned_fill(struct kafka_request *request, struct sti_group_poll *poll, size_t count)
 {
@@ -234,11 +266,10 @@ static bool owned_fill(struct kafka_request *request, struct sti_group_poll *pol
 void kafka_handle_consumer_group_heartbeat(struct kafka_request *request)
 {
     const struct kafka_consumer_group_heartbeat_request *body = request->body;
-    const char *problem = consumer_problem(request);
     size_t count = 0;
 
-    if (problem != NULL) {
-        refuse(request, KAFKA_INVALID_REQUEST, problem);
+    if (consumer_problem(request) != NULL) {
+        consumer_refuse(request);
         return;
     }
 

@@ -314,12 +314,22 @@ void kafka_handle_alter_share_group_offsets(struct kafka_request *request)
 
 /* ---- DeleteShareGroupOffsets ----------------------------------------------------------------- */
 
+static bool are_all_topics_denied(const struct sti_group_call *call)
+{
+    for (uint32_t t = 0; t < call->row_count; t++) {
+        if (call->rows[t]->status != STI_E_PERMISSION_DENIED) {
+            return false;
+        }
+    }
+    return call->row_count > 0;
+}
+
 static void delete_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
     struct kafka_delete_share_group_offsets_response *response = request->response;
 
-    if (state->call.status != STI_OK) {
+    if (state->call.status != STI_OK && !are_all_topics_denied(&state->call)) {
         response->error_code = kafka_group_call_error(&state->call);
         response->error_message = state->call.err.msg;
         response->responses_count = 0;
