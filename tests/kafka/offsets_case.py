@@ -119,7 +119,7 @@ class Case(harness.TestCase):
 
     def offsets(self, *args, field="committed_offset", **kwargs):
         answer = self.fetch(*args, **kwargs)
-        self.assertEqual(answer.get("error_code", 0), Error.NONE)
+        self.assertEqual(answer.get("error_code", Error.NONE), Error.NONE)
         return {(t["name"], p["partition_index"]): p[field] for t in answer["topics"] for p in t["partitions"]}
 
     def delete(self, group="g", **topics):

@@ -447,7 +447,9 @@ class Cluster(ClusterCase):
         """A change times out if the partition has changed meanwhile."""
         result = harness.until(
             "the change is decided",
-            lambda: (found := self.ask(node, function, *args, **fields)) and 7 not in found and found,
+            lambda: (found := self.ask(node, function, *args, **fields))
+            and Error.REQUEST_TIMED_OUT not in found
+            and found,
         )
         self.assertIn(result, expected)
 
@@ -503,10 +505,10 @@ class Cluster(ClusterCase):
         )
         self.wait_partition(one, leader_id=2, replica_nodes=[2])
         self.cli(cluster.servers, "produce", "t", data=b"idempotent")
-        self.wait_producers(one, 6, 0)
-        self.change(one, reassign, "t", (0, [1, 2]), expected=[[0]])
+        self.wait_producers(one, Error.NOT_LEADER_OR_FOLLOWER, 0)
+        self.change(one, reassign, "t", (0, [1, 2]), expected=[[Error.NONE]])
         self.wait_partition(one, leader_id=2, replica_nodes=[1, 2], isr_nodes=[1, 2])
-        self.wait_producers(one, 0, 1)  # find-hanging asks followers too
+        self.wait_producers(one, Error.NONE, 1)  # find-hanging asks followers too
         self.wait_moved(one)
         self.check_epochs_at_follower(one)
         self.change(one, elect, "t", [0], expected=[[Error.NONE], [Error.ELECTION_NOT_NEEDED]])
@@ -525,7 +527,7 @@ class Cluster(ClusterCase):
             expected=[[Error.INVALID_REPLICATION_FACTOR, Error.NONE]],
         )
         self.wait_moved(one)
-        self.change(one, elect_all, expected=[[0], [0, 0]])
+        self.change(one, elect_all, expected=[[Error.NONE], [Error.NONE] * 2])
         self.wait_partition(one, leader_id=2)
 
         cluster.wait_voters()
@@ -543,9 +545,9 @@ class Cluster(ClusterCase):
         self.change(one, elect, "t", [0], expected=[[Error.PREFERRED_LEADER_NOT_AVAILABLE]])
         self.change(one, elect, "t", [0], election_type=1, expected=[[Error.ELECTION_NOT_NEEDED]])
 
-        self.change(one, reassign, "t", (0, [1]), expected=[[0]])
+        self.change(one, reassign, "t", (0, [1]), expected=[[Error.NONE]])
         self.wait_partition(one, replica_nodes=[1])
-        self.change(one, reassign, "t", (0, [2]), expected=[[0]])  # it cannot end while node 2 is down
+        self.change(one, reassign, "t", (0, [2]), expected=[[Error.NONE]])  # it cannot end while node 2 is down
         moving = {"partition_index": 0, "replicas": [2, 1], "adding_replicas": [2], "removing_replicas": [1]}
         self.assertEqual(
             self.call(one, "ListPartitionReassignments", 0)["topics"], [{"name": "t", "partitions": [moving]}]
