@@ -13,6 +13,9 @@ PATH = os.path.join(
 )
 HEAD = """# Kafka clients and tools that were tested
 
+**Warning:** with librdkafka 2.0.2, which Debian 12 ships, the batch call `consume()` (`rd_kafka_consume_batch_queue`)
+can drop records at a rebalance. This is a fault of the client, and also happens with Kafka. Use `poll()` in a group.
+
 `make test-extra` writes this table. Each row is the result of a real run of an unmodified client.
 [KAFKA_DIFFERENCES.md](KAFKA_DIFFERENCES.md) lists where StreamIt answers differently from Kafka.
 
