@@ -6,6 +6,9 @@
 #include "lib/base/units.h"
 #include "streamit/plugin.h"
 
+/* Room for dead_letter_principal. A tab and the client's address may follow the principal. */
+enum { GROUP_WRITER_SIZE = 384 };
+
 enum group_offset_reset { GROUP_RESET_LATEST, GROUP_RESET_EARLIEST, GROUP_RESET_BY_DURATION };
 
 /* The values that apply to one group. Strings are borrowed from the image. */

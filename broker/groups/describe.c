@@ -495,7 +495,7 @@ static void list_visit(struct listing *list, const struct consumer_group *group,
 }
 
 /* Find the view of a caller, or replace the oldest one. Only rules that the cluster manages are
- * known to depend on the principal alone. @return NULL if the listing uses none */
+ * known to depend on principal and host alone. @return NULL if the listing uses none */
 static struct group_view *view_of(struct group_shard *shard, const struct sti_request *request)
 {
     if (request == NULL || shard->groups.by_name.count < VIEW_GROUPS_MIN ||
@@ -505,17 +505,20 @@ static struct group_view *view_of(struct group_shard *shard, const struct sti_re
 
     uint64_t version = group_rules_version(shard->broker);
     uint64_t now = sti_now_us(shard->broker->host);
+    uint32_t address = origin_of(request->peer).address;
     struct group_view *view = shard->views;
 
     bool found = false;
     for (int i = 0; !found && i < GROUP_VIEWS; i++) {
-        found = strcmp(shard->views[i].principal, request->principal) == 0;
+        found = shard->views[i].address == address &&
+                strcmp(shard->views[i].principal, request->principal) == 0;
         view = found || shard->views[i].due_us < view->due_us ? &shard->views[i] : view;
     }
 
     if (!found || view->version != version || view->due_us <= now) {
         free(view->names.data);
-        *view = (struct group_view){.version = version, .due_us = now + VIEW_US};
+        *view =
+            (struct group_view){.address = address, .version = version, .due_us = now + VIEW_US};
         (void)snprintf(view->principal, sizeof view->principal, "%s", request->principal);
     }
 

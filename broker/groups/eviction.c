@@ -61,9 +61,8 @@ void group_fence(struct group_shard *shard, const struct consumer_group *group,
 void group_evict_denied(struct group_shard *shard, struct consumer_group *group)
 {
     struct broker *broker = shard->broker;
-    const struct pool_account *allowed = NULL;
 
-    /* Only rules that the cluster manages are known to depend on the principal alone. */
+    /* Only rules that the cluster manages are known to depend on principal and host alone. */
     if (broker_managed_auth(broker) == NULL || broker_node_check_serving(broker, NULL) != STI_OK) {
         return;
     }
@@ -73,13 +72,12 @@ void group_evict_denied(struct group_shard *shard, struct consumer_group *group)
         if (group_has_old_rules(broker, member)) {
             group_set_unfinished(group);
         }
-        if (member->charge.account == allowed || group_charged_client(&member->charge)[0] == '\0') {
+        if (group_charged_client(&member->charge)[0] == '\0') {
             continue;
         }
 
         const struct sti_request request = group_member_request(member);
         if (broker_is_authorized(broker, &request, STI_OP_READ, STI_RESOURCE_GROUP, group->name)) {
-            allowed = member->charge.account;
             continue;
         }
 

@@ -15,6 +15,7 @@
 #include "broker/groups/shard.h"
 #include "broker/limits/limits.h"
 #include "broker/topics/topics.h"
+#include "broker/users/users.h"
 #include "lib/base/xalloc.h"
 
 /* What a change counts for in broker.inflight_bytes_max. So a limited client has few proposals in
@@ -122,6 +123,17 @@ static const char *principal_of(const struct sti_request *request)
 {
     return request == NULL || request->principal == NULL ? STI_PRINCIPAL_ANONYMOUS
                                                          : request->principal;
+}
+
+/* Name the client that would write the dead letters. Rules for a host need its address too. */
+static void writer_of(const struct broker *broker, const struct catalog_image *image,
+                      const struct sti_request *request, char writer[GROUP_WRITER_SIZE])
+{
+    bool has_address = request != NULL && broker_managed_auth(broker) != NULL &&
+                       catalog_level_finalized(image, CATALOG_LEVEL_SITE_RULES);
+
+    (void)snprintf(writer, GROUP_WRITER_SIZE, "%s%s%s", principal_of(request),
+                   has_address ? "\t" : "", has_address ? request->peer : "");
 }
 
 static int group_authorize(struct broker *broker, struct sti_group_settings *call, int operation)
@@ -334,8 +346,8 @@ static int settings_alter(struct broker *broker, const struct catalog_image *ima
                           struct sti_group_settings *call, bool *proposed)
 {
     char owner[CLIENT_NAME_SIZE], numbers[GROUP_SETTING_COUNT][UNITS_TEXT_MAX];
-    struct catalog_group_change change = {
-        .name = call->group, .owner = owner, .principal = principal_of(call->request)};
+    char writer[GROUP_WRITER_SIZE];
+    struct catalog_group_change change = {.name = call->group, .owner = owner, .principal = writer};
 
     int rc = group_authorize(broker, call, STI_OP_ALTER_CONFIGS);
     if (rc == STI_OK) {
@@ -348,6 +360,7 @@ static int settings_alter(struct broker *broker, const struct catalog_image *ima
 
     if (rc == STI_OK) {
         broker_owner_of(broker, call->request, owner);
+        writer_of(broker, image, call->request, writer);
         rc = catalog_check_group(image, &change, &call->err);
     }
     if (rc == STI_OK) {

@@ -98,6 +98,7 @@ struct group_ended {
 /* The groups of a shard that a principal could see in its last listing: see describe.c. */
 struct group_view {
     char principal[STI_PRINCIPAL_MAX + 1];
+    uint32_t address;    /* of struct origin */
     uint64_t version;    /* of the users and rules */
     uint64_t due_us;     /* all groups are checked again after this time */
     uint64_t serial;     /* of the newest group that was checked */

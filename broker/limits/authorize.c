@@ -245,13 +245,16 @@ void broker_audit_done(struct broker *broker, const struct sti_request *request,
 int broker_authorize_action(struct broker *broker, const struct sti_request *request, int operation,
                             int resource, const char *name, const char *action, struct sti_err *err)
 {
-    static const char *const objects[] = {[STI_RESOURCE_CLUSTER] = "the cluster",
-                                          [STI_RESOURCE_TOPIC] = "topic ",
-                                          [STI_RESOURCE_GROUP] = "group ",
-                                          [STI_RESOURCE_TOPIC_PREFIX] = "every topic that matches ",
-                                          [STI_RESOURCE_USER] = "users: only superusers may",
-                                          [STI_RESOURCE_ACL] = "ACL rules: only superusers may",
-                                          [STI_RESOURCE_TRANSACTIONAL_ID] = "transactional id "};
+    static const char *const objects[] = {
+        [STI_RESOURCE_CLUSTER] = "the cluster",
+        [STI_RESOURCE_TOPIC] = "topic ",
+        [STI_RESOURCE_GROUP] = "group ",
+        [STI_RESOURCE_TOPIC_PREFIX] = "every topic that matches ",
+        [STI_RESOURCE_USER] =
+            "users: only superusers may change them, and a list needs a full rule for the cluster",
+        [STI_RESOURCE_ACL] =
+            "ACL rules: only superusers may, and clients with a full rule for the cluster",
+        [STI_RESOURCE_TRANSACTIONAL_ID] = "transactional id "};
     struct sti_err cause;
 
     request = request_to_check(broker, request);

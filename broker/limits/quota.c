@@ -73,6 +73,7 @@ struct quota_rules {
     struct sti_option_rows rows; /* of struct quota_rule */
     struct quota_stored *stored; /* freed when it is replaced */
     size_t stored_count;
+    bool has_pairs;
 };
 
 static const char *rule_name(const struct quota_rule *rule, enum quota_by by)
@@ -112,32 +113,73 @@ static int compare_stored(const void *a, const void *b)
     return strcmp(key->name, stored->name);
 }
 
-/* Overwrite the rates that are stored for a name. @return false if it has no stored rule */
-static bool stored_apply(const struct quota_rules *rules, enum quota_by by, const char *name,
-                         double rate[QUOTA_KINDS])
+static int order_stored(const void *a, const void *b)
+{
+    const struct quota_stored *first = a;
+    return compare_stored(&(struct stored_key){first->by, first->name}, b);
+}
+
+/* @return NULL if the name has no stored rule */
+static const struct quota_stored *stored_find(const struct quota_rules *rules, enum quota_by by,
+                                              const char *name)
 {
     if (rules->stored_count == 0) {
-        return false;
+        return NULL;
     }
 
     const struct stored_key key = {by, name};
-    const struct quota_stored *stored =
-        bsearch(&key, rules->stored, rules->stored_count, sizeof *stored, compare_stored);
-    if (stored == NULL) {
-        return false;
-    }
+    return bsearch(&key, rules->stored, rules->stored_count, sizeof *rules->stored, compare_stored);
+}
 
-    for (int k = 0; k < QUOTA_KINDS; k++) {
-        if (stored->rate[k] > 0) {
+static const struct quota_stored *pair_find(const struct quota_rules *rules, const char *principal,
+                                            const char *client_id)
+{
+    char name[QUOTA_PAIR_SIZE];
+    (void)snprintf(name, sizeof name, "%s\t%s", principal, client_id);
+    return stored_find(rules, QUOTA_CLIENT_ID, name);
+}
+
+/* Returns a bit for each kind that a stored rule limits. It may be NULL. */
+static uint32_t kinds_of(const struct quota_stored *stored)
+{
+    uint32_t kinds = 0;
+    for (int k = 0; stored != NULL && k < QUOTA_KINDS; k++) {
+        kinds |= stored->rate[k] > 0 ? 1u << k : 0;
+    }
+    return kinds;
+}
+
+/* Overwrite the rates that a stored rule has, except those of some kinds. It may be NULL.
+ * @return the kinds that were set */
+static uint32_t stored_apply(const struct quota_stored *stored, uint32_t except,
+                             double rate[QUOTA_KINDS])
+{
+    uint32_t kinds = kinds_of(stored) & ~except;
+    for (int k = 0; stored != NULL && k < QUOTA_KINDS; k++) {
+        if ((kinds & 1u << k) != 0) {
             rate[k] = MIN(stored->rate[k], (double)RATE_MAX);
         }
     }
-    return true;
+    return kinds;
+}
+
+/* Overwrite the rates that are stored for a name. @return false if none applies */
+static bool name_apply(const struct quota_rules *rules, enum quota_by by, const char *name,
+                       const char *principal, double rate[QUOTA_KINDS])
+{
+    const struct quota_stored *stored = stored_find(rules, by, name);
+    uint32_t replaced = 0;
+
+    if (stored != NULL && stored->is_fallback) {
+        replaced = kinds_of(stored_find(rules, QUOTA_PRINCIPAL, principal)) |
+                   kinds_of(stored_find(rules, QUOTA_PRINCIPAL, ANY));
+    }
+    return stored_apply(stored, replaced, rate) != 0;
 }
 
 /* Find the rates of a name. @return false if no rule applies to it */
 static bool rates_for(const struct quota_rules *rules, enum quota_by by, const char *name,
-                      double rate[QUOTA_KINDS])
+                      const char *principal, double rate[QUOTA_KINDS])
 {
     const struct quota_rule *rule = rule_for(&rules->rows, by, name);
     bool found = rule != NULL;
@@ -146,9 +188,25 @@ static bool rates_for(const struct quota_rules *rules, enum quota_by by, const c
     }
 
     if (rule == NULL || strcmp(rule_name(rule, by), ANY) == 0) {
-        found |= stored_apply(rules, by, ANY, rate);
+        found |= name_apply(rules, by, ANY, principal, rate);
     }
-    return stored_apply(rules, by, name, rate) || found;
+    return name_apply(rules, by, name, principal, rate) || found;
+}
+
+/* Overwrite the rates of a client ID with those of its pairs. @return the kinds that were set */
+static uint32_t pairs_apply(const struct quota_rules *rules, const char *principal,
+                            const char *client_id, double rate[QUOTA_KINDS])
+{
+    /* The principal's own rule comes before the defaults. A configured one covers all kinds. */
+    const struct quota_rule *rule = rule_for(&rules->rows, QUOTA_PRINCIPAL, principal);
+    bool is_configured = rule != NULL && strcmp(rule->principal, ANY) != 0;
+    uint32_t own = is_configured ? ~0u : kinds_of(stored_find(rules, QUOTA_PRINCIPAL, principal));
+
+    uint32_t kinds = stored_apply(pair_find(rules, ANY, ANY), own, rate);
+    kinds |= stored_apply(pair_find(rules, ANY, client_id), own, rate);
+    kinds |= stored_apply(pair_find(rules, principal, ANY), 0, rate);
+    kinds |= stored_apply(pair_find(rules, principal, client_id), 0, rate);
+    return kinds;
 }
 
 /* Principals have the form TYPE:NAME. Unlike ACL rules, quotas have no wildcard for one type. */
@@ -195,6 +253,7 @@ struct quota_entity {
     uint64_t full_ns[QUOTA_KINDS];   /* when the bucket is full again */
     double rate[QUOTA_KINDS];        /* the rate on which full_ns is based */
     uint64_t logged_us[QUOTA_KINDS]; /* when a refusal was last logged; 0: never */
+    uint32_t pair_kinds;             /* a bit for each rate that is that of a pair */
     char name[];
 };
 
@@ -277,7 +336,8 @@ static void entity_apply_rule(struct quota_entity *e, const struct quota_rules *
  * @locks shard->mu held */
 static struct quota_entity *entity_use(struct quota *q, const struct quota_rules *rules,
                                        struct quota_shard *shard, enum quota_by by,
-                                       const char *name, size_t len, uint64_t hash, uint64_t now_ns)
+                                       const char *principal, const char *name, size_t len,
+                                       uint64_t hash, uint64_t now_ns)
 {
     STI_ASSERT_LOCKED(&shard->mu);
     struct quota_entity *e = shard->slots == NULL ? NULL : shard->slots[(hash >> 8) & slot_mask(q)];
@@ -287,12 +347,20 @@ static struct quota_entity *entity_use(struct quota *q, const struct quota_rules
 
     if (e == NULL || e->generation != rules->generation) {
         double rates[QUOTA_KINDS];
-        if (rates_for(rules, by, name, rates) && e == NULL) {
+        bool found = rates_for(rules, by, name, principal, rates);
+        uint32_t pair_kinds = 0;
+        if (by == QUOTA_CLIENT_ID && rules->has_pairs) {
+            pair_kinds = pairs_apply(rules, principal, name, rates);
+        }
+
+        if (e == NULL && (found || pair_kinds != 0)) {
             e = entity_new(q, shard, name, len, hash);
         }
         if (e == NULL) {
             return NULL;
         }
+
+        e->pair_kinds = pair_kinds;
         entity_apply_rule(e, rules, rates, now_ns);
     }
 
@@ -308,6 +376,7 @@ struct bucket {
     struct quota_shard *shard;
     struct quota_entity *entity;
     uint64_t window_ns, now_ns;
+    bool is_pair; /* it has the rate of a pair, so the bucket of the principal does not count */
 };
 
 /* Find the bucket that limits a request by client ID or by principal. Returns false if there is
@@ -320,7 +389,7 @@ static bool bucket_lock(struct quota *q, const struct sti_request *request, enum
     }
 
     char buffer[STI_PRINCIPAL_MAX + 1];
-    const char *principal = NULL;
+    const char *principal = "";
     if (request != NULL && request->principal != NULL) {
         principal = principal_without_subject(request->principal, buffer);
     }
@@ -333,7 +402,7 @@ static bool bucket_lock(struct quota *q, const struct sti_request *request, enum
     size_t len = strlen(name);
     uint64_t seed = HASH64_INIT;
 
-    if (by == QUOTA_CLIENT_ID && principal != NULL) {
+    if (by == QUOTA_CLIENT_ID) {
         seed = hash64_text(seed, principal); /* nobody can use up another's bucket */
     }
 
@@ -347,12 +416,13 @@ static bool bucket_lock(struct quota *q, const struct sti_request *request, enum
     const struct quota_rules *rules = atomic_load_explicit(&q->rules, memory_order_acquire);
     b->window_ns = rules->window_ns;
 
-    b->entity = entity_use(q, rules, b->shard, by, name, len, hash, b->now_ns);
+    b->entity = entity_use(q, rules, b->shard, by, principal, name, len, hash, b->now_ns);
     if (b->entity == NULL || b->entity->rate[kind] <= 0) {
         pthread_mutex_unlock(&b->shard->mu);
         return false;
     }
 
+    b->is_pair = (b->entity->pair_kinds & 1u << kind) != 0;
     return true;
 }
 
@@ -442,9 +512,9 @@ static bool delay_raise(const struct sti_request *request, uint32_t ms)
 static bool is_overdrawn(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                          uint64_t overdraft_ms, uint64_t now_us, struct quota_refusal *refusal)
 {
-    struct bucket b;
+    struct bucket b = {0};
 
-    for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
+    for (enum quota_by by = 0; by < QUOTA_BYS && !b.is_pair; by++) {
         if (bucket_lock(q, request, kind, by, now_us, &b)) {
             if (b.entity->full_ns[kind] >= b.now_ns + b.window_ns + overdraft_ms * 1000000u) {
                 bucket_refuse(&b, by, kind, now_us, refusal);
@@ -481,9 +551,9 @@ uint32_t quota_charge(struct quota *q, const struct sti_request *request, enum q
                       uint64_t amount, uint64_t now_us)
 {
     uint32_t longest_ms = 0;
-    struct bucket b;
+    struct bucket b = {0};
 
-    for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
+    for (enum quota_by by = 0; by < QUOTA_BYS && !b.is_pair; by++) {
         if (!bucket_lock(q, request, kind, by, now_us, &b)) {
             continue;
         }
@@ -543,9 +613,9 @@ uint64_t quota_left(struct quota *q, const struct sti_request *request, enum quo
                     uint64_t now_us)
 {
     uint64_t smallest = UINT64_MAX;
-    struct bucket b;
+    struct bucket b = {0};
 
-    for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
+    for (enum quota_by by = 0; by < QUOTA_BYS && !b.is_pair; by++) {
         if (bucket_lock(q, request, kind, by, now_us, &b)) {
             /* A bucket stores the time at which it is full again, and not its content. */
             uint64_t full_ns = b.entity->full_ns[kind];
@@ -692,11 +762,20 @@ int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *er
 
 void quota_store(struct quota *q, struct quota_stored *stored, size_t count)
 {
+    bool has_pairs = false;
+    for (size_t i = 0; i < count; i++) {
+        has_pairs |= principal_qualifier(stored[i].name, NULL) != NULL;
+    }
+    if (count > 0) {
+        qsort(stored, count, sizeof *stored, order_stored);
+    }
+
     pthread_mutex_lock(&q->rules_mu);
     struct quota_rules next = *atomic_load(&q->rules);
     struct quota_stored *old = next.stored;
     next.stored = stored;
     next.stored_count = count;
+    next.has_pairs = has_pairs;
 
     rules_replace(q, next);
     pthread_mutex_unlock(&q->rules_mu);

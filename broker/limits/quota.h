@@ -7,6 +7,10 @@
  * Rules come from the configuration, or are stored in the cluster. For each rate the first of these
  * applies: the client's stored rate, its configured rule, the stored rate "*", the configured "*".
  *
+ * A stored rule can also name a pair of principal and client ID. Its rate then replaces the other
+ * two, and is counted in the bucket of the client ID. A pair with the principal "*" does not apply
+ * to a principal that has its own rate. This is Kafka's order.
+ *
  * Each quota is a token bucket that holds rate x window tokens, and starts full. A request is
  * accepted while the bucket is not empty, and may overdraw it. So a batch that is larger than the
  * bucket only delays the next one, by at most QUOTA_THROTTLE_MAX_MS. Measured time includes stalls
@@ -47,6 +51,7 @@ enum quota_by { QUOTA_CLIENT_ID = 0, QUOTA_PRINCIPAL = 1, QUOTA_BYS = 2 };
 enum {
     QUOTA_SHARDS = 64,
     QUOTA_NAME_MAX = 255,
+    QUOTA_PAIR_SIZE = 2 * (QUOTA_NAME_MAX + 1), /* a principal, a tab and a client ID */
     QUOTA_THROTTLE_MAX_MS = 86400000,
     QUOTA_TIME_THROTTLE_MAX_MS = 10000,
     QUOTA_OVERDRAFT_MS = 1000,
@@ -62,8 +67,9 @@ struct quota_rule {
 /* A rule that is stored in the cluster. */
 struct quota_stored {
     enum quota_by by;
-    double rate[QUOTA_KINDS]; /* per second; 0: not set */
-    char name[QUOTA_NAME_MAX + 1];
+    double rate[QUOTA_KINDS];   /* per second; 0: not set */
+    char name[QUOTA_PAIR_SIZE]; /* a pair has QUOTA_CLIENT_ID */
+    bool is_fallback;           /* of a client ID: a stored rate of the principal replaces it */
 };
 
 struct quota_conf {
@@ -112,7 +118,7 @@ void quota_fini(struct quota *q);
  * @return STI_OK, STI_E_CONFIG */
 int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *err);
 /* Replace the stored rules, after the first quota_set.
- * @param stored  given; sorted by `by`, then by name */
+ * @param stored  given */
 void quota_store(struct quota *q, struct quota_stored *stored, size_t count);
 /* Check the rules without using them. @return STI_OK, STI_E_CONFIG */
 int quota_check(const struct quota_conf *conf, struct sti_err *err);

@@ -6,7 +6,7 @@
  *      0  16  topic id
  *     16   4  partition
  *     20   2  length of the principal
- *     22  ..  principal, then the record batch
+ *     22  ..  principal, from feature level 6 on with a tab and its address; then the record batch
  */
 #include "broker/queues/forward.h"
 
@@ -18,6 +18,7 @@
 #include "broker/partition/batch.h"
 #include "broker/queues/dead_letter.h"
 #include "broker/requests/requests.h"
+#include "lib/base/principal.h"
 #include "lib/base/xalloc.h"
 
 enum {
@@ -28,14 +29,16 @@ enum {
     CALL_COST_BYTES = 512 << 10
 };
 
-void queue_forward_init(struct queue_forward *forward, struct broker *broker, const char *principal)
+void queue_forward_init(struct queue_forward *forward, struct broker *broker, const char *writer)
 {
     forward->broker = broker;
-    (void)snprintf(forward->principal, sizeof forward->principal, "%s", principal);
+    (void)snprintf(forward->writer, sizeof forward->writer, "%s", writer);
+    (void)snprintf(forward->principal, sizeof forward->principal, "%.*s",
+                   (int)principal_len(writer), writer);
     forward->request = (struct sti_request){.struct_size = sizeof forward->request,
                                             .principal = forward->principal,
                                             .client_id = "dead_letters",
-                                            .peer = "",
+                                            .peer = principal_qualifier(forward->writer, ""),
                                             .listener = "dead_letters",
                                             .trace_id = ""};
 
@@ -94,7 +97,7 @@ static int append_there(struct queue_forward *forward, struct sti_err *err)
 
     buffer_put(&head, forward->data.topic_id, sizeof forward->data.topic_id);
     buffer_put32(&head, (uint32_t)forward->data.partition);
-    put_text(&head, forward->principal);
+    put_text(&head, forward->writer);
     const struct sti_slice slices[] = {sti_slice_borrow(head.data, head.len), forward->batch};
     forward->call = (struct sti_peer_call){.struct_size = sizeof forward->call,
                                            .timeout_ms = CALL_TIMEOUT_MS,
@@ -151,7 +154,7 @@ static void received_respond(struct queue_forward *forward, int status, const st
 static int received_decode(struct received *received, struct sti_err *err)
 {
     struct queue_forward *forward = &received->forward;
-    char principal[STI_PRINCIPAL_MAX + 1];
+    char writer[GROUP_WRITER_SIZE];
     size_t len;
 
     received->bytes =
@@ -163,13 +166,13 @@ static int received_decode(struct received *received, struct sti_err *err)
     struct cursor in = cursor_of_bytes(received->bytes, len);
     (void)cursor_copy(&in, forward->data.topic_id, sizeof forward->data.topic_id);
     forward->data.partition = (int32_t)cursor_get32(&in);
-    get_text(&in, cursor_get16(&in), principal, sizeof principal);
+    get_text(&in, cursor_get16(&in), writer, sizeof writer);
 
     if (in.failed) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "malformed call with dead letters");
     }
 
-    queue_forward_init(forward, forward->broker, principal);
+    queue_forward_init(forward, forward->broker, writer);
     forward->batch = sti_slice_borrow(in.at, in.left);
     return STI_OK;
 }

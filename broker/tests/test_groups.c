@@ -876,17 +876,18 @@ static int hide_groups(void *self, const struct sti_request *request, int operat
 {
     (void)self, (void)operation, (void)err;
     bool hidden = strcmp(request->principal, "User:bob") == 0 && resource == STI_RESOURCE_GROUP &&
-                  name[0] == hidden_letter;
+                  name[0] == hidden_letter && request->peer[0] == '\0';
     hidden_checks += hidden;
     return hidden ? STI_E_PERMISSION_DENIED : STI_OK;
 }
 
-static uint32_t listed_by(struct fixture *fix, const char *principal)
+static uint32_t listed_by(struct fixture *fix, const char *principal, const char *peer)
 {
     struct sti_request request = broker_internal_request;
     struct offsets o;
 
     request.principal = principal;
+    request.peer = peer;
     offsets_init(&o, STI_GROUP_LIST, NULL, NULL);
     o.call.request = &request;
     hidden_checks = 0;
@@ -922,22 +923,23 @@ static void a_repeated_listing_does_not_check_hidden_groups(void **state)
     broker->limits->auth.vtable = &guard.iface;
     broker->limits->has_auth = true;
     hidden_letter = 'e';
-    assert_int_equal(listed_by(fix, "User:bob"), 1);
-    assert_int_equal(listed_by(fix, "User:eve"), 201);
+    assert_int_equal(listed_by(fix, "User:bob", ""), 1);
+    assert_int_equal(listed_by(fix, "User:eve", ""), 201);
+    assert_int_equal(listed_by(fix, "User:bob", "10.0.0.1:1"), 201);
 
     group_create(fix, "e");
     group_create(fix, "h");
-    assert_int_equal(listed_by(fix, "User:bob"), 2);
+    assert_int_equal(listed_by(fix, "User:bob", ""), 2);
     assert_int_equal(hidden_checks, 1);
     assert_int_equal(operate(fix, &o, STI_GROUP_DELETE), STI_OK);
 
     group_create(fix, "g");
-    assert_int_equal(listed_by(fix, "User:bob"), 2);
+    assert_int_equal(listed_by(fix, "User:bob", ""), 2);
     hidden_letter = 'g'; /* a right ends at once, and a new one applies within a second */
-    assert_int_equal(listed_by(fix, "User:bob"), 1);
+    assert_int_equal(listed_by(fix, "User:bob", ""), 1);
 
     virtual_host_run(vh, TICK_US);
-    assert_int_equal(listed_by(fix, "User:bob"), 202);
+    assert_int_equal(listed_by(fix, "User:bob", ""), 202);
 }
 
 static void a_lookup_of_start_offsets_needs_query_memory(void **state)

@@ -617,9 +617,9 @@ static void test_stored(void **state)
     struct bench *b = bench_new(3, (const struct quota_rule[]){{"*", NULL, {1000, 2000, 0}},
                                                                {"a", NULL, {3000, 4000, 0}},
                                                                {"b", NULL, {5000, 0, 0}}});
-    const struct quota_stored rows[] = {{QUOTA_CLIENT_ID, {100}, "*"},
-                                        {QUOTA_CLIENT_ID, {0, 200}, "a"},
-                                        {QUOTA_PRINCIPAL, {10}, "User:slow"}};
+    const struct quota_stored rows[] = {{QUOTA_CLIENT_ID, {100}, "*", false},
+                                        {QUOTA_CLIENT_ID, {0, 200}, "a", false},
+                                        {QUOTA_PRINCIPAL, {10}, "User:slow", false}};
     const struct sti_request a = who("a", "p"), own = who("b", "p"), other = who("c", "p"),
                              slow = who("a", "User:slow");
 
@@ -637,6 +637,62 @@ static void test_stored(void **state)
     quota_store(&b->q, NULL, 0);
     assert_int_equal(quota_left(&b->q, &slow, QUOTA_PRODUCE_BYTES, S), 3000);
 
+    bench_free(b);
+}
+
+static void store(struct bench *b, const struct quota_stored *rows, size_t count)
+{
+    void *copy = malloc(count * sizeof *rows);
+    assert_non_null(copy);
+    quota_store(&b->q, memcpy(copy, rows, count * sizeof *rows), count);
+}
+
+/* Of any set of Kafka's eight kinds, only the first applies, although the later ones are lower. */
+static void test_kafkas_order(void **state)
+{
+    static const struct quota_stored order[] = {
+        {QUOTA_CLIENT_ID, {800}, "User:u\tc", false}, {QUOTA_CLIENT_ID, {700}, "User:u\t*", false},
+        {QUOTA_PRINCIPAL, {600}, "User:u", false},    {QUOTA_CLIENT_ID, {500}, "*\tc", false},
+        {QUOTA_CLIENT_ID, {400}, "*\t*", false},      {QUOTA_PRINCIPAL, {300}, "*", false},
+        {QUOTA_CLIENT_ID, {200}, "c", true},          {QUOTA_CLIENT_ID, {100}, "*", true}};
+    enum { COUNT = sizeof order / sizeof order[0] };
+    const struct sti_request client = who("c", "User:u");
+    struct bench *b = bench_new(0, NULL);
+    (void)state;
+
+    for (unsigned set = 1; set < 1u << COUNT; set++) {
+        struct quota_stored rows[COUNT];
+        for (unsigned i = 0; i < COUNT; i++) {
+            rows[i] = order[i];
+
+            /* A rule that limits only another kind must not take part. */
+            if ((set >> i & 1u) == 0) {
+                rows[i].rate[QUOTA_PRODUCE_BYTES] = 0;
+                rows[i].rate[QUOTA_FETCH_BYTES] = 1;
+            }
+        }
+
+        store(b, rows, COUNT);
+        assert_int_equal(quota_left(&b->q, &client, QUOTA_PRODUCE_BYTES, S),
+                         800 - 100 * __builtin_ctz(set));
+    }
+    bench_free(b);
+}
+
+static void test_a_pair_has_its_own_bucket(void **state)
+{
+    static const struct quota_stored rows[] = {{QUOTA_CLIENT_ID, {800}, "User:u\tc", false},
+                                               {QUOTA_CLIENT_ID, {400}, "*\t*", false}};
+    const struct sti_request paired = who("c", "User:u"), other = who("d", "User:u");
+    struct bench *b = bench_new(1, (const struct quota_rule[]){{NULL, "User:u", {10}}});
+    (void)state;
+
+    store(b, rows, 2);
+    assert_int_equal(take(b, &paired, QUOTA_PRODUCE_BYTES, 400, S), 0);
+    assert_int_equal(take(b, &other, QUOTA_PRODUCE_BYTES, 10, S), 0);
+    assert_int_not_equal(take(b, &other, QUOTA_PRODUCE_BYTES, 1, S), 0);
+    assert_int_equal(take(b, &paired, QUOTA_PRODUCE_BYTES, 400, S), 0);
+    assert_int_not_equal(take(b, &paired, QUOTA_PRODUCE_BYTES, 1, S), 0);
     bench_free(b);
 }
 
@@ -684,6 +740,56 @@ static void test_commands_take_turns(void **state)
     assert_string_equal(all.order, "01423");
 }
 
+static atomic_bool is_revoked;
+
+static int authorize_until_revoked(void *self, const struct sti_request *request, int operation,
+                                   int resource, const char *name, struct sti_err *err)
+{
+    (void)self, (void)request, (void)operation, (void)resource, (void)name, (void)err;
+    return is_revoked ? STI_E_PERMISSION_DENIED : STI_OK;
+}
+
+static int manage_after_revocation(void *self, const struct sti_access_command *command,
+                                   struct sti_auth_change *change, struct sti_err *err)
+{
+    (void)self, (void)command, (void)change, (void)err;
+    is_revoked = true;
+    return STI_OK;
+}
+
+static void on_access_done(struct sti_access *call)
+{
+    flag_raise(call->user);
+}
+
+static void test_a_waiting_command_ends_with_its_right(void **state)
+{
+    static const struct quota_rule rule = {.principal = "User:other"};
+    static const struct sti_auth guard = {
+        .iface = {.struct_size = sizeof guard, .minor = STI_AUTH_MINOR, .caps = STI_AUTH_MANAGED},
+        .authorize = authorize_until_revoked,
+        .manage = manage_after_revocation};
+    const struct sti_acl *acl = &(struct sti_acl){.principal = "User:eve", .name = ""};
+    const struct sti_access_command add = {
+        .struct_size = sizeof add, .operation = STI_ACCESS_ADD_ACLS, .acls = &acl, .acl_count = 1};
+    const struct sti_request eve = who("c", "User:eve");
+    struct flag done = {0};
+    struct sti_access call = {.struct_size = sizeof call,
+                              .request = &eve,
+                              .command = &add,
+                              .done = on_access_done,
+                              .user = &done};
+
+    struct fixture *fix = with_rules(state, &rule);
+    struct broker *broker = fix->self;
+    broker->limits->auth.vtable = &guard.iface;
+    broker->limits->has_auth = true;
+
+    assert_int_equal(fix->vt->access(broker, &call, NULL), STI_OK);
+    flag_wait(&done, 1);
+    assert_int_equal(call.status, STI_E_PERMISSION_DENIED);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, NULL, fix_teardown)
 
 int main(void)
@@ -699,6 +805,9 @@ int main(void)
         cmocka_unit_test(test_bounded),
         cmocka_unit_test(test_change),
         cmocka_unit_test(test_stored),
+        cmocka_unit_test(test_kafkas_order),
+        cmocka_unit_test(test_a_pair_has_its_own_bucket),
+        TEST(a_waiting_command_ends_with_its_right),
         cmocka_unit_test(test_an_empty_client_id_hides_no_debt_of_the_principal),
         cmocka_unit_test(test_bad_rules),
         cmocka_unit_test(test_change_under_load),

@@ -8,6 +8,7 @@
 #include <sys/param.h>
 
 #include "broker/users/users.h"
+#include "lib/base/principal.h"
 #include "lib/base/xalloc.h"
 
 static bool name_matches(const struct sti_acl_filter *filter, const struct sti_acl *acl)
@@ -49,7 +50,11 @@ static bool matches(const struct sti_acl_filter *filter, const struct sti_acl *a
     if (filter->operation != 0 && filter->operation != acl->operation) {
         return false;
     }
-    if (filter->principal != NULL && strcmp(filter->principal, acl->principal) != 0) {
+    if (filter->principal != NULL && !principal_equals(acl->principal, filter->principal)) {
+        return false;
+    }
+    if (STI_HAS(filter, host) &&
+        strcmp(filter->host, principal_qualifier(acl->principal, "*")) != 0) {
         return false;
     }
     return name_matches(filter, acl);

@@ -4,11 +4,14 @@
  * version. Their first byte is 1, so they sort before the plugin's entries, and the plugin never
  * gets them. Fields are separated by tabs; a rate of 0 is not set:
  *
- *     \1quota  client_id|principal  NAME  PRODUCE_BYTES_PER_S FETCH_BYTES_PER_S [PERCENT MUTATIONS]
+ *     \1quota  client_id            CLIENT_ID             RATES  [fallback]
+ *     \1quota  principal            PRINCIPAL             RATES
+ *     \1quota  principal_client_id  PRINCIPAL  CLIENT_ID  RATES
  *
- * The last two may have fractions. They are written only if one is set: see
- * CATALOG_LEVEL_FOUR_QUOTAS. A name has no control characters. So the entries are sorted by kind
- * and name.
+ * RATES is PRODUCE_BYTES_PER_S FETCH_BYTES_PER_S [PERCENT MUTATIONS]. The last two may have
+ * fractions. They are written only if one is set: see CATALOG_LEVEL_FOUR_QUOTAS. Pairs and the mark
+ * `fallback` (struct quota_stored) need CATALOG_LEVEL_SITE_RULES. A name has no control characters.
+ * So the entries are sorted by kind and name.
  */
 #include <inttypes.h>
 #include <math.h>
@@ -18,12 +21,15 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/users/users.h"
+#include "lib/base/principal.h"
 #include "lib/base/xalloc.h"
 
 #define OF_CLIENT_ID "\1quota\tclient_id\t"
 #define OF_PRINCIPAL "\1quota\tprincipal\t"
+#define OF_PAIR      "\1quota\tprincipal_client_id\t"
+#define FALLBACK     "\tfallback"
 
-enum { HEAD_LEN = sizeof OF_CLIENT_ID - 1, ENTRY_SIZE = 384, QUOTAS_MAX = 10000 };
+enum { ENTRY_SIZE = QUOTA_PAIR_SIZE + 160, QUOTAS_MAX = 10000 };
 
 uint32_t broker_quotas_count(const struct catalog_entries *access)
 {
@@ -34,29 +40,59 @@ uint32_t broker_quotas_count(const struct catalog_entries *access)
     return count;
 }
 
-/* Parse an entry. The result points to `name`. @return false if it is malformed */
-static bool entry_parse(const char *entry, char name[QUOTA_NAME_MAX + 1], struct sti_quota *out)
+static bool starts_with(const char *text, const char *prefix)
 {
-    *out = (struct sti_quota){.struct_size = sizeof *out,
-                              .of_client_id = strncmp(entry, OF_CLIENT_ID, HEAD_LEN) == 0,
-                              .name = name};
-    if (!out->of_client_id && strncmp(entry, OF_PRINCIPAL, HEAD_LEN) != 0) {
+    return strncmp(text, prefix, strlen(prefix)) == 0;
+}
+
+static bool is_pair(const struct sti_quota *quota)
+{
+    return !quota->of_client_id && principal_qualifier(quota->name, NULL) != NULL;
+}
+
+static const char *head_of(bool of_client_id, bool of_pair)
+{
+    if (of_pair) {
+        return OF_PAIR;
+    }
+    return of_client_id ? OF_CLIENT_ID : OF_PRINCIPAL;
+}
+
+/* @param entry  a valid one */
+static bool is_fallback(const char *entry)
+{
+    const char *last = strrchr(entry, '\t');
+    return last != NULL && strcmp(last, FALLBACK) == 0;
+}
+
+/* Parse an entry. The result points to `name`. @return false if it is malformed */
+static bool entry_parse(const char *entry, char name[QUOTA_PAIR_SIZE], struct sti_quota *out)
+{
+    *out = (struct sti_quota){
+        .struct_size = sizeof *out, .of_client_id = starts_with(entry, OF_CLIENT_ID), .name = name};
+
+    bool of_pair = starts_with(entry, OF_PAIR);
+    const char *head = head_of(out->of_client_id, of_pair);
+    if (!starts_with(entry, head)) {
+        return false;
+    }
+    entry += strlen(head);
+
+    size_t len = strcspn(entry, "\t");
+    if (of_pair && entry[len] != '\0') {
+        len += 1 + strcspn(entry + len + 1, "\t");
+    }
+    if (len >= QUOTA_PAIR_SIZE) {
         return false;
     }
 
-    size_t len = strcspn(entry + HEAD_LEN, "\t");
     char *end;
-
-    if (len > QUOTA_NAME_MAX) {
-        return false;
-    }
-
-    *(char *)mempcpy(name, entry + HEAD_LEN, len) = '\0';
-    out->produce_bytes_per_s = strtoll(entry + HEAD_LEN + len, &end, 10);
+    *(char *)mempcpy(name, entry, len) = '\0';
+    out->produce_bytes_per_s = strtoll(entry + len, &end, 10);
     out->fetch_bytes_per_s = strtoll(end, &end, 10);
     out->request_percentage = strtod(end, &end);
     out->controller_mutation_rate = strtod(end, &end);
-    return *end == '\0';
+    return *end == '\0' || (out->of_client_id && strcmp(end, FALLBACK) == 0);
 }
 
 void broker_quotas_advise(struct broker *broker)
@@ -88,7 +124,8 @@ int broker_quotas_load(struct broker *broker, const struct catalog_entries *acce
                                "cannot read stored quota %u: a newer version wrote it", i);
         }
 
-        stored[i].by = quota.of_client_id ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
+        stored[i].by = quota.of_client_id || is_pair(&quota) ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
+        stored[i].is_fallback = is_fallback(access->entries[i]);
         stored[i].rate[QUOTA_PRODUCE_BYTES] = (double)quota.produce_bytes_per_s;
         stored[i].rate[QUOTA_FETCH_BYTES] = (double)quota.fetch_bytes_per_s;
         stored[i].rate[QUOTA_TIME] = quota.request_percentage;
@@ -99,16 +136,35 @@ int broker_quotas_load(struct broker *broker, const struct catalog_entries *acce
     return STI_OK;
 }
 
+/* True if `text` has a valid name, and then the character `end`. */
+static bool is_name(const char *text, char end)
+{
+    size_t len = 0;
+    while ((uint8_t)text[len] >= ' ') {
+        len++;
+    }
+    return len > 0 && len <= QUOTA_NAME_MAX && text[len] == end;
+}
+
+static uint32_t level_of(const struct sti_quota *quota)
+{
+    if (is_pair(quota)) {
+        return CATALOG_LEVEL_SITE_RULES;
+    }
+
+    bool has_four = quota->request_percentage > 0 || quota->controller_mutation_rate > 0;
+    return has_four ? CATALOG_LEVEL_FOUR_QUOTAS : CATALOG_LEVEL_KAFKA_ACCESS;
+}
+
 static int quota_validate(const struct sti_quota *quota, struct sti_err *err)
 {
     const double rates[] = {(double)quota->produce_bytes_per_s, (double)quota->fetch_bytes_per_s,
                             quota->request_percentage, quota->controller_mutation_rate};
-    size_t len = 0;
-    while ((uint8_t)quota->name[len] >= ' ') {
-        len++;
-    }
 
-    if (len == 0 || len > QUOTA_NAME_MAX || quota->name[len] != '\0') {
+    bool has_name = is_pair(quota) ? is_name(quota->name, '\t') &&
+                                         is_name(principal_qualifier(quota->name, ""), '\0')
+                                   : is_name(quota->name, '\0');
+    if (!has_name) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "the name of a quota must have 1 to %d bytes, and no control characters",
                            QUOTA_NAME_MAX);
@@ -135,7 +191,7 @@ static int quota_change(const struct catalog_image *image, const struct sti_acce
                               .controller_mutation_rate = STI_QUOTA_KEEP};
     const struct sti_quota *given =
         memcpy(&whole, command->quota, MIN(command->quota->struct_size, sizeof whole));
-    char entry[ENTRY_SIZE], name[QUOTA_NAME_MAX + 1];
+    char entry[ENTRY_SIZE], name[QUOTA_PAIR_SIZE];
     struct sti_quota old = {0};
     uint32_t count = broker_quotas_count(access);
 
@@ -144,20 +200,22 @@ static int quota_change(const struct catalog_image *image, const struct sti_acce
         return rc;
     }
 
-    bool is_new = given->request_percentage > 0 || given->controller_mutation_rate > 0;
-    if (!catalog_level_finalized(image,
-                                 is_new ? CATALOG_LEVEL_FOUR_QUOTAS : CATALOG_LEVEL_KAFKA_ACCESS)) {
+    if (!catalog_level_finalized(image, level_of(given))) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "older versions cannot read this quota: upgrade all nodes, then run "
                            "`streamit cluster finalize-upgrade`");
     }
 
     size_t len = (size_t)snprintf(entry, sizeof entry, "%s%s\t",
-                                  given->of_client_id ? OF_CLIENT_ID : OF_PRINCIPAL, given->name);
+                                  head_of(given->of_client_id, is_pair(given)), given->name);
 
+    /* Only a new quota gets Kafka's meaning. A stored one would stop limiting some clients. */
+    bool fallback = given->of_client_id && (command->flags & STI_ACCESS_FROM_KAFKA) != 0 &&
+                    (command->flags & STI_ACCESS_SITE_RULES) != 0;
     for (uint32_t i = 0; old.name == NULL && i < count; i++) {
         if (strncmp(access->entries[i], entry, len) == 0) {
             (void)entry_parse(access->entries[i], name, &old);
+            fallback = is_fallback(access->entries[i]);
         }
     }
 
@@ -185,7 +243,11 @@ static int quota_change(const struct catalog_image *image, const struct sti_acce
 
         /* Without these two fields, older versions can still read the entry. */
         if (percent > 0 || mutations > 0) {
-            (void)snprintf(entry + len, sizeof entry - len, "\t%.17g\t%.17g", percent, mutations);
+            len += (size_t)snprintf(entry + len, sizeof entry - len, "\t%.17g\t%.17g", percent,
+                                    mutations);
+        }
+        if (fallback) {
+            (void)snprintf(entry + len, sizeof entry - len, FALLBACK);
         }
         change->add(change, entry);
     }
@@ -204,7 +266,7 @@ int broker_quotas_run(const struct catalog_image *image, const struct sti_access
     }
 
     for (uint32_t i = 0, count = broker_quotas_count(access); i < count; i++) {
-        char name[QUOTA_NAME_MAX + 1];
+        char name[QUOTA_PAIR_SIZE];
         struct sti_quota quota;
         if (entry_parse(access->entries[i], name, &quota)) {
             command->visit_quota(command->arg, &quota);

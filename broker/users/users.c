@@ -15,10 +15,11 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/cluster/cluster.h"
+#include "lib/base/principal.h"
 #include "lib/limits/resource_pool.h"
 #include "streamit/transport.h"
 
-enum { RETRY_US = 1000000 };
+enum { RETRY_US = 1000000, HOSTS_AUTH_MINOR = 7 };
 
 /* What the broker keeps in the `state` of a call. */
 struct access_state {
@@ -110,6 +111,11 @@ static bool is_about_quotas(int operation)
     return operation == STI_ACCESS_SET_QUOTA || operation == STI_ACCESS_LIST_QUOTAS;
 }
 
+static int audited_len(const char *principal)
+{
+    return (int)MIN(principal_len(principal), STI_PRINCIPAL_MAX);
+}
+
 /* Authorize a command or, with `done`, audit its success. Each rule is handled separately. */
 static int authorize_or_audit(struct broker *broker, const struct sti_access *call, bool done,
                               struct sti_err *err)
@@ -126,19 +132,24 @@ static int authorize_or_audit(struct broker *broker, const struct sti_access *ca
     }
 
     for (uint32_t i = 0; rc == STI_OK && i < count; i++) {
-        char text[600];
+        char text[700];
         const char *name = text;
 
         if (acls != NULL) {
             const struct sti_acl *acl = acls[i];
-            (void)snprintf(text, sizeof text, "%s %.255s %s %s%s%.256s",
-                           acl->deny ? "deny" : "allow", acl->principal,
+            const char *host = principal_qualifier(acl->principal, "");
+            (void)snprintf(text, sizeof text, "%s %.*s%s%.64s %s %s%s%.256s",
+                           acl->deny ? "deny" : "allow", audited_len(acl->principal),
+                           acl->principal, host[0] == '\0' ? "" : " from ", host,
                            sti_operation_word(acl->operation), sti_resource_name(acl->resource),
                            acl->name[0] == '\0' ? "" : " ", acl->name);
         } else if (command->operation == STI_ACCESS_SET_QUOTA) {
-            (void)snprintf(text, sizeof text, "quota %s %.255s",
-                           command->quota->of_client_id ? "client_id" : "principal",
-                           command->quota->name);
+            const struct sti_quota *quota = command->quota;
+            const char *client_id = principal_qualifier(quota->name, "");
+            (void)snprintf(text, sizeof text, "quota %s %.*s%s%.255s",
+                           quota->of_client_id ? "client_id" : "principal",
+                           audited_len(quota->name), quota->name,
+                           client_id[0] == '\0' ? "" : " client_id ", client_id);
         } else {
             name = command->user;
         }
@@ -152,6 +163,21 @@ static int authorize_or_audit(struct broker *broker, const struct sti_access *ca
     }
 
     return rc;
+}
+
+/* Authorize a change of rules again, after the plugin has computed it. It commits only if the
+ * entries are still the same. So a client cannot get a revoked right back with a command that has
+ * waited in the queue, or that it has sent to a node with old entries. */
+static int authorize_again(struct broker *broker, struct sti_access *call)
+{
+    const struct permission *need = &permissions[call->command->operation];
+    bool changes_rules = need->resource == STI_RESOURCE_ACL && need->operation != STI_OP_DESCRIBE;
+
+    if (!changes_rules ||
+        broker_is_authorized(broker, call->request, need->operation, need->resource, "")) {
+        return STI_OK;
+    }
+    return authorize_or_audit(broker, call, /*done=*/false, &call->err);
 }
 
 /* ---- the queue ----------------------------------------------------------------------------- */
@@ -275,7 +301,7 @@ static int current_check(struct broker *broker, struct sti_access *call,
     *command = (struct sti_access_command){0}; /* an older transport passes a shorter struct */
     memcpy(command, call->command, MIN(call->command->struct_size, sizeof *command));
     command->struct_size = sizeof *command;
-    command->flags &= ~(STI_ACCESS_NEW_ENTRIES | STI_ACCESS_KAFKA_RULES);
+    command->flags &= ~(STI_ACCESS_NEW_ENTRIES | STI_ACCESS_KAFKA_RULES | STI_ACCESS_SITE_RULES);
 
     /* The plugin may write only entries that all nodes can read. */
     if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
@@ -284,9 +310,17 @@ static int current_check(struct broker *broker, struct sti_access *call,
     if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_RULES)) {
         command->flags |= STI_ACCESS_KAFKA_RULES;
     }
+    if (catalog_level_finalized(image, CATALOG_LEVEL_SITE_RULES)) {
+        command->flags |= STI_ACCESS_SITE_RULES;
+    }
+
+    /* The level decides what a rule from Kafka's API means, so a new cluster must have it first. */
+    bool from_kafka = (command->flags & STI_ACCESS_FROM_KAFKA) != 0;
 
     int rc;
-    if (is_about_quotas(command->operation)) {
+    if (from_kafka && catalog_level_is_pending(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
+        rc = STI_E_UNSUPPORTED;
+    } else if (is_about_quotas(command->operation)) {
         rc = broker_quotas_run(image, command, change, &call->err);
     } else if (has_filters(command->operation)) {
         rc = broker_filters_run(broker, change, &call->err);
@@ -313,6 +347,9 @@ static void current_run(struct broker *broker, struct sti_access *call)
     int rc = broker_request_check_alive(broker, call->request);
     if (rc == STI_OK) {
         rc = current_check(broker, call, &change.out);
+    }
+    if (rc == STI_OK) {
+        rc = authorize_again(broker, call);
     }
 
     call->status = rc;
@@ -393,6 +430,16 @@ static int command_check(struct broker *broker, const struct sti_access_command 
     if (count == 0 || count > STI_ACLS_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a request must have 1 to %u rules, not %u",
                            STI_ACLS_MAX, count);
+    }
+
+    /* An older plugin could take the host for a part of the name, and then deny nothing. */
+    bool lacks_hosts =
+        operation == STI_ACCESS_ADD_ACLS && broker->limits->auth.vtable->minor < HOSTS_AUTH_MINOR;
+    for (uint32_t i = 0; lacks_hosts && i < count; i++) {
+        if (principal_qualifier(command->acls[i]->principal, NULL) != NULL) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s has no rules for a host",
+                               broker->limits->auth.name);
+        }
     }
 
     return STI_OK;

@@ -1,7 +1,11 @@
-/* principal.h -- the principal of a certificate whose subject is named by a rule.
+/* principal.h -- the parts that can follow a principal.
  *
- * It is "Cert:NAME*SUBJECT"; a NAME never contains a *. The subject only selects more rules. The
- * client keeps the quotas and producer IDs of "Cert:NAME" when such a rule is added or removed.
+ * A certificate whose subject is named by a rule is "Cert:NAME*SUBJECT"; a NAME never contains a *.
+ * The subject only selects more rules. The client keeps the quotas and producer IDs of "Cert:NAME"
+ * when such a rule is added or removed.
+ *
+ * A tab and a qualifier narrow a stored principal: the host of a rule, the client ID of a quota, or
+ * the address that has set up dead letters. The principal of a request never has one.
  */
 #ifndef STREAMIT_LIB_BASE_PRINCIPAL_H
 #define STREAMIT_LIB_BASE_PRINCIPAL_H
@@ -29,6 +33,26 @@ static inline const char *principal_without_subject(const char *principal,
     size_t len = (size_t)(subject - principal) - 1;
     buffer[len] = '\0';
     return memcpy(buffer, principal, len);
+}
+
+/* Return the length of a principal without its qualifier. */
+static inline size_t principal_len(const char *principal)
+{
+    return strcspn(principal, "\t");
+}
+
+/* Return the qualifier of a principal, or `absent` if it has none. */
+static inline const char *principal_qualifier(const char *principal, const char *absent)
+{
+    const char *tab = strchr(principal, '\t');
+    return tab != NULL ? tab + 1 : absent;
+}
+
+/* True if `qualified` is `principal`, with or without a qualifier. */
+static inline bool principal_equals(const char *qualified, const char *principal)
+{
+    size_t len = principal_len(qualified);
+    return strncmp(qualified, principal, len) == 0 && principal[len] == '\0';
 }
 
 #endif /* STREAMIT_LIB_BASE_PRINCIPAL_H */

@@ -154,7 +154,7 @@ function usersPage() {
     const answers = await Promise.all(['users', 'acls'].map(what => ask(what, {find: find.value.trim()})));
     answers.forEach(({found, rows}, i) => say(boxes[i].note, rows.length < found ? `${count(rows.length)} of ${count(found)}` : count(found)));
     users.show(answers[0].rows.map(([name, superuser]) => [name, [name, superuser ? 'superuser' : {text: 'user', cls: 'dim'}]]), 'No users.');
-    rules.show(answers[1].rows.map(row => [JSON.stringify(row), [row[0], {text: row[1], cls: row[1] === 'deny' ? 'bad' : 'good'}, row[2], `${row[3]} ${row[4]}`]]), 'No rules.');
+    rules.show(answers[1].rows.map(row => [JSON.stringify(row), [row[0].replace('\t', ' from '), {text: row[1], cls: row[1] === 'deny' ? 'bad' : 'good'}, row[2], `${row[3]} ${row[4]}`]]), 'No rules.');
   }
   return {title: 'Users', refresh, content: [...boxes, commands(['Create a user', 'user create NAME'],
     ['Allow it to read', 'acl add --principal NAME --allow read --topic TOPIC --group GROUP'], ['Allow it to write', 'acl add --principal NAME --allow write --topic TOPIC'],

@@ -163,7 +163,7 @@ void console_forward(struct console_query *q)
 struct served {
     struct console_query query; /* first */
     struct sti_peer_incoming *incoming;
-    char peer[64]; /* of the client, for the audit log */
+    char peer[64]; /* of the client, for rules and the audit log */
 };
 
 /* The node that asks stops waiting at about the deadline of the request. */

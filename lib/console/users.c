@@ -1,5 +1,4 @@
-/* users.c -- the queries that list users and ACL rules. The broker shows them to superusers
- * only. */
+/* users.c -- the queries that list users and ACL rules. The broker checks the right. */
 #include "internal.h"
 
 #include <stdlib.h>

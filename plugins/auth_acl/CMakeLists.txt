@@ -1,4 +1,5 @@
-streamit_plugin(auth_acl plugin.c manage.c rules.c scram.c state.c superuser.c users.c verifiers.c LINK streamit_engine PkgConfig::NETTLE Threads::Threads)
+streamit_plugin(auth_acl plugin.c hosts.c manage.c rules.c scram.c state.c superuser.c users.c verifiers.c
+  LINK streamit_engine PkgConfig::NETTLE Threads::Threads)
 
 foreach(name rules users)
   streamit_unit_test(test_auth_acl_${name} tests/test_${name}.c LINK auth_acl_code)

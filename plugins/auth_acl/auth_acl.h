@@ -22,13 +22,15 @@ enum {
     ACL_KIND_LEN = 5, /* length of ACL_USER, ACL_CERT and ACL_OIDC */
     ACL_USER_MAX = 128,
     ACL_NAME_MAX = 255, /* length of a topic or group name in a rule */
+    ACL_HOST_MAX = 64,
+    ACL_HOST_RULES_MAX = 4000, /* of one principal and name; a decision reads them all */
     ACL_PASSWORD_MIN = 8,
     ACL_PASSWORD_MAX = 1024,
     ACL_ITERATIONS_MAX = 1000000,
     ACL_KEY_LEN = SHA256_DIGEST_SIZE,
     ACL_DIGEST_MAX = SHA512_DIGEST_SIZE,
     ACL_MECHANISMS = 2,
-    ACL_ENTRY_SIZE = 640, /* of a rule, or of a user in the old form */
+    ACL_ENTRY_SIZE = 704, /* of a rule, or of a user in the old form */
     ACL_USER_ENTRY_SIZE = 256 + ACL_MECHANISMS * (32 + 2 * STI_SALT_MAX + 4 * ACL_DIGEST_MAX)
 };
 
@@ -62,13 +64,25 @@ struct acl_user {
     struct hmac_sha256_ctx signer;                 /* holds the key that signs the user's tokens */
 };
 
+/* An IP address, or a subnet. */
+struct acl_address {
+    uint8_t len;  /* of `bytes`: 4 or 16; 0: it is no address */
+    uint8_t bits; /* the leading bits that count */
+    uint8_t bytes[16];
+};
+
+/* The last field of an entry, which selects the meaning of its rule. */
+enum acl_mark { ACL_MARK_NONE, ACL_MARK_KAFKA, ACL_MARK_FULL };
+
 struct acl_rule {
-    struct sti_acl acl;
+    struct sti_acl acl;               /* the name of the cluster is always "" */
     const struct acl_rule *next;      /* in the hash chain */
     const struct acl_rule *next_deny; /* in state->denies */
     uint32_t len;                     /* length of the name without a trailing * */
     bool prefix;
-    bool own, kafka; /* it has an entry without the mark of Kafka's meaning, and one with it */
+    bool own, kafka, full; /* for each enum acl_mark: it has such an entry */
+    bool has_host;
+    struct acl_address host;
 };
 
 /* One version of the users and rules, parsed. It is immutable and reference counted. */
@@ -82,6 +96,7 @@ struct acl_state {
     const struct acl_rule **buckets; /* the rules, hashed by principal and name */
     uint32_t bucket_mask;
     const struct acl_rule *denies;
+    bool has_hosts;                     /* a rule has a host */
     bool prefix_lens[ACL_NAME_MAX + 1]; /* true for each prefix length that a rule uses */
     uint32_t rule_len_max;              /* the longest `len` of a rule */
     struct hmac_sha256_ctx salt_key;    /* gives the false salts of unknown users */
@@ -190,24 +205,40 @@ int acl_login(void *self, const struct sti_credentials *from, struct sti_token *
 int acl_authenticate(void *self, const struct sti_credentials *from, char *principal,
                      size_t principal_max, struct sti_err *err);
 
+/* ---- hosts.c ---- */
+
+/* Parse the host of a rule. A host name is valid, but gives no address.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT */
+int acl_host_parse(const char *host, struct acl_address *out, struct sti_err *err);
+/* Return the address in the `peer` of a request, which may be NULL. */
+struct acl_address acl_peer_address(const char *peer);
+/* True if a rule that has a host applies to a client with this address. */
+bool acl_host_applies(const struct acl_rule *rule, const struct acl_address *client);
+
 /* ---- rules.c ---- */
 
 /* Validate the principal of one client, or a rule. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int acl_principal_check(const char *principal, struct sti_err *err);
 int acl_rule_check(const struct sti_acl *rule, struct sti_err *err);
+/* True if the resource of a valid rule has its operation. Kafka also stores the other rules. */
+bool acl_rule_fits_resource(const struct sti_acl *rule);
+/* True if STI_ACL_FULL would let a rule allow more. */
+bool acl_rule_can_be_full(const struct sti_acl *rule);
 /* True if older versions cannot load this rule, so that it needs STI_ACCESS_NEW_ENTRIES. */
 bool acl_rule_is_new(const struct sti_acl *rule);
 /* True if a valid rule would allow more than it does in Kafka, unless its entry is marked. */
 bool acl_rule_needs_mark(const struct sti_acl *rule);
 /* True if the principal of a rule is the subject of a certificate: "User:CN=app,O=Shop". */
 bool acl_is_subject(const char *principal);
-/* Format the entry of a rule. The entry without the mark is a prefix of the one with it. */
-void acl_rule_entry(const struct sti_acl *rule, bool marked, char entry[ACL_ENTRY_SIZE]);
+/* Format the entry of a rule. The entry without a mark is a prefix of those with one. */
+void acl_rule_entry(const struct sti_acl *rule, enum acl_mark mark, char entry[ACL_ENTRY_SIZE]);
 /* Parse the fields after "rule" into a new state. @return false if they are malformed */
 bool acl_rule_parse(char *const *fields, int count, struct acl_state *state);
 /* Find exactly this rule. @return NULL if there is none */
 const struct acl_rule *acl_rule_find(const struct acl_state *state, const struct sti_acl *rule);
-/* True if a rule has this principal. */
+/* Count the rules that have a host, and the principal and name of `rule`. */
+uint32_t acl_host_rule_count(const struct acl_state *state, const struct sti_acl *rule);
+/* True if a rule has this principal, with any host. */
 bool acl_has_rules(const struct acl_state *state, const char *principal);
 /* The `authorize` function of struct sti_auth. @return STI_OK, STI_E_PERMISSION_DENIED */
 int acl_authorize(void *self, const struct sti_request *request, int operation, int resource,

@@ -2,14 +2,20 @@
 #include <sys/param.h>
 
 #include "auth_acl.h"
+#include "lib/base/principal.h"
 
 /* The iterations that Kafka accepts in a verifier. They also bound the cost of a login. */
 enum { ITERATIONS_MIN = 4096, ITERATIONS_MAX = 16384 };
 
-/* @param flag  STI_ACCESS_NEW_ENTRIES or STI_ACCESS_KAFKA_RULES */
+static bool has_flag(const struct acl_job *job, uint32_t flag)
+{
+    return (job->command->flags & flag) != 0;
+}
+
+/* @param flag  STI_ACCESS_NEW_ENTRIES, STI_ACCESS_KAFKA_RULES or STI_ACCESS_SITE_RULES */
 static int check_level(const struct acl_job *job, uint32_t flag, struct sti_err *err)
 {
-    return (job->command->flags & flag) != 0
+    return has_flag(job, flag)
                ? STI_OK
                : sti_err_set(err, STI_E_UNSUPPORTED,
                              "older versions cannot read this: upgrade all nodes, then run "
@@ -175,81 +181,165 @@ static void verifiers_list(const struct acl_job *job)
     }
 }
 
-/* True if a valid rule is added with the mark of Kafka's meaning. An allow rule that is stored
- * without the mark already allows all that it would with it. */
-static bool gets_mark(const struct acl_job *job, const struct sti_acl *rule)
+/* Choose the meaning with which a valid rule is added. @param stored  the same rule, or NULL */
+static enum acl_mark mark_of(const struct acl_job *job, const struct sti_acl *rule,
+                             const struct acl_rule *stored)
 {
-    const struct acl_rule *stored = acl_rule_find(job->state, rule);
-
-    if ((job->command->flags & STI_ACCESS_FROM_KAFKA) == 0 || !acl_rule_needs_mark(rule)) {
-        return false;
+    if (!has_flag(job, STI_ACCESS_FROM_KAFKA)) {
+        return ACL_MARK_NONE;
     }
-    return rule->deny || stored == NULL || !stored->own;
+
+    /* Tools create all their rules again at each run. That must not make a stored rule full. */
+    if (stored == NULL && acl_rule_can_be_full(rule) && has_flag(job, STI_ACCESS_SITE_RULES)) {
+        return ACL_MARK_FULL;
+    }
+    if (stored != NULL && stored->full) {
+        return ACL_MARK_FULL;
+    }
+
+    /* An allow rule that is stored without a mark already allows all that it would with one. */
+    bool is_covered = !rule->deny && stored != NULL && stored->own;
+    return acl_rule_needs_mark(rule) && !is_covered ? ACL_MARK_KAFKA : ACL_MARK_NONE;
+}
+
+/* Every node loads the entries, and fails on one that it cannot read. So a newer kind of rule needs
+ * its feature level. */
+static int entry_add(const struct acl_job *job, const struct sti_acl *rule, enum acl_mark mark,
+                     struct sti_err *err)
+{
+    bool has_host = principal_qualifier(rule->principal, NULL) != NULL;
+    int rc = STI_OK;
+
+    if (has_host || mark == ACL_MARK_FULL || !acl_rule_fits_resource(rule)) {
+        rc = check_level(job, STI_ACCESS_SITE_RULES, err);
+    } else if (mark == ACL_MARK_KAFKA || acl_is_subject(rule->principal) ||
+               acl_is(rule->principal, ACL_OIDC)) {
+        rc = check_level(job, STI_ACCESS_KAFKA_RULES, err);
+    } else if (acl_rule_is_new(rule)) {
+        rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
+    }
+
+    if (rc == STI_OK) {
+        char entry[ACL_ENTRY_SIZE];
+        acl_rule_entry(rule, mark, entry);
+        job->change->add(job->change, entry);
+    }
+    return rc;
+}
+
+/* Refuse a rule that would have no effect, because it is a mistake. Kafka's API stores it. */
+static int check_effect(const struct sti_acl *rule, struct sti_err *err)
+{
+    if (!acl_rule_fits_resource(rule)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a %s has no operation \"%s\"",
+                           sti_resource_name(rule->resource), sti_operation_word(rule->operation));
+    }
+
+    const char *host = principal_qualifier(rule->principal, NULL);
+    struct acl_address address;
+    if (host != NULL && acl_host_parse(host, &address, NULL) == STI_OK && address.len == 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "host \"%.100s\" is not an IP address; host names are not resolved",
+                           host);
+    }
+    return STI_OK;
+}
+
+static int check_user_exists(const struct acl_job *job, const char *principal, struct sti_err *err)
+{
+    char user[STI_PRINCIPAL_MAX + 1];
+    (void)snprintf(user, sizeof user, "%.*s", (int)principal_len(principal) - ACL_KIND_LEN,
+                   principal + ACL_KIND_LEN);
+
+    /* A wildcard or a subject is no valid user name, and needs no user. */
+    bool names_user = acl_is(principal, ACL_USER) && acl_user_check(user, NULL) == STI_OK;
+    if (names_user && acl_user_find(job->state, user) == NULL) {
+        return sti_err_set(err, STI_E_NOT_FOUND,
+                           "user %.128s does not exist: create it first, or write Cert:NAME for a "
+                           "client certificate or Oidc:NAME for a JWT",
+                           user);
+    }
+    return STI_OK;
+}
+
+static int rule_add(const struct acl_job *job, const struct sti_acl *rule,
+                    const struct acl_rule *stored, bool full, struct sti_err *err)
+{
+    if (stored == NULL && acl_host_rule_count(job->state, rule) >= ACL_HOST_RULES_MAX) {
+        return sti_err_set(
+            err, STI_E_RESOURCE_EXHAUSTED,
+            "the principal already has %d rules for hosts on this resource: use subnets",
+            ACL_HOST_RULES_MAX);
+    }
+
+    int rc = has_flag(job, STI_ACCESS_FROM_KAFKA) ? STI_OK : check_effect(rule, err);
+    if (rc == STI_OK) {
+        rc = entry_add(job, rule, mark_of(job, rule, stored), err);
+    }
+    if (rc == STI_OK && full) {
+        rc = entry_add(job, rule, ACL_MARK_FULL, err);
+    }
+    if (rc == STI_OK && !has_flag(job, STI_ACCESS_ANY_USER)) {
+        rc = check_user_exists(job, rule->principal, err);
+    }
+
+    return rc;
+}
+
+static int rule_remove(const struct acl_job *job, const struct sti_acl *rule,
+                       const struct acl_rule *stored, struct sti_err *err)
+{
+    if (stored == NULL) {
+        const char *host = principal_qualifier(rule->principal, "");
+        return sti_err_set(
+            err, STI_E_NOT_FOUND, "no rule %s %.*s%s%.45s to %s %s %.100s",
+            rule->deny ? "forbids" : "allows", (int)MIN(principal_len(rule->principal), 60u),
+            rule->principal, host[0] == '\0' ? "" : " from ", host,
+            sti_operation_name(rule->operation), sti_resource_name(rule->resource), rule->name);
+    }
+
+    char entry[ACL_ENTRY_SIZE];
+    acl_rule_entry(rule, ACL_MARK_NONE, entry);
+    job->change->remove(job->change, entry);
+    return STI_OK;
 }
 
 static int rules_change(const struct acl_job *job, bool add, struct sti_err *err)
 {
-    bool needs_user = add && (job->command->flags & STI_ACCESS_ANY_USER) == 0;
     uint32_t more = 0;
     for (uint32_t i = 0; i < job->command->acl_count; i++) {
-        const struct sti_acl *rule = job->command->acls[i];
-        char entry[ACL_ENTRY_SIZE];
-
-        int rc = acl_rule_check(rule, err);
+        struct sti_acl rule = *job->command->acls[i];
+        int rc = acl_rule_check(&rule, err);
         if (rc != STI_OK) {
             return rc;
         }
 
-        /* Every node loads the entries, and fails on one that it cannot read. So a newer kind of
-         * rule needs its feature level. */
-        if (add && acl_rule_is_new(rule)) {
-            rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
-            if (rc != STI_OK) {
-                return rc;
-            }
+        /* STI_ACL_FULL is stored as a mark, so a removal without it also ends the right. */
+        bool full = rule.resource == STI_RESOURCE_CLUSTER && rule.name[0] != '\0';
+        if (full) {
+            rule.name = "";
         }
 
-        bool marked = add && gets_mark(job, rule);
-        if (add &&
-            (marked || acl_is_subject(rule->principal) || acl_is(rule->principal, ACL_OIDC))) {
-            rc = check_level(job, STI_ACCESS_KAFKA_RULES, err);
-            if (rc != STI_OK) {
-                return rc;
-            }
+        const struct acl_rule *stored = acl_rule_find(job->state, &rule);
+        rc = add ? rule_add(job, &rule, stored, full, err) : rule_remove(job, &rule, stored, err);
+        if (rc != STI_OK) {
+            return rc;
         }
-
-        bool exists = acl_rule_find(job->state, rule) != NULL;
-        if (!add && !exists) {
-            return sti_err_set(err, STI_E_NOT_FOUND, "no rule %s %.60s to %s %s %.100s",
-                               rule->deny ? "forbids" : "allows", rule->principal,
-                               sti_operation_name(rule->operation),
-                               sti_resource_name(rule->resource), rule->name);
-        }
-
-        /* A wildcard or a subject is no valid user name, and needs no user. */
-        const char *user = rule->principal + ACL_KIND_LEN;
-        bool must_exist =
-            needs_user && acl_is(rule->principal, ACL_USER) && acl_user_check(user, NULL) == STI_OK;
-        if (must_exist && acl_user_find(job->state, user) == NULL) {
-            return sti_err_set(err, STI_E_NOT_FOUND,
-                               "user %s does not exist: create it first, or write Cert:NAME for a "
-                               "client certificate or Oidc:NAME for a JWT",
-                               user);
-        }
-
-        if (!exists) {
-            more++;
-        }
-
-        acl_rule_entry(rule, marked, entry);
-        if (add) {
-            job->change->add(job->change, entry);
-        } else {
-            job->change->remove(job->change, entry);
-        }
+        more += stored == NULL;
     }
 
     return check_entry_limit(job, more, err);
+}
+
+static void rules_list(const struct acl_job *job)
+{
+    for (uint32_t i = 0; i < job->state->rule_count; i++) {
+        struct sti_acl listed = job->state->rules[i].acl;
+        if (job->state->rules[i].full) {
+            listed.name = STI_ACL_FULL;
+        }
+        job->command->visit_acl(job->command->arg, &listed);
+    }
 }
 
 static int run(const struct acl_job *job, struct sti_err *err)
@@ -274,9 +364,7 @@ static int run(const struct acl_job *job, struct sti_err *err)
         }
         return STI_OK;
     case STI_ACCESS_LIST_ACLS:
-        for (uint32_t i = 0; i < state->rule_count; i++) {
-            command->visit_acl(command->arg, &state->rules[i].acl);
-        }
+        rules_list(job);
         return STI_OK;
     case STI_ACCESS_SET_VERIFIER:
     case STI_ACCESS_DELETE_VERIFIER:

@@ -142,7 +142,7 @@ static const char *const anonymous_words[] = {"refuse", "rules", "allow", NULL};
 #define CONF struct acl_conf
 static const struct sti_option *const options[] = {
     OPTION_ROW(CONF, "superusers", superusers, STRINGS,
-               "Who may do everything, and manage users and rules: names of users, "
+               "Who may do everything, and change users: names of users, "
                "\"Cert:NAME\" for client certificates, or \"Oidc:NAME\" with auth_oidc. Use "
                "the same list on all nodes.",
                .flags = STI_OPT_RELOADABLE),

@@ -5,6 +5,8 @@
  * 10,000. It reads a name only as far as the longest rule, because a listing checks all names.
  *
  * A rule from Kafka's API has a mark in its entry if it would otherwise allow more than in Kafka.
+ * Another mark makes a rule for the cluster full (STI_ACL_FULL). So an entry never changes its
+ * meaning.
  */
 #include <stdlib.h>
 
@@ -12,18 +14,21 @@
 #include "lib/base/hash.h"
 #include "lib/base/principal.h"
 
-#define MARK            "kafka"
 #define KAFKA_ANONYMOUS "User:ANONYMOUS"
 
 #define BIT(operation) (1u << STI_OP_##operation)
 #define CONFIGS        (BIT(DESCRIBE_CONFIGS) | BIT(ALTER_CONFIGS))
 
-enum { RULE_FIELDS = 5 }; /* after "rule", without the mark */
+enum { RULE_FIELDS = 5 }; /* after "rule", without a host and a mark */
+
+static const char *const marks[] = {
+    [ACL_MARK_NONE] = "", [ACL_MARK_KAFKA] = "kafka", [ACL_MARK_FULL] = STI_ACL_FULL};
 
 /* The operations that the matching rules allow and deny, one bit for each. */
 struct verdict {
     uint32_t allowed, denied;
     uint32_t denied_by_marked; /* the part of `denied` that comes from rules with the mark */
+    uint32_t allowed_by_full;  /* the part of `allowed` that comes from full rules */
 };
 
 static bool is_internal(int resource, const char *name)
@@ -70,12 +75,18 @@ static uint32_t kafka_operations(const struct sti_acl *rule)
 bool acl_rule_needs_mark(const struct sti_acl *rule)
 {
     if (rule->deny) { /* in Kafka these two also name clients that have no password */
-        return strcmp(rule->principal, ACL_USER "*") == 0 ||
-               strcmp(rule->principal, KAFKA_ANONYMOUS) == 0;
+        return principal_equals(rule->principal, ACL_USER "*") ||
+               principal_equals(rule->principal, KAFKA_ANONYMOUS);
     }
 
     bool has_settings = rule->resource != STI_RESOURCE_TRANSACTIONAL_ID;
     return (own_operations(rule) & ~kafka_operations(rule) & (has_settings ? ~0u : ~CONFIGS)) != 0;
+}
+
+bool acl_rule_can_be_full(const struct sti_acl *rule)
+{
+    return rule->resource == STI_RESOURCE_CLUSTER && !rule->deny &&
+           (1u << rule->operation & (BIT(ALTER) | BIT(DESCRIBE) | BIT(ALL))) != 0;
 }
 
 /* ---- checks and entries -------------------------------------------------------------------- */
@@ -115,9 +126,12 @@ static int name_check(const struct sti_acl *rule, struct sti_err *err)
     size_t len = 0;
 
     if (rule->resource == STI_RESOURCE_CLUSTER) {
-        return name[0] == '\0'
-                   ? STI_OK
-                   : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a rule for the cluster has no name");
+        if (name[0] == '\0' || (strcmp(name, STI_ACL_FULL) == 0 && acl_rule_can_be_full(rule))) {
+            return STI_OK;
+        }
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a rule for the cluster has no name; only one that allows alter, "
+                           "describe or all can be \"" STI_ACL_FULL "\"");
     }
 
     if (rule->resource == STI_RESOURCE_TOPIC) {
@@ -138,31 +152,29 @@ static int name_check(const struct sti_acl *rule, struct sti_err *err)
     return STI_OK;
 }
 
-int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
+/* The operations of each resource, besides those that all have. */
+static const uint32_t resource_operations[] = {
+    [STI_RESOURCE_CLUSTER] = BIT(ALTER) | BIT(CREATE) | BIT(CLUSTER_ACTION) | BIT(IDEMPOTENT_WRITE),
+    [STI_RESOURCE_TOPIC] = BIT(READ) | BIT(WRITE) | BIT(CREATE) | BIT(DELETE) | BIT(ALTER),
+    [STI_RESOURCE_GROUP] = BIT(READ) | BIT(DELETE),
+    [STI_RESOURCE_TRANSACTIONAL_ID] = BIT(WRITE) | BIT(DELETE)};
+
+bool acl_rule_fits_resource(const struct sti_acl *rule)
 {
-    static const uint32_t operations[] = {
-        [STI_RESOURCE_CLUSTER] =
-            BIT(ALTER) | BIT(CREATE) | BIT(CLUSTER_ACTION) | BIT(IDEMPOTENT_WRITE),
-        [STI_RESOURCE_TOPIC] = BIT(READ) | BIT(WRITE) | BIT(CREATE) | BIT(DELETE) | BIT(ALTER),
-        [STI_RESOURCE_GROUP] = BIT(READ) | BIT(DELETE),
-        [STI_RESOURCE_TRANSACTIONAL_ID] = BIT(WRITE) | BIT(DELETE)};
-    if ((uint32_t)rule->resource > STI_RESOURCE_TRANSACTIONAL_ID ||
-        operations[rule->resource] == 0) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "a rule needs a resource: topic, group, transactional id or cluster");
-    }
+    uint32_t valid = resource_operations[rule->resource] | BIT(DESCRIBE) | CONFIGS | BIT(ALL);
+    return (valid >> rule->operation & 1u) != 0;
+}
 
-    /* The range comes first, because a shift by 32 or more is undefined. */
-    uint32_t valid = operations[rule->resource] | BIT(DESCRIBE) | CONFIGS | BIT(ALL);
-    if ((uint32_t)rule->operation > STI_OP_IDEMPOTENT_WRITE ||
-        (valid >> rule->operation & 1u) == 0) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a %s has no operation \"%s\"",
-                           sti_resource_name(rule->resource), sti_operation_word(rule->operation));
-    }
+/* Validate the principal of a rule, without its host. */
+static int rule_principal_check(const struct sti_acl *rule, struct sti_err *err)
+{
+    char principal[STI_PRINCIPAL_MAX + 2]; /* one that is cut is still too long */
+    (void)snprintf(principal, sizeof principal, "%.*s", (int)principal_len(rule->principal),
+                   rule->principal);
 
-    if (acl_is_subject(rule->principal)) {
-        if (is_printable(rule->principal)) {
-            return name_check(rule, err);
+    if (acl_is_subject(principal)) {
+        if (is_printable(principal)) {
+            return STI_OK;
         }
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "the subject of a certificate must have at most %u printable "
@@ -170,18 +182,31 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
                            STI_PRINCIPAL_MAX - ACL_KIND_LEN);
     }
 
-    bool wildcard = strcmp(rule->principal, ACL_USER "*") == 0 ||
-                    strcmp(rule->principal, ACL_CERT "*") == 0 ||
-                    strcmp(rule->principal, ACL_OIDC "*") == 0 ||
-                    strcmp(rule->principal, STI_PRINCIPAL_ANONYMOUS) == 0;
-    if (!wildcard) {
-        int rc = acl_principal_check(rule->principal, err);
-        if (rc != STI_OK) {
-            return rc;
-        }
+    bool wildcard = strcmp(principal, ACL_USER "*") == 0 || strcmp(principal, ACL_CERT "*") == 0 ||
+                    strcmp(principal, ACL_OIDC "*") == 0 ||
+                    strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0;
+    return wildcard ? STI_OK : acl_principal_check(principal, err);
+}
+
+int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
+{
+    if ((uint32_t)rule->resource > STI_RESOURCE_TRANSACTIONAL_ID ||
+        resource_operations[rule->resource] == 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a rule needs a resource: topic, group, transactional id or cluster");
+    }
+    if (rule->operation < STI_OP_READ || rule->operation > STI_OP_IDEMPOTENT_WRITE) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a %s has no operation %d",
+                           sti_resource_name(rule->resource), rule->operation);
     }
 
-    return name_check(rule, err);
+    const char *host = principal_qualifier(rule->principal, NULL);
+    int rc = rule_principal_check(rule, err);
+    if (rc == STI_OK && host != NULL) {
+        rc = acl_host_parse(host, &(struct acl_address){0}, err);
+    }
+
+    return rc == STI_OK ? name_check(rule, err) : rc;
 }
 
 bool acl_rule_is_new(const struct sti_acl *rule)
@@ -199,20 +224,20 @@ bool acl_rule_is_new(const struct sti_acl *rule)
            creates_on_cluster;
 }
 
-void acl_rule_entry(const struct sti_acl *rule, bool marked, char entry[ACL_ENTRY_SIZE])
+void acl_rule_entry(const struct sti_acl *rule, enum acl_mark mark, char entry[ACL_ENTRY_SIZE])
 {
-    (void)snprintf(entry, ACL_ENTRY_SIZE, "rule\t%s\t%s\t%s\t%s\t%s%s", rule->principal,
+    (void)snprintf(entry, ACL_ENTRY_SIZE, "rule\t%s\t%s\t%s\t%s\t%s%s%s", rule->principal,
                    sti_resource_name(rule->resource), rule->name,
                    sti_operation_word(rule->operation), rule->deny ? "deny" : "allow",
-                   marked ? "\t" MARK : "");
+                   mark == ACL_MARK_NONE ? "" : "\t", marks[mark]);
 }
 
 /* ---- the table ----------------------------------------------------------------------------- */
 
 static const struct acl_rule **bucket_of(const struct acl_state *state, const struct sti_acl *rule)
 {
-    uint32_t hash = hash32_bytes(hash32_text(HASH32_INIT, rule->principal), rule->name,
-                                 strcspn(rule->name, "*"));
+    uint32_t hash = hash32_bytes(HASH32_INIT, rule->principal, principal_len(rule->principal));
+    hash = hash32_bytes(hash, rule->name, strcspn(rule->name, "*"));
     return &state->buckets[hash & state->bucket_mask];
 }
 
@@ -239,6 +264,12 @@ static struct acl_rule *rule_insert(struct acl_state *state, const struct sti_ac
     state->prefix_lens[rule->len] |= rule->prefix;
     state->rule_len_max = rule->len > state->rule_len_max ? rule->len : state->rule_len_max;
 
+    const char *host = principal_qualifier(acl->principal, NULL);
+    if (host != NULL) {
+        (void)acl_host_parse(host, &rule->host, NULL); /* the rule is valid */
+        rule->has_host = state->has_hosts = true;
+    }
+
     if (rule->acl.deny) {
         rule->next_deny = state->denies;
         state->denies = rule;
@@ -246,47 +277,80 @@ static struct acl_rule *rule_insert(struct acl_state *state, const struct sti_ac
     return rule;
 }
 
+static bool is_same_rule(const struct sti_acl *a, const struct sti_acl *b)
+{
+    return a->resource == b->resource && a->operation == b->operation && a->deny == b->deny &&
+           strcmp(a->principal, b->principal) == 0 && strcmp(a->name, b->name) == 0;
+}
+
+static const char *mark_word(int mark)
+{
+    return marks[mark];
+}
+
 bool acl_rule_parse(char *const *fields, int count, struct acl_state *state)
 {
-    bool marked = count == RULE_FIELDS + 1 && strcmp(fields[RULE_FIELDS], MARK) == 0;
-    if (count != RULE_FIELDS && !marked) {
+    const char *principal = fields[0];
+    int mark = number_of(mark_word, ACL_MARK_FULL, fields[count - 1]);
+
+    count -= mark != ACL_MARK_NONE;
+    if (count == RULE_FIELDS + 1) {
+        fields[0][strlen(principal)] = '\t'; /* the host is the qualifier of the principal */
+        fields++;
+    } else if (count != RULE_FIELDS) {
         return false;
     }
 
     const struct sti_acl acl = {
         .struct_size = sizeof acl,
-        .principal = fields[0],
+        .principal = principal,
         .resource = number_of(sti_resource_name, STI_RESOURCE_TRANSACTIONAL_ID, fields[1]),
         .name = fields[2],
         .operation = number_of(sti_operation_word, STI_OP_IDEMPOTENT_WRITE, fields[3]),
         .deny = strcmp(fields[4], "allow") != 0};
-    if (acl_rule_check(&acl, NULL) != STI_OK) {
+    if (acl_rule_check(&acl, NULL) != STI_OK ||
+        (mark == ACL_MARK_FULL && !acl_rule_can_be_full(&acl))) {
         return false;
     }
 
-    const struct acl_rule *found = acl_rule_find(state, &acl);
-    struct acl_rule *rule =
-        found != NULL ? &state->rules[found - state->rules] : rule_insert(state, &acl);
-    rule->kafka |= marked;
-    rule->own |= !marked;
+    /* The entries are sorted, so those of one rule follow each other. */
+    struct acl_rule *rule = state->rule_count == 0 ? NULL : &state->rules[state->rule_count - 1];
+    if (rule == NULL || !is_same_rule(&rule->acl, &acl)) {
+        rule = rule_insert(state, &acl);
+    }
+
+    rule->own |= mark == ACL_MARK_NONE;
+    rule->kafka |= mark == ACL_MARK_KAFKA;
+    rule->full |= mark == ACL_MARK_FULL;
     return true;
 }
 
 const struct acl_rule *acl_rule_find(const struct acl_state *state, const struct sti_acl *rule)
 {
     for (const struct acl_rule *at = *bucket_of(state, rule); at != NULL; at = at->next) {
-        if (at->acl.resource == rule->resource && at->acl.operation == rule->operation &&
-            at->acl.deny == rule->deny && strcmp(at->acl.principal, rule->principal) == 0 &&
-            strcmp(at->acl.name, rule->name) == 0) {
+        if (is_same_rule(&at->acl, rule)) {
             return at;
         }
     }
     return NULL;
 }
 
+uint32_t acl_host_rule_count(const struct acl_state *state, const struct sti_acl *rule)
+{
+    size_t len = principal_len(rule->principal) + 1;
+    uint32_t count = 0;
+
+    for (const struct acl_rule *at = *bucket_of(state, rule); at != NULL; at = at->next) {
+        count += at->has_host && strncmp(at->acl.principal, rule->principal, len) == 0 &&
+                 strcmp(at->acl.name, rule->name) == 0;
+    }
+    return count;
+}
+
 static int by_principal(const void *principal, const void *rule)
 {
-    return strcmp(principal, ((const struct acl_rule *)rule)->acl.principal);
+    const char *named = ((const struct acl_rule *)rule)->acl.principal;
+    return principal_equals(named, principal) ? 0 : strcmp(principal, named);
 }
 
 bool acl_has_rules(const struct acl_state *state, const char *principal)
@@ -297,11 +361,19 @@ bool acl_has_rules(const struct acl_state *state, const char *principal)
 
 /* ---- decisions ----------------------------------------------------------------------------- */
 
-static bool rule_matches(const struct acl_rule *rule, const char *principal, int resource,
-                         const char *name, size_t len)
+static bool rule_matches(const struct acl_rule *rule, const char *principal,
+                         const struct acl_address *address, int resource, const char *name,
+                         size_t len)
 {
-    return rule->acl.resource == resource && rule->len >= len &&
-           memcmp(rule->acl.name, name, len) == 0 && strcmp(rule->acl.principal, principal) == 0;
+    if (rule->acl.resource != resource || rule->len < len ||
+        memcmp(rule->acl.name, name, len) != 0) {
+        return false;
+    }
+
+    if (rule->has_host) {
+        return acl_host_applies(rule, address) && principal_equals(rule->acl.principal, principal);
+    }
+    return strcmp(rule->acl.principal, principal) == 0;
 }
 
 static void apply_rule(const struct acl_rule *rule, struct verdict *verdict)
@@ -314,12 +386,18 @@ static void apply_rule(const struct acl_rule *rule, struct verdict *verdict)
     } else {
         verdict->allowed |= rule->own ? bits : bits & kafka_operations(&rule->acl);
     }
+
+    if (rule->full) {
+        verdict->allowed_by_full |= kafka_operations(&rule->acl);
+        verdict->allowed |= verdict->allowed_by_full;
+    }
 }
 
 /* Add the rules of one principal to the verdict. For a topic prefix, an allow rule must cover all
  * topics with that prefix, while a deny rule needs to cover only one. */
-static void collect(const struct acl_state *state, const char *principal, int resource,
-                    const char *name, struct verdict *verdict)
+static void collect(const struct acl_state *state, const char *principal,
+                    const struct acl_address *address, int resource, const char *name,
+                    struct verdict *verdict)
 {
     bool wildcard = resource == STI_RESOURCE_TOPIC_PREFIX, internal = is_internal(resource, name);
     size_t name_len = strnlen(name, state->rule_len_max + 1);
@@ -335,7 +413,8 @@ static void collect(const struct acl_state *state, const char *principal, int re
             whole || state->prefix_lens[len] ? state->buckets[hash & state->bucket_mask] : NULL;
         for (; rule != NULL; rule = rule->next) {
             bool covers = rule->prefix ? rule->acl.deny || !internal : whole;
-            if (covers && rule->len == len && rule_matches(rule, principal, resource, name, len)) {
+            if (covers && rule->len == len &&
+                rule_matches(rule, principal, address, resource, name, len)) {
                 apply_rule(rule, verdict);
             }
         }
@@ -344,7 +423,7 @@ static void collect(const struct acl_state *state, const char *principal, int re
 
     for (const struct acl_rule *rule = state->denies; wildcard && rule != NULL;
          rule = rule->next_deny) {
-        if (rule_matches(rule, principal, resource, name, name_len) &&
+        if (rule_matches(rule, principal, address, resource, name, name_len) &&
             !is_internal(resource, rule->acl.name)) {
             apply_rule(rule, verdict);
         }
@@ -357,6 +436,7 @@ struct client {
     const char *all;     /* its wildcard, or NULL */
     const char *subject; /* of its certificate, or NULL */
     bool anonymous, has_password;
+    struct acl_address address; /* set only if a rule has a host */
 };
 
 static struct verdict verdict_of(const struct acl_state *state, const struct client *client,
@@ -364,19 +444,19 @@ static struct verdict verdict_of(const struct acl_state *state, const struct cli
 {
     struct verdict verdict = {0}, as_in_kafka = {0};
 
-    collect(state, client->principal, resource, name, &verdict);
+    collect(state, client->principal, &client->address, resource, name, &verdict);
     if (client->all != NULL) {
-        collect(state, client->all, resource, name, &verdict);
+        collect(state, client->all, &client->address, resource, name, &verdict);
     }
     if (client->subject != NULL) {
-        collect(state, client->subject, resource, name, &verdict);
+        collect(state, client->subject, &client->address, resource, name, &verdict);
     }
 
     /* In Kafka every client is a user, so a deny rule from there must also reach the others. */
     if (!client->has_password && state->denies != NULL) {
-        collect(state, ACL_USER "*", resource, name, &as_in_kafka);
+        collect(state, ACL_USER "*", &client->address, resource, name, &as_in_kafka);
         if (client->anonymous) {
-            collect(state, KAFKA_ANONYMOUS, resource, name, &as_in_kafka);
+            collect(state, KAFKA_ANONYMOUS, &client->address, resource, name, &as_in_kafka);
         }
     }
 
@@ -412,13 +492,22 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
         return STI_OK;
     }
 
+    /* No rule allows changing a user, because a superuser's password could then be replaced. */
+    bool needs_full = resource == STI_RESOURCE_ACL ||
+                      (resource == STI_RESOURCE_USER && operation == STI_OP_DESCRIBE);
+    if (needs_full) {
+        operation = operation == STI_OP_DESCRIBE ? STI_OP_DESCRIBE : STI_OP_ALTER;
+        resource = STI_RESOURCE_CLUSTER;
+        name = "";
+    }
+
     bool has_rules =
         resource >= STI_RESOURCE_CLUSTER &&
         (resource <= STI_RESOURCE_TOPIC_PREFIX || resource == STI_RESOURCE_TRANSACTIONAL_ID);
     if (!has_rules || bit_of(operation) == 0) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "only superusers may do this");
     }
-    if (anonymous && conf->anonymous == ACL_ANONYMOUS_ALLOW) {
+    if (anonymous && conf->anonymous == ACL_ANONYMOUS_ALLOW && !needs_full) {
         return STI_OK;
     }
 
@@ -447,6 +536,10 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
         is_cert || is_oidc || (anonymous && conf->anonymous == ACL_ANONYMOUS_RULES);
     struct verdict verdict = {0};
     struct acl_shard *shard = acl_lock(acl);
+    if (shard->state->has_hosts) {
+        client.address = acl_peer_address(request->peer);
+    }
+
     if (needs_no_user ||
         (is_user && acl_user_find(shard->state, principal + ACL_KIND_LEN) != NULL)) {
         verdict = verdict_of(shard->state, &client, resource, name);
@@ -465,6 +558,9 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
     }
     if ((verdict.allowed & bit_of(operation)) == 0) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule allows it");
+    }
+    if (needs_full && (verdict.allowed_by_full & bit_of(operation)) == 0) {
+        return sti_err_set(err, STI_E_PERMISSION_DENIED, "the rule for the cluster is not full");
     }
     return STI_OK;
 }

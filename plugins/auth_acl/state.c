@@ -5,7 +5,7 @@
 #include "auth_acl.h"
 #include "lib/base/xalloc.h"
 
-enum { FIELDS_MAX = 7, SALT_FIELDS = 2 };
+enum { FIELDS_MAX = 8, SALT_FIELDS = 2 };
 
 static void state_free(struct sti_shared *shared)
 {

@@ -258,6 +258,11 @@ static int subject_add(struct acl *acl, const struct sti_credentials *from, char
         return STI_OK; /* no rule can name it */
     }
 
+    /* Whoever manages rules could otherwise disconnect a superuser, or lock it out. */
+    if (acl_is_superuser(atomic_load(&acl->conf), principal)) {
+        return STI_OK;
+    }
+
     char *subject = stpcpy(named, ACL_USER);
     *(char *)mempcpy(subject, from->secret, from->secret_len) = '\0';
     struct acl_shard *shard = acl_lock(acl);

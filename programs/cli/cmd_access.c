@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "cli.h"
+#include "lib/base/principal.h"
 #include "lib/base/secret.h"
 #include "profile.h"
 
@@ -11,6 +12,8 @@ enum {
     OPT_NEW_PASSWORD,
     OPT_REPLACE,
     OPT_PRINCIPAL,
+    OPT_HOST,
+    OPT_FULL,
     OPT_ALLOW,
     OPT_DENY,
     OPT_RESOURCE /* + enum sti_admin_acl_resource */
@@ -240,21 +243,30 @@ static const char *operation_word(int number)
 static int print_acls(const struct cli *cli, const struct sti_admin_acl *acls, size_t count,
                       const char *principal)
 {
-    static const struct cli_column columns[] = {{"PRINCIPAL", "principal", CLI_COLUMN_CUT},
-                                                {"PERMISSION", "permission", 0},
-                                                {"OPERATION", "operation", 0},
-                                                {"RESOURCE", "resource", 0},
-                                                {"NAME", "name", CLI_COLUMN_CUT},
-                                                {NULL, NULL, 0}};
+    enum { HOST_COLUMN = 5 }; /* it ends the list, unless a rule has a host */
+    struct cli_column columns[] = {{"PRINCIPAL", "principal", CLI_COLUMN_CUT},
+                                   {"PERMISSION", "permission", 0},
+                                   {"OPERATION", "operation", 0},
+                                   {"RESOURCE", "resource", 0},
+                                   {"NAME", "name", CLI_COLUMN_CUT},
+                                   [HOST_COLUMN] = {NULL, "host", 0},
+                                   {NULL, NULL, 0}};
     json_t *rows = json_array();
 
     for (const struct sti_admin_acl *acl = acls; acl < acls + count; acl++) {
-        if (principal[0] == '\0' || strcmp(principal, acl->principal) == 0) {
-            json_t *rule =
-                json_pack("{s:s,s:s,s:s,s:s,s:s}", "principal", acl->principal, "permission",
-                          acl->deny ? "deny" : "allow", "operation", operation_word(acl->operation),
-                          "resource", resource_word(acl->resource), "name", acl->name);
-            json_array_append_new(rows, rule);
+        if (principal[0] != '\0' && !principal_equals(acl->principal, principal)) {
+            continue;
+        }
+
+        const char *host = principal_qualifier(acl->principal, NULL);
+        json_t *rule =
+            json_pack("{s:s%,s:s,s:s,s:s,s:s,s:s*}", "principal", acl->principal,
+                      principal_len(acl->principal), "permission", acl->deny ? "deny" : "allow",
+                      "operation", operation_word(acl->operation), "resource",
+                      resource_word(acl->resource), "name", acl->name, "host", host);
+        json_array_append_new(rows, rule);
+        if (host != NULL) {
+            columns[HOST_COLUMN].heading = "HOST";
         }
     }
 
@@ -275,6 +287,8 @@ static int parse_principal(const struct cli *cli, const char *text, char out[PRI
 /* The options of acl add and acl remove, and the resulting rules. */
 struct rules {
     char principal[PRINCIPAL_SIZE];
+    const char *host; /* NULL: all */
+    bool full;
     unsigned allowed, denied; /* a bit for each entry of `operations` */
     size_t resource_count, count;
     struct sti_admin_acl resources[RULES_MAX], acls[RULES_MAX];
@@ -359,6 +373,26 @@ static int rules_make(const struct cli *cli, struct rules *r)
                                       operation_words[ffs((int)(wanted & ~used)) - 1]);
 }
 
+/* Put --host into the principal, and --full into the name of the cluster. Returns CLI_CONTINUE or
+ * the exit status. */
+static int rules_qualify(const struct cli *cli, struct rules *r)
+{
+    if (r->host != NULL && strcmp(r->host, "*") != 0) {
+        size_t len = strlen(r->principal); /* the server refuses a text that fills the buffer */
+        (void)snprintf(r->principal + len, sizeof r->principal - len, "\t%s", r->host);
+    }
+
+    if (!r->full) {
+        return CLI_CONTINUE;
+    }
+    if (r->resource_count > 1 || r->resources[0].resource != STI_ADMIN_ACL_CLUSTER) {
+        return cli_usage(cli, "--full needs --cluster, and no other resource");
+    }
+
+    r->resources[0].name = STI_ACL_FULL;
+    return CLI_CONTINUE;
+}
+
 static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
 {
     int status = CLI_CONTINUE;
@@ -370,6 +404,12 @@ static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
 
         if (option == OPT_PRINCIPAL) {
             status = parse_principal(cli, optarg, r->principal);
+        } else if (option == OPT_HOST && r->host != NULL) {
+            status = cli_usage(cli, "--host can be given only once");
+        } else if (option == OPT_HOST) {
+            r->host = optarg;
+        } else if (option == OPT_FULL) {
+            r->full = true;
         } else if (option == OPT_ALLOW) {
             status = parse_operations(cli, "allow", optarg, &r->allowed);
         } else if (option == OPT_DENY) {
@@ -394,7 +434,8 @@ static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
         return cli_usage(cli, "--topic, --group, --transactional-id or --cluster is missing");
     }
 
-    return rules_make(cli, r);
+    status = rules_qualify(cli, r);
+    return status == CLI_CONTINUE ? rules_make(cli, r) : status;
 }
 
 /* Remove the rules one by one, and keep in `r` those that existed. */
@@ -471,6 +512,8 @@ static int run_acl_list(struct cli *cli, int argc, char **argv)
 /* ---- the commands ---- */
 
 #define SUPERUSERS_HELP "Only superusers may use this command.\n\n"
+#define MANAGERS_HELP   "This needs a superuser, or a full rule for alter on the cluster.\n\n"
+#define LISTS_HELP      "This needs a superuser, or a full rule for describe on the cluster.\n\n"
 #define RULES_HELP                                                                                 \
     "Each resource gets a rule for each of the operations that it has. " OPERATIONS_TEXT "\n\n"
 
@@ -512,8 +555,8 @@ const struct cli_command cli_user_delete = {
     run_user_delete, user_delete_options};
 
 const struct cli_command cli_user_list = {"user list", "list the users",
-                                          SUPERUSERS_HELP "Example:\n"
-                                                          "  streamit user list\n",
+                                          LISTS_HELP "Example:\n"
+                                                     "  streamit user list\n",
                                           run_user_list, NULL};
 
 /* clang-format off */
@@ -521,6 +564,8 @@ const struct cli_command cli_user_list = {"user list", "list the users",
     {"principal", "P", OPT_PRINCIPAL, \
      "User:NAME or just NAME; Cert:NAME for a client certificate; Oidc:NAME for a JWT; " \
      "'User:*', 'Cert:*' or 'Oidc:*' for all of them"}, \
+    {"host", "ADDRESS", OPT_HOST, \
+     "only for clients with this IP address, or in a subnet such as 10.0.0.0/8 (default: all)"}, \
     {"allow", "OPS", OPT_ALLOW, \
      "operations, with commas: read, write, create, delete, alter, describe, all; from Kafka also " \
      "describe_configs, alter_configs, idempotent_write, cluster_action"}, \
@@ -529,7 +574,10 @@ const struct cli_command cli_user_list = {"user list", "list the users",
     {"group", "G", OPT_RESOURCE + STI_ADMIN_ACL_GROUP, "a group, 'PREFIX*' or '*'; repeatable"}, \
     {"transactional-id", "ID", OPT_RESOURCE + STI_ADMIN_ACL_TRANSACTIONAL_ID, \
      "a transactional id, 'PREFIX*' or '*'; repeatable"}, \
-    {"cluster", NULL, OPT_RESOURCE + STI_ADMIN_ACL_CLUSTER, "the cluster itself"}
+    {"cluster", NULL, OPT_RESOURCE + STI_ADMIN_ACL_CLUSTER, "the cluster itself"}, \
+    {"full", NULL, OPT_FULL, \
+     "with --cluster, as in Kafka: alter also changes rules, and so can gain any right; describe " \
+     "also lists rules and users; all also creates topics"}
 /* clang-format on */
 static const struct cli_option acl_add_options[] = {
     RULE_OPTIONS,
@@ -547,7 +595,7 @@ const struct cli_command cli_acl_add = {
                "group. `alter-group` needs alter_configs on the group. Transactions also need "
                "write on their transactional id. A rule that allows "
                "any operation also allows describe. A rule with * does not allow "
-               "anything on internal topics (__consumer_offsets). " SUPERUSERS_HELP "Example:\n"
+               "anything on internal topics (__consumer_offsets). " MANAGERS_HELP "Example:\n"
                "  streamit acl add --principal alice --allow write --topic 'orders.*'\n"
                "  streamit acl add --principal alice --allow read --topic orders --group billing\n"
                "  streamit acl add --principal alice --allow write --transactional-id 'pay*'\n",
@@ -556,7 +604,7 @@ const struct cli_command cli_acl_add = {
 const struct cli_command cli_acl_remove = {
     "acl remove", "remove rules",
     RULES_HELP "Name the rules as `streamit acl list` shows them. If one does not exist, none is "
-               "removed, unless you give --if-exists. " SUPERUSERS_HELP "Example:\n"
+               "removed, unless you give --if-exists. " MANAGERS_HELP "Example:\n"
                "  streamit acl remove --principal alice --allow write --topic 'orders.*'\n",
     run_acl_change, acl_remove_options};
 
@@ -565,6 +613,6 @@ static const struct cli_option acl_list_options[] = {
     {0},
 };
 const struct cli_command cli_acl_list = {"acl list", "list the rules",
-                                         SUPERUSERS_HELP "Example:\n"
-                                                         "  streamit acl list --principal alice\n",
+                                         LISTS_HELP "Example:\n"
+                                                    "  streamit acl list --principal alice\n",
                                          run_acl_list, acl_list_options};

@@ -4,9 +4,10 @@
 #include <string.h>
 
 #include "cli.h"
+#include "lib/base/principal.h"
 #include "lib/base/units.h"
 
-enum { OPT_PRINCIPAL = CLI_OPT_OWN, OPT_CLIENT_ID, NAME_SIZE = 512 };
+enum { OPT_PRINCIPAL = CLI_OPT_OWN, OPT_CLIENT_ID, NAME_SIZE = 1024 };
 
 #define KEYS_TEXT                                                                                  \
     "producer_byte_rate, consumer_byte_rate, request_percentage or controller_mutation_rate"
@@ -18,6 +19,17 @@ static const char *const keys[STI_ADMIN_RATE_COUNT] = {
 static const char *type_of(const struct sti_admin_quota *quota)
 {
     return quota->of_client_id ? "client-id" : "principal";
+}
+
+/* Name the clients of a quota. Only a principal with a client ID has the key "client_id". */
+static json_t *clients_json(const struct sti_admin_quota *quota)
+{
+    const char *client_id = principal_qualifier(quota->name, NULL);
+    char name[NAME_SIZE];
+
+    (void)snprintf(name, sizeof name, "%.*s", (int)principal_len(quota->name), quota->name);
+    return json_pack("{s:s,s:o,s:o*}", "type", type_of(quota), "name", cli_json_name(name),
+                     "client_id", client_id == NULL ? NULL : cli_json_name(client_id));
 }
 
 /* A table would round a fraction, so it gets text. */
@@ -32,11 +44,13 @@ static json_t *rate_json(const struct cli *cli, double rate)
 
 static int run_list(struct cli *cli, int argc, char **argv)
 {
-    static const struct cli_column columns[] = {{"TYPE", "type", 0},
-                                                {"NAME", "name", CLI_COLUMN_CUT},
-                                                {"KEY", "key", 0},
-                                                {"VALUE", "value", 0},
-                                                {NULL, NULL, 0}};
+    enum { CLIENT_ID_COLUMN = 4 }; /* it ends the list, unless a principal has a client ID */
+    struct cli_column columns[] = {{"TYPE", "type", 0},
+                                   {"NAME", "name", CLI_COLUMN_CUT},
+                                   {"KEY", "key", 0},
+                                   {"VALUE", "value", 0},
+                                   [CLIENT_ID_COLUMN] = {NULL, "client_id", CLI_COLUMN_CUT},
+                                   {NULL, NULL, 0}};
     struct sti_admin_access *access;
     struct sti_err err;
     int status;
@@ -55,11 +69,15 @@ static int run_list(struct cli *cli, int argc, char **argv)
         const struct sti_admin_quota *quota = &access->quotas[i];
         for (size_t k = 0; k < STI_ADMIN_RATE_COUNT; k++) {
             if (quota->rates[k] > 0) {
-                json_array_append_new(rows,
-                                      json_pack("{s:s,s:o,s:s,s:o}", "type", type_of(quota), "name",
-                                                cli_json_name(quota->name), "key", keys[k], "value",
-                                                rate_json(cli, quota->rates[k])));
+                json_t *row = clients_json(quota);
+                json_object_set_new(row, "key", json_string(keys[k]));
+                json_object_set_new(row, "value", rate_json(cli, quota->rates[k]));
+                json_array_append_new(rows, row);
             }
+        }
+
+        if (principal_qualifier(quota->name, NULL) != NULL) {
+            columns[CLIENT_ID_COLUMN].heading = "CLIENT ID";
         }
     }
 
@@ -117,20 +135,34 @@ static int parse_rate(const struct cli *cli, char *text, double rates[STI_ADMIN_
                      of_bytes ? "500k or 10M" : "0.5 or 20", text);
 }
 
+/* Write the name of a quota. One of `principal` and `client_id` may be NULL. */
+static void name_format(const char *principal, const char *client_id, char name[NAME_SIZE])
+{
+    if (principal == NULL) {
+        (void)snprintf(name, NAME_SIZE, "%s", client_id);
+        return;
+    }
+
+    bool complete = strchr(principal, ':') != NULL || strcmp(principal, "*") == 0;
+    (void)snprintf(name, NAME_SIZE, "%s%s%s%s", complete ? "" : "User:", principal,
+                   client_id == NULL ? "" : "\t", client_id == NULL ? "" : client_id);
+}
+
 static int run_change(struct cli *cli, int argc, char **argv)
 {
     char name[NAME_SIZE] = ""; /* the server refuses a name that fills it */
     struct sti_admin_quota quota = {.name = name};
     struct sti_err err;
-    int status = CLI_CONTINUE, option, names = 0;
+    int status = CLI_CONTINUE, option;
+    const char *principal = NULL, *client_id = NULL;
 
     cli->arguments = STI_ADMIN_RATE_COUNT;
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
-        quota.of_client_id = option == OPT_CLIENT_ID;
-        bool complete =
-            quota.of_client_id || strchr(optarg, ':') != NULL || strcmp(optarg, "*") == 0;
-        (void)snprintf(name, sizeof name, "%s%s", complete ? "" : "User:", optarg);
-        names++;
+        const char **given = option == OPT_CLIENT_ID ? &client_id : &principal;
+        if (*given != NULL) {
+            return cli_usage(cli, "--principal and --for-client-id can each be given only once");
+        }
+        *given = optarg;
     }
 
     for (int i = optind; status == CLI_CONTINUE && i < argc; i++) {
@@ -140,13 +172,15 @@ static int run_change(struct cli *cli, int argc, char **argv)
     if (status != CLI_CONTINUE) {
         return status;
     }
-    if (names != 1) {
-        return cli_usage(cli, "expected one --principal or one --for-client-id");
+    if (principal == NULL && client_id == NULL) {
+        return cli_usage(cli, "expected --principal, --for-client-id or both");
     }
     if (optind == argc && cli->command == &cli_quota_set) {
         return cli_usage(cli, "expected KEY=VALUE, with the key " KEYS_TEXT);
     }
 
+    quota.of_client_id = principal == NULL;
+    name_format(principal, client_id, name);
     for (size_t k = 0; optind == argc && k < STI_ADMIN_RATE_COUNT; k++) {
         quota.rates[k] = STI_ADMIN_RATE_REMOVE;
     }
@@ -161,13 +195,14 @@ static int run_change(struct cli *cli, int argc, char **argv)
     }
 
     if (cli->json) {
-        cli_print_json(
-            json_pack("{s:s,s:o}", "type", type_of(&quota), "name", cli_json_name(name)));
+        cli_print_json(clients_json(&quota));
     } else {
+        const char *paired = principal_qualifier(name, "");
         cli_line(stdout,
-                 cli->command == &cli_quota_set ? "updated the quota of %s %s"
-                                                : "%s %s has no such stored quota now",
-                 type_of(&quota), name);
+                 cli->command == &cli_quota_set ? "updated the quota of %s %.*s%s%s"
+                                                : "%s %.*s%s%s has no such stored quota now",
+                 type_of(&quota), (int)principal_len(name), name,
+                 paired[0] == '\0' ? "" : " with client ID ", paired);
     }
 
     return CLI_OK;
@@ -179,7 +214,9 @@ static int run_change(struct cli *cli, int argc, char **argv)
      "User:NAME or just NAME; Cert:NAME for a client certificate; Oidc:NAME for a JWT; " \
      "'*' for each one without a rate " \
      "of its own"}, \
-    {"for-client-id", "ID", OPT_CLIENT_ID, "or a client ID, or '*'; client IDs can be faked"}
+    {"for-client-id", "ID", OPT_CLIENT_ID, \
+     "a client ID, or '*'; client IDs can be faked. With --principal, the rate replaces those " \
+     "of the principal and of the client ID"}
 /* clang-format on */
 static const struct cli_option set_options[] = {
     CLIENT_OPTIONS,

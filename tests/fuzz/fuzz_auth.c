@@ -36,9 +36,18 @@ static void on_user(void *arg, const char *name, bool superuser)
     FUZZ_EXPECT(arg == NULL && !superuser && acl_user_check(name, NULL) == STI_OK);
 }
 
+/* The plugin keeps STI_ACL_FULL as a mark, not as a name. */
+static bool is_stored(struct sti_acl rule)
+{
+    if (rule.resource == STI_RESOURCE_CLUSTER) {
+        rule.name = "";
+    }
+    return acl_rule_find(acl->shards[0].state, &rule) != NULL;
+}
+
 static void on_acl(void *arg, const struct sti_acl *rule)
 {
-    FUZZ_EXPECT(arg == NULL && acl_rule_find(acl->shards[0].state, rule) != NULL);
+    FUZZ_EXPECT(arg == NULL && is_stored(*rule));
 }
 
 static void manage(int what, const struct sti_acl *rule, const struct sti_verifier *verifier,
@@ -72,8 +81,7 @@ static void manage(int what, const struct sti_acl *rule, const struct sti_verifi
                     (what < STI_ACCESS_ADD_ACLS || what == STI_ACCESS_SET_VERIFIER
                          ? (acl_user_find(acl->shards[0].state, command.user) == NULL) ==
                                (what == STI_ACCESS_DELETE_USER)
-                         : (acl_rule_find(acl->shards[0].state, rule) != NULL) ==
-                               (what == STI_ACCESS_ADD_ACLS)));
+                         : is_stored(*rule) == (what == STI_ACCESS_ADD_ACLS)));
 
         free(bytes);
     }
@@ -128,10 +136,18 @@ static bool grants_in_kafka(const struct sti_acl *rule, int operation)
 }
 
 /* True if a rule is about this client, which is not anonymous. */
-static bool is_about(const struct acl_rule *rule, const char *principal)
+static bool is_about(const struct acl_rule *rule, const struct sti_request *request)
 {
-    char buffer[STI_PRINCIPAL_MAX + 1];
-    const char *named = rule->acl.principal, *subject = principal_subject(principal);
+    char buffer[STI_PRINCIPAL_MAX + 1], named[STI_PRINCIPAL_MAX + 1];
+    const char *principal = request->principal, *subject = principal_subject(principal);
+    const struct acl_address address = acl_peer_address(request->peer);
+
+    if (rule->has_host && !acl_host_applies(rule, &address)) {
+        return false;
+    }
+
+    (void)snprintf(named, sizeof named, "%.*s", (int)principal_len(rule->acl.principal),
+                   rule->acl.principal);
     if (acl_is_subject(named)) {
         return subject != NULL && strcmp(named + ACL_KIND_LEN, subject) == 0;
     }
@@ -140,28 +156,41 @@ static bool is_about(const struct acl_rule *rule, const char *principal)
            (rule->kafka && rule->acl.deny && strcmp(named, "User:*") == 0);
 }
 
-static void authorize(const struct sti_acl *ask)
+static void authorize(const struct sti_acl *ask, const char *peer)
 {
     const struct acl_state *state = acl->shards[0].state;
-    const struct sti_request request = {.principal = ask->principal};
+    const struct sti_request request = {.principal = ask->principal, .peer = peer};
     char buffer[STI_PRINCIPAL_MAX + 1];
     bool allowed = false, denied = false, creates_all = false, creates_none = false;
     bool got =
         acl_authorize(acl, &request, ask->operation, ask->resource, ask->name, NULL) == STI_OK;
 
+    bool describes = ask->operation == STI_OP_DESCRIBE;
+    bool needs_full =
+        ask->resource == STI_RESOURCE_ACL || (ask->resource == STI_RESOURCE_USER && describes);
+    const struct sti_acl of_cluster = {.principal = ask->principal,
+                                       .resource = STI_RESOURCE_CLUSTER,
+                                       .name = "",
+                                       .operation = describes ? STI_OP_DESCRIBE : STI_OP_ALTER};
+    if (needs_full) {
+        ask = &of_cluster;
+    }
+
     for (uint32_t i = 0; i < state->rule_count; i++) {
         const struct sti_acl *rule = &state->rules[i].acl;
-        if (rule->resource == ask->resource && is_about(&state->rules[i], ask->principal) &&
+        if (rule->resource == ask->resource && is_about(&state->rules[i], &request) &&
             matches(rule->name, ask->name)) {
             bool hidden = rule->resource == STI_RESOURCE_TOPIC &&
                           sti_topic_is_internal(ask->name) && strchr(rule->name, '*') != NULL;
             denied |= rule->deny && names(rule, ask->operation);
-            allowed |= !rule->deny && !hidden && grants(rule, ask->operation) &&
+            allowed |= state->rules[i].full && grants_in_kafka(rule, ask->operation);
+            allowed |= !needs_full && !rule->deny && !hidden && grants(rule, ask->operation) &&
                        (state->rules[i].own || grants_in_kafka(rule, ask->operation));
         }
 
-        if (rule->resource == STI_RESOURCE_CLUSTER && is_about(&state->rules[i], ask->principal)) {
+        if (rule->resource == STI_RESOURCE_CLUSTER && is_about(&state->rules[i], &request)) {
             creates_all |= !rule->deny && grants(rule, STI_OP_CREATE);
+            creates_all |= state->rules[i].full && rule->operation == STI_OP_ALL;
             creates_none |= rule->deny && names(rule, STI_OP_CREATE);
         }
     }
@@ -296,7 +325,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         if (what == TOKEN) {
             token(first, second, operation, resource);
         } else if (what == AUTHORIZE) {
-            authorize(&rule);
+            char *peer = first; /* it follows the principal, after a tab */
+            (void)strsep(&peer, "\t");
+            authorize(&rule, peer);
         } else if (what == CERTIFICATE) {
             (void)accepts("x509", first, 0);
         } else if (what == SCRAM) {
@@ -309,7 +340,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         } else {
             uint32_t flags = resource % 128u / 8u;
             manage(what, &rule, NULL,
-                   flags | ((flags & STI_ACCESS_NEW_ENTRIES) != 0 ? STI_ACCESS_KAFKA_RULES : 0));
+                   flags | ((flags & STI_ACCESS_NEW_ENTRIES) != 0
+                                ? STI_ACCESS_KAFKA_RULES | STI_ACCESS_SITE_RULES
+                                : 0));
         }
 
         free(first);

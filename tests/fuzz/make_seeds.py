@@ -517,6 +517,13 @@ def auth():
         "operations",
         b"\5\3\41Cert:*||\5\12\42Cert:c|t|\5\13\41Cert:c||\11\3\2Cert:c|u|\11\11\2Cert:c|t|\11\5\2Cert:c|t|\11\6\1Cert:c||",
     )
+    seed(
+        "auth",
+        "hosts",
+        b"\5\1\42Cert:c\t10.0.0.0/9|t|\5\1\342User:*\t0:0:0:0:0:0:0:1|t|\11\1\2Cert:c\t10.1.0.1:9|t|"
+        b"\11\1\2Cert:c\t[::1%1]:9|t|\11\1\2Cert:c|t|\6\1\42Cert:c\t10.0.0.0/9|t|",
+    )
+    seed("auth", "full", b"\5\10\141Cert:c||\5\5\41Cert:d|full|\11\3\6Cert:d||\11\3\2Cert:c|t|\7\0\0||\6\5\1Cert:d||")
     seed("auth", "verifier-entry", b"\13\0\0user\ta\t" + key + b"\tSCRAM-SHA-512:4096:00" + (b":" + key * 2) * 2)
     seed("auth", "rule-entry", b"\13\0\0rule\tUser:a\ttopic\tt*\twrite\tallow")
 

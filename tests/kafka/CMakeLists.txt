@@ -4,7 +4,7 @@ streamit_scripts(kafka connections metadata records record_clients topics offset
 streamit_scripts(kafka racks LABELS integration kafka slow)
 streamit_scripts(kafka queues LABELS integration kafka threads)
 streamit_scripts(kafka queue_failover LABELS integration kafka slow threads)
-streamit_scripts(kafka dead_letters queue_storage quorum LABELS integration kafka)
+streamit_scripts(kafka dead_letters queue_storage quorum site_rules LABELS integration kafka)
 streamit_scripts(kafka variables LABELS integration kafka deploy)
 streamit_test(kafka_mirror_standby LABELS integration kafka COMMAND test_standby.py)
 streamit_test(kafka_mirror_move LABELS integration kafka COMMAND test_mirror.py Move)

@@ -12,8 +12,9 @@ import kafka_queue
 import kafka_wire
 import record_batch
 from kafka_wire import Error
-from test_security import ALTER_CONFIGS, GROUP, READ, TOPIC, WRITE, Case, Refused, Wire, rule
+from test_security import ALTER_CONFIGS, DENY, GROUP, READ, TOPIC, WRITE, Case, Refused, Wire, rule
 
+EVES_HOST = "127.0.0.77"
 SETTINGS = {
     "share.auto.offset.reset": "earliest",
     "share.delivery.count.limit": 1,
@@ -24,9 +25,11 @@ SETTINGS = {
 
 class DeadLetters(Case, cluster.ClusterCase):
     def login(self, address, user="admin"):
+        source = (EVES_HOST, 0) if user == "eve" else None
+
         def attempt():
             try:
-                return self.enterContext(Wire(address)).login(user)
+                return self.enterContext(Wire(address, source_address=source)).login(user)
             except (Refused, kafka_wire.Closed):  # the node has not joined yet
                 return None
 
@@ -51,7 +54,8 @@ class DeadLetters(Case, cluster.ClusterCase):
         harness.until("the user is created", lambda: admin.set_user("eve") == Error.NONE)
         self.assertEqual(alter(), Error.GROUP_AUTHORIZATION_FAILED)
         self.assertEqual(
-            admin.create(rule(GROUP, "g", ALTER_CONFIGS), rule(TOPIC, "t", READ)), [Error.NONE, Error.NONE]
+            admin.create(rule(GROUP, "g", ALTER_CONFIGS), rule(TOPIC, "t", READ, host=EVES_HOST)),
+            [Error.NONE, Error.NONE],
         )
         harness.until("the new cluster takes the settings", lambda: alter() == Error.NONE)
         topics = [
@@ -77,7 +81,9 @@ class DeadLetters(Case, cluster.ClusterCase):
         self.assertIn("User:eve may not write", str(nodes[1].wait_log("queue_dead_letters_failed")))
         self.assertEqual(letters(), [])
 
-        self.assertEqual(admin.create(rule(TOPIC, "dead", WRITE)), [Error.NONE])
+        # Both nodes use the address that eve had, not that of the worker or of a node.
+        denial = rule(TOPIC, "dead", WRITE, host="127.0.0.1", permission=DENY)
+        self.assertEqual(admin.create(rule(TOPIC, "dead", WRITE, host=EVES_HOST), denial), [Error.NONE] * 2)
         harness.until("both dead letters", lambda: len(letters()) >= 2)
         for letter, (offset, message) in zip(
             letters(), ((0, "rejected by a worker"), (2, "share.delivery.count.limit was reached")), strict=True

@@ -147,7 +147,9 @@ class Wire(kafka_wire.Connection):
         components = [dict(zip(("entity_type", "match_type", "match"), part)) for part in components]
         answer = self.call("DescribeClientQuotas", version, components=components, strict=strict)
         return answer["error_code"] or {
-            tuple(row["entity"][0].values()): {value["key"]: value["value"] for value in row["values"]}
+            tuple(text for part in row["entity"] for text in part.values()): {
+                value["key"]: value["value"] for value in row["values"]
+            }
             for row in answer["entries"]
         }
 
@@ -577,18 +579,17 @@ class Acls(Case):
             )
             self.assertEqual(admin.rules(version), [])
         wrong = [
-            rule(TOPIC, "t", READ, host="10.0.0.1"),
+            *(rule(TOPIC, "t", READ, host=host) for host in ["", "10.*", "10.0.0.0/33", "a/8", "a\tb", "a" * 65]),
+            rule(TOPIC, "t", READ, principal="User:eve\t10.0.0.1"),
             rule(TOPIC, "t*", READ),
             rule(TOPIC, "", READ, PREFIXED),
             rule(TOPIC, "*", READ, PREFIXED),
             rule(CLUSTER, "other", ALL),
             rule(6, "t", DESCRIBE),
-            rule(TRANSACTIONAL_ID, "t", READ),
             rule(TOPIC, "t", ANY),
             rule(TOPIC, "t", -1),
             rule(TOPIC, "t", READ, MATCH),
             rule(TOPIC, "t", READ, principal="eve"),
-            rule(GROUP, "g", WRITE),
         ]
         self.assertEqual(
             admin.create(*wrong, *self.RULES), [Error.INVALID_REQUEST] * len(wrong) + [Error.NONE] * len(self.RULES)
@@ -628,7 +629,7 @@ class Acls(Case):
             (eve.rules(), eve.quotas(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)),
             (Error.CLUSTER_AUTHORIZATION_FAILED, {}, Error.CLUSTER_AUTHORIZATION_FAILED),
         )
-        admin.create(rule(CLUSTER, "kafka-cluster", ALL))
+        self.own("acl", "add", "--principal", "eve", "--allow", "all", "--cluster")
         self.assertEqual(
             (eve.rules(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)), (admin.rules(), Error.NONE)
         )
@@ -915,7 +916,9 @@ class KafkasMeaning(Case):
             (Error.NONE, True),
             "it keeps the rules, producer IDs and quota of Cert:app",
         )
-        self.assertEqual(admin.create(rule(TOPIC, "t", ALL, principal=subject, permission=DENY)), [Error.NONE])
+        admin.delete(acl_filter(principal=subject))
+        denial = rule(TOPIC, "t", ALL, principal=subject, host="127.0.0.1", permission=DENY)
+        self.assertEqual(admin.create(denial), [Error.NONE])
         self.assertEqual(
             [self.operations(self.connect(tls=ca.context(pair)), "t") for pair in (ours, theirs)],
             [set(), {WRITE, DESCRIBE}],
@@ -1008,7 +1011,8 @@ class OpenNode(Case):
         self.assertEqual(wire.set_quota({"client-id": None}, validate_only=True, producer_byte_rate=1), Error.NONE)
         for entity in [
             {},
-            {"user": "a", "client-id": "b"},
+            {"user": "a\tb"},
+            {"user": "a", "client-id": "b" * 256},
             {"ip": "127.0.0.1"},
             {"user": ""},
             {"client-id": "*"},
@@ -1039,6 +1043,7 @@ class OpenNode(Case):
             ],
             [{}, {}, Error.UNSUPPORTED_VERSION],
         )
+        self.assertEqual(wire.set_quota({"user": None}, producer_byte_rate=None), Error.NONE)  # it comes first
         harness.until("the partition", lambda: wire.produce() == (Error.NONE, 0))
         code, delay_ms = self.connect(client_id="slow").produce(size=100000)
         self.assertEqual((code, delay_ms > 0), (Error.NONE, True))

@@ -296,6 +296,23 @@ class Wire(Case):
         self.assertTrue(next(fetching).partitions[0].batches)
         return requests, lambda: [outcome(run) for run in (producing.__next__, fetching.__next__, waiting.result)]
 
+    def test_rules_for_a_host(self):
+        node, admin, eve = self.populated()
+
+        def answers():
+            return eve.code("DescribeCluster"), self.get(node, "/console/topic?name=secret", "eve")[0]
+
+        for host, deny, expected in [
+            ("127.0.0.2", False, (DENIED, 403)),
+            ("127.0.0.0/30", False, ("OK", 200)),
+            ("127.0.0.2", True, ("OK", 200)),
+            ("127.0.0.1", True, (DENIED, 403)),
+        ]:
+            resources = ("cluster", ""), ("topic", "secret")
+            admin.call("AddAcls", acls=[rule(f"User:eve\t{host}", "describe", *what, deny) for what in resources])
+            self.assertEqual(answers(), expected, host)
+        self.assertTrue(self.audit(node, result="done", name="deny User:eve from 127.0.0.1 describe topic secret"))
+
     def test_idle_streams_of_a_deleted_user_end(self):
         _, admin, eve = self.populated()
         _, ends = self.streams(eve)

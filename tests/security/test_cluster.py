@@ -73,7 +73,9 @@ class Cluster(Case, cluster.ClusterCase):
         admin = self.caller(nodes.start()[1])
         harness.until("the superuser can log in", lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
         admin.login("admin").call("CreateUser", name="eve", password=PASSWORD)
-        admin.call("AddAcls", acls=[rule("User:eve", "read", "topic", "t"), rule("User:eve", "read", "group", "g")])
+        admin.call(
+            "AddAcls", acls=[rule("User:eve\t127.0.0.1", "read", *what) for what in (("topic", "t"), ("group", "g"))]
+        )
         harness.until(
             "three nodes are up", lambda: sum(node.state == 0 for node in admin.call("DescribeCluster").nodes) == 3
         )

@@ -104,7 +104,7 @@ class Commands(Case):
             ({"name": name, "request_percentage": 1}, "matches nobody") for name in ("", "alice", "User:", "User:*")
         ]
         with Client(node) as client:
-            for fields, text in [*wrong, ({"name": "User:a\tb"}, "control characters")]:
+            for fields, text in [*wrong, ({"name": "User:a\tb\tc"}, "control characters")]:
                 with self.assertRaises(grpc.RpcError) as caught:
                     client.api.AlterQuota(pb.Quota(**{"name": "*", **fields}), timeout=harness.WAIT_S)
                 self.assertRegex(caught.exception.details(), f"^INVALID_ARGUMENT: .*{text}")

@@ -79,6 +79,7 @@ struct group_search {
 /* The last client for which the topics of a subscription were authorized, and with which rules. */
 struct group_allowance {
     uint64_t rules, client_key;
+    uint32_t address; /* of struct origin */
     int operation;
 };
 

@@ -234,11 +234,12 @@ static int authorize_again(struct group_shard *shard, struct group_member *membe
     const struct sti_request request = group_member_request(member);
     const struct group_allowance now = {.rules = group_rules_version(shard->broker),
                                         .client_key = client_key_of(&request),
+                                        .address = origin_of(request.peer).address,
                                         .operation = member->kafka ? STI_OP_DESCRIBE : STI_OP_READ};
 
-    /* The members of one client that share a subscription need only one check. */
+    /* The members of one client and host that share a subscription need only one check. */
     bool is_known = s->allowed.rules == now.rules && s->allowed.client_key == now.client_key &&
-                    s->allowed.operation == now.operation;
+                    s->allowed.address == now.address && s->allowed.operation == now.operation;
 
     if (!is_known && group_slice_is_over(shard)) {
         return STI_E_THROTTLED;

@@ -11,9 +11,10 @@ extern "C" {
 
 /* ---- users and their rights ---------------------------------------------------------------------
  *
- * Except for sti_admin_login, only superusers may call these functions; other users get
- * STI_E_PERMISSION_DENIED. STI_E_UNSUPPORTED means that the node has no auth plugin that manages
- * users. Of the changes, only sti_admin_add_acls is retried after an unknown outcome.
+ * Only superusers may change users. The lists and the changes of rules also take a full rule for
+ * the cluster (struct sti_admin_acl). Other users get STI_E_PERMISSION_DENIED. STI_E_UNSUPPORTED
+ * means that the node has no auth plugin that manages users. Of the changes, only
+ * sti_admin_add_acls is retried after an unknown outcome.
  *
  * Quotas differ: they need no auth plugin, the rights alter_configs and describe_configs of the
  * cluster are enough, and a change is retried. */
@@ -67,7 +68,11 @@ enum sti_admin_acl_operation {
     STI_ADMIN_ACL_IDEMPOTENT_WRITE = 11 /* stored for Kafka's tools, without effect */
 };
 
-/* A rule. An operation is allowed if a rule allows it and no rule denies it. */
+/* A rule. An operation is allowed if a rule allows it and no rule denies it.
+ *
+ * A tab and an IP address or subnet may follow the principal: "User:alice\t10.0.0.0/8". The rule
+ * then applies only to that host. A rule for the cluster may have the name "full": ALTER then also
+ * allows changing rules, DESCRIBE listing rules and users, and ALL creating topics. */
 struct sti_admin_acl {
     const char *principal; /* "User:NAME", "Cert:NAME" or "Oidc:NAME"; NAME may be "*" */
     const char *name;      /* of the resource, "PREFIX*" or "*"; "" for the cluster */
@@ -102,7 +107,7 @@ enum sti_admin_rate {
 };
 #define STI_ADMIN_RATE_REMOVE (-1.0)
 
-/* A quota that is stored in the cluster. */
+/* A quota that is stored in the cluster. A tab and a client ID or "*" may follow a principal. */
 struct sti_admin_quota {
     const char *name;  /* a principal ("User:alice"); "*": each one that has no rate of its own */
     bool of_client_id; /* `name` is a client ID */

@@ -1,4 +1,4 @@
-/* test_rules.c -- decisions about names that are as long as the longest rule, or longer.
+/* test_rules.c -- decisions about hosts, and names that are as long as the longest rule, or longer.
  * tests/fuzz/fuzz_auth.c compares all other decisions with a linear search. */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -12,7 +12,8 @@
 
 #include "auth_acl.h"
 
-static const struct acl_conf conf;
+static const char *const root = "Cert:root";
+static const struct acl_conf conf = {.superusers = {1, &root}};
 static struct acl acl = {.conf = &conf};
 
 static int setup(void **state)
@@ -72,11 +73,77 @@ static void test_the_rest_of_a_long_name_is_not_read(void **state)
     assert_int_equal(munmap(pages, 2 * page), 0);
 }
 
+/* Load one rule for a host, and test whether it decides a request from `peer`. */
+static bool applies(const char *host, bool deny, const char *peer)
+{
+    char entry[ACL_ENTRY_SIZE];
+    const char *const entries[] = {entry, "rule\tCert:app\ttopic\tt\twrite\tallow"};
+    const struct sti_request request = {.principal = "Cert:app", .peer = peer};
+
+    (void)snprintf(entry, sizeof entry, "rule\tCert:app\t%s\ttopic\tt\twrite\t%s", host,
+                   deny ? "deny" : "allow");
+    assert_int_equal(acl_load(&acl, 2, entries, deny ? 2 : 1, NULL), STI_OK);
+
+    int rc = acl_authorize(&acl, &request, STI_OP_WRITE, STI_RESOURCE_TOPIC, "t", NULL);
+    return (rc == STI_OK) != deny;
+}
+
+static void test_hosts_are_compared_as_addresses(void **state)
+{
+    static const struct {
+        const char *host, *peer;
+        bool applies;
+    } cases[] = {{"10.0.0.1", "10.0.0.1:9", true},
+                 {"10.0.0.1", "10.0.0.11:9", false},
+                 {"10.0.0.1", "[::ffff:10.0.0.1]:9", true},
+                 {"0:0:0:0:0:0:0:1", "[::1]:9", true},
+                 {"0:0:0:0:0:0:0:1", "[::2]:9", false},
+                 {"fe80:0:0:0:0:0:0:A%eth0", "[fe80::a%252]:9", true},
+                 {"10.0.16.0/20", "10.0.31.255:9", true},
+                 {"10.0.16.0/20", "10.0.32.0:9", false},
+                 {"2001:db8::/32", "[2001:db8:1::1]:9", true},
+                 {"::/0", "10.0.0.1:9", false},
+                 {"localhost", "127.0.0.1:9", false},
+                 {"localhost", "", false}};
+    (void)state;
+
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        assert_int_equal(applies(cases[i].host, false, cases[i].peer), cases[i].applies);
+        assert_int_equal(applies(cases[i].host, true, cases[i].peer), cases[i].applies);
+    }
+}
+
+static void test_a_client_without_an_address_gets_only_denials(void **state)
+{
+    (void)state;
+    assert_true(applies("10.0.0.1", true, ""));
+    assert_false(applies("0.0.0.0/0", false, ""));
+}
+
+static void test_no_rule_changes_the_principal_of_a_superuser(void **state)
+{
+    const char *const entry = "rule\tUser:CN=root\ttopic\tt\twrite\tdeny";
+    const struct sti_credentials from = {.mechanism = "x509",
+                                         .identity = "root",
+                                         .secret = "CN=root",
+                                         .secret_len = 7,
+                                         .encrypted = true};
+    char principal[STI_PRINCIPAL_MAX + 1];
+    (void)state;
+
+    assert_int_equal(acl_load(&acl, 3, &entry, 1, NULL), STI_OK);
+    assert_int_equal(acl_authenticate(&acl, &from, principal, sizeof principal, NULL), STI_OK);
+    assert_string_equal(principal, root);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_the_longest_rules_apply),
         cmocka_unit_test(test_the_rest_of_a_long_name_is_not_read),
+        cmocka_unit_test(test_hosts_are_compared_as_addresses),
+        cmocka_unit_test(test_a_client_without_an_address_gets_only_denials),
+        cmocka_unit_test(test_no_rule_changes_the_principal_of_a_superuser),
     };
     return cmocka_run_group_tests(tests, setup, teardown);
 }

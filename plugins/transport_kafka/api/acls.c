@@ -1,13 +1,14 @@
 /* acls.c -- CreateAcls, DescribeAcls and DeleteAcls.
  *
  * Kafka's literal name x is the rule's name x, its prefixed name x is "x*", and the literal "*" is
- * "*". The cluster is called "kafka-cluster". Rules have no host, which Kafka writes as "*".
+ * "*". The cluster is called "kafka-cluster". A host other than "*" follows the principal.
  */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #include "access_call.h"
+#include "lib/base/principal.h"
 
 #define CLUSTER_NAME "kafka-cluster"
 #define COUNT(array) ((int)(sizeof(array) / sizeof *(array)))
@@ -81,8 +82,8 @@ static const char *rule_read(struct kafka_access *access,
         !is_between(from->permission_type, DENY, ALLOW) || !known_operation) {
         return "the pattern type, the operation or the permission type is not supported";
     }
-    if (strcmp(from->host, "*") != 0) {
-        return "rules for single hosts are not supported: the host must be *";
+    if (principal_qualifier(from->principal, NULL) != NULL) {
+        return "a principal must not have control characters";
     }
 
     if (from->resource_type == CLUSTER && (prefixed || strcmp(name, CLUSTER_NAME) != 0)) {
@@ -101,9 +102,14 @@ static const char *rule_read(struct kafka_access *access,
         name = kafka_access_text(access, "", name, "*");
     }
 
+    const char *principal = from->principal;
+    if (strcmp(from->host, "*") != 0) {
+        principal = kafka_access_text(access, principal, "\t", from->host);
+    }
+
     *out = (struct sti_acl){.struct_size = sizeof *out,
                             .resource = resources[from->resource_type],
-                            .principal = from->principal,
+                            .principal = principal,
                             .name = name,
                             .operation = operations[from->operation],
                             .deny = from->permission_type == DENY};
@@ -206,15 +212,14 @@ static bool filter_read(const struct kafka_delete_acls_request_filters *from,
         return false;
     }
 
-    bool names_host = from->host_filter != NULL && strcmp(from->host_filter, "*") != 0;
-    bool unknown_operation = from->operation != ANY && operations[from->operation] == 0;
-    if (names_host || unknown_operation) {
-        return true; /* no rule has such a host or operation */
+    if (from->operation != ANY && operations[from->operation] == 0) {
+        return true; /* no rule has such an operation */
     }
 
     out->resources =
         from->resource_type_filter == ANY ? ~0u : 1u << resources[from->resource_type_filter];
     out->principal = from->principal_filter;
+    out->host = from->host_filter;
     out->name = from->resource_name_filter;
     out->match = matches[from->pattern_type_filter];
     out->operation = operations[from->operation];
@@ -241,14 +246,18 @@ static void on_found(void *arg, uint32_t filter, const struct sti_acl *acl)
     const char *name = acl->resource == STI_RESOURCE_CLUSTER
                            ? CLUSTER_NAME
                            : net_arena_strndup(&access->request->arena, acl->name, len - prefixed);
-    access->no_memory |= name == NULL;
+    const char *principal =
+        net_arena_strndup(&access->request->arena, acl->principal, principal_len(acl->principal));
+    const char *host = principal_qualifier(acl->principal, NULL);
+
+    access->no_memory |= name == NULL || principal == NULL;
     found->filter = filter;
     found->acl = (struct kafka_delete_acls_response_matching_acls){
         .resource_type = number_of(resources, COUNT(resources), acl->resource),
         .resource_name = name,
         .pattern_type = prefixed ? PREFIXED : LITERAL,
-        .principal = kafka_access_text(access, "", acl->principal, ""),
-        .host = "*",
+        .principal = principal,
+        .host = host == NULL ? "*" : kafka_access_text(access, "", host, ""),
         .operation = number_of(operations, COUNT(operations), acl->operation),
         .permission_type = acl->deny ? DENY : ALLOW};
 }

@@ -1,11 +1,12 @@
 /* quotas.c -- DescribeClientQuotas and AlterClientQuotas, for the quotas stored in the cluster.
  *
- * An entity is one user or one client ID. Kafka's default entity has no name, and is "*" in the
+ * An entity is a user, a client ID, or both. Kafka's default has no name, and is "*" in the
  * broker. The user "alice" is the principal "User:alice"; "Cert:app" and "Oidc:app" stay as is.
  */
 #include <string.h>
 
 #include "access_call.h"
+#include "lib/base/principal.h"
 
 #define USER        "user"
 #define CLIENT_ID   "client-id"
@@ -61,26 +62,44 @@ static int16_t filter_check(const struct kafka_describe_client_quotas_request *b
     return KAFKA_NONE;
 }
 
-/* @param name  NULL: the default */
-static bool filter_matches(const struct kafka_describe_client_quotas_request *body,
-                           const char *type, const char *name)
-{
-    /* A quota has exactly one entity, so no filter with several components matches it. */
-    if (body->components_count != 1) {
-        return body->components_count == 0 && !body->strict;
-    }
+/* The user or the client ID of a quota. */
+struct entity_part {
+    const char *type;
+    const char *name; /* NULL: the default */
+};
 
-    const struct kafka_describe_client_quotas_request_components *part = body->components;
-    if (strcmp(part->entity_type, type) != 0) {
+static struct entity_part part_of(const char *type, const char *name)
+{
+    return (struct entity_part){type, strcmp(name, "*") == 0 ? NULL : name};
+}
+
+static bool
+component_matches(const struct kafka_describe_client_quotas_request_components *component,
+                  const struct entity_part *part)
+{
+    if (strcmp(component->entity_type, part->type) != 0) {
         return false;
     }
-    if (part->match_type == MATCH_ANY) {
+    if (component->match_type == MATCH_ANY) {
         return true;
     }
-    if (name == NULL) {
-        return part->match == NULL;
+    if (part->name == NULL) {
+        return component->match == NULL;
     }
-    return part->match != NULL && strcmp(part->match, name) == 0;
+    return component->match != NULL && strcmp(component->match, part->name) == 0;
+}
+
+/* Each component must match a part. A strict filter allows no further part. */
+static bool filter_matches(const struct kafka_describe_client_quotas_request *body,
+                           const struct entity_part *parts, uint32_t count)
+{
+    uint32_t matched = 0;
+    for (uint32_t c = 0; c < body->components_count; c++) {
+        for (uint32_t p = 0; p < count; p++) {
+            matched += component_matches(&body->components[c], &parts[p]);
+        }
+    }
+    return matched == body->components_count && (!body->strict || matched == count);
 }
 
 static void value_add(struct kafka_describe_client_quotas_response_entries *entry, const char *key,
@@ -95,28 +114,43 @@ static void value_add(struct kafka_describe_client_quotas_response_entries *entr
 static void on_quota(void *arg, const struct sti_quota *quota)
 {
     struct kafka_access *access = arg;
-    const char *type = quota->of_client_id ? CLIENT_ID : USER, *name = quota->name;
-    if (strcmp(name, "*") == 0) {
-        name = NULL;
-    } else if (!quota->of_client_id && starts_with(name, USER_PREFIX)) {
-        name += strlen(USER_PREFIX);
+    char user[STI_PRINCIPAL_MAX + 1];
+    struct entity_part parts[2];
+    uint32_t count = 0;
+
+    if (!quota->of_client_id) {
+        const char *name =
+            quota->name + (starts_with(quota->name, USER_PREFIX) ? strlen(USER_PREFIX) : 0);
+        (void)snprintf(user, sizeof user, "%.*s", (int)principal_len(name), name);
+        parts[count++] = part_of(USER, user);
+    }
+
+    const char *client_id =
+        quota->of_client_id ? quota->name : principal_qualifier(quota->name, NULL);
+    if (client_id != NULL) {
+        parts[count++] = part_of(CLIENT_ID, client_id);
     }
 
     struct kafka_describe_client_quotas_response_entries *entry =
-        filter_matches(access->request->body, type, name)
+        filter_matches(access->request->body, parts, count)
             ? kafka_access_entry(access, sizeof *entry)
             : NULL;
     if (entry == NULL) {
         return;
     }
 
-    entry->entity = kafka_access_alloc(access, 1, sizeof *entry->entity);
+    entry->entity = kafka_access_alloc(access, count, sizeof *entry->entity);
     entry->values = kafka_access_alloc(access, RATES, sizeof *entry->values);
 
     if (!access->no_memory) {
-        entry->entity_count = 1;
-        entry->entity->entity_type = type;
-        entry->entity->entity_name = name == NULL ? NULL : kafka_access_text(access, "", name, "");
+        entry->entity_count = count;
+        for (uint32_t i = 0; i < count; i++) {
+            const char *name = parts[i].name;
+            entry->entity[i].entity_type = parts[i].type;
+            entry->entity[i].entity_name =
+                name == NULL ? NULL : kafka_access_text(access, "", name, "");
+        }
+
         value_add(entry, keys[PRODUCE_RATE], (double)quota->produce_bytes_per_s);
         value_add(entry, keys[FETCH_RATE], (double)quota->fetch_bytes_per_s);
 
@@ -174,24 +208,38 @@ static const char *entity_read(struct kafka_access *access,
                                const struct kafka_alter_client_quotas_request_entries *entry,
                                struct sti_quota *out)
 {
-    const char *type = entry->entity_count == 1 ? entry->entity->entity_type : "";
-    out->of_client_id = strcmp(type, CLIENT_ID) == 0;
-    if (!out->of_client_id && strcmp(type, USER) != 0) {
-        return "a quota must be for one " USER " or for one " CLIENT_ID;
+    static const char wrong_types[] = "a quota must be for a " USER ", a " CLIENT_ID " or both";
+    const char *user = NULL, *client_id = NULL;
+
+    for (uint32_t i = 0; i < entry->entity_count; i++) {
+        const char *type = entry->entity[i].entity_type, *name = entry->entity[i].entity_name;
+        if (name == NULL) {
+            name = "*";
+        } else if (name[0] == '\0' || strcmp(name, "*") == 0 || strchr(name, '\t') != NULL) {
+            return "the name must not be empty or *, or have control characters";
+        }
+
+        if (user == NULL && strcmp(type, USER) == 0) {
+            user = name;
+        } else if (client_id == NULL && strcmp(type, CLIENT_ID) == 0) {
+            client_id = name;
+        } else {
+            return wrong_types;
+        }
     }
 
-    const char *name = entry->entity->entity_name;
-    if (name != NULL && (name[0] == '\0' || strcmp(name, "*") == 0)) {
-        return "the name must not be empty or *";
+    if (user == NULL) {
+        out->of_client_id = true;
+        out->name = client_id;
+        return client_id == NULL ? wrong_types : NULL;
     }
 
-    /* Kafka names the default with null, and a user without the kind of its principal. */
-    if (name == NULL) {
-        out->name = "*";
-    } else if (out->of_client_id || starts_with(name, "Cert:") || starts_with(name, "Oidc:")) {
-        out->name = name;
-    } else {
-        out->name = kafka_access_text(access, USER_PREFIX, name, "");
+    /* Kafka names a user without the kind of its principal. */
+    bool is_complete =
+        strcmp(user, "*") == 0 || starts_with(user, "Cert:") || starts_with(user, "Oidc:");
+    out->name = is_complete ? user : kafka_access_text(access, USER_PREFIX, user, "");
+    if (out->name != NULL && client_id != NULL) {
+        out->name = kafka_access_text(access, out->name, "\t", client_id);
     }
     return NULL;
 }
@@ -271,7 +319,8 @@ static void alter_one(struct kafka_request *request, uint32_t i)
 
     state->result = result;
     access->command.quota = &state->quota;
-    access->command.flags = body->validate_only ? STI_ACCESS_VALIDATE_ONLY : 0;
+    access->command.flags =
+        STI_ACCESS_FROM_KAFKA | (body->validate_only ? STI_ACCESS_VALIDATE_ONLY : 0);
     kafka_access_run(access, STI_ACCESS_SET_QUOTA, on_altered);
 }
 

@@ -71,7 +71,7 @@ extern "C" {
 
 #define STI_AUTH_ID    "streamit.auth"
 #define STI_AUTH_MAJOR 0
-#define STI_AUTH_MINOR 6
+#define STI_AUTH_MINOR 7
 /* The oldest minor that is compatible with this header. Major 0 allows any change. */
 #define STI_AUTH_MINOR_MIN 5
 
@@ -170,7 +170,12 @@ struct sti_exchange {
  * on a topic or group, or ALTER of the cluster, also allows DESCRIBE. A rule that allows CREATE on
  * the cluster allows it for all topics. A name with * allows nothing on internal topics
  * (sti_topic_is_internal). A rule that was added with STI_ACCESS_FROM_KAFKA implies only what it
- * does in Kafka. */
+ * does in Kafka.
+ *
+ * Since 0.7, a tab and a host may follow the principal: "User:alice\t10.0.0.7". The rule then
+ * applies to requests whose `peer` has that address. If a request has no address, such a rule
+ * applies if it denies. A rule for the cluster may have the name STI_ACL_FULL. A plugin must refuse
+ * the forms that it does not implement. */
 struct sti_acl {
     uint32_t struct_size;
     int32_t resource;      /* STI_RESOURCE_CLUSTER, _TOPIC, _GROUP or _TRANSACTIONAL_ID */
@@ -179,6 +184,10 @@ struct sti_acl {
     int32_t operation;     /* enum sti_operation */
     bool deny;
 };
+
+/* With this name, ALTER of the cluster also allows changing rules, DESCRIBE listing rules and
+ * users, and ALL creating topics. With and without the name it is the same rule. */
+#define STI_ACL_FULL "full"
 
 enum sti_acl_match {
     STI_MATCH_ANY = 0,     /* rules with this name or this prefix */
@@ -191,11 +200,12 @@ enum sti_acl_match {
 struct sti_acl_filter {
     uint32_t struct_size;
     uint32_t resources;    /* a bit (1u << STI_RESOURCE_*) for each kind to select */
-    const char *principal; /* NULL: any */
+    const char *principal; /* without a host; NULL: any */
     const char *name;      /* NULL: any; it is ignored for rules about the cluster */
     int32_t match;         /* enum sti_acl_match */
     int32_t operation;     /* 0: any */
     bool allow, deny;      /* select the rules that allow, and those that deny */
+    const char *host;      /* since 0.7. NULL: any; "*": the rules without a host */
 };
 
 /* What is stored of a password for one SCRAM mechanism (RFC 5802). */
@@ -209,7 +219,8 @@ struct sti_verifier {
 
 #define STI_QUOTA_KEEP (-1)
 
-/* A quota that is stored in the cluster. */
+/* A quota that is stored in the cluster. Since 0.7, a tab and a client ID may follow the name of a
+ * principal: "User:alice\texport". Each of the two may be "*". */
 struct sti_quota {
     uint32_t struct_size;
     bool of_client_id; /* `name` is a client ID, not a principal */
@@ -249,11 +260,14 @@ enum sti_access_operation {
  * verifiers, quotas and more kinds of rules. Without it, a command that needs such an entry fails
  * with STI_E_UNSUPPORTED. */
 #define STI_ACCESS_NEW_ENTRIES 0x4u
-/* ADD_ACLS: the rules come from Kafka's API, and must allow no more than they do in Kafka. */
+/* ADD_ACLS: the rules come from Kafka's API, and must allow no more than they do in Kafka.
+ * SET_QUOTA: a new quota of a client ID applies only to principals without a stored rate. */
 #define STI_ACCESS_FROM_KAFKA 0x8u
 /* Set by the broker, like STI_ACCESS_NEW_ENTRIES: entries may have such rules, and rules that name
  * the subject of a certificate or "Oidc:NAME". */
 #define STI_ACCESS_KAFKA_RULES 0x10u
+/* Since 0.7. Likewise: rules may have a host, STI_ACL_FULL, and any operation on any resource. */
+#define STI_ACCESS_SITE_RULES 0x20u
 
 /* A command about users or rules. Its values come from a client and have not been checked. */
 struct sti_access_command {

@@ -105,7 +105,6 @@ ACCEPTED = [
     ("WriteTxnMarkers", r"(old epoch|again): .* StreamIt 48", "Without one the error is INVALID_TXN_STATE"),
     ("WriteTxnMarkers", r"commit: .* StreamIt 42", "A commit gets INVALID_REQUEST"),
     ("SaslAuthenticate", r"without a handshake: connection: Kafka closed", SPECIFIC),
-    ("CreateAcls", r"host: .*error_code: Kafka 0, StreamIt 42", "INVALID_REQUEST for a host"),
     (
         "CreateAcls",
         r"(any \w+|match): .*error_code: Kafka -1, StreamIt 42|unknown operation: connection: Kafka closed",
@@ -115,5 +114,4 @@ ACCEPTED = [
     ("DescribeAcls", r"unknown operation: error_code: Kafka 0, StreamIt 42", "A filter with an unknown operation"),
     ("DeleteAcls", r"unknown type: connection: Kafka closed", SPECIFIC),
     ("DescribeUserScramCredentials", r"no rights.*results\[\]: Kafka an item", "not repeated for each user"),
-    ("AlterClientQuotas", r"pair: .*error_code: Kafka 0, StreamIt 42", "the rest gets INVALID_REQUEST"),
 ]

@@ -2,6 +2,7 @@
 #include <math.h>
 #include <string.h>
 
+#include "lib/base/principal.h"
 #include "rpc.h"
 #include "streamit/v1/streamit.pb-c.h"
 
@@ -217,9 +218,10 @@ static int quota_read(const Streamit__V1__Quota *from, struct sti_quota *out, st
 
     /* A quota for a malformed principal would silently have no effect. One that is already stored
      * can still be removed. */
-    const char *colon = strchr(from->name, ':');
-    bool names_principal = colon != NULL && colon[1] != '\0' && strcmp(colon, ":*") != 0;
-    bool can_match = from->of_client_id || strcmp(from->name, "*") == 0 || names_principal;
+    const char *colon = memchr(from->name, ':', principal_len(from->name));
+    bool names_principal =
+        colon != NULL && !principal_equals(colon, ":") && !principal_equals(colon, ":*");
+    bool can_match = from->of_client_id || principal_equals(from->name, "*") || names_principal;
     if (!removes_only && !can_match) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "principal \"%.100s\" matches nobody: write User:NAME, Cert:NAME or *",

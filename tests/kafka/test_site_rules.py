@@ -1,0 +1,189 @@
+#!/usr/bin/python3
+"""What a Kafka site brings along: rules for hosts, full rules for the cluster, and quotas of a user's client ID."""
+
+from test_security import Case, acl_filter, rule  # first: it sets the path
+from test_security import ALL, ALTER, CLUSTER, DENY, DESCRIBE, GROUP, PRODUCE_RATE, READ, TOPIC, WRITE
+
+import harness
+from kafka_wire import Error
+
+HERE, THERE = "127.0.0.1", "127.0.0.2"
+REFUSED = Error.CLUSTER_AUTHORIZATION_FAILED
+FAST = 1 << 30
+
+
+def on_cluster(operation, **fields):
+    return rule(CLUSTER, "kafka-cluster", operation, **fields)
+
+
+def create_topic(wire, name, **fields):
+    topics = [{"name": name, "num_partitions": 1, "replication_factor": 1}]
+    return wire.call("CreateTopics", 5, topics=topics, timeout_ms=600000, **fields)["topics"][0]["error_code"]
+
+
+class Site(Case):
+    def begin(self, *sets, **options):
+        self.start(*sets, **options)
+        self.root = self.admin()
+        self.assertEqual([self.root.set_user("eve"), create_topic(self.root, "t")], [Error.NONE] * 2)
+
+    def add(self, *rules):
+        self.assertEqual(self.root.create(*rules), [Error.NONE] * len(rules))
+
+    def limit(self, entity, rate):
+        self.assertEqual(self.root.set_quota(entity, producer_byte_rate=rate), Error.NONE)
+
+    def eve(self, host=HERE, **options):
+        return self.connect(source_address=(host, 0), **options).login("eve")
+
+    def is_slowed(self, client_id):
+        code, delay_ms = self.eve(client_id=client_id).produce(size=10000)
+        self.assertEqual(code, Error.NONE)
+        return delay_ms > 0
+
+    def powers(self, wire):
+        """What a client may do of the things that only a full rule allows."""
+        results = {
+            "add": wire.create(rule(TOPIC, "x", READ)) == [Error.NONE],
+            "remove": wire.delete(acl_filter(name="x")) != [REFUSED],
+            "list": wire.users() != REFUSED,
+            "create": create_topic(wire, "new", validate_only=True) == Error.NONE,
+        }
+        return {name for name, allowed in results.items() if allowed}
+
+    def test_rules_for_hosts(self):
+        def writers():
+            return [host for host in (HERE, THERE) if self.eve(host).produce()[0] == Error.NONE]
+
+        self.begin()
+        rules = [rule(TOPIC, "t", WRITE, host=host) for host in (THERE, "0:0:0:0:0:0:0:1", "localhost", "topic")]
+        rules.append(rule(GROUP, "g", WRITE))  # Kafka stores it, although a group has no such operation
+        self.add(*rules)
+        self.assertEqual((writers(), self.root.rules(principal="User:eve")), ([THERE], sorted(rules)))
+
+        everywhere, denial = rule(TOPIC, "t", WRITE), rule(
+            TOPIC, "*", ALL, principal="User:*", host=THERE, permission=DENY
+        )
+        self.add(everywhere, denial)
+        self.assertEqual(writers(), [HERE])
+        self.assertEqual(
+            self.root.delete(acl_filter(TOPIC, host="*"), acl_filter(host=THERE, name="*")), [[everywhere], [denial]]
+        )
+        self.assertEqual(writers(), [THERE])
+
+        line = "--principal eve --allow write --topic t --host".split()
+        self.own("acl", "add", *line, HERE)
+        self.own("acl", "remove", *line, THERE)
+        self.assertEqual(writers(), [HERE])
+        self.assertRegex(
+            self.own("acl", "list", "--principal", "eve").out, rf"User:eve +allow +write +topic +t +{HERE}\n"
+        )
+        self.assertIn("not an IP address", self.own("acl", "add", *line, "alpha", status=1).err)
+        self.own("user", "delete", "eve")
+        self.assertEqual(self.root.rules(), [])
+
+        many = [rule(TOPIC, "t", READ, host=f"::{i:x}") for i in range(4001)]
+        self.add(*many[1:])
+        self.assertEqual(self.root.create(many[0]), [Error.POLICY_VIOLATION])
+
+    def test_only_the_members_of_a_denied_host_are_removed(self):
+        def join(host, group):
+            fields = {"subscribed_topic_names": ["t"], "rebalance_timeout_ms": 600000, "topic_partitions": []}
+            wire = self.eve(host)
+            wire.call("FindCoordinator", 3, key=group)
+            return wire.call("ConsumerGroupHeartbeat", 1, group_id=group, member_id=host, **fields)["error_code"]
+
+        def members(group):
+            (described,) = self.root.call("ConsumerGroupDescribe", 0, group_ids=[group])["groups"]
+            return [member["member_id"] for member in described["members"]]
+
+        self.begin("broker.offsets_partitions=1", "broker.group_session_timeout_ms=600000")
+        self.add(rule(TOPIC, "t", READ), rule(GROUP, "*", READ))
+        for group, denied in ("g", (GROUP, "g")), ("h", (TOPIC, "t")):
+            for host in HERE, THERE:
+                harness.until("the member has joined", lambda: join(host, group) == Error.NONE)
+            self.add(rule(*denied, ALL, host=THERE, permission=DENY))
+            harness.until("one member is left", lambda: members(group) == [HERE])
+
+    def test_full_rules_for_the_cluster(self):
+        self.begin("plugins.auth_acl.anonymous=allow")
+        eve = self.eve()
+        self.assertEqual(self.powers(self.connect()), {"create"})
+        for rules, powers in [
+            ([on_cluster(DESCRIBE)], {"list"}),
+            ([on_cluster(ALTER)], {"add", "remove", "list"}),
+            ([on_cluster(ALL, host=THERE)], set()),
+            ([on_cluster(ALL), on_cluster(ALTER, host=HERE, permission=DENY)], {"list", "create"}),
+            ([on_cluster(ALL)], {"add", "remove", "list", "create"}),
+        ]:
+            self.root.delete(acl_filter())
+            self.add(*rules)
+            self.assertEqual((self.powers(eve), self.root.rules()), (powers, sorted(rules)))
+
+        # She can neither become the superuser nor lock it out.
+        self.assertEqual([eve.set_user("admin"), eve.set_user("new")], [REFUSED] * 2)
+        self.assertEqual(eve.create(on_cluster(ALL, principal="User:admin", permission=DENY)), [Error.NONE])
+        login = ["--allow-plaintext", "--user", "eve", "--password-file", self.path("password")]
+        self.assertRegex(
+            self.cli(self.host, "acl", "list", options=login).out, r"User:eve +allow +all +cluster +full\n"
+        )
+        self.own("acl", "remove", "--principal", "eve", "--allow", "all", "--cluster")
+        self.assertEqual(self.powers(eve), set())
+
+    def test_quotas_of_a_user_with_a_client_id(self):
+        self.begin()
+        self.add(rule(TOPIC, "t", WRITE))
+        self.limit({"client-id": None}, 1)
+        self.limit({"user": "eve"}, FAST)
+        self.limit({"client-id": "slow", "user": "eve"}, 2)
+        self.own("quota", "set", "--principal", "*", "--for-client-id", "*", "producer_byte_rate=3")
+        self.assertEqual([self.is_slowed("other"), self.is_slowed("slow")], [False, True])
+
+        alone, pair = {("user", "eve"): {PRODUCE_RATE: FAST}}, {("user", "eve", "client-id", "slow"): {PRODUCE_RATE: 2}}
+        named, default, every = ("user", 0, "eve"), ("user", 1, None), ("client-id", 2, None)
+        self.assertEqual(self.root.quotas(named), {**alone, **pair})
+        self.assertEqual(self.root.quotas(named, strict=True), alone)
+        self.assertEqual(self.root.quotas(every, named, strict=True), pair)
+        self.assertEqual(self.root.quotas(default), {("user", None, "client-id", None): {PRODUCE_RATE: 3}})
+
+        self.own("quota", "remove", "--principal", "eve")
+        self.assertRegex(self.own("quota", "list").out, r"principal +User:eve +producer_byte_rate +2 +slow\n")
+        self.own("quota", "remove", "--principal", "eve", "--for-client-id", "slow")
+        self.assertEqual(self.root.quotas(named), {})
+
+    def test_an_upgrade_allows_nothing_more(self):
+        def load():
+            self.add(rule(TOPIC, "t", WRITE), *(on_cluster(operation) for operation in (ALL, ALTER, DESCRIBE)))
+            self.limit({"client-id": None}, 1)
+            self.limit({"user": "eve"}, FAST)
+
+        def new_forms():
+            pair = self.root.set_quota({"user": "bob", "client-id": "c"}, producer_byte_rate=1)
+            return {
+                pair,
+                *self.root.create(rule(TOPIC, "t", READ, host=HERE)),
+                *self.root.create(rule(GROUP, "g", WRITE)),
+            }
+
+        self.begin(level=5)
+        load()
+        if "full" in self.own("acl", "list").out:
+            self.skipTest("only a build with fault points can run at an older level")
+        self.host.stop()
+        self.host.daemon, self.host.prefix = harness.DAEMON, []
+        self.host.start()
+        self.root = self.admin()
+
+        widen = "acl add --principal eve --allow alter --cluster --full".split()
+        self.assertEqual(new_forms(), {Error.UNSUPPORTED_VERSION})
+        self.assertIn("finalize-upgrade", self.own(*widen, status=1).err)
+
+        self.own("cluster", "finalize-upgrade")
+        load()  # as a tool does that keeps the rules in a file
+        self.assertEqual((new_forms(), self.powers(self.eve()), self.is_slowed("c")), ({Error.NONE}, set(), True))
+        self.own(*widen)
+        self.assertEqual(self.powers(self.eve()), {"add", "remove", "list"})
+
+
+if __name__ == "__main__":
+    harness.main()
