@@ -440,6 +440,15 @@ static uint32_t bucket_wait_ms(const struct bucket *b, enum quota_kind kind)
     return (uint32_t)((b->entity->full_ns[kind] - b->window_ns - b->now_ns) / 1000000u + 1u);
 }
 
+/* How long the bucket stays overdrawn. A delayed client is served even if it is still empty. */
+static uint32_t bucket_delay_ms(const struct bucket *b, enum quota_kind kind)
+{
+    if (!bucket_empty(b, kind)) {
+        return 0;
+    }
+    return (uint32_t)howmany(b->entity->full_ns[kind] - b->window_ns - b->now_ns, 1000000u);
+}
+
 static double amount_per_s(const struct bucket *b, enum quota_kind kind)
 {
     return b->entity->rate[kind] * (kind == QUOTA_TIME ? US_PER_PERCENT : 1);
@@ -560,7 +569,8 @@ uint32_t quota_charge(struct quota *q, const struct sti_request *request, enum q
 
         struct quota_refusal refusal;
         bucket_use(&b, kind, amount);
-        uint32_t ms = bucket_wait_ms(&b, kind);
+        uint32_t ms =
+            sti_request_delays(request) ? bucket_delay_ms(&b, kind) : bucket_wait_ms(&b, kind);
 
         /* A transport mutes a client that is far over its time, even if it makes no call. */
         bool acts = sti_request_delays(request) ? ms > 0 && delay_raise(request, ms)

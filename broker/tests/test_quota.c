@@ -120,11 +120,11 @@ static void test_time(void **state)
     a.flags = STI_REQUEST_DELAY;
     a.delay_ms = &delay_ms;
     assert_int_equal(quota_charge(&b->q, &a, QUOTA_TIME, 99000, S), 0);
-    assert_int_equal(quota_charge(&b->q, &a, QUOTA_TIME, 21000, S), 201);
-    assert_int_equal(delay_ms, 201);
+    assert_int_equal(quota_charge(&b->q, &a, QUOTA_TIME, 21000, S), 200);
+    assert_int_equal(delay_ms, 200);
     assert_int_equal(test_host_logged(b->th, "quota_exceeded"), 1);
     assert_int_equal(quota_charge(&b->q, &a, QUOTA_TIME, UINT32_MAX, S),
-                     QUOTA_TIME_THROTTLE_MAX_MS + 1);
+                     QUOTA_TIME_THROTTLE_MAX_MS);
 
     bench_free(b);
 }
