@@ -371,6 +371,7 @@ struct listing {
     uint32_t count, capacity;
     size_t text_len; /* of the names */
     struct group_charge charge;
+    bool sees_all; /* the caller needs no right on each group */
 };
 
 static int by_name(const void *a, const void *b)
@@ -481,8 +482,8 @@ static void list_add(struct listing *list, const struct consumer_group *group)
 static void list_visit(struct listing *list, const struct consumer_group *group,
                        struct buffer *names)
 {
-    if (!broker_is_authorized(list->broker, list->call->request, STI_OP_DESCRIBE,
-                              STI_RESOURCE_GROUP, group->name)) {
+    if (!list->sees_all && !broker_is_authorized(list->broker, list->call->request, STI_OP_DESCRIBE,
+                                                 STI_RESOURCE_GROUP, group->name)) {
         return;
     }
 
@@ -532,6 +533,12 @@ static void list_shard(struct listing *list, struct group_shard *shard)
     struct group_view *view = view_of(shard, list->call->request);
     struct buffer names = {.len = 0};
     uint64_t checked = view == NULL ? 0 : view->serial;
+
+    /* In Kafka, DESCRIBE of the cluster lists all groups. Here that needs a full rule for it, which
+     * is also the right to list rules. */
+    list->sees_all = broker_managed_auth(list->broker) != NULL &&
+                     broker_is_authorized(list->broker, list->call->request, STI_OP_DESCRIBE,
+                                          STI_RESOURCE_ACL, "");
 
     /* The view names the groups that this client could see last time. Only those and the groups
      * created since then need a check. */

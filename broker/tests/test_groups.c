@@ -878,7 +878,7 @@ static int hide_groups(void *self, const struct sti_request *request, int operat
     bool hidden = strcmp(request->principal, "User:bob") == 0 && resource == STI_RESOURCE_GROUP &&
                   name[0] == hidden_letter && request->peer[0] == '\0';
     hidden_checks += hidden;
-    return hidden ? STI_E_PERMISSION_DENIED : STI_OK;
+    return hidden || resource == STI_RESOURCE_ACL ? STI_E_PERMISSION_DENIED : STI_OK;
 }
 
 static uint32_t listed_by(struct fixture *fix, const char *principal, const char *peer)

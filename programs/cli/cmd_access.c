@@ -577,7 +577,7 @@ const struct cli_command cli_user_list = {"user list", "list the users",
     {"cluster", NULL, OPT_RESOURCE + STI_ADMIN_ACL_CLUSTER, "the cluster itself"}, \
     {"full", NULL, OPT_FULL, \
      "with --cluster, as in Kafka: alter also changes rules, and so can gain any right; describe " \
-     "also lists rules and users; all also creates topics"}
+     "also lists rules, users and groups; all also creates topics"}
 /* clang-format on */
 static const struct cli_option acl_add_options[] = {
     RULE_OPTIONS,

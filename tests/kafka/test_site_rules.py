@@ -130,6 +130,18 @@ class Site(Case):
         self.own("acl", "remove", "--principal", "eve", "--allow", "all", "--cluster")
         self.assertEqual(self.powers(eve), set())
 
+    def test_a_full_rule_lists_all_groups(self):
+        def commit():
+            self.root.call("FindCoordinator", 3, key="g")
+            answer = self.root.call("OffsetCommit", 8, group_id="g", topics=[{"name": "t", "partitions": [{}]}])
+            return answer["topics"][0]["partitions"][0]["error_code"]
+
+        self.begin("broker.offsets_partitions=1")
+        harness.until("the group exists", lambda: commit() == Error.NONE)
+        for options, groups in ([], []), (["--full"], ["g"]):
+            self.own("acl", "add", "--principal", "eve", "--allow", "describe", "--cluster", *options)
+            self.assertEqual([row["group_id"] for row in self.eve().call("ListGroups", 4)["groups"]], groups)
+
     def test_quotas_of_a_user_with_a_client_id(self):
         self.begin()
         self.add(rule(TOPIC, "t", WRITE))
