@@ -349,7 +349,7 @@ class Limits(Case):
         for connection, (api, version, fields) in zip(connections, calls):
             connection.send(api, version, **fields)
         for connection, call in zip(connections, calls):
-            self.assertNotRegex(str(connection.receive()), "'error_code': [^0]", call)
+            self.assertNotRegex(str(connection.receive()), r"'error_code': (?!NONE\b)", call)
 
     def test_a_produce_without_acks_that_waits_for_a_quota_survives_a_reset(self):
         with open(self.path("node.cfg"), "wb") as file:
