@@ -292,6 +292,18 @@ class ConsumerGroups(Case):
                 \A\d\w+\b\z \pL\p{Lu}+\x{74}+\x74\164""".split():
             self.assertEqual(m.join(subscribed_topic_regex=right), Error.NONE, right)
 
+    def test_the_session_timeout_of_a_group_is_shown_with_its_sources(self):
+        key = "consumer.session.timeout.ms"
+        self.start()
+        self.cli_admin("alter-group", "g", "--config", f"{key}=700000")
+
+        group = {"resource_type": 32, "resource_name": "g", "configuration_keys": [key]}
+        (result,) = self.wire.call("DescribeConfigs", 4, resources=[group], include_synonyms=True)["results"]
+        self.assertEqual(
+            [(row["name"], row["value"]) for row in result["configs"][0]["synonyms"]],
+            [(key, "700000"), (f"group.{key}", "600000"), (f"group.{key}", "45000")],
+        )
+
     def test_rights(self):
         self.start_secured(("read", "group", "g"), ("describe", "topic", "t"), t=1, secret=1)
         m = Member(self, "m")

@@ -56,8 +56,8 @@ const struct kafka_config_name kafka_config_names[] = {
     {NULL, NULL, 0, 0}};
 
 const struct kafka_config_name kafka_group_config_names[] = {
-    {"consumer.heartbeat.interval.ms", NULL, KAFKA_CONFIG_INT, 0},
-    {"consumer.session.timeout.ms", NULL, KAFKA_CONFIG_INT, 0},
+    {"consumer.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms", KAFKA_CONFIG_INT, 0},
+    {"consumer.session.timeout.ms", "group.consumer.session.timeout.ms", KAFKA_CONFIG_INT, 0},
     {"errors.deadletterqueue.copy.record.enable", NULL, KAFKA_CONFIG_BOOLEAN, 0},
     {"errors.deadletterqueue.topic.name", NULL, KAFKA_CONFIG_STRING, 0},
     {"share.auto.offset.reset", NULL, KAFKA_CONFIG_STRING, 0},

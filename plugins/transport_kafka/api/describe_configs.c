@@ -158,6 +158,7 @@ static void visit_group_setting(void *arg, const struct sti_topic_config *config
     struct presentation as = {
         .name = config->key, .type = KAFKA_CONFIG_INT, .source = config->source};
     if (name != NULL) {
+        as.inherited_name = name->broker;
         as.type = name->type;
     }
     setting_add(arg, config, as);
