@@ -376,7 +376,7 @@ int broker_check_last_known(struct broker *broker, struct sti_err *err);
  * receives the error of broker_check_metadata_current. */
 enum sti_freshness broker_metadata_freshness(struct broker *broker, struct sti_err *err);
 /* Returns the node that a client should try for a partition, or -1. That is the leader. But if
- * replicas may have taken over without this node's knowledge, half of the calls return one of them.
+ * replicas may have taken over without this node's knowledge, it is one of them half of the time.
  * See decisions/replication.md#without-a-quorum.
  * @param may_read  the client may want only acknowledged records. Otherwise this node does not name
  *                  itself while it may have been replaced. */

@@ -929,6 +929,39 @@ enum sti_freshness broker_metadata_freshness(struct broker *broker, struct sti_e
     return is_stale ? STI_METADATA_STALE : STI_METADATA_LAST_KNOWN;
 }
 
+/* For how long a guess stays the same. No usual retry interval of a client is a multiple of it. */
+enum { GUESS_TURN_MS = 1300 };
+
+struct voters {
+    int32_t ids[CATALOG_REPLICATION_MAX];
+    uint32_t count;
+};
+
+static void collect_voter(void *arg, const struct sti_metadata_member *member)
+{
+    struct voters *voters = arg;
+    if (member->voter && voters->count < CATALOG_REPLICATION_MAX) {
+        voters->ids[voters->count++] = member->node_id;
+    }
+}
+
+/* True if most voters respond, and have no newer cluster state. No leader has changed then: the
+ * election of a controller is only slow. */
+static bool most_voters_confirm(struct broker *broker)
+{
+    const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
+    struct voters voters = {.count = 0};
+    if (STI_IFACE_HAS(metadata, members)) {
+        (void)metadata->members(broker->metadata.self, collect_voter, &voters);
+    }
+
+    uint32_t confirming = 0;
+    for (uint32_t i = 0; i < voters.count; i++) {
+        confirming += broker_confirm_leadership(broker, &voters.ids[i], 1);
+    }
+    return 2 * confirming > voters.count;
+}
+
 int32_t broker_guess_leader(struct broker *broker, const struct catalog_partition *partition,
                             bool may_read)
 {
@@ -949,17 +982,17 @@ int32_t broker_guess_leader(struct broker *broker, const struct catalog_partitio
     }
     catalog_unref(image);
 
-    if (count == 0) {
+    if (count == 0 || most_voters_confirm(broker)) {
         return partition->leader;
     }
 
-    /* In a fixed order, a client with a regular pattern of requests could always get the same. */
-    uint32_t choice;
-    broker->host->random(broker->host->ctx, &choice, sizeof choice);
-
-    bool leader_may_serve = may_read || partition->leader != broker->host->node->node_id;
-    choice %= leader_may_serve ? 2 * count : count;
-    return choice < count ? candidates[choice] : partition->leader;
+    /* librdkafka stays at the wrong node if a leader changes and changes back within milliseconds.
+     * So the clock chooses, and responses of the same moment agree, also those of other nodes. */
+    uint64_t turn = (uint64_t)sti_now_ms(broker->host) / GUESS_TURN_MS;
+    if (!may_read && partition->leader == broker->host->node->node_id) {
+        return candidates[turn % count];
+    }
+    return turn % 2 == 0 ? partition->leader : candidates[turn / 2 % count];
 }
 
 uint64_t broker_registered_for_us(struct broker *broker, const struct catalog_node *node)

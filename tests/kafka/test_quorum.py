@@ -1,8 +1,10 @@
 #!/usr/bin/python3
 """Clients of a node that lacks a quorum of voters or of replicas, or that was removed."""
 
+import itertools
 import os
 import sys
+import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -44,6 +46,18 @@ class Quorum(ClusterCase):
 
     def assert_reads(self, consumer, value):
         self.assertEqual([message.value() for message in consumer.consume(1, harness.WAIT_S)], [value])
+
+    def assert_takes_turns(self, ask, nodes):
+        """Each of the nodes is named in time. librdkafka gets stuck if the response flips back and forth quickly."""
+        start, named = time.monotonic(), []
+
+        def all_were_named():
+            named.extend(ask() for _ in range(20))
+            return set(named) == set(nodes)
+
+        harness.until("each node was named", all_were_named)
+        changes = sum(before != after for before, after in itertools.pairwise(named))
+        self.assertLessEqual(changes, 2 + time.monotonic() - start)
 
     def test_the_last_of_three_nodes_serves_what_needs_no_election(self):
         cluster = self.cluster(patient=False, sets=[PATIENT_VOTERS]).start()
@@ -97,13 +111,13 @@ class Quorum(ClusterCase):
 
         # To this node, the others could as well run behind a firewall.
         with self.subTest("a client that keeps asking gets each possible leader"):
-            leaders = {describe(wire, "replicated")["partitions"][0]["leader_id"] for _ in range(200)}
-            self.assertEqual(leaders, set(cluster.nodes))
+            self.assert_takes_turns(lambda: describe(wire, "replicated")["partitions"][0]["leader_id"], cluster.nodes)
 
         with self.subTest("and each possible coordinator"):
             asker = self.connect(node)
-            coordinators = {asker.call("FindCoordinator", 3, key="g")["node_id"] for _ in range(200)}
-            self.assertEqual(coordinators, {other.id for other in others})
+            self.assert_takes_turns(
+                lambda: asker.call("FindCoordinator", 3, key="g")["node_id"], [other.id for other in others]
+            )
 
         with self.subTest("a client that only waits for a topic is sent away"):
             waiter = self.connect(node)
