@@ -562,9 +562,11 @@ static bool batch_expire(struct batch *b)
             return false; /* give the server time to report its own timeout */
         }
 
-        (void)sti_err_set(&err, STI_E_TIMED_OUT, "%.100s-%d: no response from %.80s within %u ms",
-                          part->topic->topic->name, part->index, part->stream->conn->address,
-                          producer->config.delivery_timeout_ms);
+        (void)sti_err_set(
+            &err, STI_E_TIMED_OUT,
+            "%.100s-%d: no response from %.80s within %u ms, the records may be stored",
+            part->topic->topic->name, part->index, part->stream->conn->address,
+            producer->config.delivery_timeout_ms);
         producer_batch_report(b, NULL, &err);
         b->reported = true; /* it stays in part->sent until its response arrives */
 
