@@ -181,8 +181,10 @@ int broker_describe_cluster(void *self, const struct sti_request *request,
     if (rc != STI_OK) {
         return rc;
     }
+
+    /* A node that shows its last known state to clients shows it to operators too. */
     rc = broker_check_last_known(broker, err);
-    if (rc != STI_OK) {
+    if (rc != STI_OK && broker_metadata_freshness(broker, err) == STI_METADATA_STALE) {
         return rc;
     }
 

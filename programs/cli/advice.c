@@ -16,7 +16,8 @@ static const char fix_clocks[] = "Synchronise the clocks of all nodes, for examp
 /* The entries "condition" and "risk" cover node conditions that have no entry of their own. */
 const struct advice advice[] = {
     {"no_controller", true, "Topics, leaders and replicas cannot change.",
-     "Start the voters that are down: more than half of them must work."},
+     "Start the voters that are down: more than half of them must work. If they run, this node is "
+     "cut off: ask another one."},
     {"data_folder", true, "The node cannot start, or cannot store anything.",
      "Give the folder to the user that runs the node (chown), and run this command as that user."},
     {"storage_folder", true, "The node does not start without the partitions in this folder.",
@@ -31,7 +32,7 @@ const struct advice advice[] = {
      "Start all nodes that have their replicas, and mount their disks: one may have the only copy. "
      "If that is not possible, stop the nodes whose disk is dead, and accept the loss with "
      "`streamit elect-leaders --topic T --allow-data-loss`."},
-    {"cluster", true, "The node does not serve clients.",
+    {"cluster", true, "The node serves only what needs no election, and cannot change topics.",
      "Start the other nodes, and check the network between the nodes (plugins.peer_grpc.port)."},
     {"disk_hangs", true, "Partitions without another replica in sync take no records.",
      "Check the disk or volume of node.data_dir, and the kernel log. The node joins again by "

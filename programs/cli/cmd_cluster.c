@@ -100,7 +100,7 @@ static void cluster_text(const struct sti_admin_cluster *c, const json_t *nodes)
     if (c->controller < 0) {
         printf(
             "\nThere is no controller, so this is the last known state. If this does not change\n"
-            "soon, most voters are down.\n");
+            "soon, most voters are down, or this node is cut off from them.\n");
     }
 }
 
