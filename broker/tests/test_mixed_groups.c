@@ -535,6 +535,25 @@ static void a_classic_member_that_does_not_release_is_removed(void **state)
     assert_int_equal(b->reads, ALL);
 }
 
+static void a_revocation_that_is_taken_back_has_no_deadline(void **state)
+{
+    begin(state, EAGER, KIP_848, false);
+
+    /* A member comes and goes between two heartbeats of the others. */
+    start(c, KIP_848, false);
+    assert_int_equal(run(c, 1), STI_OK);
+    assert_true(group()->moving > 0);
+    stop(c);
+    virtual_host_run(vh, STEP_US);
+    assert_int_equal(group()->moving, 0);
+
+    for (int ms = 0; ms < REBALANCE_MS + 1000; ms += STEP_US / 1000) {
+        act(a);
+        assert_int_equal(run(b, 1), STI_OK);
+    }
+    assert_int_equal(a->reads | b->reads, ALL);
+}
+
 static void a_join_that_is_not_stored_ends_at_its_deadline_or_when_cancelled(void **state)
 {
     begin(state, KIP_848, STOPPED, false);
@@ -615,6 +634,7 @@ int main(void)
         TEST(a_static_member_keeps_its_partitions_and_fences_its_predecessor),
         TEST(a_member_can_commit_until_it_releases_partitions),
         TEST(a_classic_member_that_does_not_release_is_removed),
+        TEST(a_revocation_that_is_taken_back_has_no_deadline),
         TEST(a_join_that_is_not_stored_ends_at_its_deadline_or_when_cancelled),
         TEST(a_refused_join_leaves_the_group_classic),
         TEST(a_grpc_member_cannot_replace_a_classic_one),

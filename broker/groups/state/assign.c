@@ -190,7 +190,9 @@ static bool reconcile_assignee(const struct consumer_group *group, struct group_
     assignee->epoch = epoch;
     if (stays) { /* the revocation was not sent yet */
         p->revoke_epoch = 0;
-        assignee->revoking--;
+        if (--assignee->revoking == 0) {
+            assignee->revoke_due_us = GROUP_NEVER;
+        }
     } else if (p->assign_epoch > assignee->notified_epoch || assignee->paused) { /* not read */
         group_release(group, p);
     } else {
