@@ -60,10 +60,12 @@ static int joiner_find(struct beat *beat, struct sti_err *err)
     struct group_member *same = group_find_member(beat->group, call->member_id);
     struct group_member *holder = group_find_instance(beat->group, call->instance_id);
 
-    if (same != NULL && (!same->kafka || same->classic != NULL ||
-                         strcmp(same->instance_id, call->instance_id) != 0)) {
+    /* The client chooses its id. A classic member may be about to join with the same one. */
+    bool is_taken = same != NULL && (!same->kafka || same->classic != NULL ||
+                                     strcmp(same->instance_id, call->instance_id) != 0);
+    if (is_taken || group_pending_find(beat->group, call->member_id) != NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "another member has the id %.80s",
-                           same->id);
+                           call->member_id);
     }
 
     /* A static classic member does not report that it stops, so it can always be replaced. */

@@ -554,6 +554,20 @@ static void a_revocation_that_is_taken_back_has_no_deadline(void **state)
     assert_int_equal(a->reads | b->reads, ALL);
 }
 
+static void the_id_that_a_classic_member_was_given_is_reserved(void **state)
+{
+    begin(state, KIP_848, STOPPED, false);
+    start(b, EAGER, false);
+    assert_int_equal(run(b, 1), STI_E_UNKNOWN_MEMBER);
+
+    start(c, KIP_848, false);
+    memcpy(c->id, b->id, ID_SIZE);
+    (void)run(c, 1);
+    assert_int_equal(run(b, 1), STI_OK);
+    assert_int_equal(group()->member_count, 2);
+    assert_int_equal(c->status, STI_E_INVALID_ARGUMENT);
+}
+
 static void a_join_that_is_not_stored_ends_at_its_deadline_or_when_cancelled(void **state)
 {
     begin(state, KIP_848, STOPPED, false);
@@ -635,6 +649,7 @@ int main(void)
         TEST(a_member_can_commit_until_it_releases_partitions),
         TEST(a_classic_member_that_does_not_release_is_removed),
         TEST(a_revocation_that_is_taken_back_has_no_deadline),
+        TEST(the_id_that_a_classic_member_was_given_is_reserved),
         TEST(a_join_that_is_not_stored_ends_at_its_deadline_or_when_cancelled),
         TEST(a_refused_join_leaves_the_group_classic),
         TEST(a_grpc_member_cannot_replace_a_classic_one),
