@@ -84,6 +84,14 @@ static int parse(struct cli *cli, int argc, char **argv, struct topic_args *args
     return cli_connect(cli) == CLI_OK ? CLI_CONTINUE : CLI_FAILED;
 }
 
+/* True if a change whose outcome is unknown should be sent again, as when its node was cut off just
+ * then. With --if-exists or --if-not-exists, it does not matter whether the first one was made. */
+static bool should_repeat(const struct cli *cli, int rc, uint64_t began_us)
+{
+    bool has_time = cli_now_us() - began_us < (uint64_t)cli->timeout_ms * 1000u / 2;
+    return rc == STI_E_TIMED_OUT && (cli->if_exists || cli->if_not_exists) && has_time;
+}
+
 static int run_create(struct cli *cli, int argc, char **argv)
 {
     struct topic_args args;
@@ -97,9 +105,13 @@ static int run_create(struct cli *cli, int argc, char **argv)
     }
 
     memset(&created, 0, sizeof created);
-    int rc = sti_admin_create_topic(cli->client, args.name, (int32_t)args.partitions,
+    uint64_t began_us = cli_now_us();
+    int rc;
+    do {
+        rc = sti_admin_create_topic(cli->client, args.name, (int32_t)args.partitions,
                                     (int32_t)args.replication, args.settings.rows,
                                     args.settings.count, &created, &err);
+    } while (should_repeat(cli, rc, began_us));
     if (rc != STI_OK) {
         return cli_skip_or_error(cli, args.name, rc, &err);
     }
@@ -154,7 +166,12 @@ static int delete_topic(const struct cli *cli, const char *name, json_t *results
     json_t *result = json_pack("{s:o}", "name", cli_json_name(name));
     json_array_append_new(results, result);
 
-    int rc = sti_admin_delete_topic(cli->client, name, &err);
+    uint64_t began_us = cli_now_us();
+    int rc;
+    do {
+        rc = sti_admin_delete_topic(cli->client, name, &err);
+    } while (should_repeat(cli, rc, began_us));
+
     bool skipped = rc == STI_E_UNKNOWN_TOPIC && cli->if_exists;
     if (skipped) {
         json_object_set_new(result, "skipped", json_true());
