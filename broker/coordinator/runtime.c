@@ -98,6 +98,14 @@ int coordinator_check_serving(struct coordinator_shard *shard, int32_t *leader, 
     }
 
     if (shard->state == COORDINATOR_LOADING) {
+        /* A client waits at a node that names itself. But this one may have been replaced without
+         * knowing it, and then never finishes. */
+        struct broker *broker = coordinator->broker;
+        if (broker_is_cut_off(broker, sti_now_us(broker->host)) || atomic_load(&broker->stalled)) {
+            return sti_err_set(err, STI_E_UNAVAILABLE, "another node may coordinate the %s now",
+                               what);
+        }
+
         *leader = host_of(shard)->node->node_id;
         return sti_err_set(err, STI_E_UNAVAILABLE, "the %s is being loaded; try again", what);
     }

@@ -370,8 +370,8 @@ static void call_run(struct sti_task *task)
 
     int rc = coordinator_check_serving(&shard->base, &call->leader_hint, &err);
     if (rc != STI_OK) {
-        call->refusal =
-            shard->base.state == COORDINATOR_LOADING ? STI_CLASSIC_LOADING : STI_CLASSIC_OTHER;
+        bool is_loading = shard->base.state == COORDINATOR_LOADING && call->leader_hint >= 0;
+        call->refusal = is_loading ? STI_CLASSIC_LOADING : STI_CLASSIC_OTHER;
     } else if (call->operation == STI_CLASSIC_JOIN) {
         rc = join(shard, call, &err);
     } else if (call->operation == STI_CLASSIC_LEAVE) {

@@ -16,6 +16,7 @@ from kafka_wire import Error
 
 OFFSETS_TOPIC = "__consumer_offsets"
 LATEST = -1
+TRANSACTION = 1  # the key type of FindCoordinator
 
 
 def describe(wire, topic):
@@ -32,6 +33,10 @@ def log_end(wire, topic):
     partition = {"partition_index": 0, "timestamp": LATEST}
     response = wire.call("ListOffsets", 5, replica_id=-1, topics=[{"name": topic, "partitions": [partition]}])
     return response["topics"][0]["partitions"][0]["offset"]
+
+
+def init_producer(wire):
+    return wire.call("InitProducerId", 1, transactional_id="id", transaction_timeout_ms=60000)["error_code"]
 
 
 class Quorum(ClusterCase):
@@ -142,6 +147,32 @@ class Quorum(ClusterCase):
 
             result = self.cli(node, "consume", "replicated", "--from=beginning", "--count=1")
             self.assertEqual(result.out_bytes, b"before\n")
+
+    def test_clients_leave_a_node_that_is_cut_off_during_their_request(self):
+        cluster = self.cluster(patient=False, proxied=True).start()
+        cluster.wait_voters()
+        self.cli(cluster.servers, "create-topic", "t", "--partitions=1")
+
+        wire = self.connect(cluster[1])
+        wire.call("FindCoordinator", 3, key="id", key_type=TRANSACTION)
+        cluster.wait_in_sync("__transaction_state")
+
+        def working_coordinator():
+            node = cluster.nodes.get(wire.call("FindCoordinator", 3, key="id", key_type=TRANSACTION)["node_id"])
+            return node and init_producer(self.connect(node)) == Error.NONE and node
+
+        node = harness.until("the coordinator works", working_coordinator)
+        waiter, asker = self.connect(node), self.connect(node)
+
+        # The write of this request fails, so the coordinator begins a load that cannot end.
+        cluster.cut(node.id)
+        waiter.send("InitProducerId", 1, transactional_id="id", transaction_timeout_ms=60000)
+
+        self.cli(f"{node.server},{cluster.servers}", "delete-topic", "t", "--if-exists")
+        self.assertNotEqual(waiter.receive()["error_code"], Error.NONE)
+
+        harness.until("the node has lost contact", lambda: init_producer(asker) != Error.COORDINATOR_LOAD_IN_PROGRESS)
+        self.assertIn(init_producer(asker), (Error.COORDINATOR_NOT_AVAILABLE, Error.NOT_COORDINATOR))
 
     def test_a_consumer_subscribes_after_its_node_was_removed(self):
         cluster = self.cluster().start()
