@@ -147,7 +147,7 @@ static const struct sti_option *const own_options[] = {
                "A member that has not released a partition this long after it was revoked is "
                "removed from its consumer group. Members can request another timeout."),
     OPTION_INT(CONF, "group_session_timeout_max_ms", groups.session_timeout_max_ms, "1800000", 100,
-               86400000, "ms", "Longest session timeout of any member."),
+               INT32_MAX, "ms", "Longest session timeout of any member."),
     OPTION_INT(CONF, "group_session_timeout_min_ms", groups.session_timeout_min_ms, "1000", 100,
                3600000, "ms", "Shortest session timeout of any member."),
     OPTION_INT(CONF, "group_session_timeout_ms", groups.session_timeout_ms, "0", 0, 3600000, "ms",

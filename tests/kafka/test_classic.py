@@ -152,6 +152,13 @@ class OneNode(Case):
         member.leave()
         self.assertEqual(self.delete(t=[0]), [Error.NONE])
 
+    def test_an_operator_can_allow_the_longest_session_of_the_protocol(self):
+        self.start(NO_DELAY, f"broker.group_session_timeout_max_ms={2**31 - 1}")
+        member = self.member(version=3)
+        self.assertEqual(member.join(session_timeout_ms=2**31 - 1)["error_code"], Error.NONE)
+        member.sync()
+        self.assertEqual(member.heartbeat(), Error.NONE)
+
     def test_every_version_and_the_refusals(self):
         self.start(NO_DELAY, t=2)
         for version in range(10):
