@@ -21,6 +21,8 @@ FIRST_SEED ?= 1
 CLIENTS    ?= grpc kafka
 # Parts of `make test-full`, e.g. PARTS='sim fuzz'; all by default. docs/TESTING.md lists them.
 PARTS      ?=
+# Areas, classes or methods for `make test-kafka-suite`, e.g. TESTS='rules FetchRequestTest'; all by default.
+TESTS      ?=
 # Duration and seed of `make soak`. A run has each kind of event at least once, which takes about 4 minutes.
 SOAK_MINUTES ?= 45
 SOAK_SEED    ?= 1
@@ -33,7 +35,7 @@ CTEST_ARGS ?=
 export STREAMIT_TESTS_BUILT := 1
 
 .DEFAULT_GOAL := help
-.PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra fuzz demo chaos soak bench bench-storage \
+.PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra test-kafka-suite fuzz demo chaos soak bench bench-storage \
         coverage lint analyze format install dist wheel deb clean configure deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
 
 CMAKE := cmake -S . -G Ninja --log-level=WARNING $(if $(STRICT),-DSTREAMIT_STRICT=$(STRICT))
@@ -44,7 +46,7 @@ variant = $(CMAKE) -B $(BUILD)-$(1) $(2) > /dev/null && ninja -C $(BUILD)-$(1) -
 
 help: ## this list
 	@echo "StreamIt: make TARGET"
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)$$/  \1\t\2/p' Makefile | expand -t 17
+	@sed -n 's/^\([a-z-]*\):.*## \(.*\)$$/  \1\t\2/p' Makefile | expand -t 20
 
 build: configure ## build the programs and plugins into build/
 	@ninja -C $(BUILD) -j $(JOBS) programs
@@ -94,6 +96,10 @@ test-extra: build-all deps-slow deps-deb ## run the tests of images, packages, D
 	@tools/install-deps.sh arm64 || echo "test-extra: continues without arm64"
 	@ctest --test-dir $(BUILD) -C extra -L '^extra$$' --output-on-failure -V $(CTEST_ARGS)
 	@tools/skipped.py $(BUILD)
+
+test-kafka-suite: build ## run Apache Kafka's own integration tests against real nodes, or continue them (TESTS=admin)
+	@tools/install-deps.sh python kafka
+	@set -f; STREAMIT_BUILD=$(BUILD) tests/kafka/suite/run.py --jobs $(TEST_JOBS) $(TESTS)
 
 # Counters add up, so those of the last run are deleted first. A failed test does not prevent the report.
 coverage: deps-test deps-slow ## run the quick and slow tests, and report the lines and branches that ran, by folder

@@ -11,6 +11,7 @@ streamit_test(kafka_mirror_move LABELS integration kafka COMMAND test_mirror.py 
 streamit_test(kafka_mirror_unattended LABELS integration kafka COMMAND test_mirror.py Unattended)
 streamit_test(kafka_mirror_checks LABELS integration kafka full COMMAND test_mirror.py Checks Coordinators)
 streamit_test(kafka_mirror_faults LABELS integration kafka COMMAND test_mirror.py Follow Stops Crashes)
+streamit_test(kafka_suite_runner LABELS kafka COMMAND suite/test_runner.py)
 
 # These download Kafka's jars and other clients.
 streamit_scripts(kafka rack_clients queue_clients LABELS integration kafka extra TIMEOUT 3600)

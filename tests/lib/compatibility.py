@@ -3,6 +3,7 @@
     compatibility.record([("KafkaJS", "2.2.4", "consumer groups", "passed")])
 
 A row replaces the one with the same client and the same "what was run". So a run of some tests keeps the other rows.
+The sections after the table are written by hand, and stay.
 """
 
 import fcntl
@@ -18,6 +19,7 @@ can drop records at a rebalance. This is a fault of the client, and also happens
 
 `make test-extra` writes this table. Each row is the result of a real run of an unmodified client.
 [KAFKA_DIFFERENCES.md](KAFKA_DIFFERENCES.md) lists where StreamIt answers differently from Kafka.
+The results of [Kafka's own tests](#kafkas-own-tests) follow the table.
 
 | client | version | what was run | result |
 | --- | --- | --- | --- |
@@ -30,7 +32,8 @@ def record(rows, path=PATH):
     with open(path, "a+", encoding="utf-8") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         file.seek(0)
-        old = [line[2:-2].split(" | ") for line in file.read().splitlines() if line.startswith("| ")][2:]
+        first, heading, sections = file.read().partition("\n## ")
+        old = [line[2:-2].split(" | ") for line in first.splitlines() if line.startswith("| ")][2:]
         table = {(client.lower(), what): (client, version, what, result) for client, version, what, result in old + new}
         file.truncate(0)
-        file.write(HEAD + "".join(f"| {' | '.join(table[key])} |\n" for key in sorted(table)))
+        file.write(HEAD + "".join(f"| {' | '.join(table[key])} |\n" for key in sorted(table)) + heading + sections)

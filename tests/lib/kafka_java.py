@@ -22,15 +22,15 @@ ARTIFACTS = ("kafka_2.13", "kafka-tools", "kafka-streams")
 JAVA = ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-Xshare:auto", "-XX:+UseSerialGC"]
 
 
+def _dependency(coordinates):
+    parts = zip(("groupId", "artifactId", "version", "classifier"), coordinates.split(":"))
+    return "<dependency>" + "".join(f"<{tag}>{value}</{tag}>" for tag, value in parts) + "</dependency>"
+
+
 def _fetch(folder, coordinates):
     if shutil.which("mvn") is None:
         raise unittest.SkipTest(f"there is no mvn to fetch {coordinates[0]}")
-    rows = "".join(
-        "<dependency><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version></dependency>".format(
-            *name.split(":")
-        )
-        for name in coordinates
-    )
+    rows = "".join(_dependency(name) for name in coordinates)
     with tempfile.TemporaryDirectory(dir=harness.BUILD) as work:
         with open(os.path.join(work, "pom.xml"), "w", encoding="utf-8") as file:
             file.write(
@@ -63,7 +63,7 @@ def libs():
 
 
 def fetched(coordinates, *more):
-    """A folder with the jar of GROUP:ARTIFACT:VERSION, those of `more`, and those that they need."""
+    """A folder with the jar of GROUP:ARTIFACT:VERSION[:CLASSIFIER], those of `more`, and those that they need."""
     folder = os.path.join(harness.BUILD, coordinates.replace(":", "-"))
     if not os.path.isdir(folder):
         _fetch(folder, [coordinates, *more])
