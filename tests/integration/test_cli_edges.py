@@ -568,7 +568,8 @@ printf '%s\\n' "${{COMPREPLY[@]}}"
         settings = self.cli(node, "describe-topic", "--name", "orders", options=["--json"]).json["config"]
         self.assertEqual({f"{key}=" for key in settings} - set(self.complete("streamit create-topic --config ")), set())
         self.cli(node, "alter-group", "q", "--config", "share.retry.backoff.ms=1s")
-        settings = self.cli(node, "describe-group", "q", "--json").json["config"]
+        self.cli(node, "alter-group", "c", "--config", "consumer.session.timeout.ms=50s")
+        settings = [key for group in "qc" for key in self.cli(node, "describe-group", group, "--json").json["config"]]
         self.assertEqual({f"{key}=" for key in settings}, set(self.complete("streamit alter-group --config ")))
 
     def test_completion_never_runs_a_name(self):
