@@ -569,6 +569,7 @@ printf '%s\\n' "${{COMPREPLY[@]}}"
         self.assertEqual({f"{key}=" for key in settings} - set(self.complete("streamit create-topic --config ")), set())
         self.cli(node, "alter-group", "q", "--config", "share.retry.backoff.ms=1s")
         self.cli(node, "alter-group", "c", "--config", "consumer.session.timeout.ms=50s")
+        self.cli(node, "alter-group", "c", "--config", "consumer.heartbeat.interval.ms=5s")
         settings = [key for group in "qc" for key in self.cli(node, "describe-group", group, "--json").json["config"]]
         self.assertEqual({f"{key}=" for key in settings}, set(self.complete("streamit alter-group --config ")))
 
