@@ -444,7 +444,7 @@ static bool lacks_voters(const struct quorum *quorum, const struct survey *surve
     return survey->voters < (unsigned)quorum->conf->voters_max || survey->voters == 2;
 }
 
-/* True if a rack has so many votes that it would still have the majority of `total`. */
+/* True if the present voters of one rack are a majority of `total` voters. */
 static bool rack_keeps_majority(const struct survey *survey, unsigned total)
 {
     for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
