@@ -24,6 +24,8 @@ streamit_unit_test(test_client_wire tests/test_wire.c LINK client_code)
 streamit_unit_test(test_client_assignment tests/test_assignment.c LINK client_code)
 streamit_unit_test(test_client_routing tests/test_routing.c LINK client_code)
 target_link_options(test_client_routing PRIVATE -Wl,--wrap=client_connect_start)
+streamit_unit_test(test_client_close tests/test_close.c LINK client_code)
+target_link_options(test_client_close PRIVATE -Wl,--wrap=client_batch_start,--wrap=client_cond_wait_until)
 
 # Runs the library by commands from standard input, for tests/integration/test_client.py.
 add_executable(client_driver tests/client_driver.c)
