@@ -32,6 +32,7 @@
 #include "broker/common/note.h"
 #include "lib/base/address.h"
 #include "lib/base/xalloc.h"
+#include "streamit/gateway.h"
 #include "streamit/internal/control.pb-c.h"
 #include "streamit/transport.h"
 
@@ -310,7 +311,8 @@ static void endpoint_add(void *arg, const struct sti_binding *binding)
     const struct catalog_listener *known = catalog_node_listener(found->known, binding->name);
     struct sti_endpoint at = {.struct_size = sizeof at};
 
-    if (transport->endpoint(binding->self, &at, NULL) == STI_OK) {
+    bool redirects = (transport->iface.caps & STI_TRANSPORT_GATEWAY_ONLY) == 0;
+    if (redirects && transport->endpoint(binding->self, &at, NULL) == STI_OK) {
         char host[256] = "";
         (void)address_advertised_host(host, sizeof host, at.host, "");
         listeners_add(&found->list, binding->name, host, at.port);
@@ -455,7 +457,7 @@ static void leave_run(struct broker *broker, const struct catalog_image *image, 
     }
 }
 
-/* Log whom the handover has waited for. Only the controller and a majority can complete it. */
+/* Log why the handover is incomplete. It needs the controller and a majority of the voters. */
 static void log_incomplete_handover(struct broker *broker)
 {
     char awaited[64] = "most voters, to elect a controller";

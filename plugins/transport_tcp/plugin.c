@@ -268,7 +268,8 @@ static const struct sti_option *const options[] = {
 static const struct sti_transport transport = {.iface = {.struct_size = sizeof transport,
                                                          .major = STI_TRANSPORT_MAJOR,
                                                          .minor = STI_TRANSPORT_MINOR,
-                                                         .id = STI_TRANSPORT_ID},
+                                                         .id = STI_TRANSPORT_ID,
+                                                         .caps = STI_TRANSPORT_GATEWAY_ONLY},
                                                .endpoint = endpoint,
                                                .offers = offers};
 static const struct sti_iface *const provides[] = {&transport.iface, NULL};

@@ -395,7 +395,7 @@ static const struct sti_transport transport = {
               .major = STI_TRANSPORT_MAJOR,
               .minor = STI_TRANSPORT_MINOR,
               .id = STI_TRANSPORT_ID,
-              .caps = 0},
+              .caps = STI_TRANSPORT_GATEWAY_ONLY},
     .endpoint = endpoint,
     .offers = offers,
 };

@@ -252,6 +252,11 @@ class Listeners(ClusterCase):
         with open(cluster[3].config, "w", encoding="utf-8") as file:
             file.write(text)
         cluster[3].sets.append("plugins.kafka.port=0")
+
+        # A protocol's listener forwards to the leaders, so it is no finding that only one node has it.
+        lines = os.path.join(harness.BUILD, "tests", "plugins", "template_protocol.so")
+        instances = f'lines: {{ file = "{lines}"; }}; transport_tcp: {{ protocol = "lines"; port = 0; }};'
+        cluster[1].config = harness.with_plugins(self.folder, instances, cluster[1].config)
         cluster.start().wait_formed()
 
         def found():

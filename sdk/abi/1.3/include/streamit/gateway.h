@@ -35,6 +35,10 @@ extern "C" {
 #define STI_GATEWAY_MAJOR 1
 #define STI_GATEWAY_MINOR 0
 
+/* A capability of "streamit.transport": its clients use only the gateway, so they never need the
+ * address of another node. The listener is not registered, and other nodes need not have it. */
+#define STI_TRANSPORT_GATEWAY_ONLY 0x1u
+
 struct sti_gateway_client;
 
 /* Who a client is. `open` copies everything. A secret takes precedence over a certificate, and a
