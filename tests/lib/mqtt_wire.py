@@ -67,6 +67,6 @@ class Connection:
         self.socket.close()
 
     def ask(self, request, length=-1):
-        """Send bytes, and return so many bytes of the response; by default all, until the connection closes."""
+        """Send a request, and return `length` bytes of the response. By default, read until the connection closes."""
         self.socket.sendall(request)
         return self.file.read(length)
