@@ -84,6 +84,8 @@ LASTING_METRICS = {
     **page.LASTING_METRICS,
     "client_cores": "client, cores",
     "steal_pct": "steal, %",
+    "late_pct": "sleeper late, %",
+    "other_cores": "other programs, cores",
     "late_max_ms": "longest stall of a CPU, ms",
     "read_mb": "disk reads, MB",
     "written_mb": "disk writes, MB",
@@ -341,32 +343,37 @@ def report(results):
 
 
 def store(entry, results, facts):
-    """Replace what was measured in an entry of results.json, and return all its loads. The other build is not
-    stored."""
-    rows = json.loads(harness.read(run.RESULTS)).get(entry, {}).get("rows", {})
+    """Replace what was measured in an entry of results.json. The other build is not stored. Returns all its loads, and
+    a text that says when each was measured."""
+    stored = json.loads(harness.read(run.RESULTS)).get(entry, {"facts": {}, "rows": {}})
     for name, systems in results.items():
-        rows.setdefault(name, {}).update(
+        stored["rows"].setdefault(name, {}).update(
             {system: rounds for system, rounds in systems.items() if system not in ("other", SYSTEMS["other"])}
         )
-    run.write({entry: {"facts": facts, "rows": rows}})
-    return rows
+
+        # The commit belongs to StreamIt's figures, so a run of Kafka alone does not change it.
+        if name not in stored["facts"] or "streamit" in map(str.lower, systems):
+            stored["facts"][name] = facts
+
+    run.write({entry: stored})
+    return stored["rows"], page.measured(stored["facts"])
 
 
 def write_lasting(results, facts):
-    rows = store(page.LASTING, results, facts)
+    rows, measured = store(page.LASTING, results, facts)
     parts = [
         "<!-- written by bench/applications.py, loads that last -->",
         "## Loads that last",
         LASTING_SETTINGS,
         table.markdown(*page.lasting_table(rows, LASTING_METRICS)),
-        "; ".join(f"{name}: {value}" for name, value in facts.items()),
+        measured,
         "<!-- end of the loads that last -->",
     ]
     measure.write_section("\n\n".join(parts) + "\n")
 
 
 def write(results, facts):
-    rows = store(page.APPLICATIONS, results, facts)
+    rows, measured = store(page.APPLICATIONS, results, facts)
     measure.write_section(
         "\n\n".join(
             [
@@ -374,7 +381,7 @@ def write(results, facts):
                 "## Applications with many partitions",
                 SETTINGS,
                 table.markdown(*report(rows)),
-                "; ".join(f"{name}: {value}" for name, value in facts.items()),
+                measured,
                 END,
             ]
         )

@@ -25,7 +25,7 @@ PLAYERS = ("wire", "kafka")
 TOPIC, PARTITIONS, ROUNDS = "orders", 6, 5
 RECORDS_FILE, CONFIG_FILE = "orders.json", "lz4.properties"
 RECORD_BYTES = 400  # about the mean of order()
-ORDERS = 10_000  # so many that a batch rarely has one twice, which would flatter the compression
+ORDERS = 10_000  # with fewer, a batch would repeat records and compress better than real data
 SCRIPTS = {"ProducerPerformance": "kafka-producer-perf-test.sh", "EndToEndLatency": "kafka-e2e-latency.sh"}
 
 
@@ -39,10 +39,14 @@ class Command:
         common = f"--bootstrap-server {server} --topic {TOPIC} --command-config {CONFIG_FILE}"
         return f"{common} --num-records {self.count} {self.options}"
 
+    def shell_line(self):
+        return f"{SCRIPTS[self.tool]} {self.arguments('HOST:PORT')}"
+
 
 FULL_SPEED = Command("ProducerPerformance", 600_000, f"--payload-file {RECORDS_FILE} --throughput -1")
 PACED = Command("ProducerPerformance", 60_000, f"--payload-file {RECORDS_FILE} --throughput 20000")
 END_TO_END = Command("EndToEndLatency", 3_000, f"--producer-acks all --record-size {RECORD_BYTES}")
+COMMANDS = (FULL_SPEED, PACED, END_TO_END)
 
 
 def order(rng):
@@ -95,7 +99,7 @@ def warm_up(bench, servers):
     servers.create(TOPIC, PARTITIONS)
 
     def each_command():
-        for command in (FULL_SPEED, PACED, END_TO_END):
+        for command in COMMANDS:
             run_tool(bench, servers, command)
 
     if bench.plan.quick:
@@ -125,8 +129,7 @@ def one_round(command, bench):
 
 def group(name, title, command, *figures):
     settings = (
-        f"`{SCRIPTS[command.tool]} {command.arguments('HOST:PORT')}`; one node, {PARTITIONS} partitions; "
-        "`bench/kafka_tools.py .` writes the files"
+        f"`{command.shell_line()}`; one node, {PARTITIONS} partitions; " "`bench/kafka_tools.py .` writes the files"
     )
     rows = tuple(
         Row(f"{command.tool}, {title}: {what}", unit, f"wire.{value}", (Limit("Kafka", f"kafka.{value}"),))

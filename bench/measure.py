@@ -1,10 +1,12 @@
 """What every benchmark here needs of the machine: processes that end, their CPU and memory, the noise of others."""
 
+import collections
 import contextlib
 import glob
 import json
 import os
 import platform
+import re
 import shutil
 import socket
 import subprocess
@@ -21,6 +23,7 @@ MIB = 1 << 20
 TICKS = os.sysconf("SC_CLK_TCK")
 CORES = os.cpu_count()
 PRIORITY = -15
+PF_KTHREAD = 0x200000  # in the flags of /proc/PID/stat
 RUN_S = 90  # of any one process
 
 
@@ -186,6 +189,25 @@ def busy_s():
     return (fields[0] + fields[1] + fields[2] + fields[5] + fields[6]) / TICKS, fields[7] / TICKS
 
 
+def other_programs_s():
+    """CPU seconds so far of all visible processes, except this one and its descendants.
+
+    A process that has ended counts in its parent. Kernel threads do not count, because they write the servers' files.
+    """
+    ticks, children = {}, collections.defaultdict(list)
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+        with contextlib.suppress(OSError):  # the process has ended
+            fields = harness.read(f"/proc/{pid}/stat").rpartition(b")")[2].split()
+            if not int(fields[6]) & PF_KTHREAD:
+                ticks[pid] = sum(map(int, fields[11:15]))
+                children[int(fields[1])].append(pid)
+
+    def tree_ticks(pid):
+        return ticks[pid] + sum(map(tree_ticks, children[pid]))
+
+    return (sum(ticks.values()) - tree_ticks(os.getpid())) / TICKS
+
+
 def disk_mb():
     """MB that all disks have read and written so far. Loop devices and the like have no `device`."""
     stats = [
@@ -202,6 +224,7 @@ def watch():
         harness.spawn([program("raw_sleep")], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE),
         {},
     )
+    others = other_programs_s()
     stolen, (read, written), begin = busy_s()[1], disk_mb(), time.monotonic()
     try:
         yield seen
@@ -209,6 +232,7 @@ def watch():
         late = json.loads(finish(sleeper, ["raw_sleep"]))
     seen.update(
         steal_pct=(busy_s()[1] - stolen) / (time.monotonic() - begin) / CORES * 100,
+        other_cores=max(0, other_programs_s() - others) / (time.monotonic() - begin),
         late_pct=late["late_pct"],
         late_max_ms=late["late_max_ms"],
         read_mb=disk_mb()[0] - read,
@@ -252,6 +276,8 @@ def go_first():
 
 
 def commit():
+    """The commit from which the daemon was built, which may be older than that of these scripts."""
+
     def git(*args):
         return (
             subprocess.run(["git", "-C", ROOT, *args], capture_output=True, text=True, check=False).stdout.strip()
@@ -262,7 +288,8 @@ def commit():
     changed = git(
         "status", "--porcelain", "-uno", "--", ":!*.md", ":!docs", ":!bench/results.json"
     )  # not by a run before this one
-    return (git("rev-parse", "--short=12", "HEAD") or "unknown") + (", with local changes" if changed else "")
+    built = re.search(r"commit (\w+)", run([harness.DAEMON, "--version"]).decode())
+    return (built[1] if built else "unknown") + (", with local changes" if changed else "")
 
 
 def field(path, key):

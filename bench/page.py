@@ -1,10 +1,11 @@
-"""docs/PERFORMANCE.md and its charts, from the measured values of figures.py, applications.py and queues.py."""
+"""docs/PERFORMANCE.md and its charts, from the measured values of run.py, applications.py and queues.py."""
 
 import html
 import os
 
 import measure
 import kafka_java  # in the path since measure was imported
+import kafka_tools
 import table
 
 PLAYERS = {
@@ -58,15 +59,15 @@ machine.
 
 {table}
 
-\\* The machine disturbed **every** round of this figure: the host stopped the CPUs, Kafka was still compiling its code,
-or files had left the page cache. Do not rely on it for a comparison.
+\\* The machine disturbed **every** round of this figure: the host stopped the CPUs, other programs ran, Kafka was
+still compiling, or files had left the page cache. Do not rely on it for a comparison.
 
 The two librdkafka columns compare **the servers**: the client and the protocol are the same. To compare **each system
 with its fastest client**, take the better of its two columns. An empty cell has no valid measurement.
 
 libstreamit is StreamIt's C client, and librdkafka a C client for Kafka. p50, p95, p99 and p99.9 are percentiles of the
-time until a write is acknowledged. The README and the full results compare round by round, so their factors can differ
-from the quotient of two cells.
+time until a write is acknowledged. The full results compare round by round, so their factors can differ from the
+quotient of two cells.
 
 {facts}
 
@@ -97,7 +98,7 @@ from the quotient of two cells.
 - **To all:** a load lasts a few seconds at most, and there is no real network. On a virtual machine, the host can stop
   the CPUs for milliseconds, and tail latencies then differ several times between rounds. Trust factors, not percents.
 
-{applications}{lasting}{queues}## Repeat it
+{applications}{lasting}{tools}{queues}## Repeat it
 
     make bench BENCH_ARGS='--rows figures'
 
@@ -117,7 +118,8 @@ The client is franz-go for both systems. It shares the cores with the servers, a
 partitions. With 10,000 partitions it needs most of two cores. Those bars show mostly its latency, and the servers get
 fewer, larger requests. A star means that Kafka was still compiling, so a Kafka that has run longer does better. A
 latency of seconds means that the cores were too few for the load, and says nothing about larger machines. A missing bar
-was not measured. `bench/applications.py build --write` repeats this. Measured on {when:.10}, at commit {commit}.
+was not measured. `bench/applications.py build --write` repeats this.
+{measured}
 
 """
 LASTING_TEXT = """## Loads that last
@@ -129,10 +131,10 @@ also reads the topic from its start, from the disk.
 {table}
 
 Latency runs from the scheduled send until the group has the record. All nodes and the client share the cores and one
-disk, so three nodes write 120 MB/s to it. Where Kafka's compilers use much of a core, the cores are too few for it, and
-a Kafka that has run longer does better. A hypervisor that stops a CPU also raises the p99:
-[all results](../bench/RESULTS.md#loads-that-last) have the longest such stall of each load.
-`bench/applications.py build --lasting --write` repeats this. Measured on {when:.10}, at commit {commit}.
+disk, so three nodes write 120 MB/s to it. Each load is one round. Do not rely on a disturbed one:
+[all results](../bench/RESULTS.md#loads-that-last) show what disturbed it.
+`bench/applications.py build --lasting --write` repeats this.
+{measured}
 
 """
 LASTING_METRICS = {
@@ -144,6 +146,22 @@ LASTING_METRICS = {
     "catch_up": "catch-up, MB/s",
     "compiler_cores": "Kafka's compilers, cores",
 }
+TOOLS_TEXT = """## Kafka's own tools
+
+Both systems have one node, and get records of about {size} B with `acks=all`. A figure is the median of the undisturbed
+rounds. A star means that there were none.
+
+{table}
+
+{measured}
+`bench/run.py build --rows kafka-tools --write` repeats this. To do it by hand, create the topic `{topic}` with
+{partitions} partitions, and run these commands until Kafka is warm. The first writes the input files. The benchmark also
+keeps the tools' JVM warm, so send more records to get the same figures.
+
+    bench/kafka_tools.py .
+{commands}
+
+"""
 QUEUES_TEXT = """## Queues
 
 [Queue groups](guides/queues.md) beside Kafka's share groups, with records of 100 B in one partition and the same
@@ -259,18 +277,63 @@ def queues_text(rows, facts):
     return QUEUES_TEXT.format(table=table.markdown(lines, ["", "StreamIt", "Kafka"]), **facts)
 
 
+def measured(facts_by_row):
+    """When, at which commit and where the rows of a table were measured. Rows that differ from most are named."""
+    runs = {}
+    for row, facts in facts_by_row.items():
+        runs.setdefault("on {when:.10}, at commit {commit} ({machine}).".format(**facts), []).append(f'"{row}"')
+    if not runs:
+        return "Not measured yet."
+
+    usual = max(runs, key=lambda run: len(runs[run]))
+    exceptions = [f"{', '.join(rows)}: measured {run}" for run, rows in runs.items() if run != usual]
+    return "\n".join([*exceptions, f"The rest was measured {usual}" if exceptions else f"Measured {usual}"])
+
+
 def lasting_table(rows, metrics):
     """The lines and the head of a table, from {load: {system: values}}."""
     lines = [
-        [load, system, *(table.number(values[metric]) if metric in values else "" for metric in metrics)]
+        [
+            load,
+            system,
+            *(table.number(values[metric]) if metric in values else "" for metric in metrics),
+            "yes" if table.exceeds_limits(values) else "no",
+        ]
         for load, systems in sorted(rows.items())
         for system, values in systems.items()
     ]
-    return lines, ["load", "system", *metrics.values()]
+    return lines, ["load", "system", *metrics.values(), "disturbed"]
 
 
 def lasting_text(facts, rows):
-    return LASTING_TEXT.format(table=table.markdown(*lasting_table(rows, LASTING_METRICS)), **facts)
+    return LASTING_TEXT.format(table=table.markdown(*lasting_table(rows, LASTING_METRICS)), measured=measured(facts))
+
+
+def tools_text(results):
+    """Empty until both systems have been measured."""
+    lines, facts = [], {}
+    for group in kafka_tools.GROUPS:
+        for row in group.rows:
+            names = (row.name, row.limits[0].name)
+            rounds = [r for r in results.get(group.name, {}).get("rounds", []) if all(name in r for name in names)]
+            if not rounds:
+                continue
+
+            quiet = [r for r in rounds if not any(table.disturbed(r, player) for player in kafka_tools.PLAYERS)]
+            figures = [table.number(table.median(quiet or rounds, name)) + ("" if quiet else "\\*") for name in names]
+            lines.append([f"{row.title}, {row.unit}", *figures, f"{len(rounds) - len(quiet)} of {len(rounds)}"])
+            facts[row.title] = results[group.name]["facts"]
+
+    if not lines:
+        return ""
+    return TOOLS_TEXT.format(
+        table=table.markdown(lines, ["", "StreamIt", "Kafka", "disturbed rounds"]),
+        measured=measured(facts),
+        size=kafka_tools.RECORD_BYTES,
+        topic=kafka_tools.TOPIC,
+        partitions=kafka_tools.PARTITIONS,
+        commands="\n".join(f"    {command.shell_line()}" for command in kafka_tools.COMMANDS),
+    )
 
 
 def text(results):
@@ -278,22 +341,15 @@ def text(results):
     for title, unit, group, metric, _ in LINES:
         texts = cells(results, group, metric)
         lines.append([f"{title}, {unit}", *(texts.get(player, "").replace("*", "\\*") for player in PLAYERS)])
-    facts = [results[group]["facts"] for _, _, group, _, _ in LINES if group in results]
 
-    def all_of(name, length=None):
-        return " and ".join(sorted({one[name][:length] for one in facts}))
-
-    where = (
-        f"Measured on {all_of('when', 10)}, at commit {all_of('commit')}. The machine: {all_of('machine')}."
-        if facts
-        else "Not measured yet."
-    )
+    applications = results.get(APPLICATIONS)
     return PAGE.format(
         table=table.markdown(lines, ["", *PLAYERS.values()]),
-        facts=where,
+        facts=measured({title: results[group]["facts"] for title, _, group, _, _ in LINES if group in results}),
         kafka=kafka_java.VERSION,
-        applications=APPLICATIONS_TEXT.format(**results[APPLICATIONS]["facts"]) if APPLICATIONS in results else "",
+        applications=APPLICATIONS_TEXT.format(measured=measured(applications["facts"])) if applications else "",
         lasting=lasting_text(**results[LASTING]) if LASTING in results else "",
+        tools=tools_text(results),
         queues=queues_text(**results[QUEUES]) if QUEUES in results else "",
     )
 

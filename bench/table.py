@@ -14,10 +14,11 @@ MACHINE_HEAD = [
     "disk reads, MB",
     "disk writes, MB",
     "Kafka's compilers, cores",
+    "other programs, cores",
     "disturbed rounds",
 ]
-MACHINE = ("steal_pct", "late_pct", "late_max_ms", "read_mb", "written_mb", "compiler_cores")
-DISTURBED = {"steal_pct": 3, "late_pct": 3, "compiler_cores": 0.25}  # above these
+MACHINE = ("steal_pct", "late_pct", "late_max_ms", "read_mb", "written_mb", "compiler_cores", "other_cores")
+DISTURBED = {"steal_pct": 3, "late_pct": 3, "compiler_cores": 0.25, "other_cores": 0.1}  # above these
 WARM_PCT, WARM_READ_MB = 99, 20
 
 
@@ -70,11 +71,15 @@ def load_of(name):
     return name.partition(".")[0] if "." in name else "round"
 
 
+def exceeds_limits(values, prefix=""):
+    return any(values.get(prefix + name, 0) > most for name, most in DISTURBED.items())
+
+
 def disturbed(values, load):
     """Did the machine disturb this load in this round?"""
     cached = values.get(f"{load}.cached_pct")
     cold = cached is not None and (cached < WARM_PCT or values.get(f"{load}.read_mb", 0) > WARM_READ_MB)
-    return cold or any(values.get(f"{load}.{name}", 0) > most for name, most in DISTURBED.items())
+    return cold or exceeds_limits(values, f"{load}.")
 
 
 def disturbed_cell(rounds, *loads):

@@ -133,6 +133,40 @@ class Arithmetic(unittest.TestCase):
         self.assertIn(r"| 111 |  | 222\* |", page.text(results))
         self.assertEqual(re.findall(r">(\d+\*?)<", page.chart(results)), ["111", "222*"])
 
+    def test_kafkas_tools_are_shown_without_their_disturbed_rounds(self):
+        def text(*rounds):
+            return page.text({"tools-end-to-end": {"facts": dict(measure.machine(".")), "rounds": rounds}})
+
+        quiet, busy = {"wire.mean": 111, "kafka.mean": 222}, {"wire.mean": 333, "kafka.mean": 444}
+        busy["kafka.other_cores"] = 1
+        self.assertIn("| 111 | 222 | 2 of 3 |", text(busy, quiet, busy))
+        self.assertIn(r"| 333\* | 444\* | 1 of 1 |", text(busy))
+        self.assertNotIn("Kafka's own tools", text({"wire.mean": 111}))
+
+    def test_each_load_that_lasts_has_its_own_commit_and_mark(self):
+        facts = {load: {"when": "Monday", "commit": commit, "machine": "m"} for load, commit in zip("abc", "211")}
+        text = page.lasting_text(facts, {"a": {"Kafka": {"other_cores": 1}}, "b": {"Kafka": {"steal_pct": 1}}})
+        self.assertEqual(re.findall(r"(yes|no) \|", text), ["yes", "no"])
+        self.assertIn('"a": measured on Monday, at commit 2 (m).\nThe rest was measured on Monday, at commit 1', text)
+
+    def test_other_programs_exclude_our_descendants_and_the_kernel(self):
+        # Parent, flags, and the ticks of the process and of its ended children.
+        processes = {
+            1: (0, 0, 1, 2),
+            2: (0, measure.PF_KTHREAD, 4, 0),
+            3: (1, 0, 8, 16),
+            4: (3, 0, 32, 0),
+            5: (4, 0, 64, 0),
+            6: (1, 0, 128, 0),
+        }
+        files = {
+            f"/proc/{pid}/stat": b"%d (a) b) S %d 0 0 0 0 %d 0 0 0 0 %d 0 %d 0 20" % (pid, *fields)
+            for pid, fields in processes.items()
+        }
+        with mock.patch.multiple(os, getpid=lambda: 3, listdir=lambda _: ["self", *map(str, processes)]):
+            with mock.patch.object(measure.harness, "read", files.get):
+                self.assertEqual(measure.other_programs_s(), (1 + 2 + 128) / measure.TICKS)
+
     def test_percentiles_of_a_histogram(self):
         histogram = {"count": 10000, "max": 50000, "buckets": [[100, 101, 9985], [49152, 50175, 15]]}
         self.assertEqual([measure.percentile_ms(histogram, q) for q in (0.5, 0.99, 0.999)], [0.101, 0.101, 50.0])
