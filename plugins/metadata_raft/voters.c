@@ -12,6 +12,8 @@
  *   - A voter that has been silent or behind for long is demoted if a standby can replace it.
  *   - With three racks or more, no such change gives one rack the majority of the votes. A rack that
  *     is down keeps its vote, so that its return can make up for the loss of another one.
+ *   - A rack that has the majority already does not delay promotions. If no standby can take its
+ *     votes afterwards, it loses them without replacement (is_surplus).
  *   - A member leaves when it was removed, or when it is unreachable and a newer member with the
  *     same node id is reachable.
  *   - A leaving voter that is unreachable is removed before any standby is promoted. Otherwise the
@@ -46,9 +48,9 @@ struct seat {
 struct survey {
     struct seat *seats, *end;
     unsigned voters, ready_voters, failing_voters;
-    unsigned racks;    /* of voters and standbys, whether they are up or not */
-    bool voter_leaves; /* there are more voters than `voters` */
-    bool standby_lags; /* a reachable standby is not ready */
+    unsigned racks;          /* of voters and standbys, whether they are up or not */
+    unsigned leaving_voters; /* they are not among `voters` */
+    bool standby_lags;       /* a reachable standby is not ready */
 };
 
 static int role_in(const struct raft_configuration *conf, uint64_t raft_id)
@@ -208,7 +210,7 @@ static struct survey survey_members(struct quorum *quorum)
         int role = quorum_role_of(quorum, id);
 
         if (is_leaving(quorum, member)) {
-            survey.voter_leaves |= role == RAFT_VOTER;
+            survey.leaving_voters += role == RAFT_VOTER;
         } else if (role == RAFT_VOTER || role == RAFT_STANDBY) {
             struct seat seat = observe(quorum, member);
             survey.voters += seat.votes;
@@ -341,6 +343,27 @@ static bool has_replacement(const struct survey *survey, const struct seat *vote
     return false;
 }
 
+/* True if the rack of `voter` has the majority, and would lose it by giving up votes. That needs
+ * voters in two other racks, so at least three voters remain. */
+static bool is_surplus(const struct survey *survey, const struct seat *voter)
+{
+    if (!gives_rack_majority(survey, voter, NULL, survey->voters)) {
+        return false;
+    }
+
+    const struct seat *outside = NULL;
+    for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
+        if (!seat->votes || same_rack(seat, voter)) {
+            continue;
+        }
+        if (outside != NULL && !same_rack(seat, outside)) {
+            return true;
+        }
+        outside = seat;
+    }
+    return false;
+}
+
 /* Return the voter to demote first. There must be one besides the leader. A rack that would be left
  * with the majority gives up a vote, even if a voter in another rack is failing.
  * @param added  as for count_neighbors */
@@ -444,24 +467,13 @@ static bool lacks_voters(const struct quorum *quorum, const struct survey *surve
     return survey->voters < (unsigned)quorum->conf->voters_max || survey->voters == 2;
 }
 
-/* True if the present voters of one rack are a majority of `total` voters. */
-static bool rack_keeps_majority(const struct survey *survey, unsigned total)
-{
-    for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
-        if (seat->votes && gives_rack_majority(survey, seat, NULL, total)) {
-            return true;
-        }
-    }
-    return false;
-}
-
 /* Promote a standby if there are too few voters. @return false if none is promoted */
 static bool add_voter(struct quorum *quorum, const struct survey *survey)
 {
     if (!lacks_voters(quorum, survey) || has_dead_voter(quorum)) {
         return false;
     }
-    if (survey->voter_leaves && survey->voters >= 3 && survey->voters % 2 == 1) {
+    if (survey->leaving_voters > 0 && survey->voters >= 3 && survey->voters % 2 == 1) {
         return false; /* its rack still has that vote, so it goes before two more are added */
     }
     if (survey->standby_lags) {
@@ -470,10 +482,6 @@ static bool add_voter(struct quorum *quorum, const struct survey *survey)
 
     /* The aim is the next odd number. A single voter has the majority in its rack anyway. */
     unsigned total = survey->voters == 1 ? ANY_RACK : (survey->voters + 1) | 1u;
-    if (survey->voters >= 3 && rack_keeps_majority(survey, total)) {
-        return false; /* its votes move first, while there are standbys to take them */
-    }
-
     const struct seat *best =
         survey->voters == 2 ? third_voter(survey) : best_candidate(survey, NULL, total);
     if (best == NULL) {
@@ -489,7 +497,8 @@ static bool add_voter(struct quorum *quorum, const struct survey *survey)
     return true;
 }
 
-/* Demote a dead voter, so that add_voter replaces it. @return false if none is demoted */
+/* Demote a dead voter if add_voter can replace it or it is surplus.
+ * @return false if none is demoted */
 static bool demote_dead_voter(struct quorum *quorum, const struct survey *survey)
 {
     bool majority_ready = survey->ready_voters >= 2 && 2 * survey->ready_voters > survey->voters;
@@ -498,7 +507,10 @@ static bool demote_dead_voter(struct quorum *quorum, const struct survey *survey
     }
 
     for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
-        if (seat->votes && seat->dead && has_replacement(survey, seat)) {
+        if (!seat->votes || !seat->dead) {
+            continue;
+        }
+        if (has_replacement(survey, seat) || is_surplus(survey, seat)) {
             demote(quorum, seat,
                    "a node loses its vote, because it has been down or behind for long");
             return true;
@@ -507,7 +519,20 @@ static bool demote_dead_voter(struct quorum *quorum, const struct survey *survey
     return false;
 }
 
-/* With an odd number of voters: promote a standby that is a better place than a voter. */
+/* Demote the worst voter if it is surplus. @return false if it is not */
+static bool demote_surplus_voter(struct quorum *quorum, const struct survey *survey)
+{
+    const struct seat *worst = worst_voter(quorum, survey, NULL);
+    if (!is_surplus(survey, worst)) {
+        return false;
+    }
+
+    demote(quorum, worst, "a node loses its vote, because its rack has too many voters");
+    return true;
+}
+
+/* With an odd number of voters: promote a standby that is a better place than a voter. If there is
+ * none, demote a surplus voter. */
 static void begin_move(struct quorum *quorum, const struct survey *survey)
 {
     for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
@@ -532,6 +557,12 @@ static void begin_move(struct quorum *quorum, const struct survey *survey)
     if (best != NULL) {
         promote(quorum, best,
                 "a node gets a vote, because of its rack or as a dedicated controller");
+        return;
+    }
+
+    /* A standby that catches up may still take the vote, which keeps the number of voters. */
+    if (!survey->standby_lags) {
+        (void)demote_surplus_voter(quorum, survey);
     }
 }
 
@@ -573,10 +604,19 @@ static bool remove_leaving(struct quorum *quorum, const struct survey *survey)
             return true;
         }
 
-        if (role != RAFT_VOTER || can_remove_voter(quorum, survey, id)) {
-            quorum->changing = raft_remove(&quorum->raft, &quorum->change, id, on_change_done) == 0;
+        if (role == RAFT_VOTER && !can_remove_voter(quorum, survey, id)) {
+            continue;
+        }
+
+        /* A rack that would be left with three of five votes gives one up first. That is safe,
+         * because a quorum of six voters is still a quorum without any one of them. */
+        bool is_sixth = role == RAFT_VOTER && survey->voters == 5 && survey->leaving_voters == 1;
+        if (is_sixth && demote_surplus_voter(quorum, survey)) {
             return true;
         }
+
+        quorum->changing = raft_remove(&quorum->raft, &quorum->change, id, on_change_done) == 0;
+        return true;
     }
 
     return false;
@@ -595,7 +635,7 @@ static void start_change(struct quorum *quorum, const struct survey *survey)
         return;
     }
 
-    if (survey->voter_leaves || survey->voters < 3) {
+    if (survey->leaving_voters > 0 || survey->voters < 3) {
         return;
     }
     if (survey->voters % 2 == 0) {

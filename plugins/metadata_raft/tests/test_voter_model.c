@@ -6,6 +6,8 @@
  *   - No change gives one of three racks the majority. Only a second failure in the middle of a
  *     replacement, or a removal, can leave all voters in two racks, where that is no loss.
  *   - The votes come to rest, whichever failures last.
+ *   - A voter that is down does not keep three voters from becoming five, which survive a second
+ *     failure.
  *   - Once all nodes work, the number of voters is odd, and no rack has the majority.
  */
 #include <limits.h>
@@ -249,6 +251,24 @@ static bool comes_to_rest(struct world *w)
     return false;
 }
 
+/* True if three voters should be five, and two standbys are ready in racks with room for them. */
+static bool can_grow(const struct world *w)
+{
+    bool is_removing = w->leaving != 0 && w->roles[w->leaving - 1] != NO_ROLE;
+    if (conf.voters_max < 5 || count_votes(w, DEAD, 0) != 3 || !has_quorum(w) || is_removing) {
+        return false;
+    }
+
+    struct world grown = *w;
+    for (unsigned i = 0; i < node_count; i++) {
+        bool has_room = count_votes(&grown, DEAD, rack_of(i)) < 2;
+        if (w->roles[i] == RAFT_STANDBY && w->health[i] == READY && has_room) {
+            grown.roles[i] = RAFT_VOTER;
+        }
+    }
+    return count_votes(&grown, DEAD, 0) >= 5;
+}
+
 static const char *check(const void *state)
 {
     struct world w = *(const struct world *)state;
@@ -258,6 +278,9 @@ static const char *check(const void *state)
     }
     if (is_spread(state) && one_of_three_racks_has_majority(&w)) {
         return "the leader goes on to give one rack the majority";
+    }
+    if (can_grow(&w)) {
+        return "three voters remain, although two more are ready";
     }
 
     memset(w.health, READY, sizeof w.health);
@@ -284,7 +307,7 @@ static void print(const void *state, unsigned event)
 }
 
 /* The first `voters` nodes vote at the start. */
-static void check_layout(const char *racks, unsigned voters, unsigned voters_max)
+static struct world set_layout(const char *racks, unsigned voters, unsigned voters_max)
 {
     struct world initial = {0};
 
@@ -297,7 +320,12 @@ static void check_layout(const char *racks, unsigned voters, unsigned voters_max
                                         .configured = true,
                                         .identity.raft_id = i + 1};
     }
+    return initial;
+}
 
+static void check_layout(const char *racks, unsigned voters, unsigned voters_max)
+{
+    const struct world initial = set_layout(racks, voters, voters_max);
     const struct explore_model model = {.name = racks,
                                         .state_size = sizeof initial,
                                         .event_count = node_count * EVENT_KINDS,
@@ -330,6 +358,43 @@ static void test_five_voters(void **state)
     check_layout("abcabc", 5, 5);
     check_layout("abcaba", 5, 5);
     check_layout("aaabc", 3, 5);
+    check_layout("aaabbc", 3, 5);
+}
+
+static void test_growth_with_a_voter_down(void **state)
+{
+    (void)state;
+    struct world w = set_layout("aaabc", 3, 5);
+
+    w.health[2] = FAILING;
+    assert_true(comes_to_rest(&w));
+    assert_int_equal(count_votes(&w, READY, 0), 4);
+
+    /* The rack loses its majority even if that voter never returns. */
+    w.health[2] = DEAD;
+    assert_true(comes_to_rest(&w));
+    assert_true(is_spread(&w));
+    assert_int_equal(count_votes(&w, READY, 0), 3);
+}
+
+static void test_five_voters_stay_unless_three_are_safer(void **state)
+{
+    (void)state;
+
+    /* The third rack is down. */
+    struct world w = set_layout("aaabbc", 5, 5);
+    w.health[5] = DEAD;
+    assert_false(leader_acts(&w));
+
+    /* One of the three would be down. */
+    w = set_layout("aaabc", 5, 5);
+    w.health[4] = DEAD;
+    assert_false(leader_acts(&w));
+
+    /* A standby can take the vote in a moment. */
+    w = set_layout("aaabcb", 5, 5);
+    w.health[5] = LAGGING;
+    assert_false(leader_acts(&w));
 }
 
 int main(void)
@@ -338,6 +403,8 @@ int main(void)
         cmocka_unit_test(test_three_voters),
         cmocka_unit_test(test_dedicated_controllers),
         cmocka_unit_test(test_five_voters),
+        cmocka_unit_test(test_growth_with_a_voter_down),
+        cmocka_unit_test(test_five_voters_stay_unless_three_are_safer),
     };
     return cmocka_run_group_tests_name("metadata_raft_voter_model", tests, NULL, NULL);
 }
