@@ -378,10 +378,10 @@ failed:
 }
 
 /* Advance the log end offset, and move the written batches to the acknowledgement queue. */
-static void append_succeeded(struct broker_partition *part, struct broker_batch *batches)
+static void append_succeeded(struct broker_partition *part, struct broker_batch *batches,
+                             uint64_t now)
 {
     struct broker_metrics *m = &part->broker->metrics;
-    uint64_t now = sti_now_us(part->broker->host);
     uint64_t records = 0;
     uint32_t count = 0;
     int32_t epoch = -1;
@@ -563,7 +563,8 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     struct broker_metrics *m = &part->broker->metrics;
     struct broker_batch *batches = part->appending.batches;
     struct broker_batch *duplicates = part->appending.duplicates;
-    uint64_t took_us = sti_now_us(part->broker->host) - part->append.started_us;
+    uint64_t now = sti_now_us(part->broker->host);
+    uint64_t took_us = now - part->append.started_us;
 
     part->appending.batches = NULL;
     part->appending.duplicates = NULL;
@@ -588,7 +589,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
         if (duplicates != NULL) {
             duplicates_wait(part, duplicates);
         }
-        append_succeeded(part, batches);
+        append_succeeded(part, batches, now);
     } else {
         if (status == STI_E_DISK_FULL) {
             if (op->bytes_needed == 0) {

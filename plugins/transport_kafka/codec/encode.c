@@ -69,7 +69,7 @@ static void put_int16(struct encoder *enc, const struct kafka_field *field, int1
 }
 
 /* Write a length or a count. Where the version does not allow null, null is written as empty. */
-static void put_len(struct encoder *enc, const struct kafka_field *field, int64_t len)
+static inline void put_len(struct encoder *enc, const struct kafka_field *field, int64_t len)
 {
     if (len == NULL_LEN && (field->nullable & enc->version_bit) == 0) {
         len = 0;
@@ -244,9 +244,11 @@ static void put_tagged_fields(struct encoder *enc, const struct kafka_type *type
 
 static void put_struct(struct encoder *enc, const struct kafka_type *type, const uint8_t *object)
 {
+    /* The compiler would read the table's address and length again after each byte written. */
+    const struct kafka_field *end = type->fields + type->field_count;
     uint32_t tagged = 0;
-    for (size_t i = 0; i < type->field_count; i++) {
-        const struct kafka_field *field = &type->fields[i];
+
+    for (const struct kafka_field *field = type->fields; field < end; field++) {
         if ((field->versions & enc->version_bit) == 0) {
             continue;
         }
@@ -254,7 +256,7 @@ static void put_struct(struct encoder *enc, const struct kafka_type *type, const
         if (!field->tagged) {
             put_field(enc, field, object + field->offset);
         } else if (!kafka_member_is_default(field, object + field->offset)) {
-            tagged |= 1u << i;
+            tagged |= 1u << (field - type->fields);
         }
     }
 

@@ -87,6 +87,10 @@ void kafka_set_throttle_time(const struct kafka_schema *schema, void *response, 
 /* Write the default of a field of fixed length into zeroed memory. */
 static void set_default_number(const struct kafka_field *field, void *member)
 {
+    if (field->default_number == 0) {
+        return;
+    }
+
     switch (field->kind) {
     case KAFKA_KIND_BOOL:
     case KAFKA_KIND_INT8:
@@ -111,8 +115,9 @@ static void set_default_number(const struct kafka_field *field, void *member)
 /* Write the defaults into a zeroed struct. */
 static void set_defaults(const struct kafka_type *type, uint8_t *object)
 {
-    for (size_t i = 0; i < type->field_count; i++) {
-        const struct kafka_field *field = &type->fields[i];
+    const struct kafka_field *end = type->fields + type->field_count;
+
+    for (const struct kafka_field *field = type->fields; field < end; field++) {
         uint8_t *member = object + field->offset;
 
         if (fixed_len(field) > 0) {
