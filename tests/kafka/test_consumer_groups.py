@@ -215,6 +215,7 @@ class ConsumerGroups(Case):
             [self.describe(name)["error_code"] for name in ("missing", "offsets", "")],
             [Error.GROUP_ID_NOT_FOUND, Error.GROUP_ID_NOT_FOUND, Error.INVALID_GROUP_ID],
         )
+        self.assertEqual(self.describe("missing")["error_message"], "Group missing not found.")
         self.assertEqual((m.join("*", group_id="offsets"), m.partitions()), (Error.NONE, []))
         nameless = Member(self, "", version=0, group_id="old")
         self.assertEqual((nameless.join("t"), len(nameless.id), nameless.beat()), (Error.NONE, 32, Error.NONE))

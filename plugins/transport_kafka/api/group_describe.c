@@ -3,6 +3,7 @@
  * The fields of the second are a subset of the first. So ShareGroupDescribe runs with the structs
  * of ConsumerGroupDescribe, and its response is converted at the end.
  */
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "group_call.h"
@@ -263,7 +264,13 @@ static void describe_respond(struct kafka_request *request)
         state->call.status == STI_OK ? state->call.groups[0] : NULL;
     bool ok = true;
 
-    if (group == NULL) {
+    if (state->call.status == STI_E_NOT_FOUND) {
+        /* Kafka's tools print this text, and scripts search for Kafka's wording. */
+        char text[256];
+        (void)snprintf(text, sizeof text, "Group %.200s not found.", out->group_id);
+        out->error_code = KAFKA_GROUP_ID_NOT_FOUND;
+        out->error_message = copy(request, text, &ok);
+    } else if (group == NULL) {
         out->error_code = kafka_group_call_error(&state->call);
         out->error_message = copy(request, state->call.err.msg, &ok);
     } else if (group->kind != kind_of(request)) { /* tools then send DescribeGroups */
