@@ -128,9 +128,7 @@ def one_round(command, bench):
 
 
 def group(name, title, command, *figures):
-    settings = (
-        f"`{command.shell_line()}`; one node, {PARTITIONS} partitions; " "`bench/kafka_tools.py .` writes the files"
-    )
+    settings = f"`{command.shell_line()}`; one node, {PARTITIONS} partitions; `bench/kafka_tools.py .` writes the files"
     rows = tuple(
         Row(f"{command.tool}, {title}: {what}", unit, f"wire.{value}", (Limit("Kafka", f"kafka.{value}"),))
         for what, unit, value in figures
