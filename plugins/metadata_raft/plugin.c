@@ -135,9 +135,10 @@ static const struct sti_option *const options[] = {
                    "Interval of the leader's heartbeats."),
     STI_OPTION_INT(CONF, "proposal_timeout_ms", proposal_timeout_ms, "10000", 100, 600000, "ms",
                    "Timeout for committing a change of the cluster's metadata."),
-    STI_OPTION_INT(CONF, "voters_max", voters_max, "3", 1, 5, NULL,
-                   "Nodes that vote on metadata: 1, 3 or 5. Other nodes get a copy. With 3, one "
-                   "node may fail; with 5, two."),
+    STI_OPTION_INT(
+        CONF, "voters_max", voters_max, "3", 1, 5, NULL,
+        "Nodes that vote on metadata: 1, 3 or 5. Other nodes get a copy. With 3, one "
+        "node may fail; with 5, two. Only 3 vote if one of three racks would have 3 of 5."),
     STI_OPTION_INT(
         CONF, "snapshot_log_bytes", snapshot_log_bytes, "8M", 4096, INT64_C(1) << 32, "bytes",
         "A snapshot is stored when this many bytes of changes were committed after the last one."),

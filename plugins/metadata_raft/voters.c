@@ -510,7 +510,10 @@ static bool demote_dead_voter(struct quorum *quorum, const struct survey *survey
         if (!seat->votes || !seat->dead) {
             continue;
         }
-        if (has_replacement(survey, seat) || is_surplus(survey, seat)) {
+
+        /* With a second voter down, three voters might survive no further failure. */
+        bool fails_alone = survey->failing_voters == 1;
+        if (has_replacement(survey, seat) || (fails_alone && is_surplus(survey, seat))) {
             demote(quorum, seat,
                    "a node loses its vote, because it has been down or behind for long");
             return true;

@@ -390,6 +390,8 @@ static void test_five_voters_stay_unless_three_are_safer(void **state)
     w = set_layout("aaabc", 5, 5);
     w.health[4] = DEAD;
     assert_false(leader_acts(&w));
+    w.health[2] = DEAD;
+    assert_false(leader_acts(&w));
 
     /* A standby can take the vote in a moment. */
     w = set_layout("aaabcb", 5, 5);
