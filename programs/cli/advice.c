@@ -282,9 +282,7 @@ const struct advice advice[] = {
      "Set broker.rack on each and restart it, then run `streamit topic reassign --balance`."},
     {"versions", false, "New features are off, and mixed versions are tested for upgrades only.",
      "Upgrade the other nodes, then run `streamit cluster finalize-upgrade`."},
-    {"not_finalized", false,
-     "New features are off. Below level 3, a node that starts from a snapshot of its disk can make "
-     "the others delete acknowledged records.",
+    {"not_finalized", false, "The features and protections of the higher levels are off.",
      "Run `streamit cluster finalize-upgrade` when you no longer want to go back to the old "
      "version."},
     {"no_authentication", false, "Everybody who can connect may read, write and delete topics.",

@@ -434,6 +434,10 @@ static int run_finalize(struct cli *cli, int argc, char **argv)
     }
 
     int rc = sti_admin_change_cluster(cli->client, &request, &level, &err);
+    if (rc == STI_E_TIMED_OUT || rc == STI_E_UNAVAILABLE) {
+        /* A controller that has stored the change may commit it when the quorum returns. */
+        (void)sti_err_wrap(&err, rc, "the feature level may still rise, so do not downgrade");
+    }
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
@@ -705,7 +709,7 @@ const struct cli_command cli_cluster_finalize = {
     "cluster finalize-upgrade", "enable new features after an upgrade",
     "Until then, each node can go back to the old version. Afterwards, the old version does not\n"
     "start any more. It fails while the cluster still has nodes with the old version, and lists\n"
-    "them.\n\n"
+    "them. A node that is down counts with the version that it ran last.\n\n"
     "Example:\n"
     "  streamit cluster finalize-upgrade\n",
     run_finalize, NULL};

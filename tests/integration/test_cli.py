@@ -566,6 +566,8 @@ class Cluster(harness.TestCase):
             self.cli(self.server, "cluster", "finalize-upgrade", options=["--json"]).json, {"feature_level": 7}
         )
         self.assertEqual(self.fake.nodes[2].changes.pop().operation, pb.CLUSTER_FINALIZE)
+        unknown = self.cli("127.0.0.1:1", "cluster", "finalize-upgrade", options=["--timeout-ms=100"], status=1)
+        self.assertIn("may still rise", unknown.err)
         out = self.cli(self.server, "drain", "2", "--dry-run", options=["--json"]).json
         self.assertEqual(out, {"changed": 7, "dry_run": True})
         rows = [{"topic": "t", "partition": 1, "replicas": [1, 2, 3], "target": [1, 3], "isr": [1, 2, 3], "bytes": 0}]
