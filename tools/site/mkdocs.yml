@@ -6,6 +6,7 @@ use_directory_urls: false
 extra_css: [site.css]
 theme:
   name: material
+  custom_dir: theme
   font: false
   features: [navigation.tabs, navigation.top, search.highlight]
   palette:

@@ -1,19 +1,23 @@
 #!/usr/bin/python3
 """`make docs` builds a complete site, renders pages as GitHub does, and fails on a broken link."""
 
+import functools
+import http.server
 import json
 import os
 import re
 import subprocess
 import sys
 import tempfile
+import threading
 import unittest
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 BUILD = Path(os.environ.get("STREAMIT_BUILD", ROOT / "build"))
-sys.path.insert(0, str(ROOT / "tools/site"))
+sys.path[:0] = [str(ROOT / "tools/site"), str(ROOT / "tests/lib")]
 
+import browser
 import build
 
 
@@ -45,6 +49,20 @@ class Site(unittest.TestCase):
         guides = {f"docs/guides/{path.stem}.html" for path in ROOT.glob("docs/guides/*.md")}
         self.assertEqual(guides - {entry["location"] for entry in entries}, set())
         self.assertIn("Check a batch.", (self.out / "api/c/structsti__validator.html").read_text("utf-8"))
+
+    @unittest.skipUnless(browser.PROGRAM, "this needs Chromium")
+    def test_the_search_finds_a_setting_with_dots(self):
+        self.assertEqual(self.errors_with("# A\n## Expiry\nSet `retention.ms=5`.\n"), [])
+        handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=self.out)
+        server = self.enterContext(http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler))
+        threading.Thread(target=server.serve_forever).start()
+        self.addCleanup(server.shutdown)
+
+        chromium = browser.Browser(self.folder)
+        self.addCleanup(chromium.close)
+        page = chromium.page()
+        page.open(f"http://127.0.0.1:{server.server_port}/index.html?q=retention.ms")
+        page.wait("""document.querySelector('.md-search-result a[href$="#expiry"]')""")
 
     def test_lists_and_anchors_are_those_of_github(self):
         readme = "# A `b.c`?\nText:\n- [one](#a-bc)\n  - [two](#a-bc-1)\n## A b.c\n[x](docs/README.md#reference)\n"
