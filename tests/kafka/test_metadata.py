@@ -610,6 +610,10 @@ class Cluster(ClusterCase):
         finder.call("FindCoordinator", 3, key="id", key_type=1)
         self.assertTrue(finder.is_closed())
 
+        # After an error code, librdkafka would not find a coordinator until its session has expired.
+        topics = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": 1}]}]
+        self.assertTrue(closes("OffsetCommit", 7, group_id="g", generation_id_or_member_epoch=-1, topics=topics))
+
         self.wait_brokers(cluster[2], [cluster[2], cluster[3]])
         cluster.heal()
         harness.until("node 1 accepts clients again", lambda: not closes("ApiVersions", 3, **software))

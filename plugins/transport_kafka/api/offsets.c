@@ -217,7 +217,21 @@ static void commit_respond(struct kafka_request *request,
 
 static void on_commit_result(struct kafka_request *request)
 {
+    const struct kafka_group_call *state = request->state;
     const struct kafka_offset_commit_response *response = request->response;
+    int16_t code = commit_error(&state->call);
+    struct sti_err err;
+
+    /* Stale nodes close connections, so this may be the client's last one. After these two errors,
+     * librdkafka would give it up, but still queue FindCoordinator on it, and wait for the response
+     * until its session has expired. After a close, it asks the next node that it reaches. */
+    bool loses_coordinator =
+        code == KAFKA_NOT_COORDINATOR || code == KAFKA_COORDINATOR_NOT_AVAILABLE;
+    if (loses_coordinator && kafka_metadata_is_stale(request, &err)) {
+        kafka_disconnect(request, err.msg);
+        return;
+    }
+
     commit_respond(request, response->topics, response->topics_count);
 }
 
