@@ -2,10 +2,10 @@
  *
  *     stopped --copy_start--> comparing --the source reaches the target's end--> copying
  *
- * Every error stops the partition, and a failed connection to the source stops all of them. A start
- * trusts nothing from before: it reads the target's last record, and fetches the source from there.
- * So a source that was created again, or has lost its tail, is noticed before another record is
- * appended.
+ * Every error stops the partition. A start trusts nothing from before: it reads the target's last
+ * record, and fetches the source from there. After a failed connection to the source, all
+ * partitions go back to comparing. So a source that was created again, or has lost its tail, is
+ * noticed before another record is appended.
  *
  * A topic can also be created again and outgrow its copy between two fetches, without any error.
  * The copy then has old records before new ones. So the first start also compares the oldest
@@ -89,6 +89,21 @@ static int fetch_start(struct mirror *m, struct partition *part, int64_t from, s
     return part->running ? STI_OK : source_error(rd_kafka_last_error(), part->topic->name, err);
 }
 
+/* Fetch the source from the records that must match the target. */
+static int comparison_start(struct mirror *m, struct partition *part, struct sti_err *err)
+{
+    /* The source must also have no record where the target has its last gap. */
+    int64_t start = MAX(part->start, part->source_start);
+    int64_t from = MAX(part->newest.offset, start);
+    part->last = part->newest;
+    if (part->last.offset != from) {
+        part->last.offset = -1;
+    }
+
+    part->has_run = part->comparing = true;
+    return fetch_start(m, part, part->first.offset >= 0 ? part->first.offset : from, err);
+}
+
 bool copy_is_using(const struct mirror *m, const struct partition *part)
 {
     bool has_records = m->run.count > 0 && m->run.part == part;
@@ -138,14 +153,7 @@ int copy_start(struct mirror *m, struct partition *part, struct sti_err *err)
         return rc;
     }
 
-    /* The source must also have no record where the target has its last gap. */
-    int64_t from = MAX(part->last.offset, start);
-    if (part->last.offset != from) {
-        part->last.offset = -1;
-    }
-
-    part->has_run = part->comparing = true;
-    return fetch_start(m, part, part->first.offset >= 0 ? part->first.offset : from, err);
+    return comparison_start(m, part, err);
 }
 
 void copy_stop(struct partition *part)
@@ -167,8 +175,22 @@ static void stop_on_error(struct mirror *m, struct partition *part, int rc,
     }
 }
 
-/* Stop all partitions if a connection has failed. librdkafka reports that before it delivers
- * anything from the next connection. */
+/* Compare a running partition again. This must not wait for a round, because rounds fail as long as
+ * the metadata names any leader that does not respond. */
+static void comparison_repeat(struct mirror *m, struct partition *part)
+{
+    /* Only copy_start chooses the oldest record, and decides about deleted ones. */
+    bool can_repeat = part->running && part->first.offset < 0 && part->source_start <= part->end;
+
+    copy_stop(part);
+    if (can_repeat) {
+        struct sti_err err;
+        stop_on_error(m, part, comparison_start(m, part, &err), &err);
+    }
+}
+
+/* Compare all partitions again if a connection has failed. librdkafka reports that before it
+ * delivers anything from the next connection. */
 static void connections_check(struct mirror *m)
 {
     (void)rd_kafka_poll(m->source.consumer, 0);
@@ -179,7 +201,7 @@ static void connections_check(struct mirror *m)
     m->source.has_failed = false;
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            copy_stop(topic->partitions[i]);
+            comparison_repeat(m, topic->partitions[i]);
         }
     }
 }
@@ -280,14 +302,14 @@ static int run_send(struct mirror *m, const struct run *run, struct sti_err *err
     return target_send(m, part, run, last + 1, err);
 }
 
-/* Send the collected records, unless their partition has stopped. */
+/* Send the collected records, unless their partition has stopped copying. */
 static void run_flush(struct mirror *m)
 {
     struct run *run = &m->run;
     struct partition *part = run->part;
     struct sti_err err;
     connections_check(m);
-    if (run->count > 0 && part->running) {
+    if (run->count > 0 && partition_is_copying(part)) {
         stop_on_error(m, part, run_send(m, run, &err), &err);
     }
 
@@ -332,7 +354,7 @@ static bool on_record(struct mirror *m, struct partition *part, rd_kafka_message
     if (!continues || full || record.offset - run->messages[0]->offset >= INT32_MAX) {
         run_flush(m);
     }
-    if (!partition_is_copying(part)) { /* it has stopped during the flush */
+    if (!partition_is_copying(part)) { /* it has stopped copying during the flush */
         return false;
     }
 

@@ -162,7 +162,7 @@ static void handles_close(struct topic *topic)
 }
 
 /* librdkafka keeps every topic that it has read, and requests the metadata of a deleted one each
- * second. Only new clients end that. The partitions then start as after a lost connection. */
+ * second. Only new clients end that. The partitions then start as after an error. */
 static void deleted_topics_forget(struct mirror *m, const rd_kafka_metadata_t *metadata)
 {
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
@@ -259,6 +259,11 @@ static int partition_update(struct mirror *m, struct partition *part, struct sti
     if (part->target_offline) { /* a request would hold up the round until its timeout */
         return sti_err_set(err, STI_E_UNAVAILABLE, "target: %.80s-%d has no leader", name,
                            part->index);
+    }
+
+    /* A comparison with a source that is too short would not end. A start reports the loss. */
+    if (part->comparing && part->source_end < part->end) {
+        copy_stop(part);
     }
 
     if (!part->running) {

@@ -11,7 +11,7 @@ streamit_test(kafka_mirror_standby LABELS integration kafka COMMAND test_standby
 streamit_test(kafka_mirror_move LABELS integration kafka COMMAND test_mirror.py Move)
 streamit_test(kafka_mirror_unattended LABELS integration kafka COMMAND test_mirror.py Unattended)
 streamit_test(kafka_mirror_checks LABELS integration kafka full COMMAND test_mirror.py Checks Coordinators)
-streamit_test(kafka_mirror_faults LABELS integration kafka COMMAND test_mirror.py Follow Stops Crashes)
+streamit_test(kafka_mirror_faults LABELS integration kafka COMMAND test_mirror.py Follow Stops Connections Crashes)
 streamit_test(kafka_suite_runner LABELS kafka COMMAND suite/test_runner.py)
 
 # These download Kafka's jars and other clients.

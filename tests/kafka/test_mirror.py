@@ -4,6 +4,7 @@
 import contextlib
 import glob
 import os
+import shutil
 import signal
 import sys
 import threading
@@ -12,6 +13,7 @@ import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
+import balancer
 import certificates
 import confluent_kafka
 import grpc_client
@@ -586,6 +588,48 @@ class Coordinators(Case):
 
         coordinator().kill()
         is_copied(3)
+
+
+class Connections(Case):
+    def test_an_unreachable_leader_delays_no_other_partition(self):
+        source = self.cluster()
+        self.nodes = list(self.nodes)
+        with contextlib.closing(balancer.Balancer([source[3].kafka])) as proxy:
+            host, port = proxy.server.split(":")
+            source[3].kafka_options.update(advertised_host=host, advertised_port=port)
+            source.start().wait_voters()
+            self.old, self.target = source[1].kafka, self.one_node("target")
+            create(source.kafka, "t", 3)
+            for partition in range(3):
+                produce(source.kafka, "t", [b"a", b"b"], partition)
+            mirror = self.mirror()
+            mirror.shows(records=6, waiting=0)
+
+        # Node 3 stays a leader, as it would in the outdated metadata of a node that is cut off.
+        proxy.disconnect()
+        mirror.says("Connection refused")
+
+        healthy = [row["leader"] for row in source.partitions("t")].index(1)
+        produce(self.old, "t", [b"c"], healthy)
+        mirror.until("the next record", lambda: offset(self.target.kafka, "t", healthy) == 3)
+        self.assertEqual(read(self.target.kafka, "t", healthy), read(self.old, "t", healthy))
+
+    def test_a_source_that_comes_back_without_its_last_record(self):
+        self.start()
+        create(self.old, "t")
+        produce(self.old, "t", [b"a"])
+        self.source.stop()
+        shutil.copytree(self.source.data_dir, self.path("backup"))
+        self.source.start()
+        produce(self.old, "t", [b"b"])
+        mirror = self.mirror()
+        mirror.shows(records=2, waiting=0)
+
+        self.source.kill()
+        shutil.rmtree(self.source.data_dir)
+        os.rename(self.path("backup"), self.source.data_dir)
+        self.source.start()
+        mirror.says("the source ends at offset 1, but the target at 2")
 
 
 class Crashes(Case):

@@ -1,5 +1,6 @@
 """A TCP load balancer in front of nodes: each new connection goes to the next node that accepts it."""
 
+import contextlib
 import itertools
 import socket
 import threading
@@ -9,6 +10,7 @@ class Balancer:
     def __init__(self, servers):
         self.servers = [(host, int(port)) for host, _, port in (server.rpartition(":") for server in servers)]
         self.turn = itertools.count()
+        self.clients = []
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.server = f"127.0.0.1:{self.listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
@@ -17,12 +19,19 @@ class Balancer:
         self.listener.shutdown(socket.SHUT_RDWR)  # wakes the thread that accepts
         self.listener.close()
 
+    def disconnect(self):
+        """End the connections of all clients."""
+        for client in self.clients:
+            with contextlib.suppress(OSError):
+                client.shutdown(socket.SHUT_RDWR)
+
     def _accept(self):
         while True:
             try:
                 client, _ = self.listener.accept()
             except OSError:
                 return
+            self.clients.append(client)
             threading.Thread(target=self._serve, args=(client,), daemon=True).start()
 
     def _serve(self, client):
