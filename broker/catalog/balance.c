@@ -628,7 +628,7 @@ static bool spread_roles(struct placer *placer, struct planned *list, uint32_t c
  * Returns true if the moves stay. */
 static bool try_counts_first(struct placer *placer, struct planned *list, uint32_t count)
 {
-    struct planned *saved = memcpy(xmalloc(count * sizeof *list), list, count * sizeof *list);
+    struct planned *saved = memcpy(xcalloc(count, sizeof *list), list, count * sizeof *list);
     double excess = placer_excess(placer);
 
     placer->counts_first = placer->topics_only = true;
