@@ -55,6 +55,7 @@ struct kafka_conn {
     uint32_t active;              /* those, and requests whose responses have not been sent */
     uint64_t unsent_bytes;
     struct produce_window window; /* of the running requests */
+    atomic_int gaps_expected;     /* any thread: see hide_expected_gap in produce.c */
     bool finished;                /* the last response is in the output */
 };
 

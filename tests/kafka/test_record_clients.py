@@ -249,6 +249,32 @@ class Failover(cluster.ClusterCase):
         with grpc_client.Client(successor) as client:
             self.assertEqual(client.end("t", 0), len(values))
 
+    def test_a_node_becomes_the_leader_between_two_batches(self):
+        nodes = self.cluster().start()
+        nodes.wait_formed()
+        self.cli(nodes.servers, "topic", "create", "t", "--partitions=1", "--replication=3")
+        nodes.wait_in_sync("t")
+        wires = {node: self.enterContext(kafka_wire.Connection(node.kafka)) for node in nodes.running}
+        old = nodes.leader("t", 0)
+        producer = wires[old].call("InitProducerId", 4, transactional_id=None)["producer_id"]
+
+        def send(node, sequence):
+            records = kafka_wire.batch([b"x"], producer_id=producer, producer_epoch=0, base_sequence=sequence)
+            topics = [{"name": "t", "partition_data": [{"records": records}]}]
+            answer = wires[node].call("Produce", 9, acks=-1, timeout_ms=harness.WAIT_S * 1000, topic_data=topics)
+            return answer["responses"][0]["partition_responses"][0]["error_code"]
+
+        harness.until("the leader takes a batch", lambda: send(old, 0) == Error.NONE)
+        self.assertEqual({send(node, 1) for node in wires if node is not old}, {Error.NOT_LEADER_OR_FOLLOWER})
+        self.assertEqual(old.stop(), 0)
+        self.cli(nodes.servers, "produce", "t", data=b"the new leader serves\n")
+        new = nodes.leader("t", 0)
+
+        # Four more batches can be in flight. After them, the gap is real.
+        self.assertEqual([send(new, sequence) for sequence in range(2, 6)], [Error.NOT_LEADER_OR_FOLLOWER] * 4)
+        self.assertEqual(send(new, 2), Error.OUT_OF_ORDER_SEQUENCE_NUMBER)
+        self.assertEqual([send(new, 1), send(new, 2)], [Error.NONE] * 2)
+
     def check_hints(self, nodes, leader):
         """A follower names the leader and its address."""
         follower = next(node for node in nodes.running if node is not leader)

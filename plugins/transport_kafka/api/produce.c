@@ -23,6 +23,7 @@ enum {
     HINT_VERSION = 10,
     JOIN_VERSION = 12, /* the first batch adds its partition to the transaction */
     ID_VERSION = 13,
+    IN_FLIGHT_MAX = 5,           /* requests of an idempotent producer on one connection */
     INLINE_BYTES_MAX = 64 << 10, /* of names and partitions; more is encoded on the loop */
     /* positions in a batch header */
     LENGTH_POS = 8,
@@ -77,15 +78,34 @@ static void add_endpoints(struct kafka_request *request, const struct kafka_lead
     }
 }
 
+/* A node can become the leader between two batches that are in flight. It refuses the first, and
+ * then finds a gap before the second. For librdkafka, that error is fatal or starts a new epoch. So
+ * the batches behind a refusal are refused in the same way, and the client repeats them in order. A
+ * real gap is reported after a few retries.
+ * @return the code to send in place of `code` */
+static int16_t hide_expected_gap(struct kafka_conn *conn, int16_t code)
+{
+    if (code == KAFKA_NOT_LEADER_OR_FOLLOWER) {
+        atomic_store(&conn->gaps_expected, IN_FLIGHT_MAX - 1);
+    }
+    if (code != KAFKA_OUT_OF_ORDER_SEQUENCE_NUMBER || atomic_load(&conn->gaps_expected) <= 0) {
+        return code;
+    }
+
+    (void)atomic_fetch_sub(&conn->gaps_expected, 1);
+    return KAFKA_NOT_LEADER_OR_FOLLOWER;
+}
+
 static void partition_failed(struct kafka_request *request, struct produce_partition *partition,
                              struct kafka_leaders *leaders)
 {
     const struct produce *produce = request->state;
     const struct sti_produce_row *in = &partition->base;
 
-    partition->out->error_code = kafka_error_in_version(
+    int16_t code = kafka_error_in_version(
         kafka_partition_error(in->status, KAFKA_IN_PRODUCE, request->version >= ID_VERSION),
         &kafka_schema_produce, request->version);
+    partition->out->error_code = hide_expected_gap(request->conn, code);
 
     /* An error about the transactional id has other codes than one about the topic. */
     bool is_about_id = in->status == STI_E_UNKNOWN_PRODUCER ||
