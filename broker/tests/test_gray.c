@@ -529,6 +529,31 @@ static void test_progress_does_not_excuse_an_inline_append(void **state)
     assert_int_equal(silent, BROKER_CHECKS_PER_SESSION);
 }
 
+static void test_appends_that_a_move_holds_show_no_hang(void **state)
+{
+    struct fixture *fix = watched_new(false);
+    struct broker_partition *part;
+    struct produce_call p;
+    (void)state;
+
+    assert_int_equal(broker_lookup(fix->self, "t", topic_id, 0, &part, NULL), STI_OK);
+    assert_true(broker_log_try_pause_appends(part, NULL, BROKER_PAUSE_MOVE));
+    append_start(fix, &p, STI_ACKS_LEADER);
+    test_host_settle(fix->th, NULL);
+    int during_copy = checks_until_hung(fix, MANY_CHECKS);
+
+    /* The switch has no time limit of its own, so the same append counts then. */
+    assert_true(broker_log_convert_pause(part, BROKER_PAUSE_MOVE, BROKER_PAUSE_SWITCH));
+    int during_switch = checks_until_hung(fix, MANY_CHECKS);
+
+    broker_log_resume_appends(part, BROKER_PAUSE_SWITCH);
+    broker_partition_unref(part);
+    assert_int_equal(append_wait(&p), STI_OK);
+    fix_free(fix);
+    assert_int_equal(during_copy, MANY_CHECKS);
+    assert_int_equal(during_switch, URGENT_CHECKS);
+}
+
 static void test_cached_reads_beside_a_hung_one_are_no_progress(void **state)
 {
     struct fixture *fix = watched_new(false);
@@ -932,6 +957,7 @@ int main(void)
         cmocka_unit_test(test_a_read_hangs),
         cmocka_unit_test(test_progress_excuses_an_append_for_a_limited_time),
         cmocka_unit_test(test_progress_does_not_excuse_an_inline_append),
+        cmocka_unit_test(test_appends_that_a_move_holds_show_no_hang),
         cmocka_unit_test(test_cached_reads_beside_a_hung_one_are_no_progress),
         cmocka_unit_test(test_only_a_replaced_leader_disconnects_clients),
         cmocka_unit_test(test_a_stalled_node_releases_its_producers),

@@ -433,8 +433,6 @@ MUTANTS = [
         "if (MUTANT(111) && old->refs > 1) { (void)old->vt->close(old->store, NULL); move->copy = NULL; }"
         "if (move->copy == NULL || broker_log_retire(old, &move->unused)) {",
     ),
-    # Appends that a move holds do not count as a hung disk.
-    (112, "broker/partition/partition.c", "!moves", "(MUTANT(112) || !moves)"),
     # The following need --consumer-protocol. A member keeps a revoked partition while it lists it as owned.
     (115, HEARTBEAT, "mark_owned(beat, true);", "mark_owned(beat, !MUTANT(115));"),
     # A heartbeat without that list releases nothing.
