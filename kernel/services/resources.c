@@ -148,6 +148,18 @@ static void sample_fill(struct sample *sample, struct sti_meter *resource)
     client_copy(sample->client, usage->top_owner);
 }
 
+/* True if one of the first `count` samples has the same labels as `sample`. */
+static bool is_duplicate(const struct sample *samples, size_t count, const struct sample *sample)
+{
+    for (size_t i = 0; i < count; i++) {
+        if (strcmp(samples[i].name, sample->name) == 0 &&
+            strcmp(samples[i].instance, sample->instance) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Measure all resources. The caller frees the result. */
 static struct sample *measure_all(struct kernel_resources *all, size_t *count)
 {
@@ -163,8 +175,15 @@ static struct sample *measure_all(struct kernel_resources *all, size_t *count)
     *count = 0;
 
     for (struct sti_meter *r = all->first; r != NULL; r = r->next) {
-        if (kernel_instance_is_shown(r->owner)) {
-            sample_fill(&samples[(*count)++], r);
+        if (!kernel_instance_is_shown(r->owner)) {
+            continue;
+        }
+
+        /* If a reload switches during this loop, an instance and its successor both get here. */
+        struct sample sample = {0};
+        sample_fill(&sample, r);
+        if (!is_duplicate(samples, *count, &sample)) {
+            samples[(*count)++] = sample;
         }
     }
     pthread_mutex_unlock(&all->mu);

@@ -230,11 +230,30 @@ static void test_pools_grow_with_the_machine(void **state)
     }
 }
 
+static void test_a_successor_repeats_no_series(void **state)
+{
+    struct sti_host hosts[2];
+    struct resource_pool pools[2];
+    (void)state;
+
+    publish(&pools[0], &hosts[0], "a");
+    size_t len = strlen(metrics());
+    publish(&pools[1], &hosts[1], "a");
+    assert_int_equal(strlen(metrics()), len);
+
+    for (int i = 0; i < 2; i++) {
+        pool_unpublish(&pools[i]);
+        pool_fini(&pools[i]);
+    }
+}
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_families_span_instances), cmocka_unit_test(test_conditions),
-        cmocka_unit_test(test_a_limit_that_acts_is_visible), cmocka_unit_test(test_pool_sizes),
-        cmocka_unit_test(test_pools_grow_with_the_machine)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_families_span_instances),
+                                       cmocka_unit_test(test_a_successor_repeats_no_series),
+                                       cmocka_unit_test(test_conditions),
+                                       cmocka_unit_test(test_a_limit_that_acts_is_visible),
+                                       cmocka_unit_test(test_pool_sizes),
+                                       cmocka_unit_test(test_pools_grow_with_the_machine)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
