@@ -456,7 +456,7 @@ static int check_range(struct broker_partition *part, int64_t *offset, struct st
     return STI_OK;
 }
 
-/* Delete the records below *offset from a partition that is not tiered.
+/* Delete the records below *offset from a partition that has no remote log.
  * @return STI_E_WOULD_BLOCK if another step must follow @thread strand */
 static int records_delete(struct broker_partition *part, int64_t *offset, struct sti_err *err)
 {
@@ -491,6 +491,15 @@ static int records_delete(struct broker_partition *part, int64_t *offset, struct
     return rc;
 }
 
+/* True if a tiered partition has no remote log yet, and its leader has already deleted the records
+ * below `offset`. The cluster state does not have that log start, so the followers must confirm it.
+ * @thread strand */
+static bool is_deleted_locally(const struct broker_partition *part, int64_t offset)
+{
+    return !broker_start_is_unknown(part) && !broker_has_remote(part) &&
+           offset <= broker_local_start(part);
+}
+
 static void deletion_run(struct sti_task *task)
 {
     struct broker_deletion *deletion = STI_CONTAINER_OF(task, struct broker_deletion, task);
@@ -521,7 +530,7 @@ static void deletion_run(struct sti_task *task)
     /* The log start of a tiered partition is in the cluster state, so broker/tiering moves it. */
     if (deletion->uploads) {
         rc = broker_wait_offset_set(part, BROKER_WAIT_UPLOAD, &deletion->offset, &err);
-    } else if (tiered) {
+    } else if (tiered && !is_deleted_locally(part, deletion->offset)) {
         rc = broker_wait_offset_set(part, BROKER_WAIT_DELETE, &deletion->offset, &err);
     } else {
         rc = records_delete(part, &deletion->offset, &err);

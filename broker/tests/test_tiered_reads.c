@@ -746,6 +746,60 @@ static void test_a_late_upload_names_the_open_transaction(void **state)
     assert_non_null(strstr(upload_detail, "t-0 waits for the open transaction at offset 0"));
 }
 
+/* ---- deletions ------------------------------------------------------------------------------- */
+
+static int64_t followers_start;
+
+static int64_t on_replicated_start(struct sti_replication_partition *part)
+{
+    (void)part;
+    return followers_start;
+}
+
+static void deletion_done(struct sti_list_offsets *call)
+{
+    flag_raise(call->user);
+}
+
+static int delete_before(struct fixture *fix, const char *topic, int64_t offset)
+{
+    struct flag done = {0};
+    struct sti_list_offsets_row row = {.struct_size = sizeof row, .topic = topic, .offset = offset};
+    struct sti_list_offsets_row *rows[] = {&row};
+    struct sti_list_offsets request = {.struct_size = sizeof request,
+                                       .rows = rows,
+                                       .row_count = 1,
+                                       .done = deletion_done,
+                                       .user = &done};
+
+    assert_int_equal(fix->vt->delete_records(fix->self, &request, NULL), STI_OK);
+    flag_wait(&done, 1);
+    return row.status;
+}
+
+static void test_a_deletion_needs_the_followers_until_there_is_a_remote_log(void **state)
+{
+    struct fixture *fix = *state;
+
+    fix->fr->vtable.replicated_start = on_replicated_start;
+    assert_int_equal(fix_create(fix, "d", 1, "retention.ms", "-1"), STI_OK);
+    produce(fix, "d", 0, 100, past_ms(fix));
+    assert_int_equal(delete_before(fix, "d", 1), STI_E_NOT_ENOUGH_REPLICAS);
+
+    /* The log is empty, so nothing is uploaded. */
+    assert_int_equal(fix_alter(fix, "d", -1, "remote.storage.enable", "true"), STI_OK);
+    assert_int_equal(delete_before(fix, "d", 1), STI_E_NOT_ENOUGH_REPLICAS);
+    followers_start = 1;
+    assert_int_equal(delete_before(fix, "d", 1), STI_OK);
+
+    /* The first upload puts the log start into the cluster state. */
+    followers_start = 0;
+    produce(fix, "d", 0, 100, past_ms(fix));
+    assert_int_equal(fix_alter(fix, "d", -1, "local.retention.ms", "1"), STI_OK);
+    run_s(30);
+    assert_int_equal(delete_before(fix, "d", 1), STI_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -767,6 +821,7 @@ int main(void)
         TEST(test_a_search_ends_if_the_store_hangs),
         TEST(test_retention_of_a_backlog_drops_what_it_would_without_tiering),
         TEST(test_a_follower_must_end_in_the_epoch_of_the_remote_log),
+        TEST(test_a_deletion_needs_the_followers_until_there_is_a_remote_log),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
