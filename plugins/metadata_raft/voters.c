@@ -41,7 +41,8 @@ struct seat {
     struct sti_metadata_node node;
     bool registered; /* `node` is valid */
     bool votes, listed;
-    bool ready; /* it responds, and has every committed entry */
+    bool responds; /* it was heard within an election timeout */
+    bool ready;    /* it responds, and has every committed entry */
     bool failing, dead;
 };
 
@@ -50,7 +51,7 @@ struct survey {
     unsigned voters, ready_voters, failing_voters;
     unsigned racks;          /* of voters and standbys, whether they are up or not */
     unsigned leaving_voters; /* they are not among `voters` */
-    bool standby_lags;       /* a reachable standby is not ready */
+    bool standby_lags;       /* a reachable standby is neither ready nor dead */
 };
 
 static int role_in(const struct raft_configuration *conf, uint64_t raft_id)
@@ -168,8 +169,8 @@ static struct seat observe(struct quorum *quorum, struct quorum_member *member)
     }
 
     /* A connection stays up for some seconds after its machine has lost power. */
-    bool responds = is_reachable(quorum, id) && now_us < member->heard_us + timeout_us;
-    seat.ready = (responds || id == quorum->self.raft_id) && has_caught_up(quorum, id);
+    seat.responds = is_reachable(quorum, id) && now_us < member->heard_us + timeout_us;
+    seat.ready = (seat.responds || id == quorum->self.raft_id) && has_caught_up(quorum, id);
 
     if (seat.ready || id == quorum->self.raft_id) {
         member->unready_us = 0;
@@ -217,7 +218,8 @@ static struct survey survey_members(struct quorum *quorum)
             survey.ready_voters += seat.votes && seat.ready;
             survey.failing_voters += seat.votes && seat.failing;
             survey.racks += is_in_new_rack(&survey, &seat);
-            survey.standby_lags |= !seat.votes && !seat.ready && is_reachable(quorum, id);
+            survey.standby_lags |=
+                !seat.votes && !seat.ready && !seat.dead && is_reachable(quorum, id);
             *survey.end++ = seat;
         }
     }
@@ -313,7 +315,8 @@ static const struct seat *best_candidate(const struct survey *survey, const stru
 }
 
 /* Return the standby that joins two voters, or NULL. Two voters survive no failure at all, so any
- * rack is better than none. But a standby that is only a moment behind is worth the wait. */
+ * rack is better than none. But a standby in a third rack is worth the wait if it is only behind:
+ * one sync of a slow disk can take several election timeouts. */
 static const struct seat *third_voter(const struct survey *survey)
 {
     const struct seat *best = best_candidate(survey, NULL, 3);
@@ -322,7 +325,8 @@ static const struct seat *third_voter(const struct survey *survey)
     }
 
     for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
-        if (!seat->votes && !seat->failing && !gives_rack_majority(survey, seat, NULL, 3)) {
+        bool may_catch_up = seat->responds ? !seat->dead : !seat->failing;
+        if (!seat->votes && may_catch_up && !gives_rack_majority(survey, seat, NULL, 3)) {
             return NULL;
         }
     }

@@ -25,7 +25,8 @@
 enum { NODES_MAX = 6, NO_ROLE = 3, STEPS_MAX = 30, QUICK_DEPTH = 5 };
 enum { TIMEOUT_MS = 500, NOW_US = 1000000000 };
 
-enum health { READY, LAGGING, FAILING, DEAD };
+/* The exploration uses the values up to DEAD. */
+enum health { READY, LAGGING, FAILING, DEAD, SLOW, STUCK };
 
 static const struct {
     const char *text;
@@ -33,7 +34,9 @@ static const struct {
 } healths[] = {[READY] = {"has caught up", 0},
                [LAGGING] = {"is a moment behind", NOW_US},
                [FAILING] = {"is down", NOW_US - 2000000},
-               [DEAD] = {"is down for a minute", NOW_US - 60000000}};
+               [DEAD] = {"is down for a minute", NOW_US - 60000000},
+               [SLOW] = {"responds, but is seconds behind", NOW_US - 2000000},
+               [STUCK] = {"responds, but is a minute behind", NOW_US - 60000000}};
 
 /* The Raft id of a node is its index plus 1. */
 struct world {
@@ -60,7 +63,8 @@ static struct quorum_link links[NODES_MAX];
 struct quorum_link *quorum_link_of(struct quorum *quorum, uint64_t raft_id)
 {
     (void)quorum;
-    return current->health[raft_id - 1] < FAILING ? &links[raft_id - 1] : NULL;
+    uint8_t health = current->health[raft_id - 1];
+    return health == FAILING || health == DEAD ? NULL : &links[raft_id - 1];
 }
 
 void quorum_publish(struct quorum *quorum)
@@ -399,6 +403,35 @@ static void test_five_voters_stay_unless_three_are_safer(void **state)
     assert_false(leader_acts(&w));
 }
 
+static void test_third_vote_waits_for_a_slow_standby(void **state)
+{
+    (void)state;
+    struct world w = set_layout("abbc", 2, 3);
+
+    w.health[3] = SLOW;
+    assert_false(leader_acts(&w));
+
+    w.health[3] = STUCK;
+    assert_true(leader_acts(&w));
+    assert_int_equal(w.roles[2], RAFT_VOTER);
+
+    /* The wait is short if the standby is down. */
+    w = set_layout("abbc", 2, 3);
+    w.health[3] = FAILING;
+    assert_true(leader_acts(&w));
+}
+
+static void test_stuck_standby_does_not_keep_a_majority(void **state)
+{
+    (void)state;
+    struct world w = set_layout("aaabcb", 5, 5);
+
+    w.health[5] = STUCK;
+    assert_true(comes_to_rest(&w));
+    assert_true(is_spread(&w));
+    assert_int_equal(count_votes(&w, READY, 0), 3);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -407,6 +440,8 @@ int main(void)
         cmocka_unit_test(test_five_voters),
         cmocka_unit_test(test_growth_with_a_voter_down),
         cmocka_unit_test(test_five_voters_stay_unless_three_are_safer),
+        cmocka_unit_test(test_third_vote_waits_for_a_slow_standby),
+        cmocka_unit_test(test_stuck_standby_does_not_keep_a_majority),
     };
     return cmocka_run_group_tests_name("metadata_raft_voter_model", tests, NULL, NULL);
 }
