@@ -17,8 +17,10 @@
 
 enum {
     ALONE_CHECKS = 3 * BROKER_CHECKS_PER_SESSION / 2,
-    /* A follower that has restarted must open its log before it can fetch. One that fetches other
-     * partitions may only be slow. */
+    /* A follower that has restarted must open its log before it can fetch. But it may not reach
+     * this node either, and the cluster guide allows ten sessions for a return and a handover. */
+    RESTART_CHECKS = 7 * BROKER_CHECKS_PER_SESSION,
+    /* A follower that fetches other partitions may only be slow. */
     PATIENT_CHECKS = 15 * BROKER_CHECKS_PER_SESSION,
     DISK_DOWN_CHECKS = 3 * BROKER_CHECKS_PER_SESSION,
     HANDOVERS_MAX = 1000 /* in one check */
@@ -115,8 +117,12 @@ void broker_handover_check(struct broker_partition *part, const struct broker_ac
         .topic = topic, .index = part->index, .successors = up & p->eligible & ~p->restarted};
     bool helps = handover.successors != 0 && (uint32_t)__builtin_popcount(up) >= p->min_insync;
 
-    bool patient = restarted || check->checks_without_read < ALONE_CHECKS;
-    if (hand_over_if_due(&handover, helps, patient ? PATIENT_CHECKS : ALONE_CHECKS, state, check)) {
+    int patience = restarted ? RESTART_CHECKS : ALONE_CHECKS;
+    if (check->checks_without_read < ALONE_CHECKS) {
+        patience = PATIENT_CHECKS;
+    }
+
+    if (hand_over_if_due(&handover, helps, patience, state, check)) {
         check->found.handed_over++;
     }
 }

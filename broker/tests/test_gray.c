@@ -13,7 +13,7 @@
 #include "cluster_fixture.h"
 #include "lib/limits/resource_pool.h"
 
-enum { ALONE_CHECKS = 6, PATIENT_CHECKS = 60, MANY_CHECKS = 200 };
+enum { ALONE_CHECKS = 6, RESTART_CHECKS = 28, PATIENT_CHECKS = 60, MANY_CHECKS = 200 };
 
 static const uint8_t topic_id[] = "0123456789abcdef";
 
@@ -198,7 +198,7 @@ static void test_is_patient_after_a_restart_but_not_after_a_fence(void **state)
             wait_role(fix);
         }
 
-        assert_int_equal(quiet_checks(fix, -1), restarts ? PATIENT_CHECKS : ALONE_CHECKS);
+        assert_int_equal(quiet_checks(fix, -1), restarts ? RESTART_CHECKS : ALONE_CHECKS);
         fix_free(fix);
     }
 }
