@@ -275,9 +275,16 @@ static bool move_is_complete(const struct catalog_image *image, const struct cat
         return true; /* a cancellation, or a new order */
     }
 
-    /* But each old replica needs a replacement in sync, and producers must not be stopped. */
+    /* A replica that has left a small ISR still counts as a copy of the acknowledged records. */
+    uint32_t min_insync = catalog_min_insync(topic, p->target);
+    uint32_t copies = p->isr | p->eligible | p->may_lack_records;
+    if ((dropped & copies) != 0 && count_of(copies & wanted) < min_insync) {
+        return false;
+    }
+
+    /* Each old replica needs a replacement in sync, and producers must not be stopped. */
     bool replaced = (added & ~p->isr) == 0 && count_of(added) >= count_of(dropped & ~p->joining);
-    bool enough = count_of(p->isr & wanted) >= catalog_min_insync(topic, p->target);
+    bool enough = count_of(p->isr & wanted) >= min_insync;
     bool only_gains = count_of(added) == count_of(dropped) && (dropped & p->isr) == 0;
     return p->leader >= 0 && (p->isr & wanted) != 0 && replaced && (enough || only_gains);
 }

@@ -696,6 +696,35 @@ static void test_a_move_ends_while_an_old_replica_is_down(void **state_at)
     EXPECT(w, "1 isr 1,4 eligible doubtful");
 }
 
+static void test_a_move_keeps_one_of_the_last_copies(void **state_at)
+{
+    struct world *w = begin(state_at, 3, NULL, NULL);
+    finalize_repair(w);
+    assert_int_equal(ISR(w, 0, 1), STI_OK);
+
+    /* Only the old and the new replica have the records that are acknowledged from here on. */
+    assert_int_equal(MOVE(w, 4, 2, 3), STI_OK);
+    assert_int_equal(ISR(w, 0, 1, 4), STI_OK);
+    change(w, 1, CATALOG_FENCE);
+    EXPECT(w, "4 isr 4 eligible 1 doubtful");
+
+    assert_int_equal(ISR(w, 0, 4, 2), STI_OK);
+    assert_int_equal(part(w)->replica_count, 3);
+}
+
+static void test_dead_replicas_are_replaced_one_by_one(void **state_at)
+{
+    struct world *w = begin(state_at, 3, "min.insync.replicas", "3");
+    finalize_repair(w);
+    change(w, 2, CATALOG_FENCE);
+    change(w, 3, CATALOG_FENCE);
+
+    assert_int_equal(MOVE(w, 1, 4, 3), STI_OK);
+    assert_int_equal(ISR(w, 0, 1, 4), STI_OK);
+    assert_int_equal(part(w)->replica_count, 3);
+    EXPECT(w, "1 isr 1,4 eligible 3 doubtful");
+}
+
 static int repair_to(struct world *w, int32_t node, int32_t partition_epoch)
 {
     const int32_t replicas[] = {1, 2, node};
@@ -1167,6 +1196,8 @@ int main(void)
         TEST(drain),
         TEST(move),
         TEST(a_move_ends_while_an_old_replica_is_down),
+        TEST(a_move_keeps_one_of_the_last_copies),
+        TEST(dead_replicas_are_replaced_one_by_one),
         TEST(an_operator_overrides_a_repair),
         TEST(dropped_nodes_are_known_until_a_recovery),
         TEST(more_and_fewer_replicas),
