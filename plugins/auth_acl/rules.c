@@ -251,7 +251,7 @@ static int32_t number_of(const char *(*word_of)(int number), int32_t last, const
 }
 
 /* Add a rule that is not in the table yet. */
-static struct acl_rule *rule_insert(struct acl_state *state, const struct sti_acl *acl)
+static void rule_append(struct acl_state *state, const struct sti_acl *acl)
 {
     struct acl_rule *rule = &state->rules[state->rule_count++];
     const struct acl_rule **bucket = bucket_of(state, acl);
@@ -274,7 +274,6 @@ static struct acl_rule *rule_insert(struct acl_state *state, const struct sti_ac
         rule->next_deny = state->denies;
         state->denies = rule;
     }
-    return rule;
 }
 
 static bool is_same_rule(const struct sti_acl *a, const struct sti_acl *b)
@@ -314,11 +313,11 @@ bool acl_rule_parse(char *const *fields, int count, struct acl_state *state)
     }
 
     /* The entries are sorted, so those of one rule follow each other. */
-    struct acl_rule *rule = state->rule_count == 0 ? NULL : &state->rules[state->rule_count - 1];
-    if (rule == NULL || !is_same_rule(&rule->acl, &acl)) {
-        rule = rule_insert(state, &acl);
+    if (state->rule_count == 0 || !is_same_rule(&state->rules[state->rule_count - 1].acl, &acl)) {
+        rule_append(state, &acl);
     }
 
+    struct acl_rule *rule = &state->rules[state->rule_count - 1];
     rule->own |= mark == ACL_MARK_NONE;
     rule->kafka |= mark == ACL_MARK_KAFKA;
     rule->full |= mark == ACL_MARK_FULL;
