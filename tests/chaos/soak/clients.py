@@ -20,7 +20,7 @@ import harness
 import kafka_queue
 from client_driver import Driver
 from cluster_load import ENDLESS
-from confluent_kafka import KafkaException, TopicPartition
+from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from deployment import PASSWORD, USER
 
 TOPICS = {
@@ -51,6 +51,24 @@ def retry(call, *args):
                 return False
             if not exception.args[0].retriable():
                 raise
+
+
+class MetadataLog:
+    """A logger for librdkafka with `debug=metadata`. It keeps what the nodes have responded about topics.
+
+    A new consumer also reports an unknown topic without having asked any node: this happens if it loses its only
+    connection while it logs in at its coordinator. Only its log tells the two cases apart.
+    """
+
+    def __init__(self):
+        self.topics = []
+
+    def log(self, level, text, *args):
+        self.topics += re.findall(r"Topic #\d+/\d+: (.*)", text % args)
+        logging.getLogger("librdkafka").log(level, text, *args)
+
+    def assert_topic_was_known(self):
+        assert self.topics and not any("Unknown topic" in topic for topic in self.topics), self.topics
 
 
 class KafkaProducer:
@@ -277,17 +295,21 @@ class Clients:
             self.progress.made(f"{cursor.name} of {topic}-{partition}")
         cursor.read(stream, number, offset)
 
-    def _consumer(self, group=None, standby=False):
+    def _consumer(self, group=None, standby=False, **more):
         if group:
             options = {"group.id": group, "auto.offset.reset": "earliest"}
         else:
             options = {"group.id": "unused", "auto.offset.reset": "error", "enable.auto.commit": False}
         if standby:
             options["bootstrap.servers"] = self.deployment.standby.kafka
-        return contextlib.closing(confluent_kafka.Consumer(self.kafka_config({"check.crcs": True, **options})))
+        return contextlib.closing(confluent_kafka.Consumer(self.kafka_config({"check.crcs": True, **options, **more})))
 
-    def _poll(self, consumer):
+    def _poll(self, consumer, ignored_error=None):
         for message in consumer.consume(1000, 0.2):
+            if message.error() and message.error().code() == ignored_error:
+                logging.info("%s", message.error())
+                continue
+
             assert not message.error(), message.error()
             yield message.topic(), message.partition(), message.offset(), message.value().decode().rstrip("\0")
 
@@ -424,9 +446,12 @@ class Clients:
             assert retry(producer.abort_transaction)
         yield "produced"
 
-        with self._consumer(name) as consumer:
+        responses = MetadataLog()
+        with self._consumer(name, debug="metadata", logger=responses) as consumer:
             consumer.subscribe([name])
-            records = harness.until(f"{name} is read", lambda: list(self._poll(consumer)))
+            unknown = KafkaError.UNKNOWN_TOPIC_OR_PART
+            records = harness.until(f"{name} is read", lambda: list(self._poll(consumer, ignored_error=unknown)))
+            responses.assert_topic_was_known()
             assert [value for *_, value in records] == [name], records
             yield "consumed"
             consumer.commit(offsets=[TopicPartition(SHARED_TOPIC, 0, 0)])
