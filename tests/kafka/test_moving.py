@@ -238,7 +238,7 @@ class CurrentKafka(mirrors.Case, java_case.Case):
         streams.until("a commit", lambda: mirrors.committed(old, "word-count", "java")[0] == 2)
 
         def kinds():
-            worker.poll()
+            worker.heartbeat()
             return {group["group_id"]: group["group_type"] for group in mirrors.call(old, "ListGroups", 5)["groups"]}
 
         with kafka_queue.Worker(old, "workers", ["java"]) as worker:
