@@ -21,7 +21,7 @@ import test_security
 from kafka_wire import Error
 from test_security import PASSWORD
 
-CACHE = os.path.join(harness.BUILD, "extra", "librdkafka")
+CACHE = os.path.join(harness.BUILD, "extra", "librdkafka-source")
 SETTINGS = ["broker.auto_create_topics=true", "broker.default_partitions=4"]
 # The tests that cannot pass, and why.
 EXPECTED = {
