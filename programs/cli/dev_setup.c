@@ -100,16 +100,16 @@ static int remove_entry(const char *path, const struct stat *st, int type, struc
 
 /* A command that is killed cannot delete its folder, so this process does. It gets the lock when
  * the command and all nodes have ended. */
-static _Noreturn void remover_main(const struct dev *dev)
+static _Noreturn void remover_main(const char *path, int inherited_lock_fd)
 {
     (void)setsid();
     (void)signal(SIGINT, SIG_IGN);
     (void)signal(SIGTERM, SIG_IGN);
-    (void)close(dev->lock_fd);
+    (void)close(inherited_lock_fd);
 
-    int fd = open(dev->folder, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd >= 0 && flock(fd, LOCK_EX) == 0) {
-        (void)nftw(dev->folder, remove_entry, 16, FTW_DEPTH | FTW_PHYS);
+        (void)nftw(path, remove_entry, 16, FTW_DEPTH | FTW_PHYS);
     }
     _exit(0);
 }
@@ -154,7 +154,7 @@ static int open_temporary_folder(struct dev *dev, struct sti_err *err)
 
     pid_t pid = fork();
     if (pid == 0) {
-        remover_main(dev);
+        remover_main(path, dev->lock_fd);
     }
     if (pid > 0) {
         dev->remover = pid;
