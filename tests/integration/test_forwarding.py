@@ -133,6 +133,13 @@ class Case(harness.TestCase):
         self.assertEqual(sorted(led), [1, 2, 3])
         return led
 
+    @staticmethod
+    def attempt(client, method, **fields):
+        try:
+            return client(method, **fields)
+        except grpc.RpcError:
+            return None
+
     def refused(self, call, *args, **fields):
         with self.assertRaises(grpc.RpcError) as caught:
             call(*args, **fields)
@@ -305,13 +312,6 @@ class OneNode(Case):
         client.create("t", 1)
         client.send(plain("t", 0, b"again"))
         self.assertEqual(stream.take(1), [b"again"])
-
-    @staticmethod
-    def attempt(client, method, **fields):
-        try:
-            return client(method, **fields)
-        except grpc.RpcError:
-            return None
 
     def test_bad_consume_requests_are_refused(self):
         client = self.start()
@@ -519,6 +519,34 @@ class ThreeNodes(Case):
         nodes[2].resume()
         self.assertEqual(consumer.close(), "OK")
         self.assertEqual(client.values("t", led[2]), [b"before", b"once"])
+
+    def test_consume_joins_again_if_its_member_is_lost_before_it_has_partitions(self):
+        nodes = self.cluster("broker.session_timeout_ms=60000").start()
+        nodes.wait_voters()
+        clients = {node: self.client(node) for node in nodes.running}
+        self.spread(nodes, clients[nodes[1]], "t")
+        clients[nodes[1]].send(plain("t", 0, b"record"))
+        clients[nodes[1]]("CommitOffsets", group="g", partitions=[{"topic": "t", "offset": 0}])
+        (client,) = [one for one in clients.values() if self.attempt(one, "DescribeGroup", metadata=DIRECT, group="g")]
+        followers = [node for node in clients if clients[node] is not client]
+
+        # Without its followers, the coordinator cannot store the member, and assigns nothing.
+        for node in followers:
+            node.pause()
+        consumer = Stream(client, "Consume", group="g", topics=["t"])
+
+        def members():
+            return {member.member_id for member in client("DescribeGroup", group="g").members}
+
+        (first,) = harness.until("the member joins", members)
+        leaving = client.api.LeaveGroup.future(pb.LeaveGroupRequest(group="g", member_id=first))
+        harness.until("the member is removed", lambda: first not in members())
+
+        for node in followers:
+            node.resume()
+        leaving.result(WAIT_S)
+        self.assertEqual(consumer.take(1), [b"record"])
+        self.assertEqual(consumer.close(), "OK")
 
     def test_a_partition_without_a_leader_fails_before_the_deadline(self):
         """The client is connected to a node without partitions, which has no plugin for groups either."""

@@ -344,7 +344,10 @@ static void poll_failed(struct rpc_consume *consume, const struct sti_err *err, 
     }
 
     consume->next_poll_us = now_us + PAUSE_US;
-    if (!retry_or_end(consume, err)) {
+    if (err->code == STI_E_UNKNOWN_MEMBER && consume->member_epoch == 0) {
+        /* The former coordinator has not stored the join. Nothing was assigned, so join again. */
+        consume->member_id[0] = '\0';
+    } else if (!retry_or_end(consume, err)) {
         return;
     }
 
