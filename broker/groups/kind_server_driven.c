@@ -126,6 +126,23 @@ static const struct sti_err *wait_error(const struct group_shard *shard,
     return waits && shard->failure.code != STI_OK ? &shard->failure : NULL;
 }
 
+/* End a poll because the coordinator or the listener cannot go on, while its member stays.
+ *
+ * A first poll succeeds instead, because an error does not carry the member's id. Without it, the
+ * client would join a second time, and the first member would hold partitions for a whole session.
+ * A static member is found by its instance id, and an id that was never stored would fence it. */
+static void poll_interrupt(struct group_shard *shard, struct group_member *member, int status,
+                           const struct sti_err *err)
+{
+    bool needs_id = member->poll->member_id[0] == '\0' && member->instance_id[0] == '\0' &&
+                    !group_is_heartbeat(member->poll);
+    if (needs_id) {
+        member->poll->leader_hint = -1;
+        status = STI_OK;
+    }
+    group_poll_end(shard, member, status, err);
+}
+
 uint64_t group_polling_tick(struct group_shard *shard, struct consumer_group *group, uint64_t now,
                             const struct sti_err *not_serving)
 {
@@ -159,7 +176,7 @@ uint64_t group_polling_tick(struct group_shard *shard, struct consumer_group *gr
         if (member->poll != NULL && member->poll_due_us <= now) {
             const struct sti_err *err =
                 not_serving != NULL ? not_serving : wait_error(shard, group, member->poll);
-            group_poll_end(shard, member, err == NULL ? STI_OK : err->code, err);
+            poll_interrupt(shard, member, err == NULL ? STI_OK : err->code, err);
         } else if (classic_call(member) != NULL && member->poll_due_us <= now) {
             struct sti_err err;
             sti_err_set(&err, STI_E_UNAVAILABLE, "the group is not stored yet; try again");
@@ -193,8 +210,12 @@ void group_polling_end_cancelled(struct group_shard *shard, struct consumer_grou
         if (member->poll == NULL || !atomic_load(&group_poll_state(member->poll)->cancelled)) {
             continue;
         }
-        if (member->instance_id[0] == '\0' && !group_is_heartbeat(member->poll) &&
-            atomic_load(&group_poll_state(member->poll)->client_gone)) {
+        if (!atomic_load(&group_poll_state(member->poll)->client_gone)) {
+            poll_interrupt(shard, member, STI_E_CANCELLED, err);
+            continue;
+        }
+
+        if (member->instance_id[0] == '\0' && !group_is_heartbeat(member->poll)) {
             member->session_due_us = MIN(member->session_due_us, soon);
         }
         group_poll_end(shard, member, STI_E_CANCELLED, err);
@@ -232,7 +253,11 @@ void group_polling_fail_member(struct group_shard *shard, struct group_member *m
         group_classic_fail(shard, member, leader, err);
     } else if (member->poll != NULL) {
         member->poll->leader_hint = leader;
-        group_poll_end(shard, member, err->code, err);
+        if (err->code == STI_E_COORDINATOR_MOVED || err->code == STI_E_UNAVAILABLE) {
+            poll_interrupt(shard, member, err->code, err);
+        } else {
+            group_poll_end(shard, member, err->code, err);
+        }
     }
 }
 

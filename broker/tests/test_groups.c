@@ -465,6 +465,76 @@ static void a_member_learns_why_its_group_cannot_be_stored(void **state)
     reader_await(fix, &r, 1);
 }
 
+/* Send the first poll of a member. It waits, because the followers do not confirm the group. */
+static void begin_join(struct fixture *fix, struct reader *r, const char *instance_id)
+{
+    assert_int_equal(fix_create(fix, "t", 3, NULL, NULL), STI_OK);
+    assert_int_equal(committed(fix, 0), -1);
+
+    fix->fr->hold = true;
+    reader_init(r, "g", "t");
+    r->call.instance_id = instance_id;
+    reader_send(fix, r);
+    virtual_host_run(vh, RETRY_US);
+}
+
+/* The coordinator moves away and back, and loads the member from its log. */
+static void move_coordinator(struct fixture *fix)
+{
+    for (int32_t leader = 2; leader >= 1; leader--) {
+        fix_role(fix, BROKER_OFFSETS_TOPIC, 0, leader, 1);
+        fix_role(fix, BROKER_OFFSETS_TOPIC, 1, leader, 1);
+        virtual_host_run(vh, RETRY_US);
+        fix->fr->hold = false;
+    }
+}
+
+/* The next poll adds no second member. */
+static void assert_only_member(struct fixture *fix, struct reader *r)
+{
+    struct offsets o;
+
+    assert_int_equal(reader_poll(fix, r), STI_OK);
+    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+    assert_int_equal(o.members, 1);
+    reader_await(fix, r, 3);
+}
+
+static void a_member_joins_once_while_the_coordinator_moves(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+
+    begin_join(fix, &r, "");
+    move_coordinator(fix);
+    flag_wait(&r.done, r.polls);
+    assert_only_member(fix, &r);
+}
+
+static void a_member_joins_once_while_its_listener_drains(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+
+    begin_join(fix, &r, "");
+    fix->vt->group_poll_cancel(fix->self, &r.call, false);
+    flag_wait(&r.done, r.polls);
+    move_coordinator(fix);
+    assert_only_member(fix, &r);
+}
+
+static void a_static_member_joins_again_after_the_coordinator_has_moved(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+
+    begin_join(fix, &r, "static");
+    move_coordinator(fix);
+    flag_wait(&r.done, r.polls);
+    assert_string_equal(r.id, "");
+    assert_only_member(fix, &r);
+}
+
 static void offsets_expire_when_nobody_has_used_them(void **state)
 {
     struct fixture *fix = *state;
@@ -1136,6 +1206,9 @@ int main(void)
         TEST(offsets_are_kept_on_durable_storage),
         TEST(a_group_commits_on_a_full_disk),
         TEST(a_member_learns_why_its_group_cannot_be_stored),
+        TEST(a_member_joins_once_while_the_coordinator_moves),
+        TEST(a_member_joins_once_while_its_listener_drains),
+        TEST(a_static_member_joins_again_after_the_coordinator_has_moved),
         TEST(offsets_expire_when_nobody_has_used_them),
         TEST(offsets_do_not_expire_while_they_are_stored),
         TEST(deleting_a_topic_deletes_its_offsets),
