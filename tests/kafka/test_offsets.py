@@ -84,6 +84,22 @@ class Offsets(Case):
         self.assertEqual(self.commit(("t", 0, 1), group="", member="m", epoch=1), [Error.GROUP_ID_NOT_FOUND])
         self.assertEqual(self.fetch(group="a\n")["error_code"], Error.INVALID_GROUP_ID)
 
+    def first_fetch(self, version, **fields):
+        """The errors of the group and of its partitions, from a node that has no offsets topic yet."""
+        self.start(t=2)
+        topics = [{"name": "t", "partition_indexes": [0, 1]}]
+        answer = self.wire.call("OffsetFetch", version, group_id="g", topics=topics, **fields)
+        return answer["error_code"], [p["error_code"] for t in answer["topics"] for p in t["partitions"]]
+
+    def test_without_a_coordinator_the_partitions_have_an_error_that_aiokafka_retries(self):
+        self.assertEqual(self.first_fetch(3), (Error.COORDINATOR_NOT_AVAILABLE, [Error.NOT_COORDINATOR] * 2))
+
+    def test_without_a_coordinator_stable_offsets_have_an_error_that_librdkafka_retries(self):
+        self.assertEqual(
+            self.first_fetch(7, require_stable=True),
+            (Error.COORDINATOR_NOT_AVAILABLE, [Error.UNSTABLE_OFFSET_COMMIT] * 2),
+        )
+
     def test_what_is_stored_and_deleted(self):
         self.start(t=4, u=1)
         text = "zero \0 tab \t é"

@@ -447,6 +447,19 @@ static void fetch_restore_names(struct kafka_request *request)
     }
 }
 
+/* The error of a partition that makes a client ask again, after `code` for its group. */
+static int16_t fetch_retry_code(const struct sti_group_call *call, int16_t code)
+{
+    /* After other errors, librdkafka never reads the partition (librdkafka#5586). */
+    if ((call->flags & STI_GROUP_REQUIRE_STABLE) != 0) {
+        return KAFKA_UNSTABLE_OFFSET_COMMIT;
+    }
+
+    /* aiokafka reads only the errors of partitions. It resets the offset of a partition that is not
+     * listed, and gives up after COORDINATOR_NOT_AVAILABLE. */
+    return (int16_t)(loses_coordinator(code) ? KAFKA_NOT_COORDINATOR : code);
+}
+
 static void fetch_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
@@ -468,14 +481,13 @@ static void fetch_respond(struct kafka_request *request)
         out->error_code = (int16_t)(succeeds ? KAFKA_NONE : kafka_group_call_error(call));
     }
 
-    /* After these errors, librdkafka finds the coordinator, but never asks for the offsets again,
-     * so it never reads the partitions (librdkafka#5586). It does ask again for an unstable offset.
-     * Kafka's Java client ignores the partitions of a group that has an error. */
-    bool asks_for_retry =
-        loses_coordinator(out->error_code) && (call->flags & STI_GROUP_REQUIRE_STABLE) != 0;
+    /* From version 2 on, Kafka lists no partitions for a group that has an error. We list them if
+     * the client must ask again, because not all clients act on the error of the group. */
+    bool must_retry =
+        loses_coordinator(out->error_code) || out->error_code == KAFKA_COORDINATOR_LOAD_IN_PROGRESS;
     int16_t partition_code =
-        (int16_t)(asks_for_retry ? KAFKA_UNSTABLE_OFFSET_COMMIT : out->error_code);
-    uint32_t count = succeeds || asks_for_retry || request->version == 1 ? call->row_count : 0;
+        (int16_t)(must_retry ? fetch_retry_code(call, out->error_code) : out->error_code);
+    uint32_t count = succeeds || must_retry || request->version == 1 ? call->row_count : 0;
 
     if (call->status == STI_OK && partitions == NULL) {
         partitions = call->groups[0]->rows;
