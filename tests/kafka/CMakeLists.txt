@@ -15,7 +15,7 @@ streamit_test(kafka_mirror_faults LABELS integration kafka COMMAND test_mirror.p
 streamit_test(kafka_suite_runner LABELS kafka COMMAND suite/test_runner.py)
 
 # These download Kafka's jars and other clients.
-streamit_scripts(kafka rack_clients queue_clients LABELS integration kafka extra TIMEOUT 3600)
+streamit_scripts(kafka rack_clients queue_clients refusals LABELS integration kafka extra TIMEOUT 3600)
 streamit_scripts(kafka tables LABELS kafka extra)
 streamit_scripts(kafka oracle java_clients streams applications exactly_once tools mirror_maker moving connect librdkafka libraries oauth recipes rsyslog validators
   LABELS integration kafka extra TIMEOUT 3600)
