@@ -335,6 +335,16 @@ void net_conn_close(struct net_conn *conn)
     net_schedule_flush(conn);
 }
 
+void net_conn_reset(struct net_conn *conn)
+{
+    const struct linger reset = {.l_onoff = 1, .l_linger = 0};
+
+    /* If this fails, the connection still closes. */
+    (void)setsockopt(conn->fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset);
+    tls_session_abort(conn->tls);
+    net_conn_close(conn);
+}
+
 void net_conn_drain(struct net_conn *conn)
 {
     if (!conn->open) {

@@ -272,6 +272,10 @@ void net_conn_drain(struct net_conn *conn);
 /* Close the connection in this pass of the loop or the next, after one attempt to flush it. */
 void net_conn_close(struct net_conn *conn);
 
+/* Like net_conn_close, but the other side gets a TCP reset, and not the end of the stream. Output
+ * that has not reached it yet is lost. */
+void net_conn_reset(struct net_conn *conn);
+
 /* Have `fill` called, in this pass of the loop or the next. Ignored after `closed`. */
 void net_schedule_flush(struct net_conn *conn);
 

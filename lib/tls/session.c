@@ -398,6 +398,13 @@ enum tls_step tls_handshake(struct tls_session *session)
     return TLS_DONE;
 }
 
+void tls_session_abort(struct tls_session *session)
+{
+    if (session != NULL) {
+        fail(session, "this side has reset the connection", NULL);
+    }
+}
+
 void tls_session_free(struct tls_session *session)
 {
     if (session == NULL) {

@@ -99,6 +99,8 @@ struct tls_session *tls_session_new(struct tls *tls, int fd, const char *peer, b
 /* Free a session before its socket is closed. Reports a handshake that the client did not finish.
  * NULL is ignored. */
 void tls_session_free(struct tls_session *session);
+/* Fail the session, so that tls_session_free sends no close_notify. NULL is ignored. */
+void tls_session_abort(struct tls_session *session);
 /* Continue the handshake. Reports a failure with tls_refused, and also TLS_PLAIN if TLS is
  * required. */
 enum tls_step tls_handshake(struct tls_session *session);

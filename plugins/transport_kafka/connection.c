@@ -73,6 +73,15 @@ void kafka_conn_fail(struct kafka_conn *conn, enum kafka_close why, const char *
     net_schedule_flush(&conn->base);
 }
 
+void kafka_conn_reset(struct kafka_conn *conn)
+{
+    /* A reset would drop responses. Even a sent one may be on its way, and acknowledge records. */
+    bool owes_response = conn->running > 0 || conn->unsent_bytes > 0;
+    if (!owes_response && !conn->session.uses_records) {
+        net_conn_reset(&conn->base);
+    }
+}
+
 void kafka_conn_log_drop(const struct kafka_conn *conn, const char *reason)
 {
     sti_log(conn->listener->host, STI_LOG_WARN, "produce_dropped",

@@ -67,6 +67,10 @@ extern const struct net_protocol kafka_protocol;
 
 /* Read no further request, and close after the responses to the earlier ones. */
 void kafka_conn_fail(struct kafka_conn *conn, enum kafka_close why, const char *reason);
+/* After kafka_conn_fail, if the node cannot serve now: end the connection with a TCP reset where
+ * that is safe. franz-go retries after a reset. It takes an orderly close of a new connection for
+ * missing TLS or SASL, and fails the records that wait in its buffer. */
+void kafka_conn_reset(struct kafka_conn *conn);
 /* Close the connection when the client pauses between requests, or else after a second. */
 void kafka_conn_send_away(struct kafka_conn *conn);
 /* A request has made progress: continue reading, if that is possible now. */

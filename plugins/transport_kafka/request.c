@@ -268,6 +268,9 @@ static void finish(struct kafka_request *request)
     if (request->close_reason != NULL) {
         kafka_conn_fail(conn, KAFKA_CLOSE_FAILED, request->close_reason);
     }
+    if (request->resets) {
+        kafka_conn_reset(conn);
+    }
     if (request->close_reason != NULL && request->out_count == 0) {
         discard(request);
     }
@@ -645,6 +648,12 @@ void kafka_disconnect(struct kafka_request *request, const char *reason)
     end_step(request, NULL);
 }
 
+void kafka_disconnect_unavailable(struct kafka_request *request, const char *reason)
+{
+    request->resets = true;
+    kafka_disconnect(request, reason);
+}
+
 void kafka_throttle(struct kafka_request *request, uint32_t ms)
 {
     request->throttle_ms = MAX(request->throttle_ms, MIN(ms, (uint32_t)INT32_MAX));
@@ -878,6 +887,9 @@ static const struct kafka_served *admit(struct kafka_conn *conn, struct net_buff
                  : kafka_session_check(&conn->session, api->schema->name, &err);
     if (rc != STI_OK) {
         refuse(conn, header, KAFKA_CLOSE_UNAUTHENTICATED, err.msg);
+        if (rc == STI_E_UNAVAILABLE) {
+            kafka_conn_reset(conn);
+        }
         return NULL;
     }
 

@@ -5,7 +5,7 @@
  * thread:
  *
  *     to end the handler      kafka_respond, kafka_respond_and_close, kafka_respond_nothing,
- *                             kafka_disconnect
+ *                             kafka_disconnect, kafka_disconnect_unavailable
  *     to name the next step   kafka_continue, kafka_retry_after, kafka_offload, kafka_each,
  *                             kafka_each_next, kafka_conclude, a failed kafka_reserve_or_retry
  *
@@ -89,6 +89,7 @@ struct kafka_request {
     uint32_t out_count;
     uint64_t out_bytes;       /* of the whole response */
     const char *close_reason; /* NULL, or why the connection closes after this request */
+    bool resets;              /* see kafka_disconnect_unavailable */
     struct net_mark mark;
 };
 
@@ -175,6 +176,9 @@ void kafka_respond_nothing(struct kafka_request *request);
 
 /* Send no response, and close the connection after the responses to earlier requests. */
 void kafka_disconnect(struct kafka_request *request, const char *reason);
+
+/* Like kafka_disconnect, for a node that cannot serve the request now: see kafka_conn_reset. */
+void kafka_disconnect_unavailable(struct kafka_request *request, const char *reason);
 
 /* Before the handler ends: set throttle_time_ms of the response, and read nothing from the
  * connection for that long after it. The longest of several times applies. */

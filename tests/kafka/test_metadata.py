@@ -3,6 +3,7 @@
 
 import json
 import os
+import ssl
 import struct
 import subprocess
 import sys
@@ -583,6 +584,32 @@ class Cluster(ClusterCase):
             "the voters are listed", lambda: controllers() == (2, cluster.ask("cluster")["controller"], voters)
         )
 
+    def check_resets(self, node, tls=None):
+        """franz-go sends ApiVersions again after a reset, at last in version 0. It gives up after an orderly close."""
+        first, last = (self.enterContext(kafka_wire.Connection(node.kafka, tls=tls)) for _ in range(2))
+        first.send("ApiVersions", 3, client_software_name="test", client_software_version="1")
+        last.call("ApiVersions", 0)
+        last.send("Metadata", 12, topics=[])
+
+        for wire in first, last:
+            if tls:
+                wire.socket.suppress_ragged_eofs = False  # Python would return a reset like a close_notify
+            self.assertRaises((ConnectionResetError, ssl.SSLEOFError), wire.socket.recv, 1)
+
+    def test_a_node_that_is_starting_resets_the_connection(self):
+        self.check_resets(self.cluster()[1].start())
+
+    def test_a_node_that_is_starting_resets_the_connection_with_tls_and_an_auth_plugin(self):
+        ca = certificates.Authority(self.path("ca"))
+        node = self.cluster(sets=["broker.auth=auth_acl"])[1]
+        node.config = harness.with_plugins(self.folder, 'auth_acl: { superusers = [ "Cert:root" ]; };', node.config)
+        listeners = "transport_kafka", "transport_grpc", "peer_grpc"
+        node.sets += ca.sets(*listeners, client_certificate="accept", pair=ca.node(node.id, node.host))
+
+        context = ca.context()
+        context.options &= ~ssl.OP_IGNORE_UNEXPECTED_EOF
+        self.check_resets(node.start(), context)
+
     def test_a_node_that_is_cut_off_closes_the_connection(self):
         cluster = self.cluster(patient=False, proxied=True).start()
         cluster.wait_voters()
@@ -601,6 +628,7 @@ class Cluster(ClusterCase):
         harness.until("node 1 refuses new clients", lambda: closes("ApiVersions", 3, **software))
         harness.until("node 1 refuses Metadata", lambda: closes("Metadata", 12, topics=[]))
         self.assertFalse(closes("ApiVersions", 0), "an old client would take the node for Kafka 0.9")
+        self.check_resets(cluster[1])
 
         # librdkafka would repeat a request without a response at this node until the cut ends.
         self.assertEqual(len(admitted.call("Metadata", 12, topics=[])["brokers"]), 3)

@@ -1,8 +1,8 @@
 #!/usr/bin/python3
-"""A member of a group continues at its committed offset after its requests have reached the wrong node.
+"""Clients continue after their requests have reached the wrong node, or a node that is starting.
 
 StreamIt's refusals of OffsetFetch and Fetch contain more than Kafka's, because some clients need that
-(KAFKA_DIFFERENCES.md). These tests show that the others understand them too.
+(KAFKA_DIFFERENCES.md). These tests show that the others understand them too: a member keeps its committed offset.
 """
 
 import contextlib
@@ -141,6 +141,31 @@ class Refusals(java_case.Case):
 
     def test_sarama(self):
         self.library("sarama", test_libraries.go_program())
+
+
+class Starting(java_case.Case):
+    def test_a_franz_go_producer_keeps_its_records_while_a_node_is_starting(self):
+        first, *others = self.three_nodes().running
+        self.streamit("topic", "create", "t")
+        command = [*test_libraries.go_program(), "franz-go", first.kafka, "each", "t", *["value"] * 10000]
+        producer = self.program("producer", command)
+
+        def results():
+            return harness.read(producer.out).split(b"\n")[:-1]
+
+        # A clean stop responds to all requests. The client never fails a record that has no response.
+        producer.until("it writes", results)
+        for node in first, *others:
+            node.stop()
+
+        # Without the other voters, the node listens but does not finish its start.
+        first.start()
+        producer.until("it is refused", lambda: len(first.events("connection_closed")) >= 8)
+
+        self.brokers.start(*(node.id for node in others))
+        count = len(results())
+        producer.until("it writes again", lambda: results()[count:][-1:] == [b"<nil>"])
+        self.assertEqual(set(results()), {b"<nil>"})
 
 
 if __name__ == "__main__":

@@ -218,7 +218,7 @@ void kafka_handle_api_versions(struct kafka_request *request)
 
     struct sti_err err;
     if (kafka_metadata_is_stale(request, &err)) {
-        kafka_disconnect(request, err.msg);
+        kafka_disconnect_unavailable(request, err.msg);
         return;
     }
 

@@ -105,9 +105,9 @@ static void on_done(struct sti_topology *call)
     } else if (call->status == STI_E_THROTTLED) {
         kafka_retry_after(request, request->retry_after_ms, attempt);
     } else if (call->status != STI_OK && call->status != STI_E_PERMISSION_DENIED) {
-        kafka_disconnect(request, call->err.msg);
+        kafka_disconnect_unavailable(request, call->err.msg);
     } else if (s->freshness != STI_METADATA_CURRENT && !s->accepts_last_known) {
-        kafka_disconnect(request, "this node has no contact to the cluster");
+        kafka_disconnect_unavailable(request, "this node has no contact to the cluster");
     } else {
         if ((s->sorted || (call->flags & STI_TOPOLOGY_ALL) != 0) && s->topic_count > 1) {
             qsort(s->topics, s->topic_count, sizeof *s->topics, by_name);

@@ -232,7 +232,7 @@ static void on_commit_result(struct kafka_request *request)
      * librdkafka would give it up, but still queue FindCoordinator on it, and wait for the response
      * until its session has expired. After a close, it asks the next node that it reaches. */
     if (loses_coordinator(code) && kafka_metadata_is_stale(request, &err)) {
-        kafka_disconnect(request, err.msg);
+        kafka_disconnect_unavailable(request, err.msg);
         return;
     }
 
