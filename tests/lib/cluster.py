@@ -62,7 +62,11 @@ def socket_owner(local, remote, pids):
 
     Connections that arrive together share one scan. Many scans at once would starve the threads of a proxy, so that
     the nodes would time out and connect again."""
-    file = f"socket:[{_inode(local, remote)}]"
+    inode = _inode(local, remote)
+    if inode == 0:  # its owner has given up and closed it, so no scan would find it
+        return None
+
+    file = f"socket:[{inode}]"
     with _owners_lock:
         if file not in _owners:
             _owners.clear()
