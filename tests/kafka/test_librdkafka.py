@@ -36,7 +36,9 @@ SCRIPTS = ["0052", "0077", "0109", "0115", "0119"]  # call Kafka's tools
 # 0098 skips itself without RapidJSON. With it, librdkafka 2.0.2 often hangs when it destroys a consumer whose topic was
 # just deleted.
 TRANSACTIONS = ["0129"]
-RACING = ["0103"]  # deletes a marker right after the commit, which is answered before the marker is written
+# 0050 changes its subscription during a Metadata request. librdkafka then reports that the new topic does not exist.
+# 0103 deletes a marker right after the commit, which is answered before the marker is written.
+RACING = ["0050", "0103"]
 TOOLS = {"kafka-topics.sh": "org.apache.kafka.tools.TopicCommand", "kafka-acls.sh": "org.apache.kafka.tools.AclCommand"}
 
 
@@ -156,7 +158,10 @@ class Suite(test_security.Case, cluster.ClusterCase):
         for number in again:
             results.update(self.run_tests(node, [number]))
         self.record(
-            "tests without users or Kafka's tools", results, *(f"{number} ran a second time" for number in again)
+            "tests without users or Kafka's tools",
+            results,
+            "0050 is left out: it has a race within the client",
+            *(f"{number} ran a second time" for number in again),
         )
         self.assertEqual(node.stop(), 0)
 
