@@ -46,7 +46,7 @@ struct sti_peer_connection {
     struct peerconn_link *link; /* the current link, with a reference; or NULL */
     struct sti_err reason;      /* why the last attempt has failed, or is about to fail */
     unsigned attempts;          /* consecutive failed attempts */
-    uint64_t attempt_us;        /* the deadline of this attempt, or the start of the next */
+    uint64_t attempt_us;        /* this attempt's deadline, the next one's start, or UINT64_MAX */
     uint64_t up_us;             /* when the last attempt succeeded */
     struct sti_timer timer;
     uint64_t next_id, bytes;
@@ -548,7 +548,9 @@ void peerconn_connection_on_closed(struct peerconn_link *link, const struct sti_
                                              .err = &err});
     finish_all(c, &lost, &err);
 
+    /* Only now may the next attempt start, so that `state` callbacks keep their order. */
     pthread_mutex_lock(&c->mu);
+    STI_ASSERT(c->phase == WAITING && c->link == NULL);
     if (!c->hung_up) {
         /* Reconnect at once, because only an attempt shows whether the remote process has ended.
          * Back off if the attempt has failed, or the connection broke right after it was
@@ -803,7 +805,9 @@ void peerconn_sever(struct sti_peer_connection *c)
     struct peerconn_link *link = c->link;
     c->attempts = 0;
 
-    if (c->phase == WAITING && !c->hung_up) {
+    /* No attempt is scheduled while the end of the last link is being reported. One that started
+     * now could report UP before that DOWN, and the user would never use the connection again. */
+    if (c->phase == WAITING && c->attempt_us != UINT64_MAX && !c->hung_up) {
         c->attempt_us = sti_now_us(c->core->host);
         schedule_timer(c, c->attempt_us);
     }

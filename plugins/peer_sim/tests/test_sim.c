@@ -6,6 +6,7 @@
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 
 #include <cmocka.h>
 
@@ -378,6 +379,46 @@ static void a_link_that_was_closed_does_not_connect(void **state)
     world_free(w);
 }
 
+/* Like on_state, on a thread that loses the processor for 100 ms before it notes a broken link. */
+static void on_state_slowly(void *ctx, struct sti_peer_connection *connection,
+                            const struct sti_peer_event *event)
+{
+    if (event->state != STI_PEER_UP) {
+        (void)nanosleep(&(struct timespec){.tv_nsec = 100000000}, NULL);
+    }
+    on_state(ctx, connection, event);
+}
+
+/* After a pause of a process, its calls time out and its links break at the same moment. */
+static void a_new_link_is_reported_after_the_end_of_the_old_one(void **state)
+{
+    (void)state;
+    struct world *w = world_new(7, 0);
+    struct sti_peer_connection *connection;
+    int told = -1;
+    struct sti_peer_dial dial = {.struct_size = sizeof dial,
+                                 .node_id = 2,
+                                 .address = addresses[1],
+                                 .state = on_state_slowly,
+                                 .ctx = &told};
+
+    assert_int_equal(PEER->dial(w->nodes[0], &dial, &connection, NULL), STI_OK);
+    virtual_host_run(w->vh, 100000);
+    assert_int_equal(told, STI_PEER_UP);
+
+    /* The second call comes while the callback for the first one still runs. */
+    PEER->sever(connection);
+    virtual_host_run(w->vh, 10000);
+    assert_int_equal(told, STI_PEER_UP);
+    PEER->sever(connection);
+
+    virtual_host_run(w->vh, 10000000);
+    assert_int_equal(told, STI_PEER_UP);
+
+    PEER->hang_up(connection);
+    world_free(w);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -388,6 +429,7 @@ int main(void)
         cmocka_unit_test(nobody_behind_a_cut_is_not_gone),
         cmocka_unit_test(a_closed_link_does_not_wait_for_a_slow_message),
         cmocka_unit_test(a_link_that_was_closed_does_not_connect),
+        cmocka_unit_test(a_new_link_is_reported_after_the_end_of_the_old_one),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
