@@ -4,6 +4,7 @@
 import base64
 import json
 import os
+import re
 import subprocess
 import sys
 import unittest
@@ -834,12 +835,13 @@ class OfACluster(InBrowser, ClusterCase):
         )
         cluster[3].start()
         page.wait("document.querySelector('#state').innerText === 'healthy'")
-        # The page may ask for the dead node before the cluster has noticed.
+        # The page asks for the dead node until it learns of the death. It gets 503 until the cluster has noticed, and
+        # 404 if the cluster notices between the page's list of the nodes and that request.
         self.assertEqual(
             [
                 c
                 for c in page.complaints()
-                if not ("status of 503" in c.get("text", "") and "node=3" in c.get("url", ""))
+                if not (re.search("status of (503|404)", c.get("text", "")) and "node=3" in c.get("url", ""))
             ],
             [],
         )
