@@ -615,9 +615,10 @@ class Cluster(ClusterCase):
         cluster.wait_voters()
         self.wait_brokers(cluster[1], cluster.running)
         software = {"client_software_name": "test", "client_software_version": "1"}
-        admitted, finder = (self.enterContext(kafka_wire.Connection(cluster[1].kafka)) for _ in range(2))
-        for wire in admitted, finder:
+        admitted, finder, reader = (self.enterContext(kafka_wire.Connection(cluster[1].kafka)) for _ in range(3))
+        for wire in admitted, finder, reader:
             wire.call("ApiVersions", 3, **software)
+        reader.call("Fetch", 12, max_wait_ms=0, topics=[])
         cluster.cut(1)
 
         def closes(api, version, **fields):
@@ -629,6 +630,10 @@ class Cluster(ClusterCase):
         harness.until("node 1 refuses Metadata", lambda: closes("Metadata", 12, topics=[]))
         self.assertFalse(closes("ApiVersions", 0), "an old client would take the node for Kafka 0.9")
         self.check_resets(cluster[1])
+
+        # A reset could drop a response that is on its way, so a connection that is used for records ends in order.
+        reader.send("ApiVersions", 3, **software)
+        self.assertEqual(reader.socket.recv(1), b"")
 
         # librdkafka would repeat a request without a response at this node until the cut ends.
         self.assertEqual(len(admitted.call("Metadata", 12, topics=[])["brokers"]), 3)
