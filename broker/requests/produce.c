@@ -75,6 +75,18 @@ static void produce_partition_finished(struct broker_produce *p)
     produce_unref(p);
 }
 
+/* True if this replica has refused a batch because its log has failed, and another one is in sync.
+ * The cluster then elects that one (replica_failure.c), so the producer only has to wait. */
+static bool awaits_other_leader(const struct broker_batch *batch, int status)
+{
+    if (batch->part == NULL || (status != STI_E_POISONED && status != STI_E_DATA_LOSS)) {
+        return false;
+    }
+
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(batch->part);
+    return snapshot.isr_count > 1 || !snapshot.leads;
+}
+
 /* Store the result of a partition. @locks none */
 static void partition_done(struct broker_batch *batch, int status, const struct sti_err *err)
 {
@@ -100,6 +112,9 @@ static void partition_done(struct broker_batch *batch, int status, const struct 
 
         if (status == STI_E_UNAVAILABLE || status == STI_E_CONCURRENT_TRANSACTIONS) {
             out->retry_after_ms = BROKER_RETRY_AFTER_MS;
+        }
+        if (awaits_other_leader(batch, status)) {
+            out->err.traits |= STI_TRAIT_RETRIABLE | STI_TRAIT_REFRESH;
         }
     }
 

@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 """The second disk of a node fails, hangs or is missing. The first one keeps working."""
 
+import concurrent.futures
 import errno
 import os
 import shutil
@@ -12,6 +13,7 @@ import unittest
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import faultfs
+import grpc_client
 import harness
 import kafka_wire
 import moves
@@ -195,6 +197,31 @@ class Disks(ClusterCase):
         self.assertGreater(rule.hits, 0)
         rule.clear()
         self.brokers.wait_in_sync("quiet")
+
+    def test_a_producer_waits_for_the_successor_of_a_leader_that_cannot_write(self):
+        self.begin("broker.reopen_min_ms=60000", "broker.reopen_max_ms=60000")
+        [partition] = [row["partition"] for row in self.brokers.partitions("quiet") if row["leader"] == 3]
+        client = grpc_client.Client(self.victim)
+        self.addCleanup(client.close)
+
+        # Without the other nodes there is no election, so node 3 still leads when the producer comes.
+        others = self.brokers[1], self.brokers[2]
+        for node in others:
+            node.pause()
+            self.addCleanup(node.resume)
+        self.layer.rule("write", error=errno.EIO)
+        self.assertEqual(client.produce("quiet", partition, [b"fails"]).error.code, grpc_client.pb.IO)
+
+        refusals = 'streamit_produce_partitions_total{code="POISONED"}'
+        command = "produce", "quiet", "--partition", partition, "--no-idempotence"
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            producer = pool.submit(self.cli, self.victim, *command, data=b"x\n")
+            harness.until("node 3 refuses the record", lambda: self.victim.metric(refusals, absent=0))
+            for node in others:
+                node.resume()
+            producer.result()
+        self.assertEqual(self.count("quiet"), 4)
+        self.victim.kill()
 
     def test_the_journal_is_missing(self):
         self.begin("plugins.disk2.journal_min_partitions=0", "plugins.disk2.idle_close_ms=1h")
