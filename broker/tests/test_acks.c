@@ -475,6 +475,39 @@ static void test_damage(void **state)
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
 }
 
+static void assert_refusal(struct fixture *fix, int status, bool retriable)
+{
+    struct produce_call p;
+
+    start(fix, &p, STI_ACKS_LEADER);
+    produce_wait(&p);
+    assert_int_equal((p.rows[0].err.traits & STI_TRAIT_RETRIABLE) != 0, retriable);
+    ends(&p, status);
+}
+
+static void test_a_failed_log_is_retriable_only_with_a_successor(void **state)
+{
+    struct fixture *fix = *state;
+    struct topic_call t;
+
+    fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
+    topic_call_init(&t, "t", 1);
+    t.call.replication = 2;
+    assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
+
+    FAKE_SET(fix->fs, append_refuse, STI_E_POISONED);
+    fix_role(fix, "t", 0, 1, 1);
+    assert_refusal(fix, STI_E_POISONED, false);
+    fix_role(fix, "t", 0, 1, 2);
+    assert_refusal(fix, STI_E_POISONED, true);
+
+    FAKE_SET(fix->fs, append_refuse, STI_OK);
+    fake_storage_corrupt(fix->fs, "t", 0);
+    assert_refusal(fix, STI_E_DATA_LOSS, true);
+    fix_role(fix, "t", 0, 1, 1);
+    assert_refusal(fix, STI_E_DATA_LOSS, false);
+}
+
 /* What waits for the strand when corruption is found is refused with the corruption, not as
  * poisoned. */
 static void test_corruption_beside_an_append(void **state)
@@ -537,6 +570,7 @@ int main(void)
         TEST(poison),
         TEST(poison_before_the_append_is_done),
         TEST(damage),
+        TEST(a_failed_log_is_retriable_only_with_a_successor),
         TEST(corruption_beside_an_append),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
