@@ -10,8 +10,9 @@
 #include "request.h"
 
 enum {
-    KAFKA_SIZE_BYTES = 4,       /* the size in front of each frame */
-    KAFKA_READ_BYTES = 64 << 10 /* the most that is read beyond the current frame */
+    KAFKA_SIZE_BYTES = 4,        /* the size in front of each frame */
+    KAFKA_READ_BYTES = 64 << 10, /* the most that is read beyond the current frame */
+    KAFKA_GAPS_EXPECTED = 4      /* an idempotent producer has at most five requests in flight */
 };
 
 #define KAFKA_OVER_PART "a request exceeds a quarter of memory_bytes_max"

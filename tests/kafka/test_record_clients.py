@@ -209,6 +209,14 @@ class OneNode(harness.TestCase):
         self.check_readers(node, client.read("t", 0, sparse=True))
 
 
+def send_sequence(wire, producer, sequence):
+    """Send one record of an idempotent producer to t-0, and return the error code."""
+    records = kafka_wire.batch([b"x"], producer_id=producer, producer_epoch=0, base_sequence=sequence)
+    topics = [{"name": "t", "partition_data": [{"records": records}]}]
+    answer = wire.call("Produce", 9, acks=-1, timeout_ms=WAIT_MS, topic_data=topics)
+    return answer["responses"][0]["partition_responses"][0]["error_code"]
+
+
 @NEEDS_CLIENTS
 class Failover(cluster.ClusterCase):
     def test_an_idempotent_producer_loses_and_repeats_nothing(self):
@@ -259,10 +267,7 @@ class Failover(cluster.ClusterCase):
         producer = wires[old].call("InitProducerId", 4, transactional_id=None)["producer_id"]
 
         def send(node, sequence):
-            records = kafka_wire.batch([b"x"], producer_id=producer, producer_epoch=0, base_sequence=sequence)
-            topics = [{"name": "t", "partition_data": [{"records": records}]}]
-            answer = wires[node].call("Produce", 9, acks=-1, timeout_ms=harness.WAIT_S * 1000, topic_data=topics)
-            return answer["responses"][0]["partition_responses"][0]["error_code"]
+            return send_sequence(wires[node], producer, sequence)
 
         harness.until("the leader takes a batch", lambda: send(old, 0) == Error.NONE)
         self.assertEqual({send(node, 1) for node in wires if node is not old}, {Error.NOT_LEADER_OR_FOLLOWER})
@@ -274,6 +279,20 @@ class Failover(cluster.ClusterCase):
         self.assertEqual([send(new, sequence) for sequence in range(2, 6)], [Error.NOT_LEADER_OR_FOLLOWER] * 4)
         self.assertEqual(send(new, 2), Error.OUT_OF_ORDER_SEQUENCE_NUMBER)
         self.assertEqual([send(new, 1), send(new, 2)], [Error.NONE] * 2)
+
+    def test_librdkafka_sends_a_batch_before_one_that_another_node_has_refused(self):
+        node = self.node().start()
+        self.cli(node, "topic", "create", "t", "--partitions=1")
+
+        for software, hidden in [("librdkafka", 4), ("confluent-kafka-go", 4), ("apache-kafka-java", 0)]:
+            with self.subTest(software), kafka_wire.Connection(node.kafka) as wire:
+                wire.call("ApiVersions", 3, client_software_name=software, client_software_version="2.0.2")
+                producer = wire.call("InitProducerId", 4, transactional_id=None)["producer_id"]
+                self.assertEqual(send_sequence(wire, producer, 0), Error.NONE)
+
+                codes = [send_sequence(wire, producer, 2) for _ in range(hidden + 1)]
+                self.assertEqual(codes, [Error.NOT_LEADER_OR_FOLLOWER] * hidden + [Error.OUT_OF_ORDER_SEQUENCE_NUMBER])
+                self.assertEqual([send_sequence(wire, producer, sequence) for sequence in (1, 2)], [Error.NONE] * 2)
 
     def check_hints(self, nodes, leader):
         """A follower names the leader and its address."""

@@ -23,7 +23,6 @@ enum {
     HINT_VERSION = 10,
     JOIN_VERSION = 12, /* the first batch adds its partition to the transaction */
     ID_VERSION = 13,
-    IN_FLIGHT_MAX = 5,           /* requests of an idempotent producer on one connection */
     INLINE_BYTES_MAX = 64 << 10, /* of names and partitions; more is encoded on the loop */
     /* positions in a batch header */
     LENGTH_POS = 8,
@@ -81,12 +80,13 @@ static void add_endpoints(struct kafka_request *request, const struct kafka_lead
 /* A node can become the leader between two batches that are in flight. It refuses the first, and
  * then finds a gap before the second. For librdkafka, that error is fatal or starts a new epoch. So
  * the batches behind a refusal are refused in the same way, and the client repeats them in order. A
- * real gap is reported after a few retries.
+ * real gap is reported after a few retries. For librdkafka, the refusal can also come from another
+ * node: see kafka_handle_api_versions.
  * @return the code to send in place of `code` */
 static int16_t hide_expected_gap(struct kafka_conn *conn, int16_t code)
 {
     if (code == KAFKA_NOT_LEADER_OR_FOLLOWER) {
-        atomic_store(&conn->gaps_expected, IN_FLIGHT_MAX - 1);
+        atomic_store(&conn->gaps_expected, KAFKA_GAPS_EXPECTED);
     }
     if (code != KAFKA_OUT_OF_ORDER_SEQUENCE_NUMBER || atomic_load(&conn->gaps_expected) <= 0) {
         return code;
