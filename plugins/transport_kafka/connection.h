@@ -10,9 +10,8 @@
 #include "request.h"
 
 enum {
-    KAFKA_SIZE_BYTES = 4,        /* the size in front of each frame */
-    KAFKA_READ_BYTES = 64 << 10, /* the most that is read beyond the current frame */
-    KAFKA_GAPS_EXPECTED = 4      /* an idempotent producer has at most five requests in flight */
+    KAFKA_SIZE_BYTES = 4,       /* the size in front of each frame */
+    KAFKA_READ_BYTES = 64 << 10 /* the most that is read beyond the current frame */
 };
 
 #define KAFKA_OVER_PART "a request exceeds a quarter of memory_bytes_max"
@@ -56,7 +55,6 @@ struct kafka_conn {
     uint32_t active;              /* those, and requests whose responses have not been sent */
     uint64_t unsent_bytes;
     struct produce_window window; /* of the running requests */
-    atomic_int gaps_expected;     /* any thread: see hide_expected_gap in produce.c */
     bool finished;                /* the last response is in the output */
 
     _Atomic uint64_t redirect_until_us; /* any thread: see redirect_if_refused_before in fetch.c */

@@ -18,6 +18,15 @@
 
 enum { KAFKA_PUBLIC_BYTES_MAX = 64 << 10 };
 
+/* The state of api/producer_failover.h. Produce requests overlap, so they change only atomics. */
+struct kafka_failover {
+    bool is_librdkafka;
+    atomic_int gaps_expected;     /* so many sequence gaps are still refused as NOT_LEADER */
+    _Atomic uint64_t partition;   /* the hash of a partition that was sent to the wrong node */
+    _Atomic uint64_t refused_us;  /* its last refusal; 0: none */
+    _Atomic uint64_t informed_us; /* the first Metadata response after its first refusal; 0: none */
+};
+
 struct kafka_session {
     /* For the handlers of SASL. */
     void *sasl;                    /* their state */
@@ -45,6 +54,7 @@ struct kafka_session {
     uint32_t old_metadata_count; /* responses in a row whose state was not current */
 
     char software[NET_SOFTWARE_SIZE]; /* the handler of ApiVersions sets it */
+    struct kafka_failover failover;
 
     /* Handlers may read the rest. */
     struct kafka_listener *listener;

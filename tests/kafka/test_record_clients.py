@@ -294,6 +294,36 @@ class Failover(cluster.ClusterCase):
                 self.assertEqual(codes, [Error.NOT_LEADER_OR_FOLLOWER] * hidden + [Error.OUT_OF_ORDER_SEQUENCE_NUMBER])
                 self.assertEqual([send_sequence(wire, producer, sequence) for sequence in (1, 2)], [Error.NONE] * 2)
 
+    def test_librdkafka_stays_at_a_follower_although_it_knows_the_leader(self):
+        nodes = self.cluster().start()
+        nodes.wait_formed()
+        self.cli(nodes.servers, "topic", "create", "t", "--partitions=1", "--replication=3")
+        nodes.wait_in_sync("t")
+        leader = nodes.leader("t", 0)
+        follower = next(node for node in nodes.running if node is not leader)
+
+        def connect(software):
+            wire = self.enterContext(kafka_wire.Connection(follower.kafka))
+            wire.call("ApiVersions", 3, client_software_name=software, client_software_version="2.0.2")
+            return wire
+
+        def named_leader(wire):
+            topics = wire.call("Metadata", 9, topics=[{"name": "t"}])["topics"]
+            return [partition["leader_id"] for topic in topics for partition in topic["partitions"]]
+
+        def retry(wire):
+            self.assertEqual(send_sequence(wire, -1, -1), Error.NOT_LEADER_OR_FOLLOWER)
+            return named_leader(wire)
+
+        java, moved, stuck = connect("apache-kafka-java"), connect("librdkafka"), connect("librdkafka")
+        harness.until("the follower knows the leader", lambda: named_leader(java) == [leader.id])
+        self.assertEqual([retry(java), retry(moved), retry(stuck)], [[leader.id]] * 3)
+
+        # Only the client that keeps sending loses its routes, and its next request restores them.
+        harness.until("a response names no leader", lambda: retry(stuck) == [-1])
+        self.assertEqual([retry(java), named_leader(moved), retry(stuck)], [[leader.id]] * 3)
+        self.assertIn("producer_at_follower", [line["event"] for line in follower.logs()])
+
     def check_hints(self, nodes, leader):
         """A follower names the leader and its address."""
         follower = next(node for node in nodes.running if node is not leader)

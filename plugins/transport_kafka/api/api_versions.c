@@ -1,10 +1,8 @@
 /* api_versions.c -- the APIs that are served, and ApiVersions, which lists them. */
 #include "api_versions.h"
 
-#include <string.h>
-
-#include "../connection.h"
 #include "metadata_view.h"
+#include "producer_failover.h"
 
 /* clang-format off */
 #define API(name, flags) {&kafka_schema_##name, kafka_handle_##name, flags}
@@ -209,12 +207,6 @@ static void respond_versions(struct kafka_request *request)
     kafka_respond(request);
 }
 
-/* True for librdkafka and for its common bindings, which give names of their own. */
-static bool is_librdkafka(const char *software)
-{
-    return strstr(software, "rdkafka") != NULL || strstr(software, "confluent-kafka") != NULL;
-}
-
 /* A node with stale metadata refuses this first request of a connection, so that the client chooses
  * another node. Refusing Metadata would be too late: see kafka_handle_metadata. */
 void kafka_handle_api_versions(struct kafka_request *request)
@@ -235,12 +227,7 @@ void kafka_handle_api_versions(struct kafka_request *request)
     if (is_valid(body)) {
         (void)snprintf(request->session->software, sizeof request->session->software, "%s/%s",
                        body->client_software_name, body->client_software_version);
-    }
-
-    /* librdkafka stops waiting for a batch that the former leader has refused, before it queues the
-     * batch again. In between, its thread for the new leader can send the next one. */
-    if (is_librdkafka(request->session->software)) {
-        atomic_store(&request->conn->gaps_expected, KAFKA_GAPS_EXPECTED);
+        kafka_failover_identify(request->session);
     }
 
     request->session->admitted = true;

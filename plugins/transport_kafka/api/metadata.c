@@ -7,6 +7,7 @@
 #include "group_call.h"
 #include "lib/base/buffer.h"
 #include "metadata_view.h"
+#include "producer_failover.h"
 
 enum {
     FIRST_VERSION_WITH_IDS = 12, /* versions 10 and 11 have the fields, but may not use them */
@@ -140,6 +141,15 @@ static bool should_send_away(const struct kafka_snapshot *s)
     return lacks_topic && !s->request->session->uses_records;
 }
 
+static void hide_leaders(struct kafka_snapshot *s)
+{
+    for (uint32_t i = 0; i < s->topic_count; i++) {
+        for (uint32_t j = 0; j < s->topics[i].info.partition_count; j++) {
+            s->topics[i].partitions[j].info.leader = -1;
+        }
+    }
+}
+
 static void respond_metadata(struct kafka_snapshot *s)
 {
     struct kafka_metadata_response *response = s->request->response;
@@ -148,6 +158,10 @@ static void respond_metadata(struct kafka_snapshot *s)
     bool is_current = s->freshness == STI_METADATA_CURRENT;
     session->old_metadata_count = is_current ? 0 : session->old_metadata_count + 1;
     s->request->sends_away = should_send_away(s);
+
+    if (is_current && kafka_failover_hides_leaders(s->request)) {
+        hide_leaders(s);
+    }
 
     response->cluster_id = s->cluster_id;
     response->controller_id = s->controller;

@@ -14,6 +14,7 @@
 #include "lib/base/encoding.h"
 #include "lib/net/buffer_pool.h"
 #include "partitions.h"
+#include "producer_failover.h"
 #include "streamit/record_batch.h"
 #include "transaction_call.h"
 
@@ -77,25 +78,6 @@ static void add_endpoints(struct kafka_request *request, const struct kafka_lead
     }
 }
 
-/* A node can become the leader between two batches that are in flight. It refuses the first, and
- * then finds a gap before the second. For librdkafka, that error is fatal or starts a new epoch. So
- * the batches behind a refusal are refused in the same way, and the client repeats them in order. A
- * real gap is reported after a few retries. For librdkafka, the refusal can also come from another
- * node: see kafka_handle_api_versions.
- * @return the code to send in place of `code` */
-static int16_t hide_expected_gap(struct kafka_conn *conn, int16_t code)
-{
-    if (code == KAFKA_NOT_LEADER_OR_FOLLOWER) {
-        atomic_store(&conn->gaps_expected, KAFKA_GAPS_EXPECTED);
-    }
-    if (code != KAFKA_OUT_OF_ORDER_SEQUENCE_NUMBER || atomic_load(&conn->gaps_expected) <= 0) {
-        return code;
-    }
-
-    (void)atomic_fetch_sub(&conn->gaps_expected, 1);
-    return KAFKA_NOT_LEADER_OR_FOLLOWER;
-}
-
 static void partition_failed(struct kafka_request *request, struct produce_partition *partition,
                              struct kafka_leaders *leaders)
 {
@@ -105,7 +87,7 @@ static void partition_failed(struct kafka_request *request, struct produce_parti
     int16_t code = kafka_error_in_version(
         kafka_partition_error(in->status, KAFKA_IN_PRODUCE, request->version >= ID_VERSION),
         &kafka_schema_produce, request->version);
-    partition->out->error_code = hide_expected_gap(request->conn, code);
+    partition->out->error_code = kafka_failover_refused(request, in, code);
 
     /* An error about the transactional id has other codes than one about the topic. */
     bool is_about_id = in->status == STI_E_UNKNOWN_PRODUCER ||
