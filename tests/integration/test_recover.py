@@ -311,6 +311,7 @@ class Recover(cluster.ClusterCase):
             self.offline(nodes[node_id], "recover", "--join", nodes[3].server)
         nodes.start(1, 2).wait_in_sync("t")
         self.assertEqual(self.consume(nodes, "t"), ["b", "b"])
+        nodes.wait_voters()
         nodes[3].kill()
         self.assertEqual(self.consume(nodes, "t"), ["b", "b"])
 
