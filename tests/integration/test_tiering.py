@@ -564,7 +564,7 @@ class OnlyCopy(Tiered):
         os.rename(late, self.path("away"))
         self.start()
         self.ask("restore-topic", "t", "--take-over")
-        os.rename(self.path("away"), late)
+        os.renames(self.path("away"), late)  # a sweep may have removed the empty folder
         harness.until(
             "the store is swept", lambda: self.server.events("remote_objects_kept") or self.files() != objects
         )
