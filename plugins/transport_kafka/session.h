@@ -21,7 +21,7 @@ enum { KAFKA_PUBLIC_BYTES_MAX = 64 << 10 };
 /* The state of api/producer_failover.h. Produce requests overlap, so they change only atomics. */
 struct kafka_failover {
     bool is_librdkafka;
-    atomic_int gaps_expected;     /* so many sequence gaps are still refused as NOT_LEADER */
+    atomic_int gaps_expected;     /* how many more sequence gaps get NOT_LEADER_OR_FOLLOWER */
     _Atomic uint64_t partition;   /* the hash of a partition that was sent to the wrong node */
     _Atomic uint64_t refused_us;  /* its last refusal; 0: none */
     _Atomic uint64_t informed_us; /* the first Metadata response after its first refusal; 0: none */
