@@ -228,7 +228,11 @@ async function run() {
     if (!document.hidden || !state.page) {
       state.failure = await pollCluster().catch(error => error.message);
       showProblems(state.failure);
-      if (!state.page?.final) await (state.page ? refresh(state.page, ++state.turn % SLOW === 0 || state.page.failed) : route());
+
+      // A poll must not replace the first request of a page: route() restores the focus when that one is answered.
+      const {page} = state;
+      if (!page) await route();
+      else if ((page.loaded || page.failed) && !page.final) await refresh(page, ++state.turn % SLOW === 0 || page.failed);
     }
     await new Promise(resolve => {
       wake = resolve;

@@ -520,9 +520,14 @@ class Page(InBrowser, harness.TestCase):
         self.tab_to(page, "\n".join(page.run(RECORDS)[0]))
         page.wait(f"{BLOCKS}[0] === 'hello'")
 
-        # Back restores the search, the order and the focus.
-        page.run("history.back()")
+        # Back restores the search, the order and the focus, also if a poll is due while the list is loading.
+        page.run(
+            """window.askAtOnce = ask;
+            ask = (what, ...rest) => sleep(what === 'topics' ? 1.5 * TICK_MS : 0).then(() => askAtOnce(what, ...rest));
+            history.back()"""
+        )
         self.listed(page, "#topics", ["orders", "order-state"])
+        page.run("ask = askAtOnce")
         self.assertEqual(page.run("[location.hash, $('find').value]"), ["#topics&find=ORD&sort=-size", "ORD"])
         page.wait("document.activeElement.innerText === 'orders'")
 
