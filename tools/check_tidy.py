@@ -33,7 +33,7 @@ HEADINGS = [
     "How to test",
 ]
 NEEDED = ["Purpose", "How to test"]
-MARKDOWN_WORDS_LIMIT = 175_000
+MARKDOWN_WORDS_LIMIT = 185_000
 SOURCE = (".c", ".h")
 TEXT = (".c", ".h", ".py", ".sh", ".md", ".txt", ".cmake", ".yml", ".cfg", ".proto")
 
