@@ -9,6 +9,8 @@ streamit_plugin(metadata_raft plugin.c engine.c bootstrap.c io.c raft_log.c link
 # Several instances in one process.
 streamit_unit_test(test_metadata_raft_cluster tests/test_cluster.c tests/cluster.c
   LINK metadata_raft_linked peer_sim_linked streamit_test_host streamit_virtual_host LABELS unit one_thread)
+streamit_unit_test(test_metadata_raft_bootstrap tests/test_bootstrap.c tests/cluster.c
+  LINK metadata_raft_linked peer_sim_linked streamit_test_host streamit_virtual_host LABELS unit one_thread)
 streamit_unit_test(test_metadata_raft_sync_order tests/test_sync_order.c
   LINK metadata_raft_linked streamit_test_host streamit_file_trace)
 streamit_unit_test(test_metadata_raft_log tests/test_raft_log.c

@@ -322,6 +322,7 @@ int quorum_start_raft(struct quorum *quorum, struct sti_err *err)
     quorum->io.done = io_done;
     quorum->io.ctx = quorum;
     quorum_fsm_init(quorum);
+    quorum_read_logged_members(quorum);
     (void)snprintf(address, sizeof address, "%" PRIu64, quorum->self.raft_id);
 
     int rv = raft_init(&quorum->raft, &quorum->io.base, &quorum->raft_fsm, quorum->self.raft_id,
@@ -791,6 +792,7 @@ void quorum_free(void *self)
     struct quorum *quorum = self;
 
     quorum_members_fini(&quorum->members);
+    quorum_members_fini(&quorum->logged);
     quorum_members_fini(&quorum->view);
     quorum_buffer_fini(&quorum->parts);
     raft_free(quorum->starts.others);

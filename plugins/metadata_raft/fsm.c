@@ -67,6 +67,41 @@ void quorum_publish(struct quorum *quorum)
 
 /* ---- entries --------------------------------------------------------------------------------- */
 
+struct entry_header {
+    uint8_t version;
+    uint64_t term, session;
+    uint32_t count; /* of the items that follow */
+};
+
+struct item {
+    enum quorum_item_kind kind;
+    uint64_t number;
+    const uint8_t *data; /* borrowed from the entry; NULL if that is too short */
+    size_t len;
+};
+
+static struct entry_header entry_header_get(struct cursor *in)
+{
+    struct entry_header header;
+
+    header.version = cursor_get8(in);
+    header.term = cursor_get64(in);
+    header.session = cursor_get64(in);
+    header.count = cursor_get32(in);
+    return header;
+}
+
+static struct item item_get(struct cursor *in)
+{
+    struct item item;
+
+    item.kind = (enum quorum_item_kind)cursor_get8(in);
+    item.number = cursor_get64(in);
+    item.len = cursor_get32(in);
+    item.data = cursor_get_bytes(in, item.len);
+    return item;
+}
+
 static void notify_recovered(struct quorum *quorum)
 {
     struct sti_err err;
@@ -78,49 +113,82 @@ static void notify_recovered(struct quorum *quorum)
     }
 }
 
-static void apply_internal(struct quorum *quorum, enum quorum_item_kind kind, struct cursor *in,
-                           uint64_t term)
+/* Apply an item to a list of members. @return false if its kind does not concern them */
+static bool change_members(struct quorum_members *members, const struct item *item)
 {
+    struct cursor in = cursor_of_bytes(item->data, item->len);
     struct quorum_identity identity;
     struct quorum_member *member;
 
-    switch (kind) {
-    case QUORUM_LEAD:
-        if (cursor_get64(in) == quorum->self.raft_id) {
-            quorum->ready_term = term;
-        }
-        return;
-
+    switch (item->kind) {
     case QUORUM_JOIN:
-        quorum_identity_get(in, &identity);
-        if (!in->failed) {
-            quorum_members_join(&quorum->members, &identity);
+        quorum_identity_get(&in, &identity);
+        if (!in.failed) {
+            quorum_members_join(members, &identity);
         }
-        break;
+        return true;
 
     case QUORUM_LEAVE:
-        member = quorum_member_of(&quorum->members, cursor_get64(in));
+        member = quorum_member_of(members, cursor_get64(&in));
         if (member != NULL) {
             member->leaving = true;
         }
-        break;
+        return true;
 
     case QUORUM_REMOVE:
-        quorum_members_remove(&quorum->members, cursor_get64(in));
-        break;
+        quorum_members_remove(members, cursor_get64(&in));
+        return true;
 
     case QUORUM_SOLE_MEMBER:
-        quorum_identity_get(in, &identity);
-        quorum->members.count = 0;
-        quorum_members_join(&quorum->members, &identity);
-        notify_recovered(quorum);
-        break;
+        quorum_identity_get(&in, &identity);
+        members->count = 0;
+        quorum_members_join(members, &identity);
+        return true;
 
-    default: {
+    default:
+        return false;
+    }
+}
+
+void quorum_read_logged_members(struct quorum *quorum)
+{
+    const struct quorum_stored *stored = &quorum->stored;
+
+    for (size_t i = 0; i < stored->count; i++) {
+        const struct quorum_stored_entry *entry = &stored->entries[i];
+        if (entry->type != RAFT_COMMAND || stored->first + i <= stored->snapshot_index) {
+            continue;
+        }
+
+        /* A malformed entry is reported when it is applied. */
+        struct cursor in = cursor_of_bytes(stored->bytes.data + entry->at, entry->len);
+        struct entry_header header = entry_header_get(&in);
+        for (uint32_t n = 0; n < header.count && !in.failed; n++) {
+            struct item item = item_get(&in);
+            if (item.data != NULL && change_members(&quorum->logged, &item)) {
+                quorum->logged_index = stored->first + i;
+            }
+        }
+    }
+}
+
+static void apply_internal(struct quorum *quorum, const struct item *item, uint64_t term)
+{
+    if (item->kind == QUORUM_LEAD) {
+        struct cursor in = cursor_of_bytes(item->data, item->len);
+        if (cursor_get64(&in) == quorum->self.raft_id) {
+            quorum->ready_term = term;
+        }
+        return;
+    }
+
+    if (!change_members(&quorum->members, item)) {
         struct sti_err err;
-        (void)sti_err_set(&err, STI_E_UNSUPPORTED, "an entry of kind %d", (int)kind);
+        (void)sti_err_set(&err, STI_E_UNSUPPORTED, "an entry of kind %d", (int)item->kind);
         die(quorum, "an entry of a newer version; upgrade this node", &err);
     }
+    if (item->kind == QUORUM_SOLE_MEMBER) {
+        notify_recovered(quorum);
     }
 
     quorum->step_us = 0; /* run the periodic work now: the members have changed */
@@ -129,28 +197,24 @@ static void apply_internal(struct quorum *quorum, enum quorum_item_kind kind, st
 
 static void apply_item(struct quorum *quorum, struct cursor *in, uint64_t term, uint64_t session)
 {
-    enum quorum_item_kind kind = (enum quorum_item_kind)cursor_get8(in);
-    uint64_t number = cursor_get64(in);
-    size_t len = cursor_get32(in);
-    const uint8_t *data = cursor_get_bytes(in, len);
+    struct item item = item_get(in);
     struct sti_err err;
     int verdict = STI_OK;
 
-    if (data == NULL) {
+    if (item.data == NULL) {
         return;
     }
 
     sti_err_clear(&err);
-    if (kind != QUORUM_COMMAND) {
-        struct cursor own = cursor_of_bytes(data, len);
-        apply_internal(quorum, kind, &own, term);
-    } else if (quorum->fsm->apply(quorum->fsm_ctx, ++quorum->index, data, len, &verdict, &err) !=
-               STI_OK) {
+    if (item.kind != QUORUM_COMMAND) {
+        apply_internal(quorum, &item, term);
+    } else if (quorum->fsm->apply(quorum->fsm_ctx, ++quorum->index, item.data, item.len, &verdict,
+                                  &err) != STI_OK) {
         die(quorum, "the broker could not apply a command of the cluster", &err);
     }
 
     if (session == quorum->proposals.session) {
-        quorum_proposals_applied(quorum, number, quorum->index, verdict, &err);
+        quorum_proposals_applied(quorum, item.number, quorum->index, verdict, &err);
     }
 }
 
@@ -158,30 +222,29 @@ static int fsm_apply(struct raft_fsm *raft_fsm, const struct raft_buffer *buf, v
 {
     struct quorum *quorum = quorum_of(raft_fsm);
     struct cursor in = cursor_of_bytes(buf->base, buf->len);
-    uint8_t version = cursor_get8(&in);
-    uint64_t term = cursor_get64(&in), session = cursor_get64(&in);
-    uint32_t count = cursor_get32(&in);
+    struct entry_header header = entry_header_get(&in);
 
     *result = NULL;
-    if (term > quorum->applied_term) {
-        quorum->applied_term = term;
-        quorum_proposals_term(quorum, term);
+    if (header.term > quorum->applied_term) {
+        quorum->applied_term = header.term;
+        quorum_proposals_term(quorum, header.term);
     }
 
-    for (uint32_t i = 0; i < count && !in.failed; i++) {
-        apply_item(quorum, &in, term, session);
+    for (uint32_t i = 0; i < header.count && !in.failed; i++) {
+        apply_item(quorum, &in, header.term, header.session);
     }
 
-    if (in.failed || version != 1) {
+    if (in.failed || header.version != 1) {
         struct sti_err err;
-        (void)sti_err_set(&err, STI_E_DATA_LOSS, "an entry of version %u is malformed", version);
+        (void)sti_err_set(&err, STI_E_DATA_LOSS, "an entry of version %u is malformed",
+                          header.version);
         die(quorum, "an entry of the cluster's log cannot be read", &err);
     }
 
-    sti_metric_add(quorum->metrics.commands, count);
+    sti_metric_add(quorum->metrics.commands, header.count);
     sti_metric_set(quorum->metrics.index, quorum->index);
     quorum->applied_bytes += buf->len;
-    quorum->applied_commands += count;
+    quorum->applied_commands += header.count;
 
     /* The time of a replay depends on the commands, and one entry can have many. */
     if (quorum->applied_bytes > (uint64_t)quorum->conf->snapshot_log_bytes ||

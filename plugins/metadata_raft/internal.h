@@ -212,16 +212,19 @@ struct quorum {
     uint64_t step_us; /* when the periodic work runs next */
     struct quorum_link *links;
     struct quorum_members members;
-    uint64_t index;         /* index of the last applied command of the broker */
-    uint64_t applied_term;  /* term of the last applied entry */
-    uint64_t lead_term;     /* the last term in which this node appended QUORUM_LEAD */
-    uint64_t ready_term;    /* the last term in which it applied its own QUORUM_LEAD */
-    uint64_t reported_term; /* the term whose leadership the broker was notified of; 0: none */
-    uint64_t election_us;   /* when to start an early election; 0: none is planned */
-    raft_id lost_leader;    /* the leader whose end is the reason for that election */
-    uint64_t heard_us;      /* when the last Raft message arrived, or C-Raft started */
-    bool removed;           /* the cluster has removed this node */
-    uint64_t snapshot_us;   /* no snapshot is taken before this time */
+    /* The members in the entries that the Raft log had at the start, until those are applied. */
+    struct quorum_members logged;
+    raft_index logged_index; /* the last of these entries */
+    uint64_t index;          /* index of the last applied command of the broker */
+    uint64_t applied_term;   /* term of the last applied entry */
+    uint64_t lead_term;      /* the last term in which this node appended QUORUM_LEAD */
+    uint64_t ready_term;     /* the last term in which it applied its own QUORUM_LEAD */
+    uint64_t reported_term;  /* the term whose leadership the broker was notified of; 0: none */
+    uint64_t election_us;    /* when to start an early election; 0: none is planned */
+    raft_id lost_leader;     /* the leader whose end is the reason for that election */
+    uint64_t heard_us;       /* when the last Raft message arrived, or C-Raft started */
+    bool removed;            /* the cluster has removed this node */
+    uint64_t snapshot_us;    /* no snapshot is taken before this time */
     uint64_t applied_bytes, applied_commands; /* since the last snapshot */
     uint64_t warn_us;      /* when to warn about a missing node; 0: not scheduled yet */
     uint64_t join_us;      /* when to repeat the request to join */
@@ -295,6 +298,8 @@ int quorum_remove(void *self, int32_t node_id, struct sti_err *err);
 /* ---- fsm.c ----------------------------------------------------------------------------------- */
 /* Fill `quorum->raft_fsm` with the callbacks for C-Raft. */
 void quorum_fsm_init(struct quorum *quorum);
+/* Fill `quorum->logged` from the entries of `quorum->stored` that follow its snapshot. */
+void quorum_read_logged_members(struct quorum *quorum);
 /* Write the plugin's part of a snapshot, which precedes the broker's part. */
 void quorum_state_put(struct buffer *out, uint64_t index, uint64_t term,
                       const struct quorum_members *members);

@@ -13,12 +13,16 @@
  * yet, so it also dials the sender of a hello, and the addresses in a response. It repeats its
  * hellos until it reaches the leader.
  *
+ * After a restart, entries are applied only when there is a leader, and its election may need the
+ * members that they add. So the addresses in those entries are dialed too (`quorum->logged`).
+ *
  * The peer plugin reports the sender of a call, and can authenticate it with TLS. A call that
  * carries the identity or Raft id of another node is refused.
  */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "internal.h"
 
@@ -635,6 +639,16 @@ static bool reaches_leader(struct quorum *quorum)
                                       quorum_link_of(quorum, quorum->leader_id) != NULL);
 }
 
+static bool has_address(const struct quorum_members *members, const char *address)
+{
+    for (size_t i = 0; i < members->count; i++) {
+        if (strcmp(members->items[i].identity.address, address) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static bool is_needed(struct quorum *quorum, const struct quorum_link *link, uint64_t now_us)
 {
     if (link->configured || now_us < link->named_until_us) {
@@ -646,23 +660,31 @@ static bool is_needed(struct quorum *quorum, const struct quorum_link *link, uin
         return true;
     }
 
-    for (size_t i = 0; i < quorum->members.count; i++) {
-        if (strcmp(quorum->members.items[i].identity.address, link->address) == 0) {
-            return true;
+    return has_address(&quorum->members, link->address) ||
+           has_address(&quorum->logged, link->address);
+}
+
+static void connect_members(struct quorum *quorum, const struct quorum_members *members)
+{
+    for (size_t i = 0; i < members->count; i++) {
+        if (members->items[i].identity.raft_id != quorum->self.raft_id) {
+            (void)quorum_link_connect(quorum, members->items[i].identity.address, false);
         }
     }
-    return false;
 }
 
 void quorum_links_step(struct quorum *quorum, uint64_t now_us)
 {
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
 
-    for (size_t i = 0; i < quorum->members.count; i++) {
-        if (quorum->members.items[i].identity.raft_id != quorum->self.raft_id) {
-            (void)quorum_link_connect(quorum, quorum->members.items[i].identity.address, false);
-        }
+    /* A leader may have replaced those entries by fewer ones. */
+    if (quorum->running &&
+        raft_last_applied(&quorum->raft) >= MIN(quorum->logged_index, quorum->io.next - 1)) {
+        quorum_members_fini(&quorum->logged);
     }
+
+    connect_members(quorum, &quorum->members);
+    connect_members(quorum, &quorum->logged);
 
     /* Hellos return the addresses of other members, and the reports that a restored member needs.
      * So they are repeated while either is missing. */

@@ -204,7 +204,7 @@ static void *instance_start(struct node *node, const struct sti_plugin *plugin, 
 void node_start(struct node *node)
 {
     struct cluster *cluster = node->cluster;
-    char address[32], seed[40], network[40], accept_delay[40];
+    char address[32], seed[40], network[40], accept_delay[40], reconnect[40];
     struct sti_err err;
     const struct sti_node facts = {.node_id = node->id,
                                    .data_dir = node->dir,
@@ -220,6 +220,7 @@ void node_start(struct node *node)
     (void)snprintf(seed, sizeof seed, "seed=%" PRIu64, cluster->seed);
     (void)snprintf(network, sizeof network, "network=%s", strrchr(cluster->dir, '/') + 1);
     (void)snprintf(accept_delay, sizeof accept_delay, "accept_delay_ms=%u", node->accept_delay_ms);
+    (void)snprintf(reconnect, sizeof reconnect, "reconnect_max_ms=%u", node->reconnect_max_ms);
 
     const char *const sets[] = {strdup(address),
                                 strdup(seed),
@@ -228,7 +229,7 @@ void node_start(struct node *node)
                                 "delay_min_us=50",
                                 "delay_max_us=1000",
                                 "detect_ms=300",
-                                "reconnect_max_ms=200",
+                                reconnect,
                                 "connect_timeout_ms=500",
                                 "message_bytes_max=131072", /* the least that replication allows */
                                 NULL};
@@ -321,7 +322,8 @@ struct cluster *cluster_new(uint64_t seed, unsigned count, unsigned listed, cons
         struct node *node = &cluster->nodes[i];
         node->cluster = cluster;
         node->id = (int32_t)i + 1;
-        (void)snprintf(node->address, sizeof node->address, "n%u:1", i + 1);
+        node->reconnect_max_ms = 200;
+        (void)snprintf(node->address, sizeof node->address, "127.0.0.%u:1", i + 1);
         cluster->addresses[i] = node->address;
         node_replace_disk(node);
     }

@@ -26,6 +26,7 @@ struct node {
     unsigned disks; /* the number of disks that it has had */
     char *dir, disk_id[33], cluster_id[33], address[16];
     unsigned accept_delay_ms;     /* of peer_sim, for the next start */
+    unsigned reconnect_max_ms;    /* the same */
     int32_t last_end;             /* enum sti_last_end, for the next start */
     struct virtual_node *process; /* NULL: it is down */
     void *peer, *metadata;

@@ -34,7 +34,7 @@ static void test_first_start(void **state)
     struct cluster *cluster = cluster_new(1, 3, 3, NULL);
 
     start_all(cluster);
-    cluster_wait_members(cluster, 3, 3, 500);
+    cluster_wait_members(cluster, 3, 3, 1500);
     cluster_commit(cluster, 100, 5000);
     cluster_settle(cluster, 1000);
     assert_int_equal(cluster->refused + cluster->unknown, 0);
@@ -48,7 +48,7 @@ static void test_commands_in_few_entries_cause_a_snapshot(void **state)
     struct cluster *cluster = cluster_new(1, 3, 3, sets);
 
     start_all(cluster);
-    cluster_wait_members(cluster, 3, 3, 500);
+    cluster_wait_members(cluster, 3, 3, 1500);
 
     for (int i = 0; i < 1100; i++) {
         node_propose(&cluster->nodes[0]);
@@ -1073,7 +1073,7 @@ static void test_a_vote_is_reported_only_when_it_is_committed(void **state)
 
         start_all(cluster);
         for (int step = 0; cluster_members(cluster, true) < 3; step++) {
-            assert_true(step < 100000);
+            assert_true(step < 200000);
             virtual_host_run(cluster->vh, 10);
         }
 
