@@ -12,6 +12,7 @@
 #include "kernel/services/sockets.h"
 #include "lib/base/assert.h"
 #include "lib/base/escape.h"
+#include "lib/base/localhost.h"
 #include "lib/base/xalloc.h"
 #include "lib/datadir/system_limits.h"
 #include "streamit/auth.h"
@@ -383,12 +384,6 @@ static void host_health(void *ctx, const char *condition, int level, const char 
     kernel_host_health(services_of(ctx), ctx, condition, level, detail);
 }
 
-static bool is_local(const char *address)
-{
-    return strncmp(address, "127.", 4) == 0 || strncmp(address, "localhost:", 10) == 0 ||
-           strncmp(address, "[::1]", 5) == 0;
-}
-
 /* True if a listener should have authentication and has none. A loopback address is enough only
  * without an auth plugin. With one, an open peer port lets local users bypass all rules. */
 static bool is_open(const struct kernel_registry *registry, const struct kernel_listener *l)
@@ -415,7 +410,7 @@ static bool is_open(const struct kernel_registry *registry, const struct kernel_
     if (auth) {
         return for_peers; /* the auth plugin protects only the listeners for clients */
     }
-    return !is_local(l->address);
+    return !localhost_is_address(l->address);
 }
 
 void kernel_host_warn_open(struct kernel_services *s)

@@ -1,10 +1,18 @@
-/* localhost.h -- lets the name "localhost" work on a minimal system, which has no /etc/hosts. */
+/* localhost.h -- recognizes loopback addresses, and lets the name "localhost" work on a minimal
+ * system, which has no /etc/hosts. */
 #ifndef STREAMIT_LIB_BASE_LOCALHOST_H
 #define STREAMIT_LIB_BASE_LOCALHOST_H
 
 #include <stdbool.h>
 #include <string.h>
 #include <sys/stat.h>
+
+/* True if "host:port" can be reached only from this machine. No name is looked up. */
+static inline bool localhost_is_address(const char *address)
+{
+    return strncmp(address, "127.", 4) == 0 || strncmp(address, "localhost:", 10) == 0 ||
+           strncmp(address, "[::1]", 5) == 0;
+}
 
 /* True if /etc/hosts is missing or empty. Resolvers then ask DNS for "localhost", and may fail,
  * although that name always means the loopback address (RFC 6761). */

@@ -5,6 +5,12 @@
  * the smallest node id creates a cluster alone, and the others then join it. Thus three first
  * starts create one cluster, and two replaced disks never create a second one. A node that is not
  * listed never creates a cluster.
+ *
+ * A cluster can outlive all listed nodes, because its votes move. Its members keep calling their
+ * addresses. So a node reports that it is empty only after it has listened for such a call. Once it
+ * is called, it does not report that until it is restarted: a caller that falls silent may only be
+ * down. It joins the caller if no listed node has a cluster, and the caller has a leader. Without a
+ * leader it could not be admitted, and its folder would be tied to a cluster that may be abandoned.
  */
 #include <inttypes.h>
 #include <stdio.h>
@@ -13,12 +19,19 @@
 #include <sys/param.h>
 
 #include "internal.h"
+#include "lib/base/localhost.h"
 
 enum {
     JOIN_RETRY_US = 500000,
     WARN_INTERVAL_US = 10000000,
     FAST_JOIN_US = 1000000,
-    LEADER_LOST_US = 3000000
+    LEADER_LOST_US = 3000000,
+
+    /* How long an empty node listens. By default, a member dials again after at most 0.5 s. If the
+     * machine was silent, TCP adds up to 2 s, which cannot happen on a loopback address. */
+    LISTEN_US = 3000000,
+    LISTEN_LOOPBACK_US = 1000000,
+    CALL_WARN_US = 2000000 /* a node that can join its caller has done so by then */
 };
 
 struct creation {
@@ -91,6 +104,7 @@ static void on_raft_log_created(struct quorum *quorum, struct quorum_event *even
                                       : "this node is now a member of the cluster",
                 STI_F_STR("cluster_id", creation->cluster_id),
                 STI_F_UINT("raft_id", quorum->self.raft_id));
+        host->health(host->ctx, "membership", STI_HEALTH_OK, "");
         quorum_links_announce(quorum);
         quorum->fast_join_us = sti_now_us(host) + FAST_JOIN_US;
     }
@@ -147,45 +161,118 @@ static bool can_create_cluster(const struct quorum *quorum, const char **missing
     return allowed && *missing == NULL;
 }
 
-static void log_missing_node(struct quorum *quorum, const char *missing)
+void quorum_bootstrap_listen(struct quorum *quorum)
 {
-    uint64_t now_us = sti_now_us(quorum->host);
-    if (missing != NULL && now_us >= quorum->warn_us) {
-        if (quorum->warn_us != 0) {
-            sti_log(quorum->host, STI_LOG_WARN, "cluster_not_formed",
-                    "waiting for all nodes of node.cluster, because one of them may belong to a "
-                    "cluster already; start the others, or correct the list",
-                    STI_F_STR("no_answer_from", missing));
-        }
-        quorum->warn_us = now_us + WARN_INTERVAL_US;
+    bool is_loopback = localhost_is_address(quorum->self.address);
+    quorum->listen_until_us =
+        sti_now_us(quorum->host) + (is_loopback ? LISTEN_LOOPBACK_US : LISTEN_US);
+    quorum->warn_us = sti_now_us(quorum->host) + WARN_INTERVAL_US;
+}
+
+void quorum_bootstrap_called(struct quorum *quorum, const struct quorum_identity *caller)
+{
+    STI_ASSERT(!quorum->running && caller->raft_id != 0);
+
+    /* The listed nodes get time to respond, because the caller may belong to an older cluster. */
+    if (quorum->caller.raft_id == 0) {
+        quorum_bootstrap_listen(quorum);
+        quorum->warn_us = quorum->listen_until_us + CALL_WARN_US;
+    }
+    quorum->caller = *caller;
+}
+
+static bool has_listened(const struct quorum *quorum)
+{
+    return sti_now_us(quorum->host) >= quorum->listen_until_us;
+}
+
+bool quorum_knows_no_cluster(const struct quorum *quorum)
+{
+    char cluster_id[STI_CLUSTER_ID_LEN + 1];
+
+    /* A node that has lost only its metadata still has its cluster id. */
+    quorum->host->cluster_id(quorum->host->ctx, cluster_id);
+    return has_listened(quorum) && quorum->caller.raft_id == 0 && cluster_id[0] == '\0';
+}
+
+/* Say why this node is not a member yet. @param missing  as for can_create_cluster */
+static void log_wait(struct quorum *quorum, const char *missing)
+{
+    const struct sti_host *host = quorum->host;
+    const struct quorum_identity *caller = &quorum->caller;
+
+    if (caller->raft_id != 0) {
+        const char *reason =
+            "an existing cluster has called this node, but has no controller or cannot be reached: "
+            "start its voters; for a new cluster, stop all nodes of the old one, and restart this "
+            "node";
+        host->health(host->ctx, "membership", STI_HEALTH_NOT_READY, reason);
+        sti_log(host, STI_LOG_WARN, "cluster_exists", reason,
+                STI_F_STR("cluster_id", caller->cluster_id), STI_F_INT("caller", caller->node_id),
+                STI_F_STR("address", caller->address));
+    } else if (!quorum_knows_no_cluster(quorum)) {
+        sti_log(host, STI_LOG_WARN, "cluster_not_formed",
+                "the data folder belongs to a cluster, but has no metadata: start another node of "
+                "that cluster; for a new cluster, use an empty folder");
+    } else if (missing != NULL) {
+        sti_log(host, STI_LOG_WARN, "cluster_not_formed",
+                "waiting for all nodes of node.cluster, because one of them may belong to a "
+                "cluster already; start the others, or correct the list; if they run, see their "
+                "logs",
+                STI_F_STR("no_answer_from", missing));
     }
 }
 
-static void discover_cluster(struct quorum *quorum)
+/* Return a link to a member of a cluster, or NULL.
+ * @param configured  true: a node of node.cluster; false: one that has called this node */
+static const struct quorum_link *find_member(const struct quorum *quorum, bool configured)
 {
-    const char *missing;
-    char cluster_id[STI_CLUSTER_ID_LEN + 1];
-
     for (const struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
-        if (link->identified && link->identity.raft_id != 0) {
-            schedule_creation(quorum, link->identity.cluster_id, false);
-            return;
+        if (link->configured == configured && link->identified && link->identity.raft_id != 0) {
+            return link;
         }
     }
+    return NULL;
+}
 
-    quorum->host->cluster_id(quorum->host->ctx, cluster_id);
+static void create_cluster(struct quorum *quorum)
+{
+    char cluster_id[STI_CLUSTER_ID_LEN + 1];
+    uint8_t bytes[STI_CLUSTER_ID_LEN / 2];
 
-    /* A node that has a cluster id but has lost its metadata waits until it finds that cluster. */
-    bool allowed = can_create_cluster(quorum, &missing);
-    log_missing_node(quorum, missing);
+    quorum->host->random(quorum->host->ctx, bytes, sizeof bytes);
+    for (size_t i = 0; i < sizeof bytes; i++) {
+        (void)snprintf(cluster_id + 2 * i, 3, "%02x", bytes[i]);
+    }
+    schedule_creation(quorum, cluster_id, true);
+}
 
-    if (cluster_id[0] == '\0' && allowed) {
-        uint8_t bytes[STI_CLUSTER_ID_LEN / 2];
-        quorum->host->random(quorum->host->ctx, bytes, sizeof bytes);
-        for (size_t i = 0; i < sizeof bytes; i++) {
-            (void)snprintf(cluster_id + 2 * i, 3, "%02x", bytes[i]);
-        }
-        schedule_creation(quorum, cluster_id, true);
+static void discover_cluster(struct quorum *quorum, uint64_t now_us)
+{
+    const struct quorum_link *link = find_member(quorum, true);
+    if (link != NULL) {
+        schedule_creation(quorum, link->identity.cluster_id, false);
+        return;
+    }
+
+    link = has_listened(quorum) ? find_member(quorum, false) : NULL;
+    if (link != NULL) {
+        sti_log(quorum->host, STI_LOG_WARN, "cluster_called",
+                "this node joins the cluster that has called it, because it has found none in "
+                "node.cluster; for a new cluster, stop all nodes of the old one, and start again "
+                "with empty data folders",
+                STI_F_STR("cluster_id", link->identity.cluster_id),
+                STI_F_INT("caller", link->identity.node_id), STI_F_STR("address", link->address));
+        schedule_creation(quorum, link->identity.cluster_id, false);
+        return;
+    }
+
+    const char *missing;
+    if (can_create_cluster(quorum, &missing) && quorum_knows_no_cluster(quorum)) {
+        create_cluster(quorum);
+    } else if (now_us >= quorum->warn_us) {
+        quorum->warn_us = now_us + WARN_INTERVAL_US;
+        log_wait(quorum, missing);
     }
 }
 
@@ -219,6 +306,12 @@ static bool has_lost_leader(struct quorum *quorum, uint64_t now_us)
     return state == RAFT_FOLLOWER && now_us >= quorum->heard_us + LEADER_LOST_US;
 }
 
+bool quorum_has_leader(struct quorum *quorum)
+{
+    return quorum->running && quorum->leader_id != 0 &&
+           !has_lost_leader(quorum, sti_now_us(quorum->host));
+}
+
 /* Ask to join, unless the cluster has this node as a member with its current address. */
 static void ensure_membership(struct quorum *quorum, uint64_t now_us)
 {
@@ -246,7 +339,7 @@ static void ensure_membership(struct quorum *quorum, uint64_t now_us)
 
     for (struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         bool is_usable = link->state == STI_PEER_UP && link->identified;
-        if (is_usable && link->identity.raft_id != 0 &&
+        if (is_usable && quorum_is_same_cluster(quorum, &link->identity) &&
             link->identity.raft_id != quorum->self.raft_id) {
             struct buffer copy = QUORUM_BUFFER;
             buffer_put(&copy, out.data, out.len);
@@ -270,6 +363,6 @@ void quorum_bootstrap_step(struct quorum *quorum, uint64_t now_us)
     if (quorum->running) {
         ensure_membership(quorum, now_us);
     } else if (!quorum->creating) {
-        discover_cluster(quorum);
+        discover_cluster(quorum, now_us);
     }
 }

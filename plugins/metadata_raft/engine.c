@@ -510,6 +510,7 @@ int quorum_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, s
     }
 
     if (rc == STI_OK) {
+        quorum_bootstrap_listen(quorum);
         rc = quorum_serve(quorum, &local);
     }
 

@@ -198,8 +198,10 @@ struct quorum {
 
     /* Only the urgent strand uses these fields after open. */
     struct quorum_identity self;
-    bool listed;                 /* this node is in node.cluster */
-    struct quorum_stored stored; /* the content of the Raft log, until C-Raft has started */
+    bool listed;                   /* this node is in node.cluster */
+    uint64_t listen_until_us;      /* until then, an empty node joins only listed nodes */
+    struct quorum_identity caller; /* the last member that has called it; raft_id 0: none */
+    struct quorum_stored stored;   /* the content of the Raft log, until C-Raft has started */
     struct raft raft;
     struct raft_fsm raft_fsm;
     struct quorum_io io;
@@ -212,24 +214,26 @@ struct quorum {
     uint64_t step_us; /* when the periodic work runs next */
     struct quorum_link *links;
     struct quorum_members members;
+
     /* The members in the entries that the Raft log had at the start, until those are applied. */
     struct quorum_members logged;
-    raft_index logged_index; /* the last of these entries */
-    uint64_t index;          /* index of the last applied command of the broker */
-    uint64_t applied_term;   /* term of the last applied entry */
-    uint64_t lead_term;      /* the last term in which this node appended QUORUM_LEAD */
-    uint64_t ready_term;     /* the last term in which it applied its own QUORUM_LEAD */
-    uint64_t reported_term;  /* the term whose leadership the broker was notified of; 0: none */
-    uint64_t election_us;    /* when to start an early election; 0: none is planned */
-    raft_id lost_leader;     /* the leader whose end is the reason for that election */
-    uint64_t heard_us;       /* when the last Raft message arrived, or C-Raft started */
-    bool removed;            /* the cluster has removed this node */
-    uint64_t snapshot_us;    /* no snapshot is taken before this time */
+    raft_index logged_index; /* the last of these entries that changes them */
+
+    uint64_t index;         /* index of the last applied command of the broker */
+    uint64_t applied_term;  /* term of the last applied entry */
+    uint64_t lead_term;     /* the last term in which this node appended QUORUM_LEAD */
+    uint64_t ready_term;    /* the last term in which it applied its own QUORUM_LEAD */
+    uint64_t reported_term; /* the term whose leadership the broker was notified of; 0: none */
+    uint64_t election_us;   /* when to start an early election; 0: none is planned */
+    raft_id lost_leader;    /* the leader whose end is the reason for that election */
+    uint64_t heard_us;      /* when the last Raft message arrived, or C-Raft started */
+    bool removed;           /* the cluster has removed this node */
+    uint64_t snapshot_us;   /* no snapshot is taken before this time */
     uint64_t applied_bytes, applied_commands; /* since the last snapshot */
-    uint64_t warn_us;      /* when to warn about a missing node; 0: not scheduled yet */
-    uint64_t join_us;      /* when to repeat the request to join */
-    uint64_t fast_join_us; /* until then, that request is repeated quickly */
-    bool changing;         /* a configuration change is in progress */
+    uint64_t warn_us;                         /* when to warn that this node is not a member yet */
+    uint64_t join_us;                         /* when to repeat the request to join */
+    uint64_t fast_join_us;                    /* until then, that request is repeated quickly */
+    bool changing;                            /* a configuration change is in progress */
     struct raft_change change;
     struct raft_transfer transfer;
     bool transferring;
@@ -311,6 +315,8 @@ void quorum_publish(struct quorum *quorum);
  * @param configured  the address is in node.cluster */
 struct quorum_link *quorum_link_connect(struct quorum *quorum, const char *address,
                                         bool configured);
+/* True if this node and the other one have joined the same cluster. */
+bool quorum_is_same_cluster(const struct quorum *quorum, const struct quorum_identity *other);
 /* Return the connected link to a member, or NULL. */
 struct quorum_link *quorum_link_of(struct quorum *quorum, uint64_t raft_id);
 /* Periodic work: connect to new members, drop unneeded links, and send the hellos that are due. */
@@ -333,6 +339,14 @@ void quorum_send(void *ctx, raft_id to, const struct buffer *message);
 int quorum_serve(struct quorum *quorum, struct sti_err *err);
 
 /* ---- bootstrap.c ----------------------------------------------------------------------------- */
+/* Begin to wait for the call of a cluster. Runs during open, just before quorum_serve. */
+void quorum_bootstrap_listen(struct quorum *quorum);
+/* Record that a member of a cluster has called this node, which is not a member yet. */
+void quorum_bootstrap_called(struct quorum *quorum, const struct quorum_identity *caller);
+/* True if this node, which is not a member, has waited for a call and knows of no cluster. */
+bool quorum_knows_no_cluster(const struct quorum *quorum);
+/* True if this member leads, or has heard from a leader recently. */
+bool quorum_has_leader(struct quorum *quorum);
 /* Periodic work: create or join a cluster, and keep this node's member record up to date. */
 void quorum_bootstrap_step(struct quorum *quorum, uint64_t now_us);
 /* Create the Raft log of a new cluster that has only this node. Runs during open.

@@ -1,7 +1,8 @@
 /* links.c -- connects to the other nodes, and implements the peer service "raft".
  *
- *   hello    exchanges the identities of both nodes. The request also has the sender's start,
- *            and the response has addresses and a report (restored.c)
+ *   hello    exchanges the identities of both nodes. The request also has the sender's start
+ *            (16), and a byte that is 1 if it has no leader. The response has addresses and a
+ *            report (restored.c). An empty node may refuse another one (bootstrap.c)
  *   message  a message of C-Raft: from (8), to (8), flags (1: first part, 2: last part), bytes
  *   join     asks to make the sender a member; carries its identity
  *   propose  an entry to append, after a byte that is 1 if its commands free space
@@ -250,8 +251,7 @@ static void on_message(struct quorum *quorum, int32_t sender, struct cursor *in)
     }
 }
 
-/* True if this node and the other one have joined the same cluster. */
-static bool is_same_cluster(const struct quorum *quorum, const struct quorum_identity *other)
+bool quorum_is_same_cluster(const struct quorum *quorum, const struct quorum_identity *other)
 {
     return quorum->running && !quorum->closing && other->raft_id != 0 &&
            strcmp(other->cluster_id, quorum->self.cluster_id) == 0;
@@ -280,7 +280,8 @@ static void put_addresses(const struct quorum *quorum, struct buffer *out)
 
     for (const struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         const struct quorum_identity *other = &link->identity;
-        if (!link->identified || other->address[0] == '\0' || !is_same_cluster(quorum, other)) {
+        if (!link->identified || other->address[0] == '\0' ||
+            !quorum_is_same_cluster(quorum, other)) {
             continue;
         }
 
@@ -307,10 +308,25 @@ static void connect_addresses(struct quorum *quorum, struct cursor *in)
     }
 }
 
+/* A member has called this empty node. A link to it lets bootstrap.c join its cluster. */
+static void on_call_of_member(struct quorum *quorum, const struct quorum_identity *caller,
+                              struct cursor *in)
+{
+    quorum_bootstrap_called(quorum, caller);
+
+    /* The hello of an older version ends after the start, so it counts as having a leader. */
+    (void)cursor_get_bytes(in, 2 * sizeof(uint64_t));
+    bool is_leaderless = cursor_get8(in) == 1;
+    if (!is_leaderless) {
+        connect_named(quorum, caller->address);
+    }
+}
+
 /* Update the sender's identity on its links. The sender is reachable, so a link to it that waits
  * for its next attempt reconnects now. That happens once per outage, because it also ends an
- * attempt in progress, and a handshake can take longer than the interval between two hellos. */
-static void on_hello(struct quorum *quorum, int32_t sender, struct cursor *in, struct buffer *out)
+ * attempt in progress, and a handshake can take longer than the interval between two hellos.
+ * @return STI_OK, STI_E_UNAVAILABLE (the sender must not take this node for an empty one) */
+static int on_hello(struct quorum *quorum, int32_t sender, struct cursor *in, struct buffer *out)
 {
     struct quorum_identity identity;
 
@@ -331,8 +347,15 @@ static void on_hello(struct quorum *quorum, int32_t sender, struct cursor *in, s
         }
     }
 
+    if (!quorum->running && identity.raft_id == 0 && !quorum_knows_no_cluster(quorum)) {
+        return STI_E_UNAVAILABLE;
+    }
+    if (!quorum->running && identity.raft_id != 0 && !in->failed) {
+        on_call_of_member(quorum, &identity, in);
+    }
+
     quorum_identity_put(out, &quorum->self);
-    if (!in->failed && is_same_cluster(quorum, &identity)) {
+    if (!in->failed && quorum_is_same_cluster(quorum, &identity)) {
         if (quorum_link_of(quorum, identity.raft_id) == NULL &&
             !quorum_was_removed(&quorum->members, identity.raft_id)) {
             connect_named(quorum, identity.address);
@@ -340,6 +363,7 @@ static void on_hello(struct quorum *quorum, int32_t sender, struct cursor *in, s
         put_addresses(quorum, out);
         quorum_report_put(quorum, identity.raft_id, in, out);
     }
+    return STI_OK;
 }
 
 /* Propose to add the sender as a member. Any member can do this. */
@@ -353,6 +377,11 @@ static int on_join(struct quorum *quorum, int32_t sender, struct cursor *in)
     }
     if (!quorum->running || quorum_member_of(&quorum->members, quorum->self.raft_id) == NULL) {
         return STI_E_UNAVAILABLE;
+    }
+
+    /* The peer plugin accepts any cluster while a node is empty, and keeps those connections. */
+    if (!quorum_is_same_cluster(quorum, &identity)) {
+        return STI_E_PERMISSION_DENIED;
     }
     if (quorum_was_removed(&quorum->members, identity.raft_id)) {
         return STI_E_PRECONDITION;
@@ -381,7 +410,7 @@ static void incoming_run(struct quorum *quorum, struct quorum_event *event)
     } else if (incoming->call == NULL) {
         on_message(quorum, incoming->from_node, &in);
     } else if (strcmp(incoming->call->method, "hello") == 0) {
-        on_hello(quorum, incoming->from_node, &in, &out);
+        status = on_hello(quorum, incoming->from_node, &in, &out);
     } else if (strcmp(incoming->call->method, "join") == 0) {
         status = on_join(quorum, incoming->from_node, &in);
     } else if (strcmp(incoming->call->method, "propose") == 0) {
@@ -451,6 +480,11 @@ static void on_hello_response(struct quorum *quorum, struct quorum_event *event)
         return;
     }
 
+    /* The other node may have been called since it reported that it is empty. */
+    if (call->status != STI_OK && link->identity.raft_id == 0) {
+        link->identified = false;
+    }
+
     if (call->status == STI_OK && link->state == STI_PEER_UP) {
         read_sender_identity(quorum, link->node_id, &in, &identity);
         if (!in.failed) {
@@ -458,7 +492,7 @@ static void on_hello_response(struct quorum *quorum, struct quorum_event *event)
             link->identified = true;
             link->greeted = greeted && identity.raft_id != 0;
 
-            if (is_same_cluster(quorum, &identity)) {
+            if (quorum_is_same_cluster(quorum, &identity)) {
                 connect_addresses(quorum, &in);
                 quorum_report_get(quorum, link, &in);
             }
@@ -479,6 +513,7 @@ static void send_hello(struct quorum *quorum, struct quorum_link *link)
 
     quorum_identity_put(&out, &quorum->self);
     quorum_start_put(quorum, &out);
+    buffer_put8(&out, !quorum_has_leader(quorum));
     link->hello_pending = quorum_call(quorum, link, "hello", &out,
                                       quorum_alloc(sizeof(struct quorum_call)), on_hello_response);
     link->greeted = link->hello_pending && quorum->self.raft_id != 0;

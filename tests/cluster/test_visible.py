@@ -66,6 +66,18 @@ class Visible(ClusterCase):
         self.visible(cluster[1], "a node of `node.cluster` does not answer, and no cluster is known")
         self.back(cluster.start(3), cluster[1])
 
+    def test_an_old_cluster_calls(self):
+        cluster = self.formed()
+        cluster.add(4).start()
+        cluster.wait_formed()
+        for node in cluster.running:
+            node.kill()
+        cluster[1].wipe()
+
+        cluster.start(4, 1)
+        self.visible(cluster[1], "a cluster without a controller calls this empty node")
+        self.back(cluster.start(2, 3), cluster[1])
+
     def test_a_node_was_removed(self):
         cluster = self.formed()
         cluster.add(4).start()

@@ -175,6 +175,29 @@ class Peers(Case, cluster_load.LoadCase):
         call(5, b"message", struct.pack(">QQB", raft_id, raft_id, 3))
         self.refused(node, "node 5 sent a Raft message as node 1")
 
+    def test_only_an_authenticated_caller_stops_a_new_cluster(self):
+        nodes, node = self.one(brokers=2)
+        self.configure(nodes, nodes[2])
+
+        def call(pair, node_id, **options):
+            """Claim to be a member of a cluster without a leader."""
+            request = frame(2, 1, 10000, card(node_id, 77) + bytes(16) + b"\1", b"raft", b"hello")
+            self.talk(node, pair, hello(4), request, **options)
+
+        node.start()
+        call(self.ca.node(4), 4)
+        self.assertEqual(node.wait_log("cluster_exists")["caller"], 4)
+        node.kill()
+
+        node.start()
+        call(None, 4, plain=True)
+        for pair in None, self.ca.client("alice"), self.ca.node(5), certificates.Authority(self.path("other")).node(4):
+            call(pair, 4)
+        call(self.ca.node(4), 5)
+        self.refused(node, "node 4 sent a Raft message as node 5")
+        nodes[2].start()
+        node.wait_log("cluster_founded")
+
     def test_the_node_that_dials_verifies_too(self):
         nodes, node = self.one(brokers=2)
         node.start()

@@ -825,7 +825,7 @@ static uint32_t history(uint64_t seed, bool verbose)
     start_all(cluster);
 
     if (seed % 5 != 0) { /* else faults meet a cluster that is being formed */
-        cluster_wait_members(cluster, 3, count, 5000);
+        cluster_wait_members(cluster, 3, count, 6500);
     }
 
     /* In these histories, one node goes back in time again and again, and no disk is replaced. */
