@@ -103,7 +103,10 @@ static int read_free_space(struct seglog_store *store, struct sti_storage_space 
                            store->host->instance, strerror(rc));
     }
 
-    out->total_bytes = (uint64_t)st.f_blocks * st.f_frsize;
+    /* Blocks that are reserved for root are neither used nor ours. Without them, the used share is
+     * the one that `df` shows, and an empty disk does not count as partly full. */
+    uint64_t reserved = st.f_bfree > st.f_bavail ? st.f_bfree - st.f_bavail : 0;
+    out->total_bytes = (st.f_blocks - MIN(reserved, st.f_blocks)) * st.f_frsize;
     out->free_bytes = (uint64_t)st.f_bavail * st.f_frsize;
 
     /* A file system without a limit of inodes reports none at all, or never a free one. */

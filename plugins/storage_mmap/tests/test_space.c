@@ -23,7 +23,7 @@ int __wrap_fstatvfs64(int fd, struct statvfs *st);
 
 static struct {
     bool on;
-    uint64_t total, free, inodes, free_inodes;
+    uint64_t total, free, reserved, inodes, free_inodes;
     int error;
 } told;
 
@@ -53,6 +53,7 @@ int __wrap_fstatvfs64(int fd, struct statvfs *st)
         st->f_frsize = 4096;
         st->f_blocks = told.total / 4096;
         st->f_bavail = told.free / 4096;
+        st->f_bfree = (told.free + told.reserved) / 4096;
         st->f_files = told.inodes;
         st->f_favail = told.free_inodes;
     }
@@ -130,6 +131,13 @@ static void test_tells_the_file_system(void **state)
     struct sti_storage_space got = space();
     assert_int_equal(got.total_bytes, told.total);
     assert_int_equal(got.free_bytes, told.free);
+
+    /* What only root may use is not part of the size. */
+    told.reserved = UINT64_C(1) << 30;
+    got = space();
+    assert_int_equal(got.total_bytes, told.total - told.reserved);
+    assert_int_equal(got.free_bytes, told.free);
+    told.reserved = 0;
 
     struct sti_err err = {0};
     told.error = EIO;
