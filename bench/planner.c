@@ -9,7 +9,7 @@
 #include <math.h>
 #include <sys/param.h>
 
-#include "broker/catalog/placement.h"
+#include "broker/catalog/replica_timers.h"
 #include "lib/base/xalloc.h"
 #include "raw.h"
 
@@ -133,9 +133,14 @@ static void prepare(struct cluster *c, enum plan kind)
 static double plan_ms(const struct cluster *c, enum plan kind)
 {
     const struct catalog_usage usage = {.nodes = c->reports, .count = NODES};
-    const struct catalog_location lost = {.node = 0};
-    const struct catalog_repair repair = {
-        .usage = &usage, .lost = &lost, .lost_count = 1, .moving_max = 8};
+    struct catalog_timers timers = {.image = NULL};
+    catalog_timers_follow(&timers, c->catalog.image, 1);
+    catalog_timers_update(&timers, &usage, 1, 0, false);
+
+    const struct catalog_repair repair = {.usage = &usage,
+                                          .failures = timers.failures,
+                                          .failure_count = timers.failure_count,
+                                          .moving_max = 8};
     const struct catalog_selection selection = {.partition = -1,
                                                 .excluded_node = kind == REMOVAL ? 0 : -1,
                                                 .balance = kind == BALANCE,
@@ -151,6 +156,7 @@ static double plan_ms(const struct cluster *c, enum plan kind)
 
     require(rc == STI_OK && out.plan.count > 0, &err);
     catalog_repair_plan_fini(&out);
+    catalog_timers_fini(&timers);
     return ms;
 }
 

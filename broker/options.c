@@ -280,7 +280,7 @@ static const struct sti_option *const own_options[] = {
         "Time until a partition that is offline after a failed write, sync or open is opened "
         "again; doubled after each failure. 0: only after a restart of the node."),
     STI_OPTION_INT(CONF, "repair_after_ms", cluster.repair_after_ms, "15m", 0, INT32_MAX, "ms",
-                   "A replica whose node or disk has been away for this long is replaced on "
+                   "A replica that has been unable to catch up for this long is replaced on "
                    "another node. 0: never, and replicas also stay on disks that are nearly full. "
                    "The controller's value applies, so set it on all nodes.",
                    .flags = STI_OPT_RELOADABLE),

@@ -11,9 +11,11 @@
 
 /* ---- what nodes report ---------------------------------------------------------------------- */
 
+/* Shares of a disk. */
 enum {
-    CATALOG_NEARLY_FULL_PERCENT = 80, /* relief begins above this share of a disk */
-    CATALOG_RELIEVED_PERCENT = 70     /* it ends here, and fills no other disk beyond this */
+    CATALOG_RELIEVED_PERCENT = 70,    /* a relief ends here, and fills no other disk beyond this */
+    CATALOG_NEARLY_FULL_PERCENT = 80, /* a relief begins above this, and a repair stays below it */
+    CATALOG_URGENT_PERCENT = 90       /* for the repair of a partition below min.insync.replicas */
 };
 
 /* What only some storage engines can do. The values are sent to other nodes. */
@@ -33,7 +35,8 @@ struct catalog_disk {
 struct catalog_replica_size {
     uint8_t id[16]; /* the topic ID */
     int32_t partition;
-    bool behind; /* it was not in sync, so the partition may be larger */
+    bool behind;  /* it was not in sync, so the partition may be larger */
+    bool stalled; /* it could not catch up, and its leader was not the cause */
     uint64_t bytes;
 };
 
@@ -123,35 +126,20 @@ int catalog_forecast(const struct catalog_image *image, const struct catalog_usa
 
 enum { CATALOG_STORAGE_SIZE = 65 };
 
-/* A disk, or with the storage "" a whole node. */
+/* A disk of a node. */
 struct catalog_location {
     int32_t node;
     char storage[CATALOG_STORAGE_SIZE];
 };
 
-struct catalog_repair {
-    const struct catalog_usage *usage;
-    /* What has been away for broker.repair_after_ms. An entry counts only while its node is fenced,
-     * or its disk is reported as down. */
-    const struct catalog_location *lost;
-    uint32_t lost_count;
-    const struct catalog_location
-        *relieving; /* from the previous plan; a new controller has none */
-    uint32_t relieving_count;
-    /* No repair starts while this many repairs are copying, and no relief while this many moves of
-     * any kind are. A plan may also have up to 64 cancellations. */
-    uint32_t moving_max;
-    /* A partition is left alone if an operator's move or cancellation ended after this index. */
-    uint64_t settled_index;
-};
-
 enum catalog_reason {
-    /* Why a partition moves. */
+    /* Why a partition moves. The first three are the causes of a failure. */
     CATALOG_NODE_LOST,
     CATALOG_DISK_LOST,
+    CATALOG_REPLICA_STALLED,
     CATALOG_DISK_NEARLY_FULL,
     CATALOG_SOURCE_BACK, /* cancels a repair */
-    CATALOG_TARGET_AWAY, /* cancels a move; the next plan chooses another target */
+    CATALOG_TARGET_AWAY, /* cancels a move; a later plan may choose another target */
     CATALOG_TARGET_FULL, /* likewise */
     /* Why a repair waits. */
     CATALOG_WAITS_NOT_DUE,
@@ -164,17 +152,40 @@ enum catalog_reason {
     CATALOG_WAITS_REPORT,
     CATALOG_WAITS_NO_ROOM,
     CATALOG_WAITS_TURN,
-    /* A disk is nearly full, and none of its replicas can move. */
+    /* A disk is nearly full, and no move can relieve it. */
     CATALOG_WAITS_NO_RELIEF,
-    CATALOG_REASONS
+    CATALOG_REASONS,
+    CATALOG_NO_REASON = CATALOG_REASONS
+};
+
+/* A replica that is out of sync, and cannot catch up: see replica_timers.h. */
+struct catalog_failure {
+    uint8_t id[16]; /* the topic ID */
+    int32_t partition, node;
+    enum catalog_reason cause;
+    bool overdue; /* it has failed for broker.repair_after_ms */
+};
+
+struct catalog_repair {
+    const struct catalog_usage *usage;
+    const struct catalog_failure *failures; /* unknown replicas are ignored */
+    uint32_t failure_count;
+    /* From the previous plan; a new controller has none. */
+    const struct catalog_location *relieving;
+    uint32_t relieving_count;
+    /* No repair starts while this many repairs are copying, and no relief while this many moves of
+     * any kind are. A plan may also have up to 64 cancellations. */
+    uint32_t moving_max;
+    /* A partition is left alone if an operator's move or cancellation ended after this index. */
+    uint64_t settled_index;
 };
 
 /* Why a partition moves or waits. */
 struct catalog_decision {
     enum catalog_reason reason;
-    const struct catalog_topic *topic; /* points into the image */
+    const struct catalog_topic *topic; /* points into the image; NULL if a relief waits */
     int32_t partition;
-    int32_t node;   /* the node that is away, back or nearly full */
+    int32_t node;   /* the node that has failed, is back or is nearly full */
     int32_t target; /* the node that gets a replica; -1: none */
     uint64_t bytes; /* the size of the partition */
 };
@@ -188,6 +199,9 @@ struct catalog_repair_plan {
         uint32_t count; /* partitions; disks for CATALOG_WAITS_NO_RELIEF */
         struct catalog_decision first;
     } waiting[CATALOG_REASONS];
+    /* What the other nodes must free, in sum, so that the repairs that wait for room fit. */
+    uint64_t missing_bytes;
+    bool outage; /* so many nodes fail or lag that nothing moves; the timers must pause */
 };
 
 /* Plan the next automatic moves (decisions/metadata.md#repair-and-relief). The replicas of a node that is

@@ -42,13 +42,14 @@ struct planned_disk {
     double peak;         /* used when all copies are complete, and no source is deleted yet */
     double settled;      /* used when the sources are deleted too */
     double copied;       /* the part of `peak` that this plan adds */
+    double waiting;      /* the repairs that would come here if there were room */
+    double missing;      /* the room that they lack */
     double limit;        /* no copy fits beyond this; infinite if the disk is not measured */
     double crowded;      /* beyond this it is nearly full, and another disk has much more room */
     double weight;       /* of its planned replicas */
     double mean_weight;  /* of the disks of this storage; more if one partition exceeds that */
     bool weighed;        /* these two are set */
     bool uncertain;      /* the size of one of its partitions is unknown */
-    bool lost;           /* it has been down for long enough to be repaired */
 };
 
 /* A node and its load. */
@@ -61,7 +62,6 @@ struct candidate {
     uint32_t replicas[SCOPES], leads[SCOPES];
     /* For each candidate, the number of its partitions that this node leads if it fails. */
     uint32_t (*inherits)[SCOPES];
-    bool lost;           /* it has been fenced for long enough to be repaired */
     bool barred;         /* placer_choose skips it */
     bool used;           /* by the partition that is being placed */
     uint32_t in_rack;    /* the replicas of that partition in the rack of the node */

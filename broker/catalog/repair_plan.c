@@ -3,11 +3,12 @@
  * A plan has three steps (decisions/metadata.md#repair-and-relief):
  *
  *     review  Cancel the automatic moves that are not needed any more, or cannot end.
- *     repair  Replace replicas that are lost: their node or disk has been away for long.
+ *     repair  Replace replicas that have failed for long (replica_timers.h).
  *     relief  Move replicas off disks that are nearly full.
  *
  * A move replaces one replica, which the catalog drops only when the new one is in sync. The moves
- * end: a repair leaves one lost replica fewer, and a relief never makes another disk need one.
+ * end: a repair leaves one failed replica fewer, and a relief never makes another disk need one.
+ * Neither does a repair, unless the producers of its partition are waiting for it.
  */
 #include <stdio.h>
 #include <sys/param.h>
@@ -20,12 +21,20 @@
 enum { CANCELLATIONS_MAX = 64 };
 
 /* In place of a reason: nothing prevents the move. */
-#define NO_OBSTACLE CATALOG_REASONS
+#define NO_OBSTACLE CATALOG_NO_REASON
 
 /* A partition in a list that is sorted by `rank`, the lowest first. */
 struct ranked {
     struct planned *p;
     double rank;
+};
+
+/* What a plan adds to a partition. In the sets, bit i stands for now->replicas[i]. */
+struct marks {
+    uint32_t failed;  /* the replicas in `failures` */
+    uint32_t stalled; /* those of them whose node and disk work */
+    uint32_t overdue; /* those that have failed for long enough */
+    bool decided;     /* this plan has dealt with the partition */
 };
 
 struct repairer {
@@ -34,21 +43,24 @@ struct repairer {
     struct catalog_repair_plan *out;
     uint32_t capacity;        /* of out->plan and out->decisions */
     uint32_t copies, repairs; /* moves that are copying, and the repairs among them */
-    bool outage;
-    bool *decided; /* for each partition: this plan has dealt with it */
+    struct marks *marks;      /* for each partition */
 };
 
 const char *catalog_reason_text(enum catalog_reason reason)
 {
     static const char *const texts[CATALOG_REASONS] = {
-        [CATALOG_NODE_LOST] = "the node has been down for broker.repair_after_ms",
+        [CATALOG_NODE_LOST] =
+            "the node has been down or in a crash loop for broker.repair_after_ms",
         [CATALOG_DISK_LOST] = "the disk has been down for broker.repair_after_ms",
+        [CATALOG_REPLICA_STALLED] =
+            "the replica could not store records or reach its leader for broker.repair_after_ms",
         [CATALOG_DISK_NEARLY_FULL] = "the disk is nearly full",
-        [CATALOG_SOURCE_BACK] = "the node is back, or is draining",
-        [CATALOG_TARGET_AWAY] = "the node or disk of the new replica is down",
-        [CATALOG_TARGET_FULL] = "the disk of the new replica is full",
+        [CATALOG_SOURCE_BACK] = "the replica is in sync again, or its node is draining",
+        [CATALOG_TARGET_AWAY] = "the new replica has failed",
+        [CATALOG_TARGET_FULL] = "the disk of the new replica is nearly full",
         [CATALOG_WAITS_NOT_DUE] = "broker.repair_after_ms has not passed yet",
-        [CATALOG_WAITS_OUTAGE] = "more than a third of the nodes with replicas are down",
+        [CATALOG_WAITS_OUTAGE] =
+            "more than a third of the nodes with replicas are down, or most followers lag",
         [CATALOG_WAITS_DRAINED] = "the node is draining",
         [CATALOG_WAITS_NO_LEADER] = "the partition has no leader to copy from",
         [CATALOG_WAITS_OPERATOR] =
@@ -59,32 +71,49 @@ const char *catalog_reason_text(enum catalog_reason reason)
         [CATALOG_WAITS_NO_ROOM] = "no other node has enough disk space",
         [CATALOG_WAITS_TURN] = "other moves must end first",
         [CATALOG_WAITS_NO_RELIEF] =
-            "the disk is nearly full, and no replica can move to a disk with much more room"};
+            "the disk is nearly full, and no large replica can move to a disk with much more room"};
 
     STI_ASSERT(reason < CATALOG_REASONS);
     return texts[reason];
 }
 
-/* ---- what is away --------------------------------------------------------------------------- */
+/* ---- failures ------------------------------------------------------------------------------- */
 
-enum presence { PRESENT, AWAY, LOST };
+static struct marks *marks_of(const struct repairer *r, const struct planned *p)
+{
+    return &r->marks[p - r->placer.list];
+}
 
-/* The state of the node and the disk of a replica. */
-static enum presence presence_of(const struct repairer *r, const struct planned *p, int32_t node)
+static bool has_bit(uint32_t set, uint32_t at)
+{
+    return (set >> at & 1u) != 0;
+}
+
+static bool disk_is_down(const struct candidate *c, const struct planned *p)
+{
+    const struct planned_disk *disk = placer_disk(c, p->storage);
+    return disk != NULL && disk->report->down;
+}
+
+/* True if the node or the disk of a replica is down. */
+static bool is_down(const struct repairer *r, const struct planned *p, int32_t node)
 {
     const struct candidate *c = placer_node(&r->placer, node);
-    if (c == NULL) {
-        return AWAY;
-    }
-    if (c->node->fenced) {
-        return c->lost ? LOST : AWAY;
-    }
+    return c == NULL || c->node->fenced || disk_is_down(c, p);
+}
 
-    const struct planned_disk *disk = placer_disk(c, p->storage);
-    if (disk == NULL || !disk->report->down) {
-        return PRESENT;
+/* The set of the replicas that fail. The last in-sync one has no timer, but it may be down too. */
+static uint32_t failed_replicas(const struct repairer *r, const struct planned *p)
+{
+    /* The planned list is faster to read, but lacks the sources of a move. */
+    const int32_t *replicas = p->moving ? p->now->replicas : p->replicas;
+    uint32_t count = p->moving ? p->now->replica_count : p->count;
+    uint32_t failed = marks_of(r, p)->failed;
+
+    for (uint32_t i = 0; i < count; i++) {
+        failed |= (uint32_t)is_down(r, p, replicas[i]) << i;
     }
-    return disk->lost ? LOST : AWAY;
+    return failed;
 }
 
 /* The set of the replicas that the move in progress has added, and that are not in sync yet. */
@@ -96,70 +125,31 @@ static uint32_t copying_replicas(const struct planned *p)
 /* The last in-sync replica stays the leader when its disk fails, but nothing can be copied. */
 static bool has_leader(const struct repairer *r, const struct planned *p)
 {
-    return p->now->leader >= 0 && presence_of(r, p, p->now->leader) == PRESENT;
+    return p->now->leader >= 0 && !is_down(r, p, p->now->leader);
 }
 
-static void mark_lost(struct repairer *r)
+/* How full a repair may make a disk, in percent. */
+static int repair_percent(const struct planned *p)
 {
-    for (uint32_t i = 0; i < r->in->lost_count; i++) {
-        const struct catalog_location *lost = &r->in->lost[i];
-        struct candidate *c = placer_node(&r->placer, lost->node);
-        struct planned_disk *disk = placer_disk(c, placer_storage(&r->placer, lost->storage));
-        if (c != NULL && lost->storage[0] == '\0') {
-            c->lost = true;
-        } else if (disk != NULL) {
-            disk->lost = true;
-        }
-    }
+    bool producers_wait = (uint32_t)__builtin_popcount(p->now->isr) < p->now->min_insync;
+    return producers_wait ? CATALOG_URGENT_PERCENT : CATALOG_NEARLY_FULL_PERCENT;
 }
 
-/* List the partitions that are moving or have an absent replica, ranked by their live replicas.
- * Also find out whether more than a third of the nodes with replicas have an absent one.
- * @param queue  room for all partitions
- * @return their number */
-static uint32_t survey(struct repairer *r, struct ranked *queue)
+static void mark_failures(struct repairer *r)
 {
-    const struct placer *placer = &r->placer;
-    struct {
-        bool holds, away;
-    } *nodes = xcalloc(placer->node_count, sizeof *nodes);
-
-    uint32_t count = 0;
-    for (struct planned *p = placer->list; p < placer->list + placer->image->partition_count; p++) {
-        /* The planned list is faster to read, but lacks the sources of a move. */
-        const int32_t *replicas = p->moving ? p->now->replicas : p->replicas;
-        uint32_t replica_count = p->moving ? p->now->replica_count : p->count;
-        uint32_t absent = 0;
-
-        for (uint32_t i = 0; i < replica_count; i++) {
-            const struct candidate *c = placer_node(placer, replicas[i]);
-            bool away = presence_of(r, p, replicas[i]) != PRESENT;
-            absent |= (uint32_t)away << i;
-
-            /* An outage stops the timers, so a dead target would never be given up if it counted. */
-            bool is_copy = p->moving && (copying_replicas(p) >> i & 1u) != 0;
-            if (c != NULL && !(away && is_copy)) {
-                nodes[c - placer->all].holds = true;
-                nodes[c - placer->all].away |= away;
-            }
+    for (uint32_t i = 0; i < r->in->failure_count; i++) {
+        const struct catalog_failure *failure = &r->in->failures[i];
+        const struct planned *p = placer_find(&r->placer, failure->id, failure->partition);
+        int at = p == NULL ? -1 : catalog_replica_index(p->now, failure->node);
+        if (at < 0) {
+            continue;
         }
 
-        if (absent != 0 || p->moving) {
-            queue[count++] =
-                (struct ranked){.p = p, .rank = __builtin_popcount(p->now->isr & ~absent)};
-        }
+        struct marks *marks = marks_of(r, p);
+        marks->failed |= 1u << at;
+        marks->stalled |= (uint32_t)(failure->cause == CATALOG_REPLICA_STALLED) << at;
+        marks->overdue |= (uint32_t)failure->overdue << at;
     }
-
-    size_t holders = 0;
-    size_t away = 0;
-    for (size_t i = 0; i < placer->node_count; i++) {
-        holders += nodes[i].holds;
-        away += nodes[i].away;
-    }
-
-    free(nodes);
-    r->outage = away * 3 > holders;
-    return count;
 }
 
 /* ---- decisions ------------------------------------------------------------------------------ */
@@ -189,7 +179,7 @@ static void add_move(struct repairer *r, const struct planned *p, struct catalog
 {
     placer_add_move(&r->out->plan, r->capacity, p, kind);
     r->out->decisions[r->out->plan.count - 1] = decision;
-    r->decided[p - r->placer.list] = true;
+    marks_of(r, p)->decided = true;
 }
 
 static bool is_requested_move(const struct planned *p)
@@ -199,34 +189,39 @@ static bool is_requested_move(const struct planned *p)
 
 /* ---- targets -------------------------------------------------------------------------------- */
 
-/* Why `c` cannot take the replica at index `at`. The checks are in the order of the reasons. */
+/* The bytes that an automatic move may put on a disk, if it may fill it to `percent`. */
+static double fill_limit(const struct planned_disk *disk, int percent)
+{
+    return MIN(disk->limit, placer_share(disk, percent));
+}
+
+/* Why `c` cannot take the replica at index `at`. The checks are in the order of the reasons.
+ * @param percent  how full its disk may become; CATALOG_RELIEVED_PERCENT stands for a relief */
 static enum catalog_reason target_obstacle(const struct repairer *r, const struct planned *p,
-                                           uint32_t at, const struct candidate *c,
-                                           enum catalog_move_reason kind)
+                                           uint32_t at, const struct candidate *c, int percent)
 {
     int replica = catalog_replica_index(p->now, c->node->id);
     bool unwanted = is_requested_move(p) && replica >= 0 && (p->now->joining >> replica & 1u) == 0;
-    enum room room = placer_room(c, p);
     if (planned_index(p, c->node->id) < p->count || unwanted || c->node->draining ||
-        room == ROOM_NO_DISK) {
+        placer_room(c, p) == ROOM_NO_DISK) {
         return CATALOG_WAITS_NO_NODE;
     }
 
     /* A repair may make the racks less even, but not fewer. */
+    bool is_relief = percent == CATALOG_RELIEVED_PERCENT;
     uint32_t before = placer_in_rack(&r->placer, p, at, placer_node(&r->placer, p->replicas[at]));
-    if (placer_in_rack(&r->placer, p, at, c) > before &&
-        (before == 0 || kind == CATALOG_MOVE_RELIEF)) {
+    if (placer_in_rack(&r->placer, p, at, c) > before && (before == 0 || is_relief)) {
         return CATALOG_WAITS_RACK;
     }
 
     const struct planned_disk *disk = placer_disk(c, p->storage);
-    if (disk == NULL || (kind == CATALOG_MOVE_RELIEF && disk->uncertain)) {
+    if (disk == NULL || (is_relief && disk->uncertain)) {
         return CATALOG_WAITS_REPORT;
     }
 
-    bool much_room = disk->report->total_bytes > 0 &&
-                     placer_peak_with(disk, c, p) <= placer_share(disk, CATALOG_RELIEVED_PERCENT);
-    if (room == ROOM_NONE || (kind == CATALOG_MOVE_RELIEF && !much_room)) {
+    /* A disk that is not measured takes every repair, but it may not be any emptier. */
+    bool may_be_full = is_relief && disk->report->total_bytes == 0;
+    if (may_be_full || placer_peak_with(disk, c, p) > fill_limit(disk, percent)) {
         return CATALOG_WAITS_NO_ROOM;
     }
     return NO_OBSTACLE;
@@ -235,7 +230,7 @@ static enum catalog_reason target_obstacle(const struct repairer *r, const struc
 /* Bar the nodes that cannot take the replica at index `at`. Returns NO_OBSTACLE if one can, and
  * otherwise the obstacle of the node that passes the most checks. */
 static enum catalog_reason find_targets(struct repairer *r, const struct planned *p, uint32_t at,
-                                        enum catalog_move_reason kind)
+                                        int percent)
 {
     /* The catalog refuses some partitions any move, such as one with too many replicas. */
     enum catalog_reason best = CATALOG_WAITS_NO_NODE;
@@ -245,11 +240,40 @@ static enum catalog_reason find_targets(struct repairer *r, const struct planned
     }
 
     for (struct candidate *c = r->placer.all; c < r->placer.all + r->placer.count; c++) {
-        enum catalog_reason obstacle = target_obstacle(r, p, at, c, kind);
+        enum catalog_reason obstacle = target_obstacle(r, p, at, c, percent);
         c->barred = obstacle != NO_OBSTACLE;
         best = MAX(best, obstacle);
     }
     return best;
+}
+
+/* Add what the repair of the replica at index `at` lacks to the plan's missing bytes. It is
+ * counted on the disk that is closest to taking it, after the repairs that wait there already. */
+static void count_missing_room(struct repairer *r, const struct planned *p, uint32_t at)
+{
+    int percent = repair_percent(p);
+    struct planned_disk *closest = NULL;
+    double least = 0;
+
+    for (struct candidate *c = r->placer.all; c < r->placer.all + r->placer.count; c++) {
+        if (target_obstacle(r, p, at, c, percent) != CATALOG_WAITS_NO_ROOM) {
+            continue;
+        }
+
+        struct planned_disk *disk = placer_disk(c, p->storage);
+        double missing = placer_peak_with(disk, c, p) + disk->waiting - fill_limit(disk, percent);
+        if (closest == NULL || missing < least) {
+            closest = disk;
+            least = missing;
+        }
+    }
+
+    if (closest != NULL) {
+        r->out->missing_bytes =
+            whole_bytes((double)r->out->missing_bytes + MAX(least - closest->missing, 0));
+        closest->missing = MAX(closest->missing, least);
+        closest->waiting += p->bytes;
+    }
 }
 
 /* Move the replica at index `at` to the best of the nodes that find_targets has just found. */
@@ -270,17 +294,120 @@ static void start_move(struct repairer *r, struct planned *p, uint32_t at,
     r->copies++;
 }
 
+/* ---- outages -------------------------------------------------------------------------------- */
+
+/* What the partitions show about a node. */
+struct node_state {
+    bool works; /* it has a replica that does not fail */
+    bool fails; /* it is down now, and a repair would copy one of its replicas */
+    bool lags;  /* it is up, and one of its followers is out of sync */
+};
+
+struct survey {
+    struct node_state *nodes; /* one for each of placer.all */
+    uint32_t followers, lagging;
+};
+
+/* True if a repair that is not urgent could replace the replica at index `at`, or does. */
+static bool can_move(struct repairer *r, const struct planned *p, uint32_t at)
+{
+    if (at >= p->count) {
+        return true;
+    }
+
+    enum catalog_reason obstacle = find_targets(r, p, at, CATALOG_NEARLY_FULL_PERCENT);
+    return obstacle == NO_OBSTACLE || obstacle == CATALOG_WAITS_REPORT;
+}
+
+static void survey_partition(struct repairer *r, const struct planned *p, uint32_t failed,
+                             struct survey *survey)
+{
+    const struct marks *marks = marks_of(r, p);
+    bool led = has_leader(r, p);
+
+    for (uint32_t at = 0; at < p->now->replica_count; at++) {
+        const struct candidate *c = placer_node(&r->placer, p->now->replicas[at]);
+        if (c == NULL) {
+            continue;
+        }
+
+        struct node_state *node = &survey->nodes[c - r->placer.all];
+        node->works |= !has_bit(failed, at);
+
+        /* An outage stops the timers, so whatever lasts must not count: it would keep the later
+         * failures waiting for ever. A copy is out of sync by its nature. */
+        bool is_known = c->node->draining || has_bit(marks->overdue | copying_replicas(p), at);
+        if (!led || is_known || c->node->id == p->now->leader) {
+            continue;
+        }
+
+        survey->followers++;
+        if (has_bit(failed & ~marks->stalled, at)) {
+            node->fails = node->fails || can_move(r, p, at);
+        } else if (!has_bit(p->now->isr, at)) {
+            node->lags = true;
+            survey->lagging++;
+        }
+    }
+}
+
+/* An outage is many nodes that fail now: more than a third, or those of most followers. Their
+ * cause is probably shared, and copies would add to it. A single node is never an outage. */
+static bool is_outage(const struct placer *placer, const struct survey *survey)
+{
+    size_t holders = 0;
+    size_t failing = 0;
+    size_t lagging = 0;
+
+    for (const struct node_state *n = survey->nodes; n < survey->nodes + placer->node_count; n++) {
+        holders += n->works || n->fails;
+        failing += n->fails;
+        lagging += n->lags;
+    }
+
+    return (failing > 1 && failing * 3 > holders) ||
+           (lagging > 1 && survey->lagging * 2 > survey->followers);
+}
+
+/* List the partitions that are moving or have a failed replica, ranked by their live replicas.
+ * Also find out whether there is an outage.
+ * @param queue  room for all partitions
+ * @return their number */
+static uint32_t list_for_repair(struct repairer *r, struct ranked *queue)
+{
+    const struct placer *placer = &r->placer;
+    struct survey survey = {.nodes = xcalloc(placer->node_count, sizeof *survey.nodes)};
+    uint32_t count = 0;
+
+    for (struct planned *p = placer->list; p < placer->list + placer->image->partition_count; p++) {
+        uint32_t failed = failed_replicas(r, p);
+        survey_partition(r, p, failed, &survey);
+
+        if (failed != 0 || p->moving) {
+            queue[count++] =
+                (struct ranked){.p = p, .rank = __builtin_popcount(p->now->isr & ~failed)};
+        }
+    }
+
+    r->out->outage = is_outage(placer, &survey);
+    free(survey.nodes);
+    return count;
+}
+
 /* ---- review --------------------------------------------------------------------------------- */
 
-/* True if a copy to this node does not fit, and has used the space that there was. */
-static bool is_out_of_space(const struct repairer *r, const struct planned *p, int32_t node)
+/* True if the copies to a node do not fit below `percent` of its disk, and have used the space
+ * that there was. Until then, retention may make room. */
+static bool is_out_of_space(const struct repairer *r, const struct planned *p, int32_t node,
+                            int percent)
 {
     const struct planned_disk *disk = placer_disk(placer_node(&r->placer, node), p->storage);
-    if (disk == NULL || disk->peak <= disk->limit) {
+    if (disk == NULL || disk->peak <= fill_limit(disk, percent)) {
         return false;
     }
-    return (double)disk->report->free_bytes <=
-           (double)disk->report->reserved_bytes + placer_share(disk, 1);
+
+    double used = (double)disk->report->total_bytes - (double)disk->report->free_bytes;
+    return used >= fill_limit(disk, percent) - placer_share(disk, 1);
 }
 
 /* Returns a node that an automatic move is leaving, if it need not leave any. Otherwise -1. */
@@ -291,14 +418,13 @@ static int32_t source_that_can_stay(const struct repairer *r, const struct plann
 
     for (uint32_t i = now->target; i < now->replica_count; i++) {
         const struct candidate *c = placer_node(&r->placer, now->replicas[i]);
-        if (c == NULL || (now->joining >> i & 1u) != 0) {
+        if (c == NULL || has_bit(now->joining, i)) {
             continue;
         }
 
-        /* Without a report, a node that is up may still lack its disk. */
-        bool confirmed = c->report != NULL || (now->isr >> i & 1u) != 0;
-        bool back = now->move_reason == CATALOG_MOVE_REPAIR && confirmed &&
-                    presence_of(r, p, c->node->id) == PRESENT;
+        /* A node that is only up again may be in a crash loop, or still unable to store records. */
+        bool back = now->move_reason == CATALOG_MOVE_REPAIR && has_bit(now->isr, i) &&
+                    !is_down(r, p, c->node->id);
         if (c->node->leaving || !(back || c->node->draining)) {
             return -1;
         }
@@ -335,31 +461,31 @@ static void review_move(struct repairer *r, struct planned *p)
         return;
     }
 
+    /* An operator's copy may use a disk until its node pauses it. */
     bool is_repair = p->now->move_reason == CATALOG_MOVE_REPAIR;
+    int percent = automatic ? repair_percent(p) : 100;
+    uint32_t failed = failed_replicas(r, p);
     bool copies = false;
+
     for (uint32_t set = copying_replicas(p); set != 0; set &= set - 1) {
         uint32_t at = (uint32_t)__builtin_ctz(set);
         int32_t node = p->replicas[at];
-        enum presence presence = presence_of(r, p, node);
-        bool full = presence == PRESENT && is_out_of_space(r, p, node);
 
-        if (automatic && presence == LOST) {
+        /* A repair goes straight to another target, because a new one could choose the same. */
+        if (automatic && has_bit(marks_of(r, p)->overdue, at) &&
+            !(is_repair && find_targets(r, p, at, percent) == NO_OBSTACLE)) {
             cancel_move(r, p, CATALOG_TARGET_AWAY, node);
             return;
         }
 
-        /* Without another target, the same copy would begin again and again. */
-        if (full && is_repair && find_targets(r, p, at, CATALOG_MOVE_REPAIR) != NO_OBSTACLE) {
-            add_waiting(r, p, CATALOG_WAITS_NO_ROOM, p->now->replicas[p->now->replica_count - 1]);
-            r->decided[p - r->placer.list] = true;
-            return;
-        }
-        if (full && automatic) {
+        /* The cancellation gives the space back. The same copy does not fit again. */
+        bool full = !is_down(r, p, node) && is_out_of_space(r, p, node, percent);
+        if (automatic && full) {
             cancel_move(r, p, CATALOG_TARGET_FULL, node);
             return;
         }
 
-        copies = copies || (presence == PRESENT && !full);
+        copies = copies || !(has_bit(failed, at) || full);
     }
 
     r->copies += copies;
@@ -368,27 +494,27 @@ static void review_move(struct repairer *r, struct planned *p)
 
 /* ---- repair --------------------------------------------------------------------------------- */
 
-/* Why the absent replica at index `at`, on the node `c`, is not replaced now. */
+/* Why the failed replica at index `at`, on the node `c`, is not replaced now. */
 static enum catalog_reason repair_obstacle(struct repairer *r, const struct planned *p, uint32_t at,
                                            const struct candidate *c)
 {
     if (c->node->draining) {
         return CATALOG_WAITS_DRAINED;
     }
-    if (presence_of(r, p, c->node->id) != LOST) {
-        return r->outage ? CATALOG_WAITS_OUTAGE : CATALOG_WAITS_NOT_DUE;
-    }
     if (!has_leader(r, p)) {
         return CATALOG_WAITS_NO_LEADER;
     }
-    if (r->outage) {
+    if (r->out->outage) {
         return CATALOG_WAITS_OUTAGE;
+    }
+    if (!has_bit(marks_of(r, p)->overdue, at)) {
+        return CATALOG_WAITS_NOT_DUE;
     }
     if (p->now->requested > r->in->settled_index) {
         return CATALOG_WAITS_OPERATOR;
     }
 
-    enum catalog_reason obstacle = find_targets(r, p, at, CATALOG_MOVE_REPAIR);
+    enum catalog_reason obstacle = find_targets(r, p, at, repair_percent(p));
     if (obstacle != NO_OBSTACLE) {
         return obstacle;
     }
@@ -398,28 +524,38 @@ static enum catalog_reason repair_obstacle(struct repairer *r, const struct plan
         return CATALOG_WAITS_REPORT;
     }
 
-    /* A partition gets one copy at a time, unless the lost replica is itself a copy. */
+    /* A partition gets one copy at a time, unless the failed replica is itself a copy. */
     uint32_t copying = copying_replicas(p);
     bool busy = copying != 0 && (copying >> at & 1u) == 0;
     return busy || r->repairs >= r->in->moving_max ? CATALOG_WAITS_TURN : NO_OBSTACLE;
 }
 
-/* Replace one absent replica of a partition, or record why none is replaced. */
+static enum catalog_reason cause_of(const struct repairer *r, const struct planned *p, uint32_t at,
+                                    const struct candidate *c)
+{
+    if (has_bit(marks_of(r, p)->stalled, at)) {
+        return CATALOG_REPLICA_STALLED;
+    }
+    return !c->node->fenced && disk_is_down(c, p) ? CATALOG_DISK_LOST : CATALOG_NODE_LOST;
+}
+
+/* Replace one failed replica of a partition, or record why none is replaced. */
 static void repair_partition(struct repairer *r, struct planned *p)
 {
+    uint32_t failed = failed_replicas(r, p);
     enum catalog_reason closest = CATALOG_WAITS_NOT_DUE;
-    int32_t awaited = -1;
+    uint32_t awaited = p->count;
 
     for (uint32_t at = 0; at < p->count; at++) {
         const struct candidate *c = placer_node(&r->placer, p->replicas[at]);
-        if (c == NULL || c->node->leaving || presence_of(r, p, c->node->id) == PRESENT) {
+        if (c == NULL || c->node->leaving || !has_bit(failed, at)) {
             continue;
         }
 
         enum catalog_reason obstacle = repair_obstacle(r, p, at, c);
         if (obstacle == NO_OBSTACLE) {
             /* An operator's move stays one, so that no later plan cancels it. */
-            start_move(r, p, at, c->node->fenced ? CATALOG_NODE_LOST : CATALOG_DISK_LOST,
+            start_move(r, p, at, cause_of(r, p, at, c),
                        is_requested_move(p) ? CATALOG_MOVE_REQUESTED : CATALOG_MOVE_REPAIR);
             r->repairs++;
             return;
@@ -427,12 +563,15 @@ static void repair_partition(struct repairer *r, struct planned *p)
 
         if (obstacle >= closest) {
             closest = obstacle;
-            awaited = c->node->id;
+            awaited = at;
         }
     }
 
-    if (awaited >= 0) {
-        add_waiting(r, p, closest, awaited);
+    if (awaited < p->count) {
+        add_waiting(r, p, closest, p->replicas[awaited]);
+    }
+    if (closest == CATALOG_WAITS_NO_ROOM) {
+        count_missing_room(r, p, awaited);
     }
 }
 
@@ -448,14 +587,14 @@ static int by_rank(const void *left, const void *right)
  * @param queue  room for all partitions */
 static void repair_all(struct repairer *r, struct ranked *queue)
 {
-    uint32_t count = survey(r, queue);
+    uint32_t count = list_for_repair(r, queue);
     qsort(queue, count, sizeof *queue, by_rank);
 
     for (uint32_t i = 0; i < count; i++) {
         review_move(r, queue[i].p);
     }
     for (uint32_t i = 0; i < count; i++) {
-        if (!r->decided[queue[i].p - r->placer.list]) {
+        if (!marks_of(r, queue[i].p)->decided) {
             repair_partition(r, queue[i].p);
         }
     }
@@ -514,10 +653,11 @@ static uint32_t list_for_relief(const struct repairer *r, const struct candidate
 /* True if a relief may move the replica that `c` has. Calls find_targets then. */
 static bool can_relieve(struct repairer *r, const struct planned *p, const struct candidate *c)
 {
-    bool at_rest = !r->decided[p - r->placer.list] && p->now->target == 0 &&
+    bool at_rest = !marks_of(r, p)->decided && p->now->target == 0 &&
                    p->now->requested <= r->in->settled_index;
     return at_rest && p->measured && has_leader(r, p) &&
-           find_targets(r, p, planned_index(p, c->node->id), CATALOG_MOVE_RELIEF) == NO_OBSTACLE;
+           find_targets(r, p, planned_index(p, c->node->id), CATALOG_RELIEVED_PERCENT) ==
+               NO_OBSTACLE;
 }
 
 /* Move the largest replicas off a disk, and at last the smallest that is enough. */
@@ -546,8 +686,13 @@ static void relieve(struct repairer *r, const struct candidate *c, const struct 
                    CATALOG_MOVE_RELIEF);
     }
 
-    if (count > 0 && is_nearly_full(disk)) {
-        add_waiting(r, queue[0].p, CATALOG_WAITS_NO_RELIEF, c->node->id);
+    /* Without a replica that is worth a move, other programs have filled the disk. That is news
+     * only if it is much fuller than others, unlike a file system that all nodes share. */
+    bool waits = count > 0 ? is_nearly_full(disk) : disk->settled > disk->crowded;
+    struct catalog_waiting *waiting = &r->out->waiting[CATALOG_WAITS_NO_RELIEF];
+    if (waits && waiting->count++ == 0) {
+        waiting->first = (struct catalog_decision){
+            .reason = CATALOG_WAITS_NO_RELIEF, .node = c->node->id, .target = -1};
     }
 }
 
@@ -592,7 +737,7 @@ static void relieve_all(struct repairer *r, struct ranked *queue)
 
     for (size_t i = 0; i < count; i++) {
         keep_relieving(r->out, full[i].c->node->id, full[i].disk->storage);
-        if (!r->outage && r->copies < r->in->moving_max) {
+        if (!r->out->outage && r->copies < r->in->moving_max) {
             relieve(r, full[i].c, full[i].disk, queue);
         }
     }
@@ -623,8 +768,8 @@ int catalog_plan_repair(const struct catalog_image *image, const struct catalog_
     }
 
     placer_load(&r.placer);
-    mark_lost(&r);
-    r.decided = xcalloc(partitions, sizeof *r.decided);
+    r.marks = xcalloc(partitions, sizeof *r.marks);
+    mark_failures(&r);
     out->decisions = xcalloc(r.capacity, sizeof *out->decisions);
 
     struct ranked *queue = xcalloc(partitions, sizeof *queue);
@@ -632,7 +777,7 @@ int catalog_plan_repair(const struct catalog_image *image, const struct catalog_
     relieve_all(&r, queue);
 
     free(queue);
-    free(r.decided);
+    free(r.marks);
     placer_fini(&r.placer);
     return STI_OK;
 }

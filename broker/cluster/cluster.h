@@ -359,6 +359,8 @@ void broker_barriers_stop(struct broker *broker);
 void broker_controller_init(struct broker *broker);
 void broker_controller_stop(struct broker *broker);
 void broker_controller_fini(struct broker *broker);
+/* True if the connection of the pings to another node is established. Any thread. */
+bool broker_is_connected(struct broker *broker, int32_t node_id);
 /* Send a peer call to a node, on the connection of the pings. The node must respond to it at once,
  * and clients must not be able to multiply it. call->done runs later, and only after STI_OK.
  * @return STI_OK, STI_E_UNAVAILABLE (no connection), or an error of sti_peer.call */

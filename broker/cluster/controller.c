@@ -726,6 +726,17 @@ static uint64_t connections_run(void *ctx)
     return BROKER_NEVER;
 }
 
+bool broker_is_connected(struct broker *broker, int32_t node_id)
+{
+    struct broker_controller *c = &broker->cluster->controller;
+
+    pthread_mutex_lock(&c->mu);
+    const struct broker_member *member = broker_member_find(c, node_id);
+    bool connected = member != NULL && member->up_us != 0;
+    pthread_mutex_unlock(&c->mu);
+    return connected;
+}
+
 int broker_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call)
 {
     struct broker_controller *c = &broker->cluster->controller;

@@ -1,8 +1,9 @@
-/* repair.c -- the controller replaces replicas whose node or disk stays away (repair), and moves
+/* repair.c -- the controller replaces replicas that have failed for long (repair), and moves
  * replicas off disks that are nearly full (relief).
  *
- * catalog_plan_repair has the rules. This file adds what a pure function lacks: it measures for how
- * long each node and disk has been away, proposes the planned moves, and reports what waits.
+ * The catalog has the rules: replica_timers.h and catalog_plan_repair. This file adds what pure
+ * functions lack: it gives them the time and the reports, proposes the planned moves, and reports
+ * what waits.
  *
  * All state here is soft, and starts again in each term. A new controller therefore acts later,
  * never earlier. The catalog says which moves are automatic, so it can still cancel them. Each move
@@ -13,10 +14,12 @@
  */
 #include "broker/cluster/repair.h"
 
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/catalog/replica_timers.h"
 #include "broker/cluster/cluster.h"
 #include "broker/cluster/usage.h"
 #include "lib/base/buffer.h"
@@ -31,13 +34,6 @@ enum {
     UNBALANCED_FACTOR = 4 /* between the replica counts of two nodes; see find_unbalanced */
 };
 
-/* A node or a disk that is away. */
-struct absence {
-    struct catalog_location location;
-    uint64_t fence_index; /* tells two absences of a node apart; 0 for a disk */
-    uint64_t since_us;    /* its start, plus the time of outages since then */
-};
-
 /* The metadata index at a certain time. */
 struct index_sample {
     uint64_t index, time_us;
@@ -47,13 +43,13 @@ struct index_sample {
  * @thread periodic task */
 struct observations {
     uint64_t term;
-    struct buffer absences;                     /* of struct absence */
-    struct buffer lost, relieving;              /* of struct catalog_location */
+    struct catalog_timers timers;
+    struct buffer relieving;                    /* of struct catalog_location */
     struct index_sample samples[INDEX_SAMPLES]; /* newest first */
     uint64_t settled_index;                     /* see struct catalog_repair */
     uint64_t counted_index;                     /* of the image that count_replicas saw last */
     bool moving;                                /* that image has automatic moves */
-    uint64_t checked_us;                        /* the time of the last check */
+    bool paused;                                /* there is an outage, or may be one */
     uint64_t plan_us;                           /* the earliest time for the next plan */
 };
 
@@ -75,24 +71,25 @@ struct broker_repair {
 };
 
 /* The names of the reasons in the log, in metrics and in conditions. */
-static const char *const reason_names[CATALOG_REASONS] = {[CATALOG_NODE_LOST] = "node_lost",
-                                                          [CATALOG_DISK_LOST] = "disk_lost",
-                                                          [CATALOG_DISK_NEARLY_FULL] =
-                                                              "disk_nearly_full",
-                                                          [CATALOG_SOURCE_BACK] = "source_back",
-                                                          [CATALOG_TARGET_AWAY] = "target_away",
-                                                          [CATALOG_TARGET_FULL] = "target_full",
-                                                          [CATALOG_WAITS_NOT_DUE] = "not_due",
-                                                          [CATALOG_WAITS_OUTAGE] = "outage",
-                                                          [CATALOG_WAITS_DRAINED] = "drained",
-                                                          [CATALOG_WAITS_NO_LEADER] = "no_leader",
-                                                          [CATALOG_WAITS_OPERATOR] = "operator",
-                                                          [CATALOG_WAITS_NO_NODE] = "no_node",
-                                                          [CATALOG_WAITS_RACK] = "rack",
-                                                          [CATALOG_WAITS_REPORT] = "no_report",
-                                                          [CATALOG_WAITS_NO_ROOM] = "no_room",
-                                                          [CATALOG_WAITS_TURN] = "other_moves",
-                                                          [CATALOG_WAITS_NO_RELIEF] = "no_relief"};
+static const char *const reason_names[CATALOG_REASONS] = {
+    [CATALOG_NODE_LOST] = "node_lost",
+    [CATALOG_DISK_LOST] = "disk_lost",
+    [CATALOG_REPLICA_STALLED] = "replica_stalled",
+    [CATALOG_DISK_NEARLY_FULL] = "disk_nearly_full",
+    [CATALOG_SOURCE_BACK] = "source_back",
+    [CATALOG_TARGET_AWAY] = "target_away",
+    [CATALOG_TARGET_FULL] = "target_full",
+    [CATALOG_WAITS_NOT_DUE] = "not_due",
+    [CATALOG_WAITS_OUTAGE] = "outage",
+    [CATALOG_WAITS_DRAINED] = "drained",
+    [CATALOG_WAITS_NO_LEADER] = "no_leader",
+    [CATALOG_WAITS_OPERATOR] = "operator",
+    [CATALOG_WAITS_NO_NODE] = "no_node",
+    [CATALOG_WAITS_RACK] = "rack",
+    [CATALOG_WAITS_REPORT] = "no_report",
+    [CATALOG_WAITS_NO_ROOM] = "no_room",
+    [CATALOG_WAITS_TURN] = "other_moves",
+    [CATALOG_WAITS_NO_RELIEF] = "no_relief"};
 
 /* Show a finding in `streamit doctor`. An empty `detail` removes it. */
 static void advise(const struct broker_repair *repair, const char *condition, const char *detail)
@@ -104,96 +101,24 @@ static void advise(const struct broker_repair *repair, const char *condition, co
 
 /* ---- timers --------------------------------------------------------------------------------- */
 
-/* Append an absence to `current`. If it was seen before, it keeps its start. */
-static void absence_add(const struct observations *seen, struct absence absence,
-                        struct buffer *current)
+/* Advance the timers of the replicas. A plan is due at once if they show something new. */
+static void track_failures(struct observations *seen, const struct catalog_usage *usage,
+                           uint64_t now, uint64_t after_us)
 {
-    const struct absence *known = (const void *)seen->absences.data;
-    for (size_t i = 0; i < seen->absences.len / sizeof *known; i++) {
-        if (known[i].location.node == absence.location.node &&
-            known[i].fence_index == absence.fence_index &&
-            strcmp(known[i].location.storage, absence.location.storage) == 0) {
-            absence.since_us = known[i].since_us;
-        }
-    }
-    buffer_put(current, &absence, sizeof absence);
-}
+    struct catalog_timers *timers = &seen->timers;
+    uint32_t failures = timers->failure_count;
+    uint32_t overdue = timers->overdue_count;
 
-/* Append the disks of a node that are down to `current`. `usage` may be NULL. */
-static void absent_disks_add(const struct observations *seen, const struct catalog_usage *usage,
-                             int32_t node_id, uint64_t now, struct buffer *current)
-{
-    for (uint32_t i = 0; usage != NULL && i < usage->count; i++) {
-        const struct catalog_node_usage *report = &usage->nodes[i];
-        if (report->node != node_id) {
-            continue;
-        }
+    /* After an outage, nodes return one by one, and the last ones must not be overdue. A reset of
+     * the timers instead of this pause would let a flapping node stop all repairs. */
+    catalog_timers_update(timers, usage, now, after_us, seen->paused);
 
-        for (uint32_t k = 0; k < report->disk_count; k++) {
-            if (report->disks[k].down) {
-                struct absence disk = {.location.node = node_id, .since_us = now};
-                (void)snprintf(disk.location.storage, sizeof disk.location.storage, "%s",
-                               report->disks[k].storage);
-                absence_add(seen, disk, current);
-            }
-        }
-        return;
-    }
-
-    /* A late report must not restart the timers. */
-    const struct absence *known = (const void *)seen->absences.data;
-    for (size_t i = 0; i < seen->absences.len / sizeof *known; i++) {
-        if (known[i].location.node == node_id && known[i].fence_index == 0) {
-            buffer_put(current, &known[i], sizeof *known);
-        }
-    }
-}
-
-/* Do not count the time since the last check. After an outage, nodes return one by one, and the
- * last ones must not be overdue. A restart of the timers would let a flapping node stop repairs. */
-static void pause_timers(struct observations *seen, uint64_t now)
-{
-    struct absence *absences = (void *)seen->absences.data;
-    for (size_t i = 0; i < seen->absences.len / sizeof *absences; i++) {
-        absences[i].since_us += now - seen->checked_us;
-    }
-}
-
-/* Update seen->absences, and list those that have lasted for `after_us` in seen->lost. */
-static void track_absences(struct observations *seen, const struct catalog_image *image,
-                           const struct catalog_usage *usage, uint64_t now, uint64_t after_us)
-{
-    struct buffer current = {0};
-    for (uint32_t i = 0; i < image->nodes->count; i++) {
-        const struct catalog_node *node = image->nodes->nodes[i];
-        if (node->controller_only) {
-            continue;
-        }
-
-        if (node->fenced) {
-            const struct absence absence = {
-                .location.node = node->id, .fence_index = node->changed, .since_us = now};
-            absence_add(seen, absence, &current);
-        }
-        absent_disks_add(seen, usage, node->id, now, &current);
-    }
-
-    struct buffer lost = {0};
-    const struct absence *absences = (const void *)current.data;
-    for (size_t i = 0; i < current.len / sizeof *absences; i++) {
-        if (now - absences[i].since_us >= after_us) {
-            buffer_put(&lost, &absences[i].location, sizeof absences[i].location);
-        }
-    }
-
-    if (current.len != seen->absences.len || lost.len != seen->lost.len) {
+    if (timers->failure_count != failures || timers->overdue_count != overdue) {
         seen->plan_us = now;
     }
 
-    free(seen->absences.data);
-    free(seen->lost.data);
-    seen->absences = current;
-    seen->lost = lost;
+    /* New failures may be an outage. Only the next plan can tell. */
+    seen->paused |= timers->failure_count > failures;
 }
 
 /* Advance seen->settled_index to an index that is at least `after_us` old. The catalog has no
@@ -238,6 +163,12 @@ static void report_waiting(struct broker_repair *repair, const struct catalog_re
                            count, count == 1 ? "" : "s", first->topic->name, first->partition,
                            first->node, catalog_reason_text(reason));
         }
+        if (count > 0 && reason == CATALOG_WAITS_NO_ROOM) {
+            size_t len = strlen(detail);
+            (void)snprintf(detail + len, sizeof detail - len,
+                           "; %" PRIu64 " bytes (%.1f MiB) are missing", plan->missing_bytes,
+                           (double)plan->missing_bytes / (1 << 20));
+        }
 
         char condition[48];
         (void)snprintf(condition, sizeof condition, "repair_waits:%s", reason_names[reason]);
@@ -253,6 +184,8 @@ static void report_waiting(struct broker_repair *repair, const struct catalog_re
 static void report_nothing_waits(struct broker_repair *repair)
 {
     static const struct catalog_repair_plan empty;
+
+    repair->seen.paused = false;
     report_waiting(repair, &empty);
 }
 
@@ -411,21 +344,15 @@ static void propose(struct broker_repair *repair, const struct catalog_image *im
     broker_propose(repair->broker, &repair->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
-/* Make a plan, report what it leaves waiting, and propose its moves.
- * @param detail  with BROKER_USAGE_DISKS, the plan is only for the report */
+/* Make a plan, report what it leaves waiting, and propose its moves. */
 static void plan_moves(struct broker_repair *repair, const struct catalog_image *image,
-                       enum broker_usage_detail detail, uint64_t now)
+                       const struct catalog_usage *usage, uint64_t now)
 {
     struct observations *seen = &repair->seen;
-    const struct catalog_usage *usage = broker_usage_get(repair->broker, detail);
-    if (usage == NULL) {
-        return;
-    }
-
     const struct catalog_repair input = {
         .usage = usage,
-        .lost = (const void *)seen->lost.data,
-        .lost_count = (uint32_t)(seen->lost.len / sizeof *input.lost),
+        .failures = seen->timers.failures,
+        .failure_count = seen->timers.failure_count,
         .relieving = (const void *)seen->relieving.data,
         .relieving_count = (uint32_t)(seen->relieving.len / sizeof *input.relieving),
         .moving_max = MOVING_PER_NODE * image->nodes->count,
@@ -434,7 +361,6 @@ static void plan_moves(struct broker_repair *repair, const struct catalog_image 
     struct sti_err err;
 
     int rc = catalog_plan_repair(image, &input, &plan, &err);
-    broker_usage_unref(usage);
     if (rc != STI_OK) {
         sti_log(repair->broker->host, STI_LOG_WARN, "upkeep_refused", err.msg);
         return;
@@ -443,14 +369,15 @@ static void plan_moves(struct broker_repair *repair, const struct catalog_image 
     free(seen->relieving.data);
     seen->relieving = (struct buffer){0};
     buffer_put(&seen->relieving, plan.relieving, plan.relieving_count * sizeof *plan.relieving);
+    seen->paused = plan.outage;
     report_waiting(repair, &plan);
 
-    if (plan.plan.count > 0 && detail == BROKER_USAGE_REPLICAS) {
+    if (plan.plan.count > 0) {
         propose(repair, image, &plan);
         return;
     }
 
-    /* An obstacle can last for days, and sizes and plans are costly in a large cluster. */
+    /* An obstacle can last for days, and plans are costly in a large cluster. */
     if (!seen->moving) {
         seen->plan_us = now + IDLE_PLAN_US;
     }
@@ -479,10 +406,10 @@ static bool any_nearly_full(const struct catalog_usage *usage)
 static const char *why_off(const struct catalog_image *image, uint64_t after_us)
 {
     if (after_us == 0) {
-        return "replicas that are away are not replaced: broker.repair_after_ms is 0";
+        return "failed replicas are not replaced: broker.repair_after_ms is 0";
     }
     if (!catalog_level_finalized(image, CATALOG_LEVEL_REPAIR)) {
-        return "replicas that are away are not replaced until the upgrade is finalized";
+        return "failed replicas are not replaced until the upgrade is finalized";
     }
     return NULL;
 }
@@ -494,43 +421,45 @@ static void check_cluster(struct broker_repair *repair, const struct catalog_ima
     struct observations *seen = &repair->seen;
     uint64_t after_us = (uint64_t)atomic_load(&repair->after_ms) * 1000u;
 
-    if (atomic_load(&repair->waiting[CATALOG_WAITS_OUTAGE]) > 0) {
-        pause_timers(seen, now);
-    }
-    seen->checked_us = now;
-
-    const struct catalog_usage *disks = broker_usage_get(repair->broker, BROKER_USAGE_DISKS);
-    bool needs_relief = any_nearly_full(disks) || seen->relieving.len > 0;
-    track_absences(seen, image, disks, now, after_us);
-    broker_usage_unref(disks);
-
+    catalog_timers_follow(&seen->timers, image, now);
     if (seen->counted_index != image->index) {
         count_replicas(repair, image);
     }
 
+    /* The nodes list their replicas only while one is out of sync or may move. The first such
+     * reports come later, but the timers of a node that is down need none. */
+    const struct catalog_usage *disks = broker_usage_get(repair->broker, BROKER_USAGE_DISKS);
+    bool needs_relief = any_nearly_full(disks) || seen->relieving.len > 0;
+    bool may_move = needs_relief || seen->moving;
+    bool is_degraded = seen->timers.replicas.count > 0 || image->leaderless > 0;
+
+    const struct catalog_usage *sizes = NULL;
+    if (may_move || is_degraded) {
+        sizes = broker_usage_get(repair->broker, BROKER_USAGE_REPLICAS);
+    }
+
+    track_failures(seen, sizes != NULL ? sizes : disks, now, after_us);
+    bool any_failed = seen->timers.failure_count > 0 || image->leaderless > 0;
+
     const char *off = why_off(image, after_us);
-    bool any_away = seen->absences.len > 0;
-    advise(repair, "repair_waits:off", off != NULL && any_away ? off : "");
-    if (off != NULL) {
-        report_nothing_waits(repair);
-        return;
+    advise(repair, "repair_waits:off", off != NULL && any_failed ? off : "");
+    if (off == NULL) {
+        track_index(seen, image->index, now, after_us);
     }
 
-    track_index(seen, image->index, now, after_us);
-
-    /* The nodes measure their replicas only if something may move, and not for each restart. */
-    bool may_move = seen->lost.len > 0 || needs_relief || seen->moving;
-    if (!may_move && !any_away) {
+    if (off != NULL || !(may_move || any_failed)) {
         report_nothing_waits(repair);
-    } else if (now >= seen->plan_us) {
-        plan_moves(repair, image, may_move ? BROKER_USAGE_REPLICAS : BROKER_USAGE_DISKS, now);
+    } else if (sizes != NULL && now >= seen->plan_us) {
+        plan_moves(repair, image, sizes, now);
     }
+
+    broker_usage_unref(sizes);
+    broker_usage_unref(disks);
 }
 
 static void observations_reset(struct observations *seen, uint64_t term)
 {
-    free(seen->absences.data);
-    free(seen->lost.data);
+    catalog_timers_fini(&seen->timers);
     free(seen->relieving.data);
     *seen = (struct observations){.term = term};
 }

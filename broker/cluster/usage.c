@@ -6,8 +6,9 @@
  *
  *     "disks"   Always, because creating a topic must not wait. The response has the results of
  *               the last disk check. It is small, and uses the connection of the pings.
- *     "sizes"   Only while somebody plans or watches moves. The response also lists the replicas.
- *               It is built on the executor, and uses the connection for queries.
+ *     "sizes"   Only while somebody plans or watches moves, or a replica is out of sync. The
+ *               response also lists the replicas. It is built on the executor, and uses the
+ *               connection for queries.
  *
  * Neither response needs I/O. The intervals grow with the cluster, so that the cost stays level.
  */
@@ -85,20 +86,35 @@ static void schedule(struct broker *broker)
 /* ---- the report of this node ---------------------------------------------------------------- */
 
 struct columns {
-    struct buffer ids, partitions, sizes, behind;
+    struct buffer ids, partitions, sizes, behind, stalled;
 };
+
+/* True if a follower cannot catch up, and its leader is not the cause. Only such a report, never a
+ * lack of progress, lets the controller replace a replica whose node and disk work. */
+static bool is_stalled(struct broker_partition *part, const struct broker_partition_snapshot *now)
+{
+    if (now->refuses_appends) {
+        return true;
+    }
+
+    /* Another follower in sync shows that the leader can be reached. */
+    return !now->electable && now->isr_count > 1 && now->leader >= 0 &&
+           !broker_is_connected(part->broker, now->leader);
+}
 
 static void measure_replica(struct broker_partition *part, void *arg)
 {
     struct columns *columns = arg;
     const struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     protobuf_c_boolean behind = !snapshot.electable || !snapshot.readable;
+    protobuf_c_boolean stalled = is_stalled(part, &snapshot);
     uint64_t bytes = broker_log_bytes(part);
 
     buffer_put(&columns->ids, part->topic_id, sizeof part->topic_id);
     buffer_put(&columns->partitions, &part->index, sizeof part->index);
     buffer_put(&columns->sizes, &bytes, sizeof bytes);
     buffer_put(&columns->behind, &behind, sizeof behind);
+    buffer_put(&columns->stalled, &stalled, sizeof stalled);
 }
 
 static void measure_disks(struct broker *broker, Streamit__Internal__UsageResponse *m)
@@ -147,6 +163,8 @@ static void measure(struct broker *broker, enum broker_usage_detail detail,
     m->n_sizes = columns.sizes.len / sizeof *m->sizes;
     m->behind = (void *)columns.behind.data;
     m->n_behind = columns.behind.len / sizeof *m->behind;
+    m->stalled = (void *)columns.stalled.data;
+    m->n_stalled = columns.stalled.len / sizeof *m->stalled;
 
     /* The disks come last, so that bytes which are copied meanwhile never count as free. */
     measure_disks(broker, m);
@@ -160,6 +178,7 @@ static void measured_fini(Streamit__Internal__UsageResponse *m)
     free(m->partitions);
     free(m->sizes);
     free(m->behind);
+    free(m->stalled);
 }
 
 static void update_copy_rate(struct broker *broker, uint64_t now_us)
@@ -270,8 +289,10 @@ static void query_store(struct query *query, const Streamit__Internal__UsageResp
     }
 
     for (size_t i = 0; i < count; i++) {
-        replicas[i] = (struct catalog_replica_size){
-            .partition = m->partitions[i], .behind = m->behind[i], .bytes = m->sizes[i]};
+        replicas[i] = (struct catalog_replica_size){.partition = m->partitions[i],
+                                                    .behind = m->behind[i],
+                                                    .stalled = i < m->n_stalled && m->stalled[i],
+                                                    .bytes = m->sizes[i]};
         memcpy(replicas[i].id, m->topic_ids.data + i * 16, 16);
     }
 

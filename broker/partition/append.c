@@ -388,6 +388,7 @@ static void append_succeeded(struct broker_partition *part, struct broker_batch 
     bool replicated = false; /* copied here, because an acknowledged batch is freed */
 
     pthread_mutex_lock(&part->mu);
+    part->append.failed = false;
     broker_acks_add(part, batches);
 
     for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
@@ -481,6 +482,7 @@ static void append_failed(struct broker_partition *part, struct broker_batch *ba
     }
 
     pthread_mutex_lock(&part->mu);
+    part->append.failed = status != STI_E_UNAVAILABLE; /* that is a copy which pauses */
     for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         if (batch->data != NULL) {
             batch->data->bytes_needed = part->appending.op.bytes_needed;

@@ -170,6 +170,19 @@ int broker_role_check_follower(const struct broker_partition *part, int32_t epoc
                        part->topic, part->index, epoch, current);
 }
 
+static bool refuses_appends(const struct broker_partition *part)
+{
+    /* A corrupted log gets its records back from the leader, which may take long. */
+    if (part->state == BROKER_PART_OFFLINE) {
+        return part->offline_code != STI_E_DATA_LOSS;
+    }
+
+    /* A full disk can refuse the truncation before the first append. A copy only pauses. */
+    const struct broker_disk *disk = part->disk;
+    bool is_full = disk != NULL && disk->level == BROKER_DISK_READ_ONLY;
+    return part->append.failed || (is_full && !part->copying);
+}
+
 static void snapshot_fill(const struct broker_partition *part,
                           struct broker_partition_snapshot *out)
 {
@@ -198,6 +211,7 @@ static void snapshot_fill(const struct broker_partition *part,
         .unreadable = broker_unreadable_count(&part->health),
         .missing = broker_log_is_missing(&part->health),
         .electable = part->electable,
+        .refuses_appends = refuses_appends(part),
         .storage = part->storage};
 
     out->compacted = broker_compacted_get(&part->compaction, &out->unchecked);

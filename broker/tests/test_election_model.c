@@ -19,7 +19,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/catalog/placement.h"
+#include "broker/catalog/replica_timers.h"
 #include "broker/cluster/cluster.h"
 #include "explore.h"
 #include "fixture.h"
@@ -473,9 +473,7 @@ static const struct transition *plan_repair(const struct metadata *from, int32_t
     static const struct catalog_disk disks[] = {{.storage = "d"}, {.storage = "d", .down = true}};
     const struct catalog_replica_size size = {.id = {topic_id[0]}};
     struct catalog_node_usage reports[NODES];
-    struct catalog_location lost[NODES + 1] = {[NODES] = {.node = disk_down, .storage = "d"}};
     for (int32_t id = 0; id < NODES; id++) {
-        lost[id].node = id;
         reports[id] = (struct catalog_node_usage){.node = id,
                                                   .disks = &disks[id == disk_down],
                                                   .disk_count = 1,
@@ -484,9 +482,13 @@ static const struct transition *plan_repair(const struct metadata *from, int32_t
     }
 
     const struct catalog_usage usage = {.nodes = reports, .count = NODES};
+    struct catalog_timers timers = {.image = NULL};
+    catalog_timers_follow(&timers, from->image, 1);
+    catalog_timers_update(&timers, &usage, 1, 0, false);
+
     const struct catalog_repair input = {.usage = &usage,
-                                         .lost = lost,
-                                         .lost_count = NODES + 1,
+                                         .failures = timers.failures,
+                                         .failure_count = timers.failure_count,
                                          .moving_max = 1,
                                          .settled_index = UINT64_MAX};
     struct catalog_repair_plan out;
@@ -501,6 +503,7 @@ static const struct transition *plan_repair(const struct metadata *from, int32_t
     }
 
     catalog_repair_plan_fini(&out);
+    catalog_timers_fini(&timers);
     return transition;
 }
 

@@ -13,9 +13,11 @@
 
 #include <cmocka.h>
 
-#include "broker/catalog/placement.h"
+#include "broker/catalog/replica_timers.h"
 
 enum { NODES = 10, DISKS = 2, PARTITIONS = 256, MB = 1000000, DISK_MB = 1000, RESERVED_MB = 50 };
+
+enum { AFTER_S = 100, US = 1000000 }; /* broker.repair_after_ms; a second */
 
 static const char *const storages[DISKS] = {"first", "second"};
 
@@ -29,7 +31,9 @@ struct partition {
 struct node {
     int total_mb, foreign_mb[DISKS]; /* of each disk, and what other programs use of it */
     bool down[DISKS];
-    bool may_overflow; /* it got a repair while no report had the size of one of its partitions */
+    bool stalled, slow; /* its followers report that they cannot catch up, or just do not */
+    bool overdue;       /* its failures have lasted long enough, whatever their timers say */
+    bool may_overflow;  /* it got a repair while no report had the size of one of its partitions */
     struct catalog_disk disks[DISKS];
     struct catalog_replica_size sizes[PARTITIONS];
 };
@@ -42,7 +46,8 @@ static struct world {
     struct partition partitions[PARTITIONS];
     struct catalog_node_usage reports[NODES];
     struct catalog_usage usage;
-    struct catalog_location lost[NODES * DISKS];
+    struct catalog_timers timers;
+    uint64_t now_s;
     struct catalog_repair repair;
     struct catalog_repair_plan last;
     struct sti_err err;
@@ -82,7 +87,9 @@ static bool in_sync(int p, int32_t node)
 
 static bool works(int p, int32_t node)
 {
-    return catalog_node_is_up(w.catalog.image, node) && !w.nodes[node].down[w.partitions[p].disk];
+    const struct node *n = &w.nodes[node];
+    bool keeps_up = state_of(p)->leader == node || !(n->stalled || n->slow);
+    return catalog_node_is_up(w.catalog.image, node) && !n->down[w.partitions[p].disk] && keeps_up;
 }
 
 static int used_mb(int32_t node, int disk)
@@ -111,6 +118,7 @@ static int teardown(void **state)
 {
     (void)state;
     catalog_repair_plan_fini(&w.last);
+    catalog_timers_fini(&w.timers);
     catalog_unref(w.catalog.image);
     w.catalog.image = NULL;
     return 0;
@@ -141,7 +149,7 @@ static void begin(const char *racks)
     w.catalog =
         (struct catalog){.mu = PTHREAD_MUTEX_INITIALIZER, .image = catalog_image_copy(NULL, 0)};
     w.usage.nodes = w.reports;
-    w.repair = (struct catalog_repair){.usage = &w.usage, .lost = w.lost, .moving_max = 4};
+    w.repair = (struct catalog_repair){.usage = &w.usage, .moving_max = 4};
 
     for (; *racks != '\0'; racks++) {
         join(*racks);
@@ -252,6 +260,7 @@ static void report(int32_t id)
                 (struct catalog_replica_size){.id = {part->id[0]},
                                               .partition = part->index,
                                               .behind = !in_sync(p, id),
+                                              .stalled = node->stalled,
                                               .bytes = (uint64_t)part->local_mb[id] * MB};
         }
     }
@@ -281,7 +290,19 @@ static void change(int32_t node, enum catalog_node_action action)
 static void lose(int32_t node)
 {
     change(node, CATALOG_FENCE);
-    w.lost[w.repair.lost_count++] = (struct catalog_location){.node = node};
+    w.nodes[node].overdue = true;
+}
+
+/* The node starts with a new process. */
+static void restart(int32_t id)
+{
+    struct catalog_node node = *catalog_node(w.catalog.image, id);
+    size_t len;
+
+    uint64_t previous = node.incarnation++;
+    const struct catalog_register entry = {
+        .node = &node, .known = &previous, .known_count = 1, .seen = w.catalog.image->index};
+    apply(catalog_encode_register(&entry, &len), &len);
 }
 
 /* Let the working replicas of a partition catch up, and delete those that have moved away. No copy
@@ -376,6 +397,15 @@ static int repair_as_reported(void)
 {
     struct catalog_repair_plan plan;
 
+    catalog_timers_follow(&w.timers, w.catalog.image, (w.now_s + 1) * US);
+    catalog_timers_update(&w.timers, &w.usage, (w.now_s + 1) * US, (uint64_t)AFTER_S * US,
+                          w.last.outage);
+    for (uint32_t i = 0; i < w.timers.failure_count; i++) {
+        w.timers.failures[i].overdue |= w.nodes[w.timers.failures[i].node].overdue;
+    }
+
+    w.repair.failures = w.timers.failures;
+    w.repair.failure_count = w.timers.failure_count;
     w.repair.relieving = w.last.relieving;
     w.repair.relieving_count = w.last.relieving_count;
     assert_int_equal(catalog_plan_repair(w.catalog.image, &w.repair, &plan, &w.err), STI_OK);
@@ -389,6 +419,14 @@ static int repair(void)
 {
     report_all();
     return repair_as_reported();
+}
+
+/* Plan now, and again after some time. Returns the number of moves in both plans. */
+static int repair_after(int seconds)
+{
+    int moves = repair();
+    w.now_s += (uint64_t)seconds;
+    return moves + repair();
 }
 
 /* Complete automatic moves until there are none. Returns their number. */
@@ -684,13 +722,17 @@ static void test_a_lost_disk_moves_only_its_own_replicas(void **state)
     catch_up_all();
     assert_waits(CATALOG_WAITS_NOT_DUE, 2);
 
-    w.lost[w.repair.lost_count++] = (struct catalog_location){.node = 2, .storage = "second"};
+    w.now_s += AFTER_S;
     assert_moves(CATALOG_DISK_LOST, "013-2");
 
     w.reports[2].node = -1;
     assert_int_equal(repair_as_reported(), 0);
 
     w.nodes[2].down[1] = false;
+    assert_int_equal(repair(), 0);
+
+    w.nodes[3].slow = true;
+    catch_up(0);
     assert_moves(CATALOG_SOURCE_BACK, "012");
 }
 
@@ -706,19 +748,11 @@ static void test_a_repair_says_why_it_waits(void **state)
     assert_waits(CATALOG_WAITS_DRAINED, 0);
     change(0, CATALOG_UNDRAIN);
 
-    change(1, CATALOG_FENCE);
-    assert_waits(CATALOG_WAITS_OUTAGE, 1); /* also for a node that is not due */
-    change(1, CATALOG_UNFENCE);
-
     change(3, CATALOG_DRAIN);
     assert_waits(CATALOG_WAITS_NO_NODE, 0);
     change(3, CATALOG_UNDRAIN);
 
-    w.nodes[3].foreign_mb[0] = 851;
-    assert_waits(CATALOG_WAITS_NO_ROOM, 0);
-    w.nodes[3].foreign_mb[0]--;
-
-    for (int32_t silent = 2; silent <= 3; silent++) { /* the leader, and the target */
+    for (int32_t silent = 1; silent <= 3; silent += 2) { /* the leader, and the target */
         report_all();
         w.reports[silent].node = -1;
         assert_int_equal(repair_as_reported(), 0);
@@ -726,7 +760,7 @@ static void test_a_repair_says_why_it_waits(void **state)
     }
 
     report_all();
-    w.reports[2].replica_count = 0; /* the leader has not opened its logs yet */
+    w.reports[1].replica_count = w.reports[2].replica_count = 0; /* the logs are not open yet */
     assert_int_equal(repair_as_reported(), 0);
 
     assert_moves(CATALOG_NODE_LOST, "312-0");
@@ -758,6 +792,10 @@ static void test_a_repair_is_cancelled_by_its_node_or_an_operator(void **state)
     assert_moves(CATALOG_NODE_LOST, "312-0");
 
     change(0, CATALOG_UNFENCE);
+    assert_int_equal(repair(), 0); /* it may die again before it has caught up */
+
+    w.nodes[3].slow = true;
+    catch_up(0);
     assert_moves(CATALOG_SOURCE_BACK, "012");
 
     change(0, CATALOG_FENCE);
@@ -782,14 +820,73 @@ static void test_a_repair_leaves_a_target_that_is_lost_or_full(void **state)
     change(3, CATALOG_FENCE);
     assert_waits(CATALOG_WAITS_NOT_DUE, 3);
     lose(3);
-    assert_moves(CATALOG_TARGET_AWAY, "012");
     assert_moves(CATALOG_NODE_LOST, "412-0");
 
-    w.nodes[4].foreign_mb[0] = DISK_MB - RESERVED_MB;
-    assert_waits(CATALOG_WAITS_NO_ROOM, 0);
-    join('a');
+    /* The copy no longer fits, but it goes on while there is space below the mark. */
+    w.nodes[4].foreign_mb[0] = 789;
+    assert_int_equal(repair(), 0);
+    w.nodes[4].foreign_mb[0]++;
     assert_moves(CATALOG_TARGET_FULL, "012");
+    assert_waits(CATALOG_WAITS_NO_ROOM, 0);
+
+    join('a');
     assert_moves(CATALOG_NODE_LOST, "512-0");
+    lose(5);
+    assert_moves(CATALOG_TARGET_AWAY, "012");
+}
+
+static void test_a_repair_stays_below_the_mark_for_relief(void **state)
+{
+    (void)state;
+    begin("aaaa");
+    create("012", 100);
+    lose(0);
+
+    w.nodes[3].foreign_mb[0] = 701;
+    assert_waits(CATALOG_WAITS_NO_ROOM, 0);
+    assert_int_equal(w.last.missing_bytes, 1 * MB);
+
+    w.nodes[3].foreign_mb[0]--;
+    assert_moves(CATALOG_NODE_LOST, "312-0");
+    assert_int_equal(w.last.missing_bytes, 0);
+}
+
+static void test_an_urgent_repair_leaves_a_tenth_of_the_disk(void **state)
+{
+    (void)state;
+    begin("aaaaa");
+    create("012", 100);
+    w.nodes[3].foreign_mb[0] = 801;
+    w.nodes[4].foreign_mb[0] = 850;
+    lose(0);
+    lose(1);
+    assert_waits(CATALOG_WAITS_NO_ROOM, 1);
+    assert_int_equal(w.last.missing_bytes, 1 * MB);
+
+    /* One copy lets the producers go on. The second is not urgent. */
+    w.nodes[3].foreign_mb[0]--;
+    assert_moves(CATALOG_NODE_LOST, "312-0");
+    assert_int_equal(repair(), 0);
+    w.nodes[4].foreign_mb[0] = 750;
+    assert_int_equal(settle(), 0);
+    assert_string_equal(replicas_of(0), "312");
+    assert_int_equal(w.last.missing_bytes, 50 * MB);
+}
+
+/* In three zones, the other node of the zone would get all replicas. */
+static void test_what_does_not_fit_waits_for_the_missing_room(void **state)
+{
+    (void)state;
+    begin("abcabc");
+    create("012 012 012 012 012 012 345 345 345 345 345 345", 100);
+    lose(0);
+    assert_int_equal(settle(), 2);
+    assert_int_equal(used_mb(3, 0), 800);
+    assert_int_equal(w.last.waiting[CATALOG_WAITS_NO_ROOM].count, 4);
+    assert_int_equal(w.last.missing_bytes, 400 * MB);
+
+    w.nodes[3].total_mb += 500; /* four fifths of that are for repairs */
+    assert_int_equal(settle(), 4);
 }
 
 static void test_a_requested_move_gets_another_target_and_keeps_its_purpose(void **state)
@@ -850,6 +947,163 @@ static void test_a_move_ends_whichever_side_dies(void **state)
     }
 }
 
+/* ---- failures and outages ------------------------------------------------------------------- */
+
+static void test_failures_add_up_until_the_replica_is_in_sync(void **state)
+{
+    (void)state;
+    begin("aaaa");
+    create("120", 100);
+    change(0, CATALOG_FENCE);
+    assert_int_equal(repair_after(AFTER_S - 1), 0);
+
+    /* No plan sees the moment in which it is in sync. */
+    change(0, CATALOG_UNFENCE);
+    catch_up(0);
+    change(0, CATALOG_FENCE);
+    assert_int_equal(repair_after(AFTER_S - 1), 0);
+
+    /* The time in which it copies does not count. */
+    change(0, CATALOG_UNFENCE);
+    assert_int_equal(repair_after(10 * AFTER_S), 0);
+    change(0, CATALOG_FENCE);
+    assert_int_equal(repair(), 0);
+
+    w.now_s++;
+    assert_moves(CATALOG_NODE_LOST, "123-0");
+}
+
+static void test_a_node_that_restarts_again_and_again_fails(void **state)
+{
+    (void)state;
+    for (int period_s = AFTER_S / 4; period_s <= AFTER_S / 4 + 1; period_s++) {
+        begin("aaaa");
+        create("120", 100);
+        w.nodes[0].slow = true;
+        catch_up(0);
+
+        int moves = repair();
+        for (int starts = 0; starts < 20 && moves == 0; starts++) {
+            restart(0);
+            moves = repair();
+            w.now_s += (uint64_t)period_s;
+        }
+        assert_int_equal(moves, period_s == AFTER_S / 4);
+    }
+}
+
+static void test_a_stalled_replica_is_replaced_and_a_slow_one_is_not(void **state)
+{
+    (void)state;
+    begin("aaaa");
+    create("120", 100);
+    w.nodes[0].stalled = true;
+    assert_int_equal(repair_after(AFTER_S), 0); /* it is in sync while there are no records */
+
+    w.nodes[0].stalled = false;
+    w.nodes[0].slow = true;
+    catch_up(0);
+    assert_int_equal(repair_after(10 * AFTER_S), 0);
+    assert_int_equal(w.timers.failure_count, 0);
+
+    w.nodes[0].stalled = true;
+    assert_int_equal(repair_after(AFTER_S - 1), 0);
+    assert_waits(CATALOG_WAITS_NOT_DUE, 0);
+    w.now_s++;
+    assert_moves(CATALOG_REPLICA_STALLED, "123-0");
+    assert_int_equal(repair_after(AFTER_S), 0);
+}
+
+static void test_time_without_a_working_leader_does_not_count(void **state)
+{
+    (void)state;
+    for (int fenced = 0; fenced <= 1; fenced++) {
+        begin("aaaa");
+        create("10", 100);
+        change(0, CATALOG_FENCE);
+        w.nodes[1].down[0] = !fenced;
+        if (fenced) {
+            change(1, CATALOG_FENCE);
+        }
+        assert_int_equal(repair_after(10 * AFTER_S), 0);
+        assert_int_equal(w.last.waiting[CATALOG_WAITS_NO_LEADER].count, 1);
+
+        w.nodes[1].down[0] = false;
+        if (fenced) {
+            change(1, CATALOG_UNFENCE);
+        }
+        assert_int_equal(repair_after(AFTER_S - 1), 0);
+        assert_int_equal(repair_after(1), 1);
+    }
+}
+
+static void test_more_than_a_third_of_the_nodes_is_an_outage(void **state)
+{
+    (void)state;
+    begin("aaaaaa");
+    create("012 234 450", 10);
+    change(1, CATALOG_FENCE);
+    change(3, CATALOG_FENCE);
+    assert_int_equal(repair_after(AFTER_S - 1), 0);
+    assert_false(w.last.outage);
+
+    change(5, CATALOG_FENCE);
+    assert_int_equal(repair_after(10 * AFTER_S), 0);
+    assert_waits(CATALOG_WAITS_OUTAGE, 1);
+
+    /* The timers have paused, and a drained node does not count. */
+    change(5, CATALOG_DRAIN);
+    change(5, CATALOG_UNFENCE);
+    assert_int_equal(repair(), 0);
+    assert_int_equal(repair_after(1), 2);
+
+    begin("aaa");
+    create("01", 10);
+    change(1, CATALOG_FENCE);
+    assert_int_equal(repair_after(AFTER_S), 1); /* a single node is none */
+}
+
+/* Node 0 has died long ago, and keeps a replica. A new controller does not know for how long. */
+static void test_an_old_failure_is_no_part_of_an_outage(void **state)
+{
+    (void)state;
+    enum { MOVABLE, OVERDUE, DRAINED, NO_LEADER, NO_NODE, NO_ROOM, KINDS };
+    static const char *const lists[KINDS] = {"023", "023", "023", "0", "01234", "023"};
+
+    for (int kind = 0; kind < KINDS; kind++) {
+        begin("aaaaa");
+        create("123", 10);
+        create("234", 10);
+        create(lists[kind], kind == NO_ROOM ? 770 : 10);
+        w.nodes[4].foreign_mb[0] = 30;
+        w.nodes[0].overdue = kind == OVERDUE;
+        if (kind == DRAINED) {
+            change(0, CATALOG_DRAIN);
+        }
+
+        change(0, CATALOG_FENCE);
+        change(1, CATALOG_FENCE);
+        repair_after(AFTER_S);
+        assert_string_equal(replicas_of(0), kind == MOVABLE ? "123" : "423-1");
+    }
+}
+
+static void test_nothing_moves_while_most_followers_lag(void **state)
+{
+    (void)state;
+    begin("aaaaaa");
+    create("012 023 045", 10);
+    w.nodes[2].slow = w.nodes[3].slow = true;
+    catch_up_all();
+    change(1, CATALOG_FENCE);
+    assert_waits(CATALOG_WAITS_NOT_DUE, 1); /* three of six */
+
+    w.nodes[4].slow = true;
+    catch_up_all();
+    assert_int_equal(repair_after(10 * AFTER_S), 0);
+    assert_waits(CATALOG_WAITS_OUTAGE, 1);
+}
+
 /* ---- relief --------------------------------------------------------------------------------- */
 
 static void test_relief_ends_well_below_where_it_begins(void **state)
@@ -897,6 +1151,21 @@ static void test_relief_needs_much_more_room_and_copies_no_more_than_needed(void
     w.nodes[2].foreign_mb[0] = 300; /* its rack has no other node */
     w.repair.settled_index = UINT64_MAX;
     assert_waits(CATALOG_WAITS_NO_RELIEF, 2);
+}
+
+static void test_a_disk_that_other_programs_fill_is_reported(void **state)
+{
+    (void)state;
+    begin("aaa");
+    create("01", 1);
+    for (int32_t node = 0; node < 3; node++) {
+        w.nodes[node].foreign_mb[0] = 900; /* as on one file system */
+    }
+    assert_int_equal(repair(), 0);
+    assert_int_equal(w.last.waiting[CATALOG_WAITS_NO_RELIEF].count, 0);
+
+    w.nodes[1].foreign_mb[0] = w.nodes[2].foreign_mb[0] = 0;
+    assert_waits(CATALOG_WAITS_NO_RELIEF, 0);
 }
 
 static void test_late_reports_cause_no_further_relief(void **state)
@@ -1074,7 +1343,7 @@ static void test_random_clusters_come_to_rest(void **state)
         for (int32_t node = 0; node < w.node_count; node++) {
             int mb = MAX(used_mb(node, 0), used_mb(node, 1));
             w.nodes[node].total_mb = mb + RESERVED_MB + below(below(2) == 0 ? 100 : 2000);
-            w.lost[w.repair.lost_count++] = (struct catalog_location){.node = node};
+            w.nodes[node].overdue = true;
         }
 
         int racks[PARTITIONS] = {0};
@@ -1159,10 +1428,21 @@ int main(void)
         TEST(the_fewest_live_replicas_go_first),
         TEST(a_repair_is_cancelled_by_its_node_or_an_operator),
         TEST(a_repair_leaves_a_target_that_is_lost_or_full),
+        TEST(a_repair_stays_below_the_mark_for_relief),
+        TEST(an_urgent_repair_leaves_a_tenth_of_the_disk),
+        TEST(what_does_not_fit_waits_for_the_missing_room),
+        TEST(failures_add_up_until_the_replica_is_in_sync),
+        TEST(a_node_that_restarts_again_and_again_fails),
+        TEST(a_stalled_replica_is_replaced_and_a_slow_one_is_not),
+        TEST(time_without_a_working_leader_does_not_count),
+        TEST(more_than_a_third_of_the_nodes_is_an_outage),
+        TEST(an_old_failure_is_no_part_of_an_outage),
+        TEST(nothing_moves_while_most_followers_lag),
         TEST(a_requested_move_gets_another_target_and_keeps_its_purpose),
         TEST(a_move_ends_whichever_side_dies),
         TEST(relief_ends_well_below_where_it_begins),
         TEST(relief_needs_much_more_room_and_copies_no_more_than_needed),
+        TEST(a_disk_that_other_programs_fill_is_reported),
         TEST(late_reports_cause_no_further_relief),
         TEST(random_clusters_become_even_in_one_run),
         TEST(random_clusters_come_to_rest),

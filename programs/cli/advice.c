@@ -235,13 +235,15 @@ const struct advice advice[] = {
      "streamit topic describe T names the settings and the reasons."},
     {"repair_waits:outage", false, until_repaired,
      "Start or replace the nodes or their disks. For each node that will not return, run "
-     "`streamit node remove` with its id: that copies its replicas now."},
+     "`streamit node remove` with its id: that copies its replicas now. If most followers lag, "
+     "reduce the load."},
     {"repair_waits:drained", false, until_repaired,
      "End the maintenance. To have the replicas replaced instead, run `streamit node undrain` with "
      "the id of the node."},
     {"repair_waits:no_room", false, until_repaired,
-     "Start or replace the node or its disk. Or free space on the other nodes of its rack, or add "
-     "one there."},
+     "Start or replace the node or its disk. Or free the missing bytes on the other nodes of its "
+     "rack, or add "
+     "one there. A repair fills a disk to 80% at most, or to 90% if producers wait for it."},
     {"repair_waits:other_moves", false, until_repaired,
      "Wait. `streamit topic reassign --status` shows the moves, and `streamit topic reassign "
      "--rate 0` removes their rate limit."},
@@ -250,7 +252,8 @@ const struct advice advice[] = {
      "the same rack, or cancel the moves to this node: see `streamit topic reassign --status`, and "
      "\"Automatic repair\" in docs/guides/cluster.md."},
     {"relief_waits", false, "The node refuses records when this disk is full.",
-     "Enlarge the disk, add a node in the same rack, or lower the retention of large topics."},
+     "Delete the files of other programs, enlarge the disk, add a node in the same rack, or lower "
+     "the retention of large topics."},
     {"unbalanced", false,
      "Replicas do not move by themselves to a node that was added or has returned.",
      "Run `streamit topic reassign --balance`."},

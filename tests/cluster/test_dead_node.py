@@ -4,6 +4,7 @@
 import glob
 import os
 import pathlib
+import shutil
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
@@ -18,6 +19,10 @@ class DeadNode(ClusterCase):
         return {finding["name"]: finding for finding in report["findings"]}
 
     def test_a_node_dies_and_returns(self):
+        disk = shutil.disk_usage(self.path(""))
+        if disk.used > 0.78 * (disk.used + disk.free):
+            self.skipTest("the disk of the temporary folder is too full for a repair")
+
         cluster = self.cluster(sets=["broker.offsets_partitions=2"])
         config, original = pathlib.Path(self.path("node.cfg")), harness.read(cluster[1].config).decode()
         config.write_text(original)
@@ -66,25 +71,52 @@ class DeadNode(ClusterCase):
         self.assertCountEqual(read.out.split(), records)
 
     def test_doctor_says_how_to_end_a_wait(self):
-        cluster = self.cluster(sets=["broker.repair_after_ms=1"])
+        cluster = self.cluster()
+        cluster.start().wait_voters()
+        dead = [cluster.add(4), cluster.add(5)]
+        for node in dead:
+            node.start()
+        cluster.wait_formed()
+
+        for topic, node in ("t", 4), ("u", 5):
+            self.cli(cluster[1], "create-topic", topic, "--partitions", 1, "--replication", 2)
+            self.cli(cluster[1], "reassign", topic, "--replicas", f"1,{node}", "--wait")
+            self.cli(cluster[1], "drain", node)
+
+        for node in dead:
+            node.kill()
+        harness.until(
+            "both are down", lambda: sum(n["state"] == "fenced" for n in cluster.ask("cluster")["nodes"]) == 2
+        )
+
+        # Two of the three nodes with replicas are an outage.
+        for name, command in ("repair_waits:drained", "node undrain"), ("repair_waits:outage", "node remove"):
+            finding = harness.until(name, lambda: self.findings(cluster[1]).get(name))
+            self.assertIn(f"`streamit {command}`", finding["remedy"])
+            self.assertNotIn("node", finding)
+            for node in 4, 5:
+                self.cli(cluster[1], *command.split(), node)
+
+        for topic in "t", "u":
+            harness.until("the replica is replaced", lambda: max(cluster.partitions(topic)[0]["replicas"]) <= 3)
+
+    def test_doctor_says_how_much_room_is_missing(self):
+        cluster = self.cluster(sets=["broker.repair_after_ms=1", "plugins.storage_memory.bytes_max=16M"])
         cluster.start().wait_voters()
         dead = cluster.add(4)
         dead.start()
         cluster.wait_formed()
 
-        # One of the two nodes with replicas is more than a third.
-        self.cli(cluster[1], "create-topic", "t", "--partitions", 1, "--replication", 2)
-        self.cli(cluster[1], "reassign", "t", "--replicas", "1,4", "--wait")
-        self.cli(cluster[1], "drain", 4)
+        # Each of the other nodes has a topic of 7 MB. Another one would fit, but not below 80%.
+        for topic, replicas in ("t1", "1,4"), ("t2", "2"), ("t3", "3"):
+            self.cli(cluster[1], "topic", "create", topic, "--replication", 1, "--config", "storage=storage_memory")
+            self.cli(cluster[1], "topic", "reassign", topic, "--replicas", replicas, "--wait")
+            self.cli(cluster.servers, "produce", topic, "--size", 10000, "--count", 700)
         dead.kill()
 
-        for name, command in ("repair_waits:drained", "node undrain"), ("repair_waits:outage", "node remove"):
-            finding = harness.until(name, lambda: self.findings(cluster[1]).get(name))
-            self.assertIn(f"`streamit {command}`", finding["remedy"])
-            self.assertNotIn("node", finding)
-            self.cli(cluster[1], *command.split(), 4)
-
-        harness.until("the replica is replaced", lambda: 4 not in cluster.partitions("t")[0]["replicas"])
+        finding = harness.until("doctor reports it", lambda: self.findings(cluster[1]).get("repair_waits:no_room"))
+        self.assertRegex(finding["what"], r"such as t1-0 on node 4: .*; \d+ bytes \([\d.]+ MiB\) are missing")
+        self.assertCountEqual(cluster.partitions("t1")[0]["replicas"], [1, 4])
 
 
 if __name__ == "__main__":

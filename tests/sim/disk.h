@@ -29,6 +29,7 @@ struct sim_disk {
     struct sim_disk *other; /* with --moves: the other disk of the machine */
     bool limited;           /* with --full-disks: the logs have room for `limit_bytes` only */
     uint64_t limit_bytes;
+    uint64_t total_bytes; /* the size that it reports then */
 };
 
 /* An open partition. It is abandoned when its process is killed. */
@@ -111,7 +112,7 @@ int moves_on_remove(const struct sim_disk *disk, const struct sti_partition_id *
 
 enum {
     SPACE_BLOCK_BYTES = 4096,   /* what a new log, a truncation or a trim needs */
-    SPACE_TOTAL_BYTES = 1 << 20 /* the size that a limited disk reports */
+    SPACE_TOTAL_BYTES = 1 << 20 /* the usual size of a limited disk */
 };
 
 /* Make a disk `limited`, with this much room beside its present logs. */

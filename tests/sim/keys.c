@@ -118,7 +118,9 @@ static void produce_run(struct sti_task *task)
     }
 }
 
-void sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones)
+/* Write one batch to the first partition of any topic. */
+static void write_keys(struct sim *sim, const char *name, int32_t acks, uint32_t keys,
+                       bool tombstones)
 {
     static const uint8_t value[VALUE_BYTES];
     struct sti_batch_builder *builder;
@@ -144,11 +146,11 @@ void sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones)
 
     struct sti_slice slice = sti_slice_borrow(data, len);
     struct sti_produce_row row = {
-        .struct_size = sizeof row, .topic = topic, .slices = &slice, .slice_count = 1};
+        .struct_size = sizeof row, .topic = name, .slices = &slice, .slice_count = 1};
     struct sti_produce_row *rows[] = {&row};
     struct call call = {.task.run = produce_run};
     call.produce = (struct sti_produce){.struct_size = sizeof call.produce,
-                                        .acks = STI_ACKS_QUORUM,
+                                        .acks = acks,
                                         .timeout_ms = TIMEOUT_MS,
                                         .row_count = 1,
                                         .request = &request,
@@ -157,6 +159,18 @@ void sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones)
                                         .user = &call};
     call_until_ok(sim, &call);
     sti_batch_builder_free(builder);
+}
+
+void sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones)
+{
+    write_keys(sim, topic, STI_ACKS_QUORUM, keys, tombstones);
+}
+
+void sim_topic_fill(struct sim *sim, const char *name, int32_t acks, uint32_t batches)
+{
+    for (uint32_t i = 0; i < batches; i++) {
+        write_keys(sim, name, acks, UINT32_MAX, false);
+    }
 }
 
 struct sim_keys sim_keys_stored(const struct sim_node *node)

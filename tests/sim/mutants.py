@@ -29,6 +29,8 @@ ROLE = "broker/partition/role.c"
 ELECTIONS = "broker/catalog/elections.c"
 NODES = "broker/catalog/nodes.c"
 REPAIR = "broker/cluster/repair.c"
+PLAN = "broker/catalog/repair_plan.c"
+TIMERS = "broker/catalog/replica_timers.c"
 RESTART = "broker/cluster/log_election.c"
 SEQUENCES = "broker/partition/producers/idempotence.c"
 ASSIGN = "broker/groups/state/assign.c"
@@ -557,10 +559,14 @@ MUTANTS = [
     # The vote of a rack that is down does not give another rack the majority.
     (151, VOTERS, "if (survey->racks < 3) {", "if (survey->racks < 3 || MUTANT(151)) {"),
     # A repair waits for broker.repair_after_ms, also after an operator's cancellation.
-    (160, REPAIR, "absences[i].since_us >= after_us", "absences[i].since_us >= after_us || MUTANT(160)"),
+    (160, TIMERS, "timer->failed_us >= after_us", "timer->failed_us >= after_us || MUTANT(160)"),
     (161, REPAIR, "samples[i].time_us >= after_us", "samples[i].time_us >= after_us || MUTANT(161)"),
     # The controller reviews its moves even if nothing is away any more.
     (162, REPAIR, "needs_relief || seen->moving;", "needs_relief || (seen->moving && !MUTANT(162));"),
+    # A repair leaves room for producers.
+    (163, PLAN, "return producers_wait ?", "return producers_wait || MUTANT(163) ?"),
+    # A replica that is only slow is not replaced.
+    (164, TIMERS, "size->stalled ?", "size->stalled || MUTANT(164) ?"),
 ]
 
 

@@ -1,5 +1,5 @@
-/* repair.c -- the scenario --repair: the controller replaces the replicas of nodes and disks that
- * stay away, and relieves disks that fill up. Each seed plays one of `plots` on six machines.
+/* repair.c -- the scenario --repair: the controller replaces replicas that have failed, and
+ * relieves disks that fill up. Each seed plays one of `plots` on six machines.
  *
  * Every change of a partition is checked when the first node applies it. A plot then expects either
  * no move at all, or that the moves end with all replicas in sync. At the end, a machine that has
@@ -8,6 +8,9 @@
  * In a set of machines, bit i stands for the node with the id i.
  */
 #include "broker/cluster/repair.h"
+
+#include <sys/param.h>
+
 #include "broker/cluster/cluster.h"
 #include "disk.h"
 
@@ -19,9 +22,17 @@ enum {
     RESTART_US_MAX = AFTER_US / 2,
     SLOW_CREATE_US = 3000000,
     MOVES_MAX = 100, /* in one seed; more means that replicas move back and forth */
+    SLOW_LINK_BYTES_PER_S = 8000,
+    FINITE_DISK_BYTES = 8 << 20, /* the clients fill 4 % of that in a minute */
+    /* How full a repair may make a disk, and what clients write while its size is reported. */
+    REPAIR_PERCENT = 80,
+    URGENT_REPAIR_PERCENT = 90,
+    UNREPORTED_PERCENT = 1,
     ALL_KEYS = 0xffff,
     DELETED_KEYS = 0x0f0f
 };
+
+static const char *const ballast[] = {"b0", "b1", "b2", "b3", "b4", "b5", "b6", "b7"};
 
 static struct {
     struct sim *sim; /* NULL in other scenarios */
@@ -30,8 +41,9 @@ static struct {
     const char *forbidden; /* a time in which no move may start; NULL: they may */
     uint32_t victims;      /* the machines that must lose their replicas */
     int32_t target;        /* the node that got a replica last */
-    /* By node id: since when it or its disk is away (0: it is not), and whether that ever lasted
-     * long enough for a repair. */
+    bool finite;           /* all disks are limited, and only replicas fill them */
+    /* By node id: since when it has a replica that is not in sync (0: it has none), and whether
+     * that ever lasted long enough for a repair. */
     uint64_t away_us[SIM_NODES_MAX + 1];
     bool was_due[SIM_NODES_MAX + 1];
     uint64_t cancelled_index, cancelled_us; /* just before an operator's cancellation */
@@ -51,6 +63,11 @@ static uint32_t nodes_of(const struct catalog_partition *p, uint32_t replicas)
 static uint32_t final_nodes(const struct catalog_partition *p)
 {
     return nodes_of(p, catalog_replica_mask(catalog_final_replica_count(p)));
+}
+
+static uint32_t repair_targets(const struct catalog_partition *p)
+{
+    return p->move_reason == CATALOG_MOVE_REPAIR ? nodes_of(p, p->joining) : 0;
 }
 
 /* Say which rule the start of an automatic move breaks. @return NULL if none */
@@ -123,25 +140,95 @@ static void check_partition(const char *topic, int32_t index,
 static void check_topic(void *ctx, const struct catalog_topic *before,
                         const struct catalog_topic *after)
 {
-    (void)ctx;
+    uint32_t *new_targets = ctx;
+
     for (int32_t i = 0; before != NULL && after != NULL && i < before->partition_count; i++) {
         check_partition(after->name, i, &before->partitions[i], &after->partitions[i]);
+        *new_targets |=
+            repair_targets(&after->partitions[i]) & ~repair_targets(&before->partitions[i]);
     }
+}
+
+/* Call `visit` for each partition. @return the union of its results */
+static uint32_t collect(const struct catalog_image *image,
+                        uint32_t (*visit)(const struct catalog_partition *p))
+{
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    uint32_t nodes = 0;
+
+    while ((topic = catalog_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            nodes |= visit(&topic->partitions[i]);
+        }
+    }
+    return nodes;
+}
+
+static uint32_t nodes_out_of_sync(const struct catalog_partition *p)
+{
+    return nodes_of(p, ~p->isr);
 }
 
 static void track_absences(const struct catalog_image *image)
 {
     uint64_t now_us = virtual_host_now_us(run.sim->vh);
+    uint32_t behind = collect(image, nodes_out_of_sync);
 
     for (int32_t id = 1; id <= run.sim->node_count; id++) {
-        const struct sim_disk *disk = run.sim->nodes[id - 1].disk;
         run.was_due[id] |= run.away_us[id] != 0 && now_us >= run.away_us[id] + run.after_us;
-        run.was_due[id] |= disk->hangs_until_us != 0; /* no command marks the start of a hang */
 
-        if (catalog_node_is_up(image, id) && !disk->failed) {
+        if ((behind >> id & 1u) == 0) {
             run.away_us[id] = 0;
         } else if (run.away_us[id] == 0) {
             run.away_us[id] = now_us;
+        }
+    }
+}
+
+static uint32_t urgent_repair_targets(const struct catalog_partition *p)
+{
+    return (uint32_t)__builtin_popcount(p->isr) < p->min_insync ? repair_targets(p) : 0;
+}
+
+static uint64_t log_bytes(int32_t node_id, const char *topic, int32_t partition)
+{
+    const struct log *log = disk_log(run.sim->nodes[node_id - 1].disk, topic, partition);
+    return log == NULL ? 0 : disk_log_state(log).bytes;
+}
+
+/* The used part of a machine's disk once all copies to it are complete, by the true sizes. */
+static uint64_t final_percent(const struct catalog_image *image, int32_t node_id)
+{
+    uint64_t free_bytes = space_measure(run.sim->nodes[node_id - 1].disk).free_bytes;
+    uint64_t bytes = FINITE_DISK_BYTES - free_bytes;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+
+    while ((topic = catalog_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            const struct catalog_partition *p = &topic->partitions[i];
+            if (p->leader >= 0 && (nodes_of(p, p->joining) >> node_id & 1u) != 0) {
+                uint64_t whole = log_bytes(p->leader, topic->name, i);
+                bytes += whole - MIN(whole, log_bytes(node_id, topic->name, i));
+            }
+        }
+    }
+    return bytes * 100 / FINITE_DISK_BYTES;
+}
+
+/* A repair must not cost more than the failure did: it leaves room for producers. */
+static void check_room(const struct catalog_image *image, uint32_t targets)
+{
+    uint32_t urgent = collect(image, urgent_repair_targets);
+
+    for (; targets != 0; targets &= targets - 1) {
+        int32_t id = __builtin_ctz(targets);
+        uint64_t limit = (urgent >> id & 1u) != 0 ? URGENT_REPAIR_PERCENT : REPAIR_PERCENT;
+        uint64_t percent = final_percent(image, id);
+        if (percent >= limit + UNREPORTED_PERCENT) {
+            sim_fail(run.sim, "repairs fill the disk of node %d to %u%%", (int)id,
+                     (unsigned)percent);
         }
     }
 }
@@ -153,7 +240,12 @@ SIM_WRAP(int, catalog_apply, const struct catalog_image *image, uint64_t index, 
     if (run.sim != NULL && rc == STI_OK && index > run.index) {
         run.index = index;
         track_absences(*out);
-        catalog_diff(image, *out, check_topic, NULL);
+
+        uint32_t targets = 0;
+        catalog_diff(image, *out, check_topic, &targets);
+        if (run.finite) {
+            check_room(*out, targets);
+        }
     }
     return rc;
 }
@@ -199,28 +291,57 @@ static bool has_all_votes(struct sim *sim)
     return __builtin_popcount(running_voters(sim)) == sim->replication;
 }
 
-/* True if nothing moves, and all replicas are in sync on other machines than the victims. */
-static bool is_repaired(struct sim *sim)
+/* The cluster state of the controller, which is valid until the simulation runs on. Returns NULL
+ * during an election, and while another node has applied more. */
+static const struct catalog_image *current_image(struct sim *sim)
 {
     const struct sim_node *controller = controller_of(sim);
     if (controller == NULL) {
-        return false;
+        return NULL;
     }
 
-    const struct catalog_image *image = catalog_get(((struct broker *)controller->broker)->catalog);
-    bool repaired = image->index >= run.index;
-    struct catalog_cursor at = {0};
-    const struct catalog_topic *topic;
+    const struct catalog_image *image = ((struct broker *)controller->broker)->catalog->image;
+    return image->index >= run.index ? image : NULL;
+}
 
-    while ((topic = catalog_next(image, &at)) != NULL) {
-        for (int32_t i = 0; i < topic->partition_count; i++) {
-            const struct catalog_partition *p = &topic->partitions[i];
-            repaired &= p->target == 0 && !catalog_under_replicated(p) &&
-                        (final_nodes(p) & run.victims) == 0;
-        }
-    }
-    catalog_unref(image);
-    return repaired;
+/* A partition with a replica on every machine cannot move. */
+static uint32_t movable_nodes(const struct catalog_partition *p)
+{
+    return catalog_final_replica_count(p) < SIM_NODES_MAX ? nodes_of(p, ~0u) : 0;
+}
+
+static uint32_t unrepaired_nodes(const struct catalog_partition *p)
+{
+    return movable_nodes(p) & (nodes_of(p, ~p->isr | p->joining) | run.victims);
+}
+
+/* True if nothing moves, and all replicas are in sync on other machines than the victims. */
+static bool is_repaired(struct sim *sim)
+{
+    const struct catalog_image *image = current_image(sim);
+    return image != NULL && collect(image, unrepaired_nodes) == 0;
+}
+
+static uint32_t nodes_below_min_insync(const struct catalog_partition *p)
+{
+    uint32_t in_sync = nodes_of(p, p->isr) & ~run.victims;
+    return (uint32_t)__builtin_popcount(in_sync) < p->min_insync ? nodes_of(p, ~0u) : 0;
+}
+
+static bool all_take_records(struct sim *sim)
+{
+    const struct catalog_image *image = current_image(sim);
+    return image != NULL && collect(image, nodes_below_min_insync) == 0;
+}
+
+static bool has_controller(struct sim *sim)
+{
+    return current_image(sim) != NULL;
+}
+
+static bool is_degraded(struct sim *sim)
+{
+    return has_controller(sim) && !is_repaired(sim);
 }
 
 static bool is_healthy(struct sim *sim)
@@ -260,9 +381,22 @@ static bool keys_are_current(struct sim *sim)
 /* A running machine with replicas. The controller is more likely than the others. */
 static struct sim_node *choose_node(struct sim *sim)
 {
+    sim_expect(sim, has_controller, WAIT_US, "there is no controller");
+    uint32_t holders = collect(current_image(sim), movable_nodes);
+
     struct sim_node *node = sim_chance(sim, 4) ? controller_of(sim) : NULL;
-    while (node == NULL || node->broker == NULL || node->disk->logs == NULL) {
+    while (node == NULL || node->broker == NULL || (holders >> node->id & 1u) == 0) {
         node = &sim->nodes[sim_random(sim, (uint64_t)sim->node_count)];
+    }
+    return node;
+}
+
+/* The same among those that have the first partition of a topic. */
+static struct sim_node *choose_replica(struct sim *sim, const char *topic)
+{
+    struct sim_node *node = choose_node(sim);
+    while (!sim_node_is_replica(node, topic, 0)) {
+        node = choose_node(sim);
     }
     return node;
 }
@@ -320,6 +454,28 @@ static void expect_no_move(struct sim *sim, const char *when)
     run.forbidden = NULL;
 }
 
+/* Create topics of one partition, with 13 KB in each batch. */
+static void create_ballast(struct sim *sim, int topics, uint32_t batches)
+{
+    for (int i = 0; i < topics; i++) {
+        sim_topic_create(sim, ballast[i], NULL, 0);
+        sim_topic_fill(sim, ballast[i], STI_ACKS_QUORUM, batches);
+    }
+    sim_expect(sim, is_healthy, WAIT_US, "new topics do not get in sync");
+}
+
+/* Run until all replicas have caught up, which must take long enough for a repair. */
+static void expect_slow_catch_up(struct sim *sim)
+{
+    sim_expect(sim, is_degraded, WAIT_US, "no follower falls behind");
+    uint64_t began_us = virtual_host_now_us(sim->vh);
+
+    sim_expect(sim, is_healthy, 10 * (uint64_t)WAIT_US, "the followers do not catch up");
+    if (virtual_host_now_us(sim->vh) < began_us + QUIET_US) {
+        sim_fail(sim, "the followers catch up too soon to show that they are left alone");
+    }
+}
+
 static void on_changed(struct sti_cluster_change *call)
 {
     *(bool *)call->user = true;
@@ -347,9 +503,15 @@ static int operate(struct sim *sim, int32_t operation, int32_t node_id)
 
 /* ---- plots ----------------------------------------------------------------------------------- */
 
-static void two_nodes_die(struct sim *sim)
+/* Each dead node keeps a replica that cannot move. Together they are still no outage. */
+static void three_nodes_die(struct sim *sim)
 {
-    for (int i = 0; i < 2; i++) {
+    int32_t replication = sim->replication;
+    sim->replication = SIM_NODES_MAX;
+    sim_topic_create(sim, "everywhere", NULL, 0);
+    sim->replication = replication;
+
+    for (int i = 0; i < 3; i++) {
         sim_expect(sim, has_all_votes, WAIT_US, "a dead node keeps its vote");
         (void)lose(choose_node(sim));
         (void)await_move(sim);
@@ -428,7 +590,6 @@ static void disk_fails(struct sim *sim)
 
     sim_note(sim, "the disk of node %d fails", (int)node->id);
     node->disk->failed = true;
-    run.away_us[node->id] = virtual_host_now_us(sim->vh);
     run.victims = 1u << node->id;
 
     (void)await_move(sim);
@@ -440,6 +601,114 @@ static void disk_fails(struct sim *sim)
         node->disk->failed = false;
         revive(node);
     }
+}
+
+/* The replicas of a dead node do not fit below the mark for relief. After a second failure, those
+ * that producers wait for may go beyond it. */
+static void disks_are_nearly_full(struct sim *sim)
+{
+    create_ballast(sim, sizeof ballast / sizeof *ballast, 12);
+    for (int32_t i = 0; i < sim->node_count; i++) {
+        space_limit(sim->nodes[i].disk, FINITE_DISK_BYTES * (21 + sim_random(sim, 3)) / 100);
+        sim->nodes[i].disk->total_bytes = FINITE_DISK_BYTES;
+    }
+    run.finite = true;
+
+    (void)lose(choose_node(sim));
+    virtual_host_run(sim->vh, 2 * (uint64_t)QUIET_US);
+    sim_expect_progress(sim);
+
+    sim_expect(sim, has_all_votes, WAIT_US, "a dead node keeps its vote");
+    if (!sim->zones) {
+        (void)lose(choose_node(sim));
+        sim_expect(sim, all_take_records, WAIT_US, "an urgent repair waits although it fits");
+    }
+
+    /* What waits is repaired as soon as there is room. */
+    run.finite = false;
+    for (int32_t i = 0; i < sim->node_count; i++) {
+        sim->nodes[i].disk->limited = false;
+    }
+    expect_repair(sim);
+}
+
+/* The node dies before it has opened its logs. It is mostly down, or restarts at once. */
+static void node_is_in_a_crash_loop(struct sim *sim)
+{
+    uint64_t down_us = sim_chance(sim, 2) ? AFTER_US / 2 : AFTER_US / 100;
+    uint64_t end_us = virtual_host_now_us(sim->vh) + WAIT_US;
+    struct sim_node *node = lose(choose_node(sim));
+
+    sim_disk_hang(node->disk, end_us);
+    while (!is_repaired(sim)) {
+        if (virtual_host_now_us(sim->vh) > end_us) {
+            sim_fail(sim, "the replicas of a node in a crash loop are not replaced");
+        }
+
+        virtual_host_run(sim->vh, down_us);
+        sim_node_boot(node);
+        virtual_host_run(sim->vh, AFTER_US / 8);
+        sim_node_kill(node, false);
+    }
+}
+
+/* The replicas are too small for a relief. */
+static void another_program_fills_a_disk(struct sim *sim)
+{
+    struct sim_node *node = choose_replica(sim, SIM_TOPIC);
+
+    space_limit(node->disk, 0);
+    node->disk->limit_bytes = 0; /* the program also takes what becomes free */
+    sim_expect(sim, is_degraded, WAIT_US, "a full disk takes records");
+    expect_repair(sim);
+    node->disk->limited = false;
+}
+
+/* Both nodes reach all others, so neither is fenced, unless one of them is the controller. */
+static void follower_cannot_reach_its_leader(struct sim *sim)
+{
+    sim_expect(sim, has_controller, WAIT_US, "there is no controller");
+    const struct catalog_partition *p = catalog_find(current_image(sim), SIM_TOPIC)->partitions;
+    const struct sim_node *leader = &sim->nodes[p->leader - 1];
+    uint32_t followers = final_nodes(p) & ~(1u << p->leader | 1u << controller_of(sim)->id);
+    const struct sim_node *follower = &sim->nodes[__builtin_ctz(followers) - 1];
+
+    sim_network_cut(sim, follower, leader, true);
+    sim_expect(sim, is_degraded, WAIT_US, "a follower stays in sync without its leader");
+    expect_repair(sim);
+    sim_network_cut(sim, follower, leader, false);
+}
+
+/* A node returns after a short time, and one response takes longer than the time until a repair. */
+static void link_is_slow(struct sim *sim)
+{
+    create_ballast(sim, 1, 1);
+    struct sim_node *node = choose_replica(sim, ballast[0]);
+
+    run.forbidden = "although its follower copies over a slow link";
+    (void)lose(node);
+    sim_topic_fill(sim, ballast[0], STI_ACKS_QUORUM, 20);
+    sim_network_limit(sim, SLOW_LINK_BYTES_PER_S);
+    revive(node);
+
+    expect_slow_catch_up(sim);
+    sim_network_limit(sim, 0);
+}
+
+/* The leaders take far more records than their followers can copy. */
+static void cluster_is_overloaded(struct sim *sim)
+{
+    enum { TOPICS = sizeof ballast / sizeof *ballast };
+    create_ballast(sim, TOPICS, 1);
+
+    run.forbidden = "under overload";
+    sim_network_limit(sim, SLOW_LINK_BYTES_PER_S);
+    for (int i = 0; i < TOPICS; i++) {
+        sim_topic_fill(sim, ballast[i], STI_ACKS_LEADER, 30);
+    }
+
+    expect_slow_catch_up(sim);
+    sim_network_limit(sim, 0);
 }
 
 static void on_stopped(struct sim_node *node)
@@ -563,7 +832,7 @@ static plot_fn *plot_of(const struct sim *sim)
         node_returns_during_repair,
         operator_intervenes,
         disk_fills_up,
-        two_nodes_die,
+        three_nodes_die,
         zone_is_lost,
         rolling_restart,
         disk_fails,
@@ -571,6 +840,12 @@ static plot_fn *plot_of(const struct sim *sim)
         target_fills_up,
         half_of_the_nodes_are_down,
         random_faults,
+        disks_are_nearly_full,
+        node_is_in_a_crash_loop,
+        another_program_fills_a_disk,
+        follower_cannot_reach_its_leader,
+        link_is_slow,
+        cluster_is_overloaded,
     };
     return plots[(sim->seed - 1) % (sizeof plots / sizeof *plots)];
 }
@@ -578,7 +853,8 @@ static plot_fn *plot_of(const struct sim *sim)
 void sim_repair_init(struct sim *sim)
 {
     plot_fn *plot = plot_of(sim);
-    bool fits_zones = plot == node_returns_during_repair || plot == disk_fails;
+    bool fits_zones =
+        plot == node_returns_during_repair || plot == disk_fails || plot == disks_are_nearly_full;
 
     sim->node_count = SIM_NODES_MAX;
     sim->partition_count = SIM_PARTITIONS_MAX;

@@ -565,6 +565,8 @@ struct sim_keys {
 /* Create any topic with one partition. All nodes must be running. */
 void sim_topic_create(struct sim *sim, const char *name,
                       const struct sti_config_entry *const *config, uint32_t count);
+/* Write batches of 13 KB to such a topic, and wait for each acknowledgement. */
+void sim_topic_fill(struct sim *sim, const char *name, int32_t acks, uint32_t batches);
 void sim_keys_create(struct sim *sim);
 /* Write a value or a tombstone for each key, and wait for the acknowledgement. */
 void sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones);

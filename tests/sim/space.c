@@ -32,6 +32,7 @@ static uint64_t used_bytes(const struct sim_disk *disk)
 void space_limit(struct sim_disk *disk, uint64_t room_bytes)
 {
     disk->limited = true;
+    disk->total_bytes = SPACE_TOTAL_BYTES;
     disk->limit_bytes = used_bytes(disk) + room_bytes;
 }
 
@@ -39,8 +40,8 @@ struct sti_storage_space space_measure(const struct sim_disk *disk)
 {
     uint64_t used = used_bytes(disk), left = disk->limit_bytes - MIN(used, disk->limit_bytes);
     return (struct sti_storage_space){.struct_size = sizeof(struct sti_storage_space),
-                                      .total_bytes = SPACE_TOTAL_BYTES,
-                                      .free_bytes = MIN(left, (uint64_t)SPACE_TOTAL_BYTES)};
+                                      .total_bytes = disk->total_bytes,
+                                      .free_bytes = MIN(left, disk->total_bytes)};
 }
 
 int space_check(const struct sim_disk *disk, uint64_t bytes, struct sti_err *err)
