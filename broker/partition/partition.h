@@ -77,8 +77,8 @@ struct broker_partitions_callbacks {
     void (*schedule_moves)(struct broker *broker, uint64_t delay_us);
     /* The topic names another storage instance, or the log is closed. @locks part->mu held */
     void (*forget_move)(struct broker_partition *part);
-    /* A reopen has failed with data loss in a cluster, so a replica may have to be copied again. */
-    void (*unusable)(struct broker *broker);
+    /* A disk is down, or a replica may have to be copied again after a reopen with data loss. */
+    void (*schedule_recheck)(struct broker *broker);
     /* An open has ended, or the role has changed.
      * @thread strand; after an epoch bump, that of the metadata plugin */
     void (*role_changed)(struct broker_partition *part);
@@ -332,9 +332,6 @@ struct broker_activity {
     int64_t synced_end;
 };
 
-/* The progress of deleting the files of a topic. */
-enum broker_removal { BROKER_REMOVING = 0, BROKER_REMOVED = 1, BROKER_REMOVAL_FAILED = 2 };
-
 /* A topic in the table. broker/topics creates it, and owns the fields from `deleted` on. */
 struct broker_topic {
     struct broker_topic *next; /* the next topic in the shard */
@@ -354,7 +351,6 @@ struct broker_topic {
     struct broker_change *waiting; /* requests that wait for opens or closes. @locks admin_mu */
     uint32_t pending;              /* opens or closes in progress. @locks admin_mu */
     struct sti_err first_failure;  /* the first failed open or close. @locks admin_mu */
-    int removal;                   /* enum broker_removal, once `deleted`. @locks admin_mu */
     bool undone;                   /* in the list of topics/applied_index.c. @locks admin_mu */
     bool noted; /* the note that is being written is up to date. @locks admin_mu */
     struct broker_topic *undone_next;

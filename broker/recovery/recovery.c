@@ -63,6 +63,7 @@ static uint64_t disks_run(void *ctx)
     }
     free(topics);
 
+    broker->partitions->callbacks->schedule_recheck(broker);
     return again ? sti_now_us(broker->host) + DISKS_INTERVAL_US : BROKER_NEVER;
 }
 

@@ -203,6 +203,9 @@ static int fake_open(void *self, const struct sti_storage_open *args,
         sti_err_set(err, rc, "the fake does not open");
     } else if (log == NULL && (args->flags & STI_STORAGE_CREATE) == 0) {
         rc = sti_err_set(err, STI_E_NOT_FOUND, "no such partition");
+    } else if (log != NULL && args->flags == STI_STORAGE_CREATE &&
+               memcmp(log->topic_id, args->id->topic_id, 16) != 0) {
+        rc = sti_err_set(err, STI_E_ALREADY_EXISTS, "the partition exists already");
     } else {
         log = log != NULL ? log : log_make(fs, args->id);
         fs->violations += log->handle != NULL ? 1u : 0u;

@@ -366,21 +366,26 @@ static void test_close_fails(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
 }
 
-/* An open would rename the old folder, and the removal would then leave its records permanently. */
 static void test_successor_waits_for_a_removal_at_the_start(void **state)
 {
     struct fixture *fix = *state;
 
     commit_foreign(fix, "the first topic.", true);
     fix_wait_idle(fix);
-    FAKE_SET(fix->fs, remove_status, STI_E_IO);
-    FAKE_SET(fix->fs, open_status, STI_E_IO);
-    commit_foreign(fix, "the first topic.", false);
-    commit_foreign(fix, "the second topic", true);
-    fix_wait_idle(fix);
     fix_stop(fix);
-    FAKE_SET(fix->fs, open_status, STI_OK);
-    FAKE_SET(fix->fs, remove_status, STI_OK);
+
+    const struct catalog_create second = {.name = "t",
+                                          .id = (const uint8_t *)"the second topic",
+                                          .partitions = 1,
+                                          .replication = 1,
+                                          .replicas = &fix->node.node_id};
+    size_t len = 0;
+    uint8_t *command = catalog_encode_delete((const uint8_t *)"the first topic.", &len);
+    fake_metadata_append(fix->fm, command, len);
+    free(command);
+    command = catalog_encode_create(&second, &len);
+    fake_metadata_append(fix->fm, command, len);
+    free(command);
     FAKE_SET(fix->fs, hold_removes, true);
 
     unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens_begun);
@@ -394,6 +399,36 @@ static void test_successor_waits_for_a_removal_at_the_start(void **state)
     assert_int_equal(early, 0);
 }
 
+static void pause_or_fail(int round)
+{
+    const struct timespec moment = {.tv_nsec = 1000000};
+    assert_true(round < FIX_PATIENCE_S * 1000);
+    nanosleep(&moment, NULL);
+}
+
+static void wait_removed(struct fixture *fix, const char *topic)
+{
+    for (int i = 0; fake_storage_has(fix->fs, topic, 0); i++) {
+        pause_or_fail(i);
+    }
+}
+
+/* Storage would rename the old folder, and its records would then stay permanently. */
+static void test_successor_removes_the_log_that_is_left(void **state)
+{
+    struct fixture *fix = with_topic(state, NULL, NULL);
+
+    fix->conf.partitions.reopen_min_ms = 0; /* no retries */
+    fix_produce(fix, "t", 0, 3);
+    FAKE_SET(fix->fs, remove_status, STI_E_IO);
+    assert_int_equal(fix_delete(fix, "t"), STI_E_IO);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_E_IO);
+
+    FAKE_SET(fix->fs, remove_status, STI_OK);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
+}
+
 static void test_remove_fails(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
@@ -404,33 +439,106 @@ static void test_remove_fails(void **state)
     assert_int_equal(topic_call_run(fix, fix->vt->delete_topic, &t), STI_E_IO);
     assert_string_equal(t.call.err.msg, "the fake does not remove");
 
-    topic_call_init(&t, "t", 1);
-    assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_E_UNAVAILABLE);
-    assert_string_equal(
-        t.call.err.msg,
-        "topic t: the deleted topic of this name is still being removed; try again");
-
+    fix_stop(fix);
     FAKE_SET(fix->fs, remove_status, STI_OK); /* the next start goes on with it */
-    fix_restart(fix);
-    assert_false(fake_storage_has(fix->fs, "t", 0));
-
-    fix_wait_metric(fix, "streamit_topics", 0);
+    fix->conf.partitions.reopen_min_ms = 1;
+    fix_start(fix);
+    wait_removed(fix, "t");
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
 
-    /* ... and so does a node that runs. */
-    fix->conf.partitions.reopen_min_ms = 1;
+    /* ... and so does a node that runs, after any number of failures. */
+    unsigned removes = fake_storage_get(fix->fs, &fix->fs->removes);
     FAKE_SET(fix->fs, remove_status, STI_E_IO);
     assert_int_equal(fix_delete(fix, "t"), STI_E_IO);
-
-    FAKE_SET(fix->fs, remove_status, STI_OK);
-    int status = STI_E_UNAVAILABLE;
-    for (int i = 0; i < 10000 && status == STI_E_UNAVAILABLE; i++) {
-        const struct timespec moment = {.tv_nsec = 1000000};
-        nanosleep(&moment, NULL);
-        status = fix_create(fix, "t", 1, NULL, NULL);
+    for (int i = 0; fake_storage_get(fix->fs, &fix->fs->removes) < removes + 3; i++) {
+        pause_or_fail(i);
     }
 
-    assert_int_equal(status, STI_OK);
+    FAKE_SET(fix->fs, remove_status, STI_OK);
+    wait_removed(fix, "t");
+    assert_int_equal(test_host_logged(fix->th, "topic_orphaned"), 0);
+}
+
+/* ---- a disk that hangs ---------------------------------------------------------------------- */
+
+static bool is_separate(void *self)
+{
+    (void)self;
+    return true;
+}
+
+static void disk_set_down(struct fixture *fix, bool down)
+{
+    const struct broker *broker = fix->self;
+
+    FAKE_SET(fix->fs, space_status, down ? STI_E_TIMED_OUT : STI_OK);
+    for (int i = 0; broker_disk_is_down(broker->limits->disks->disks[0]) != down; i++) {
+        pause_or_fail(i);
+    }
+}
+
+/* Restart with a separate disk, and create "t" with three records on it. */
+static struct fixture *with_separate_disk(void **state)
+{
+    struct fixture *fix = *state;
+
+    fix_stop(fix);
+    fix->fs->vtable.has_separate_disk = is_separate;
+    fix->conf.partitions.reopen_min_ms = 1;
+    fix->conf.limits.disk.check_interval_ms = 1;
+    fix_start(fix);
+
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    fix_produce(fix, "t", 0, 3);
+    return fix;
+}
+
+static void test_files_go_although_the_deletion_is_no_longer_listed(void **state)
+{
+    struct fixture *fix = with_separate_disk(state);
+
+    disk_set_down(fix, true);
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    for (int i = 0; i < CATALOG_DELETED_MAX; i++) {
+        char name[16];
+        snprintf(name, sizeof name, "%015d", i);
+        commit_owned(fix, name, "", 1);
+        commit_deletion(fix, name);
+    }
+    fix_wait_idle(fix);
+    assert_true(fake_storage_has(fix->fs, "t", 0));
+
+    disk_set_down(fix, false);
+    wait_removed(fix, "t");
+}
+
+/* The close hangs first, and the node finds out later that the disk is the cause. */
+static void test_nothing_waits_for_a_close_on_a_hung_disk(void **state)
+{
+    struct fixture *fix = with_separate_disk(state);
+    struct topic_call t;
+
+    FAKE_SET(fix->fs, hold_removes, true);
+    delete_start(fix, &t);
+    fix_wait_metric(fix, "streamit_topics", 0);
+    int refusal = fix_create(fix, "t", 1, NULL, NULL);
+    commit_foreign(fix, "the second topic", true);
+    unsigned early = flag_get(&t.done);
+
+    /* The fake has only this disk, so the new topic shows that it has stopped waiting by going
+     * offline. */
+    disk_set_down(fix, true);
+    flag_wait(&t.done, 1);
+    fix_wait_metric(fix, "streamit_partitions_offline", 1);
+
+    FAKE_SET(fix->fs, hold_removes, false);
+    assert_int_equal(refusal, STI_E_UNAVAILABLE);
+    assert_int_equal(early, 0);
+    assert_int_equal(t.call.status, STI_OK);
+
+    disk_set_down(fix, false);
+    assert_int_equal(test_host_wait_logged(fix->th, "partition_reopened", 1), 1);
+    assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
 }
 
 /* ---- what runs inside done
@@ -537,6 +645,9 @@ int main(void)
         TEST(close_fails),
         TEST(successor_waits_for_a_removal_at_the_start),
         TEST(remove_fails),
+        TEST(successor_removes_the_log_that_is_left),
+        TEST(files_go_although_the_deletion_is_no_longer_listed),
+        TEST(nothing_waits_for_a_close_on_a_hung_disk),
         TEST(no_lock_across_done),
         TEST(stop_with_rows),
         TEST(stop_waits_for_the_last_word),

@@ -4,6 +4,7 @@
 #include <time.h>
 
 #include "broker/compaction/compaction.h"
+#include "broker/topics/admin.h"
 #include "cluster_fixture.h"
 #include "streamit/internal/cluster.pb-c.h"
 #include "streamit/internal/control.pb-c.h"
@@ -304,6 +305,89 @@ static void test_moved_while_down(void **state)
     assert_false(fake_storage_has(fix->fs, "t", 0));
 }
 
+static void wait_removed(struct fixture *fix)
+{
+    const struct timespec moment = {.tv_nsec = 1000000};
+    for (int i = 0; fake_storage_has(fix->fs, "t", 0); i++) {
+        assert_true(i < FIX_PATIENCE_S * 1000);
+        nanosleep(&moment, NULL);
+    }
+}
+
+/* t-0 has five records, and moves away while storage removes nothing. */
+static void move_without_removal(struct fixture *fix)
+{
+    fix_stop(fix);
+    fix->conf.partitions.reopen_min_ms = 1;
+    cl_start(fix);
+    cl_create(fix, "t", cl_self, 1);
+    fix_produce(fix, "t", 0, 5);
+
+    FAKE_SET(fix->fs, remove_status, STI_E_IO);
+    cl_move(fix, cl_second, 1);
+    cl_in_sync(fix, cl_self_second, 2);
+    assert_true(test_host_wait_logged(fix->th, "partition_close_failed", 1) >= 1);
+}
+
+static void test_a_failed_removal_is_repeated(void **state)
+{
+    struct fixture *fix = *state;
+
+    move_without_removal(fix);
+    FAKE_SET(fix->fs, remove_status, STI_OK);
+    wait_removed(fix);
+    assert_int_equal(test_host_logged(fix->th, "replica_kept"), 0);
+}
+
+static void test_a_late_removal_spares_a_replica_that_is_back(void **state)
+{
+    struct fixture *fix = *state;
+
+    move_without_removal(fix);
+    cl_move(fix, cl_second_self, 2);
+    fix_wait_idle(fix);
+
+    FAKE_SET(fix->fs, remove_status, STI_OK);
+    struct broker *broker = fix->self;
+    broker_periodic_task_stop(&broker->topics->orphans.periodic_task);
+    (void)broker_orphans_run(broker);
+    fix_wait_idle(fix);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 5);
+}
+
+static void test_a_replica_that_was_left_goes_with_its_topic(void **state)
+{
+    struct fixture *fix = *state;
+
+    move_without_removal(fix);
+    (void)fix_delete(fix, "t"); /* it fails if it meets a retry of the removal */
+    FAKE_SET(fix->fs, remove_status, STI_OK);
+    wait_removed(fix);
+    assert_int_equal(test_host_logged(fix->th, "topic_orphaned"), 0);
+}
+
+static bool is_separate(void *self)
+{
+    (void)self;
+    return true;
+}
+
+static void test_a_disk_that_was_down_at_the_start_is_searched_later(void **state)
+{
+    struct fixture *fix = *state;
+
+    move_while_down(fix);
+    fix->fs->vtable.has_separate_disk = is_separate;
+    fix->conf.limits.disk.check_interval_ms = 1;
+    FAKE_SET(fix->fs, space_status, STI_E_TIMED_OUT);
+    cl_start(fix);
+    test_host_settle(fix->th, NULL);
+    assert_true(fake_storage_has(fix->fs, "t", 0));
+
+    FAKE_SET(fix->fs, space_status, STI_OK);
+    wait_removed(fix);
+}
+
 /* Metadata that was restored from a backup may be older than the files: they stay. */
 static void test_moved_by_old_metadata(void **state)
 {
@@ -528,6 +612,10 @@ int main(void)
         TEST(missing_files),
         TEST(the_watermark_is_noted),
         TEST(moved_while_down),
+        TEST(a_failed_removal_is_repeated),
+        TEST(a_late_removal_spares_a_replica_that_is_back),
+        TEST(a_replica_that_was_left_goes_with_its_topic),
+        TEST(a_disk_that_was_down_at_the_start_is_searched_later),
         TEST(moved_by_old_metadata),
         TEST(many_missed_deletions_leave_no_files),
         TEST(many_missed_deletions_keep_orphans),

@@ -13,6 +13,7 @@ struct broker_change;
 struct broker_local_topic {
     struct broker_topic topic; /* must be first: the last reference frees it */
     bool waits_for_name;
+    bool waits_for_disk;   /* it is deleted, and closes on a disk that was found to be down */
     int32_t postponed;     /* the committed partitions beyond topic.partition_count */
     struct list_node node; /* in topics->postponed, while `postponed` is not 0 */
 };
@@ -227,8 +228,6 @@ bool broker_was_applied(const struct broker *broker, uint64_t index, const uint8
                         int32_t partition);
 /* Record that files of a topic have yet to be created or deleted. Takes a reference. */
 void broker_applied_index_track(struct broker_topic *topic);
-/* True if a deleted topic of this name still has files on this node. */
-bool broker_is_being_deleted(const struct broker *broker, const char *name);
 /* Periodic task function: write the note if it is needed. */
 uint64_t broker_applied_index_run(void *ctx);
 /* Write the note for the last time, and release the topics. Call this after closing all
@@ -237,21 +236,31 @@ void broker_applied_index_stop(struct broker *broker);
 
 /* ---- orphans.c, apply.c and metrics.c ------------------------------------------------------- */
 
-/* Periodic task function: search for topics that have files but are not in the metadata
- * (orphans.c). */
+/* Periodic task function: search for files that belong to no replica of this node, and remove those
+ * that are known to be obsolete (orphans.c). */
 uint64_t broker_orphans_run(void *ctx);
+/* Let that search remove the files of a partition whose removal has failed.
+ * @locks admin_mu held */
+void broker_orphans_add(const struct broker_topic *topic, const struct broker_partition *part);
+/* True if this process has failed to remove this log. @locks admin_mu held */
+bool broker_orphans_has(const struct broker *broker, const struct sti_partition_id *id);
+void broker_orphans_fini(struct broker *broker);
 /* Remove the files of deleted topics, if the node has missed more deletions than the metadata
  * lists. Call it after broker_watermarks_load, before any partition opens. It blocks.
  * @locks none */
 void broker_orphans_remove_deleted(struct broker *broker);
-/* Periodic task function: replace unusable replicas, and retry failed removals of files. A new
- * failure schedules the next run. */
+/* Periodic task function: replace unusable replicas, and act on disks that went down or have
+ * returned. It repeats while a separate disk is down. */
 uint64_t broker_recheck_run(void *ctx);
 
-/* Remove the local files of a partition that has moved to other nodes, if they are older than the
- * move. Any thread.
+/* True if a new topic of this name would have to wait, because a deleted one is still closing.
+ * @locks admin_mu held */
+bool broker_is_being_deleted(const struct broker *broker, const char *name);
+/* Start to remove the local files of a partition that has moved to other nodes, if they are older
+ * than the move. Any thread.
+ * @return false if the files are kept
  * @locks none */
-void broker_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id);
+bool broker_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id);
 
 void broker_topic_metrics_init(struct broker_topic_series *series);
 void broker_topic_metrics_fini(struct broker_topic_series *series);

@@ -89,11 +89,11 @@ void broker_applied_index_track(struct broker_topic *topic)
 }
 
 /* True if a partition's files have yet to be created. With `partition` -1: true if the files of a
- * deleted topic have yet to be removed. */
+ * deleted topic are being removed. What a failure leaves is found by orphans.c. */
 static bool is_unfinished(const struct broker_topic *topic, int32_t partition)
 {
     if (partition < 0) {
-        return topic->deleted && topic->removal != BROKER_REMOVED;
+        return topic->deleted && topic->pending > 0;
     }
     if (partition >= topic->partition_count) {
         return true; /* it is postponed */
@@ -107,16 +107,6 @@ static bool is_unfinished(const struct broker_topic *topic, int32_t partition)
 static int32_t committed_count(struct broker_topic *topic)
 {
     return topic->deleted ? 0 : topic->partition_count + broker_local_of(topic)->postponed;
-}
-
-bool broker_is_being_deleted(const struct broker *broker, const char *name)
-{
-    STI_ASSERT_LOCKED(&broker->admin_mu);
-    const struct broker_topic *topic = broker->topics->undone;
-    while (topic != NULL && (!is_unfinished(topic, -1) || strcmp(topic->name, name) != 0)) {
-        topic = topic->undone_next;
-    }
-    return topic != NULL;
 }
 
 /* Encode the current note. The caller frees it. Returns NULL if out of memory.

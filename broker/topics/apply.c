@@ -8,6 +8,8 @@
  *
  * Storage knows a partition by its topic's name. So a new topic waits while a deleted one of the
  * same name is still closing: its partitions exist and count as pending, but are not opened yet.
+ * Nothing waits for a close on a disk that is down, because that may never end. Files that a close
+ * fails to remove are left to orphans.c.
  *
  * A node that catches up applies commands much faster than it removes files. So the new partitions
  * of an owner are postponed while it has more than removals_max() that are being removed. They
@@ -27,6 +29,7 @@
 #include "broker/topics/admin.h"
 #include "broker/topics/validators.h"
 #include "broker/users/users.h"
+#include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 
@@ -126,12 +129,34 @@ static int64_t removals_max(const struct broker *broker)
     return partitions < BACKLOG_MAX ? partitions : BACKLOG_MAX;
 }
 
+/* True if a topic is deleted, and the close of its partitions can be expected to end. */
+static bool is_closing(struct broker_topic *topic)
+{
+    return topic->deleted && topic->pending > 0 && !broker_local_of(topic)->waits_for_disk;
+}
+
+/* True if the partition is on a separate disk that is down. `part` may be NULL. */
+static bool disk_is_down(const struct broker_partition *part)
+{
+    return part != NULL && broker_disk_check_usable(broker_partition_disk(part), NULL) != STI_OK;
+}
+
+static bool has_disk_down(const struct broker_topic *topic)
+{
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        if (disk_is_down(topic->partitions[i])) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* True if too many partitions of an owner are being removed. */
 static bool has_backlog(const struct broker *broker, uint64_t owner)
 {
     int64_t count = 0;
-    for (const struct broker_topic *t = broker->topics->undone; t != NULL; t = t->undone_next) {
-        count += t->deleted && t->pending > 0 && t->client_key == owner ? t->partition_count : 0;
+    for (struct broker_topic *t = broker->topics->undone; t != NULL; t = t->undone_next) {
+        count += is_closing(t) && t->client_key == owner ? t->partition_count : 0;
     }
     return count > removals_max(broker);
 }
@@ -199,15 +224,20 @@ static void partition_prepare_close(struct broker_topic *topic, struct broker_pa
     }
 }
 
-/* True if partitions of a deleted topic of this name are still closing. Unlike with
- * broker_is_being_deleted, a removal that has failed does not count.
+/* True if partitions of a deleted topic of this name are still closing.
  * @param old  the first topic to look at, in the list `undone` */
-static bool name_is_closing(const struct broker_topic *old, const char *name)
+static bool name_is_closing(struct broker_topic *old, const char *name)
 {
-    while (old != NULL && !(old->deleted && old->pending > 0 && strcmp(old->name, name) == 0)) {
+    while (old != NULL && !(is_closing(old) && strcmp(old->name, name) == 0)) {
         old = old->undone_next;
     }
     return old != NULL;
+}
+
+bool broker_is_being_deleted(const struct broker *broker, const char *name)
+{
+    STI_ASSERT_LOCKED(&broker->admin_mu);
+    return name_is_closing(broker->topics->undone, name);
 }
 
 /* Open the partitions of the topic of this name, if it has waited and need not wait any longer. */
@@ -215,7 +245,7 @@ static void topic_release(struct broker *broker, const char *name)
 {
     struct broker_topic *topic = broker_topic_get(broker, name);
     if (topic != NULL && broker_local_of(topic)->waits_for_name &&
-        !name_is_closing(broker->topics->undone, name)) {
+        !broker_is_being_deleted(broker, name)) {
         broker_local_of(topic)->waits_for_name = false;
         for (int32_t i = 0; i < topic->partition_count; i++) {
             if (topic->partitions[i] != NULL &&
@@ -328,6 +358,10 @@ static void partition_left(struct broker_topic *topic, struct broker_partition *
 static bool files_are_outdated(const struct broker *broker, const struct sti_partition_id *id,
                                const struct catalog_partition *state)
 {
+    if (broker_orphans_has(broker, id)) {
+        return true;
+    }
+
     struct broker_watermarks_entry checkpoint;
     if (broker_watermarks_find(broker, id->topic_id, id->partition, &checkpoint)) {
         return checkpoint.partition_epoch < state->epoch;
@@ -338,7 +372,7 @@ static bool files_are_outdated(const struct broker *broker, const struct sti_par
     return (state->dropped_nodes & catalog_node_bit(broker->host->node->node_id)) != 0;
 }
 
-void broker_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id)
+bool broker_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id)
 {
     struct topic_config values;
     int32_t i = id->partition;
@@ -370,6 +404,9 @@ void broker_purge_moved_replica(struct broker *broker, const struct sti_partitio
                         "than the metadata: remove them if they are not needed",
                 STI_F_STR("topic", id->topic), STI_F_INT("partition", i));
     }
+
+    /* If the partition is busy or has changed, the next search decides. */
+    return older || !moved;
 }
 
 /* True if the local log is missing or beyond repair, and may be copied again from the leader. */
@@ -439,7 +476,7 @@ static void validator_note(struct broker *broker, const struct catalog_topic *to
 
 /* @param undone  the tail of topics->undone that contains all deleted topics */
 static void topic_add_local(struct broker *broker, const struct catalog_topic *from,
-                            const struct broker_topic *undone, bool urgent)
+                            struct broker_topic *undone, bool urgent)
 {
     struct broker_topic *topic = topic_new(broker, from);
 
@@ -509,12 +546,13 @@ static void topic_drop(struct broker *broker, const struct catalog_topic *from)
 
     if (topic->pending > 0) {
         broker_applied_index_track(topic);
-    } else { /* this node has no files of the topic */
-        topic->removal = BROKER_REMOVED;
+    } else if (topic->undone) { /* the next note releases it */
+        broker_applied_index_schedule(broker);
+    }
+
+    broker_local_of(topic)->waits_for_disk = has_disk_down(topic);
+    if (!is_closing(topic)) {
         broker_deletion_purged(broker, topic->id);
-        if (topic->undone) { /* the next note releases it */
-            broker_applied_index_schedule(broker);
-        }
     }
 
     broker_topic_unref(topic); /* the reference from broker_topic_get */
@@ -578,8 +616,7 @@ static void image_install(struct broker *broker, struct catalog_image *image)
 
 /* ---- deletions that were not finished ------------------------------------------------------- */
 
-/* Remove the files of the first `count` partitions of a deleted topic again, after a restart or a
- * failed attempt. */
+/* Remove the files of the first `count` partitions of a deleted topic, after a restart. */
 static void purge_retry(struct broker *broker, const struct catalog_topic *from, int32_t count)
 {
     struct broker_topic *topic = topic_new(broker, from);
@@ -646,29 +683,73 @@ static void replace_unusable(struct broker *broker)
     }
 }
 
+/* Release all that waits for a deleted topic on a disk that is down. Its close may have begun
+ * before the disk was known to hang.
+ * @param released  receives these topics, each with a reference */
+static void release_waiting(struct broker *broker, struct buffer *released)
+{
+    STI_ASSERT_LOCKED(&broker->admin_mu);
+
+    for (struct broker_topic *old = broker->topics->undone; old != NULL; old = old->undone_next) {
+        if (!is_closing(old) || !has_disk_down(old)) {
+            continue;
+        }
+
+        broker_local_of(old)->waits_for_disk = true;
+        topic_release(broker, old->name);
+        owner_resume(broker, old->client_key);
+
+        buffer_put(released, (void *)&old, sizeof(struct broker_topic *));
+        if (!released->failed) {
+            atomic_fetch_add_explicit(&old->refs, 1, memory_order_relaxed);
+        }
+    }
+}
+
+static uint32_t count_disks_down(const struct broker *broker)
+{
+    const struct broker_disks *disks = broker->limits->disks;
+    uint32_t count = 0;
+
+    for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
+        count += broker_disk_check_usable(disks->disks[i], NULL) != STI_OK;
+    }
+    return count;
+}
+
 uint64_t broker_recheck_run(void *ctx)
 {
     struct broker *broker = ctx;
+    struct buffer released = {0};
+    uint32_t disks_down = count_disks_down(broker);
 
     pthread_mutex_lock(&broker->admin_mu);
     if (broker->clustered) {
         replace_unusable(broker);
     }
-
-    const struct catalog_page *deleted = broker->catalog->image->deleted;
-    for (struct broker_topic *topic = broker->topics->undone; topic != NULL;
-         topic = topic->undone_next) {
-        for (uint32_t i = 0;
-             topic->removal == BROKER_REMOVAL_FAILED && deleted != NULL && i < deleted->count;
-             i++) {
-            const struct catalog_topic *from = deleted->slots[i].topic;
-            if (memcmp(from->id, topic->id, sizeof topic->id) == 0) {
-                topic->removal = BROKER_REMOVED; /* purge_retry tracks the files in a new topic */
-                purge_retry(broker, from, MIN(from->partition_count, topic->partition_count));
-            }
-        }
+    if (disks_down > 0) {
+        release_waiting(broker, &released);
     }
     pthread_mutex_unlock(&broker->admin_mu);
+
+    /* Their deletions are complete for the clients. */
+    const struct sti_err success = {.code = STI_OK};
+    struct broker_topic **topics = (void *)released.data;
+    for (size_t i = 0; i < released.len / sizeof(struct broker_topic *); i++) {
+        broker_change_settled(topics[i], NULL, /* gone */ true, &success);
+        broker_topic_unref(topics[i]);
+    }
+    free(released.data);
+
+    /* A disk that has returned may have files that could not be removed. */
+    if (disks_down < broker->topics->disks_down) {
+        broker_orphans_start(broker);
+    }
+    broker->topics->disks_down = disks_down;
+
+    if (disks_down > 0) {
+        broker_topics_schedule_recheck(broker);
+    }
     return BROKER_NEVER;
 }
 
@@ -767,20 +848,6 @@ void broker_topics_schedule_recheck(struct broker *broker)
     }
 }
 
-/* Record whether a deleted topic's files were removed, and schedule a retry if not.
- * @locks admin_mu held */
-static void topic_removed(struct broker_topic *topic)
-{
-    STI_ASSERT_LOCKED(&topic->broker->admin_mu);
-    struct broker *broker = topic->broker;
-    bool failed = topic->first_failure.code != STI_OK;
-
-    topic->removal = failed ? BROKER_REMOVAL_FAILED : BROKER_REMOVED;
-    if (failed) {
-        broker_topics_schedule_recheck(broker);
-    }
-}
-
 void broker_topic_settled(struct broker_topic *topic, struct broker_partition *part, bool closed,
                           int status, const struct sti_err *err)
 {
@@ -790,6 +857,11 @@ void broker_topic_settled(struct broker_topic *topic, struct broker_partition *p
     atomic_store(&broker->topics->progress_us, sti_now_us(broker->host));
 
     pthread_mutex_lock(&broker->admin_mu);
+    bool removes = closed && (topic->deleted || broker_partition_is_leaving(part));
+    if (removes && status != STI_OK) {
+        broker_orphans_add(topic, part);
+    }
+
     bool left = closed && broker_partition_is_leaving(part) && !topic->deleted;
     if (left) {
         partition_left(topic, part);
@@ -797,8 +869,12 @@ void broker_topic_settled(struct broker_topic *topic, struct broker_partition *p
         broker_topics_schedule_recheck(broker);
     }
 
-    /* For a deleted topic only failed closes count; for any other topic only failed opens. */
-    if (status != STI_OK && closed == topic->deleted && topic->first_failure.code == STI_OK) {
+    /* For a deleted topic only failed closes count; for any other topic only failed opens. A disk
+     * that is down fails neither a deletion, nor a creation that other replicas can serve. */
+    bool is_excused =
+        disk_is_down(part) && (topic->deleted || broker_partition_snapshot(part).replica_count > 1);
+    bool counts = status != STI_OK && closed == topic->deleted && !is_excused;
+    if (counts && topic->first_failure.code == STI_OK) {
         topic->first_failure = *err;
         topic->first_failure.code = status;
     }
@@ -809,12 +885,11 @@ void broker_topic_settled(struct broker_topic *topic, struct broker_partition *p
     struct sti_err failure = topic->first_failure;
 
     if (last && gone) {
-        topic_removed(topic);
         topic_release(broker, topic->name);
         owner_resume(broker, topic->client_key);
     }
 
-    bool note = last && topic->undone && failure.code == STI_OK;
+    bool note = last && topic->undone && (gone || failure.code == STI_OK);
     if (note) {
         broker_applied_index_schedule(broker);
     }
@@ -853,8 +928,7 @@ void broker_topics_open_all(struct broker *broker)
     broker_open_queue_pause(broker);
     purge_missed(broker, image->deleted); /* first, so that a new topic of the same name waits */
 
-    const struct broker_topic *purged =
-        broker->topics->undone; /* the others go in front of these */
+    struct broker_topic *purged = broker->topics->undone; /* the others go in front of these */
     while ((topic = catalog_next(image, &at)) != NULL) {
         topic_add_local(broker, topic, purged, false);
     }

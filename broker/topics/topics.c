@@ -27,6 +27,7 @@ void broker_topics_fini(struct broker *broker)
     broker_periodic_task_fini(&broker->topics->note_task);
     broker_periodic_task_fini(&broker->topics->validators_task);
     broker_topic_metrics_fini(&broker->topics->series);
+    broker_orphans_fini(broker);
     broker_owners_fini(broker);
     pthread_mutex_destroy(&broker->topics->wanted_mu);
 }

@@ -101,14 +101,18 @@ struct broker_topics {
     bool note_needed;
     struct broker_periodic_task note_task;
     struct broker_periodic_task validators_task; /* reports missing validators: validators.c */
-    struct broker_periodic_task
-        recheck; /* retries the removal of files, and replaces unusable replicas */
+    struct broker_periodic_task recheck;         /* see broker_recheck_run */
+    uint32_t disks_down;                         /* separate disks, at its last run */
     struct broker_periodic_task
         declared_task; /* creates declared topics in a cluster: declared.c */
     size_t declared;   /* the number of declarations that are finished */
     struct {
         struct broker_periodic_task periodic_task;
         bool reported; /* orphans were logged; only the periodic task writes this, under admin_mu */
+        bool missed_deletions; /* more than the metadata lists; constant once `booted` */
+        uint64_t delay_ms;     /* before the last retry, or 0; only the periodic task uses this */
+        void *left;            /* a tree of the logs whose removal has failed. @locks admin_mu */
+        bool left_changed;     /* since the last search began. @locks admin_mu */
     } orphans;
 };
 
@@ -120,7 +124,7 @@ void broker_topics_fini(struct broker *broker);
 /* Callback of struct broker_partitions_callbacks: a partition has finished opening or closing. */
 void broker_topic_settled(struct broker_topic *topic, struct broker_partition *part, bool closed,
                           int status, const struct sti_err *err);
-/* Schedule a search for replicas that must be copied again, and for files that were not removed. */
+/* Schedule a search for replicas that must be copied again, and for disks that went down. */
 void broker_topics_schedule_recheck(struct broker *broker);
 /* Read the note that says which commands this node has carried out on its files.
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
@@ -128,7 +132,7 @@ int broker_applied_index_load(struct broker *broker, struct sti_err *err);
 /* Start opening the local partitions of all topics, and finish interrupted deletions. From now on,
  * committed commands take effect at once. */
 void broker_topics_open_all(struct broker *broker);
-/* Start the search for topics that have files but are not in the metadata (orphans.c). */
+/* Start the search for files that belong to no replica of this node (orphans.c). Any thread. */
 void broker_orphans_start(struct broker *broker);
 /* Stop the periodic tasks of this folder, and complete the requests that wait for a partition to
  * open. */

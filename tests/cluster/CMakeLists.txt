@@ -17,6 +17,7 @@ streamit_scripts(cluster known maintenance repair LABELS integration cluster ful
 streamit_scripts(groups lost members coordinator LABELS integration cluster groups)
 streamit_test(cluster_disks LABELS integration cluster COMMAND test_disks.py
   Disks.test_an_idle_disk_fails
+  Disks.test_a_topic_is_created_again_while_its_disk_is_down
   Disks.test_a_disk_hangs_under_more_partitions_than_threads
   Disks.test_a_node_starts_without_its_disk
   Disks.test_a_leader_cannot_read_its_log

@@ -106,6 +106,26 @@ class Disks(ClusterCase):
         rule.clear()
         self.brokers.wait_in_sync("quiet")
 
+    def test_a_topic_is_created_again_while_its_disk_is_down(self):
+        self.begin()
+        rule = self.layer.rule("open", "read", "write", "sync", error=errno.EIO)
+        self.wait_given_up("quiet")
+
+        self.cli(self.victim, "delete-topic", "quiet")
+        self.cli(self.victim, "create-topic", "quiet", "--partitions=2", "--replication=3", "--config=storage=disk2")
+        self.wait_given_up("quiet")
+        self.cli(self.brokers[1], "produce", "quiet", data=b"x\n")
+
+        # Two old folders are in the way of the new topic, and the third one is not.
+        rule.clear()
+        self.brokers.wait_in_sync("quiet")
+        harness.until(
+            "only the new topic has folders",
+            lambda: sorted(name for name in os.listdir(self.disk) if name.startswith("quiet"))
+            == ["quiet-0", "quiet-1"],
+        )
+        self.assertEqual(self.count("quiet"), 1)
+
     def test_the_folders_of_a_running_node_are_deleted(self):
         def delete(folder):
             """The node may create a file meanwhile."""

@@ -5,8 +5,9 @@
  * The node keeps running. A corrupted log can still be read outside the corrupted range.
  *
  * open.create means that the log may not exist yet (topics/applied_index.c). It is then created,
- * and files of an earlier topic with the same name are set aside. Without that flag, a missing log
- * on durable storage makes the partition offline with DATA_LOSS. Volatile storage starts empty.
+ * and files of an earlier topic with the same name are set aside, or removed if that topic is known
+ * to be deleted. Without that flag, a missing log on durable storage makes the partition offline
+ * with DATA_LOSS. Volatile storage starts empty.
  *
  * The leader epoch is raised before the partition goes online in two cases: a reopened log has lost
  * records, or the log is newer than the metadata.
@@ -262,13 +263,14 @@ static struct broker_log *log_new(struct broker_partition *part, bool is_copy)
     return log;
 }
 
-/* Open or create a log in log->storage. A corrupted log is open although the result is an error. */
-static int log_open(struct broker_log *log, struct sti_storage_open *args, bool create,
+/* Open or create a log in log->storage. A corrupted log is open although the result is an error.
+ * @param flags  as in struct sti_storage_open */
+static int log_open(struct broker_log *log, struct sti_storage_open *args, uint32_t flags,
                     struct sti_storage_state *state, struct sti_err *err)
 {
     struct sti_storage_partition *store = NULL;
 
-    args->flags = create ? STI_STORAGE_CREATE | STI_STORAGE_SET_ASIDE : 0;
+    args->flags = flags;
     log->vt = sti_storage_of(&log->storage);
     sti_err_clear(err);
 
@@ -280,6 +282,56 @@ static int log_open(struct broker_log *log, struct sti_storage_open *args, bool 
     pthread_mutex_lock(&log->part->mu);
     log->store = store;
     pthread_mutex_unlock(&log->part->mu);
+    return rc;
+}
+
+/* Return the next deleted topic that had the name and the index of a partition, or NULL. Start with
+ * *at = 0. */
+static const struct catalog_topic *next_predecessor(const struct catalog_image *image,
+                                                    const struct broker_partition *part,
+                                                    uint32_t *at)
+{
+    while (image->deleted != NULL && *at < image->deleted->count) {
+        const struct catalog_topic *old = image->deleted->slots[(*at)++].topic;
+        bool is_other = memcmp(old->id, part->topic_id, sizeof part->topic_id) != 0;
+        if (is_other && part->index < old->partition_count && strcmp(old->name, part->topic) == 0) {
+            return old;
+        }
+    }
+    return NULL;
+}
+
+/* Create a log. A deleted topic may have left one under its name, for example while the disk was
+ * down. Storage would set that aside, and keep its records for ever. So it is removed first. */
+static int log_create(struct broker_log *log, struct sti_storage_open *args,
+                      struct sti_storage_state *state, struct sti_err *err)
+{
+    const struct catalog_image *image = catalog_get(log->part->broker->catalog);
+    struct sti_partition_id id = broker_partition_id(log->part);
+    uint32_t at = 0;
+    int rc;
+
+    const struct catalog_topic *old = next_predecessor(image, log->part, &at);
+    if (old != NULL) {
+        rc = log_open(log, args, STI_STORAGE_CREATE, state, err);
+        if (rc != STI_E_ALREADY_EXISTS) {
+            goto release_image;
+        }
+    }
+
+    /* Storage removes a log only if it has this topic ID. */
+    for (; old != NULL; old = next_predecessor(image, log->part, &at)) {
+        memcpy(id.topic_id, old->id, sizeof id.topic_id);
+        rc = log->vt->remove(log->storage.self, &id, err);
+        if (rc != STI_OK) {
+            goto release_image;
+        }
+    }
+
+    rc = log_open(log, args, STI_STORAGE_CREATE | STI_STORAGE_SET_ASIDE, state, err);
+
+release_image:
+    catalog_unref(image);
     return rc;
 }
 
@@ -319,7 +371,7 @@ int broker_log_create_copy(struct broker_partition *part, const struct sti_bindi
     log->storage = *storage;
     log->disk = broker_disk_find(part->broker, storage->name);
 
-    int rc = log_open(log, &args, /* create */ true, &state, err);
+    int rc = log_create(log, &args, &state, err);
     if (log->store == NULL) {
         free(log);
         *out = NULL;
@@ -419,7 +471,7 @@ static int open_storage(struct broker_partition *part, struct broker_log *log,
     if (part->open.create) {
         rc = take_disk_space(part, err);
         if (rc == STI_OK) {
-            rc = log_open(log, &args, /* create */ true, state, err);
+            rc = log_create(log, &args, state, err);
             if (rc != STI_E_ALREADY_EXISTS) {
                 return rc;
             }
@@ -429,7 +481,7 @@ static int open_storage(struct broker_partition *part, struct broker_log *log,
     /* Even with open.create, the log may exist from before a restart. It then needs no space. */
     int refusal = rc;
     struct sti_err reason = *err;
-    rc = log_open(log, &args, /* create */ false, state, err);
+    rc = log_open(log, &args, /* flags */ 0, state, err);
     if (rc != STI_E_NOT_FOUND) {
         return rc;
     }
@@ -441,7 +493,7 @@ static int open_storage(struct broker_partition *part, struct broker_log *log,
 
     /* Such storage is empty after every restart. Elsewhere, a new log would hide the loss. */
     if (!broker_is_durable(&log->storage)) {
-        return log_open(log, &args, /* create */ true, state, err);
+        return log_create(log, &args, state, err);
     }
 
     part->health.missing = true;
@@ -742,7 +794,7 @@ static void reopen_end(struct broker_reopen *attempt, int rc, const struct sti_e
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("end", broker_log_end(part)));
     } else if (rc == STI_E_DATA_LOSS && broker->clustered) {
-        broker->partitions->callbacks->unusable(broker); /* the log may be missing */
+        broker->partitions->callbacks->schedule_recheck(broker); /* the log may be missing */
     }
 
     broker_reopen_free(attempt);
