@@ -94,6 +94,18 @@ static void partition_done(struct broker_batch *batch, int status, const struct 
         STI_CONTAINER_OF(batch, struct broker_produce_partition, batch)->produce;
     struct broker_metrics *m = &p->broker->metrics;
     struct sti_produce_row *out = batch->data;
+    struct sti_err handover;
+
+    /* DISK_FULL is final for clients and for nodes that forward. But the next leader may have room.
+     * If it has none either, the handovers soon end (replica_failure.c). */
+    if (status == STI_E_DISK_FULL && batch->part != NULL &&
+        broker_replica_is_handing_over(batch->part)) {
+        status = sti_err_set(&handover, STI_E_UNAVAILABLE,
+                             "%.120s-%d is on a full disk, and another node takes over",
+                             batch->part->topic, batch->part->index);
+        err = &handover;
+        out->bytes_needed = 0;
+    }
 
     out->status = status;
     if (status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY) {

@@ -123,7 +123,7 @@ static void test_a_full_disk(void **state)
     produce_add(&p, "t", 0, 1, 10, 0);
     produce_send(fix, &p);
     produce_wait(&p);
-    assert_int_equal(p.rows[0].status, STI_E_DISK_FULL);
+    assert_int_equal(p.rows[0].status, STI_E_UNAVAILABLE); /* the producer retries */
 
     produce_fini(&p);
     expect_other(fix);

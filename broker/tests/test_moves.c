@@ -476,11 +476,83 @@ static void test_nothing_is_raised(void **state)
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
 }
 
+static int produce_status(struct fixture *fix)
+{
+    struct produce_call p;
+
+    start(fix, &p);
+    produce_wait(&p);
+    int status = p.rows[0].status;
+    produce_fini(&p);
+    return status;
+}
+
+static void test_a_full_disk_is_final_without_a_successor(void **state)
+{
+    struct fixture *fix = *state;
+
+    cl_create(fix, "t", cl_self, 1);
+    cl_move(fix, cl_self_second, 2); /* node 2 is not in sync */
+    fix_settle(fix, "t", 0);
+
+    FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
+    assert_int_equal(produce_status(fix), STI_E_DISK_FULL);
+}
+
+/* If all disks are full, leadership comes back. */
+static void test_a_full_disk_is_final_after_a_handover(void **state)
+{
+    struct fixture *fix = *state;
+
+    cl_create(fix, "t", cl_self, 1);
+    cl_move(fix, cl_self_second, 2);
+    cl_in_sync(fix, cl_self_second, 2);
+    fix_settle(fix, "t", 0);
+
+    /* Every batch may be retried for as long as the handover takes. */
+    FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
+    FAKE_SET(fix->fm, hold, true);
+    int first = produce_status(fix);
+    int second = produce_status(fix);
+    FAKE_SET(fix->fm, hold, false);
+    (void)fake_metadata_release(fix->fm);
+    assert_int_equal(first, STI_E_UNAVAILABLE);
+    assert_int_equal(second, STI_E_UNAVAILABLE);
+
+    cl_wait_leader(fix, SECOND);
+    cl_in_sync(fix, cl_self_second, 2);
+    cl_elect(fix, SELF);
+    fix_settle(fix, "t", 0);
+    assert_int_equal(produce_status(fix), STI_E_DISK_FULL);
+}
+
+/* The report names a partition epoch, so any other change makes the cluster refuse it. */
+static void test_the_report_of_a_full_disk_survives_a_change_of_the_isr(void **state)
+{
+    static const int32_t all[] = {SELF, SECOND, THIRD};
+    struct fixture *fix = *state;
+
+    cl_create(fix, "t", cl_self, 1);
+    cl_move(fix, all, 3);
+    cl_in_sync(fix, all, 3);
+    fix_settle(fix, "t", 0);
+
+    FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
+    FAKE_SET(fix->fm, hold, true);
+    int status = produce_status(fix);
+    fix_settle(fix, "t", 0); /* the report is proposed on the strand */
+    cl_in_sync(fix, cl_self_second, 2);
+
+    FAKE_SET(fix->fm, hold, false);
+    (void)fake_metadata_release(fix->fm);
+    assert_int_equal(status, STI_E_UNAVAILABLE);
+    cl_wait_leader(fix, SECOND);
+}
+
 /* Its log is intact, so it can lead again if its successor loses its disk. */
 static void test_a_leader_with_a_full_disk_stays_eligible(void **state)
 {
     struct fixture *fix = *state;
-    struct produce_call p;
     uint8_t id[16];
 
     cl_create(fix, "t", cl_self, 1);
@@ -490,8 +562,7 @@ static void test_a_leader_with_a_full_disk_stays_eligible(void **state)
 
     fix_settle(fix, "t", 0);
     FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
-    start(fix, &p);
-    produce_fini(&p);
+    assert_int_equal(produce_status(fix), STI_E_UNAVAILABLE);
     cl_wait_leader(fix, SECOND);
 
     struct catalog_partition now = cl_agreed(fix, id);
@@ -621,6 +692,9 @@ int main(void)
         TEST(many_missed_deletions_keep_orphans),
         TEST(nothing_is_raised),
         TEST(a_leader_with_a_full_disk_stays_eligible),
+        TEST(a_full_disk_is_final_without_a_successor),
+        TEST(a_full_disk_is_final_after_a_handover),
+        TEST(the_report_of_a_full_disk_survives_a_change_of_the_isr),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -173,6 +173,9 @@ void broker_open_queue_finish(struct broker_partition *part, bool failed, uint64
 
 /* Report to the cluster that the disk is full, if this node is the leader. @locks none */
 void broker_replica_report_disk_full(struct broker_partition *part);
+/* True if another replica leads, or is about to because this one has reported a failure.
+ * @locks takes part->mu */
+bool broker_replica_is_handing_over(struct broker_partition *part);
 /* Take a replica offline after an I/O error of a read, if another one is in sync.
  * @return true if another replica takes over @locks none */
 bool broker_replica_report_read_error(struct broker_partition *part);

@@ -89,7 +89,10 @@ static void report_done(struct broker *broker, struct list *reports, int status,
             part->records_lost = false;
         }
     } else if (newer && !report->of_disk) {
-        broker_failure_report(part); /* check again with the new role */
+        /* Check again with the new role. Only a full disk is reported as behind here, and its
+         * next report would come only after the pause. */
+        part->health.disk_full |= report->state == CATALOG_BEHIND;
+        broker_failure_report(part);
     }
     pthread_mutex_unlock(&part->mu);
 
@@ -248,6 +251,19 @@ void broker_replica_report_disk_full(struct broker_partition *part)
         broker_failure_report(part);
     }
     pthread_mutex_unlock(&part->mu);
+}
+
+bool broker_replica_is_handing_over(struct broker_partition *part)
+{
+    struct broker *broker = part->broker;
+    bool has_quorum = !broker_is_cut_off(broker, sti_now_us(broker->host));
+
+    pthread_mutex_lock(&part->mu);
+    bool is_reported =
+        part->health.report_posted || part->health.reported_epoch == part->role->partition_epoch;
+    bool hands_over = !part->leads || (is_reported && has_quorum && part->role->isr_count > 1);
+    pthread_mutex_unlock(&part->mu);
+    return hands_over;
 }
 
 bool broker_replica_report_read_error(struct broker_partition *part)
