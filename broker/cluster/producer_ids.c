@@ -17,7 +17,7 @@
  * a full disk, and clients that request very many IDs must not exhaust it.
  *
  * If a block cannot be committed, the waiting calls fail, and the next call retries. A command with
- * an unknown outcome wastes at most one block.
+ * an unknown outcome wastes at most one block. No call waits while the node has no controller.
  */
 #include <stdlib.h>
 #include <sys/param.h>
@@ -88,6 +88,13 @@ static void respond_to_all(struct broker *broker, struct sti_init_producer *call
     }
 }
 
+static void fail_without_quorum(struct sti_init_producer *call)
+{
+    call->status = sti_err_set(&call->err, STI_E_UNAVAILABLE,
+                               "this node has no producer IDs left, and gets new ones only from a "
+                               "quorum of voters, which it cannot reach; try again");
+}
+
 /* End the request for a block: complete the waiting calls with IDs, or with the error. Returns true
  * if the caller must request another block. */
 static bool block_request_end(struct broker_producer_ids *ids, int status,
@@ -115,7 +122,9 @@ static bool block_request_end(struct broker_producer_ids *ids, int status,
         call->producer_id = id;
 
         call->status = status;
-        if (status != STI_OK) {
+        if (status == STI_E_NOT_CONTROLLER || status == STI_E_TIMED_OUT) {
+            fail_without_quorum(call); /* for the client, nothing was done */
+        } else if (status != STI_OK) {
             call->err = *err;
         }
     }
@@ -227,7 +236,10 @@ int broker_init_producer(void *self, struct sti_init_producer *call, struct sti_
 
     /* Once the lock is released, another thread may complete a waiting call at any time. */
     bool waits = call->producer_id == -1;
-    if (waits) {
+    if (waits && broker_is_cut_off(broker, sti_now_us(broker->host))) {
+        fail_without_quorum(call);
+        waits = false;
+    } else if (waits) {
         state_of(call)->next = ids->waiting;
         ids->waiting = call;
     }

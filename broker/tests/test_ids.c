@@ -1,8 +1,9 @@
 /* test_ids.c -- producer IDs: none is allocated twice, and few calls wait for a block. */
 #include <stdlib.h>
+#include <string.h>
 
 #include "broker/partition/producers/producers.h"
-#include "fixture.h"
+#include "cluster_fixture.h"
 #include "kernel/services/executor.h"
 
 struct id_call {
@@ -227,12 +228,49 @@ static void test_layout(void **state)
     assert_int_equal(producer_id_make(key, tags[1], 5), INT64_C(0x78361763a767f9ea));
 }
 
+static void test_no_call_waits_without_a_quorum(void **state)
+{
+    struct fixture *fix = fix_new();
+    struct id_call c;
+    (void)state;
+
+    cl_start(fix);
+    (void)id_get(fix);
+
+    /* The rest of the first block is still handed out. */
+    struct broker *broker = fix->self;
+    FAKE_SET(fix->fm, hold, true);
+    uint64_t contact_until_us = atomic_exchange(&broker->contact_until_us, 1);
+    for (int i = 1; i < 1000; i++) {
+        (void)id_get(fix);
+    }
+
+    id_send(fix, &c);
+    unsigned at_once = flag_get(&c.done);
+    atomic_store(&broker->contact_until_us, contact_until_us);
+    FAKE_SET(fix->fm, hold, false);
+    (void)fake_metadata_release(fix->fm);
+
+    assert_int_equal(at_once, 1);
+    assert_int_equal(c.call.status, STI_E_UNAVAILABLE);
+    assert_true((c.call.err.traits & STI_TRAIT_RETRIABLE) != 0);
+    assert_non_null(strstr(c.call.err.msg, "quorum"));
+
+    (void)id_get(fix);
+    fix_free(fix);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, start, fix_teardown)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {
-        TEST(never_twice), TEST(few_wait), TEST(few_commands),           TEST(older_metadata),
-        TEST(many_wait),   TEST(failures), cmocka_unit_test(test_layout)};
+    const struct CMUnitTest tests[] = {TEST(never_twice),
+                                       TEST(few_wait),
+                                       TEST(few_commands),
+                                       TEST(older_metadata),
+                                       TEST(many_wait),
+                                       TEST(failures),
+                                       cmocka_unit_test(test_layout),
+                                       cmocka_unit_test(test_no_call_waits_without_a_quorum)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
