@@ -68,7 +68,9 @@ static struct groups_block *groups_gather(struct client_response *responses)
     }
 
     block->responses = responses;
-    block->groups = (struct sti_admin_groups){.count = kept, .groups = block->entries};
+    block->groups = (struct sti_admin_groups){.count = kept,
+                                              .groups = block->entries,
+                                              .incomplete = client_responses_incomplete(responses)};
     return block;
 }
 
@@ -77,6 +79,8 @@ int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **o
 {
     Streamit__V1__ListGroupsRequest request = STREAMIT__V1__LIST_GROUPS_REQUEST__INIT;
     struct client_response *responses;
+
+    request.allow_partial = true;
     int rc = client_request_all_nodes(client, CLIENT_LIST_GROUPS, &request.base, &responses, err);
 
     struct groups_block *block = rc == STI_OK ? groups_gather(responses) : NULL;

@@ -123,12 +123,18 @@ int sti_admin_list_transactions(struct sti_client *client, const char *topic,
 
     request.older_than_ms = older_than_ms;
     request.all = all;
+    request.allow_partial = true;
     int rc =
         client_request_all_nodes(client, CLIENT_LIST_TRANSACTIONS, &request.base, &responses, err);
     if (rc != STI_OK) {
         return rc;
     }
-    return transactions_gather(responses, out, err);
+
+    rc = transactions_gather(responses, out, err);
+    if (rc == STI_OK) {
+        (*out)->incomplete = client_responses_incomplete(responses);
+    }
+    return rc;
 }
 
 int sti_admin_describe_transaction(struct sti_client *client, const char *id,

@@ -447,11 +447,13 @@ struct client_response {
 int client_parse_response(struct client_request *req);
 void client_responses_free(struct client_response *responses);
 /* Send a request to all nodes that can be coordinators. A node may respond twice.
- * @param method  its response has a field `next_node`
+ * @param method  its response has the fields `next_node` and `incomplete`
  * @return STI_OK, or a request error (client.h) */
 int client_request_all_nodes(struct sti_client *client, enum client_method method,
                              const ProtobufCMessage *message, struct client_response **out,
                              struct sti_err *err);
+/* Return why such responses are incomplete, or NULL. The text points into one of them. */
+const char *client_responses_incomplete(const struct client_response *responses);
 
 /* ---- settings and offsets (admin.c) ---- */
 

@@ -488,11 +488,27 @@ void client_responses_free(struct client_response *responses)
     }
 }
 
-static const char *next_node(const struct client_response *response)
+static const char *string_field(const struct client_response *response, const char *name)
 {
     const ProtobufCFieldDescriptor *field =
-        protobuf_c_message_descriptor_get_field_by_name(response->message->descriptor, "next_node");
+        protobuf_c_message_descriptor_get_field_by_name(response->message->descriptor, name);
     return *(char *const *)(const void *)((const char *)response->message + field->offset);
+}
+
+static const char *next_node(const struct client_response *response)
+{
+    return string_field(response, "next_node");
+}
+
+const char *client_responses_incomplete(const struct client_response *responses)
+{
+    for (; responses != NULL; responses = responses->next) {
+        const char *reason = string_field(responses, "incomplete");
+        if (reason[0] != '\0') {
+            return reason;
+        }
+    }
+    return NULL;
 }
 
 /* Return true if the newest response names a next node that an earlier one has named. */
@@ -508,7 +524,7 @@ static bool ring_closed(const struct client_response *newest)
 }
 
 /* Collect the responses of all nodes. Each names the next node, so the nodes form a ring.
- * Throttle time is added to the deadline of `any`. */
+ * Throttle time is added to the deadline of `any`, and its next run begins at another server. */
 static int ring_run(struct sti_client *client, struct client_request *any,
                     struct client_response **out, struct sti_err *err)
 {
@@ -516,6 +532,7 @@ static int ring_run(struct sti_client *client, struct client_request *any,
     int rc = client_request_run(client, &req, err);
 
     any->due_us = req.due_us;
+    any->conn = req.conn;
     while (rc == STI_OK && req.result != NULL && !ring_closed(req.result)) {
         const char *address = next_node(req.result);
         if (address[0] == '\0') {
@@ -562,6 +579,19 @@ int client_request_all_nodes(struct sti_client *client, enum client_method metho
             break;
         }
     } while (client_now_us() < any.due_us && atomic_load(&client->connected));
+
+    /* The first server may be the only one that is cut off, so ask a second one. */
+    bool is_partial = rc == STI_OK && client_responses_incomplete(*out) != NULL;
+    if (is_partial && client_conn_any(client, any.conn) != any.conn) {
+        struct client_response *second;
+        if (ring_run(client, &any, &second, &own) == STI_OK &&
+            client_responses_incomplete(second) == NULL) {
+            client_responses_free(*out);
+            *out = second;
+        } else {
+            client_responses_free(second);
+        }
+    }
 
     if (rc != STI_OK && err != NULL) {
         *err = own;

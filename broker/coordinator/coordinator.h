@@ -141,6 +141,23 @@ void coordinator_operation_end(struct coordinator_operation *operation,
 bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uint64_t client,
                            struct sti_peer_call *call, const struct ProtobufCMessage *message);
 
+/* What this node adds to a list of all groups or transactional ids: listing.c. */
+struct coordinator_listing {
+    uint8_t shards[(COORDINATOR_SHARDS_MAX + 7) / 8]; /* a bit for each shard to visit */
+    /* The coordinator with the next higher node id, or else the lowest; -1 if it is not known.
+     * Clients follow this ring, so they need no permission to describe the cluster. */
+    int32_t next_node;
+    bool skips_unavailable;  /* there is no quorum, so a shard that does not serve is left out */
+    struct sti_err omission; /* STI_OK, with a message if the list may be incomplete */
+};
+
+/* Plan a listing. @thread any
+ * @return STI_OK; STI_E_UNAVAILABLE if it would be incomplete, unless `allow_partial` is set */
+int coordinator_listing_begin(const struct coordinator *coordinator, bool allow_partial,
+                              struct coordinator_listing *listing, struct sti_err *err);
+/* Return the first shard to visit whose index is at least `from`, or -1. */
+int32_t coordinator_listing_next(const struct coordinator_listing *listing, int32_t from);
+
 /* ---- on the strand ---- */
 
 void coordinator_operation_begin(struct coordinator_shard *shard,

@@ -41,10 +41,6 @@ int state_topic_find(struct state_topic *state_topic, const char *key, int32_t *
 /* The same for a client that asks where to go: see broker_guess_leader. */
 int state_topic_find_for_client(struct state_topic *state_topic, const char *key, int32_t *leader,
                                 struct sti_err *err);
-/* Return the coordinator with the next higher node id, or else the lowest; -1 if it is not known.
- * Clients follow this ring to list everything, so they need no permission to describe the
- * cluster. */
-int32_t state_topic_next_node(const struct state_topic *state_topic);
 
 /* ---- replay.c: on the strand of the coordinator ---------------------------------------------- */
 

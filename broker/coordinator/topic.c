@@ -240,27 +240,6 @@ int state_topic_find_for_client(struct state_topic *state_topic, const char *key
     return STI_OK;
 }
 
-int32_t state_topic_next_node(const struct state_topic *state_topic)
-{
-    struct broker *broker = state_topic->broker;
-    const struct catalog_image *image = catalog_get(broker->catalog);
-    const struct catalog_topic *topic = catalog_find(image, state_topic->name);
-    int32_t self = broker->host->node->node_id, next = self;
-    uint32_t nearest = UINT32_MAX;
-
-    for (int32_t i = 0; topic != NULL && i < topic->partition_count; i++) {
-        int32_t leader = topic->partitions[i].leader;
-        uint32_t distance = (uint32_t)leader - (uint32_t)self - 1u; /* lower ids wrap around */
-        if (leader >= 0 && distance < nearest) {
-            nearest = distance;
-            next = leader;
-        }
-    }
-
-    catalog_unref(image);
-    return next != self || broker_check_metadata_current(broker, NULL) == STI_OK ? next : -1;
-}
-
 /* ---- more replicas ------------------------------------------------------------------------- */
 
 static void on_proposed(struct broker_proposal *commit, int status, const struct sti_err *err)

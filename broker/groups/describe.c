@@ -419,6 +419,7 @@ struct listing {
     struct fair_task fair_task; /* its task then visits the shards */
     struct broker *broker;
     struct sti_group_call *call;
+    struct coordinator_listing plan;
     struct group_shard *shard; /* the shard being visited */
     int32_t next;              /* index of the next shard */
     int status;
@@ -458,7 +459,8 @@ static void list_end(struct sti_task *task)
     int32_t next = -1;
     if (list->status == STI_OK) {
         call->group_count = list->count;
-        next = state_topic_next_node(&list->broker->groups->coordinator.topic);
+        call->err = list->plan.omission;
+        next = list->plan.next_node;
     }
     group_call_end(call, list->status, next, &list->err);
 
@@ -640,10 +642,15 @@ static void listing_next(struct listing *list)
     struct broker_groups *groups = list->broker->groups;
     struct group_shard *shard = NULL;
 
+    int32_t index = coordinator_listing_next(&list->plan, list->next);
+
     pthread_mutex_lock(&groups->coordinator.mu);
-    while (list->status == STI_OK && !groups->coordinator.stopping && shard == NULL &&
-           list->next < BROKER_OFFSETS_PARTITIONS_MAX) {
-        shard = group_shard_of(groups->coordinator.shards[list->next++]);
+    if (list->status == STI_OK && index >= 0) {
+        list->next = index + 1;
+        shard = group_shard_of(coordinator_shard_get(&groups->coordinator, index));
+        if (shard == NULL) {
+            list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE, "the node is stopping");
+        }
     }
 
     list->shard = shard;
@@ -664,7 +671,7 @@ static void list_run(struct sti_task *task)
     struct group_shard *shard = list->shard;
 
     state_topic_measure(&shard->base.calls, list->call->request);
-    if (shard->base.state == COORDINATOR_LOADING) {
+    if (shard->base.state != COORDINATOR_SERVING && !list->plan.skips_unavailable) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE,
                                    "some groups are still being loaded; try again");
     }
@@ -688,6 +695,10 @@ static void list_begin(struct sti_task *task)
     int rc = broker_request_check_alive(list->broker, call->request);
     if (rc != STI_OK) {
         list->status = sti_err_set(&list->err, rc, "the listing waited too long");
+    } else {
+        list->status = coordinator_listing_begin(&list->broker->groups->coordinator,
+                                                 (call->flags & STI_GROUP_ALLOW_PARTIAL) != 0,
+                                                 &list->plan, &list->err);
     }
 
     list->fair_task.task.run = list_run;

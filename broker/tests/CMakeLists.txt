@@ -13,6 +13,7 @@ foreach(area queue_members queue_store)
   target_sources(test_broker_${area} PRIVATE group_fixture.c)
 endforeach()
 streamit_unit_test(test_broker_identity test_identity.c LINK broker_fixture streamit_virtual_host)
+streamit_unit_test(test_broker_listings test_listings.c LINK broker_fixture)
 streamit_unit_test(test_broker_usage test_usage.c LINK broker_fixture)
 streamit_unit_test(test_broker_racks test_racks.c LINK broker_fixture)
 streamit_unit_test(test_broker_election_model test_election_model.c LINK broker_fixture streamit_explore

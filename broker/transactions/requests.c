@@ -55,6 +55,7 @@ static void request_end(struct txn_request *request)
     call->err = request->err;
     call->leader_hint = request->leader;
     broker_regex_free(request->listing.regex);
+    free(request->listing.plan);
     free(request);
     call_end(broker, call);
 }
@@ -79,31 +80,31 @@ static void listing_next(struct sti_task *task)
     struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, listing.next);
     struct broker *broker = request->broker;
 
+    const struct coordinator_listing *plan = request->listing.plan;
+
+    if (plan->skips_unavailable && request->err.code == STI_E_UNAVAILABLE) {
+        sti_err_clear(&request->err);
+        request->listing.bucket = 0;
+    }
+
     int rc = broker_request_check_alive(broker, request->call->request);
     if (rc != STI_OK && request->err.code == STI_OK) {
         (void)sti_err_set(&request->err, rc, "the call ended before the listing was complete");
     }
-
-    const struct catalog_image *image = catalog_get(broker->catalog);
-    const struct catalog_topic *topic = catalog_find(image, CATALOG_TRANSACTIONS_TOPIC);
-    int32_t index = request->index + (request->listing.bucket == 0);
-
-    int32_t count = topic == NULL || request->err.code != STI_OK ? 0 : topic->partition_count;
-    while (topic != NULL && index < count &&
-           topic->partitions[index].leader != broker->host->node->node_id) {
-        index++;
+    if (request->err.code != STI_OK) {
+        request_end(request);
+        return;
     }
 
-    catalog_unref(image);
-    if (index < count) {
-        request->listing.bucket = index == request->index ? request->listing.bucket : 0;
+    /* A shard is finished when its next bucket is the first one again. */
+    int32_t index = coordinator_listing_next(plan, request->index + (request->listing.bucket == 0));
+    if (index >= 0) {
         txn_submit(request, index);
         return;
     }
 
-    if (request->err.code == STI_OK) {
-        request->leader = state_topic_next_node(&broker->transactions->coordinator.topic);
-    }
+    request->leader = plan->next_node;
+    request->err = plan->omission;
     request_end(request);
 }
 
@@ -124,7 +125,12 @@ static int list(struct broker *broker, struct sti_transaction_call *call)
     }
 
     struct txn_request *request = xcheck(request_new(broker, call, 0));
-    if (pattern != NULL && pattern[0] != '\0') {
+    request->listing.plan = xmalloc(sizeof *request->listing.plan);
+
+    bool allow_partial = (call->transaction.flags & STI_TRANSACTION_ALLOW_PARTIAL) != 0;
+    rc = coordinator_listing_begin(&broker->transactions->coordinator, allow_partial,
+                                   request->listing.plan, &request->err);
+    if (rc == STI_OK && pattern != NULL && pattern[0] != '\0') {
         (void)broker_regex_new(pattern, &request->listing.regex, &request->err);
     }
 

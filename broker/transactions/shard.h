@@ -93,9 +93,10 @@ struct broker_regex;
 
 /* The progress of a LIST, which visits each shard in slices. */
 struct txn_listing {
-    struct broker_regex *regex; /* NULL: every id matches */
-    uint32_t bucket;            /* the next one; 0 at the start and the end of a shard */
-    uint32_t generation;        /* of the shard, at the last slice */
+    struct coordinator_listing *plan; /* owned */
+    struct broker_regex *regex;       /* NULL: every id matches */
+    uint32_t bucket;                  /* the next one; 0 at the start and the end of a shard */
+    uint32_t generation;              /* of the shard, at the last slice */
     struct sti_task next;
 };
 

@@ -361,13 +361,14 @@ export const purgeTopic = ({topic}) => dialog(`Purge ${topic}`, 'Delete the reco
 }, true);
 
 export const deleteTopic = ({topic}) => dialog(`Delete the topic ${topic}`, 'Delete the topic', async () => {
-  const [{id, partitions}, {groups}] = await Promise.all([loadTopic(topic), loadGroups({topic}).catch(() => ({groups: []}))]);
+  const [{id, partitions}, {groups, warning}] = await Promise.all([loadTopic(topic), loadGroups({topic}).catch(() => ({groups: []}))]);
   const records = `${partitions.some(p => p.error) ? 'at least ' : ''}${plural(sum(partitions, p => p.end - p.start), 'record')}`;
   const confirm = confirmation(topic);
 
   return {
     content: [element('p', '', `This deletes ${plural(partitions.length, 'partition')} with ${records} permanently.`),
-      groups.length ? previewTable(['Groups that read it', 'Members:n'], groups.map(group => [group.name, group.members])) : '', confirm.label],
+      groups.length ? previewTable(['Groups that read it', 'Members:n'], groups.map(group => [group.name, group.members])) : '',
+      warning ? element('p', 'notice', `Other groups may read it. ${warning}`) : '', confirm.label],
     async submit() {
       await checkSameTopic(topic, id);
       await act('topic_delete', {name: topic, confirm: confirm.confirmed()});

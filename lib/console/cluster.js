@@ -325,25 +325,31 @@ async function loadGroups(args = {}) {
   }
 
   const records = group => group.lag?.[0] ?? 0, isUrgent = group => group.members > 0 && group.isBehind;
-  return {found: groups.size + sum(answers, answer => answer.count - answer.groups.length),
+  return {found: groups.size + sum(answers, answer => answer.count - answer.groups.length), warning: warningOf(answers),
     groups: [...groups.values()].sort((x, y) => isUrgent(y) - isUrgent(x) || records(y) - records(x) || !x.members - !y.members || collator.compare(x.name, y.name))};
+}
+
+// A sentence if the answers of the nodes may lack items, or else ''.
+function warningOf(answers) {
+  const reason = answers.find(answer => answer.incomplete)?.incomplete;
+  return reason ? `The list may be incomplete: ${reason}. ` : '';
 }
 
 // A user who may not list the nodes finds the coordinators one by one: each names the next.
 async function askCoordinators(args) {
   const first = await ask('groups', args), answers = new Map();
   for (let node = first.next_node; node >= 0 && !answers.has(node); node = answers.get(node).next_node) {
-    const answer = await ask('groups', {...args, node}).catch(() => null);
+    const answer = await ask('groups', {...args, node}).catch(error => { first.incomplete ??= `node ${node}: ${error.message}`; });
     if (!answer) return [first, ...answers.values()];
     answers.set(node, answer);
   }
   return answers.size ? [...answers.values()] : [first];
 }
 
-// The transactions of all nodes, oldest first: {found, rows}. transactions.c describes a row.
+// The transactions of all nodes, oldest first: {found, warning, rows}. transactions.c describes a row.
 async function loadTransactions() {
   const answers = await askAll('transactions', {});
-  return {found: sum(answers, answer => answer.found), rows: answers.flatMap(answer => answer.rows).sort((x, y) => y[0] - x[0])};
+  return {found: sum(answers, answer => answer.found), warning: warningOf(answers), rows: answers.flatMap(answer => answer.rows).sort((x, y) => y[0] - x[0])};
 }
 
 // Show why groups fall behind, in the words of programs/cli/lag.c. `groups` are answers to the query `group`.

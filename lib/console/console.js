@@ -63,12 +63,15 @@ async function ask(what, args = {}, signal = null) {
   }
 }
 
-// The answers of all nodes that run. It fails only if none answers.
+// The answers of all nodes that run. It fails only if none answers. If some do not, the first answer is marked as incomplete.
 async function askAll(what, args) {
   const ids = state.cluster?.nodes.filter(node => node.state !== 'fenced').map(node => node.id) ?? [];
   const results = await Promise.allSettled((ids.length ? ids : ['']).map(node => ask(what, {...args, node})));
   const answers = results.filter(result => result.value).map(result => result.value);
   if (!answers.length) throw results[0].reason;
+
+  const failed = results.findIndex(result => result.reason);
+  if (failed >= 0) answers[0].incomplete ??= `node ${ids[failed]}: ${results[failed].reason.message}`;
   return answers;
 }
 

@@ -37,21 +37,21 @@ static void call(struct console_query *q, int operation, const char *group, cons
 {
     const struct sti_broker *broker = console_broker(q);
     struct group_work *work = xcalloc(1, sizeof *work);
+    uint32_t list_flags = STI_GROUP_WITH_LAG | STI_GROUP_ALLOW_PARTIAL;
     struct sti_err err = {0};
 
     work->row = (struct sti_group_row){.struct_size = sizeof work->row, .topic = topic};
     work->rows[0] = &work->row;
-    work->call =
-        (struct sti_group_call){.struct_size = sizeof work->call,
-                                .operation = operation,
-                                .request = &q->request,
-                                .group = group,
-                                .member_id = "",
-                                .flags = operation == STI_GROUP_LIST ? STI_GROUP_WITH_LAG : 0,
-                                .rows = work->rows,
-                                .row_count = topic != NULL,
-                                .done = done,
-                                .user = q};
+    work->call = (struct sti_group_call){.struct_size = sizeof work->call,
+                                         .operation = operation,
+                                         .request = &q->request,
+                                         .group = group,
+                                         .member_id = "",
+                                         .flags = operation == STI_GROUP_LIST ? list_flags : 0,
+                                         .rows = work->rows,
+                                         .row_count = topic != NULL,
+                                         .done = done,
+                                         .user = q};
 
     int rc = broker->group_call(q->console->broker.self, &work->call, &err);
     if (rc != STI_OK) {
@@ -105,8 +105,10 @@ static void on_groups(struct sti_group_call *call)
                             has_causes(group) && group->keeps_rebalancing ? json_true() : NULL));
     }
 
-    json_t *out = json_pack("{s:I,s:o,s:o,s:o,s:i}", "count", found, "groups", rows, "lag", lag,
-                            "queues", queues, "next_node", call->leader_hint);
+    const char *incomplete = call->err.msg[0] != '\0' ? call->err.msg : NULL;
+    json_t *out =
+        json_pack("{s:I,s:o,s:o,s:o,s:i,s:s*}", "count", found, "groups", rows, "lag", lag,
+                  "queues", queues, "next_node", call->leader_hint, "incomplete", incomplete);
     free(call);
     console_finish(q, out);
 }

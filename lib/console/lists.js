@@ -93,7 +93,7 @@ function groupsPage() {
     content: [heading('', 'Groups'), causes, list, commands(['Read in a group', 'consume TOPIC --group GROUP'])],
     async refresh(slow) {
       if (!slow) return;
-      const {found, groups} = await loadGroups({find: hasMore ? list.wanted() : ''});
+      const {found, groups, warning} = await loadGroups({find: hasMore ? list.wanted() : ''});
 
       if (!hasMore && found > groups.length) {
         hasMore = true;
@@ -101,7 +101,7 @@ function groupsPage() {
       }
 
       list.show(groups.map(groupRow), 'There are no groups that you may see.',
-        found > groups.length ? `Search to find the other ${count(found - groups.length)}.` : '');
+        warning + (found > groups.length ? `Search to find the other ${count(found - groups.length)}.` : ''));
       causes.show(groups);
     }};
 }
@@ -233,11 +233,11 @@ function overview() {
     topics.show(all.map(topicRow), 'There are no topics that you may see.');
   }
 
-  function showGroups({found, groups: all}) {
+  function showGroups({found, groups: all, warning}) {
     const active = all.filter(group => group.members), late = active.filter(group => group.isBehind).length;
 
     tiles.groups.show(count(found), `${count(active.length)} active${late ? `, ${count(late)} behind` : ''}`, late && 'warn');
-    say(groups.note, all.length > OVERVIEW_ROWS ? 'furthest behind' : '');
+    say(groups.note, [all.length > OVERVIEW_ROWS && 'furthest behind', warning && 'incomplete'].filter(Boolean).join(', '));
     groups.show(all.slice(0, OVERVIEW_ROWS).map(groupRow), 'There are no groups that you may see.');
     causes.show(all);
   }

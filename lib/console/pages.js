@@ -51,7 +51,8 @@ function topicPage(args, closed) {
         store.hidden = !tiered.length;
         tiers.show(tiered.map(({id, error, tiers: [start, end, size]}) => [id, [id, figure(error ? null : start, String), figure(end, String), figure(size, bytes)]]), 'No partitions.');
       } else if (tab === 'groups') {
-        groups.show((await loadGroups({topic})).groups.map(groupRow), 'No group reads this topic.');
+        const {groups: readers, warning} = await loadGroups({topic});
+        groups.show(readers.map(groupRow), 'No group reads this topic.', warning);
       }
     }};
 }
@@ -104,8 +105,8 @@ function transactionsPage() {
   return {title: 'Transactions',
     content: [heading('', 'Open transactions'), list, commands(['Describe one', 'transaction describe ID'], ['Abort one', 'transaction abort ID'])],
     async refresh() {
-      const {found, rows} = await loadTransactions();
-      const remark = `${found > ROWS_MAX ? `These are the oldest of ${count(found)}. ` : ''}${state.denied ? 'Only those of this node are listed.' : ''}`;
+      const {found, rows, warning} = await loadTransactions();
+      const remark = `${warning}${found > ROWS_MAX ? `These are the oldest of ${count(found)}. ` : ''}${state.denied ? 'Only those of this node are listed.' : ''}`;
       list.show(rows.slice(0, ROWS_MAX).map(([ms, id, word, , timeout, n, first]) => [id, [id, word, {...figure(ms / 1000, duration), cls: ms >= 60000 ? 'warn' : ''},
         figure(timeout / 1000, duration), {text: first.map(row => row.join('-')).join(', '), more: n > first.length && `and ${count(n - first.length)} more`}]]),
       'There are none that you may see.', remark);

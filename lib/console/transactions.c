@@ -56,7 +56,9 @@ static void respond(struct console_query *q)
 {
     struct listing *listing = q->work;
     if (listing->call.status == STI_OK) {
-        console_finish(q, json_pack("{s:I,s:O}", "found", listing->found, "rows", listing->rows));
+        const char *incomplete = listing->call.err.msg[0] != '\0' ? listing->call.err.msg : NULL;
+        console_finish(q, json_pack("{s:I,s:O,s:s*}", "found", listing->found, "rows",
+                                    listing->rows, "incomplete", incomplete));
     } else {
         console_fail(q, listing->call.status, &listing->call.err);
     }
@@ -78,6 +80,7 @@ void console_transactions(struct console_query *q)
     *listing = (struct listing){.call = {.struct_size = sizeof listing->call,
                                          .operation = STI_TRANSACTION_LIST,
                                          .request = &q->request,
+                                         .transaction.flags = STI_TRANSACTION_ALLOW_PARTIAL,
                                          .visit = on_transaction,
                                          .done = on_listed,
                                          .user = q},

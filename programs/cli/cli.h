@@ -292,6 +292,8 @@ struct cli_column {
 /* Print an array of JSON objects as a table.
  * @param specs  the columns, up to one whose heading is NULL */
 void cli_print_table(const json_t *rows, const struct cli_column *specs);
+/* Say on stderr, after the output, why a list may lack items. NULL prints nothing. */
+void cli_warn_incomplete(const char *reason);
 
 /* The final summary of produce, consume and copy. */
 struct cli_summary {

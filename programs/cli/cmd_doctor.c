@@ -773,6 +773,8 @@ static void check_groups(struct doctor *d, struct sti_client *client,
 
     if (rc != STI_OK && rc != STI_E_UNSUPPORTED) {
         cli_line(stderr, "warning: not all groups are checked: %s", err.msg);
+    } else if (rc == STI_OK && check.list->incomplete != NULL) {
+        cli_line(stderr, "warning: not all groups are checked: %s", check.list->incomplete);
     }
     sti_admin_groups_free(check.list);
 }
@@ -791,6 +793,9 @@ static void check_coordinators(struct doctor *d)
     int rc = sti_admin_list_transactions(cli.client, NULL, 0, false, &all, &err);
     if (rc == STI_OK) {
         note_oldest(d, all);
+        if (all->incomplete != NULL) {
+            cli_line(stderr, "warning: not all transactions are checked: %s", all->incomplete);
+        }
     } else if (rc != STI_E_UNSUPPORTED) {
         cli_line(stderr, "warning: transactions are not checked: %s", err.msg);
     }

@@ -15,6 +15,7 @@
 
 enum { OPT_QUIET = CLI_OPT_OWN, OPT_SORT };
 enum { FIGURES_WAIT_MS = 5000, COLUMNS_MAX = 8 };
+enum { OUTAGE_WAIT_MS = 2000 /* for one figure, if the list is incomplete */ };
 
 /* What differs between topics and groups. */
 struct list_kind {
@@ -22,7 +23,8 @@ struct list_kind {
     const char *figure;                     /* the field that --sort can name */
     struct cli_column columns[COLUMNS_MAX]; /* the first one has the name */
 
-    /* Append a row for each item. Its figures are null. */
+    /* Append a row for each item. Its figures are null. If items may be missing, the result is
+     * STI_OK, and err->msg has the reason. */
     int (*list)(const struct cli *cli, json_t *rows, struct sti_err *err);
     /* Set the figures of a row. Runs on several threads at once. */
     int (*measure)(struct sti_client *client, const char *name, json_t *row, struct sti_err *err);
@@ -34,6 +36,7 @@ struct listing {
     json_t **rows; /* borrowed: those that match a pattern */
     size_t count;
     uint64_t due_us;
+    const char *incomplete; /* why items may be missing, or NULL */
 };
 
 static const char *name_of(const struct listing *list, const json_t *row)
@@ -72,6 +75,29 @@ static int row_measure(void *ctx, size_t i, void **result, struct sti_err *err)
     return STI_OK;
 }
 
+static void list_measure(struct listing *list)
+{
+    struct cli *cli = list->cli;
+    struct cli impatient = *cli;
+    struct sti_err ignored;
+
+    /* While coordinators are unavailable, a single lookup would use up the whole timeout. */
+    impatient.timeout_ms = OUTAGE_WAIT_MS;
+    if (list->incomplete != NULL && !cli->timeout_given &&
+        cli_client_new(&impatient, &impatient.client) == CLI_OK) {
+        list->cli = &impatient;
+    }
+
+    uint64_t wait_ms = cli->timeout_given ? cli->timeout_ms : FIGURES_WAIT_MS;
+    list->due_us = cli_now_us() + wait_ms * 1000u;
+    (void)cli_parallel(list->count, row_measure, NULL, list, &ignored);
+
+    if (list->cli != cli) {
+        sti_client_free(impatient.client);
+        list->cli = cli;
+    }
+}
+
 static int by_figure(const void *left, const void *right, void *ctx)
 {
     const struct listing *list = ctx;
@@ -83,6 +109,14 @@ static int by_figure(const void *left, const void *right, void *ctx)
         return of_a > of_b ? -1 : 1;
     }
     return strcmp(name_of(list, a), name_of(list, b));
+}
+
+void cli_warn_incomplete(const char *reason)
+{
+    if (reason != NULL) {
+        (void)fflush(stdout);
+        cli_line(stderr, "warning: the list may be incomplete: %s", reason);
+    }
 }
 
 static void list_print(const struct listing *list, bool quiet)
@@ -102,7 +136,8 @@ static void list_print(const struct listing *list, bool quiet)
     }
 
     if (list->cli->json) {
-        cli_print_json(json_pack("{s:O}", list->kind->key, rows));
+        cli_print_json(
+            json_pack("{s:O,s:s*}", list->kind->key, rows, "incomplete", list->incomplete));
     } else if (quiet) {
         for (size_t i = 0; i < list->count; i++) {
             cli_line(stdout, "%s", name_of(list, list->rows[i]));
@@ -111,6 +146,8 @@ static void list_print(const struct listing *list, bool quiet)
         cli_print_table(rows, columns);
     }
     json_decref(rows);
+
+    cli_warn_incomplete(list->incomplete);
 }
 
 /* Without patterns, every name is wanted. */
@@ -146,7 +183,7 @@ static int list_run(struct cli *cli, int argc, char **argv, const struct list_ki
         return CLI_FAILED;
     }
 
-    struct sti_err err;
+    struct sti_err err = {.code = STI_OK};
     json_t *all = json_array();
     int rc = kind->list(cli, all, &err);
     if (rc != STI_OK) {
@@ -155,6 +192,10 @@ static int list_run(struct cli *cli, int argc, char **argv, const struct list_ki
     }
 
     struct listing list = {.cli = cli, .kind = kind};
+    if (err.msg[0] != '\0') {
+        list.incomplete = err.msg;
+    }
+
     list.rows = xcalloc(json_array_size(all) + 1, sizeof(json_t *));
     for (size_t i = 0; i < json_array_size(all); i++) {
         json_t *row = json_array_get(all, i);
@@ -165,9 +206,7 @@ static int list_run(struct cli *cli, int argc, char **argv, const struct list_ki
 
     bool sorts = order > 0;
     if (!quiet || sorts) {
-        uint64_t wait_ms = cli->timeout_given ? cli->timeout_ms : FIGURES_WAIT_MS;
-        list.due_us = cli_now_us() + wait_ms * 1000u;
-        (void)cli_parallel(list.count, row_measure, NULL, &list, &err);
+        list_measure(&list);
     }
     if (sorts) {
         qsort_r(list.rows, list.count, sizeof(json_t *), by_figure, &list);
@@ -258,6 +297,10 @@ static int groups_list(const struct cli *cli, json_t *rows, struct sti_err *err)
         json_array_append_new(rows, json_pack("{s:s,s:s,s:i,s:s*,s:n,s:n}", "group", g->name,
                                               "state", g->state, "members", g->members, "type",
                                               g->is_queue ? "queue" : consumer, "lag", "lag_s"));
+    }
+
+    if (groups->incomplete != NULL) {
+        (void)sti_err_set(err, STI_OK, "%s", groups->incomplete);
     }
 
     sti_admin_groups_free(groups);

@@ -168,13 +168,18 @@ static int run_list(struct cli *cli, int argc, char **argv)
         return cli_error(rc, &err);
     }
 
+    json_t *incomplete = json_pack("s?", found->incomplete); /* rows_of frees `found` */
+    const char *reason = json_string_value(incomplete);
+
     json_t *rows = rows_of(cli, found, cli->json);
     if (cli->json) {
-        cli_print_json(json_pack("{s:O}", "transactions", rows));
+        cli_print_json(json_pack("{s:O,s:s*}", "transactions", rows, "incomplete", reason));
     } else {
         cli_print_table(rows, columns);
     }
+    cli_warn_incomplete(reason);
 
+    json_decref(incomplete);
     json_decref(rows);
     return CLI_OK;
 }

@@ -264,5 +264,32 @@ class TooFewReplicas(ClusterCase):
         self.assertEqual(committed(other), 9)
 
 
+class Lists(ClusterCase):
+    def test_a_list_without_a_quorum_says_that_it_is_incomplete(self):
+        cluster = self.cluster(patient=False, sets=["broker.offsets_partitions=3"]).start()
+        cluster.wait_formed()
+        self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--replication", 3))
+        call = Caller(cluster)
+        self.addCleanup(call.close)
+
+        groups = ["a", "b", "c"]  # one in each partition
+        for group in groups:
+            request = pb.CommitOffsetsRequest(group=group)
+            request.partitions.add(topic="t", offset=0)
+            call("CommitOffsets", request, timeout=120)
+
+        self.assertEqual(self.cli(cluster.servers, "group", "list", "--quiet").out.split(), groups)
+        self.assertNotIn("incomplete", cluster.ask("group", "list"))
+
+        for node_id in 1, 2:
+            cluster[node_id].kill()
+        cluster[3].wait_log("contact_lost")
+
+        for noun in "group", "transaction":
+            result = self.cli(cluster.servers, "--json", noun, "list")
+            self.assertIn("quorum", json.loads(result.out)["incomplete"])
+            self.assertIn("warning: the list may be incomplete", result.err)
+
+
 if __name__ == "__main__":
     harness.main()

@@ -847,9 +847,11 @@ struct sti_admin_group {
 struct sti_admin_groups {
     size_t count;
     const struct sti_admin_group *groups; /* sorted by name */
+    const char *incomplete; /* why groups may be missing; NULL if the list is complete */
 };
 
-/* List the groups of all nodes. Free *out with sti_admin_groups_free.
+/* List the groups of all nodes. If some coordinators are unavailable, this returns the groups of
+ * the others, and sets `incomplete`. Free *out with sti_admin_groups_free.
  * @return STI_OK; a request error */
 STI_CLIENT_API int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **out,
                                          struct sti_err *err);

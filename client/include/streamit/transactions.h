@@ -130,6 +130,7 @@ struct sti_admin_transaction {
 struct sti_admin_transactions {
     size_t count;
     const struct sti_admin_transaction *transactions; /* sorted by id */
+    const char *incomplete;                           /* as in struct sti_admin_groups */
 };
 
 /* List the transactions of all nodes. Free *out with sti_admin_transactions_free.

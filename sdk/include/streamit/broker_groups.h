@@ -266,6 +266,10 @@ struct sti_group_info {
 /* For COMMIT with STI_GROUP_KAFKA, since 0.23: member_epoch is a generation, so a member that is
  * not classic gets UNSUPPORTED. */
 #define STI_GROUP_BY_GENERATION 0x20u
+/* For LIST, since 0.24. The call succeeds although some coordinators are unavailable, and
+ * leader_hint skips them. With STI_OK, err.msg has the reason, or is empty for a complete list.
+ * Without the flag, a list gets UNAVAILABLE if some groups have no coordinator. */
+#define STI_GROUP_ALLOW_PARTIAL 0x40u
 
 /* All other operations on groups. Caller's memory until `done`. */
 struct sti_group_call {

@@ -45,6 +45,8 @@ extern "C" {
 #define STI_TRANSACTION_EXPLICIT 0x1u
 /* In a commit of offsets: the group's coordinator applies that rule to the producer's commits. */
 #define STI_TRANSACTION_SAME_CONNECTION 0x2u
+/* For LIST, since 0.24: like STI_GROUP_ALLOW_PARTIAL. */
+#define STI_TRANSACTION_ALLOW_PARTIAL 0x4u
 
 /* Names a producer and its current transaction. Frozen. */
 struct sti_transaction {

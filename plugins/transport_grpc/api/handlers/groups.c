@@ -610,9 +610,9 @@ static void respond_list(struct rpc_call *rpc, const struct sti_group_call *call
     response.next_node = rpc_leader_hint(rpc, &rpc->arena, call->leader_hint);
     if (response.next_node == NULL) {
         struct sti_err err;
-        (void)sti_err_set(
-            &err, STI_E_UNAVAILABLE,
-            "this node does not know which nodes own groups: connect to another node");
+        (void)sti_err_set(&err, STI_E_UNAVAILABLE,
+                          "this node does not know which nodes own groups: it has no contact to a "
+                          "quorum of voters, or is not in service");
         fail(rpc, err.code, &err, -1, 0);
         return;
     }
@@ -628,6 +628,7 @@ static void respond_list(struct rpc_call *rpc, const struct sti_group_call *call
     }
 
     response.n_groups = call->group_count;
+    response.incomplete = text(rpc, call->err.msg);
     rpc_respond(rpc, &response.base);
 }
 
@@ -1012,7 +1013,8 @@ void rpc_leave_group_handle(struct rpc_call *rpc)
 void rpc_list_groups_handle(struct rpc_call *rpc)
 {
     RPC_REQUEST(ListGroupsRequest, list_groups_request)
-    call_begin(rpc, &(struct sti_group_call){.operation = STI_GROUP_LIST}, 0, NULL);
+    uint32_t flags = request->allow_partial ? STI_GROUP_ALLOW_PARTIAL : 0;
+    call_begin(rpc, &(struct sti_group_call){.operation = STI_GROUP_LIST, .flags = flags}, 0, NULL);
 }
 
 void rpc_describe_group_handle(struct rpc_call *rpc)

@@ -182,6 +182,7 @@ static void respond_list(struct operation *op)
 
     response.transactions = (Streamit__V1__TransactionDescription **)op->found.rows;
     response.n_transactions = op->found.count;
+    response.incomplete = op->call.err.msg;
 
     /* Each node lists only its own transactions. Without the next node, the client's list would be
      * incomplete. */
@@ -192,7 +193,8 @@ static void respond_list(struct operation *op)
     }
 
     (void)sti_err_set(&op->err, STI_E_UNAVAILABLE,
-                      "this node does not know the coordinators: connect to another node");
+                      "this node does not know the coordinators: it has no contact to a quorum of "
+                      "voters, or is not in service");
     rpc_finish(rpc, op->err.code, &op->err);
 }
 
@@ -323,10 +325,15 @@ void rpc_list_transactions_handle(struct rpc_call *rpc)
         age_ms = -1; /* also the ids without an open transaction */
     }
 
-    begin(rpc, &(struct operation){.call = {.operation = STI_TRANSACTION_LIST,
-                                            .transaction = rpc_transaction_of(NULL),
-                                            .age_min_ms = age_ms},
-                                   .topic = request->topic[0] == '\0' ? NULL : request->topic});
+    struct sti_transaction any = rpc_transaction_of(NULL);
+    if (request->allow_partial) {
+        any.flags |= STI_TRANSACTION_ALLOW_PARTIAL;
+    }
+
+    begin(rpc,
+          &(struct operation){
+              .call = {.operation = STI_TRANSACTION_LIST, .transaction = any, .age_min_ms = age_ms},
+              .topic = request->topic[0] == '\0' ? NULL : request->topic});
 }
 
 void rpc_describe_transaction_handle(struct rpc_call *rpc)
