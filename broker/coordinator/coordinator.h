@@ -152,7 +152,8 @@ struct coordinator_listing {
 };
 
 /* Plan a listing. @thread any
- * @return STI_OK; STI_E_UNAVAILABLE if it would be incomplete, unless `allow_partial` is set */
+ * @return STI_OK; STI_E_UNAVAILABLE if it would be incomplete, unless `allow_partial` is set. For
+ *         a partition without a leader, only one node of the ring returns that */
 int coordinator_listing_begin(const struct coordinator *coordinator, bool allow_partial,
                               struct coordinator_listing *listing, struct sti_err *err);
 /* Return the first shard to visit whose index is at least `from`, or -1. */

@@ -38,6 +38,8 @@ int coordinator_listing_begin(const struct coordinator *coordinator, bool allow_
     const struct catalog_topic *topic = catalog_find(image, coordinator->topic.name);
     int32_t count = topic == NULL ? 0 : MIN(topic->partition_count, COORDINATOR_SHARDS_MAX);
     int32_t unavailable = 0;
+    int32_t first_leader = -1;
+    bool has_offline = false;
     uint32_t nearest = UINT32_MAX;
 
     for (int32_t i = 0; i < count; i++) {
@@ -51,7 +53,11 @@ int coordinator_listing_begin(const struct coordinator *coordinator, bool allow_
             continue;
         }
 
+        if (first_leader < 0) {
+            first_leader = leader;
+        }
         if (leader == self && is_offline(&coordinator->topic, i)) {
+            has_offline = true;
             unavailable++;
         } else if (leader == self) {
             listing->shards[i / 8] |= (uint8_t)(1u << i % 8);
@@ -77,7 +83,11 @@ int coordinator_listing_begin(const struct coordinator *coordinator, bool allow_
     if (listing->next_node == self && !is_current) {
         listing->next_node = -1;
     }
-    if (unavailable == 0) {
+
+    /* A client asks every leader, so one error tells it of a partition that has none. Kafka's tools
+     * then still show what the other nodes list. */
+    bool must_fail = has_offline || first_leader < 0 || first_leader == self;
+    if (unavailable == 0 || !(allow_partial || must_fail)) {
         return STI_OK;
     }
 

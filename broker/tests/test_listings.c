@@ -144,6 +144,29 @@ static void test_a_partition_has_no_leader(void **state)
     }
 }
 
+static void test_only_one_node_fails_for_a_partition_without_a_leader(void **state)
+{
+    (void)state;
+
+    for (const struct kind *kind = kinds; kind < kinds + KINDS; kind++) {
+        struct fixture *fix = fix_new();
+
+        cl_start(fix);
+        cl_create(fix, kind->topic, (const int32_t[]){THIRD, SECOND, SELF}, 3);
+        cl_fence(fix, THIRD);
+        assert_non_null(strstr(list_loaded(fix, kind, true).err.msg, "1 of 3 partitions"));
+
+        /* The client goes on to node 2, which reports the gap. */
+        struct result result = kind->list(fix, false);
+        assert_int_equal(result.status, STI_OK);
+        assert_int_equal(result.next_node, SECOND);
+
+        cl_fence(fix, SECOND);
+        assert_int_equal(kind->list(fix, false).status, STI_E_UNAVAILABLE);
+        fix_free(fix);
+    }
+}
+
 static void test_a_partition_is_offline(void **state)
 {
     (void)state;
@@ -181,9 +204,10 @@ static void test_there_is_no_quorum(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_a_partition_is_not_open_yet),
-                                       cmocka_unit_test(test_a_partition_has_no_leader),
-                                       cmocka_unit_test(test_a_partition_is_offline),
-                                       cmocka_unit_test(test_there_is_no_quorum)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_a_partition_is_not_open_yet),
+        cmocka_unit_test(test_a_partition_has_no_leader),
+        cmocka_unit_test(test_only_one_node_fails_for_a_partition_without_a_leader),
+        cmocka_unit_test(test_a_partition_is_offline), cmocka_unit_test(test_there_is_no_quorum)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
