@@ -196,7 +196,7 @@ static const struct broker_module modules[] = {
     {.init = retained_init, .start = retained_start, .stop = retained_stop, .fini = retained_fini},
     {STATE(partitions), CONF(partitions), .init = broker_partitions_init, .check = partitions_check,
      .start = partitions_start, .serve = broker_retention_start, .drain = broker_retention_stop,
-     .stop = partitions_stop, .fini = broker_partitions_fini},
+     .stop = partitions_stop, .fini = broker_partitions_fini, .on_role = broker_move_sync_if_due},
     {STATE(recovery), .init = broker_recovery_init, .serve = broker_comparison_start,
      .drain = broker_recovery_stop, .fini = broker_recovery_fini},
     {STATE(moves), .init = broker_moves_init, .serve = broker_moves_start,

@@ -467,6 +467,8 @@ static int apply(const struct catalog_image *image, struct catalog_image *next,
         return catalog_apply_isr(image, next, c->change_isr, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_REPORT_REPLICA:
         return catalog_apply_report(image, next, c->report_replica, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_REPORT_SYNCED:
+        return catalog_apply_synced(image, next, c->report_synced, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_REGISTER_NODE:
         return catalog_apply_register(image, next, c->register_node, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_NODE:
@@ -652,6 +654,7 @@ static int topic_write(const struct catalog_topic *topic, const struct sti_metad
         m.partitions[i]->doubtful = from->may_lack_records;
         m.partitions[i]->target = from->target;
         m.partitions[i]->joining = from->joining;
+        m.partitions[i]->syncing = from->syncing;
         m.partitions[i]->unsynced = from->unsynced;
         m.partitions[i]->restarted = from->restarted;
         m.partitions[i]->move_reason = (Streamit__Internal__MoveReason)from->move_reason;
@@ -867,23 +870,25 @@ static int topic_restore(struct catalog_image *image, const Streamit__Internal__
 
         /* The sets are masked, because their bits are used as indexes into the replicas. */
         uint32_t all = catalog_replica_mask((uint32_t)p->n_replicas);
-        partitions[i] = (struct catalog_partition){.leader = p->leader,
-                                                   .leader_epoch = p->leader_epoch,
-                                                   .epoch = p->epoch,
-                                                   .added = p->added,
-                                                   .loss_epoch = p->loss_epoch - 1,
-                                                   .isr = all & ~p->out_of_sync,
-                                                   .eligible = p->eligible & all,
-                                                   .may_lack_records = p->doubtful & all,
-                                                   .target = p->target,
-                                                   .joining = p->joining & all,
-                                                   .unsynced = p->unsynced & all,
-                                                   .restarted = p->restarted & all,
-                                                   .move_reason = catalog_reason_of(p->move_reason),
-                                                   .requested = p->requested,
-                                                   .dropped_nodes = p->dropped_nodes,
-                                                   .replica_count = (uint32_t)p->n_replicas,
-                                                   .replicas = p->replicas};
+        partitions[i] =
+            (struct catalog_partition){.leader = p->leader,
+                                       .leader_epoch = p->leader_epoch,
+                                       .epoch = p->epoch,
+                                       .added = p->added,
+                                       .loss_epoch = p->loss_epoch - 1,
+                                       .isr = all & ~p->out_of_sync,
+                                       .eligible = p->eligible & all,
+                                       .may_lack_records = p->doubtful & all,
+                                       .target = p->target,
+                                       .joining = p->joining & all,
+                                       .syncing = p->syncing & catalog_replica_mask(p->target),
+                                       .unsynced = p->unsynced & all,
+                                       .restarted = p->restarted & all,
+                                       .move_reason = catalog_reason_of(p->move_reason),
+                                       .requested = p->requested,
+                                       .dropped_nodes = p->dropped_nodes,
+                                       .replica_count = (uint32_t)p->n_replicas,
+                                       .replicas = p->replicas};
     }
 
     /* min_insync is not stored, because it follows from the settings. */

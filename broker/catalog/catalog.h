@@ -52,7 +52,8 @@ enum {
     CATALOG_LEVEL_GATEWAY = 6,        /* the peer method "gateway" */
     CATALOG_LEVEL_KEPT_DRAINS = 6,    /* a drain gives no leader to another drained node */
     CATALOG_LEVEL_REPAIR = 6, /* automatic moves, and moves that end while a replica is down */
-    CATALOG_LEVEL = 6         /* the highest level that this release supports */
+    CATALOG_LEVEL_SYNCED_MOVES = 7, /* a move drops replicas only after the others have synced */
+    CATALOG_LEVEL = 7               /* the highest level that this release supports */
 };
 
 /* True if the cluster has finalized `level`, so that its formats and rules may be used. */
@@ -210,6 +211,10 @@ enum catalog_replica_state catalog_failure_state(const struct catalog_image *ima
                                                  bool corrupt);
 /* Report that a replica is behind, doubtful, unwritable or lost. */
 uint8_t *catalog_encode_report(const struct catalog_report *report, size_t *len);
+/* Report that replicas in catalog_partition.syncing have synced their logs. Each sync must have
+ * begun in the partition epoch of its report; `state` is not used. The verdict comes from the first
+ * report that is refused; the others are still applied. */
+uint8_t *catalog_encode_synced(const struct catalog_report *reports, uint32_t count, size_t *len);
 
 enum catalog_node_end {
     CATALOG_END_KILLED = 0,

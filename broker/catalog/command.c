@@ -25,7 +25,9 @@ static uint8_t *pack(Streamit__Internal__Command__CommandCase kind, void *messag
 
     /* A command names the lowest level that has it, so that older nodes can apply it during a
      * rolling upgrade. */
-    if (kind == KIND(ALTER_GROUP)) {
+    if (kind == KIND(REPORT_SYNCED)) {
+        command.version = CATALOG_LEVEL_SYNCED_MOVES;
+    } else if (kind == KIND(ALTER_GROUP)) {
         command.version = CATALOG_LEVEL_QUEUES;
     } else if (kind == KIND(COMMIT_REMOTE) || kind == KIND(CHANGE_STORE)) {
         command.version = CATALOG_LEVEL_TIERING;
@@ -310,7 +312,7 @@ uint8_t *catalog_encode_isr(const struct catalog_isr *changes, uint32_t count, s
     return data;
 }
 
-uint8_t *catalog_encode_report(const struct catalog_report *report, size_t *len)
+static Streamit__Internal__ReportReplica report_message(const struct catalog_report *report)
 {
     Streamit__Internal__ReportReplica m = STREAMIT__INTERNAL__REPORT_REPLICA__INIT;
 
@@ -320,7 +322,32 @@ uint8_t *catalog_encode_report(const struct catalog_report *report, size_t *len)
     m.node_id = report->node;
     m.incarnation = report->incarnation;
     m.state = (Streamit__Internal__ReplicaState)report->state;
+    return m;
+}
+
+uint8_t *catalog_encode_report(const struct catalog_report *report, size_t *len)
+{
+    Streamit__Internal__ReportReplica m = report_message(report);
     return pack(KIND(REPORT_REPLICA), &m, 0, len);
+}
+
+uint8_t *catalog_encode_synced(const struct catalog_report *reports, uint32_t count, size_t *len)
+{
+    Streamit__Internal__ReportSynced m = STREAMIT__INTERNAL__REPORT_SYNCED__INIT;
+
+    m.n_rows = count;
+    m.rows = catalog_alloc_repeated(count, sizeof **m.rows);
+    if (m.rows == NULL) {
+        return NULL;
+    }
+
+    for (uint32_t i = 0; i < count; i++) {
+        *m.rows[i] = report_message(&reports[i]);
+    }
+
+    uint8_t *data = pack(KIND(REPORT_SYNCED), &m, 0, len);
+    free(m.rows);
+    return data;
 }
 
 uint8_t *catalog_encode_register(const struct catalog_register *reg, size_t *len)

@@ -43,9 +43,10 @@ bool catalog_partition_differs(const struct catalog_partition *a, const struct c
 {
     return a->leader != b->leader || a->leader_epoch != b->leader_epoch || a->isr != b->isr ||
            a->eligible != b->eligible || a->may_lack_records != b->may_lack_records ||
-           a->target != b->target || a->joining != b->joining || a->unsynced != b->unsynced ||
-           a->restarted != b->restarted || a->min_insync != b->min_insync ||
-           a->replica_count != b->replica_count || a->replicas != b->replicas;
+           a->target != b->target || a->joining != b->joining || a->syncing != b->syncing ||
+           a->unsynced != b->unsynced || a->restarted != b->restarted ||
+           a->min_insync != b->min_insync || a->replica_count != b->replica_count ||
+           a->replicas != b->replicas;
 }
 
 void catalog_change_topic(struct catalog_image *next, const struct catalog_topic *topic,

@@ -25,6 +25,10 @@
  * sets, but are marked as `restarted`, and the rules above skip them. If no other replica can lead,
  * the controller compares the logs (cluster/log_election.c).
  *
+ * A move drops replicas in two steps. First the replicas that stay must be in sync. Then each of
+ * them must report that it has synced its log (partition/move_sync.c), because those that are
+ * dropped may have the only copies that survive a power failure.
+ *
  * Everything here is a pure function of the cluster state.
  */
 #include <stdlib.h>
@@ -269,7 +273,7 @@ enum catalog_replica_state catalog_failure_state(const struct catalog_image *ima
     return stays ? CATALOG_UNWRITABLE : CATALOG_MAY_LACK_RECORDS;
 }
 
-/* True if the reassignment in progress may drop its old replicas now. */
+/* True if the reassignment in progress has enough replicas in sync to drop its old ones. */
 static bool move_is_complete(const struct catalog_image *image, const struct catalog_topic *topic,
                              const struct catalog_partition *p)
 {
@@ -326,24 +330,40 @@ static void record_dropped(const struct catalog_image *image,
     }
 }
 
+/* Drop the replicas that the reassignment does not want. One of them may be the leader. */
+static void end_move(const struct catalog_image *image, struct catalog_partition *p)
+{
+    const struct catalog_partition previous = *p;
+    uint32_t wanted = catalog_replica_mask(p->target);
+
+    /* The replicas to remove are at the end of the list. */
+    p->replica_count = p->target;
+    p->isr &= wanted;
+    p->unsynced &= wanted;
+    p->eligible &= wanted & ~p->isr;
+    p->may_lack_records &= wanted & ~p->isr;
+
+    record_dropped(image, &previous, p);
+    record_request(image, p);
+    p->target = p->joining = 0;
+    p->move_reason = CATALOG_MOVE_REQUESTED;
+    catalog_elect_leader(image, p, -1);
+}
+
 void catalog_finish_change(const struct catalog_image *image, const struct catalog_topic *topic,
                            struct catalog_partition *p)
 {
-    if (p->target > 0 && move_is_complete(image, topic, p)) {
-        /* The replicas to remove are at the end of the list. One of them may be the leader. */
-        const struct catalog_partition previous = *p;
-        uint32_t wanted = catalog_replica_mask(p->target);
-        p->replica_count = p->target;
-        p->isr &= wanted;
-        p->unsynced &= wanted;
-        p->eligible &= wanted & ~p->isr;
-        p->may_lack_records &= wanted & ~p->isr;
+    /* After another change, an earlier sync may no longer cover what the old replicas have. */
+    p->syncing = 0;
 
-        record_dropped(image, &previous, p);
-        record_request(image, p);
-        p->target = p->joining = 0;
-        p->move_reason = CATALOG_MOVE_REQUESTED;
-        catalog_elect_leader(image, p, -1);
+    if (p->target > 0 && move_is_complete(image, topic, p)) {
+        /* Even a replica that is down may have the only synced copy, and deletes it on return. */
+        bool drops = p->replica_count > p->target;
+        if (drops && catalog_level_finalized(image, CATALOG_LEVEL_SYNCED_MOVES)) {
+            p->syncing = p->isr & catalog_replica_mask(p->target);
+        } else {
+            end_move(image, p);
+        }
     }
 
     p->min_insync = catalog_min_insync_of(topic, p);
@@ -605,28 +625,74 @@ static bool report_change(void *ctx, const struct catalog_image *image, struct c
     return false;
 }
 
-int catalog_apply_report(const struct catalog_image *image, struct catalog_image *next,
-                         const Streamit__Internal__ReportReplica *c, struct sti_err *err)
+/* Find the topic of a report, and check that the report is current.
+ * @return as find_partition, or STI_E_PRECONDITION */
+static int report_check(const struct catalog_image *image, const struct catalog_image *next,
+                        const Streamit__Internal__ReportReplica *c,
+                        const struct catalog_topic **topic, struct sti_err *err)
 {
-    const struct catalog_topic *topic;
     const struct catalog_node *node = catalog_node(image, c->node_id);
 
-    int rc = find_partition(next, &c->topic_id, c->partition, c->partition_epoch, &topic, err);
+    int rc = find_partition(next, &c->topic_id, c->partition, c->partition_epoch, topic, err);
     if (rc != STI_OK) {
         return rc;
     }
 
     /* A late report of an earlier process says nothing about the present log. */
-    bool has_replica = catalog_replica_index(&topic->partitions[c->partition], c->node_id) >= 0;
+    bool has_replica = catalog_replica_index(&(*topic)->partitions[c->partition], c->node_id) >= 0;
     bool same_process = node != NULL && node->incarnation == c->incarnation;
     if (!has_replica || !same_process) {
         return sti_err_set(err, STI_E_PRECONDITION,
-                           "%s-%d: node %d has no replica, or has been restarted", topic->name,
+                           "%s-%d: node %d has no replica, or has been restarted", (*topic)->name,
                            c->partition, c->node_id);
+    }
+    return STI_OK;
+}
+
+int catalog_apply_report(const struct catalog_image *image, struct catalog_image *next,
+                         const Streamit__Internal__ReportReplica *c, struct sti_err *err)
+{
+    const struct catalog_topic *topic;
+    int rc = report_check(image, next, c, &topic, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
     catalog_change_topic(next, topic, c->partition, report_change, (void *)(uintptr_t)c);
     return STI_OK;
+}
+
+static bool synced_change(void *ctx, const struct catalog_image *image, struct catalog_topic *topic,
+                          struct catalog_partition *p)
+{
+    const Streamit__Internal__ReportReplica *c = ctx;
+    uint32_t own = bit(catalog_replica_index(p, c->node_id));
+    bool is_last = p->syncing == own;
+
+    p->syncing &= ~own;
+    if (is_last) {
+        end_move(image, p);
+        catalog_finish_change(image, topic, p);
+    }
+    return false;
+}
+
+int catalog_apply_synced(const struct catalog_image *image, struct catalog_image *next,
+                         const Streamit__Internal__ReportSynced *c, struct sti_err *err)
+{
+    int verdict = STI_OK;
+    for (size_t i = 0; i < c->n_rows; i++) {
+        const struct catalog_topic *topic;
+        struct sti_err cause;
+
+        int rc = report_check(image, next, c->rows[i], &topic, &cause);
+        if (rc == STI_OK) {
+            catalog_change_partition(next, topic, c->rows[i]->partition, synced_change, c->rows[i]);
+        }
+        keep_first_error(rc, &cause, &verdict, err);
+    }
+
+    return verdict;
 }
 
 /* Elect the replica that the controller has chosen after a restart. A restarted replica with a
@@ -775,6 +841,13 @@ static bool move_change(void *ctx, const struct catalog_image *image, struct cat
      * earlier reassignment added is dropped at once if it never caught up. */
     uint32_t needed =
         ~previous.joining | previous.isr | previous.eligible | previous.may_lack_records;
+
+    /* Without a complete replica, even a part of a copy may have the last copy of a record. */
+    bool has_complete = (previous.isr | previous.eligible) != 0;
+    if (!has_complete && catalog_level_finalized(image, CATALOG_LEVEL_SYNCED_MOVES)) {
+        needed = UINT32_MAX;
+    }
+
     for (uint32_t i = 0; i < previous.replica_count; i++) {
         if ((needed >> i & 1u) != 0 && catalog_replica_index(p, previous.replicas[i]) < 0) {
             move->replicas[p->replica_count++] = previous.replicas[i];

@@ -55,6 +55,9 @@ struct catalog_partition {
      * are in sync. 0 if there is no reassignment. */
     uint32_t target;
     uint32_t joining; /* replicas that the current reassignment has added */
+    /* Replicas that must still report a sync before the reassignment ends. 0 until the replicas
+     * that stay are in sync. */
+    uint32_t syncing;
     /* Replicas that may not have synced records that were acknowledged before flush.policy=commit
      * was set. After a power failure they may lack records. */
     uint32_t unsynced;

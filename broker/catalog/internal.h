@@ -114,6 +114,8 @@ int catalog_apply_isr(const struct catalog_image *image, struct catalog_image *n
                       const Streamit__Internal__ChangeIsr *c, struct sti_err *err);
 int catalog_apply_report(const struct catalog_image *image, struct catalog_image *next,
                          const Streamit__Internal__ReportReplica *c, struct sti_err *err);
+int catalog_apply_synced(const struct catalog_image *image, struct catalog_image *next,
+                         const Streamit__Internal__ReportSynced *c, struct sti_err *err);
 int catalog_apply_elect(const struct catalog_image *image, struct catalog_image *next,
                         const Streamit__Internal__Elect *c, struct sti_err *err);
 int catalog_apply_reassign(const struct catalog_image *image, struct catalog_image *next,

@@ -7,6 +7,7 @@
  * While the ISR has one member, transactional batches and markers also wait for a sync, which this
  * file starts. Otherwise a power failure could keep a transaction in one partition and lose it in
  * another. Dead letters wait too, or their records could stay finished while they are lost.
+ * The same holds for a replica that a move is about to leave alone, even if it is a follower.
  * Storage serves its syncs by topic, so the owners of topics first take turns here.
  */
 #include <stdlib.h>
@@ -20,12 +21,13 @@ static bool awaits_sync(const struct broker_partition *part, const struct broker
     bool is_requested =
         batch->data != NULL && (batch->data->flags & BROKER_PRODUCE_SYNC_IF_ALONE) != 0;
 
-    if (!(is_transactional || is_requested) || batch->replicated) {
+    if (!(is_transactional || is_requested)) {
         return false;
     }
 
     /* Without a second in-sync replica, only a sync protects the batch from a power failure. */
-    return part->isr_count_min == 1 && broker_is_durable(&part->storage) &&
+    bool alone = part->remains_alone || (part->isr_count_min == 1 && !batch->replicated);
+    return alone && broker_is_durable(&part->storage) &&
            atomic_load(&part->offsets.synced_end) <= batch->entry.last_offset;
 }
 
@@ -96,8 +98,7 @@ static void sync_start(struct broker_partition *part)
         return;
     }
 
-    /* A client has a separate subqueue for each disk, because one of them may be slow. */
-    uint64_t client_key = strand_client_key(&part->strand) + (uintptr_t)part->storage.self;
+    uint64_t client_key = broker_sync_client_key(part);
     struct sync *sync = xmalloc(sizeof *sync);
     *sync = (struct sync){.fair_task = {.task.run = sync_run, .client_key = client_key},
                           .op = {.struct_size = sizeof sync->op, .done = sync_done},

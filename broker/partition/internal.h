@@ -34,6 +34,13 @@ static inline bool broker_must_move(const struct broker_partition *part)
            strcmp(part->storage.name, part->config.values.storage) != 0;
 }
 
+/* The key of a partition in the fair queue `syncing`. A client has one for each disk, because one
+ * of them may be slow. @locks part->mu held */
+static inline uint64_t broker_sync_client_key(const struct broker_partition *part)
+{
+    return strand_client_key(&part->strand) + (uintptr_t)part->storage.self;
+}
+
 /* The newest role. A hung strand cannot apply it. @locks part->mu held */
 static inline const struct broker_role *broker_role_latest(const struct broker_partition *part)
 {
@@ -197,11 +204,11 @@ void broker_clock_init(struct broker *broker);
 /* The periodic task function that posts the retention tasks of all partitions. */
 uint64_t broker_retention_tick(void *ctx);
 
-/* ---- isr.c, replication_ops.c ---------------------------------------------------------------- */
+/* ---- isr.c, move_sync.c, replication_ops.c --------------------------------------------------- */
 
 /* Implements change_isr of struct sti_replication_ops. */
 int broker_isr_change(void *ctx, struct sti_isr_change *op);
-extern const struct broker_proposal_kind broker_isr_proposals;
+extern const struct broker_proposal_kind broker_isr_proposals, broker_synced_proposals;
 /* Open replication for a partition. @return STI_OK, or an error of the plugin
  * @thread strand */
 int broker_replication_open(struct broker_partition *part, struct sti_err *err);

@@ -16,6 +16,7 @@ void broker_partitions_init(struct broker *broker, const void *options)
     pthread_mutex_init(&parts->offline_mu, NULL);
     pthread_mutex_init(&parts->epoch_bump.mu, NULL);
     broker_proposals_init(&parts->isr, broker, &broker_isr_proposals);
+    broker_proposals_init(&parts->synced, broker, &broker_synced_proposals);
     pthread_mutex_init(&parts->refusals.mu, NULL);
 
     pool_init_shared(&parts->producer_bytes, broker->host,
@@ -63,6 +64,7 @@ void broker_partitions_fini(struct broker *broker)
     pthread_mutex_destroy(&parts->clock.mu);
     pthread_mutex_destroy(&parts->refusals.mu);
     broker_proposals_fini(&parts->isr);
+    broker_proposals_fini(&parts->synced);
     pthread_mutex_destroy(&parts->epoch_bump.mu);
     pthread_mutex_destroy(&parts->offline_mu);
 

@@ -116,7 +116,8 @@ struct broker_partitions {
     struct broker_table_shard table[BROKER_SHARDS];
     struct broker_open_queue open_queue;
     struct broker_periodic_task retention;
-    struct broker_proposal_queue isr; /* changes of in-sync replicas: isr.c */
+    struct broker_proposal_queue isr;    /* changes of in-sync replicas: isr.c */
+    struct broker_proposal_queue synced; /* reports of syncs for moves: move_sync.c */
     struct broker_watermarks checkpoint;
     struct broker_locations locations;
     size_t extension_bytes; /* behind each partition: see broker_partitions_extend */
@@ -127,7 +128,7 @@ struct broker_partitions {
     struct resource_pool producer_bytes; /* the memory of remembered producers: producers.h */
     struct resource_pool
         span_bytes;            /* the part of it for transactions, by the owner of the topic */
-    struct fair_queue syncing; /* the syncs of transactions, by the owner of the topic: acks.c */
+    struct fair_queue syncing; /* syncs of transactions and moves, by the owner of the topic */
     struct broker_proposal_queue reports; /* of failed replicas: replica_failure.c */
     _Atomic uint64_t checks_without_read; /* runs of hung_disk.c since a follower last read */
     _Atomic bool has_transactions;        /* see broker_has_transactions */
@@ -162,6 +163,8 @@ struct broker_role {
     int32_t min_insync; /* in-sync replicas needed to acknowledge */
     uint32_t complete;  /* bit i: replicas[i] is in sync or eligible */
     uint32_t copying;   /* bit i: a move has added replicas[i], and it is not in sync */
+    uint32_t syncing;   /* bit i: a move waits for a sync of replicas[i] */
+    uint32_t remaining; /* while a move waits for any sync: the ISR after it; otherwise 0 */
     uint32_t replica_count, isr_count;
     const int32_t *isr; /* points behind `replicas`, into the same allocation */
     int32_t replicas[];
@@ -231,6 +234,7 @@ struct broker_partition {
     bool leads;                 /* this node is the leader. Strand writes */
     bool electable;             /* this replica is in sync or eligible. Strand writes */
     _Atomic bool copying;       /* a move has added this replica, and it is not in sync */
+    bool remains_alone;         /* a move is about to make this replica the only one in sync */
     uint32_t isr_count_min;     /* the size of the ISR, or of a smaller one that was proposed */
     _Atomic int32_t min_insync; /* a copy from `role` */
 
@@ -273,6 +277,12 @@ struct broker_partition {
         int32_t replicas, replicas_synced; /* copies of the records below the high watermark */
         bool syncing;                      /* a sync for transactional batches is in progress */
     } acks;
+
+    struct {          /* move_sync.c */
+        bool awaited; /* the role asks for a sync and its report */
+        bool due;     /* no sync has begun for this role, or the last attempt has failed */
+        bool running; /* a sync or its report is in progress */
+    } move_sync;
 
     /* Only the named file or subfolder uses the fields of these: see FIELD_OWNERS in
      * check_layers.py. */
@@ -430,6 +440,9 @@ void broker_partition_unref(struct broker_partition *part);
 /* Apply a new role on the strand. A role that is not newer is ignored.
  * @param role  given */
 void broker_partition_update_role(struct broker_partition *part, struct broker_role *role);
+/* Sync the log and report that, if a move waits for it. If that is not possible yet, or fails, it
+ * calls `schedule_recovery`. Any thread; it does not block. @locks takes part->mu */
+void broker_move_sync_if_due(struct broker_partition *part);
 
 /* ---- reading the state ----------------------------------------------------------------------- */
 

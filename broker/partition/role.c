@@ -29,6 +29,8 @@ struct broker_role *broker_role_new(const struct catalog_partition *from)
     role->min_insync = (int32_t)from->min_insync;
     role->complete = from->isr | from->eligible;
     role->copying = from->joining & ~role->complete;
+    role->syncing = from->syncing;
+    role->remaining = from->syncing != 0 ? from->isr & catalog_replica_mask(from->target) : 0;
     role->replica_count = from->replica_count;
 
     /* The cluster state has the ISR as a bit set, but replication needs a list of node IDs. */
@@ -60,7 +62,13 @@ void broker_role_set(struct broker_partition *part, struct broker_role *role)
         }
     }
     part->electable = (role->complete & own) != 0;
+    part->remains_alone = own != 0 && role->remaining == own;
+
+    /* Below CATALOG_LEVEL_SYNCED_MOVES a move does not wait. A new replica still syncs at once. */
+    bool has_joined = part->copying && part->electable;
     part->copying = (role->copying & own) != 0;
+    part->move_sync.awaited = (role->syncing & own) != 0;
+    part->move_sync.due = part->move_sync.awaited || has_joined;
 }
 
 /* Fail batches, and name the new leader in their results. @locks none */

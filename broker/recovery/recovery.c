@@ -1,8 +1,8 @@
 /* recovery.c -- decides when offline partitions are reopened or repaired.
  *
  * One periodic task runs while any partition needs attention. Each round starts the reopens,
- * repairs and failure reports that are due. The delay of a partition doubles with each failure,
- * from reopen_min_ms up to reopen_max_ms.
+ * repairs, failure reports and syncs for moves that are due. The delay of a reopen or repair
+ * doubles with each failure, from reopen_min_ms up to reopen_max_ms.
  */
 #include "broker/recovery/recovery.h"
 
@@ -20,6 +20,7 @@ static void check_partition(struct broker_partition *part, void *arg)
     struct round *round = arg;
     round->again |= broker_reopen_if_due(part, round->epochs_bumped);
     round->again |= broker_repair_if_due(part);
+    broker_move_sync_if_due(part);
 }
 
 uint64_t broker_recovery_run(void *ctx)

@@ -14,6 +14,7 @@ foreach(area queue_members queue_store)
 endforeach()
 streamit_unit_test(test_broker_identity test_identity.c LINK broker_fixture streamit_virtual_host)
 streamit_unit_test(test_broker_listings test_listings.c LINK broker_fixture)
+streamit_unit_test(test_broker_move_sync test_move_sync.c virtual_cluster.c LINK broker_fixture streamit_virtual_host)
 streamit_unit_test(test_broker_usage test_usage.c LINK broker_fixture)
 streamit_unit_test(test_broker_racks test_racks.c LINK broker_fixture)
 streamit_unit_test(test_broker_election_model test_election_model.c LINK broker_fixture streamit_explore

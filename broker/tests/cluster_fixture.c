@@ -95,6 +95,38 @@ struct catalog_partition cl_agreed(struct fixture *fix, uint8_t id[16])
     return last;
 }
 
+/* Report the sync of a replica of t-0. The report may be refused: the broker reports too. */
+static void report_sync(struct fixture *fix, int32_t node, int32_t partition_epoch)
+{
+    uint8_t id[16];
+    (void)cl_agreed(fix, id);
+    const struct catalog_report row = {.id = id,
+                                       .partition_epoch = partition_epoch,
+                                       .node = node,
+                                       .incarnation = 100 + (uint64_t)node};
+    struct sti_err err;
+    uint64_t index;
+    size_t len = 0;
+
+    uint8_t *command = catalog_encode_synced(&row, 1, &len);
+    if (fix->started) {
+        (void)fake_metadata_commit(fix->fm, command, len, &index, &err);
+    } else {
+        fake_metadata_append(fix->fm, command, len);
+    }
+    free(command);
+}
+
+/* Let the nodes report in turn, until no move of t-0 waits for a sync. */
+static void report_syncs(struct fixture *fix)
+{
+    uint8_t id[16];
+    for (int32_t turn = 0; fix->started && cl_agreed(fix, id).syncing != 0; turn++) {
+        assert_true(turn < NODES * NODES);
+        report_sync(fix, SELF + turn % NODES, last.epoch);
+    }
+}
+
 void cl_move(struct fixture *fix, const int32_t *replicas, uint32_t count)
 {
     uint8_t id[16];
@@ -105,10 +137,14 @@ void cl_move(struct fixture *fix, const int32_t *replicas, uint32_t count)
     uint8_t *command = catalog_encode_reassign(&row, 1, &len);
 
     commit(fix, command, len);
+    report_syncs(fix);
+    for (uint32_t i = 0; !fix->started && i < count; i++) {
+        report_sync(fix, replicas[i], now.epoch + 1 + (int32_t)i);
+    }
     last.leader_epoch++; /* a new replica begins a new epoch */
 }
 
-void cl_in_sync(struct fixture *fix, const int32_t *nodes, uint32_t count)
+void cl_change_isr(struct fixture *fix, const int32_t *nodes, uint32_t count)
 {
     uint8_t id[16];
     struct catalog_partition now = cl_agreed(fix, id);
@@ -120,6 +156,12 @@ void cl_in_sync(struct fixture *fix, const int32_t *nodes, uint32_t count)
     size_t len = 0;
     uint8_t *command = catalog_encode_isr(&row, 1, &len);
     commit(fix, command, len);
+}
+
+void cl_in_sync(struct fixture *fix, const int32_t *nodes, uint32_t count)
+{
+    cl_change_isr(fix, nodes, count);
+    report_syncs(fix);
 }
 
 void cl_elect(struct fixture *fix, int32_t node)

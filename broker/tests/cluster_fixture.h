@@ -24,6 +24,8 @@ struct catalog_partition cl_agreed(struct fixture *fix, uint8_t id[16]);
 /* Start moving t-0 to these replicas. The move completes when they are in sync. */
 void cl_move(struct fixture *fix, const int32_t *replicas, uint32_t count);
 /* Set the ISR of t-0. */
+void cl_change_isr(struct fixture *fix, const int32_t *nodes, uint32_t count);
+/* The same, and then report the syncs that a move waits for. */
 void cl_in_sync(struct fixture *fix, const int32_t *nodes, uint32_t count);
 /* Elect a member of the ISR as the leader of t-0. */
 void cl_elect(struct fixture *fix, int32_t node);

@@ -12,6 +12,9 @@
  *   - Once all nodes and disks work, the partition gets a leader. It needs an operator only if the
  *     last replica that had all records has lost its disk.
  *   - No repair begins or is cancelled without a leader.
+ *   - A move drops a replica only after the in-sync replicas that remain have synced what it has
+ *     synced. Exempt are the records since the last other change of the partition, and a new replica
+ *     that is not in sync.
  *
  * Restored snapshots and corrupt logs are not in the model: see test_elections.c.
  */
@@ -35,6 +38,7 @@ enum { QUICK_REPAIR_DEPTH = 5, FULL_REPAIR_DEPTH = 8 };
 enum { BYSTANDERS = 3 };
 
 static const uint8_t topic_id[16] = {1};
+static bool tracks_syncs; /* see struct world */
 
 /* ---- the cluster state ---------------------------------------------------------------------- */
 
@@ -42,6 +46,7 @@ static const uint8_t topic_id[16] = {1};
 struct metadata_key {
     int32_t leader, replicas[NODES];
     uint32_t replica_count, isr, eligible, may_lack_records, restarted, target, joining, fenced;
+    uint32_t syncing;
     enum catalog_move_reason move_reason;
 };
 
@@ -66,6 +71,7 @@ struct transition {
     uint8_t *command;
     size_t len;
     bool new_epoch, unclean;
+    bool reports_sync;
 };
 
 static struct hash_table all_metadata, all_transitions;
@@ -90,6 +96,7 @@ static const struct metadata *metadata_of(struct catalog_image *image)
                                .restarted = p->restarted,
                                .target = p->target,
                                .joining = p->joining,
+                               .syncing = p->syncing,
                                .move_reason = p->move_reason};
     memcpy(key.replicas, p->replicas, p->replica_count * sizeof *p->replicas);
     for (int32_t id = 0; id < NODES; id++) {
@@ -129,8 +136,7 @@ static struct catalog_image *image_after(struct catalog_image *image, const uint
 }
 
 /* Takes the command. */
-static const struct transition *transition_of(const struct metadata *from, uint8_t *command,
-                                              size_t len)
+static struct transition *transition_of(const struct metadata *from, uint8_t *command, size_t len)
 {
     uint64_t hash = hash64_bytes(from->node.hash, command, len);
     HASH_FOR_BUCKET (old, &all_transitions, hash, struct transition, node) {
@@ -177,6 +183,7 @@ static int metadata_clear(void **state)
         free(metadata);
     }
 
+    tracks_syncs = false;
     hash_table_fini(&all_transitions);
     hash_table_fini(&all_metadata);
     return 0;
@@ -197,7 +204,9 @@ struct world {
     uint8_t epoch;   /* counts only the leader epochs that have a record */
     bool epoch_used; /* the current leader epoch has one */
     uint8_t losers;  /* the set of nodes that have lost records since the ISR was large enough */
-    uint8_t unused[5];
+    /* The next two stay zero unless `tracks_syncs`, because they multiply the states. */
+    uint8_t synced[NODES]; /* the synced end of each log */
+    uint8_t settled;       /* the acknowledged records at the last change of the partition */
 };
 
 static const struct catalog_partition *partition(const struct world *w)
@@ -277,10 +286,38 @@ static bool loss_is_allowed(const struct world *w)
     return partition(w)->min_insync == 1;
 }
 
+/* True if the change from `before` to `w` has dropped a synced record that is not synced on every
+ * member of the ISR. */
+static bool drops_synced_copy(const struct world *before, const struct world *w)
+{
+    const struct catalog_partition *p = partition(before);
+    uint32_t copies = ~p->joining | p->isr | p->eligible | p->may_lack_records;
+    uint8_t dropped_end = 0;
+    uint8_t remaining_end = WRITES_MAX;
+
+    for (int32_t node = 0; node < NODES; node++) {
+        uint8_t end = MIN(w->synced[node], kept_by(w, node));
+        if (is_in(w, partition(w)->isr, node)) {
+            remaining_end = MIN(remaining_end, end);
+        } else if (is_in(before, copies, node) && !is_in(w, UINT32_MAX, node)) {
+            dropped_end = MAX(dropped_end, end);
+        }
+    }
+    return remaining_end < MIN(dropped_end, w->settled);
+}
+
 /* @return as explore_model.step */
 static const char *follow(struct world *w, const struct transition *transition)
 {
+    const struct world before = *w;
     w->metadata = transition->to;
+    if (tracks_syncs && w->metadata != before.metadata && !transition->reports_sync) {
+        w->settled = w->acknowledged.end;
+    }
+    if (drops_synced_copy(&before, w)) {
+        return "a move drops a synced copy before its replacement is synced";
+    }
+
     w->epoch_used = w->epoch_used && !transition->new_epoch;
 
     int32_t leader = partition(w)->leader;
@@ -402,6 +439,7 @@ static const char *lose_power(struct world *w, int32_t node)
 static const char *lose_power_and_record(struct world *w, int32_t node)
 {
     uint8_t synced_end = catalog_syncs_commits(w->metadata->topic) ? kept_by(w, node) : 0;
+    synced_end = MAX(synced_end, w->synced[node]);
     if (w->logs[node].end == synced_end) {
         return NULL;
     }
@@ -462,6 +500,44 @@ static const char *move(struct world *w, int32_t node)
                                        .replica_count = (uint32_t)w->metadata->topic->replication};
     size_t len;
     return commit(w, catalog_encode_reassign(&entry, 1, &len), &len);
+}
+
+/* Lower the replication factor, so that only this replica remains. */
+static const char *keep_only(struct world *w, int32_t node)
+{
+    const struct catalog_move entry = {.id = topic_id,
+                                       .partition_epoch = partition(w)->epoch,
+                                       .replicas = &node,
+                                       .replica_count = 1};
+    size_t len;
+    return tracks_syncs ? commit(w, catalog_encode_reassign(&entry, 1, &len), &len) : NULL;
+}
+
+/* Storage syncs a log in the background, or at a normal stop. */
+static const char *sync_log(struct world *w, int32_t node)
+{
+    if (tracks_syncs) {
+        w->synced[node] = w->logs[node].end;
+    }
+    return NULL;
+}
+
+/* A replica syncs its log, and reports that. The cluster must ignore a report that it does not
+ * wait for. */
+static const char *report_sync(struct world *w, int32_t node)
+{
+    const struct catalog_report entry = {.id = topic_id,
+                                         .partition_epoch = partition(w)->epoch,
+                                         .node = node,
+                                         .incarnation =
+                                             catalog_node(w->metadata->image, node)->incarnation};
+    size_t len;
+    uint8_t *command = catalog_encode_synced(&entry, 1, &len);
+    struct transition *transition = transition_of(w->metadata, command, len);
+    transition->reports_sync = true;
+
+    (void)sync_log(w, node);
+    return follow(w, transition);
 }
 
 static uint32_t reasons_seen; /* the set of the reasons of all automatic moves */
@@ -586,6 +662,9 @@ static const struct {
     {stall_disk, "reports a stalled disk"},
     {fail_disk, "reports a failed disk"},
     {move, "begins to move its replica"},
+    {keep_only, "is to be the only replica"},
+    {sync_log, "syncs its log"},
+    {report_sync, "reports a sync"},
 };
 
 /* The events of each node come first, then a comparison for each set of disks that are down, and
@@ -621,6 +700,7 @@ static const char *step(void *state, unsigned event)
         if (!is_in(w, UINT32_MAX, id)) {
             log_truncate(&w->logs[id], 0); /* the replica has moved away */
         }
+        w->synced[id] = MIN(w->synced[id], w->logs[id].end);
     }
     return NULL;
 }
@@ -772,6 +852,24 @@ static void check_repair(const char *name, int32_t replication)
                                        1u << CATALOG_SOURCE_BACK | 1u << CATALOG_TARGET_AWAY);
 }
 
+/* This search begins with a record that only the first replica has synced, and with its move. */
+static void check_move(const char *name, int32_t replication)
+{
+    struct world w = world_with(replication, NULL, 0);
+    tracks_syncs = true;
+
+    assert_null(append(&w, 0));
+    for (int32_t node = 1; node < replication; node++) {
+        assert_null(fetch(&w, node));
+    }
+    acknowledge(&w);
+    assert_null(sync_log(&w, 0));
+    assert_null(move(&w, 0));
+
+    check_from(name, w, FIRST_PLAN,
+               getenv("STREAMIT_TEST_FULL") != NULL ? FULL_REPAIR_DEPTH : QUICK_DEPTH);
+}
+
 static void test_three_replicas(void **state)
 {
     (void)state;
@@ -803,6 +901,18 @@ static void test_repair_of_two_replicas(void **state)
     check_repair("repair of two replicas", 2);
 }
 
+static void test_move_of_one_replica(void **state)
+{
+    (void)state;
+    check_move("move of one replica", 1);
+}
+
+static void test_move_of_two_replicas(void **state)
+{
+    (void)state;
+    check_move("move of two replicas", 2);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -811,6 +921,8 @@ int main(void)
         cmocka_unit_test_teardown(test_two_replicas, metadata_clear),
         cmocka_unit_test_teardown(test_repair_of_three_replicas, metadata_clear),
         cmocka_unit_test_teardown(test_repair_of_two_replicas, metadata_clear),
+        cmocka_unit_test_teardown(test_move_of_one_replica, metadata_clear),
+        cmocka_unit_test_teardown(test_move_of_two_replicas, metadata_clear),
     };
     return cmocka_run_group_tests_name("broker_election_model", tests, NULL, NULL);
 }

@@ -719,6 +719,82 @@ static void test_a_move_ends_while_an_old_replica_is_down(void **state_at)
     EXPECT(w, "1 isr 1,4 eligible doubtful");
 }
 
+static void finalize_synced_moves(struct world *w)
+{
+    size_t len;
+    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_SYNCED_MOVES, &len);
+    assert_int_equal(apply(w, command, len), STI_OK);
+}
+
+static int synced_in(struct world *w, int32_t id, int32_t partition_epoch)
+{
+    const struct catalog_report row = {.id = topic_id,
+                                       .partition_epoch = partition_epoch,
+                                       .node = id,
+                                       .incarnation = w->incarnations[id]};
+    size_t len;
+    uint8_t *command = catalog_encode_synced(&row, 1, &len);
+    return apply(w, command, len);
+}
+
+static void synced(struct world *w, int32_t id)
+{
+    assert_int_equal(synced_in(w, id, part(w)->epoch), STI_OK);
+}
+
+static void test_a_move_ends_when_all_that_remain_have_synced(void **state_at)
+{
+    struct world *w = begin(state_at, 3, NULL, NULL);
+    assert_int_equal(synced_in(w, 1, part(w)->epoch), STI_E_UNSUPPORTED);
+    finalize_synced_moves(w);
+
+    /* A new order drops nothing, and neither does the cancellation of a copy that is behind. */
+    assert_int_equal(MOVE(w, 1, 2, 4), STI_OK);
+    assert_int_equal(MOVE(w, 2, 1, 3), STI_OK);
+    assert_int_equal(part(w)->target, 0);
+
+    /* A sync before the copy is in sync does not count, and neither does that of an old replica. */
+    assert_int_equal(MOVE(w, 1, 4), STI_OK);
+    synced(w, 4);
+    int32_t copying_epoch = part(w)->epoch;
+    assert_int_equal(ISR(w, 0, 1, 2, 3, 4), STI_OK);
+    assert_int_equal(synced_in(w, 4, copying_epoch), STI_E_STALE_EPOCH);
+    synced(w, 1);
+    synced(w, 2);
+    EXPECT(w, "1 isr 1,4,2,3 eligible doubtful");
+
+    /* After a change of the leader, all must sync again. */
+    assert_int_equal(elect(w, 2, false), STI_OK);
+    synced(w, 4);
+    EXPECT(w, "2 isr 1,4,2,3 eligible doubtful");
+
+    /* So they must after a power failure, once the replica has caught up. */
+    restart(w, 4, CATALOG_END_POWER_LOST);
+    synced(w, 1);
+    assert_int_equal(ISR(w, 0, 1, 2, 3, 4), STI_OK);
+    synced(w, 1);
+    assert_int_equal(part(w)->replica_count, 4);
+    synced(w, 4);
+    EXPECT(w, "1 isr 1,4 eligible doubtful");
+    assert_int_equal(part(w)->replica_count, 2);
+}
+
+static void test_a_cancellation_keeps_a_copy_while_no_replica_is_complete(void **state_at)
+{
+    struct world *w = begin(state_at, 1, NULL, NULL);
+    finalize_synced_moves(w);
+    assert_int_equal(MOVE(w, 4), STI_OK);
+    restart(w, 1, CATALOG_END_POWER_LOST);
+
+    assert_int_equal(MOVE(w, 1), STI_OK);
+    assert_int_equal(part(w)->replica_count, 2);
+
+    assert_int_equal(elect(w, 4, true), STI_OK);
+    assert_int_equal(ISR(w, 0, 1, 4), STI_OK);
+    synced(w, 1);
+    EXPECT(w, "1 isr 1 eligible doubtful");
+}
+
 static void test_a_move_keeps_one_of_the_last_copies(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
@@ -1220,6 +1296,8 @@ int main(void)
         TEST(a_drain_gives_no_leader_to_a_drained_node),
         TEST(move),
         TEST(a_move_ends_while_an_old_replica_is_down),
+        TEST(a_move_ends_when_all_that_remain_have_synced),
+        TEST(a_cancellation_keeps_a_copy_while_no_replica_is_complete),
         TEST(a_move_keeps_one_of_the_last_copies),
         TEST(dead_replicas_are_replaced_one_by_one),
         TEST(an_operator_overrides_a_repair),

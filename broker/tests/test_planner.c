@@ -305,6 +305,20 @@ static void restart(int32_t id)
     apply(catalog_encode_register(&entry, &len), &len);
 }
 
+/* The replicas report the syncs that a move waits for. */
+static void report_syncs(int p)
+{
+    for (const struct catalog_partition *now; (now = state_of(p))->syncing != 0;) {
+        const struct catalog_report report = {.id = w.partitions[p].id,
+                                              .partition = w.partitions[p].index,
+                                              .partition_epoch = now->epoch,
+                                              .node = now->replicas[__builtin_ctz(now->syncing)],
+                                              .incarnation = 1};
+        size_t len;
+        apply(catalog_encode_synced(&report, 1, &len), &len);
+    }
+}
+
 /* Let the working replicas of a partition catch up, and delete those that have moved away. No copy
  * may use the reserve of its disk. */
 static void catch_up(int p)
@@ -341,6 +355,7 @@ static void catch_up(int p)
         size_t len;
         apply(catalog_encode_isr(&isr, 1, &len), &len);
     }
+    report_syncs(p);
     for (int32_t node = 0; node < w.node_count; node++) {
         part->local_mb[node] = has(p, node) ? part->local_mb[node] : 0;
     }
@@ -935,6 +950,7 @@ static void test_a_move_ends_whichever_side_dies(void **state)
                 w.nodes[3].down[0] = false;
             } else if (step == 2 && cancels) {
                 assert_holds(cancel() >= 0);
+                report_syncs(0);
                 assert_holds(state_of(0)->target == 0);
             }
             assert_holds(state_of(0)->leader >= 0 &&

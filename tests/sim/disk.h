@@ -1,5 +1,5 @@
 /* disk.h -- what the files of the simulated disks share: disk.c, handles.c, moves.c, space.c,
- * lasting.c and repair.c. */
+ * lasting.c, reassign.c and repair.c. */
 #ifndef STREAMIT_TESTS_SIM_DISK_H
 #define STREAMIT_TESTS_SIM_DISK_H
 

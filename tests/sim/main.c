@@ -10,6 +10,7 @@
  *     --gray         the only fault is hung disks, a firewall, or a leader without followers
  *     --lasting      a fault lasts for minutes, and a second one begins; clients are judged meanwhile
  *     --repair       nodes die, return or fill up, and the controller moves their replicas
+ *     --reassign     an operator's move drops replicas, and then the others lose power
  *     --restore      start machines from copies of their disks
  *     --tombstones   start a machine from a copy that has deleted keys of a compacted topic
  *     --recover      continue with the old metadata of one machine
@@ -63,6 +64,7 @@ int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
 static bool validated, conditional, files, controllers, members, gray, racks, queues, bandwidth;
+static bool reassign;
 static void (*scenario)(struct sim *sim); /* takes the place of the random faults; may be NULL */
 
 void *sim_alloc(size_t size)
@@ -177,6 +179,9 @@ static void sim_init(struct sim *sim, uint64_t seed)
     if (scenario == sim_faults_repair) {
         sim_repair_init(sim);
     }
+    if (reassign) {
+        sim->node_count = SIM_NODES_MAX;
+    }
     if (backups && seed % 2 == 0) {
         sim->node_count = sim->replication = 1;
     }
@@ -199,8 +204,8 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim_history_init(sim);
 
     /* Other choices go by the lowest bits of the seed. */
-    sim->tiered = tiered || (!gray && !sim->lasting && scenario != sim_faults_tombstones &&
-                             !__builtin_parityll(seed));
+    sim->tiered = tiered || (!gray && !reassign && !sim->lasting &&
+                             scenario != sim_faults_tombstones && !__builtin_parityll(seed));
     if (sim->tiered) {
         sim_tiers_init(sim);
         /* A recovered cluster that does not know that the topic is tiered needs `restore-topic`. */
@@ -416,6 +421,7 @@ static uint64_t sim_run(uint64_t seed)
     }
 
     int64_t count = backups        ? sim_backups_run(sim)
+                    : reassign     ? sim_reassign_run(sim)
                     : transactions ? run_transactions(sim)
                                    : run_records(sim);
     if (sim->tiered && !backups) {
@@ -483,7 +489,7 @@ static int usage(void)
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
           "[--gray | --lasting | --repair] [--conditional] [--validator] [--moves] [--full-disks] "
           "[--classic | --consumer-protocol] [--transactions | --queues] [--tiered] [--mutant N] "
-          "[--bandwidth] [-v]\n",
+          "[--reassign] [--bandwidth] [-v]\n",
           stderr);
     return 2;
 }
@@ -525,6 +531,8 @@ static bool set_mode(const char *option)
         tiered = true;
     } else if (strcmp(option, "--backups") == 0) {
         backups = tiered = true;
+    } else if (SIM_CLUSTER && strcmp(option, "--reassign") == 0) {
+        reassign = true;
     } else if (strcmp(option, "--gray") == 0) {
         gray = SIM_CLUSTER;
     } else if (SIM_CLUSTER && strcmp(option, "--restore") == 0) {
@@ -576,6 +584,10 @@ static const char *modes_conflict(void)
     if (scenario == sim_faults_repair &&
         (files || racks || controllers || members || gray || backups)) {
         return "--repair needs simulated disks, and excludes --racks and the other scenarios";
+    }
+    if (reassign && (files || tiered || transactions || validated || moves || controllers ||
+                     members || gray || scenario != NULL)) {
+        return "--reassign has its own client and faults, and needs simulated disks";
     }
     if (heartbeats && (classic || transactions || backups)) {
         return "--consumer-protocol excludes --classic, --transactions and --backups";

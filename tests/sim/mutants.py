@@ -546,6 +546,10 @@ MUTANTS = [
         "if (group->rejoin_us != 0) {",
         "if (group->rejoin_us != 0 && !MUTANT(139)) {",
     ),
+    # The following need --reassign. A move drops replicas only after the others have reported a sync.
+    (145, ELECTIONS, "bool drops = p->replica_count", "bool drops = !MUTANT(145) && p->replica_count"),
+    # A replica syncs before it reports that.
+    (146, "broker/partition/move_sync.c", "if (!broker_is_durable(", "if (MUTANT(146) || !broker_is_durable("),
     # A replica on a stalled disk may have the last copy of a record, so an unclean election waits for it.
     (150, FAILURE, "isr_hangs_together(part, disk)", "(!MUTANT(150) && isr_hangs_together(part, disk))"),
     (150, FAILURE, "disk_report_new(part, disk->failed)", "disk_report_new(part, disk->failed || MUTANT(150))"),

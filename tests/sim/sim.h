@@ -553,6 +553,11 @@ const char *sim_repair_option(void);
 /* Instead of random faults, let machines die or fill up, and judge the moves. */
 void sim_faults_repair(struct sim *sim);
 
+/* ---- reassign.c: this takes the place of the clients and the faults */
+
+/* Drop replicas by a move, and let the others lose power. @return the records */
+int64_t sim_reassign_run(struct sim *sim);
+
 /* ---- keys.c: a compacted topic; in a set of keys, bit i stands for key i */
 
 /* What the log of one machine has. */
