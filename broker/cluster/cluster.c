@@ -24,6 +24,7 @@ void broker_cluster_init(struct broker *broker, const void *conf)
                               broker_maintenance_run, broker);
     broker_membership_init(broker);
     broker_usage_init(broker);
+    broker_inspection_init(broker);
 }
 
 void broker_cluster_fini(struct broker *broker)

@@ -192,6 +192,10 @@ struct broker_cluster {
     struct broker_watchdog watchdog;
     struct broker_usage *usage; /* usage.c */
     struct {
+        size_t key;               /* of its state in a partition */
+        _Atomic uint64_t next_us; /* the earliest time of the next check; BROKER_NEVER during one */
+    } inspection;                 /* inspection.c */
+    struct {
         struct broker_periodic_task periodic_task;
         _Atomic bool in_progress; /* a search or its election is in progress */
         uint32_t skip;            /* undecided partitions to skip, so that later ones get a turn */
@@ -507,6 +511,14 @@ int broker_find_node(void *self, const struct sti_request *request, int32_t node
 int broker_describe_cluster(void *self, const struct sti_request *request,
                             void (*visit)(void *arg, const struct sti_cluster_info *info),
                             void *arg, struct sti_err *err);
+
+/* ---- inspection.c --------------------------------------------------------------------------- */
+
+void broker_inspection_init(struct broker *broker);
+/* Ask the leader to check its segment of `offset`: see broker_parse_from_leader. */
+void broker_inspection_request(struct broker_partition *part, int64_t offset);
+/* Serve the peer method "inspect". It responds at once. @thread the peer plugin's */
+void broker_inspection_serve(struct broker *broker, struct sti_peer_incoming *incoming);
 
 /* ---- peer_service.c ------------------------------------------------------------------------- */
 

@@ -82,6 +82,8 @@ struct broker_partitions_callbacks {
     /* An open has ended, or the role has changed.
      * @thread strand; after an epoch bump, that of the metadata plugin */
     void (*role_changed)(struct broker_partition *part);
+    /* The batch at `offset` has arrived corrupted from the leader. It must not block. */
+    void (*received_corruption)(struct broker_partition *part, int64_t offset);
     /* Called after contact with the controller is lost. Returns true if it is certain that none of
      * these nodes has taken over a partition from this node. @locks part->mu held */
     bool (*confirm_leadership)(struct broker *broker, const int32_t *nodes, uint32_t count);
@@ -533,6 +535,11 @@ struct broker_activity broker_partition_activity(struct broker_partition *part);
 int broker_fetch_from_leader(struct broker_log *log,
                              const struct broker_partition_snapshot *snapshot,
                              struct sti_replica_part *op);
+/* broker_replicated_set_parse for the batches that the leader has read from `offset` on. If they
+ * are corrupted, the leader is asked to check its log. It does not block. @locks none */
+int broker_parse_from_leader(struct broker_partition *part, int64_t offset,
+                             const struct sti_slice *slices, uint32_t count,
+                             struct broker_replicated_set **out);
 /* Update the log start offset from storage, after a read below it. Retention publishes a new start
  * only after it has deleted the segments, so a consumer could fail again. @locks takes part->mu */
 void broker_log_start_refresh(struct broker_partition *part, struct broker_log *log);

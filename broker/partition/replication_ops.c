@@ -262,7 +262,13 @@ static void replicated_done(struct broker_batch *batch, int status, const struct
     op->end_offset = broker_log_end(part);
     pthread_mutex_unlock(&part->mu);
 
+    /* No CRC covers the offset and the epoch of a batch. If one is corrupted, the batch does not
+     * continue the log. */
     struct sti_err reason = set->err;
+    if (reason.code == STI_E_PRECONDITION) {
+        part->broker->partitions->callbacks->received_corruption(part, op->end_offset);
+    }
+
     set_free(set);
     op->done(op, reason.code, reason.code == STI_OK ? NULL : &reason);
     broker_partition_unref(part);
@@ -351,6 +357,43 @@ int broker_replicated_set_parse(const struct sti_slice *from, uint32_t from_coun
     return STI_OK;
 }
 
+/* Return the offset of the first corrupted batch of a read from `offset` on. A read can span
+ * segments, and the header of that batch may be wrong. So this is the end of the intact ones. */
+static int64_t find_corrupt_batch(const struct sti_slice *from, uint32_t from_count, int64_t offset)
+{
+    struct cursor c = cursor_of_slices(from, from_count);
+    struct sti_slice *slices = xcalloc(from_count + 1u, sizeof *slices);
+
+    for (uint64_t len = batch_len(c); len > 0 && len <= c.left; len = batch_len(c)) {
+        struct sti_batch_header header;
+        size_t count = cursor_get_slices(&c, len, /* ref */ false, slices, from_count);
+        if (sti_batch_check(slices, count, STI_CHECK_CRC, len, &header, NULL) != STI_OK) {
+            break;
+        }
+
+        bool continues = header.base_offset <= offset && offset <= sti_batch_last_offset(&header);
+        if (!continues) {
+            break;
+        }
+        offset = sti_batch_last_offset(&header) + 1;
+    }
+
+    free(slices);
+    return offset;
+}
+
+int broker_parse_from_leader(struct broker_partition *part, int64_t offset,
+                             const struct sti_slice *slices, uint32_t count,
+                             struct broker_replicated_set **out)
+{
+    int rc = broker_replicated_set_parse(slices, count, out);
+    if (rc != STI_OK && rc != STI_E_NO_MEMORY) {
+        part->broker->partitions->callbacks->received_corruption(
+            part, find_corrupt_batch(slices, count, offset));
+    }
+    return rc;
+}
+
 /* True if the log is empty and starts in the middle of the given batch. This happens when a client
  * has deleted records on the leader up to the middle of a batch. */
 static bool log_starts_within(const struct broker_partition *part, const struct broker_batch *first)
@@ -371,7 +414,8 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
     struct broker_replicated_set *set;
     struct sti_err err;
 
-    int rc = broker_replicated_set_parse(op->slices, op->slice_count, &set);
+    int rc =
+        broker_parse_from_leader(part, broker_log_end(part), op->slices, op->slice_count, &set);
     if (rc != STI_OK) {
         return rc;
     }

@@ -214,7 +214,8 @@ static int response_take(struct repair *repair, const struct sti_replica_part *o
     }
 
     repair->slice_count = op->slice_count;
-    int rc = broker_replicated_set_parse(repair->slices, repair->slice_count, &repair->set);
+    int rc = broker_parse_from_leader(repair->job.part, op->offset, repair->slices,
+                                      repair->slice_count, &repair->set);
     if (rc != STI_OK) {
         return rc;
     }

@@ -15,6 +15,8 @@ endforeach()
 streamit_unit_test(test_broker_identity test_identity.c LINK broker_fixture streamit_virtual_host)
 streamit_unit_test(test_broker_listings test_listings.c LINK broker_fixture)
 streamit_unit_test(test_broker_move_sync test_move_sync.c virtual_cluster.c LINK broker_fixture streamit_virtual_host)
+streamit_unit_test(test_broker_inspection test_inspection.c virtual_cluster.c LINK broker_fixture streamit_virtual_host)
+target_link_options(test_broker_inspection PRIVATE "LINKER:--wrap=broker_query_send")
 streamit_unit_test(test_broker_usage test_usage.c LINK broker_fixture)
 streamit_unit_test(test_broker_racks test_racks.c LINK broker_fixture)
 streamit_unit_test(test_broker_election_model test_election_model.c LINK broker_fixture streamit_explore
