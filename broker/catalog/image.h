@@ -65,7 +65,7 @@ struct catalog_partition {
      * a snapshot, so they lead only after the controller has compared the logs. */
     uint32_t restarted;
     uint32_t replica_count;
-    /* The effective min.insync.replicas. Leaders and elections both use this value. */
+    /* The min.insync.replicas that elections assume. Leaders use catalog_needed_in_sync. */
     uint32_t min_insync;
     enum catalog_move_reason move_reason; /* of the reassignment in progress */
     /* Index of the last command that began, cancelled or completed a requested move; 0: none. */
@@ -316,6 +316,14 @@ static inline uint32_t catalog_final_replica_count(const struct catalog_partitio
 static inline bool catalog_under_replicated(const struct catalog_partition *p)
 {
     return (catalog_replica_mask(p->replica_count) & ~p->joining & ~p->isr) != 0;
+}
+
+/* The number of in-sync replicas that a leader needs to acknowledge records. As in Kafka, the only
+ * replica of a partition is enough. That is safe, because no other replica can be elected. A
+ * replica that a move is still adding can be, so it counts. */
+static inline uint32_t catalog_needed_in_sync(const struct catalog_partition *p)
+{
+    return p->replica_count == 1 ? 1 : p->min_insync;
 }
 /* Convert a list of nodes to an ISR, as a set of replicas.
  * @return 0 if the list lacks the leader, repeats a node, or has a node that is not a replica */

@@ -209,31 +209,33 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
     }
 }
 
-static bool is_given(const struct catalog_setting *given, uint32_t count, const char *key)
+/* Returns the value that a request sets, or NULL. */
+static const char *given_value(const struct catalog_setting *given, uint32_t count, const char *key)
 {
     for (uint32_t i = 0; i < count; i++) {
-        if (strcmp(given[i].key, key) == 0 && given[i].value != NULL) {
-            return true;
+        if (strcmp(given[i].key, key) == 0) {
+            return given[i].value;
         }
     }
-    return false;
+    return NULL;
 }
 
 int topic_config_check_combination(const struct catalog_setting *given, uint32_t count,
-                                   int32_t replication, const struct topic_config *values,
-                                   struct sti_err *err)
+                                   int32_t replication, bool is_lenient,
+                                   const struct topic_config *values, struct sti_err *err)
 {
     /* These two conflicts count only if the request sets a value that is involved. Otherwise a
      * default could block unrelated changes. */
-    if (is_given(given, count, "min.insync.replicas") &&
-        values->min_insync_replicas > replication) {
+    const char *min_insync = given_value(given, count, "min.insync.replicas");
+    bool may_exceed = is_lenient && replication == 1;
+    if (min_insync != NULL && strtoll(min_insync, NULL, 10) > replication && !may_exceed) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "min.insync.replicas=%lld exceeds the replication of the topic, %d",
-                           (long long)values->min_insync_replicas, replication);
+                           "min.insync.replicas=%s exceeds the replication of the topic, %d",
+                           min_insync, replication);
     }
 
-    bool sets_lag = is_given(given, count, "min.compaction.lag.ms") ||
-                    is_given(given, count, "max.compaction.lag.ms");
+    bool sets_lag = given_value(given, count, "min.compaction.lag.ms") != NULL ||
+                    given_value(given, count, "max.compaction.lag.ms") != NULL;
     if (sets_lag && values->min_compaction_lag_ms > values->max_compaction_lag_ms) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "min.compaction.lag.ms=%lld exceeds max.compaction.lag.ms=%lld",
@@ -351,8 +353,12 @@ void topic_config_of(const struct topic_config_defaults *d, const struct catalog
     values_as_set(d, topic, out);
     out->validated = validator != NULL && validator[0] != '\0';
 
-    /* Use the rule of the state machine, so that leaders and elections agree. */
-    out->min_insync_replicas = catalog_min_insync(topic, (uint32_t)topic->replication);
+    /* Show the value that the leader of a partition applies. */
+    uint32_t replicas = (uint32_t)topic->replication;
+    const struct catalog_partition partition = {.replica_count = replicas,
+                                                .min_insync = catalog_min_insync(topic, replicas)};
+    out->min_insync_replicas = catalog_needed_in_sync(&partition);
+
     apply_flush_limits(topic, out);
 
     if (topic->remotes != NULL && out->tiered != 0) { /* a default may have changed since */
@@ -377,12 +383,15 @@ void topic_config_for_storage(const struct topic_config *values, struct sti_stor
     }
 
     closed_ms = MAX(closed_ms, SEGMENT_MS_MIN);
+
+    /* An interval of 0 indexes every batch, as 1 does. But for a storage, 0 means its default. */
+    int64_t index_interval_bytes = MAX(values->index_interval_bytes, 1);
     *out = (struct sti_storage_settings){.struct_size = sizeof *out,
                                          .flush_policy = (int32_t)values->flush_policy,
                                          .segment_bytes = values->segment_bytes,
                                          .segment_ms = MIN(closed_ms, values->segment_ms),
                                          .flush_interval_ms = values->flush_interval_ms,
-                                         .index_interval_bytes = values->index_interval_bytes};
+                                         .index_interval_bytes = index_interval_bytes};
 }
 
 /* Write the effective value of a setting as text. */
@@ -487,8 +496,7 @@ static const char *help_as_set(const struct topic_setting *setting,
                    {"max.compaction.lag.ms", now.min_compaction_lag_ms > now.max_compaction_lag_ms,
                     "No effect. min.compaction.lag.ms is longer."},
                    {"min.insync.replicas", set.min_insync_replicas > now.min_insync_replicas,
-                    "No effect. The cluster's default exceeds the number of replicas, which "
-                    "applies instead."}};
+                    "No effect. It exceeds the number of replicas, which applies instead."}};
     for (size_t i = 0; i < sizeof reasons / sizeof reasons[0]; i++) {
         if (reasons[i].overridden && strcmp(reasons[i].key, setting->key) == 0) {
             return reasons[i].help;

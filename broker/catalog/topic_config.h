@@ -196,10 +196,11 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err);
 const char *topic_config_stored(const char *key, const char *value, char number[UNITS_TEXT_MAX]);
 /* Check that the effective values of a topic are consistent with each other. Only conflicts that
  * involve a setting in `given` count, so that a topic with an older conflict can be altered.
+ * @param is_lenient  min.insync.replicas may exceed a replication of 1
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int topic_config_check_combination(const struct catalog_setting *given, uint32_t count,
-                                   int32_t replication, const struct topic_config *values,
-                                   struct sti_err *err);
+                                   int32_t replication, bool is_lenient,
+                                   const struct topic_config *values, struct sti_err *err);
 /* Check that a key exists. The error suggests a similar key.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int topic_config_check_key(const char *key, struct sti_err *err);

@@ -106,8 +106,8 @@ const struct topic_setting topic_settings[] = {
      .type = SETTING_INT,
      FIELD_AND_OPTION(index_interval_bytes),
      .def = "4k",
-     .min = 64,
-     .max = 1 << 30,
+     .min = 0,
+     .max = INT32_MAX,
      .unit = "bytes",
      .help = "Bytes of log between two entries of the offset index."},
 
@@ -153,7 +153,7 @@ const struct topic_setting topic_settings[] = {
      FIELD_AND_OPTION(max_message_bytes),
      .def = "2M",
      .min = 64,
-     .max = 1 << 30,
+     .max = INT32_MAX,
      .unit = "bytes",
      .help = "Limit on the size of a record batch, as the producer compressed it."},
 
@@ -289,7 +289,7 @@ const struct topic_setting topic_settings[] = {
      FIELD_AND_OPTION(segment_bytes),
      .def = "128M",
      .min = 1 << 14,
-     .max = 1 << 30,
+     .max = INT32_MAX,
      .unit = "bytes",
      .help = "Limit on the size of a segment. A new one is started before an append would exceed "
              "it. It is below Kafka's 1G, because the last segment is read after a crash."},

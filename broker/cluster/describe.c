@@ -62,7 +62,8 @@ static struct counts count_partitions(const struct catalog_image *image,
         for (int32_t i = 0; i < topic->partition_count; i++) {
             const struct catalog_partition *p = &topic->partitions[i];
             counts.under_replicated += catalog_under_replicated(p);
-            counts.below_min_insync += (uint32_t)__builtin_popcount(p->isr) < p->min_insync;
+            counts.below_min_insync +=
+                (uint32_t)__builtin_popcount(p->isr) < catalog_needed_in_sync(p);
             counts.moving += p->target > 0;
 
             for (uint32_t n = 0; nodes != NULL && n < node_count; n++) {

@@ -26,7 +26,7 @@ struct broker_role *broker_role_new(const struct catalog_partition *from)
     role->leader_epoch = from->leader_epoch;
     role->partition_epoch = from->epoch;
     role->loss_epoch = from->loss_epoch;
-    role->min_insync = (int32_t)from->min_insync;
+    role->min_insync = (int32_t)catalog_needed_in_sync(from);
     role->complete = from->isr | from->eligible;
     role->copying = from->joining & ~role->complete;
     role->syncing = from->syncing;
@@ -51,7 +51,7 @@ void broker_role_set(struct broker_partition *part, struct broker_role *role)
 
     part->role = role;
     part->isr_count_min = role->isr_count;
-    atomic_store(&part->min_insync, role->min_insync); /* elections assume the same value */
+    atomic_store(&part->min_insync, role->min_insync);
     part->leads = role->leader == self;
     broker_compacted_on_role(&part->compaction, part->leads);
 

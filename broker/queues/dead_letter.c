@@ -438,7 +438,7 @@ static int partition_choose(struct job *job, const struct catalog_topic *topic, 
         int32_t index = (job->call->partition + i) % topic->partition_count;
         const struct catalog_partition *partition = &topic->partitions[index];
         if (partition->leader >= 0 &&
-            (uint32_t)__builtin_popcount(partition->isr) >= partition->min_insync) {
+            (uint32_t)__builtin_popcount(partition->isr) >= catalog_needed_in_sync(partition)) {
             job->forward.leader = partition->leader;
             job->forward.partition = index;
             memcpy(job->forward.topic_id, topic->id, sizeof topic->id);

@@ -41,16 +41,20 @@ void cl_join(struct fixture *fix, int32_t id)
     commit(fix, command, len);
 }
 
-void cl_start(struct fixture *fix)
+void cl_start_alone(struct fixture *fix)
 {
-    bool first = !fix->provided;
-
     fix->fm->vtable.iface.caps |= STI_METADATA_REPLICATED;
     fix->conf.cluster.session_timeout_ms = 1000000;
     fix->node.incarnation = 100 + SELF;
     fix_start(fix);
     fix_wait_serving(fix);
+}
 
+void cl_start(struct fixture *fix)
+{
+    bool first = !fix->provided;
+
+    cl_start_alone(fix);
     for (int32_t id = SECOND; first && id <= NODES; id++) {
         cl_join(fix, id);
     }

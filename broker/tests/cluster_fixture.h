@@ -14,6 +14,8 @@ extern const int32_t cl_self[1], cl_second[1], cl_self_second[2], cl_second_self
 
 /* Start the broker, and wait until it serves. Three nodes are registered. */
 void cl_start(struct fixture *fix);
+/* Start the broker as the only node of its cluster. */
+void cl_start_alone(struct fixture *fix);
 void cl_restart(struct fixture *fix);
 void cl_join(struct fixture *fix, int32_t id);
 /* Create a topic with one partition on each of these nodes, and wait until the local ones open. */

@@ -557,15 +557,17 @@ int32_t fix_role_begin(struct fixture *fix, const char *topic, int32_t partition
     struct broker_partition *part = partition_get(fix, topic, partition);
 
     pthread_mutex_lock(&part->mu);
-    struct catalog_partition next = {.leader = leader,
-                                     .leader_epoch = part->role->leader_epoch + 1,
-                                     .epoch = part->role->partition_epoch + 1,
-                                     .loss_epoch = fix->loss ? part->role->leader_epoch + 1
-                                                             : part->role->loss_epoch,
-                                     .isr = (1u << replicas) - 1u,
-                                     .min_insync = (uint32_t)part->role->min_insync,
-                                     .replica_count = (uint32_t)replicas,
-                                     .replicas = nodes};
+    /* Further replicas are out of sync, if the partition needs more than are in sync. */
+    int32_t needed = part->role->min_insync;
+    struct catalog_partition next = {
+        .leader = leader,
+        .leader_epoch = part->role->leader_epoch + 1,
+        .epoch = part->role->partition_epoch + 1,
+        .loss_epoch = fix->loss ? part->role->leader_epoch + 1 : part->role->loss_epoch,
+        .isr = (1u << replicas) - 1u,
+        .min_insync = (uint32_t)needed,
+        .replica_count = (uint32_t)(replicas > needed ? replicas : needed),
+        .replicas = nodes};
     pthread_mutex_unlock(&part->mu);
 
     broker_partition_update_role(part, broker_role_new(&next));

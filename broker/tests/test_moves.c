@@ -570,6 +570,65 @@ static void test_a_leader_with_a_full_disk_stays_eligible(void **state)
     assert_int_equal(now.eligible, 1u << 0);
 }
 
+/* The number of in-sync replicas that the leader of t-0 needs. */
+static int32_t needed_in_sync(struct fixture *fix)
+{
+    struct broker_partition *part = NULL;
+    struct sti_err err;
+
+    fix_settle(fix, "t", 0);
+    assert_int_equal(broker_lookup(fix->self, "t", broker_any_topic_id, 0, &part, &err), STI_OK);
+    int32_t needed = broker_partition_snapshot(part).min_insync;
+
+    broker_partition_unref(part);
+    return needed;
+}
+
+static int require_two_in_sync(struct fixture *fix, uint32_t flags)
+{
+    struct topic_call t;
+
+    topic_call_init(&t, "t", -1);
+    topic_call_set(&t, "min.insync.replicas", "2");
+    t.call.flags |= flags;
+    return topic_call_run(fix, fix->vt->alter_topic, &t);
+}
+
+/* A single node accepts the value from Kafka's clients. It applies from the moment that the
+ * partition has a second replica. */
+static void test_min_insync_waits_for_more_replicas(void **state)
+{
+    struct fixture *fix = *state;
+    uint8_t id[16];
+
+    cl_create(fix, "t", cl_self, 1);
+    assert_int_equal(require_two_in_sync(fix, 0), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(require_two_in_sync(fix, STI_TOPIC_LENIENT), STI_OK);
+    assert_int_equal(needed_in_sync(fix), 1);
+
+    /* Older nodes compute this value too. */
+    assert_int_equal(cl_agreed(fix, id).min_insync, 2);
+
+    cl_join(fix, SECOND);
+    assert_int_equal(require_two_in_sync(fix, STI_TOPIC_LENIENT), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(needed_in_sync(fix), 1);
+
+    cl_move(fix, cl_self_second, 2);
+    assert_int_equal(needed_in_sync(fix), 2);
+    cl_in_sync(fix, cl_self_second, 2);
+    assert_int_equal(needed_in_sync(fix), 2);
+    cl_in_sync(fix, cl_self, 1);
+    assert_int_equal(needed_in_sync(fix), 2);
+}
+
+static int setup_alone(void **state)
+{
+    struct fixture *fix = fix_new();
+    *state = fix;
+    cl_start_alone(fix);
+    return 0;
+}
+
 static int setup(void **state)
 {
     struct fixture *fix = fix_new();
@@ -695,6 +754,8 @@ int main(void)
         TEST(a_full_disk_is_final_without_a_successor),
         TEST(a_full_disk_is_final_after_a_handover),
         TEST(the_report_of_a_full_disk_survives_a_change_of_the_isr),
+        cmocka_unit_test_setup_teardown(test_min_insync_waits_for_more_replicas, setup_alone,
+                                        fix_teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

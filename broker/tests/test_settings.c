@@ -38,9 +38,10 @@ static const struct row rows[] = {
      "counts bytes), "
      "found \"-1\"",
      STI_E_INVALID_ARGUMENT},
-    {"index.interval.bytes", "index_interval_bytes", "4096", "64", "63",
-     "index.interval.bytes: expected a size from 64 to 1G (such as 64k, 4M, 2G; a plain number "
-     "counts bytes), found \"63\"",
+    {"index.interval.bytes", "index_interval_bytes", "4096", "0", "-1",
+     "index.interval.bytes: expected a size from 0 to 2147483647 (such as 64k, 4M, 2G; a plain "
+     "number "
+     "counts bytes), found \"-1\"",
      STI_E_INVALID_ARGUMENT},
     {"local.retention.bytes", "local_retention_bytes", "-2", "0", "-3",
      "local.retention.bytes: expected -1 or a size (such as 64k, 4M, 2G; a plain number counts "
@@ -55,7 +56,8 @@ static const struct row rows[] = {
      "7d; a plain number counts ms), found \"0\"",
      STI_E_INVALID_ARGUMENT},
     {"max.message.bytes", "max_message_bytes", "2097152", "1024", "7d",
-     "max.message.bytes: expected a size from 64 to 1G (such as 64k, 4M, 2G; a plain number counts "
+     "max.message.bytes: expected a size from 64 to 2147483647 (such as 64k, 4M, 2G; a plain "
+     "number counts "
      "bytes), found \"7d\"",
      STI_E_INVALID_ARGUMENT},
     {"message.timestamp.after.max.ms", "message_timestamp_after_max_ms", "3600000", "0", "-1",
@@ -115,7 +117,8 @@ static const struct row rows[] = {
      "\"99999999999999999999\"",
      STI_E_INVALID_ARGUMENT},
     {"segment.bytes", "segment_bytes", "134217728", "16384", "",
-     "segment.bytes: expected a size from 16k to 1G (such as 64k, 4M, 2G; a plain number counts "
+     "segment.bytes: expected a size from 16k to 2147483647 (such as 64k, 4M, 2G; a plain number "
+     "counts "
      "bytes), found \"\"",
      STI_E_INVALID_ARGUMENT},
     {"segment.ms", "segment_ms", "604800000", "1", " 1",

@@ -129,7 +129,7 @@ static void test_declared_wrong(void **state)
             "20000");
     refused(fix, four, 1,
             "f:1: topics[0]: topic r: segment.bytes: expected a size from 16k to "
-            "1G (such as 64k, 4M, 2G; a plain number counts bytes), found \"1\"");
+            "2147483647 (such as 64k, 4M, 2G; a plain number counts bytes), found \"1\"");
     refused(fix, five, 1, "f:1: topics[0].config: expected KEY=VALUE, found \"segment.bytes\"");
     refused(fix, six, 1, "f:1: topics[0]: topic r: segment.ms is given twice");
     assert_int_equal(fix->fm->proposals, 0);

@@ -38,6 +38,11 @@ static inline int broker_topic_set_error_part(struct sti_topic_change *call,
 /* The settings of a call in the form in which they are stored. A NULL value is a reset. */
 struct broker_settings {
     uint32_t count, base_count;
+
+    /* A client of Kafka calls the only node. Applications are tested there with their production
+     * settings, so values that concern only replication are accepted even if they cannot apply. */
+    bool is_kafka_on_one_node;
+
     struct catalog_setting
         bases[TOPIC_SETTINGS_MAX]; /* the old values of lists that are extended or reduced */
     struct catalog_setting entries[TOPIC_SETTINGS_MAX + 2]; /* a creation may add two */

@@ -112,8 +112,9 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
     topic_config_of(broker->defaults, &draft, &values);
     topic_config_of(broker->defaults, catalog, &before);
 
-    int rc = topic_config_check_combination(settings->entries, settings->count,
-                                            replicas_fewest(catalog), &values, err);
+    int rc =
+        topic_config_check_combination(settings->entries, settings->count, replicas_fewest(catalog),
+                                       settings->is_kafka_on_one_node, &values, err);
     if (rc == STI_OK) {
         bool grows = call->partitions > catalog->partition_count;
         rc = broker_topic_engines_check(broker, &values, grows ? NULL : &before, err);

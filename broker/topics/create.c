@@ -113,7 +113,7 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
 
     topic_config_of(broker->defaults, &draft, &values);
     int rc = topic_config_check_combination(settings->entries, settings->count, call->replication,
-                                            &values, err);
+                                            settings->is_kafka_on_one_node, &values, err);
     if (rc == STI_OK && (call->flags & BROKER_TOPIC_INTERNAL) != 0) {
         /* It has the best storage of this node. Groups must work even if that cannot compact. */
         values.cleanup_policy = TOPIC_DELETE;

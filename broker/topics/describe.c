@@ -192,8 +192,10 @@ static void description_fill(struct broker *broker, const struct catalog_topic *
         topic_config_describe(i, broker->defaults, topic, d->values[i], BROKER_VALUE_SIZE,
                               &d->config[i]);
 
+        uint64_t replicable = broker_replicable_bytes_max(broker);
         if (strcmp(d->config[i].key, "max.message.bytes") == 0 &&
-            strtoull(d->values[i], NULL, 10) > broker_replicable_bytes_max(broker)) {
+            strtoull(d->values[i], NULL, 10) > replicable) {
+            units_text(NULL, (int64_t)replicable, d->values[i]);
             d->config[i].help = "No effect. message_bytes_max of the peer plugin is lower.";
         }
 

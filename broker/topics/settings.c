@@ -254,14 +254,16 @@ static int settings_rewrite(const struct broker *broker, const struct catalog_im
 /* Check a valid setting against what the cluster supports. */
 static int cluster_check(const struct broker *broker, const struct catalog_image *image,
                          const struct catalog_setting *entry, const char *given,
-                         struct sti_err *err)
+                         bool is_kafka_on_one_node, struct sti_err *err)
 {
     if (entry->value == NULL) {
         return STI_OK;
     }
 
     uint64_t limit = broker_replicable_bytes_max(broker);
-    if (strcmp(entry->key, "max.message.bytes") == 0 && strtoull(entry->value, NULL, 10) > limit) {
+    bool is_too_large =
+        strcmp(entry->key, "max.message.bytes") == 0 && strtoull(entry->value, NULL, 10) > limit;
+    if (is_too_large && !is_kafka_on_one_node) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "max.message.bytes = %.40s: only batches of up to %llu bytes can be "
                            "replicated; first raise message_bytes_max of the peer plugin on "
@@ -311,6 +313,13 @@ static int mode_authorize(struct broker *broker, const struct catalog_topic *top
     return STI_OK;
 }
 
+/* Nodes that are down count, and so do those of node.cluster that have not registered yet. */
+static bool is_only_node(const struct broker *broker, const struct catalog_image *image)
+{
+    uint32_t registered = image->nodes == NULL ? 0 : image->nodes->count;
+    return registered <= 1 && broker->host->node->cluster_count <= 1;
+}
+
 int broker_topic_settings_prepare(struct broker *broker, const struct catalog_image *image,
                                   struct sti_topic_change *call, bool alter, const char *caller,
                                   struct broker_settings **out, struct sti_err *err)
@@ -320,6 +329,8 @@ int broker_topic_settings_prepare(struct broker *broker, const struct catalog_im
     *out = settings;
 
     bool lenient = (call->flags & STI_TOPIC_LENIENT) != 0;
+    settings->is_kafka_on_one_node = lenient && is_only_node(broker, image);
+
     int rc;
     if (lenient) {
         rc = settings_rewrite(broker, image, call, alter, settings, err);
@@ -338,7 +349,7 @@ int broker_topic_settings_prepare(struct broker *broker, const struct catalog_im
         const char *given = entry->value;
         entry->value = topic_config_stored(entry->key, given, settings->texts[i]);
 
-        rc = cluster_check(broker, image, entry, given, err);
+        rc = cluster_check(broker, image, entry, given, settings->is_kafka_on_one_node, err);
         if (rc == STI_OK && caller[0] != '\0') {
             rc = mode_authorize(broker, alter ? catalog_find(image, call->name) : NULL,
                                 call->request, entry, err);
@@ -367,6 +378,12 @@ void broker_topic_settings_visit(const struct broker *broker, const struct catal
         struct sti_topic_config config;
         topic_config_describe(i, broker->defaults, topic, value, BROKER_VALUE_SIZE, &config);
         topic_config_fallbacks(i, broker->defaults, topic, of_table, of_node, BROKER_VALUE_SIZE);
+
+        /* Kafka's tools compare this value with the one that they have set. */
+        if (config.source == STI_CONFIG_TOPIC && strcmp(config.key, "min.insync.replicas") == 0) {
+            config.value = catalog_setting(topic, config.key, NULL);
+        }
+
         config.values[STI_CONFIG_DEFAULT] = of_table;
         config.values[STI_CONFIG_NODE] = strcmp(of_node, of_table) != 0 ? of_node : NULL;
         config.values[STI_CONFIG_CLUSTER] = catalog_setting(&shared, config.key, NULL);

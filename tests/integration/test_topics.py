@@ -184,7 +184,7 @@ class Altered(TestCase):
         self.assertIn("not durable", self.refused("PRECONDITION", self.alter, storage="storage_memory"))
         sentence = self.refused("INVALID_ARGUMENT", self.alter, segment_bytes="1")
         self.assertIn("segment.bytes", sentence)
-        self.assertIn("from 16k to 1G", sentence)
+        self.assertIn("from 16k to 2147483647", sentence)
         self.alter(partitions=3, validate_only=True, retention_ms="5")
         self.assertEqual(settings(self.client, "t")["retention.ms"][1], pb.CONFIG_DEFAULT)
         self.assertIn("2 partitions", self.refused("INVALID_ARGUMENT", self.alter, partitions=1, validate_only=True))

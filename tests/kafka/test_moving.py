@@ -64,7 +64,7 @@ class Moving(mirrors.Case, java_case.Case):
         )
         mirror = self.mirror_with(*self.copy)
         mirror.shows(records=19, lag=0)
-        self.assertIn("orders: segment.bytes=2147483647 is left out", mirror.result().err)
+        self.assertNotIn("segment.bytes", mirror.result().err)
 
         self.source.stop()
         self.source.start()

@@ -26,12 +26,12 @@ APPLIED = {
     "delete.retention.ms": ["0"],
     "flush.messages": ["1"],
     "flush.ms": ["0", "500"],
-    "index.interval.bytes": ["64"],
+    "index.interval.bytes": ["0", "2147483647"],
     "local.retention.bytes": ["5"],
     "local.retention.ms": ["5"],
     "max.compaction.lag.ms": ["1"],
     "max.decompressed.message.bytes": ["2147483639", "5000"],
-    "max.message.bytes": ["100"],
+    "max.message.bytes": ["100", "2147483647"],
     "message.timestamp.after.max.ms": ["0"],
     "message.timestamp.before.max.ms": ["0"],
     "message.timestamp.type": ["LogAppendTime"],
@@ -43,7 +43,7 @@ APPLIED = {
     "remote.storage.enable": ["false"],
     "retention.bytes": ["0"],
     "retention.ms": ["-1"],
-    "segment.bytes": ["1073741824"],
+    "segment.bytes": ["2147483647"],
     "segment.ms": ["1"],
     "unclean.leader.election.enable": ["true"],
 }
@@ -56,6 +56,7 @@ REPORTED = {
     "file.delete.delay.ms": ["0"],
     "follower.replication.throttled.replicas": ["*"],
     "leader.replication.throttled.replicas": ["0:1"],
+    "min.insync.replicas": ["2"],
     "preallocate": ["true"],
     "remote.copy.lag.bytes": ["5"],
     "remote.copy.lag.ms": ["5"],
@@ -64,12 +65,12 @@ REPORTED = {
 }
 REFUSED = {
     "cleanup.policy": [""],
-    "index.interval.bytes": ["0", "2147483647"],
+    "index.interval.bytes": ["-1", "2147483648"],
     "max.decompressed.message.bytes": ["0"],
-    "max.message.bytes": ["63", "2147483647"],
-    "min.insync.replicas": ["2"],
+    "max.message.bytes": ["63", "2147483648"],
+    "min.insync.replicas": ["0"],
     "remote.storage.enable": ["true"],
-    "segment.bytes": ["2147483647"],
+    "segment.bytes": ["2147483648"],
 }
 
 
@@ -406,6 +407,27 @@ class OneNode(harness.TestCase):
             "\npreallocate: the value that was set has no effect. ", self.cli(self.host, "describe-topic", "tuned").out
         )
 
+    def test_the_settings_of_a_production_cluster_work(self):
+        largest = dict.fromkeys(["segment.bytes", "max.message.bytes", "index.interval.bytes"], "2147483647")
+        topics = {"a": largest | {"min.insync.replicas": "2"}, "b": {"index.interval.bytes": "0"}}
+        for name, settings in topics.items():
+            self.assertEqual(self.wire.create(name, settings)["error_code"], Error.NONE)
+            self.assertEqual(self.wire.values(name), settings)
+        self.assertEqual(self.wire.update("b", (SET, "min.insync.replicas", "3")), Error.NONE)
+
+        for name in topics:
+            self.cli(self.host, "produce", name, data=b"one\n")
+        self.host.kill()
+        self.host.start()
+
+        for name in topics:
+            self.cli(self.host, "produce", name, data=b"two\n")
+            described = self.cli(self.host, "describe-topic", name, options=["--json"]).json
+            self.assertEqual(described["partitions"][0]["high_watermark"], 2)
+            self.assertEqual(described["config"]["min.insync.replicas"]["value"], "1")
+            self.assertEqual(self.without_effect(name), {"min.insync.replicas"})
+        self.assertEqual(self.cli(self.host, "cluster", options=["--json"]).json["partitions"]["below_min_insync"], 0)
+
     def test_a_value_that_another_overrides_is_reported(self):
         wire = self.wire
         for name, settings in {
@@ -424,7 +446,7 @@ class OneNode(harness.TestCase):
                 wire.update("", (SET, key, "2147483647"), kind=BROKER)
                 for key in ("log.segment.bytes", "message.max.bytes")
             ],
-            [Error.INVALID_CONFIG, Error.INVALID_CONFIG],
+            [Error.NONE, Error.NONE],
         )
         self.assertEqual(
             wire.update(
@@ -647,6 +669,8 @@ class Cluster(ClusterCase):
             self.assertEqual(
                 [wire.grow("t", 4, [nodes]) for nodes in ([1], [1, 1], [1, 4])], [Error.INVALID_REPLICA_ASSIGNMENT] * 3
             )
+            for settings in {"min.insync.replicas": "2"}, {"max.message.bytes": "2147483647"}:
+                self.assertEqual(wire.create("u", settings, replication=1)["error_code"], Error.INVALID_CONFIG)
             self.assertEqual(wire.create("u", replication=4)["error_code"], Error.INVALID_REPLICATION_FACTOR)
             self.assertEqual(wire.update("t", (DELETE, "min.insync.replicas", None)), Error.NONE)
             move = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": [2]}]}]
