@@ -481,6 +481,10 @@ static const char *help_as_set(const struct topic_setting *setting,
     topic_config_of(defaults, topic, &now);
     const char *codec = catalog_setting(topic, "compression.type", NULL);
 
+    /* A default is meant for the topics that can use it, so some reasons need an own value. */
+    bool own = false;
+    (void)catalog_setting(topic, setting->key, &own);
+
     const struct {
         const char *key;
         bool overridden;
@@ -491,6 +495,10 @@ static const char *help_as_set(const struct topic_setting *setting,
                     "No effect. Record batches are stored as the producer compressed them."},
                    {"flush.interval.ms", set.flush_interval_ms != now.flush_interval_ms,
                     "No effect. flush.ms decides the interval."},
+                   {"flush.interval.ms", own && now.flush_policy != STI_FLUSH_INTERVAL,
+                    "No effect. It needs flush.policy=interval."},
+                   {"remote.upload.ms", own && now.tiered == 0,
+                    "No effect. It needs remote.storage.enable=true."},
                    {"flush.policy", set.flush_policy != now.flush_policy,
                     "No effect. flush.messages or flush.ms needs a stricter policy."},
                    {"max.compaction.lag.ms", now.min_compaction_lag_ms > now.max_compaction_lag_ms,

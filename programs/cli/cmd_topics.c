@@ -1,6 +1,7 @@
 /* cmd_topics.c -- creates, alters, describes and deletes topics, and deletes their records. */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "cli.h"
 #include "lib/base/xalloc.h"
@@ -91,6 +92,34 @@ static bool should_repeat(const struct cli *cli, int rc, uint64_t began_us)
     return rc == STI_E_TIMED_OUT && (cli->if_exists || cli->if_not_exists) && has_time;
 }
 
+/* Warn of the settings that were just set, but have no effect. The change has succeeded, so a
+ * failed lookup is no error. */
+static void warn_of_settings(const struct cli *cli, const struct topic_args *args)
+{
+    enum { LOOKUP_WAIT_MS = 2000 };
+    const struct cli_settings *given = &args->settings;
+    struct sti_admin_description *d = NULL;
+    struct cli impatient = *cli;
+    impatient.timeout_ms = MIN(cli->timeout_ms, LOOKUP_WAIT_MS);
+
+    if (given->count == 0 || cli_client_new(&impatient, &impatient.client) != CLI_OK) {
+        return;
+    }
+    (void)sti_admin_describe_topic(impatient.client, args->name, &d, &(struct sti_err){0});
+
+    for (size_t i = 0; d != NULL && i < d->config_count; i++) {
+        const char *reason = cli_no_effect(&d->config[i]);
+        for (size_t k = 0; reason != NULL && k < given->count; k++) {
+            if (given->rows[k].value != NULL && strcmp(given->rows[k].key, d->config[i].key) == 0) {
+                cli_line(stderr, "warning: %s has no effect. %s", d->config[i].key, reason);
+            }
+        }
+    }
+
+    sti_admin_description_free(d);
+    sti_client_free(impatient.client);
+}
+
 static int run_create(struct cli *cli, int argc, char **argv)
 {
     struct topic_args args;
@@ -125,6 +154,7 @@ static int run_create(struct cli *cli, int argc, char **argv)
                created.partitions, created.partitions == 1 ? "" : "s", created.replication);
     }
 
+    warn_of_settings(cli, &args);
     return CLI_OK;
 }
 
@@ -155,6 +185,7 @@ static int run_alter(struct cli *cli, int argc, char **argv)
         printf("altered topic %s\n", args.name);
     }
 
+    warn_of_settings(cli, &args);
     return CLI_OK;
 }
 
