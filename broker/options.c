@@ -478,3 +478,56 @@ int broker_describe_options(void *self, const struct sti_request *request,
 
     return rc;
 }
+
+/* ---- options without effect ----------------------------------------------------------------- */
+
+/* Log a warning if an option differs from its default. */
+static void warn_if_set(struct broker *broker, const char *key, const char *reason)
+{
+    const struct sti_option *const *at = broker_options;
+    while (*at != NULL && strcmp((*at)->key, key) != 0) {
+        at++;
+    }
+    STI_ASSERT(*at != NULL);
+
+    char numbers[2][UNITS_TEXT_MAX];
+    struct sti_topic_config option;
+    option_describe(broker, *at, numbers, &option);
+    if (option.source == STI_CONFIG_DEFAULT) {
+        return;
+    }
+
+    char name[80];
+    snprintf(name, sizeof name, "broker.%s", key);
+    sti_log(broker->host, STI_LOG_WARN | STI_LOG_EVERY, "option_ignored",
+            "the value of an option has no effect", STI_F_STR("option", name),
+            STI_F_STR("reason", reason));
+}
+
+void broker_options_warn(struct broker *broker, const struct broker_conf *conf)
+{
+    static const char *const for_clusters[] = {"controller_only", "follower_reads",
+                                               "leader_rebalance_interval_ms", "repair_after_ms",
+                                               "replica_compare_interval_ms"};
+    const struct broker_groups_conf *groups = &conf->groups;
+
+    for (size_t i = 0; !broker->clustered && i < sizeof for_clusters / sizeof *for_clusters; i++) {
+        warn_if_set(broker, for_clusters[i], "this node is standalone");
+    }
+
+    if (groups->session_timeout_min_ms > groups->session_timeout_max_ms) {
+        const char *reason = "group_session_timeout_min_ms exceeds group_session_timeout_max_ms";
+        warn_if_set(broker, "group_session_timeout_min_ms", reason);
+        warn_if_set(broker, "group_session_timeout_max_ms", reason);
+    }
+    if (groups->session_timeout_ms < groups->session_timeout_min_ms ||
+        groups->session_timeout_ms > groups->session_timeout_max_ms) {
+        warn_if_set(broker, "group_session_timeout_ms",
+                    "it is not between group_session_timeout_min_ms and "
+                    "group_session_timeout_max_ms");
+    }
+
+    if (conf->partitions.reopen_min_ms > conf->partitions.reopen_max_ms) {
+        warn_if_set(broker, "reopen_min_ms", "reopen_max_ms is shorter");
+    }
+}

@@ -26,6 +26,11 @@ struct broker_conf {
 /* All options, terminated by NULL. They do not change once main has begun. */
 extern const struct sti_option *broker_options[];
 
+/* Log option_ignored for each option that is set, but cannot apply on this node. Such a value is
+ * not refused, because the files of earlier releases must still start a node.
+ * @thread main, after the broker has bound its plugins */
+void broker_options_warn(struct broker *broker, const struct broker_conf *conf);
+
 /* The function of struct sti_broker, which documents it. */
 int broker_describe_options(void *self, const struct sti_request *request,
                             void (*visit)(void *arg, const struct sti_topic_config *option),

@@ -554,6 +554,8 @@ static int broker_start(void *self, struct sti_err *err)
         return rc;
     }
 
+    broker_options_warn(broker, conf_of(broker));
+
     rc = sti_metadata_of(&broker->metadata)->open(broker->metadata.self, &broker_fsm, broker, err);
     if (rc != STI_OK) {
         return rc;

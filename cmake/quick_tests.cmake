@@ -5,6 +5,7 @@ set(STREAMIT_QUICK_TESTS
   integration_readme          # the README as written: kcat, Python, a swapped plugin, kill -9, and the first steps
   integration_docs            # links and names in the documents
   integration_daemon          # a small node: start, configuration and stop
+  integration_options         # an option has an effect, or says that it has none
   integration_roundtrip       # the command line
   integration_grpc            # generated gRPC stubs
   client_guide                # the C library

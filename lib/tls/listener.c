@@ -295,6 +295,32 @@ static void metrics_init(struct tls *tls)
     }
 }
 
+/* Someone who names a certificate may think that the port is encrypted. It is not an error,
+ * because a rolling change begins or ends in this state. */
+static void warn_of_unused_options(const struct sti_host *host, const struct tls_conf *conf)
+{
+    const char *certificate = conf->paths[TLS_CERTIFICATE];
+    const char *ca = conf->paths[TLS_CA];
+    const struct {
+        const char *key;
+        bool is_set;
+    } options[] = {{"tls_certificate", certificate != NULL && certificate[0] != '\0'},
+                   {"tls_ca", ca != NULL && ca[0] != '\0'},
+                   {"tls_crl", tls_has_crl(conf)},
+                   {"tls_client_certificate", conf->client_certificate != TLS_OFF},
+                   {"tls_node_names", conf->node_names.count > 0}};
+
+    for (size_t i = 0; i < sizeof options / sizeof options[0]; i++) {
+        if (options[i].is_set) {
+            char name[128];
+            (void)snprintf(name, sizeof name, "plugins.%s.%s", host->instance, options[i].key);
+            sti_log(host, STI_LOG_WARN | STI_LOG_EVERY, "option_ignored",
+                    "the value of an option has no effect", STI_F_STR("option", name),
+                    STI_F_STR("reason", "tls is off, so the port is not encrypted"));
+        }
+    }
+}
+
 int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_port port,
             struct tls **out, struct sti_err *err)
 {
@@ -304,6 +330,8 @@ int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_p
             return sti_err_set(err, STI_E_CONFIG,
                                "tls_client_certificate is \"require\", but tls is \"off\"");
         }
+
+        warn_of_unused_options(host, conf);
         return STI_OK;
     }
 
