@@ -379,11 +379,15 @@ static bool may_replicate(const struct broker_partition *part)
 }
 
 /* The log start for replication. Followers delete the records below that of their leader, so one
- * that still looks for its remote log must not report its local start.
+ * that still looks for its remote log must not report its local start. A follower confirms a
+ * deletion only when its own log is trimmed: see tiered_delete.
  * @locks part->mu held */
 static int64_t replicated_start(const struct broker_partition *part)
 {
-    return part->leads && broker_start_is_unknown(part) ? 0 : broker_log_start(part);
+    if (!part->leads) {
+        return MIN(broker_log_start(part), broker_local_start(part));
+    }
+    return broker_start_is_unknown(part) ? 0 : broker_log_start(part);
 }
 
 struct sti_replication_role broker_replication_role(struct broker_partition *part)

@@ -574,8 +574,8 @@ bool broker_batch_cancel(struct broker_partition *part, struct broker_batch *bat
  * this function returns, with STI_OK, STI_E_NOT_LEADER, STI_E_PRECONDITION (a compacted topic),
  * STI_E_OFFSET_OUT_OF_RANGE, STI_E_UNAVAILABLE, the offline reason, a storage error, or
  * STI_E_NOT_ENOUGH_REPLICAS (other replicas still have the records; repeat the call). A tiered
- * partition gives STI_E_TIMED_OUT until the change is committed; repeat the call with its
- * offset. */
+ * partition gives STI_E_TIMED_OUT until the change is committed and the local log is trimmed;
+ * repeat the call with its offset. */
 void broker_records_delete(struct broker_partition *part, struct broker_deletion *deletion);
 /* Post the retention task of a partition, if its log is open. @locks none */
 void broker_retention_post(struct broker_partition *part);

@@ -456,7 +456,23 @@ static int check_range(struct broker_partition *part, int64_t *offset, struct st
     return STI_OK;
 }
 
-/* Delete the records below *offset from a partition that has no remote log.
+/* Check that a failover cannot bring back the records below `start`, which this leader has deleted.
+ * Followers learn the new start with their next fetch. @thread strand */
+static int check_followers(struct broker_partition *part, int64_t start, struct sti_err *err)
+{
+    if (start_is_replicated(part, start)) {
+        return STI_OK;
+    }
+
+    int rc = sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
+                         "%.60s-%d: the leader has deleted the records, but other replicas have "
+                         "not, so a failover may bring them back; try again when they are in sync",
+                         part->topic, part->index);
+    broker_explain_deletion_wait(part, start, err);
+    return rc;
+}
+
+/* Delete the records below *offset from a partition that is not tiered.
  * @return STI_E_WOULD_BLOCK if another step must follow @thread strand */
 static int records_delete(struct broker_partition *part, int64_t *offset, struct sti_err *err)
 {
@@ -477,27 +493,37 @@ static int records_delete(struct broker_partition *part, int64_t *offset, struct
         }
     }
 
-    /* Followers learn the new start with their next fetch. Until then a failover can undo it. */
     *offset = broker_local_start(part);
-    if (rc == STI_OK && !start_is_replicated(part, *offset)) {
-        rc = sti_err_set(
-            err, STI_E_NOT_ENOUGH_REPLICAS,
-            "%.60s-%d: the leader has deleted the records, but other replicas have not, "
-            "so a failover may bring them back; try again when they are in sync",
-            part->topic, part->index);
-        broker_explain_deletion_wait(part, *offset, err);
-    }
-
-    return rc;
+    return rc == STI_OK ? check_followers(part, *offset, err) : rc;
 }
 
-/* True if a tiered partition has no remote log yet, and its leader has already deleted the records
- * below `offset`. The cluster state does not have that log start, so the followers must confirm it.
- * @thread strand */
-static bool is_deleted_locally(const struct broker_partition *part, int64_t offset)
+/* Delete the records below *offset from a tiered partition. Its log start is in the cluster state,
+ * so broker/tiering moves it. That start is gone when tiering is turned off, so the deletion is
+ * complete only when the replicas have trimmed their logs too.
+ * @return STI_E_TIMED_OUT until this replica has done that @thread strand */
+static int tiered_delete(struct broker_partition *part, int64_t *offset, struct sti_err *err)
 {
-    return !broker_start_is_unknown(part) && !broker_has_remote(part) &&
-           offset <= broker_local_start(part);
+    int64_t before = *offset;
+    int rc = broker_wait_offset_set(part, BROKER_WAIT_DELETE, offset, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* Retention may keep moving the log start, so wait only for what the client has asked for. */
+    if (broker_local_start(part) < before) {
+        *offset = before;
+        broker_retention_post(part);
+        return sti_err_set(err, STI_E_TIMED_OUT,
+                           "%.80s-%d: the deletion up to offset %lld is still in progress on the "
+                           "disk of the leader",
+                           part->topic, part->index, (long long)before);
+    }
+
+    rc = check_followers(part, before, err);
+    if (rc != STI_OK) {
+        *offset = before;
+    }
+    return rc;
 }
 
 static void deletion_run(struct sti_task *task)
@@ -527,11 +553,10 @@ static void deletion_run(struct sti_task *task)
         goto done;
     }
 
-    /* The log start of a tiered partition is in the cluster state, so broker/tiering moves it. */
     if (deletion->uploads) {
         rc = broker_wait_offset_set(part, BROKER_WAIT_UPLOAD, &deletion->offset, &err);
-    } else if (tiered && !is_deleted_locally(part, deletion->offset)) {
-        rc = broker_wait_offset_set(part, BROKER_WAIT_DELETE, &deletion->offset, &err);
+    } else if (tiered) {
+        rc = tiered_delete(part, &deletion->offset, &err);
     } else {
         rc = records_delete(part, &deletion->offset, &err);
     }

@@ -777,7 +777,7 @@ static int delete_before(struct fixture *fix, const char *topic, int64_t offset)
     return row.status;
 }
 
-static void test_a_deletion_needs_the_followers_until_there_is_a_remote_log(void **state)
+static void test_a_deletion_needs_the_followers(void **state)
 {
     struct fixture *fix = *state;
 
@@ -792,12 +792,68 @@ static void test_a_deletion_needs_the_followers_until_there_is_a_remote_log(void
     followers_start = 1;
     assert_int_equal(delete_before(fix, "d", 1), STI_OK);
 
-    /* The first upload puts the log start into the cluster state. */
+    /* The cluster state has the log start of a remote log, but only while the topic is tiered. */
     followers_start = 0;
     produce(fix, "d", 0, 100, past_ms(fix));
     assert_int_equal(fix_alter(fix, "d", -1, "local.retention.ms", "1"), STI_OK);
     run_s(30);
+    assert_int_equal(delete_before(fix, "d", 1), STI_E_NOT_ENOUGH_REPLICAS);
+    followers_start = 1;
     assert_int_equal(delete_before(fix, "d", 1), STI_OK);
+}
+
+static void test_deleted_records_stay_deleted_without_tiering(void **state)
+{
+    struct fixture *fix = *state;
+
+    assert_int_equal(fix_create(fix, "d", 1, "remote.storage.enable", "true"), STI_OK);
+    assert_int_equal(fix_alter(fix, "d", -1, "remote.log.delete.on.disable", "true"), STI_OK);
+    for (int i = 0; i < 5; i++) {
+        produce(fix, "d", 0, 100, past_ms(fix));
+    }
+
+    /* While the disk refuses to delete them, the deletion is not confirmed. */
+    FAKE_SET(fix->fs, trim_status, STI_E_IO);
+    assert_int_equal(delete_before(fix, "d", 3), STI_E_TIMED_OUT);
+    FAKE_SET(fix->fs, trim_status, STI_OK);
+    assert_int_equal(delete_before(fix, "d", 3), STI_OK);
+
+    assert_int_equal(fix_alter(fix, "d", -1, "remote.storage.enable", "false"), STI_OK);
+    fix_restart(fix);
+    assert_int_equal(fix_partition(fix, "d", 0).log_start, 3);
+}
+
+static void (*fake_role)(struct sti_replication_partition *, const struct sti_replication_role *);
+static int64_t reported_start;
+
+static void on_role(struct sti_replication_partition *part, const struct sti_replication_role *role)
+{
+    reported_start = role->log_start;
+    fake_role(part, role);
+}
+
+static void test_a_follower_confirms_a_deletion_when_its_log_is_trimmed(void **state)
+{
+    struct fixture *fix = *state;
+
+    fake_role = fix->fr->vtable.role;
+    fix->fr->vtable.role = on_role;
+    assert_int_equal(fix_create(fix, "d", 1, "remote.storage.enable", "true"), STI_OK);
+    for (int i = 0; i < 5; i++) {
+        produce(fix, "d", 0, 100, past_ms(fix));
+    }
+
+    FAKE_SET(fix->fs, trim_status, STI_E_IO);
+    assert_int_equal(delete_before(fix, "d", 3), STI_E_TIMED_OUT);
+    assert_int_equal(reported_start, 3);
+
+    (void)fix_role_begin(fix, "d", 0, 2, 2);
+    run_s(1);
+    assert_int_equal(reported_start, 0);
+
+    FAKE_SET(fix->fs, trim_status, STI_OK);
+    run_s(400);
+    assert_int_equal(reported_start, 3);
 }
 
 int main(void)
@@ -821,7 +877,9 @@ int main(void)
         TEST(test_a_search_ends_if_the_store_hangs),
         TEST(test_retention_of_a_backlog_drops_what_it_would_without_tiering),
         TEST(test_a_follower_must_end_in_the_epoch_of_the_remote_log),
-        TEST(test_a_deletion_needs_the_followers_until_there_is_a_remote_log),
+        TEST(test_a_deletion_needs_the_followers),
+        TEST(test_a_follower_confirms_a_deletion_when_its_log_is_trimmed),
+        TEST(test_deleted_records_stay_deleted_without_tiering),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
