@@ -489,18 +489,64 @@ static int run_find_leader(struct cli *cli, int argc, char **argv)
 
 /* ---- topic delete-records -------------------------------------------------------------------- */
 
+static bool has_setting(const struct sti_admin_description *d, const char *key, const char *value)
+{
+    for (size_t i = 0; i < d->config_count; i++) {
+        if (strcmp(d->config[i].key, key) == 0) {
+            return strcmp(d->config[i].value, value) == 0;
+        }
+    }
+    return false;
+}
+
+/* Say where the bytes of the deleted records of the partitions [first, end) can still be. */
+static void print_remains(struct cli *cli, const char *topic, int32_t first, int32_t end)
+{
+    struct sti_admin_description *d = NULL;
+    struct sti_err err;
+
+    /* Only whole segments leave the disk. In doubt, warn. */
+    bool is_known = sti_admin_describe_topic(cli->client, topic, &d, &err) == STI_OK;
+    bool in_segment = !is_known;
+    for (size_t i = 0; is_known && i < d->partition_count; i++) {
+        const struct sti_admin_partition *p = &d->partitions[i];
+        bool has_later_records = p->log_start > 0 && p->log_start < p->log_end;
+        if (p->partition >= first && p->partition < end && (has_later_records || p->log_end < 0)) {
+            in_segment = true;
+        }
+    }
+
+    if (in_segment) {
+        fprintf(stderr,
+                "note: deleted records stay on the disk while their segment has later records. "
+                "`--before end` erases all records\n");
+    }
+    if (is_known && has_setting(d, "flush.policy", "commit")) {
+        fprintf(stderr, "note: deleted records can stay on the disk in the shared journal, for "
+                        "idle_close_ms of the storage\n");
+    }
+    if (is_known && has_setting(d, "remote.storage.enable", "true")) {
+        fprintf(stderr,
+                "note: deleted records stay in the object store for broker.remote_delete_delay_ms, "
+                "and while their object has later records\n");
+    }
+    sti_admin_description_free(d);
+}
+
 /* Delete records in the partitions [first, end). The results before a failure are still printed. */
 static int delete_records(struct cli *cli, struct topic_args *args, int32_t first, int32_t end)
 {
     json_t *rows = json_array();
     struct sti_err err;
     int rc = STI_OK;
+    bool has_deleted = false;
     for (int32_t p = first; rc == STI_OK && p < end; p++) {
         int64_t start;
         args->before.partition = p;
 
         rc = sti_admin_delete_records(cli->client, &args->before, &start, &err);
         if (rc == STI_OK) {
+            has_deleted = has_deleted || start > 0;
             json_array_append_new(
                 rows, json_pack("{s:i,s:I}", "partition", p, "log_start", (json_int_t)start));
         }
@@ -515,6 +561,10 @@ static int delete_records(struct cli *cli, struct topic_args *args, int32_t firs
 
     bool began = json_array_size(rows) > 0;
     json_decref(rows);
+    if (rc == STI_OK && has_deleted) {
+        (void)fflush(stdout); /* the notes follow the results */
+        print_remains(cli, args->name, first, end);
+    }
     if (rc == STI_OK) {
         return CLI_OK;
     }
@@ -662,7 +712,8 @@ const struct cli_command cli_delete_records = {
     "Without --partition, an offset applies to every partition. All partitions are checked first:\n"
     "if one ends before the offset or has no leader, the command fails and deletes nothing.\n"
     "The deletion stops at the oldest open transaction of a partition.\n"
-    "Consumer groups continue at the first record that is left.\n\n"
+    "Consumer groups continue at the first record that is left.\n"
+    "Deleted records stay on the disk while their segment has later records.\n\n"
     "Example:\n"
     "  streamit topic delete-records orders --before -7d\n",
     run_delete_records, delete_records_options};

@@ -1,6 +1,6 @@
 # Real daemons on loopback. One ctest test a file; each file uses folders and ports of its own and may run beside
 # others.
-streamit_scripts(integration cli cli_edges cli_groups cli_produce cli_queues cli_remote cli_transactions client_groups client_waits daemon dump epochs grpc http idempotence
+streamit_scripts(integration cli cli_edges cli_groups cli_produce cli_queues cli_remote cli_transactions client_groups client_waits daemon dump epochs erase grpc http idempotence
   leaders metrics prometheus records recover retention scrub storage tiering topics LABELS integration)
 streamit_scripts(integration cli_decode cli_tasks conditional storage_move swaps LABELS integration)
 streamit_scripts(integration cli_grammar options LABELS integration)
