@@ -15,7 +15,9 @@
 
 enum { BATCH_BYTES = 512 << 10, SENT_BYTES_MAX = 4 << 20, POLL_MS = 50 };
 
-#define START_OVER "delete the topic in the target to copy it again"
+#define SOURCE_HAS_LOST                                                                            \
+    "The source was created again or has lost records, so the target may have their only copy. "   \
+    "Keep it, and use --exclude-topics"
 
 /* ---- starting -------------------------------------------------------------------------------- */
 
@@ -33,10 +35,10 @@ static int length_check(struct mirror *m, struct partition *part, struct sti_err
     }
 
     if (rc == STI_OK && end < part->end) {
-        return sti_err_set(err, STI_E_DATA_LOSS,
-                           "%.50s-%d: the source ends at offset %lld, but the target at %lld. The "
-                           "source was created again or has lost records: " START_OVER,
-                           name, part->index, (long long)end, (long long)part->end);
+        return sti_err_set(
+            err, STI_E_DATA_LOSS,
+            "%.50s-%d: the source ends at offset %lld, but the target at %lld. " SOURCE_HAS_LOST,
+            name, part->index, (long long)end, (long long)part->end);
     }
     return rc;
 }
@@ -212,9 +214,7 @@ static int difference_error(const struct partition *part, const char *difference
                             struct sti_err *err)
 {
     part->topic->diverged = true;
-    return sti_err_set(err, STI_E_DATA_LOSS,
-                       "%.50s-%d: %s at offset %lld. The source was created "
-                       "again or has lost records: " START_OVER,
+    return sti_err_set(err, STI_E_DATA_LOSS, "%.50s-%d: %s at offset %lld. " SOURCE_HAS_LOST,
                        part->topic->name, part->index, difference, (long long)offset);
 }
 

@@ -129,11 +129,11 @@ static int finished_check(const struct topic *topic, const struct sti_admin_desc
     }
 
     if (!complete) {
-        return sti_err_set(
-            err, STI_E_ALREADY_EXISTS,
-            "the target has a topic %.60s that is not a complete copy, and does not "
-            "have append.mode=mirror: delete it, set that mode, or use --exclude-topics",
-            topic->name);
+        return sti_err_set(err, STI_E_ALREADY_EXISTS,
+                           "the target has a topic %.60s that is not a complete copy, and does not "
+                           "have append.mode=mirror. It may have the only copy of its records: use "
+                           "--exclude-topics",
+                           topic->name);
     }
 
     if (!topic->finished) {
@@ -240,10 +240,11 @@ static int topic_update(struct mirror *m, struct topic *topic, const struct entr
         return finished_check(topic, target, err);
     }
     if (target->partition_count > (size_t)topic->partition_count) {
-        return sti_err_set(err, STI_E_ALREADY_EXISTS,
-                           "%.80s has %zu partitions in the target, but only %d in the source: "
-                           "delete it in the target to copy it again",
-                           topic->name, target->partition_count, topic->partition_count);
+        return sti_err_set(
+            err, STI_E_ALREADY_EXISTS,
+            "%.80s has %zu partitions in the target, but only %d in the source. "
+            "The target may have the only copy of some records. Keep it, and use --exclude-topics",
+            topic->name, target->partition_count, topic->partition_count);
     }
 
     if (target->partition_count < (size_t)topic->partition_count) {

@@ -321,7 +321,7 @@ class Stops(Case):
         mirror.shows(partitions=0)
         create(self.old, "t")
         produce(self.old, "t", [b"x"] * 5)
-        mirror.says("The source was created again")
+        mirror.says("The source was created again or has lost records, so the target may have their only copy")
         self.assertEqual(offset(self.new, "t"), 4)
 
     def test_deleted_records(self):
