@@ -1,5 +1,6 @@
 /* commits.c -- queues the commits and deletions of a group, and applies their outcomes. */
 #include "broker/groups/commits.h"
+#include "broker/groups/lost_offsets.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -77,27 +78,6 @@ void group_hold_offset(const struct consumer_group *group, const struct sti_grou
     }
 }
 
-/* Give an epoch to each start or reset of a queue that lacks one: no record before its offset is
- * newer than the current leader. Without an epoch, a later leader cannot tell that the log has lost
- * its tail, and skips the records that have got those offsets again. */
-static void set_last_epochs(struct broker *broker, struct sti_group_call *call)
-{
-    for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_group_row *entry = call->rows[i];
-        if (entry->status != STI_OK || entry->offset <= 0 || entry->last_epoch >= 0 ||
-            group_metadata_len(entry) > 0) {
-            continue;
-        }
-
-        const struct catalog_image *image = catalog_get(broker->catalog);
-        const struct catalog_topic *topic = catalog_find_id(image, entry->topic_id);
-        if (topic != NULL && entry->partition < topic->partition_count) {
-            entry->last_epoch = topic->partitions[entry->partition].leader_epoch;
-        }
-        catalog_unref(image);
-    }
-}
-
 /* Like group_commit. @param payer  is charged `bytes` while the call waits; may be NULL */
 static void commit_for(struct group_shard *shard, struct sti_group_call *call,
                        struct pool_account *payer, size_t bytes)
@@ -106,9 +86,7 @@ static void commit_for(struct group_shard *shard, struct sti_group_call *call,
     struct consumer_group *group = group_find(&shard->groups, call->group);
     STI_ASSERT(group != NULL);
 
-    if (group->kind == GROUP_QUEUE && call->operation == STI_GROUP_COMMIT) {
-        set_last_epochs(shard->broker, call);
-    }
+    group_set_commit_epochs(shard->broker, group, call);
 
     for (uint32_t i = 0; i < call->row_count; i++) {
         group_hold_offset(group, call->rows[i], group_transaction_of(call) != NULL);
@@ -215,6 +193,7 @@ void group_offset_copy(struct sti_group_row *to, const struct sti_group_row *fro
     to->partition = from->partition;
     to->offset = from->offset;
     to->last_epoch = from->last_epoch;
+    group_entry_set_commit_epoch(to, group_entry_commit_epoch(from));
     to->topic = copy_text(text, from->topic, strlen(from->topic));
     to->metadata = copy_text(text, from->metadata, group_metadata_len(from));
     to->metadata_len = from->metadata_len;

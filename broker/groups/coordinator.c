@@ -1,5 +1,6 @@
 /* coordinator.c -- connects the groups to the runtime of coordinators: the load and the unload. */
 #include "broker/groups/commits.h"
+#include "broker/groups/lost_offsets.h"
 #include "broker/groups/queue_groups.h"
 
 #include <stdlib.h>
@@ -112,6 +113,11 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
         }
         shard->kinds[group->kind]->loaded(group, now);
     }
+
+    if (!shard->was_loaded) {
+        group_evict_after_power_loss(shard);
+    }
+    shard->was_loaded = true;
 
     if (shard->groups.by_name.count > 0) {
         sti_log(shard->broker->host, STI_LOG_INFO, "groups_loaded",

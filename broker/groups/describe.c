@@ -16,6 +16,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/groups/commits.h"
+#include "broker/groups/lost_offsets.h"
 #include "broker/groups/queue_groups.h"
 #include "broker/groups/requests.h"
 #include "broker/groups/state/classic.h"
@@ -405,7 +406,9 @@ void group_describe(struct group_shard *shard, struct sti_group_call *call)
             }
             const struct sti_group_start from = {.offset = p->offset,
                                                  .timestamp_ms = STI_OFFSET_EARLIEST};
-            group_query_add(query, name, topic->id, i, from)->with_time = p->offset >= 0;
+            struct group_log_offset *entry = group_query_add(query, name, topic->id, i, from);
+            entry->with_time = p->offset >= 0;
+            entry->commit_epoch = group_epoch_to_check(shard->broker, topic, i);
         }
     }
     catalog_unref(image);

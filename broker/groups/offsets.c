@@ -54,7 +54,8 @@ bool group_offset_check(const struct consumer_group *group, const struct catalog
 
 /* @param strict  a pending partition is an error */
 static void offset_fill(const struct group_kind *kind, struct sti_group_row *entry,
-                        const struct group_topic *topic, bool strict)
+                        const struct group_topic *topic, bool strict,
+                        const struct group_offset_query *losses)
 {
     const struct group_partition *p = &topic->partitions[entry->partition];
 
@@ -70,6 +71,13 @@ static void offset_fill(const struct group_kind *kind, struct sti_group_row *ent
     entry->last_epoch = p->last_epoch;
     entry->metadata = p->metadata;
     entry->metadata_len = p->metadata_len;
+
+    const struct group_log_offset *loss =
+        losses == NULL ? NULL : group_query_find(losses, topic->id, entry->partition);
+    if (loss != NULL) {
+        entry->offset = loss->epoch_end;
+        entry->last_epoch = -1;
+    }
 
     if (kind->describe_offset != NULL) {
         kind->describe_offset(p, entry);
@@ -186,7 +194,7 @@ bool group_topic_is_current(const struct catalog_image *image, const struct grou
 
 static void offsets_find(const struct group_shard *shard, const struct consumer_group *group,
                          const struct catalog_image *image, struct sti_group_call *call,
-                         bool strict)
+                         bool strict, const struct group_offset_query *losses)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *entry = call->rows[i];
@@ -208,14 +216,15 @@ static void offsets_find(const struct group_shard *shard, const struct consumer_
             is_same_topic = memcmp(entry->topic_id, topic->id, sizeof topic->id) == 0;
         }
         if (is_same_topic) {
-            offset_fill(shard->kinds[group->kind], entry, topic, strict);
+            offset_fill(shard->kinds[group->kind], entry, topic, strict, losses);
         }
     }
 }
 
 /* Complete the call with all offsets that the caller may see. */
 static void send_all(const struct group_shard *shard, const struct consumer_group *group,
-                     const struct catalog_image *image, struct sti_group_call *call, bool strict)
+                     const struct catalog_image *image, struct sti_group_call *call, bool strict,
+                     const struct group_offset_query *losses)
 {
     size_t max = 1;
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
@@ -238,7 +247,7 @@ static void send_all(const struct group_shard *shard, const struct consumer_grou
                 struct sti_group_row *entry = &entries[info.row_count];
                 *entry = (struct sti_group_row){
                     .struct_size = sizeof *entry, .partition = i, .topic = topic->name};
-                offset_fill(shard->kinds[group->kind], entry, topic, strict);
+                offset_fill(shard->kinds[group->kind], entry, topic, strict, losses);
                 pointers[info.row_count++] = entry;
             }
         }
@@ -274,7 +283,7 @@ static int repeats_check(const struct consumer_group *group, const struct sti_gr
 }
 
 int group_fetch_offsets(struct group_shard *shard, struct sti_group_call *call, bool stable,
-                        struct sti_err *err)
+                        const struct group_offset_query *losses, struct sti_err *err)
 {
     const struct consumer_group *group = group_find(&shard->groups, call->group);
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
@@ -284,9 +293,9 @@ int group_fetch_offsets(struct group_shard *shard, struct sti_group_call *call, 
 
     int rc = kafka ? reader_check(group, call, err) : STI_OK;
     if (rc == STI_OK && kafka && call->rows == NULL) {
-        send_all(shard, group, image, call, strict);
+        send_all(shard, group, image, call, strict, losses);
     } else if (rc == STI_OK) {
-        offsets_find(shard, group, image, call, strict);
+        offsets_find(shard, group, image, call, strict, losses);
         rc = repeats_check(group, call, err);
         if (rc == STI_OK) {
             group_call_end(call, STI_OK, -1, NULL);

@@ -10,6 +10,7 @@
 #include <sys/param.h>
 
 #include "broker/groups/commits.h"
+#include "broker/groups/lost_offsets.h"
 #include "broker/groups/queue_groups.h"
 #include "broker/groups/requests.h"
 #include "broker/groups/settings.h"
@@ -808,7 +809,7 @@ static void call_execute(struct group_shard *shard, struct sti_group_call *call,
     } else if (operation == STI_GROUP_RESET) {
         group_reset(shard, call);
     } else if (operation == STI_GROUP_OFFSETS) {
-        rc = group_fetch_offsets(shard, call, stable, &err);
+        rc = group_fetch_checked_offsets(shard, call, stable, &err);
     } else if (operation == STI_GROUP_LEAVE) {
         rc = leave(shard, call, &err);
         ends = true;

@@ -62,9 +62,10 @@ bool group_topic_is_current(const struct catalog_image *image, const struct grou
 int group_kafka_committer_check(const struct consumer_group *group,
                                 const struct sti_group_call *call, uint64_t now_us,
                                 const struct group_member **limited, struct sti_err *err);
-/* Run STI_GROUP_OFFSETS. After STI_OK the call is complete. @param stable  see group_resume_fn */
+/* Run STI_GROUP_OFFSETS. After STI_OK the call is complete. @param stable  see group_resume_fn
+ * @param losses  NULL, or a sorted query: the offsets of its partitions are their `epoch_end` */
 int group_fetch_offsets(struct group_shard *shard, struct sti_group_call *call, bool stable,
-                        struct sti_err *err);
+                        const struct group_offset_query *losses, struct sti_err *err);
 /* Run STI_GROUP_DELETE_OFFSETS with STI_GROUP_KAFKA. After STI_OK the call completes when the batch
  * is written. */
 int group_delete_partitions(struct group_shard *shard, struct sti_group_call *call,

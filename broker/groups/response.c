@@ -1,6 +1,7 @@
 /* response.c -- completes the polls and the other group calls of clients. */
 #include "broker/groups/admission.h"
 
+#include "broker/groups/lost_offsets.h"
 #include "broker/groups/settings.h"
 #include "broker/partition/waits.h"
 #include "lib/base/xalloc.h"
@@ -98,11 +99,15 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
         for (int32_t i = 0; authorized && i < topic->count; i++) {
             const struct group_partition *p = &topic->partitions[i];
             if (p->assignee == member && p->revoke_epoch == 0) {
+                /* With an epoch, the first fetch detects a loss, whoever has committed. */
+                int32_t last_epoch = p->last_epoch >= 0
+                                         ? p->last_epoch
+                                         : group_epoch_to_check(shard->broker, topic, i);
                 entries[count] = (struct sti_group_row){.struct_size = sizeof entries[count],
                                                         .partition = i,
                                                         .topic = topic->name,
                                                         .offset = p->offset < 0 ? 0 : p->offset,
-                                                        .last_epoch = p->last_epoch,
+                                                        .last_epoch = last_epoch,
                                                         .metadata = p->metadata,
                                                         .metadata_len = p->metadata_len,
                                                         .end = -1,

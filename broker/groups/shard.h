@@ -122,6 +122,7 @@ struct group_shard {
     uint64_t expire_us;  /* time of the next search for expired groups and lost permissions */
     uint64_t resume_us;  /* the time of the next search for unwritten dead letters */
     bool denied_left;    /* the last tick has not removed all members without rights */
+    bool was_loaded;     /* a load has succeeded since the node started */
     uint64_t evict_us;   /* when group_evict_transactions next looks for old transactions */
     int64_t evict_end;   /* the high watermark when it last did */
     char spender[CLIENT_NAME_SIZE]; /* the last payer of group_spend in this refresh, or "" */

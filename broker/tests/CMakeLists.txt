@@ -48,6 +48,7 @@ streamit_unit_test(test_broker_queue_delivery test_queue_delivery.c LINK broker_
 target_sources(test_broker_queue_delivery PRIVATE group_fixture.c transaction_fixture.c)
 target_link_options(test_broker_queue_delivery PRIVATE "LINKER:--wrap=group_queue_store")
 
+streamit_unit_test(test_broker_lost_offsets test_lost_offsets.c group_fixture.c transaction_fixture.c LINK broker_fixture streamit_virtual_host)
 streamit_unit_test(test_broker_slow_plugins test_slow_plugins.c group_fixture.c LINK broker_fixture streamit_virtual_host)
 streamit_unit_test(test_broker_clients test_clients.c group_fixture.c LINK broker_fixture streamit_virtual_host)
 target_link_options(test_broker_clients PRIVATE "LINKER:--wrap=broker_query_send")

@@ -119,6 +119,32 @@ static int commit_as(struct fixture *fix, const struct member *m, int32_t genera
     return rc != STI_OK ? rc : o.rows[0].status;
 }
 
+static void members_join_again_only_after_a_power_failure(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b;
+
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    (void)fix_produce(fix, "t", 0, 5);
+    member_init(&a, "");
+    member_init(&b, "");
+    form(fix, &a, &b);
+    assert_int_equal(commit_as(fix, &a, a.call.generation), STI_OK);
+
+    fix->node.last_end = STI_END_UNCLEAN;
+    fix_restart(fix);
+    beat(fix, &a, 1, STI_OK);
+
+    /* Their positions may be beyond the records that are left. */
+    fix->node.last_end = STI_END_POWER_LOST;
+    fix_restart(fix);
+    assert_int_equal(commit_as(fix, &a, a.call.generation), STI_E_UNKNOWN_MEMBER);
+
+    fix->node.last_end = STI_END_UNCLEAN;
+    fix_restart(fix);
+    beat(fix, &b, 1, STI_E_UNKNOWN_MEMBER);
+}
+
 static void a_commit_in_a_transaction_needs_only_the_generation(void **state)
 {
     struct fixture *fix = *state;
@@ -662,6 +688,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(only_a_subscribed_topic_makes_a_group_parse_again),
+        TEST(members_join_again_only_after_a_power_failure),
         TEST(a_commit_in_a_transaction_needs_only_the_generation),
         TEST(a_rebalance_names_the_member_that_it_waits_for),
         TEST(repeated_rebalances_are_reported_until_the_group_is_calm),

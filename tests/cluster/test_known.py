@@ -14,6 +14,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 import faultfs
 import faults
 import harness
+import record_batch
 from cluster_load import LoadCase
 
 SESSION_S = 3  # and a little more
@@ -100,6 +101,43 @@ class Known(LoadCase):
             cluster.wait_in_sync("t")
             time.sleep(1)
         self.end(cluster, load)
+
+    @POWER
+    def test_a_group_continues_where_all_have_lost_records(self):
+        cluster = self.cluster(patient=False, proxied=True)
+        faults.machines(self, cluster)
+        cluster.start(1, 2, 3)
+        self.assertTrue(cluster.ask("create-topic", "t", "--replication", 3, "--partitions", 3))
+        cluster.wait_in_sync("t")
+
+        def produce(count):
+            for partition in range(3):
+                self.cli(cluster[1], "produce", "t", "--partition", partition, data=b"x\n" * count)
+
+        produce(10)
+        produce(2)
+        self.cli(cluster[1], "group", "reset", "g", "--topic", "t", "--to", "end")
+
+        # Each disk keeps the commit, and lacks the last batches. Two partitions have another leader than the group.
+        nodes = cluster.running
+        for node in nodes:
+            node.kill()
+        for node in nodes:
+            shutil.copytree(node.data_dir + "/storage_mmap", self.path(f"logs{node.id}"))
+            node.machine.lose_power(random.Random(1))
+            shutil.copytree(self.path(f"logs{node.id}"), node.data_dir + "/storage_mmap", dirs_exist_ok=True)
+            for partition in range(3):
+                record_batch.cut_segment(node.segments("t", partition)[-1], 10)
+            node.start(wait=False)
+        cluster.wait_in_sync("t")
+        produce(5)
+
+        def committed():
+            group = cluster.ask("group", "describe", "g")
+            rows = group and [(row["committed"], row["lag"]) for row in group["partitions"]]
+            return rows and all(lag is not None for _, lag in rows) and rows
+
+        self.assertEqual(harness.until("the group is described", committed), [(10, 5)] * 3)
 
     @POWER
     def test_one_loses_power_while_another_is_paused(self):

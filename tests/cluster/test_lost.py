@@ -106,8 +106,8 @@ class Offsets(harness.TestCase):
         self.produce(100, 130)
         self.assertEqual(self.come_back(30), ("100", [["20", "30"]]))
 
-    def test_the_log_was_truncated_and_nobody_knows_the_epoch(self):
-        """It goes on at the end of the log."""
+    def test_the_log_was_truncated_and_the_commit_has_no_epoch(self):
+        """The coordinator knows the epoch in which it was made."""
         self.commit(30)
         self.cut(20)
         driver = Driver(self.server.server)

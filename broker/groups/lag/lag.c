@@ -13,6 +13,7 @@
  * for the clients that need them. Groups in use come first (enum rank).
  * The others are combined under group="*", topic="*".
  */
+#include "broker/groups/lost_offsets.h"
 #include "broker/groups/shard.h"
 
 #include "lib/base/xalloc.h"
@@ -379,6 +380,7 @@ static void query_add(struct group_offset_query *query, const struct pair *pair)
             struct group_log_offset *entry = group_query_add(query, name, topic->id, i, from);
             entry->group = group;
             entry->with_time = true;
+            entry->commit_epoch = group_epoch_to_check(query->shard->broker, topic, i);
         }
     }
     topic->lag.known = topic->lag.known && query->count > before;

@@ -14,6 +14,12 @@ struct group_lag_rounds {
 
 /* ---- log_offsets.c ---- */
 
+/* Values of `epoch_end` that are no offset. */
+enum {
+    GROUP_EPOCH_END_UNKNOWN = -1, /* the partition is offline, or its leader is too old */
+    GROUP_EPOCH_END_LATER = -2    /* the leader is not ready, or has not responded */
+};
+
 /* One entry of an offset query: a partition, a wanted position, and the response of the leader. */
 struct group_log_offset {
     const char *group, *topic; /* borrowed; `group` may be NULL */
@@ -21,13 +27,17 @@ struct group_log_offset {
     int32_t partition;
     bool with_time;
     struct sti_group_start from;
-    int status;         /* this and the following fields are the response */
-    int64_t start, end; /* log start offset and high watermark */
+    /* -1, or the commit epoch of from.offset. The response then lowers that to `epoch_end`. */
+    int32_t commit_epoch;
+    int32_t leader_epoch; /* in the cluster state, when the query was sent */
+    int status;           /* this and the following fields are the response */
+    int64_t start, end;   /* log start offset and high watermark */
     /* The offset of `from`, clamped to start and end. With `with_time`, it is moved past markers
      * and aborted batches. */
     int64_t offset;
     int64_t time_ms;    /* with `with_time`, the timestamp of the batch at `offset`, or -1 */
     int32_t last_epoch; /* leader epoch of the record before `offset`, or -1 */
+    int64_t epoch_end;  /* where `commit_epoch` ends in the log; it does not depend on `status` */
     struct broker_open_transaction open;
 };
 
@@ -70,6 +80,11 @@ const char *group_query_text(struct group_offset_query *query, const char *text)
 struct group_log_offset *group_query_add(struct group_offset_query *query, const char *topic,
                                          const uint8_t topic_id[16], int32_t partition,
                                          struct sti_group_start from);
+/* Sort the entries of a query that is done, for group_query_find. */
+void group_query_sort(struct group_offset_query *query);
+/* Find an entry of a sorted query. @return NULL if there is none */
+const struct group_log_offset *group_query_find(const struct group_offset_query *query,
+                                                const uint8_t topic_id[16], int32_t partition);
 /* Send the query. `done` always runs; each entry then has its own status. */
 void group_query_send(struct group_offset_query *query);
 

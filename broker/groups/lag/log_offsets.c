@@ -114,6 +114,47 @@ static void find_unread(struct broker_partition *part, struct group_log_offset *
     }
 }
 
+static void set_epoch_end(struct group_log_offset *entry, int64_t end)
+{
+    entry->epoch_end = end;
+    if (entry->commit_epoch >= 0 && end >= 0) {
+        entry->from.offset = MIN(entry->from.offset, end);
+    }
+}
+
+/* Return where a past leader epoch ends in the log of this leader, or a GROUP_EPOCH_END_*. */
+static int64_t find_epoch_end(struct broker_partition *part,
+                              const struct broker_partition_snapshot *snapshot, int32_t epoch)
+{
+    const struct broker_disk *disk = broker_partition_disk(part);
+    if (disk != NULL && broker_disk_is_down(disk)) {
+        return GROUP_EPOCH_END_UNKNOWN;
+    }
+
+    if (snapshot->state == BROKER_PART_OPENING) {
+        return GROUP_EPOCH_END_LATER;
+    }
+    if (snapshot->leader_epoch <= epoch && snapshot->state == BROKER_PART_ONLINE) {
+        return GROUP_EPOCH_END_LATER; /* the new role has not arrived yet */
+    }
+
+    struct broker_log *log = broker_log_get(part);
+    if (log == NULL) {
+        return GROUP_EPOCH_END_UNKNOWN;
+    }
+
+    struct sti_err err;
+    int64_t end;
+    int32_t found;
+    int rc = broker_epochs_find_end(part, log, epoch, &end, &found, &err);
+    broker_log_put(log);
+
+    if (rc == STI_E_UNAVAILABLE) {
+        return GROUP_EPOCH_END_LATER;
+    }
+    return rc == STI_OK && end >= 0 ? end : GROUP_EPOCH_END_UNKNOWN;
+}
+
 /* Fill in the response of an entry. @param found  the result of its timestamp search, or NULL */
 static void resolve_offset(const struct lookup *lookup, struct group_log_offset *entry,
                            const struct sti_list_offsets_row *found)
@@ -130,6 +171,7 @@ static void resolve_offset(const struct lookup *lookup, struct group_log_offset 
     }
     entry->time_ms = -1;
     entry->last_epoch = -1;
+    entry->epoch_end = GROUP_EPOCH_END_LATER;
 
     if (entry->status == STI_OK) {
         entry->status =
@@ -141,6 +183,12 @@ static void resolve_offset(const struct lookup *lookup, struct group_log_offset 
 
     struct broker_partition_snapshot snapshot;
     entry->status = broker_partition_check_serving(part, -1, &snapshot, &err);
+    if (entry->status == STI_OK && entry->commit_epoch >= 0) {
+        if (snapshot.state == BROKER_PART_OPENING && !entry->with_time) {
+            broker_open_queue_prioritize(part); /* a consumer waits, and not only the lag */
+        }
+        set_epoch_end(entry, find_epoch_end(part, &snapshot, entry->commit_epoch));
+    }
     if (entry->status == STI_OK && (!snapshot.readable || !snapshot.high_known)) {
         entry->status = STI_E_UNAVAILABLE;
     }
@@ -300,6 +348,7 @@ static void peer_query_done(struct lookup *lookup)
         m.rows[i]->offset = entry->offset;
         m.rows[i]->time_ms = entry->time_ms;
         m.rows[i]->epoch = (uint32_t)entry->last_epoch + 1u;
+        m.rows[i]->epoch_end = entry->epoch_end + 1;
         m.rows[i]->open_ms = entry->open.age_ms;
         m.rows[i]->open_producer_id = entry->open.producer_id;
         m.rows[i]->open_offset = entry->open.offset;
@@ -349,6 +398,7 @@ void broker_groups_serve_log_offsets(struct broker *broker, struct sti_peer_inco
             .topic = topic == NULL ? "" : topic->name,
             .partition = from->partition,
             .with_time = from->with_time,
+            .commit_epoch = (int32_t)(from->commit_epoch - 1u),
             .from = {.timestamp_ms = from->timestamp_ms, .offset = from->offset}};
         if (topic != NULL) {
             memcpy(entry->topic_id, topic->id, sizeof entry->topic_id);
@@ -420,7 +470,8 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
         req->entries[i]->offset = from->offset;
         req->entries[i]->time_ms = from->time_ms;
 
-        /* The message has the epoch plus one, so that an absent field means -1. */
+        /* The message has these values plus one, so that an absent field means -1. */
+        set_epoch_end(req->entries[i], MAX(from->epoch_end, -1) - 1);
         req->entries[i]->last_epoch = (int32_t)(from->epoch - 1u);
         req->entries[i]->open =
             (struct broker_open_transaction){.producer_id = from->open_producer_id,
@@ -459,6 +510,7 @@ static bool peer_request_send(struct peer_request *req, int32_t node)
         m.rows[i]->timestamp_ms = req->entries[i]->from.timestamp_ms;
         m.rows[i]->offset = req->entries[i]->from.offset;
         m.rows[i]->with_time = req->entries[i]->with_time;
+        m.rows[i]->commit_epoch = (uint32_t)req->entries[i]->commit_epoch + 1u;
     }
 
     req->call = (struct sti_peer_call){
@@ -574,9 +626,31 @@ struct group_log_offset *group_query_add(struct group_offset_query *query, const
                                          struct sti_group_start from)
 {
     struct group_log_offset *entry = &query->offsets[query->count++];
-    *entry = (struct group_log_offset){.topic = topic, .partition = partition, .from = from};
+    *entry = (struct group_log_offset){
+        .topic = topic, .partition = partition, .from = from, .commit_epoch = -1};
     memcpy(entry->topic_id, topic_id, sizeof entry->topic_id);
     return entry;
+}
+
+static int compare_entries(const void *left, const void *right)
+{
+    const struct group_log_offset *a = left, *b = right;
+    int order = memcmp(a->topic_id, b->topic_id, sizeof a->topic_id);
+    return order != 0 ? order : (a->partition > b->partition) - (a->partition < b->partition);
+}
+
+void group_query_sort(struct group_offset_query *query)
+{
+    qsort(query->offsets, query->count, sizeof *query->offsets, compare_entries);
+}
+
+const struct group_log_offset *group_query_find(const struct group_offset_query *query,
+                                                const uint8_t topic_id[16], int32_t partition)
+{
+    struct group_log_offset key = {.partition = partition};
+
+    memcpy(key.topic_id, topic_id, sizeof key.topic_id);
+    return bsearch(&key, query->offsets, query->count, sizeof key, compare_entries);
 }
 
 /* Query a node for all partitions that it leads, and set their entries in `leaders` to -1. */
@@ -635,6 +709,8 @@ void group_query_send(struct group_offset_query *query)
         entry->status = exists ? STI_E_UNAVAILABLE : STI_E_UNKNOWN_TOPIC;
         entry->start = entry->end = entry->offset = entry->time_ms = entry->last_epoch = -1;
         leaders[i] = exists ? topic->partitions[entry->partition].leader : -1;
+        entry->leader_epoch = exists ? topic->partitions[entry->partition].leader_epoch : -1;
+        entry->epoch_end = leaders[i] >= 0 ? GROUP_EPOCH_END_LATER : GROUP_EPOCH_END_UNKNOWN;
     }
 
     catalog_unref(image);

@@ -111,6 +111,7 @@ void group_set_offset(struct group_partition *partition, const struct sti_group_
     partition->metadata_len = (uint32_t)len;
     partition->offset = entry->offset;
     partition->last_epoch = entry->last_epoch;
+    partition->commit_epoch = group_entry_commit_epoch(entry);
     partition->stored_at = at;
 }
 
@@ -462,7 +463,9 @@ static void read_status_set(struct group_partition *p, int32_t status)
 {
     p->assignee->unreadable -= p->read_status != STI_OK;
     p->assignee->unreadable += status != STI_OK;
-    p->read_status = status;
+
+    /* A client chooses the number, and no real code is that large. */
+    p->read_status = (int16_t)(status == (int16_t)status ? status : STI_E_INTERNAL);
 }
 
 /* Replace the read errors of a member's partitions by those in its poll. */

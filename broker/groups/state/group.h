@@ -160,9 +160,22 @@ struct group_partition {
     char *metadata;             /* the metadata of the commit, or the state of a queue; or NULL */
     struct group_charge charge; /* for `metadata`, and for that of pending commits */
     int64_t skipped_to;         /* the log start offset at the last warning about skipped records */
-    int32_t read_status; /* why the assignee cannot read it, as of its last poll; not stored */
+    int32_t
+        commit_epoch;    /* the partition's leader epoch at the commit, or -1: see lost_offsets.c */
+    int16_t read_status; /* why the assignee cannot read it, as of its last poll; not stored */
     bool reported;       /* the poll or deletion that is being processed lists it */
 };
+
+/* The commit epoch in an entry of a commit, or -1. It uses a field that only descriptions need. */
+static inline int32_t group_entry_commit_epoch(const struct sti_group_row *entry)
+{
+    return entry->target_index > 0 ? entry->target_index - 1 : -1;
+}
+
+static inline void group_entry_set_commit_epoch(struct sti_group_row *entry, int32_t epoch)
+{
+    entry->target_index = epoch < INT32_MAX ? epoch + 1 : 0;
+}
 
 /* A partition beyond the array of its topic. These exist only during a load: otherwise one small
  * record for partition 999 would allocate and initialize 1,000 partitions. */

@@ -16,6 +16,7 @@ enum {
     TAG_TOPIC_OWNER = 100,
     TAG_METADATA_OWNER = 101,
     TAG_QUEUE_STATE = 102,
+    TAG_COMMIT_EPOCH = 103,
     QUEUE_EMPTY = 1, /* the last byte of the record of a queue group */
     QUEUE_HAS_WORKERS = 2,
     OFFSET_VERSION = 4,

@@ -65,7 +65,8 @@ static void put_offset_tags(struct buffer *out, const struct consumer_group *gro
 
     bool differs = strcmp(owner, other) != 0;
     size_t state_len = queue_state_len(group, entry);
-    buffer_put_uvarint(out, 2u + differs + (state_len > 0));
+    int32_t commit_epoch = group_entry_commit_epoch(entry);
+    buffer_put_uvarint(out, 2u + differs + (state_len > 0) + (commit_epoch >= 0));
     put_tag(out, TAG_TOPIC_ID, entry->topic_id, sizeof entry->topic_id);
     put_tag(out, TAG_TOPIC_OWNER, owner, strlen(owner));
 
@@ -74,6 +75,11 @@ static void put_offset_tags(struct buffer *out, const struct consumer_group *gro
     }
     if (state_len > 0) {
         put_tag(out, TAG_QUEUE_STATE, entry->metadata, state_len);
+    }
+    if (commit_epoch >= 0) {
+        buffer_put_uvarint(out, TAG_COMMIT_EPOCH);
+        buffer_put_uvarint(out, sizeof commit_epoch);
+        buffer_put32(out, (uint32_t)commit_epoch);
     }
 }
 

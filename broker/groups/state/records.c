@@ -94,6 +94,7 @@ struct offset_tags {
     char topic_owner[GROUP_NAME_MAX + 1], metadata_owner[GROUP_NAME_MAX + 1];
     const uint8_t *queue_state; /* valid, and borrowed from the record; or NULL */
     uint32_t queue_state_len;
+    int32_t commit_epoch;
 };
 
 static void get_offset_tags(struct cursor *in, int64_t offset, struct offset_tags *tags)
@@ -103,6 +104,11 @@ static void get_offset_tags(struct cursor *in, int64_t offset, struct offset_tag
         if (tag == TAG_TOPIC_OWNER || tag == TAG_METADATA_OWNER) {
             get_text(in, size, tag == TAG_TOPIC_OWNER ? tags->topic_owner : tags->metadata_owner,
                      sizeof tags->topic_owner);
+            continue;
+        }
+
+        if (tag == TAG_COMMIT_EPOCH && size == sizeof tags->commit_epoch) {
+            tags->commit_epoch = (int32_t)cursor_get32(in);
             continue;
         }
 
@@ -150,7 +156,7 @@ static int read_offset(struct group_table *table, const char *name, struct curso
                        struct sti_err *err)
 {
     char topic_name[GROUP_NAME_MAX + 1];
-    struct offset_tags tags = {.id = {0}};
+    struct offset_tags tags = {.commit_epoch = -1};
 
     get_name(key, topic_name);
     int32_t i = (int32_t)cursor_get32(key);
@@ -223,6 +229,7 @@ static int read_offset(struct group_table *table, const char *name, struct curso
                                   .last_epoch = last_epoch,
                                   .metadata = (const char *)metadata,
                                   .metadata_len = metadata == NULL ? 0 : (uint32_t)len};
+    group_entry_set_commit_epoch(&entry, tags.commit_epoch);
 
     if (txn == NULL) {
         group_set_offset(p, &entry, at);

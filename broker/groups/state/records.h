@@ -6,7 +6,8 @@
  *              value  int16 4, int64 offset, int32 leader epoch, compact string metadata,
  *                     int64 commit time (ms), tagged fields 0: topic id, 100: owner of the topic,
  *                     101: owner of the metadata or of a commit in a transaction, if that is
- *                     another one, 102: the state of a queue group (queue.h)
+ *                     another one, 102: the state of a queue group (queue.h), 103: int32 commit
+ *                     epoch (../lost_offsets.c)
  *     group    key    int16 2, str group
  *              value  int16 3, str "streamit", int32 epoch, null, null, int64 time (ms), members,
  *                     int32 count, past subscriptions (Kafka's tools stop before them),

@@ -15,7 +15,8 @@ enum { SPARSE_MAX = 64 }; /* at this many sparse partitions, a topic gets its fu
 
 _Static_assert(sizeof(struct group_partition) <= GROUP_PARTITION_BYTES, "a partition is paid for");
 
-static const struct group_partition empty_partition = {.offset = -1, .last_epoch = -1};
+static const struct group_partition empty_partition = {
+    .offset = -1, .last_epoch = -1, .commit_epoch = -1};
 
 void *group_pointers_fit(void *array, uint32_t count)
 {
