@@ -32,12 +32,7 @@ function isEqual(a, b) {
 }
 
 class Condition {
-  constructor(source) {
-    const [, subject, path, operator, text] = /^(key|value|header(?=\.))(?:\.([^=~]*[^=~!<> ]))?(!=|=|~)(?![=~])(.*)$/s.exec(source) ?? [];
-    if (!subject) {
-      throw new Error(`Filter: expected key, value, key.FIELD, value.FIELD or header.NAME, then =, != or ~ and a text; found "${source}"`);
-    }
-
+  constructor(subject, path, operator, text) {
     const json = parseJson(text);
     having(this, {subject, path, operator, json, given: text, text: typeof json === 'string' ? json : text, names: path?.split('.') ?? []});
   }
@@ -91,6 +86,56 @@ class Condition {
   matches(record) { return this.finds(record) !== (this.operator === '!='); }
 }
 
+// What makes a text without quotes look like an expression. A keyword alone is a text, as in value.state=OR.
+const NOT_PLAIN = /^[ \t-\r=~<>!']|[|()]|&&|(?<=[ \t-\r])(&|(and|or|not)(?![^ \t-\r]))|^(and|or|not)[ \t-\r]|[=~<>](?<=[ \t-\r,;&].*)|[ \t-\r]$/is;
+
+// The conditions of a filter. It throws at the first mistake. programs/cli/filter.c has the same parser, and the reasons.
+function parseFilter(source) {
+  const conditions = [];
+  let at = 0;
+
+  function fail(expected) {
+    throw new Error(`Filter: expected ${expected} at position ${[...source.slice(0, at)].length + 1}, found "${source.slice(at, at + 60)}". ` +
+      'Only " && " joins conditions; or, not, parentheses, < and > are not supported. Put a literal text or name in double quotes: value~"a or b"');
+  }
+  function take(pattern, expected) {
+    const [found] = pattern.exec(source.slice(at)) ?? fail(expected);
+    at += found.length;
+    return found;
+  }
+  function takeQuoted() {
+    const quoted = /^"(\\.|[^"\\])*"/.exec(source.slice(at))?.[0] ?? '', text = parseJson(quoted);
+    if (text === undefined || text.includes('\0') || /\p{Surrogate}/u.test(text)) fail('a complete JSON string without \\u0000');
+    at += quoted.length;
+    return text;
+  }
+  function takeName() {
+    if (source.startsWith('""', at)) fail('a name');
+    return source[at] === '"' ? takeQuoted() : take(/^[^ \t-\r.=~!<>()&|"']+/, 'a name');
+  }
+  function takeText() {
+    const start = at;
+    if (source[at] === '"') {
+      takeQuoted();
+    } else {
+      const [text] = source.slice(at).split(' && ', 1), mistake = NOT_PLAIN.exec(text);
+      at += mistake?.index ?? text.length;
+      if (mistake) fail('plain text');
+    }
+    return source.slice(start, at);
+  }
+
+  do {
+    const subject = take(/^((key|value)(?![a-z])|header(?=\.))/, 'key, value, key.FIELD, value.FIELD or header.NAME'), names = [];
+    while (source[at] === '.') {
+      at++;
+      names.push(takeName());
+    }
+    conditions.push(new Condition(subject, names.join('.') || undefined, take(/^(!=|=|~)/, '=, != or ~'), takeText()));
+  } while (take(/^( && |$)/, '" && " or the end'));
+  return conditions;
+}
+
 const textOf = data => data && lenientUtf8.decode(data);
 
 // ---- searching ----
@@ -106,12 +151,12 @@ function previewOf({data}) {
 // Does the steps of a Search with whole records. The constructor throws if the filter is invalid.
 export class Matcher {
   constructor({args: {key, keys, text, filter}, decode}) {
-    const sources = filter?.trim() ? filter.trim().split(' && ') : [];
-    if (key && keys !== 'int') sources.push(`key=${/^[=~"]/.test(key) ? JSON.stringify(key) : key}`);
+    const conditions = filter?.trim() ? parseFilter(filter.trim()) : [];
+    if (key && keys !== 'int') conditions.push(new Condition('key', undefined, '=', key[0] === '"' ? JSON.stringify(key) : key));
 
     // A text may be copied from an open record, which has a space after each name, or be typed without JSON's escapes.
     const spellings = text ? [...new Set([text, text.replaceAll('": ', '":'), JSON.stringify(text).slice(1, -1)])] : [];
-    having(this, {decode, text, spellings, isInteger: keys === 'int', conditions: sources.map(source => new Condition(source))});
+    having(this, {decode, text, spellings, isInteger: keys === 'int', conditions});
   }
 
   // The fields that were looked for in JSON, but never found.

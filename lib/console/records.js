@@ -181,7 +181,7 @@ function searchForm(args) {
     field('Keys as', 'select', 'keys', {value: args.keys === 'int' ? 'int' : ''}, ['', 'text or schema'], ['int', 'integers']),
     field('Contains', 'input', 'text', {...words, value: args.text ?? '', placeholder: 'in key, value, headers', title: 'Case-sensitive. To ignore case, use the filter value~TEXT.'}),
     field('Filter', 'input', 'where', {...words, value: args.filter ?? '', placeholder: 'value.status=PAID',
-      title: 'key, value, key.FIELD, value.FIELD or header.NAME, then =, != or ~ (contains, in any case) and a text. Join conditions with " && ".'}),
+      title: 'key, value, key.FIELD, value.FIELD or header.NAME, then =, != or ~ (contains, in any case) and a text. Join conditions with " && ". Put a text with operators in double quotes.'}),
     field('Partition', 'input', 'partition', {type: 'number', min: 0, max: 999999, value: args.partition ?? '', placeholder: 'all'}),
     field('Start at', 'select', 'start', {value: args.time ? 'time' : args.offset ? 'offset' : args.start === 'oldest' ? 'oldest' : ''},
       ['', 'the newest'], ['oldest', 'the oldest'], ['offset', 'an offset'], ['time', 'a time']),
@@ -306,6 +306,8 @@ function recordList(args, loading, closed) {
   closed.addEventListener('abort', () => running?.abort());
   loading.then(async loaded => {
     const timeOf = ms => ms ? Math.max(0, Number(ms) || 0) : null;
+    if (args.time && args.until && timeOf(args.until) <= timeOf(args.time)) throw new Error('"Before" must be later than the time to start at.');
+
     ranges = rangesOf(loaded, () => Number(args.offset) || 0).map(range => ({...range, time: timeOf(args.time), until: timeOf(args.until)}));
     search = new Search(args, decode, ranges, backward);
     if (filter) await search.matchHere();

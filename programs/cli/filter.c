@@ -2,14 +2,23 @@
  *
  * A condition is SUBJECT=TEXT, SUBJECT!=TEXT or SUBJECT~TEXT, as in the search of the console. Keys
  * and values are compared as they are shown, that is, after decoding.
+ *
+ * A name or text without quotes must not look like an expression: it would match nothing, and a
+ * larger grammar would change its meaning. lib/console/matches.js has the same parser, and
+ * tests/lib/filters.py the examples for both.
  */
 #include "filter.h"
 
 #include <ctype.h>
 #include <stdlib.h>
 #include <string.h>
+#include <strings.h>
 
+#include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
+
+#define AND    " && "
+#define SPACES " \t\n\v\f\r"
 
 enum subject { SUBJECT_KEY, SUBJECT_VALUE, SUBJECT_HEADER, SUBJECT_COUNT };
 static const char *const subject_names[SUBJECT_COUNT] = {"key", "value", "header"};
@@ -50,61 +59,204 @@ static enum subject subject_of(const char *word, size_t len)
     return SUBJECT_COUNT;
 }
 
-static bool condition_add(const struct cli *cli, struct cli_filter **list, const char *text)
+/* ---- parsing --------------------------------------------------------------------------------- */
+
+struct parser {
+    const char *at;       /* the next byte; after a failure, the mistake */
+    const char *expected; /* after a failure */
+};
+
+static bool fail(struct parser *parser, const char *expected)
 {
-    const char *sign = text + strcspn(text, "=~");
-    bool negated = sign > text && sign[-1] == '!';
-    const char *end = negated ? sign - 1 : sign;
+    parser->expected = expected;
+    return false;
+}
 
-    const char *dot = memchr(text, '.', (size_t)(end - text));
-    enum subject subject = subject_of(text, (size_t)((dot != NULL ? dot : end) - text));
-    const char *path = dot != NULL ? dot + 1 : end;
+static bool is_one_of(char c, const char *set)
+{
+    return c != '\0' && strchr(set, c) != NULL;
+}
 
-    /* Operators of other languages would become part of the name or text, and match nothing. */
-    bool is_foreign = (end > text && strchr("<> ", end[-1]) != NULL) ||
-                      (*sign != '\0' && (sign[1] == '=' || sign[1] == '~'));
-    bool has_operator = !is_foreign && (*sign == '=' || (*sign == '~' && !negated));
-    bool lacks_name = path == end && (dot != NULL || subject == SUBJECT_HEADER);
-    if (!has_operator || subject == SUBJECT_COUNT || lacks_name) {
-        (void)cli_usage(cli,
-                        "--filter: expected key, value, key.FIELD, value.FIELD or header.NAME, "
-                        "then =, != or ~ and a text; found \"%s\"",
-                        text);
-        return false;
+/* Pass a string in JSON's quotes, and append its contents to `out` unless that is NULL. */
+static bool parse_quoted(struct parser *parser, struct buffer *out)
+{
+    const char *end = parser->at + 1;
+    while (*end != '\0' && *end != '"') {
+        end += end[0] == '\\' && end[1] != '\0' ? 2 : 1;
     }
 
-    struct cli_filter *filter = xcalloc(1, sizeof *filter + (size_t)(end - path) + 1);
+    size_t len = (size_t)(end - parser->at) + (*end == '"');
+    json_t *json = json_loadb(parser->at, len, JSON_DECODE_ANY, NULL);
+    if (json == NULL) {
+        return fail(parser, "a complete JSON string without \\u0000");
+    }
+
+    if (out != NULL) {
+        buffer_put(out, json_string_value(json), json_string_length(json));
+    }
+    json_decref(json);
+    parser->at += len;
+    return true;
+}
+
+/* Pass the names after a subject, and join them with dots in `path`. */
+static bool parse_path(struct parser *parser, struct buffer *path)
+{
+    while (*parser->at == '.') {
+        if (path->len > 0) {
+            buffer_put8(path, '.');
+        }
+
+        const char *name = ++parser->at;
+        size_t before = path->len;
+        if (*name != '"') {
+            parser->at += strcspn(name, SPACES ".=~!<>()&|\"'");
+            buffer_put(path, name, (size_t)(parser->at - name));
+        } else if (!parse_quoted(parser, path)) {
+            return false;
+        }
+
+        if (path->len == before) {
+            parser->at = name;
+            return fail(parser, "a name");
+        }
+    }
+    return true;
+}
+
+static bool is_keyword(const char *word, size_t len)
+{
+    return (len == 2 && strncasecmp(word, "or", len) == 0) ||
+           (len == 3 && (strncasecmp(word, "and", len) == 0 || strncasecmp(word, "not", len) == 0));
+}
+
+/* Return how many of the `len` bytes of a text without quotes cannot be part of an expression. */
+static size_t plain_len(const char *text, size_t len)
+{
+    if (len > 0 && is_one_of(text[0], SPACES "=~<>!'")) {
+        return 0;
+    }
+
+    bool is_after_separator = false;
+    for (size_t i = 0; i < len; i++) {
+        bool starts_word = i == 0 || is_one_of(text[i - 1], SPACES);
+        size_t word_len = starts_word ? strcspn(text + i, SPACES) : 0;
+
+        /* A keyword alone is a text, as in value.state=OR. */
+        bool joins = (word_len < len && is_keyword(text + i, word_len)) ||
+                     (text[i] == '&' && ((starts_word && i > 0) || text[i + 1] == '&'));
+        bool compares = is_after_separator && is_one_of(text[i], "=~<>");
+        bool is_last_space = i == len - 1 && is_one_of(text[i], SPACES);
+        if (joins || compares || is_last_space || is_one_of(text[i], "|()")) {
+            return i;
+        }
+
+        is_after_separator = is_after_separator || is_one_of(text[i], SPACES ",;&");
+    }
+    return len;
+}
+
+/* Pass what follows an operator, up to the end of its condition. */
+static bool parse_text(struct parser *parser)
+{
+    if (*parser->at == '"') {
+        if (!parse_quoted(parser, NULL)) {
+            return false;
+        }
+        bool ends = *parser->at == '\0' || strncmp(parser->at, AND, strlen(AND)) == 0;
+        return ends || fail(parser, "\"" AND "\" or the end");
+    }
+
+    const char *end = strstr(parser->at, AND);
+    size_t len = end != NULL ? (size_t)(end - parser->at) : strlen(parser->at);
+    size_t plain = plain_len(parser->at, len);
+
+    parser->at += plain;
+    return plain == len || fail(parser, "plain text");
+}
+
+/* Pass one condition. @param path  an empty buffer to work in
+ * @return the condition, or NULL after a failure */
+static struct cli_filter *parse_condition(struct parser *parser, struct buffer *path)
+{
+    size_t len = strspn(parser->at, "abcdefghijklmnopqrstuvwxyz");
+    enum subject subject = subject_of(parser->at, len);
+    if (subject == SUBJECT_COUNT || (subject == SUBJECT_HEADER && parser->at[len] != '.')) {
+        (void)fail(parser, "key, value, key.FIELD, value.FIELD or header.NAME");
+        return NULL;
+    }
+
+    parser->at += len;
+    if (!parse_path(parser, path)) {
+        return NULL;
+    }
+
+    const char *sign = parser->at;
+    bool negated = sign[0] == '!' && sign[1] == '=';
+    if (!negated && !is_one_of(*sign, "=~")) {
+        (void)fail(parser, "=, != or ~");
+        return NULL;
+    }
+
+    const char *text = sign + (negated ? 2 : 1);
+    parser->at = text;
+    if (!parse_text(parser)) {
+        return NULL;
+    }
+
+    buffer_put8(path, '\0');
+    if (path->failed) {
+        xalloc_fail();
+    }
+
+    len = (size_t)(parser->at - text);
+    struct cli_filter *filter = xcalloc(1, sizeof *filter + path->len);
     filter->subject = subject;
     filter->contains = *sign == '~';
     filter->negated = negated;
-    filter->json = parse_json(sign + 1, strlen(sign + 1));
-    filter->given = xstrdup(sign + 1);
+    filter->json = parse_json(text, len);
+    filter->given = xcheck(strndup(text, len));
     filter->text = json_is_string(filter->json) ? json_string_value(filter->json) : filter->given;
-    memcpy(filter->path, path, (size_t)(end - path));
+    memcpy(filter->path, path->data, path->len);
+    return filter;
+}
 
-    while (*list != NULL) {
-        list = &(*list)->next;
+static void print_mistake(const struct cli *cli, const char *text, const struct parser *parser)
+{
+    size_t position = 1; /* in characters of UTF-8 */
+    for (const char *at = text; at < parser->at; at++) {
+        position += (*at & 0xc0) != 0x80;
     }
-    *list = filter;
-    return true;
+
+    (void)cli_usage(cli,
+                    "--filter: expected %s at position %zu, found \"%.60s\". Only \"" AND
+                    "\" joins "
+                    "conditions; or, not, parentheses, < and > are not supported. Put a literal "
+                    "text or name in double quotes: 'value~\"a or b\"'",
+                    parser->expected, position, parser->at);
 }
 
 bool cli_filter_add(const struct cli *cli, struct cli_filter **list, const char *text)
 {
-    char *copy = xstrdup(text);
-    bool ok = true;
+    struct parser parser = {.at = text};
 
-    for (char *one = copy, *next; ok && one != NULL; one = next) {
-        next = strstr(one, " && ");
-        if (next != NULL) {
-            *next = '\0';
-            next += strlen(" && ");
+    for (;; parser.at += strlen(AND)) {
+        while (*list != NULL) {
+            list = &(*list)->next;
         }
-        ok = condition_add(cli, list, one);
-    }
 
-    free(copy);
-    return ok;
+        struct buffer path = {0};
+        *list = parse_condition(&parser, &path);
+        free(path.data);
+
+        if (*list == NULL) {
+            print_mistake(cli, text, &parser);
+            return false;
+        }
+        if (*parser.at == '\0') {
+            return true;
+        }
+    }
 }
 
 void cli_filter_free(struct cli_filter *list)
@@ -117,6 +269,8 @@ void cli_filter_free(struct cli_filter *list)
         list = next;
     }
 }
+
+/* ---- matching -------------------------------------------------------------------------------- */
 
 /* @param data  NULL: a null key, value or header */
 static bool bytes_match(const struct cli_filter *filter, const void *data, size_t len)

@@ -9,6 +9,7 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
+import filters
 import grpc_client
 import harness
 from cluster import ClusterCase
@@ -103,6 +104,13 @@ class OneNode(Case):
         # --count counts matches, and the group continues after the last of them.
         self.assertEqual(self.offsets("--group g --from beginning --filter key=k10 --count 1"), [1])
         self.assertEqual(self.committed("g"), {"t-0": 2})
+
+    def test_a_filter_is_understood_or_refused(self):
+        self.send("t", filters.RECORDS)
+        for text, expected in filters.ACCEPTED.items():
+            self.assertEqual(self.offsets(f"--until-end --filter {shlex.quote(text)}"), expected, text)
+        for text, position in filters.refusals():
+            self.assertIn(position, self.do(f"consume t --until-end --filter {shlex.quote(text)}", status=2).err, text)
 
     def test_a_filter_reads_nested_arrays_only_once(self):
         # Reading each level again would take minutes.

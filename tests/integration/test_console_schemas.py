@@ -13,6 +13,7 @@ import unittest
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import browser
+import filters
 import harness
 import random_protobuf
 import test_console
@@ -242,6 +243,22 @@ class Page(InBrowser, Case):
 
         self.assertEqual(json.loads(self.opened(page, 0, "sends no descriptor")), {"1": 5})
         self.assertEqual(self.consume()[0]["value"], {"1": 5})
+
+    def test_a_filter_is_understood_or_refused(self):
+        self.begin()
+        page = self.show([one["value"].encode() for one in filters.RECORDS])
+        for text, expected in filters.ACCEPTED.items():
+            self.go(page, topic="t", filter=text)
+            self.assertEqual(sorted(map(int, self.shown(page, "Searched", column=2))), expected, text)
+        for text, position in filters.refusals():
+            self.go(page, topic="t", filter=text)
+            self.shown(page, position)
+
+        # The field for the key takes any text.
+        self.go(page, topic="t", key="(a or b)", filter="value.s=OR")
+        self.assertEqual(self.shown(page, "Searched"), [])
+        self.go(page, topic="t", time=START_MS, until=START_MS)
+        self.shown(page, "must be later")
 
     def test_a_search_finds_what_is_shown(self):
         self.begin()
