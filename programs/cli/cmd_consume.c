@@ -59,6 +59,7 @@ struct consume {
     int64_t partition, parallel, count;
     int64_t last; /* start this many records before the end; -1: use `from` */
     struct sti_assigned from, until;
+    bool has_from;    /* --from was given */
     int64_t began_ms; /* wall clock */
     int64_t *starts;  /* outside a group: the first offset to read, by partition */
     bool quiet;
@@ -695,6 +696,34 @@ static void print_hint(const struct consume *c)
     }
 }
 
+/* Warn if --until-end will find nothing, because the group is new and starts at the end. */
+static void warn_of_new_group(const struct consume *c)
+{
+    const struct cli_source *source = &c->source;
+    if (source->group == NULL || !source->until_end || source->until != NULL || c->has_from) {
+        return;
+    }
+
+    struct sti_admin_group_description *group = NULL;
+    int rc = sti_admin_describe_group(c->cli->client, source->group, &group, &(struct sti_err){0});
+    bool is_new = rc == STI_OK || rc == STI_E_NOT_FOUND;
+    for (size_t i = 0; rc == STI_OK && i < group->offset_count; i++) {
+        if (group->offsets[i].committed >= 0 &&
+            strcmp(group->offsets[i].topic, source->topic) == 0) {
+            is_new = false;
+        }
+    }
+    sti_admin_group_description_free(group);
+
+    if (is_new) {
+        cli_line(
+            stderr,
+            "warning: group %s has no offsets in %s, so it starts at the end. To read the "
+            "existing records, give a new group --from beginning, or use `streamit group reset`",
+            source->group, source->topic);
+    }
+}
+
 /* Return the number of readers to start. Without a group, each needs a partition of its own. */
 static int32_t reader_count(const struct consume *c)
 {
@@ -722,6 +751,9 @@ static int consume_run(struct consume *c)
     }
     if (rc == STI_OK && c->source.group == NULL) {
         rc = starts_look_up(c, &err);
+    }
+    if (rc == STI_OK) {
+        warn_of_new_group(c);
     }
 
     /* After a failed lookup, start no readers but still print the summary. */
@@ -887,8 +919,26 @@ static bool is_before(const struct sti_assigned *a, const struct sti_assigned *b
     return a->offset >= 0 && a->offset < b->offset;
 }
 
+/* True if no topic has a record between --from and the end of the read. */
+static bool is_empty_range(const struct consume *c)
+{
+    const struct sti_assigned *from = &c->from, *until = c->source.until;
+
+    if (from->timestamp_ms < 0 && from->offset == STI_START_END) {
+        return c->source.until_end;
+    }
+    if (until == NULL) {
+        return false;
+    }
+    if (until->timestamp_ms >= 0) {
+        return until->timestamp_ms == from->timestamp_ms;
+    }
+    return until->offset == STI_START_BEGINNING ||
+           (from->timestamp_ms < 0 && until->offset == from->offset);
+}
+
 /* Return true if the options are consistent; otherwise print a usage error. */
-static bool check(const struct consume *c, bool from)
+static bool check(const struct consume *c)
 {
     bool pattern = c->source.topic != NULL && strpbrk(c->source.topic, "*?") != NULL;
     bool group = c->source.group != NULL;
@@ -898,12 +948,14 @@ static bool check(const struct consume *c, bool from)
         wrong = "--partition does not go with --group, which assigns partitions";
     } else if (group && c->last >= 0) {
         wrong = "--last does not go with --group, which continues at its committed offsets";
-    } else if (from && c->last >= 0) {
+    } else if (c->has_from && c->last >= 0) {
         wrong = "give --from or --last, not both";
     } else if (pattern && (!group || c->source.until_end)) {
         wrong = "a pattern as topic needs --group, and does not go with --until-end or --until";
     } else if (c->source.until != NULL && is_before(&c->until, &c->from)) {
         wrong = "--until is before --from";
+    } else if (!group && is_empty_range(c)) {
+        wrong = "the read would stop where it starts: give an earlier --from, or a later --until";
     }
 
     if (wrong != NULL) {
@@ -917,7 +969,6 @@ static int run(struct cli *cli, int argc, char **argv)
 {
     struct consume *c = xcalloc(1, sizeof *c);
     struct texts texts = {NULL, NULL};
-    bool from = false;
     int status = CLI_FAILED, option;
 
     c->cli = cli;
@@ -927,7 +978,7 @@ static int run(struct cli *cli, int argc, char **argv)
     pthread_mutex_init(&c->mu, NULL);
 
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
-        from = from || option == OPT_FROM;
+        c->has_from = c->has_from || option == OPT_FROM;
         if (!take_option(c, &texts, option, optarg)) {
             status = CLI_USAGE;
             option = CLI_MUST_EXIT;
@@ -935,16 +986,16 @@ static int run(struct cli *cli, int argc, char **argv)
         }
     }
 
-    /* A search from the end to the end would report that nothing matches. */
-    bool is_search = c->filter != NULL && c->source.until_end && c->source.group == NULL;
-    if ((c->source.until != NULL || is_search) && !from) {
+    /* A read from the end to the end would make the topic seem empty. A group has its offsets. */
+    bool ends_alone = c->source.until_end && c->source.group == NULL;
+    if ((c->source.until != NULL || ends_alone) && !c->has_from) {
         c->from.offset = STI_START_BEGINNING;
     }
 
     c->source.topic = cli->topic;
     if (option != CLI_MUST_EXIT) {
         status = CLI_USAGE;
-        if (check(c, from)) {
+        if (check(c)) {
             const char *usual = cli->json ? "json" : "value";
             c->format = cli_format_parse(cli, texts.format != NULL ? texts.format : usual,
                                          texts.delimiter, &c->decoder);
@@ -980,13 +1031,14 @@ static const struct cli_option consume_options[] = {
      "transactions count too"},
     {"count", "N", OPT_COUNT, "stop after N records"},
     {"until-end", NULL, OPT_UNTIL_END,
-     "stop at what was the end when the command started; see also --isolation"},
+     "stop at what was the end when the command started; see also --isolation. Without a group, "
+     "--from then defaults to beginning"},
     {"until", "W", OPT_UNTIL,
      "like --until-end, but stop each partition before this offset, or before its first record at "
      "or after this time. --from then defaults to beginning"},
     {"filter", "CONDITION", OPT_FILTER,
      "print and count only the records that match; repeatable, and all must match. A group commits "
-     "the other records too. With --until-end and no group, --from defaults to beginning"},
+     "the other records too"},
     {"group", "G", OPT_GROUP,
      "read as a member of this consumer group, which stores how far it has read. --from applies to "
      "topics that are new to the group. The topic may be a pattern with * and ?"},

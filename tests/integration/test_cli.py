@@ -288,7 +288,6 @@ class WithServer(harness.TestCase):
         self.assertEqual(read("--from", "@0", "--count", "1"), "v0\n")
         seconds = self.cli(self.host, "consume", "--topic", "t", "--from", f"@{int(time.time())}", "--count", "1")
         self.assertIn("milliseconds, not seconds", seconds.err)
-        self.assertEqual(read("--from", "end", "--until-end"), "")
         self.error(
             self.cli(self.host, "consume", "--topic", "t", "--from", "99", "--until-end", status=1),
             "OFFSET_OUT_OF_RANGE",

@@ -61,6 +61,17 @@ class OneNode(Case):
 
         self.assertIn("--until is before --from", self.do("consume t --from -1h --until -2h", status=2).err)
 
+    def test_a_read_to_the_end_can_print_something(self):
+        self.send("t", [{"value": "x"}] * 2)
+        self.assertEqual(self.offsets("-e"), [0, 1])
+        self.assertEqual(self.offsets("--from 0 --until 1"), [0])
+        for empty in "--from end -e", "--from end --until 1", "--until beginning", "--from 1 --until 1":
+            self.assertIn("--from", self.do(f"consume t {empty}", status=2).err)
+
+        # A new group starts at the end, and that is said once.
+        self.assertIn("--from beginning", self.do("consume t --group g -e").err)
+        self.assertNotIn("warning", self.do("consume t --group g -e").err)
+
     def test_filters(self):
         first = {"id": 2**53 + 1, "sum": 20.0, "to": {"city": "Berlin"}, "items": [{"n": 1}, {"n": 2}], "a.b": True}
         second = {"huge": 2**64, "sum": 19.99, "to": None, "items": [{"n": 2}], "tags": ["x=y"]}
