@@ -482,6 +482,25 @@ static void list_end(struct sti_task *task)
     free(list);
 }
 
+/* True if the measured lag of a topic leaves out no partition that may have records. */
+static bool lag_is_whole(const struct catalog_image *image, const struct group_topic *topic)
+{
+    const struct catalog_topic *catalog = catalog_find(image, topic->name);
+    if (catalog == NULL) {
+        return true;
+    }
+    if (topic->subscribed) {
+        return topic->lag.known && topic->lag.without_offset == 0;
+    }
+
+    /* Without a subscriber, lag.c queries only the partitions that have an offset. */
+    int32_t with_offset = 0;
+    for (int32_t i = 0; i < topic->count; i++) {
+        with_offset += topic->partitions[i].offset >= 0;
+    }
+    return with_offset == 0 || (topic->lag.known && with_offset >= catalog->partition_count);
+}
+
 /* Add up the lag that lag.c has measured. @return false if the call asks for a topic that the group
  * does not use, or that the caller may not describe */
 static bool lag_fill(const struct listing *list, const struct consumer_group *group,
@@ -489,7 +508,8 @@ static bool lag_fill(const struct listing *list, const struct consumer_group *gr
 {
     const struct sti_group_call *call = list->call;
     const char *only = call->row_count > 0 ? call->rows[0]->topic : NULL;
-    bool listed = only == NULL;
+    const struct catalog_image *image = catalog_get(list->broker->catalog);
+    bool listed = only == NULL, is_whole = true;
 
     info->lag_records = info->lag_ms = -1;
     for (uint32_t t = 0; t < group->topic_count; t++) {
@@ -501,12 +521,18 @@ static bool lag_fill(const struct listing *list, const struct consumer_group *gr
         }
 
         listed = true;
+        is_whole = is_whole && lag_is_whole(image, topic);
         if (topic->lag.known) {
             info->lag_records = MAX(info->lag_records, 0) + topic->lag.records;
             info->lag_ms = MAX(info->lag_ms, topic->lag.ms);
         }
     }
+    catalog_unref(image);
 
+    /* The oldest record may be in a partition that the sum leaves out. */
+    if (!is_whole) {
+        info->lag_ms = -1;
+    }
     return listed;
 }
 

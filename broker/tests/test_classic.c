@@ -145,6 +145,60 @@ static void members_join_again_only_after_a_power_failure(void **state)
     beat(fix, &b, 1, STI_E_UNKNOWN_MEMBER);
 }
 
+/* The series of the only group; -1: there is none. */
+struct lag_series {
+    int records, without_offset;
+};
+
+static void on_series(void *arg, int type, const char *name, const char *labels, const char *help,
+                      double value)
+{
+    struct lag_series *series = arg;
+    (void)type, (void)labels, (void)help;
+
+    if (strcmp(name, "streamit_group_lag_records") == 0) {
+        series->records = (int)value;
+    } else if (strcmp(name, "streamit_group_partitions_without_offset") == 0) {
+        series->without_offset = (int)value;
+    }
+}
+
+/* Keep the member alive for one round of lag.c, and check the result. */
+static void expect_lag(struct fixture *fix, struct member *m, int records, int without_offset)
+{
+    const struct sti_metrics_visitor visitor = {.struct_size = sizeof visitor, .value = on_series};
+    struct sti_collector *collector = &((struct broker *)fix->self)->groups->collector;
+    struct lag_series series = {-1, -1};
+
+    beat(fix, m, 7, STI_OK);
+    collector->collect(collector, &visitor, &series);
+    assert_int_equal(series.records, records);
+    assert_int_equal(series.without_offset, without_offset);
+}
+
+static void the_lag_counts_the_partitions_that_it_leaves_out(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a;
+
+    assert_int_equal(fix_create(fix, "t", 3, NULL, NULL), STI_OK);
+    member_init(&a, "");
+    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+    virtual_host_run(vh, SECOND_US);
+    assert_int_equal(call(fix, &a, STI_CLASSIC_SYNC), STI_OK);
+    expect_lag(fix, &a, 0, 0); /* an empty partition has no lag */
+
+    fix_produce(fix, "t", 0, 8);
+    expect_lag(fix, &a, -1, 1);
+
+    assert_int_equal(commit_as(fix, &a, a.call.generation), STI_OK);
+    expect_lag(fix, &a, 3, 0);
+
+    fix_produce(fix, "t", 1, 1);
+    fix_produce(fix, "t", 2, 1);
+    expect_lag(fix, &a, 3, 2);
+}
+
 static void a_commit_in_a_transaction_needs_only_the_generation(void **state)
 {
     struct fixture *fix = *state;
@@ -689,6 +743,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(only_a_subscribed_topic_makes_a_group_parse_again),
         TEST(members_join_again_only_after_a_power_failure),
+        TEST(the_lag_counts_the_partitions_that_it_leaves_out),
         TEST(a_commit_in_a_transaction_needs_only_the_generation),
         TEST(a_rebalance_names_the_member_that_it_waits_for),
         TEST(repeated_rebalances_are_reported_until_the_group_is_calm),

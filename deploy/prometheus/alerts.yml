@@ -116,6 +116,14 @@ groups:
           summary: "Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in topic {{ $labels.topic }}, and falls further behind"
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitlaggrowing"
 
+      - alert: StreamItLagUnknown
+        expr: max by (cluster, group, topic) (streamit_group_partitions_without_offset) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Group {{ $labels.group }} has committed no offset in {{ $value }} partitions of topic {{ $labels.topic }} that have records"
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitlagunknown"
+
       - alert: StreamItTransactionOpenTooLong
         expr: max by (cluster) (streamit_transactions_oldest_seconds) > 300
         for: 1m

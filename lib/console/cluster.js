@@ -310,7 +310,7 @@ function sampleLag(group, records, topic = '') {
 
 // All groups, or the readers of args.topic: {found, groups}. They are sorted by lag, but those that are behind although
 // they have members come first. A group is {name, word, members, isQueue, isBehind, keepsRebalancing}, and has `lag`
-// [records, seconds] and its `samples` if it is known.
+// [records, seconds] and its `samples` if it is known. With `isPartial`, the lag leaves partitions out, and has no samples.
 async function loadGroups(args = {}) {
   const answers = state.denied ? await askCoordinators(args) : await askAll('groups', args), groups = new Map();
 
@@ -318,9 +318,9 @@ async function loadGroups(args = {}) {
     const lags = new Map(Object.entries(answer.lag));  // a node of version 0.2.0 has other keys, and ignores the topic
     for (const [name, word, members, keepsRebalancing] of answer.groups) {
       if (args.topic && !lags.has(name)) continue;
-      const lag = lags.get(name), samples = lag ? sampleLag(name, lag[0], args.topic) : [];
-      groups.set(name, {name, word, members, isQueue: answer.queues?.includes(name), keepsRebalancing, lag, samples,
-        isBehind: lag?.[0] > 0 && (!members || lag[1] >= BEHIND_S || lag[1] < 0)});
+      const lag = lags.get(name), isPartial = lag?.[1] < 0, samples = lag && !isPartial ? sampleLag(name, lag[0], args.topic) : [];
+      groups.set(name, {name, word, members, isQueue: answer.queues?.includes(name), keepsRebalancing, lag, isPartial, samples,
+        isBehind: lag?.[0] > 0 && (!members || lag[1] >= BEHIND_S || isPartial)});
     }
   }
 
@@ -372,7 +372,7 @@ async function showCauses(box, groups, limit) {
 // Describe the five groups that most likely have a cause of lag. A group without commits has no known lag.
 async function describeSuspects(groups) {
   const behindS = group => group.lag?.[1] ?? 0, answers = [];
-  const suspects = groups.filter(group => group.keepsRebalancing || behindS(group) >= 5 || group.members && !group.lag)
+  const suspects = groups.filter(group => group.keepsRebalancing || behindS(group) >= 5 || group.members && (!group.lag || group.isPartial))
     .sort((x, y) => !x.keepsRebalancing - !y.keepsRebalancing || !x.members - !y.members || behindS(y) - behindS(x));
   for (const {name} of suspects.slice(0, 5)) answers.push(await ask('group', {name}).catch(() => null));
   return answers.filter(Boolean).map(answer => ({...answer, waits: answer.waits?.filter(wait => !wait.ahead)}));

@@ -62,7 +62,8 @@ static void call(struct console_query *q, int operation, const char *group, cons
 
 /* ---- all groups ---------------------------------------------------------------------------- */
 
-/* The lag of a group as [records, seconds], or null if it is not known. */
+/* The lag of a group as [records, seconds], or null if it is not known. The seconds are negative if
+ * the records are only a lower bound. */
 static json_t *lag_of(const struct sti_group_info *group)
 {
     return group->struct_size > offsetof(struct sti_group_info, lag_ms) && group->lag_records >= 0

@@ -61,7 +61,19 @@ function groupPage({group}) {
   const summary = element('p', 'dim', '\u00a0'), actions = element('div'), boxes = element('div', '', section('Partitions', []));
   const causes = having(element('div'), {id: 'causes'}), settings = table('settings', SETTING_COLUMNS);
   const trend = having(chart('Lag', ['records'], n => count(Math.round(n))), {id: 'trend', hidden: true}), name = operand('group', group);
+  const partitionCounts = new Map(); // by topic
   let partitions, members, isQueue;
+
+  // The partitions that a description does not list: those without an offset, in a topic that no member subscribes to.
+  async function countUnlisted(rows) {
+    const topics = [...new Set(rows.map(row => row[0]))], read = new Set(rows.filter(row => row[5]).map(row => row[0]));
+    let unlisted = 0;
+    for (const topic of topics.filter(one => !read.has(one))) {
+      if (!partitionCounts.has(topic)) partitionCounts.set(topic, (await ask('topic', {name: topic}).catch(() => ({count: 0}))).count);
+      unlisted += Math.max(0, partitionCounts.get(topic) - rows.filter(row => row[0] === topic).length);
+    }
+    return unlisted;
+  }
 
   say(trend.note, 'as this browser has seen it');
   const buttons = [action('Reset offsets', 'resetGroup', {group}), action('Delete', 'deleteGroup', {group})];
@@ -77,13 +89,19 @@ function groupPage({group}) {
       settings.show((answer.settings ?? answer.consumer_settings ?? []).map(settingRow),
         isQueue ? 'You may not see the settings.' : 'The group has no consumer.* settings of its own that you may see.');
 
-      // A sum that lacks partitions would look like progress.
-      const lag = sum(rows, row => lagOf(row) ?? 0), isWhole = answer.count === rows.length && rows.every(row => row[2] < 0 || lagOf(row) != null);
-      trend.hidden = !isWhole || rows.every(row => row[2] < 0);
+      // A sum that lacks partitions would look like progress. An empty partition needs no offset.
+      const lag = sum(rows, row => lagOf(row) ?? 0), isCut = answer.count > rows.length;
+      const isEmpty = ([, , , end, , , start]) => end >= 0 && start >= end;
+      const missing = rows.filter(row => lagOf(row) == null && !isEmpty(row)).length + (isCut ? 0 : await countUnlisted(rows));
+      trend.hidden = isCut || missing > 0 || rows.every(row => row[2] < 0);
       if (!trend.hidden) trend.show([...sampleLag(group, lag).slice(0, -1), [Math.round(Date.now() / 1000), lag]], [], '');
 
-      say(summary, `${isQueue ? 'queue group · ' : ''}${answer.state} · ${plural(answer.members.length, 'member')} · lag ${plural(lag, 'record')}${
-        answer.count > rows.length ? ` in the first ${count(rows.length)} of ${count(answer.count)} partitions` : ''}`);
+      let lagText = plural(lag, 'record');
+      if (missing) {
+        lagText = `${rows.some(row => lagOf(row) != null) ? `at least ${lagText}` : 'not known'} (${plural(missing, 'partition')} without an offset or a leader)`;
+      }
+      say(summary, `${isQueue ? 'queue group · ' : ''}${answer.state} · ${plural(answer.members.length, 'member')} · lag ${lagText}${
+        isCut ? ` in the first ${count(rows.length)} of ${count(answer.count)} partitions` : ''}`);
       partitions.show(rows.map(row => {
         const [topic, partition, offset, end, ms, member, , queue] = row;
         return [`${topic} ${partition}`, [{text: topic, href: {topic}}, partition, offset < 0 ? {text: 'nothing', cls: 'dim', sort: -1} : {text: offset, href: {topic, partition, offset}},

@@ -17,6 +17,8 @@ enum { OPT_QUIET = CLI_OPT_OWN, OPT_SORT };
 enum { FIGURES_WAIT_MS = 5000, COLUMNS_MAX = 8 };
 enum { OUTAGE_WAIT_MS = 2000 /* for one figure, if the list is incomplete */ };
 
+struct listing;
+
 /* What differs between topics and groups. */
 struct list_kind {
     const char *key;                        /* of the array in JSON */
@@ -26,8 +28,10 @@ struct list_kind {
     /* Append a row for each item. Its figures are null. If items may be missing, the result is
      * STI_OK, and err->msg has the reason. */
     int (*list)(const struct cli *cli, json_t *rows, struct sti_err *err);
+    /* Look up what all rows need, before they are measured. It may be NULL. */
+    int (*prepare)(struct listing *list, struct sti_err *err);
     /* Set the figures of a row. Runs on several threads at once. */
-    int (*measure)(struct sti_client *client, const char *name, json_t *row, struct sti_err *err);
+    int (*measure)(const struct listing *list, const char *name, json_t *row, struct sti_err *err);
 };
 
 struct listing {
@@ -36,7 +40,8 @@ struct listing {
     json_t **rows; /* borrowed: those that match a pattern */
     size_t count;
     uint64_t due_us;
-    const char *incomplete; /* why items may be missing, or NULL */
+    const char *incomplete;   /* why items may be missing, or NULL */
+    json_t *partition_counts; /* for groups: by the name of the topic */
 };
 
 static const char *name_of(const struct listing *list, const json_t *row)
@@ -68,7 +73,7 @@ static int row_measure(void *ctx, size_t i, void **result, struct sti_err *err)
         return STI_OK;
     }
 
-    int rc = list->kind->measure(list->cli->client, name_of(list, row), row, err);
+    int rc = list->kind->measure(list, name_of(list, row), row, err);
     if (rc != STI_OK) {
         json_object_set_new(row, "incomplete", json_string(sti_status_name(rc)));
     }
@@ -90,7 +95,15 @@ static void list_measure(struct listing *list)
 
     uint64_t wait_ms = cli->timeout_given ? cli->timeout_ms : FIGURES_WAIT_MS;
     list->due_us = cli_now_us() + wait_ms * 1000u;
-    (void)cli_parallel(list->count, row_measure, NULL, list, &ignored);
+
+    /* The names are worth printing even without any figure. */
+    int rc = list->kind->prepare == NULL ? STI_OK : list->kind->prepare(list, &ignored);
+    if (rc == STI_OK) {
+        (void)cli_parallel(list->count, row_measure, NULL, list, &ignored);
+    }
+    for (size_t i = 0; rc != STI_OK && i < list->count; i++) {
+        json_object_set_new(list->rows[i], "incomplete", json_string(sti_status_name(rc)));
+    }
 
     if (list->cli != cli) {
         sti_client_free(impatient.client);
@@ -205,7 +218,7 @@ static int list_run(struct cli *cli, int argc, char **argv, const struct list_ki
     }
 
     bool sorts = order > 0;
-    if (!quiet || sorts) {
+    if (list.count > 0 && (!quiet || sorts)) {
         list_measure(&list);
     }
     if (sorts) {
@@ -213,7 +226,9 @@ static int list_run(struct cli *cli, int argc, char **argv, const struct list_ki
     }
 
     list_print(&list, quiet);
+
     free(list.rows);
+    json_decref(list.partition_counts);
     json_decref(all);
     return CLI_OK;
 }
@@ -241,11 +256,11 @@ static int topics_list(const struct cli *cli, json_t *rows, struct sti_err *err)
     return STI_OK;
 }
 
-static int topic_measure(struct sti_client *client, const char *name, json_t *row,
+static int topic_measure(const struct listing *list, const char *name, json_t *row,
                          struct sti_err *err)
 {
     struct sti_admin_description *topic;
-    int rc = sti_admin_describe_topic(client, name, &topic, err);
+    int rc = sti_admin_describe_topic(list->cli->client, name, &topic, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -307,17 +322,55 @@ static int groups_list(const struct cli *cli, json_t *rows, struct sti_err *err)
     return STI_OK;
 }
 
-static int group_measure(struct sti_client *client, const char *name, json_t *row,
+static int groups_prepare(struct listing *list, struct sti_err *err)
+{
+    struct sti_admin_topics *topics;
+    int rc = sti_admin_list_topics(list->cli->client, &topics, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    list->partition_counts = json_object();
+    for (size_t i = 0; i < topics->count; i++) {
+        json_object_set_new(list->partition_counts, topics->topics[i].name,
+                            json_integer(topics->topics[i].partitions));
+    }
+
+    sti_admin_topics_free(topics);
+    return STI_OK;
+}
+
+/* Count the partitions of a group's topics that its description does not list. They have no offset,
+ * and no member subscribes to them. */
+static size_t unlisted_count(const struct listing *list,
+                             const struct sti_admin_group_description *group)
+{
+    size_t unlisted = 0, first = 0;
+
+    /* The partitions of one topic follow each other. */
+    for (size_t i = 1; i <= group->offset_count; i++) {
+        const char *topic = group->offsets[first].topic;
+        if (i == group->offset_count || strcmp(group->offsets[i].topic, topic) != 0) {
+            size_t all = (size_t)json_integer_value(json_object_get(list->partition_counts, topic));
+            unlisted += all - MIN(all, i - first);
+            first = i;
+        }
+    }
+    return unlisted;
+}
+
+static int group_measure(const struct listing *list, const char *name, json_t *row,
                          struct sti_err *err)
 {
     struct sti_admin_group_description *group;
-    int rc = sti_admin_describe_group(client, name, &group, err);
+    int rc = sti_admin_describe_group(list->cli->client, name, &group, err);
     if (rc != STI_OK) {
         return rc;
     }
 
     int64_t lag = 0, lag_ms = -1;
-    size_t counted = 0, missing = 0;
+    size_t unlisted = unlisted_count(list, group);
+    size_t counted = 0, unavailable = 0, without_offset = unlisted;
     for (size_t i = 0; i < group->offset_count; i++) {
         const struct sti_admin_group_offset *p = &group->offsets[i];
         if (p->lag >= 0) {
@@ -325,11 +378,19 @@ static int group_measure(struct sti_client *client, const char *name, json_t *ro
             lag_ms = MAX(lag_ms, p->lag_ms);
             counted++;
         } else if (p->committed >= 0) {
-            missing++;
+            unavailable++;
+        } else if (p->end != 0) { /* a partition that never had a record needs no offset */
+            without_offset++;
         }
     }
 
-    sum_set(row, "lag", lag, counted, missing);
+    sum_set(row, "lag", lag, counted, unavailable);
+    if (without_offset > 0) {
+        json_object_set_new(
+            row, "incomplete",
+            json_sprintf("%zu of %zu partitions %swithout an offset", without_offset + unavailable,
+                         group->offset_count + unlisted, unavailable > 0 ? "unavailable or " : ""));
+    }
     if (lag_ms >= 0) {
         json_object_set_new(row, "lag_s", json_real((double)lag_ms / 1000.0));
     }
@@ -350,6 +411,7 @@ static int run_groups(struct cli *cli, int argc, char **argv)
                     {"LAG", "lag", 0},
                     {"LAG_S", "lag_s", 0}},
         .list = groups_list,
+        .prepare = groups_prepare,
         .measure = group_measure,
     };
     return list_run(cli, argc, argv, &groups);
@@ -385,7 +447,8 @@ static const struct cli_option list_groups_options[] = {
 const struct cli_command cli_list_groups = {
     "group list", "list the consumer and queue groups with their lag",
     "LAG counts the records after the committed offsets, in the topics that you may describe. "
-    "LAG_S is the age of the oldest of them in seconds.\n"
+    "LAG_S is the age of the oldest of them in seconds. Both leave out partitions without a "
+    "committed offset.\n"
     "In JSON, only a queue group has \"type\". A group that has only settings is not "
     "listed.\n" INCOMPLETE_HELP "Example:\n"
     "  streamit group list --sort lag\n",

@@ -39,6 +39,7 @@ tests:
       # The group's coordinator moves from a to b, and back. Its members wait for leaders.
       - { series: 'streamit_group_lag_seconds{group="g",topic="t",instance="a"}', values: "1x39 stale _x15 20+15x7 1x7 20+15x7 1x118" }
       - { series: 'streamit_group_lag_seconds{group="g",topic="t",instance="b"}', values: "_x40 20+15x7 1x7 stale" }
+      - { series: 'streamit_group_partitions_without_offset{group="g",topic="t",instance="a"}', values: "0x39 stale _x15 1x7 0x7 1x7 0x118" }
       # A transaction waits for the restart of node a, and its coordinator moves to b.
       - { series: 'streamit_transactions_oldest_seconds{instance="a"}', values: "1x39 stale _x7 0x150" }
       - { series: 'streamit_transactions_oldest_seconds{instance="b"}', values: "0x40 15+15x11 0x145" }
@@ -64,6 +65,7 @@ tests:
           - { labels: '{alertname="StreamItPartitionsUnderReplicated"}', value: 1 }
           - { labels: '{alertname="StreamItDeadLettersFailing"}', value: 1 }
           - { labels: '{alertname="StreamItLagGrowing"}', value: 1 }
+          - { labels: '{alertname="StreamItLagUnknown"}', value: 1 }
           - { labels: '{alertname="StreamItMirrorBehind"}', value: 1 }
 
   # In each of the others, the failure begins after an hour (sample 60).
@@ -262,6 +264,22 @@ tests:
             exp_annotations:
               summary: Group g is 15m 0s behind in topic t, and falls further behind
               runbook_url: /user/OPERATIONS.md#streamitlaggrowing
+
+  # Group stuck never commits. Group slow commits after 25 minutes.
+  - name: StreamItLagUnknown
+    interval: 1m
+    input_series:
+      - { series: 'streamit_group_partitions_without_offset{group="stuck",topic="t",instance="a"}', values: "3x40" }
+      - { series: 'streamit_group_partitions_without_offset{group="slow",topic="t",instance="a"}', values: "3x24 0x15" }
+    alert_rule_test:
+      - { alertname: StreamItLagUnknown, eval_time: 29m, exp_alerts: [] }
+      - alertname: StreamItLagUnknown
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: { group: stuck, topic: t, severity: warning }
+            exp_annotations:
+              summary: Group stuck has committed no offset in 3 partitions of topic t that have records
+              runbook_url: /user/OPERATIONS.md#streamitlagunknown
 
   # A transaction begins at minute 0, moves from node a to node b after minute 4, and ends after minute 10.
   - name: StreamItTransactionOpenTooLong

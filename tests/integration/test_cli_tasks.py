@@ -144,6 +144,8 @@ class OneNode(Case):
         self.do("group reset b --to -1h")
         self.assertEqual([(g["group"], g["lag"]) for g in self.groups("--sort lag")], [("b", 33), ("a", 0), ("c", 0)])
         self.assertRegex(self.do("group list b").out, r"LAG_S\nb +empty +0 +consumer +33 +\d+\.\d\n$")
+        incomplete = [g.get("incomplete") for g in self.groups()]
+        self.assertEqual(incomplete, [None, None, "1 of 2 partitions without an offset"])
         self.assertEqual(self.do("topic list ? --sort bytes --quiet").out, "u\nt\n")
         sizes = [row["bytes"] for row in self.do("topic describe u --json").json["partitions"]]
         self.assertEqual([row["bytes"] for row in self.do("topic list x u* --json").json["topics"]], [sum(sizes)])

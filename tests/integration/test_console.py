@@ -5,6 +5,7 @@ import base64
 import json
 import os
 import re
+import struct
 import subprocess
 import sys
 import unittest
@@ -16,6 +17,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import browser
 import harness
+import kafka_wire
 import queue_states
 from cluster import ClusterCase
 from grpc_client import Client, pb
@@ -537,6 +539,40 @@ class Page(InBrowser, harness.TestCase):
         self.listed(page, "#topics", ["order-state", "orders"])
         self.assertEqual(page.run("document.activeElement.innerText"), "order-state")
         self.assertEqual(page.complaints(), [])
+
+    def test_a_lag_that_lacks_partitions_says_so(self):
+        node = self.node(sets=["broker.group_initial_rebalance_delay_ms=0"]).start()
+        self.cli(node, "create-topic", "t", "--partitions", 3)
+        for partition in 0, 1:
+            produce(node, "t", partition, [pb.Record(value=b"x")] * 5)
+        for group, partition in ("slow", 0), ("stopped", 0), ("whole", 0), ("whole", 1):
+            self.cli(node, "group", "reset", group, "--topic", "t", "--partition", partition, "--to", 3)
+
+        wire = self.enterContext(kafka_wire.Connection(node.kafka))
+        offer = [{"name": "range", "metadata": struct.pack(">hih1si", 0, 1, 1, b"t", -1)}]
+        for group in "slow", "stuck", "whole":
+            join = {"group_id": group, "session_timeout_ms": 600000, "protocol_type": "consumer", "protocols": offer}
+            member = harness.until("the join", lambda: wire.call("JoinGroup", 0, **join)["member_id"])
+            wire.call("SyncGroup", 0, group_id=group, member_id=member, generation_id=1, assignments=[])
+
+        listed = self.cli(node, "group", "list", "--json").json["groups"]
+        self.assertEqual(
+            {row["group"]: (row["lag"], row.get("incomplete")) for row in listed},
+            {
+                "slow": (2, "1 of 3 partitions without an offset"),
+                "stopped": (2, "2 of 3 partitions without an offset"),
+                "stuck": (None, "2 of 3 partitions without an offset"),
+                "whole": (4, None),
+            },
+        )
+
+        page = self.page(node, "groups")
+        lags = {"slow": "at least 2", "stopped": "at least 2", "stuck": "not known", "whole": "4"}
+        harness.until("the list", lambda: {row[0]: row[3] for row in page.run(rows("#groups"))} == lags)
+        for group, lag in lags.items():
+            self.go(page, group=group)
+            page.wait(f"document.title.includes('{group}') && document.body.innerText.includes('· lag {lag}')")
+            self.assertEqual(page.run("$('trend').hidden"), group != "whole")
 
     def test_groups_and_clients(self):
         node = self.node().start()

@@ -34,6 +34,10 @@ struct response {
 
 static void entry_put(void *arg, const char *group, const char *topic, const struct group_lag *lag)
 {
+    if (!lag->known) {
+        return;
+    }
+
     put_text(arg, group);
     put_text(arg, topic);
     buffer_put64(arg, (uint64_t)lag->records);

@@ -1,8 +1,9 @@
 /* lag.c -- the metrics of groups: lag, rebalances and skipped records.
  *
  * Every five seconds a shard makes a round over the groups of each client. It queries the leaders
- * of all partitions with committed offsets, and the result replaces the previous one. An unknown
- * lag has no series, because 0 would be wrong.
+ * of all partitions with committed offsets or subscribers, and the result replaces the previous one.
+ * An unknown lag has no series, because 0 would be wrong. A partition with records but no offset is
+ * counted apart, because only its consumer has chosen whether it starts at the beginning or the end.
  *
  * Fairness. A shard has one small query at a time, and clients take turns to add a topic to it. So
  * the memory does not grow with the offsets, and no round waits for that of another client. A
@@ -88,9 +89,18 @@ int64_t group_lag_ms(const struct group_log_offset *entry, int64_t now_ms)
 
 static void lag_add(struct group_lag *to, const struct group_lag *from)
 {
-    to->records += from->records;
-    to->records_max = MAX(to->records_max, from->records_max);
-    to->ms = MAX(to->ms, from->ms);
+    to->without_offset += from->without_offset;
+    if (from->known) {
+        to->records += from->records;
+        to->records_max = MAX(to->records_max, from->records_max);
+        to->ms = MAX(to->ms, from->ms);
+        to->known = true;
+    }
+}
+
+static bool has_series(const struct group_lag *lag)
+{
+    return lag->known || lag->without_offset > 0;
 }
 
 /* ---- clients ------------------------------------------------------------------------------- */
@@ -180,14 +190,13 @@ static size_t result_add(struct lag_result *result, const struct consumer_group 
         if (rank != RANK_UNUSED) {
             result->used_offsets += (uint64_t)topic->count;
         }
-        if (!topic->lag.known) {
+        if (!has_series(&topic->lag)) {
             continue;
         }
 
         /* Pairs beyond the limit are summed up, so that the totals stay right. */
         if (result->count == entries_max) {
             lag_add(&result->rest, &topic->lag);
-            result->rest.known = true;
             continue;
         }
 
@@ -286,37 +295,59 @@ static void report_skipped(struct group_shard *shard, struct group_topic *topic,
 
 static void query_next(struct group_shard *shard);
 
-/* Add the partitions to their topics. The lag of a topic is unknown if that of a partition is. */
+/* Set the lag of a topic from the entries of its partitions. It is unknown if that of a committed
+ * offset is, or if it would leave out all records. */
+static void topic_resolve(struct group_shard *shard, const struct group_log_offset *entries,
+                          uint32_t count)
+{
+    const struct consumer_group *group = group_find(&shard->groups, entries->group);
+    struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, entries->topic);
+    if (topic == NULL) {
+        return;
+    }
+
+    const struct group_kind *kind = shard->kinds[group->kind];
+    int64_t now_ms = sti_now_ms(shard->broker->host);
+    struct group_lag lag = {.known = false};
+    bool has_failed = false;
+
+    for (const struct group_log_offset *entry = entries; entry < entries + count; entry++) {
+        if (entry->partition >= topic->count) {
+            continue;
+        }
+        if (entry->from.offset < 0) {
+            lag.without_offset += entry->status != STI_OK || entry->start < entry->end;
+            continue;
+        }
+
+        int64_t records = group_lag_records(entry), ms = group_lag_ms(entry, now_ms);
+        if (kind->lag_records == NULL) {
+            report_skipped(shard, topic, entry);
+        } else if (records > 0) { /* the leader of a queue reports deleted records itself */
+            records =
+                kind->lag_records(&topic->partitions[entry->partition], entry->offset, entry->end);
+            ms = records == 0 ? 0 : ms;
+        }
+
+        lag_add(&lag, &(struct group_lag){records, records, ms, .known = true});
+        has_failed = has_failed || records < 0 || ms < 0;
+    }
+
+    lag.known = !has_failed && (lag.known || lag.without_offset == 0);
+    topic->lag = lag;
+}
+
 static void lag_resolved(struct group_offset_query *query)
 {
     struct group_shard *shard = query->shard;
-    int64_t now_ms = sti_now_ms(shard->broker->host);
-    struct group_topic *topic = NULL;
-    const struct group_kind *kind = NULL;
+    const struct group_log_offset *entries = query->offsets;
 
-    for (uint32_t i = 0; query->generation == shard->base.generation && i < query->count; i++) {
-        const struct group_log_offset *entry = &query->offsets[i];
-        if (i == 0 || entry->topic != query->offsets[i - 1].topic) {
-            const struct consumer_group *group = group_find(&shard->groups, entry->group);
-            topic = group == NULL ? NULL : group_find_topic(group, entry->topic);
-            if (topic != NULL) {
-                topic->lag = (struct group_lag){.known = true};
-                kind = shard->kinds[group->kind];
-            }
-        }
-
-        if (topic != NULL && entry->partition < topic->count) {
-            int64_t records = group_lag_records(entry), ms = group_lag_ms(entry, now_ms);
-            if (kind->lag_records == NULL) {
-                report_skipped(shard, topic, entry);
-            } else if (records > 0) { /* the leader of a queue reports deleted records itself */
-                records = kind->lag_records(&topic->partitions[entry->partition], entry->offset,
-                                            entry->end);
-                ms = records == 0 ? 0 : ms;
-            }
-
-            lag_add(&topic->lag, &(struct group_lag){records, records, ms, true});
-            topic->lag.known = topic->lag.known && records >= 0 && ms >= 0;
+    /* The entries of one group and topic follow each other, and share their copy of its name. */
+    uint32_t first = 0;
+    for (uint32_t i = 1; query->generation == shard->base.generation && i <= query->count; i++) {
+        if (i == query->count || entries[i].topic != entries[first].topic) {
+            topic_resolve(shard, &entries[first], i - first);
+            first = i;
         }
     }
 
@@ -365,8 +396,8 @@ static struct pair next_pair(struct group_shard *shard, int64_t now_ms)
     return pair;
 }
 
-/* Add an entry for each partition that has an offset. Listings show the old lag until the
- * result. */
+/* Add an entry for each partition that has an offset or a subscriber. Listings show the old lag
+ * until the result. */
 static void query_add(struct group_offset_query *query, const struct pair *pair)
 {
     struct group_topic *topic = pair->topic;
@@ -375,15 +406,19 @@ static void query_add(struct group_offset_query *query, const struct pair *pair)
     const char *name = group_query_text(query, topic->name);
 
     for (int32_t i = 0; i < topic->count; i++) {
-        const struct sti_group_start from = {.offset = topic->partitions[i].offset};
-        if (from.offset >= 0) {
+        const struct sti_group_start from = {.offset = topic->partitions[i].offset,
+                                             .timestamp_ms = STI_OFFSET_EARLIEST};
+        if (from.offset >= 0 || topic->subscribed) {
             struct group_log_offset *entry = group_query_add(query, name, topic->id, i, from);
             entry->group = group;
-            entry->with_time = true;
+            entry->with_time = from.offset >= 0;
             entry->commit_epoch = group_epoch_to_check(query->shard->broker, topic, i);
         }
     }
-    topic->lag.known = topic->lag.known && query->count > before;
+
+    if (query->count == before) {
+        topic->lag = (struct group_lag){.known = false};
+    }
 }
 
 /* Send the next query, unless one is in progress or all rounds have ended. */
@@ -556,7 +591,6 @@ static void visit_rank(struct series_walk *walk, const struct lag_result *result
             walk->visit(walk->arg, pair->group, pair->topic, &pair->lag);
         } else {
             lag_add(&walk->rest, &pair->lag);
-            walk->rest.known = true;
         }
         walk->taken++;
     }
@@ -587,14 +621,13 @@ void group_lags_visit(const struct broker_groups *groups, group_lag_fn *visit, v
             visit_client(&walk, &groups->lags, client);
         }
 
-        if (client->result != NULL && client->result->rest.known) {
+        if (client->result != NULL) {
             lag_add(&walk.rest, &client->result->rest);
-            walk.rest.known = true;
         }
         previous = client;
     }
 
-    if (walk.rest.known) {
+    if (has_series(&walk.rest)) {
         visit(arg, "*", "*", &walk.rest);
     }
 }
@@ -615,6 +648,10 @@ static void gauge_entry(void *arg, const char *group, const char *topic,
     char labels[GROUP_LABELS_MAX];
     int64_t value;
 
+    if (!lag->known && gauge->field != offsetof(struct group_lag, without_offset)) {
+        return;
+    }
+
     memcpy(&value, (const char *)lag + gauge->field, sizeof value);
     group_lag_labels(labels, group, topic);
     gauge->visitor->value(gauge->arg, STI_METRIC_GAUGE, gauge->name, labels, gauge->help,
@@ -633,6 +670,9 @@ void group_lags_export(const struct broker_groups *groups,
         {offsetof(struct group_lag, ms), 0.001, "streamit_group_lag_seconds",
          "Lag of a consumer group in time: age of the oldest record of a topic that it has not "
          "committed yet",
+         visitor, arg},
+        {offsetof(struct group_lag, without_offset), 1, "streamit_group_partitions_without_offset",
+         "Subscribed partitions with records but no committed offset. The lag leaves them out",
          visitor, arg}};
     uint64_t count = 0, members = 0;
 

@@ -188,7 +188,8 @@ struct group_sparse {
 struct group_lag {
     int64_t records, records_max; /* the sum and the maximum over the partitions */
     int64_t ms;                   /* age of the oldest record that is not committed */
-    bool known;
+    bool known;                   /* false: the fields above have no meaning */
+    int64_t without_offset;       /* partitions that they leave out, and that may have records */
 };
 
 struct group_topic {

@@ -230,7 +230,7 @@ struct sti_group_info {
      * keeps the layout of the struct. */
     bool member_waits;
     /* Only with STI_GROUP_WITH_LAG: the records that are not committed, and the age of the oldest,
-     * as last measured. Both are -1 if the lag of no topic is known. */
+     * as last measured. Both are -1 if no lag is known; only lag_ms if partitions are left out. */
     int64_t lag_records, lag_ms;
     /* Since 0.23, only with DESCRIBE: which member has delayed a rebalance for at least 5 s, as a
      * clause; or NULL. */
