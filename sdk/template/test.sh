@@ -1,6 +1,6 @@
 #!/bin/sh
 # `make test` runs this script. It runs the daemon's checks of the plugin and the conformance suite of its interface,
-# and then sends one record through a node that has loaded the plugin.
+# and then sends one record over gRPC through a node that has loaded the plugin.
 set -eu
 streamit plugin check ./myplugin.so
 streamit-conform ./myplugin.so@CONFORM@
@@ -22,4 +22,4 @@ export STREAMIT_SERVER="$server" STREAMIT_PROFILES_FILE=/dev/null STREAMIT_PROFI
 streamit topic create test
 echo hello | streamit produce --topic test
 [ "$(streamit consume --topic test --from beginning --until-end)" = hello ]
-echo "myplugin: one record went through the node"
+echo "myplugin: one record went through the node, over gRPC"

@@ -46,9 +46,8 @@ static struct memory_result begin(struct conform *conform)
 static void case_pieces(struct conform *conform)
 {
     const struct memory_result whole = begin(conform);
-    if (whole.records == 0) {
-        conform_skip("the bytes of --request publish no record");
-    }
+    CONFORM_EXPECT(whole.records > 0,
+                   "the bytes of --request publish no record, so nothing would be stored");
 
     for (size_t len = 1; len <= MIN(conform->request_len, PIECE_LEN_MAX); len++) {
         conform_step("sending the request in pieces of %zu bytes", len);

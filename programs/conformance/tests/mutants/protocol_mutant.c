@@ -31,7 +31,9 @@ static size_t on_receive(const struct sti_connection *conn, const uint8_t *data,
                                                 .value = data,
                                                 .value_len =
                                                     end != NULL ? (size_t)(end - data) + 1 : len};
-    conn->publish(conn, &message, 0);
+    if (!IS(publishes_nothing)) {
+        conn->publish(conn, &message, 0);
+    }
     return message.value_len;
 }
 

@@ -90,6 +90,7 @@ CAUGHT_BY = {
     "protocol_leak": (["ends"], r"memory grows", None),
     "protocol_login_missing": (["pieces"], r"before logged_in", None),
     "protocol_login_twice": (["failures"], r"called twice", None),
+    "protocol_publishes_nothing": (["pieces"], r"publish no record", None),
     "protocol_split_ignored": (["pieces"], r"records instead of", None),
     "protocol_used_too_much": (["hostile"], r"more bytes than it got", None),
     "identity_blocks": (["no_blocking"], r"has blocked in", None),
