@@ -307,9 +307,8 @@ enum pool_verdict pool_fits(const struct pool_account *account, uint64_t amount)
     }
 
     uint64_t used = atomic_load(&account->pool->used) + amount;
-    return used <= limits->total / 2 || limits->total == 0 || used <= total_for(limits, held)
-               ? POOL_OK
-               : POOL_OVER_TOTAL;
+    bool fits_total = limits->total == 0 || used <= total_for(limits, held);
+    return fits_total || fits_firm_reserve(account->pool, held, amount) ? POOL_OK : POOL_OVER_TOTAL;
 }
 
 /* pool_grant for one limit, of which `used` is taken. */

@@ -125,8 +125,8 @@ enum pool_verdict pool_overdraw(struct pool_account *account, uint64_t amount);
  * counts for the total. */
 enum pool_verdict pool_check(struct pool_account *account, uint64_t amount, uint64_t own);
 
-/* The limit that `amount` more would exceed, if any. Nothing is charged or reported, and a firm
- * reserve counts as an ordinary one. */
+/* The limit that `amount` more would exceed, if any. Nothing is charged or reported. As in
+ * pool_take, a small client may use a firm reserve. */
 enum pool_verdict pool_fits(const struct pool_account *account, uint64_t amount);
 
 /* The part of `wanted` to use for something that can be made smaller, such as a fetch. It may fill

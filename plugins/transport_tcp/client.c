@@ -277,7 +277,7 @@ static void on_opened(void *user, const char *principal)
     }
 
     /* The output so far moves to the client's own account. */
-    uint64_t bytes = conn->charged_bytes;
+    uint64_t bytes = conn->held_bytes;
     tcp_conn_release(conn, bytes);
     pool_close(conn->account);
     conn->account = account;

@@ -4,6 +4,11 @@
  * the limit on connections bounds these. A protocol does not tell the length of a message. So a
  * message that outgrows the small buffer waits for one of max_message_bytes. A buffer that grew in
  * steps could wait for memory that other waiting buffers hold.
+ *
+ * The size of a record is known only when it is delivered, so output is charged beyond the limits.
+ * A connection that holds more than a quarter of its client's limit is oversized, as buffers are in
+ * lib/net. One such connection at a time is charged only that quarter, so that it does not stop
+ * the other subscribers of its client. Further ones are charged in full.
  */
 #include <stdlib.h>
 #include <sys/param.h>
@@ -13,6 +18,7 @@
 
 enum {
     READS_PER_PASS = 4,
+    OVERSIZED_PART = 4,            /* of the limit per client */
     RESPONSE_BYTES_MAX = 16 << 10, /* input waits while more than this is queued */
     MEMORY_CHECK_US = 50000
 };
@@ -22,16 +28,40 @@ static struct tcp_conn *conn_of(struct net_conn *base)
     return STI_CONTAINER_OF(base, struct tcp_conn, base);
 }
 
+/* Change what the connection holds, and its charge with it. */
+static void hold(struct tcp_conn *conn, uint64_t held_bytes)
+{
+    atomic_bool *has_oversized = &conn->listener->has_oversized;
+    uint64_t bytes_max = conn->account->pool->limits.per_client / OVERSIZED_PART;
+
+    bool is_large = bytes_max > 0 && held_bytes > bytes_max;
+    if (is_large && !conn->is_oversized) {
+        conn->is_oversized = !atomic_exchange(has_oversized, true);
+    } else if (!is_large && conn->is_oversized) {
+        conn->is_oversized = false;
+        atomic_store(has_oversized, false);
+    }
+
+    uint64_t charge = conn->is_oversized ? bytes_max : held_bytes;
+    if (charge > conn->charged_bytes) {
+        (void)net_budget_take(&conn->base, conn->account, charge - conn->charged_bytes, ~0u);
+    } else if (charge < conn->charged_bytes) {
+        net_budget_give(&conn->base, conn->account, conn->charged_bytes - charge);
+    }
+
+    conn->held_bytes = held_bytes;
+    conn->charged_bytes = charge;
+}
+
 void tcp_conn_charge(struct tcp_conn *conn, uint64_t bytes)
 {
-    conn->charged_bytes += bytes;
-    (void)net_budget_take(&conn->base, conn->account, bytes, ~0u);
+    hold(conn, conn->held_bytes + bytes);
 }
 
 void tcp_conn_release(struct tcp_conn *conn, uint64_t bytes)
 {
-    conn->charged_bytes -= bytes;
-    net_budget_give(&conn->base, conn->account, bytes);
+    STI_ASSERT(bytes <= conn->held_bytes);
+    hold(conn, conn->held_bytes - bytes);
 }
 
 void tcp_conn_end(struct tcp_conn *conn, enum tcp_close why, int status, const char *reason)
@@ -484,7 +514,7 @@ static void on_closed(struct net_conn *base)
     input_free(conn);
     output_free(conn, &conn->queued);
     output_free(conn, &conn->sending);
-    STI_ASSERT(conn->charged_bytes == 0);
+    STI_ASSERT(conn->held_bytes == 0 && !conn->is_oversized);
 
     pool_close(conn->account);
     free(conn->principal);

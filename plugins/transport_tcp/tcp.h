@@ -72,7 +72,8 @@ struct tcp_listener {
     struct net_memory memory;
     struct tcp_metrics metrics;
     struct tcp_watchdog watchdog;
-    struct sti_work *work; /* the timer of the watchdog */
+    struct sti_work *work;     /* the timer of the watchdog */
+    atomic_bool has_oversized; /* one of its connections is_oversized */
     atomic_bool draining;
     atomic_int port; /* 0: it does not listen yet */
     char advertised_host[256];
@@ -99,7 +100,9 @@ struct tcp_conn {
     bool has_failed;              /* an error has been counted and logged */
     struct sti_err cause;         /* for the callback `closing`; STI_OK: it does not run */
     struct pool_account *account; /* of the client; before its login, that of all such clients */
-    uint64_t charged_bytes;       /* for the output and the backlog */
+    uint64_t held_bytes;          /* of the output and the backlog */
+    uint64_t charged_bytes;       /* the same, unless is_oversized */
+    bool is_oversized;            /* see connection.c */
     uint32_t idle_ms;             /* from the protocol; 0: not set */
 
     /* Input. The unused bytes are from input_pos to input_end. */

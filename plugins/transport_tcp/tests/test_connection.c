@@ -472,6 +472,41 @@ static void test_subscribers_share_the_memory_of_their_user(void **state)
     assert_false(waits->is_paused);
 }
 
+/* Let a subscriber fall behind by more than the memory of the listener. */
+static void flood(struct sti_gateway_client *client)
+{
+    for (int i = 0; i < 9; i++) {
+        deliver(client);
+    }
+}
+
+static void test_a_slow_subscriber_does_not_stop_others(void **state)
+{
+    struct sti_gateway_client *slow = subscribed("User:a"), *slower = subscribed("User:a");
+    struct sti_gateway_client *same_user = subscribed("User:a"), *other = subscribed("User:b");
+    (void)state;
+
+    flood(slow);
+    settle(same_user);
+    settle(other);
+    assert_false(same_user->is_paused);
+    assert_false(other->is_paused);
+
+    /* A second one counts in full, and stops only its own user. */
+    flood(slower);
+    settle(same_user);
+    settle(other);
+    assert_true(same_user->is_paused);
+    assert_false(other->is_paused);
+
+    /* The exception passes on when its output has been sent. */
+    (void)hear(slow);
+    (void)hear(slower);
+    flood(slower);
+    settle(same_user);
+    assert_false(same_user->is_paused);
+}
+
 static void test_large_messages_take_turns(void **state)
 {
     (void)state;
@@ -574,6 +609,7 @@ int main(void)
         TEST(test_an_error_after_a_normal_end_is_logged_once),
         TEST(test_unread_responses_pause_input_but_records_do_not),
         TEST(test_subscribers_share_the_memory_of_their_user),
+        TEST(test_a_slow_subscriber_does_not_stop_others),
         TEST(test_large_messages_take_turns),
         TEST(test_limits_of_a_message),
         TEST(test_timeouts),
