@@ -3,8 +3,10 @@
  * The daemon reads the command line, blocks signals before any thread exists, tunes the allocator,
  * and starts the node. The main thread then waits for signals. SIGHUP reloads the configuration.
  * The process sends itself SIGUSR1 when a client has asked for a reload.
- * SIGTERM and SIGINT drain and stop the node; a second one ends the process at once. Between
- * signals, the main thread returns free memory to the system.
+ * Between signals, the main thread returns free memory to the system.
+ *
+ * SIGTERM and SIGINT drain and stop the node; a second one ends the process at once. Another thread
+ * waits for these, because a plugin can block the main thread at any time.
  *
  * Exit status: 0 normal shutdown; 2 configuration or plugin refused; 1 any other error.
  */
@@ -12,6 +14,7 @@
 #include <pthread.h>
 #include <semaphore.h>
 #include <signal.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
@@ -146,14 +149,27 @@ static int parse_args(int argc, char **argv, struct args *args)
 
 /* ---- the process --------------------------------------------------------------------------- */
 
+static atomic_bool must_stop; /* SIGTERM or SIGINT has arrived */
+
+static sigset_t stop_signals(void)
+{
+    sigset_t set;
+    sigemptyset(&set);
+    sigaddset(&set, SIGTERM);
+    sigaddset(&set, SIGINT);
+    return set;
+}
+
+/* @param waited  the signals for the main thread */
 static void block_signals(sigset_t *waited)
 {
+    const sigset_t stops = stop_signals();
+
     sigemptyset(waited);
-    sigaddset(waited, SIGTERM);
-    sigaddset(waited, SIGINT);
     sigaddset(waited, SIGHUP);
     sigaddset(waited, SIGUSR1);
     (void)pthread_sigmask(SIG_BLOCK, waited, NULL);
+    (void)pthread_sigmask(SIG_BLOCK, &stops, NULL);
     (void)signal(SIGPIPE, SIG_IGN);
     (void)signal(SIGXFSZ, SIG_IGN); /* exceeding the file size limit then fails the write */
     (void)signal(SIGCHLD, SIG_DFL); /* if it stays ignored, the status of a check is lost */
@@ -163,11 +179,8 @@ static void block_signals(sigset_t *waited)
  * that is sent to all processes of a node also reaches its check. */
 static void allow_termination(void)
 {
-    sigset_t set;
-    sigemptyset(&set);
-    sigaddset(&set, SIGTERM);
-    sigaddset(&set, SIGINT);
-    (void)pthread_sigmask(SIG_UNBLOCK, &set, NULL);
+    const sigset_t stops = stop_signals();
+    (void)pthread_sigmask(SIG_UNBLOCK, &stops, NULL);
 }
 
 static void tune_process(void)
@@ -181,26 +194,38 @@ static void tune_process(void)
     }
 }
 
-/* This thread ends the process if a second SIGTERM or SIGINT arrives during the drain. */
-static void *second_signal(void *arg)
-{
-    int sig;
-    sigset_t set;
-    (void)arg;
-
-    sigemptyset(&set);
-    sigaddset(&set, SIGTERM);
-    sigaddset(&set, SIGINT);
-
-    if (sigwait(&set, &sig) == 0) {
-        _exit(EXIT_OTHER);
-    }
-    return NULL;
-}
-
 static void wake_main_thread(void)
 {
     (void)kill(getpid(), SIGUSR1);
+}
+
+/* The thread for SIGTERM and SIGINT. It takes no lock and logs nothing, so nothing can block it. */
+static void *stop_signals_main(void *arg)
+{
+    const sigset_t stops = stop_signals();
+    int sig;
+    (void)arg;
+
+    (void)sigwait(&stops, &sig);
+    atomic_store(&must_stop, true);
+    wake_main_thread();
+
+    (void)sigwait(&stops, &sig);
+    precheck_kill();
+    _exit(EXIT_OTHER);
+}
+
+static int stop_signals_start(struct sti_err *err)
+{
+    pthread_t thread;
+
+    int cause = pthread_create(&thread, NULL, stop_signals_main, NULL);
+    if (cause != 0) {
+        return sti_err_set(err, STI_E_INTERNAL, "cannot start a thread: %s", strerror(cause));
+    }
+
+    (void)pthread_detach(thread);
+    return STI_OK;
 }
 
 static void deadline_missed(void *arg, const char *instance, const char *phase)
@@ -238,7 +263,7 @@ static void serve(struct kernel_node *node, const sigset_t *waited)
     for (;;) {
         const struct timespec wait = {wait_ms / 1000, wait_ms % 1000 * 1000000};
         int sig = sigtimedwait(waited, NULL, &wait);
-        if (sig == SIGTERM || sig == SIGINT) {
+        if (atomic_load(&must_stop)) {
             return;
         }
 
@@ -295,7 +320,6 @@ static void print_first_steps(struct kernel_node *node, const char *program)
 static int run(struct kernel_node *node, const struct args *args, struct kernel_log *log,
                const sigset_t *waited, struct sti_err *err)
 {
-    pthread_t thread;
     int status = kernel_node_start(node, err);
     if (status != STI_OK) {
         return status;
@@ -310,10 +334,6 @@ static int run(struct kernel_node *node, const struct args *args, struct kernel_
 
     serve(node, waited);
     notify("STOPPING=1");
-
-    if (pthread_create(&thread, NULL, second_signal, NULL) == 0) {
-        (void)pthread_detach(thread);
-    }
 
     status = kernel_node_stop(node, err);
     if (status != STI_OK) {
@@ -338,11 +358,15 @@ static int run_mode(const struct args *args, struct kernel_log *log, const sigse
                                                .precheck = precheck,
                                                .kafka_variables = kafka_variables,
                                                .wake = wake_main_thread};
-    struct kernel_node *node;
+    struct kernel_node *node = NULL;
     struct sti_err err = {0};
     bool serves = !args->check && !args->list;
 
-    int status = kernel_node_open(&node_args, &node, &err);
+    int status = serves ? stop_signals_start(&err) : STI_OK;
+    if (status == STI_OK) {
+        status = kernel_node_open(&node_args, &node, &err);
+    }
+
     if (status == STI_OK && args->check) {
         status = kernel_node_check(node, &err);
         if (status == STI_OK) {

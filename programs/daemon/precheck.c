@@ -11,6 +11,7 @@
 #include <poll.h>
 #include <signal.h>
 #include <spawn.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
@@ -23,6 +24,8 @@ enum { TIMEOUT_US = 10000000, REAP_MS = 2000, OUTPUT_BYTES = 16 << 10 };
 
 #define ERROR_PREFIX "\nstreamitd: "
 #define FILE_PREFIX  "\"file\":\""
+
+static _Atomic pid_t running; /* the check, until its output has ended; or 0 */
 
 /* Find the path of this program. The file there may be newer than the running one. */
 static void program_path(char path[PATH_MAX])
@@ -114,6 +117,14 @@ static bool reap(pid_t pid, int *status)
     return false;
 }
 
+void precheck_kill(void)
+{
+    pid_t pid = atomic_load(&running);
+    if (pid != 0) {
+        (void)kill(pid, SIGKILL);
+    }
+}
+
 int precheck(const struct kernel_node_args *args, struct sti_err *err)
 {
     char text[OUTPUT_BYTES] = "\n";
@@ -125,7 +136,10 @@ int precheck(const struct kernel_node_args *args, struct sti_err *err)
         (void)close(fds[1]);
     }
 
+    atomic_store(&running, cause == 0 ? pid : 0);
     bool ended = cause == 0 && output_read(fds[0], text);
+    atomic_store(&running, 0);
+
     if (fds[0] >= 0) {
         (void)close(fds[0]);
     }

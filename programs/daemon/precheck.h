@@ -9,4 +9,7 @@
  * @return STI_OK, STI_E_CONFIG */
 int precheck(const struct kernel_node_args *args, struct sti_err *err);
 
+/* Kill a running check, so that one that hangs does not outlive the node. @thread any */
+void precheck_kill(void);
+
 #endif /* STREAMIT_DAEMON_PRECHECK_H */

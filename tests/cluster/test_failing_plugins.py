@@ -36,6 +36,11 @@ def produce(node, value):
         return wire.receive()["responses"][0]["partition_responses"][0]
 
 
+def is_running(pid):
+    with contextlib.suppress(OSError):
+        return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
+
+
 def report_of(node):
     """Wait for the end of a node. Returns its report, with the exit status and the whole log."""
     node.process.wait(harness.WAIT_S)
@@ -171,6 +176,32 @@ class Hangs(harness.TestCase):
         gate.unlink()
         harness.until("the condition ends", lambda: "plugin_stalled" not in str(node.get("/ready")))
         self.cli(node, "produce", "t", data=b"1")
+
+    def test_a_second_signal_ends_the_node(self):
+        for phase, is_added in ("create", False), ("start", False), ("create", True), ("start", True), ("stop", False):
+            with self.subTest(phase=phase, is_added=is_added):
+                config = harness.with_plugins(self.folder, "" if is_added else RULES)
+                node = self.node(f"{phase}-{is_added}", sets=["node.drain_timeout_ms=600000"], config=config)
+                mark = Path(self.path(f"hangs-{phase}-{is_added}"))
+                node.prefix = ["env", f"HANG_IN={phase}", f"HANG_MARK={mark}"]
+                node.start(wait=is_added or phase == "stop")
+
+                if is_added:
+                    harness.with_plugins(self.folder, RULES)
+                    node.process.send_signal(signal.SIGHUP)
+                if phase == "stop":
+                    node.process.terminate()
+                pid = harness.until("the plugin hangs", lambda: mark.exists() and mark.read_text())
+
+                # Two equal signals could be merged into one.
+                node.process.terminate()
+                if phase != "stop":
+                    node.process.send_signal(signal.SIGINT)
+                self.assertEqual(node.process.wait(harness.WAIT_S), 1)
+                node.kill()
+
+                # `create` of an added plugin runs in the check of the reload, which must not stay behind.
+                harness.until("the plugin's process ends", lambda: not is_running(pid))
 
 
 if __name__ == "__main__":

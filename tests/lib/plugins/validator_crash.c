@@ -1,7 +1,9 @@
 /* validator_crash.c -- a validator that fails in the way that the value of a record names. The
- * variable CRASH_IN names a phase in which it aborts, and HANG_IN one in which it hangs. */
+ * variable CRASH_IN names a phase in which it aborts, and HANG_IN one in which it hangs. Before
+ * it hangs, it writes its process id to the file HANG_MARK. */
 #include <pthread.h>
 #include <signal.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <unistd.h>
@@ -24,6 +26,12 @@ static int phase(const char *name)
         abort();
     }
     if (is(getenv("HANG_IN"), name)) {
+        const char *path = getenv("HANG_MARK");
+        FILE *mark = path != NULL ? fopen(path, "we") : NULL;
+        if (mark != NULL) {
+            fprintf(mark, "%d", (int)getpid());
+            (void)fclose(mark);
+        }
         (void)sleep(600);
     }
     return STI_OK;
