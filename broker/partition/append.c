@@ -482,7 +482,6 @@ static void append_failed(struct broker_partition *part, struct broker_batch *ba
     }
 
     pthread_mutex_lock(&part->mu);
-    part->append.failed = status != STI_E_UNAVAILABLE; /* that is a copy which pauses */
     for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         if (batch->data != NULL) {
             batch->data->bytes_needed = part->appending.op.bytes_needed;
@@ -602,6 +601,11 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
 
         broker_metrics_failed_and_log(part->broker, BROKER_CALL_PRODUCE, part->topic, part->index,
                                       status, &reason);
+
+        /* UNAVAILABLE is a copy that pauses, which is not a failure of this replica. */
+        pthread_mutex_lock(&part->mu);
+        part->append.failed = status != STI_E_UNAVAILABLE;
+        pthread_mutex_unlock(&part->mu);
 
         /* The sequences were noted before the write. Undo that, or a retry would be taken for a
          * duplicate of a batch that is not stored. */

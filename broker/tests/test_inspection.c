@@ -274,6 +274,34 @@ static void test_a_follower_asks_once_a_second(void **state)
     assert_int_equal(test.requests, 2);
 }
 
+static bool refuses_appends(struct fixture *fix)
+{
+    struct broker_partition *part = NULL;
+    assert_int_equal(broker_lookup(fix->self, "t", topic_id, 2, &part, NULL), STI_OK);
+
+    bool refuses = broker_partition_snapshot(part).refuses_appends;
+    broker_partition_unref(part);
+    return refuses;
+}
+
+/* The controller replaces a follower that refuses appends. Its successor would get the same batch. */
+static void test_a_follower_blames_itself_only_for_a_failed_write(void **state)
+{
+    struct fixture *fix = *state;
+
+    FAKE_SET(fix->fs, append_status, STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(receive(fix, 0, INTACT), STI_E_RESOURCE_EXHAUSTED);
+    assert_true(refuses_appends(fix));
+
+    FAKE_SET(fix->fs, append_status, STI_OK);
+    assert_int_equal(receive(fix, 0, INTACT), STI_OK);
+    assert_false(refuses_appends(fix));
+
+    /* The first batch is a duplicate, so no successful write follows the refusal. */
+    assert_int_equal(receive(fix, 1, IN_OFFSET), STI_E_PRECONDITION);
+    assert_false(refuses_appends(fix));
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, virtual_cluster_teardown)
@@ -284,6 +312,7 @@ int main(void)
         TEST(a_node_checks_for_a_tenth_of_its_time),
         TEST(a_follower_names_the_corrupted_batch),
         TEST(a_follower_asks_once_a_second),
+        TEST(a_follower_blames_itself_only_for_a_failed_write),
     };
     return cmocka_run_group_tests_name("broker_inspection", tests, NULL, NULL);
 }
