@@ -280,9 +280,9 @@ static const struct sti_option *const own_options[] = {
         "Time until a partition that is offline after a failed write, sync or open is opened "
         "again; doubled after each failure. 0: only after a restart of the node."),
     STI_OPTION_INT(CONF, "repair_after_ms", cluster.repair_after_ms, "15m", 0, INT32_MAX, "ms",
-                   "A replica that has been unable to catch up for this long is replaced on "
-                   "another node. 0: never, and replicas also stay on disks that are nearly full. "
-                   "The controller's value applies, so set it on all nodes.",
+                   "A replica that has failed for this long is replaced on another node. A slow "
+                   "one has not failed. 0: never, and replicas also stay on disks that are nearly "
+                   "full. The controller's value applies, so set it on all nodes.",
                    .flags = STI_OPT_RELOADABLE),
     STI_OPTION_INT(CONF, "replica_compare_interval_ms", partitions.compare_interval_ms, "86400000",
                    0, 31536000000, "ms",

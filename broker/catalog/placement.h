@@ -199,7 +199,7 @@ struct catalog_repair_plan {
         uint32_t count; /* partitions; disks for CATALOG_WAITS_NO_RELIEF */
         struct catalog_decision first;
     } waiting[CATALOG_REASONS];
-    /* What the other nodes must free, in sum, so that the repairs that wait for room fit. */
+    /* What the other nodes must free in total, so that the repairs that wait for room fit. */
     uint64_t missing_bytes;
     bool outage; /* so many nodes fail or lag that nothing moves; the timers must pause */
 };

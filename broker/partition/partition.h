@@ -268,7 +268,7 @@ struct broker_partition {
         bool posted;         /* `task` is posted */
         bool active;         /* an append is in progress */
         bool is_inline;      /* it runs on the thread of its request */
-        bool failed;         /* the last one has failed in storage, or for lack of space */
+        bool failed;         /* the last write has failed in storage, or for lack of space */
         bool wake_pending;   /* wake the fetches when the inline append ends */
         uint64_t started_us; /* of the active append, which needs no lock for this and the next */
         int64_t next_offset; /* the log end before the active append */
@@ -316,7 +316,7 @@ struct broker_partition_snapshot {
     bool poisoned, closing, leads, high_known;
     bool unchecked; /* see compaction.unchecked */
     bool electable;
-    bool refuses_appends;       /* for a cause on this node that it does not mend by itself */
+    bool refuses_appends;       /* for a cause on this node that it does not fix by itself */
     struct sti_binding storage; /* all zero until the open has found the log */
     int32_t leader, leader_epoch, partition_epoch, min_insync;
     int32_t last_epoch; /* the leader epoch of the last batch */

@@ -241,9 +241,9 @@ const struct advice advice[] = {
      "End the maintenance. To have the replicas replaced instead, run `streamit node undrain` with "
      "the id of the node."},
     {"repair_waits:no_room", false, until_repaired,
-     "Start or replace the node or its disk. Or free the missing bytes on the other nodes of its "
-     "rack, or add "
-     "one there. A repair fills a disk to 80% at most, or to 90% if producers wait for it."},
+     "Start or replace the node or its disk. Or free that much space on the other nodes of its "
+     "rack, or add one there. A repair fills a disk to 80% at most, or to 90% for a partition "
+     "below min.insync.replicas."},
     {"repair_waits:other_moves", false, until_repaired,
      "Wait. `streamit topic reassign --status` shows the moves, and `streamit topic reassign "
      "--rate 0` removes their rate limit."},
