@@ -40,6 +40,8 @@ target_link_options(test_storage_mmap_space PRIVATE -Wl,--wrap=fstatvfs64)
 streamit_unit_test(test_storage_mmap_read_errors tests/test_read_errors.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_read_errors PRIVATE STI_FAULT_TESTED=1)
 target_link_options(test_storage_mmap_read_errors PRIVATE -Wl,--wrap=readdir64,--wrap=fstatat64,--wrap=faccessat,--wrap=pread64)
+streamit_unit_test(test_storage_mmap_names tests/test_names.c LINK storage_fixture storage_mmap_tested)
+target_link_options(test_storage_mmap_names PRIVATE -Wl,--wrap=openat64,--wrap=mkdir,--wrap=mkdirat,--wrap=fstatat64,--wrap=renameat)
 streamit_unit_test(test_storage_mmap_sync_order tests/test_sync_order.c
   LINK storage_fixture storage_mmap_tested streamit_file_trace)
 target_compile_definitions(test_storage_mmap_sync_order PRIVATE STI_FAULT_TESTED=1)

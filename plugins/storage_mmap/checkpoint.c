@@ -10,6 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <strings.h>
 #include <unistd.h>
 
 #include "storage_mmap.h"
@@ -39,6 +40,27 @@ struct dirent *seglog_dir_next(DIR *dir, int *error)
     struct dirent *entry = readdir(dir);
     *error = entry == NULL ? errno : 0;
     return entry;
+}
+
+int seglog_dir_check_case(int dir_fd, const char *name)
+{
+    DIR *dir = seglog_dir_list(dir_fd, ".");
+    if (dir == NULL) {
+        return errno;
+    }
+
+    /* A file system that knows case can have several spellings, so only the exact one ends this. */
+    int rc = ENOENT;
+    int list_error = 0;
+    const struct dirent *entry;
+    while (rc != 0 && (entry = seglog_dir_next(dir, &list_error)) != NULL) {
+        if (strcasecmp(entry->d_name, name) == 0) {
+            rc = strcmp(entry->d_name, name) == 0 ? 0 : SEGLOG_OTHER_CASE;
+        }
+    }
+
+    (void)closedir(dir);
+    return list_error != 0 ? list_error : rc;
 }
 
 int seglog_meta_write(int dir_fd, const uint8_t topic_id[16])

@@ -443,6 +443,16 @@ void seglog_folder_release(struct seglog_store *store)
     free(store->claimed);
 }
 
+/* True if the name of the instance leads to the folder of another one. */
+static bool home_has_other_case(const struct sti_host *host)
+{
+    int data_fd = open_dir(host->node->data_dir);
+    bool differs =
+        data_fd >= 0 && seglog_dir_check_case(data_fd, host->instance) == SEGLOG_OTHER_CASE;
+    seglog_fd_close(data_fd);
+    return differs;
+}
+
 int seglog_folder_open(struct seglog_store *store, struct sti_err *err)
 {
     if (store->missing) {
@@ -456,6 +466,13 @@ int seglog_folder_open(struct seglog_store *store, struct sti_err *err)
         return sti_err_set(err, STI_E_IO, "create %.200s: %s", f.home, strerror(errno));
     }
     STI_CRASH_POINT("store.after_mkdir");
+
+    if (home_has_other_case(host)) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "plugins.%s: the file system ignores case, and the data folder has this "
+                           "name with other capitals: rename the instance",
+                           host->instance);
+    }
 
     int rc = folders_open(store, &f, err);
     store->separate = f.path != NULL;

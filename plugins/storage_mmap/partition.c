@@ -268,7 +268,7 @@ int seglog_part_probe(int dir_fd, uint8_t topic_id[16])
 
 /* Create and open the folder. A folder without metadata and logs is reused.
  * @param set_aside  rename a folder that another topic left under this name
- * @return 0; EEXIST (the folder holds a partition); another errno */
+ * @return 0; EEXIST (the folder holds a partition); SEGLOG_OTHER_CASE; another errno */
 static int make_folder(struct sti_storage_partition *part, bool set_aside, int *dir_fd)
 {
     int rc = 0;
@@ -276,7 +276,8 @@ static int make_folder(struct sti_storage_partition *part, bool set_aside, int *
     /* The loop repeats only after a folder was set aside. */
     while (rc == 0) {
         uint8_t topic_id[16];
-        if (mkdirat(part->store->dir_fd, part->name, 0750) != 0 && errno != EEXIST) {
+        bool is_new = mkdirat(part->store->dir_fd, part->name, 0750) == 0;
+        if (!is_new && errno != EEXIST) {
             return errno;
         }
 
@@ -284,24 +285,36 @@ static int make_folder(struct sti_storage_partition *part, bool set_aside, int *
         *dir_fd = seglog_part_dir(part);
         if (*dir_fd < 0) {
             rc = errno;
-            (void)unlinkat(part->store->dir_fd, part->name, AT_REMOVEDIR); /* only if it is empty */
+            if (is_new) {
+                (void)unlinkat(part->store->dir_fd, part->name, AT_REMOVEDIR);
+            }
             return rc;
         }
 
         rc = seglog_part_probe(*dir_fd, topic_id);
-        if (rc == ENOENT) {
+        bool is_own = rc == 0 && memcmp(topic_id, part->topic_id, sizeof topic_id) == 0;
+
+        /* Only a folder with exactly this name is a leftover. One with another spelling belongs to
+         * a topic that may be alive, and may be writing its first files right now. */
+        int case_error = 0;
+        if (!is_new && !is_own) {
+            case_error = seglog_dir_check_case(part->store->dir_fd, part->name);
+        }
+        if (rc == ENOENT && case_error == 0) {
             return 0;
         }
 
         (void)close(*dir_fd);
         *dir_fd = -1;
+        if (case_error != 0) {
+            return case_error;
+        }
 
         bool holds_partition = rc == 0 || rc == EPROTO || rc == EPROTONOSUPPORT;
         if (!holds_partition) {
             return rc;
         }
 
-        bool is_own = rc == 0 && memcmp(topic_id, part->topic_id, sizeof topic_id) == 0;
         if (!set_aside || is_own) {
             return EEXIST;
         }
@@ -338,12 +351,24 @@ static int write_first_files(struct sti_storage_partition *part, int dir_fd)
     return 0;
 }
 
+static int other_case_error(const struct sti_storage_partition *part, int status,
+                            struct sti_err *err)
+{
+    return sti_err_set(err, status,
+                       "%.100s: the file system ignores case, and another topic's name differs "
+                       "only in case: use another name",
+                       part->name);
+}
+
 static int create_folder(struct sti_storage_partition *part, bool set_aside, struct sti_err *err)
 {
     int dir_fd = -1;
     int rc = seglog_store_sync_name(part->store);
     if (rc == 0) {
         rc = make_folder(part, set_aside, &dir_fd);
+    }
+    if (rc == SEGLOG_OTHER_CASE) {
+        return other_case_error(part, STI_E_IN_USE, err); /* the broker retries this code */
     }
     if (rc == EEXIST) {
         return sti_err_set(err, STI_E_ALREADY_EXISTS, "%s: the partition exists already",
@@ -386,7 +411,15 @@ static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
 
     int status = STI_OK;
     int rc = seglog_part_probe(dir_fd, topic_id);
-    if (rc == EPROTONOSUPPORT) {
+    bool is_own = rc == 0 && memcmp(topic_id, part->topic_id, sizeof topic_id) == 0;
+
+    int case_error = is_own ? 0 : seglog_dir_check_case(part->store->dir_fd, part->name);
+    if (case_error == SEGLOG_OTHER_CASE) {
+        status = other_case_error(part, STI_E_NOT_FOUND, err);
+    } else if (case_error != 0) {
+        status = sti_err_set(err, sti_errno_status(case_error), "%s: %s", part->name,
+                             strerror(case_error));
+    } else if (rc == EPROTONOSUPPORT) {
         status = sti_err_set(err, STI_E_UNSUPPORTED,
                              "%s/" STI_FILE_META ": written by a newer version", part->name);
     } else if (rc == ENOENT) {
@@ -407,7 +440,7 @@ static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
     } else if (rc != 0) {
         status = sti_err_set(err, sti_errno_status(rc), "%s/" STI_FILE_META ": %s", part->name,
                              strerror(rc));
-    } else if (memcmp(topic_id, part->topic_id, sizeof topic_id) != 0) {
+    } else if (!is_own) {
         /* The broker names the partition, and keeps only 100 characters of this text. */
         status = sti_err_set(err, STI_E_NOT_FOUND,
                              "the folder belongs to another topic; the records may be in a folder "

@@ -24,6 +24,7 @@
 #define STORAGE_MMAP_H
 
 #include <dirent.h>
+#include <errno.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -835,6 +836,11 @@ DIR *seglog_dir_list(int dir_fd, const char *name);
 /* Like readdir, for callers that must not take an error for the end of the folder.
  * @param error  out: 0 or an errno */
 struct dirent *seglog_dir_next(DIR *dir, int *error);
+/* Check that `name` does not lead to an entry with another spelling, as it can on a file system
+ * that ignores case. This lists the whole folder, so compare topic IDs first.
+ * @return 0; SEGLOG_OTHER_CASE; ENOENT (no spelling exists); another errno */
+int seglog_dir_check_case(int dir_fd, const char *name);
+enum { SEGLOG_OTHER_CASE = ENOTUNIQ };
 
 /* ---- space.c */
 /* Limit the size `step` of a reservation to a fraction of the free disk space. */

@@ -261,7 +261,7 @@ void seglog_store_unregister(struct seglog_store *store, struct sti_storage_part
 }
 
 /* Check that a folder belongs to the topic `topic_id`. A folder with invalid metadata counts as
- * belonging to it, because it could otherwise never be deleted.
+ * belonging to it if it has exactly this name, because it could otherwise never be deleted.
  * @return 0; ENOENT (no such folder, or another topic's); another errno if it cannot be read */
 static int belongs_to(struct seglog_store *store, const char *name, const uint8_t topic_id[16])
 {
@@ -283,7 +283,12 @@ static int belongs_to(struct seglog_store *store, const char *name, const uint8_
     if (rc == 0) {
         return memcmp(found, topic_id, sizeof found) == 0 ? 0 : ENOENT;
     }
-    return rc == ENOENT || rc == EPROTO || rc == EPROTONOSUPPORT ? 0 : rc;
+    if (rc != ENOENT && rc != EPROTO && rc != EPROTONOSUPPORT) {
+        return rc;
+    }
+
+    rc = seglog_dir_check_case(store->dir_fd, name);
+    return rc == SEGLOG_OTHER_CASE ? ENOENT : rc;
 }
 
 void seglog_store_deleted_name(struct seglog_store *store, const uint8_t topic_id[16],
