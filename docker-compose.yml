@@ -4,7 +4,8 @@
 # Nothing asks for a password, so the ports are published on 127.0.0.1 only.
 # gRPC clients on the host connect to localhost:8080,localhost:8081,localhost:8082.
 # Other containers of this network connect to broker1:8080, broker2:8080 and broker3:8080.
-# Kafka clients connect to localhost:9092,localhost:9192,localhost:9292, or in this network to broker1:9092 and so on.
+# Kafka clients connect to 127.0.0.1:9092,127.0.0.1:9192,127.0.0.1:9292, or in this network to broker1:9092 and so on.
+# For them, localhost may mean ::1, which is not published because a machine may lack it.
 # localhost:9090/metrics has the state of the cluster and the lag of all groups; 9101, 9102 and 9103 have the traffic of each broker.
 
 x-node: &node
@@ -27,7 +28,7 @@ services:
       - --set=plugins.metrics_prom.remote_records=true
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8080
-      - --set=plugins.transport_kafka_host.advertised_host=localhost
+      - --set=plugins.transport_kafka_host.advertised_host=127.0.0.1
       - --set=plugins.transport_kafka_host.advertised_port=9092
 
   broker2:
@@ -44,7 +45,7 @@ services:
       - --set=plugins.metrics_prom.remote_records=true
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8081
-      - --set=plugins.transport_kafka_host.advertised_host=localhost
+      - --set=plugins.transport_kafka_host.advertised_host=127.0.0.1
       - --set=plugins.transport_kafka_host.advertised_port=9192
 
   broker3:
@@ -61,7 +62,7 @@ services:
       - --set=plugins.metrics_prom.remote_records=true
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8082
-      - --set=plugins.transport_kafka_host.advertised_host=localhost
+      - --set=plugins.transport_kafka_host.advertised_host=127.0.0.1
       - --set=plugins.transport_kafka_host.advertised_port=9292
 
   controller1:                # no partitions; it answers clients' metadata calls too

@@ -13,6 +13,7 @@
 
 #include "kernel/node_internal.h"
 #include "kernel/plugin/interfaces.h"
+#include "lib/base/localhost.h"
 #include "lib/datadir/plugin_marker.h"
 #include "streamit/auth.h"
 #include "streamit/identity.h"
@@ -240,6 +241,10 @@ static bool covers(const char *host, const char *other)
 {
     if (strcmp(host, other) == 0 || strcmp(host, "::") == 0) {
         return true;
+    }
+
+    if (localhost_is_name(host)) {
+        return strcmp(other, "127.0.0.1") == 0 || strcmp(other, "::1") == 0;
     }
 
     bool other_is_ipv6 = strchr(other, ':') != NULL;

@@ -41,7 +41,8 @@ static int socket_get(const struct kernel_instance *who, struct kernel_socket *o
                       struct sti_err *err)
 {
     const struct kernel_registry *running = who->services->registry;
-    int beside = -1;
+    int beside[KERNEL_LISTENERS_MAX];
+    size_t beside_count = 0;
     for (size_t i = 0; i < running->count; i++) {
         const struct kernel_instance *owner = running->items[i];
         if (!owner->leaving) {
@@ -61,13 +62,13 @@ static int socket_get(const struct kernel_instance *who, struct kernel_socket *o
             }
 
             /* Same port, other address: the new socket must bind while the old one is open. */
-            if (old->port == out->wanted.v4.sin_port) {
-                beside = old->fd;
+            if (old->port == out->wanted.v4.sin_port && beside_count < KERNEL_LISTENERS_MAX) {
+                beside[beside_count++] = old->fd;
             }
         }
     }
 
-    int status = listen_open(&out->wanted, out->type, beside, &out->fd, err);
+    int status = listen_open(&out->wanted, out->type, beside, beside_count, &out->fd, err);
     if ((status == STI_E_IN_USE || status == STI_E_PERMISSION_DENIED) && err != NULL) {
         struct sti_err cause = *err;
         sti_err_set(err, status, "%s; change %s.port", cause.msg, who->section);
@@ -110,10 +111,7 @@ int kernel_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd
     }
 
     /* For port 0 the system has chosen one, which a successor may ask for by number. */
-    union listen_address bound = {.v4.sin_port = 0};
-    socklen_t len = sizeof bound;
-    (void)getsockname(own->fd, &bound.any, &len);
-    own->port = bound.v4.sin_port;
+    own->port = htons(listen_port_of(own->fd));
 
     own->next = who->sockets;
     who->sockets = own;

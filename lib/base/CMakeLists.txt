@@ -2,6 +2,6 @@ streamit_library(base address.c base64.c buffer.c cgroup.c cores.c cursor.c esca
 # Only the headers of APR. A program that calls secret.h links the library itself.
 target_include_directories(lib_base SYSTEM PUBLIC ${APR_INCLUDE_DIRS})
 
-foreach(name address base64 containers cores escape hash_table units xalloc)
+foreach(name address base64 containers cores escape hash_table listen units xalloc)
   streamit_unit_test(test_base_${name} tests/test_${name}.c LINK lib_base)
 endforeach()

@@ -22,11 +22,23 @@ static inline bool localhost_is_undefined(void)
     return stat("/etc/hosts", &hosts) != 0 || hosts.st_size == 0;
 }
 
+/* True for the name "localhost". `name` may be NULL. */
+static inline bool localhost_is_name(const char *name)
+{
+    return name != NULL && strcmp(name, "localhost") == 0;
+}
+
+/* How a listener shows the host `name`: as itself, but "localhost" as the static string
+ * "127.0.0.1". That address works without a lookup, and without IPv6. */
+static inline const char *localhost_numeric(const char *name)
+{
+    return localhost_is_name(name) ? "127.0.0.1" : name;
+}
+
 /* What to give to getaddrinfo for the host `name`: the name itself, or a static string. */
 static inline const char *localhost_resolve(const char *name)
 {
-    bool local = name != NULL && strcmp(name, "localhost") == 0;
-    return local && localhost_is_undefined() ? "127.0.0.1" : name;
+    return localhost_is_name(name) && localhost_is_undefined() ? "127.0.0.1" : name;
 }
 
 #endif

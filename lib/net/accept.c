@@ -34,6 +34,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
@@ -623,9 +624,12 @@ void net_accept_admit(struct net_task *task)
 
 void net_accept_pause(struct net_loop *loop, bool paused)
 {
-    struct epoll_event event = {.events = paused ? 0 : EPOLLIN, .data.ptr = &loop->net->listener};
+    int *listeners = loop->net->listeners;
+    struct epoll_event event = {.events = paused ? 0 : EPOLLIN, .data.ptr = listeners};
 
-    (void)epoll_ctl(loop->epoll_fd, EPOLL_CTL_MOD, loop->net->listener, &event);
+    for (int i = 0; i < LISTEN_SOCKETS_MAX && listeners[i] >= 0; i++) {
+        (void)epoll_ctl(loop->epoll_fd, EPOLL_CTL_MOD, listeners[i], &event);
+    }
     loop->accept_paused = paused;
 
     if (paused) {
@@ -633,7 +637,7 @@ void net_accept_pause(struct net_loop *loop, bool paused)
     }
 }
 
-static void on_descriptors_exhausted(struct net_loop *loop)
+static void on_descriptors_exhausted(struct net_loop *loop, int listener)
 {
     struct net *net = loop->net;
     if (net_evict_idle(loop)) {
@@ -645,7 +649,7 @@ static void on_descriptors_exhausted(struct net_loop *loop)
         (void)close(net->spare_fd);
     }
 
-    int fd = accept4(net->listener, NULL, NULL, SOCK_CLOEXEC);
+    int fd = accept4(listener, NULL, NULL, SOCK_CLOEXEC);
     if (fd >= 0) {
         (void)close(fd);
     } else { /* another thread took the descriptor: pause, so that the loop does not spin */
@@ -657,7 +661,7 @@ static void on_descriptors_exhausted(struct net_loop *loop)
     sti_limit_reached(net->host, "ulimit -n", "a new connection");
 }
 
-void net_accept(struct net_loop *loop)
+static void accept_from(struct net_loop *loop, int listener)
 {
     for (int i = 0; i < ACCEPTS_PER_PASS; i++) {
         if (search_debt_us(loop) > SEARCH_DEBT_US) {
@@ -667,10 +671,10 @@ void net_accept(struct net_loop *loop)
 
         union net_sockaddr from = {0};
         socklen_t len = sizeof from;
-        int fd = accept4(loop->net->listener, &from.any, &len, SOCK_NONBLOCK | SOCK_CLOEXEC);
+        int fd = accept4(listener, &from.any, &len, SOCK_NONBLOCK | SOCK_CLOEXEC);
         if (fd < 0) {
             if (errno == EMFILE || errno == ENFILE || errno == ENOBUFS || errno == ENOMEM) {
-                on_descriptors_exhausted(loop);
+                on_descriptors_exhausted(loop, listener);
                 return;
             }
             if (errno == EAGAIN || errno == EWOULDBLOCK) {
@@ -689,6 +693,27 @@ void net_accept(struct net_loop *loop)
         } else if (!net_post(conn, &conn->task)) {
             (void)close(fd);
             net_conn_unref(conn);
+        }
+    }
+}
+
+void net_accept(struct net_loop *loop)
+{
+    const int *listeners = loop->net->listeners;
+    if (listeners[1] < 0) {
+        accept_from(loop, listeners[0]);
+        return;
+    }
+
+    /* Without a free descriptor, an accept also fails on a socket at which nobody waits. That must
+     * not evict a connection. */
+    struct pollfd ready[LISTEN_SOCKETS_MAX] = {{.fd = listeners[0], .events = POLLIN},
+                                               {.fd = listeners[1], .events = POLLIN}};
+    (void)poll(ready, LISTEN_SOCKETS_MAX, 0);
+
+    for (int i = 0; i < LISTEN_SOCKETS_MAX; i++) {
+        if (ready[i].revents != 0) {
+            accept_from(loop, listeners[i]);
         }
     }
 }

@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <sys/param.h>
 
+#include "lib/base/localhost.h"
 #include "net.h"
 #include "streamit/broker.h"
 
@@ -99,6 +100,11 @@ void net_listener_limit(const struct sti_host *host, int64_t most, struct net_co
             "using a lower limit",
             STI_F_INT("connections_max", most),
             STI_F_INT("open_files_max", conf->descriptors.limit), STI_F_UINT("connections", fit));
+}
+
+const char *net_listener_host(const char *host, const struct tls_conf *tls)
+{
+    return tls->mode == TLS_OFF ? localhost_numeric(host) : localhost_resolve(host);
 }
 
 uint32_t net_listener_offers(const struct tls_conf *tls)

@@ -56,6 +56,11 @@ void net_listener_limit(const struct sti_host *host, int64_t most, struct net_co
 /* The ways of authentication (STI_OFFERS_*) that these options allow. */
 uint32_t net_listener_offers(const struct tls_conf *tls);
 
+/* The name under which clients know a listener on `host`: `host` itself, or a static string.
+ * "localhost" becomes 127.0.0.1, because a client may resolve it to ::1 on a machine without IPv6.
+ * With TLS the name stays, because a certificate may lack the address. */
+const char *net_listener_host(const char *host, const struct tls_conf *tls);
+
 /* Copy a text from a client for use in logs: cut it to `size` - 1 bytes, replace all but printable
  * ASCII by '?', and terminate it. */
 void net_listener_copy_text(char *out, size_t size, const uint8_t *data, size_t len);

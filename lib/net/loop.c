@@ -264,9 +264,9 @@ static int wait_ms(struct net_loop *loop)
 
 static void listener_close(struct net_loop *loop)
 {
-    if (loop->index == 0) {
-        net_socket_close(loop, loop->net->listener);
-        loop->net->listener = -1;
+    for (int i = 0; loop->index == 0 && i < LISTEN_SOCKETS_MAX; i++) {
+        net_socket_close(loop, loop->net->listeners[i]);
+        loop->net->listeners[i] = -1;
     }
 }
 
@@ -421,7 +421,7 @@ void net_loop_pass(struct net_loop *loop)
 
     loop->measures = net->conf.broker != NULL && sti_broker_limits_time(net->conf.broker);
     for (int i = 0; i < count; i++) {
-        if (events[i].data.ptr == &net->listener) {
+        if (events[i].data.ptr == net->listeners) {
             acceptable = true;
         } else if (events[i].data.ptr != &loop->wake_fd) {
             dispatch(events[i].data.ptr, events[i].events);

@@ -1,4 +1,4 @@
-/* net.c -- creates, starts and stops the loops, and opens the listening socket. */
+/* net.c -- creates, starts and stops the loops, and opens the listening sockets. */
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -52,14 +52,17 @@ static void close_all(struct net *net)
         loop->spare_out = NULL;
     }
 
-    if (net->listener >= 0) {
-        (void)close(net->listener);
+    for (int i = 0; i < LISTEN_SOCKETS_MAX; i++) {
+        if (net->listeners[i] >= 0) {
+            (void)close(net->listeners[i]);
+        }
+        net->listeners[i] = -1;
     }
+
     if (net->spare_fd >= 0) {
         (void)close(net->spare_fd);
     }
-
-    net->listener = net->spare_fd = -1;
+    net->spare_fd = -1;
 }
 
 /* The eventfds stay open until the last reference is dropped, because a thread with a reference may
@@ -104,7 +107,7 @@ int net_new(const struct sti_host *host, const struct net_conf *conf,
                         .protocol = protocol,
                         .ctx = ctx,
                         .loops = xcalloc(conf->loops, sizeof *net->loops),
-                        .listener = -1,
+                        .listeners = {-1, -1},
                         .spare_fd = open("/dev/null", O_RDONLY | O_CLOEXEC)};
     atomic_init(&net->refs, 1);
     atomic_init(&net->next_id, 1);
@@ -166,23 +169,25 @@ int net_start(struct net *net, struct sti_err *err)
 int net_listen(struct net *net, const char *host, int *port, struct sti_err *err)
 {
     const struct sti_host *kernel = net->host;
-    union net_sockaddr at = {0};
-    socklen_t len = sizeof at;
 
     int rc =
-        listen_dual_stack(kernel->listen, kernel->ctx, host, (uint16_t)*port, &net->listener, err);
+        listen_dual_stack(kernel->listen, kernel->ctx, host, (uint16_t)*port, net->listeners, err);
     if (rc != STI_OK) {
         return rc;
     }
-    if (getsockname(net->listener, &at.any, &len) == 0) {
-        *port = ntohs(at.v4.sin_port);
+    *port = listen_port_of(net->listeners[0]);
+
+    struct epoll_event event = {.events = EPOLLIN, .data.ptr = net->listeners};
+    for (int i = 0; rc == STI_OK && i < LISTEN_SOCKETS_MAX && net->listeners[i] >= 0; i++) {
+        if (epoll_ctl(net->loops[0].epoll_fd, EPOLL_CTL_ADD, net->listeners[i], &event) != 0) {
+            rc = sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot listen on %.100s:%d: %s", host,
+                             *port, strerror(errno));
+        }
     }
 
-    struct epoll_event event = {.events = EPOLLIN, .data.ptr = &net->listener};
-    rc = epoll_ctl(net->loops[0].epoll_fd, EPOLL_CTL_ADD, net->listener, &event) != 0
-             ? sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot listen on %.100s:%d: %s", host,
-                           *port, strerror(errno))
-             : net_start(net, err);
+    if (rc == STI_OK) {
+        rc = net_start(net, err);
+    }
     if (rc != STI_OK) {
         (void)net_stop(net, START_UNDO_MS, NULL); /* some threads may have started */
     }

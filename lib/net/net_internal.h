@@ -10,6 +10,7 @@
 #include <sys/param.h>
 
 #include "buffer_pool.h"
+#include "lib/base/listen.h"
 #include "lib/limits/trusted_addresses.h"
 #include "lib/tls/tls.h"
 #include "net.h"
@@ -62,8 +63,8 @@ struct net {
     void *ctx;
     struct net_pool pool;
     struct net_loop *loops;
-    int listener;             /* -1: none. The first loop accepts */
-    atomic_bool handing_over; /* the first loop must close `listener` */
+    int listeners[LISTEN_SOCKETS_MAX]; /* -1: none. The first loop accepts */
+    atomic_bool handing_over;          /* the first loop must close `listener` */
     int spare_fd;     /* closed when accept needs a descriptor and the process has none left */
     atomic_uint refs; /* one for the user, and one for each connection and name lookup */
     atomic_uint next_loop;

@@ -170,7 +170,7 @@ static void prom_destroy(void *self)
 #define CONF struct prom_conf
 static const struct sti_option *const prom_options[] = {
     STI_OPTION_STRING(CONF, "host", address, "0.0.0.0", 1, 255,
-                      "Address to listen on. 0.0.0.0: all addresses, including IPv6. 127.0.0.1: "
+                      "Address to listen on. 0.0.0.0: all addresses, including IPv6. localhost: "
                       "this machine only."),
     STI_OPTION_INT(CONF, "port", port, "9090", 0, 65535, NULL,
                    "TCP port to listen on. 0: any free port."),

@@ -12,6 +12,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "acceptor.h"
 #include "connections.h"
 #include "console_http.h"
 #include "host_names.h"
@@ -43,7 +44,8 @@ struct prom_server {
     bool remote_records, actions;
     struct prom_names names;
     struct MHD_Daemon *daemon;
-    struct tls *tls; /* NULL: without TLS */
+    struct prom_acceptor *acceptor; /* of ::1, if the host is localhost; else NULL */
+    struct tls *tls;                /* NULL: without TLS */
     struct prom_connections all;
     struct prom_renderer *renderer;
     struct resource_pool responses; /* bytes that clients have not read yet */
@@ -633,8 +635,9 @@ static int no_certificate(void)
     return -1;
 }
 
-/* Start the threads. @return false if one is missing; `fd` then still belongs to the caller */
-static bool threads_start(struct prom_server *server, const struct prom_conf *conf, int fd)
+/* Start the renderer and the daemon.
+ * @return false if one is missing; `fd` then still belongs to the caller */
+static bool daemon_start(struct prom_server *server, const struct prom_conf *conf, int fd)
 {
     /* With epoll, libmicrohttpd spins while a handshake waits for the client. */
     unsigned flags = MHD_USE_EPOLL_INTERNAL_THREAD;
@@ -663,10 +666,29 @@ static bool threads_start(struct prom_server *server, const struct prom_conf *co
     return server->daemon != NULL;
 }
 
+/* Start the threads. The sockets are given. @return false if a thread is missing */
+static bool threads_start(struct prom_server *server, const struct prom_conf *conf,
+                          const int fds[LISTEN_SOCKETS_MAX])
+{
+    if (!daemon_start(server, conf, fds[0])) {
+        for (int i = 0; i < LISTEN_SOCKETS_MAX && fds[i] >= 0; i++) {
+            (void)close(fds[i]);
+        }
+        return false;
+    }
+
+    if (fds[1] < 0) {
+        return true;
+    }
+    server->acceptor = prom_acceptor_start(server->daemon, fds[1]);
+    return server->acceptor != NULL;
+}
+
 /* End the threads that have started, and free the server. */
 static void server_free(struct prom_server *server)
 {
-    prom_renderer_stop(server->renderer); /* first: no connection may stay suspended */
+    prom_acceptor_stop(server->acceptor);
+    prom_renderer_stop(server->renderer); /* before the daemon: no connection may stay suspended */
     if (server->daemon != NULL) {
         MHD_stop_daemon(server->daemon);
     }
@@ -689,19 +711,21 @@ int prom_server_start(struct prom_server **out, const struct sti_host *host,
 {
     char address[ADDRESS_LEN];
     const int unsent = UNSENT_BYTES;
-    int fd = -1;
+    int fds[LISTEN_SOCKETS_MAX];
 
     *out = NULL;
     struct prom_server *server = xcalloc(1, sizeof *server);
 
     int rc =
-        listen_dual_stack(host->listen, host->ctx, conf->address, (uint16_t)conf->port, &fd, err);
+        listen_dual_stack(host->listen, host->ctx, conf->address, (uint16_t)conf->port, fds, err);
     if (rc != STI_OK) {
         free(server);
         return rc;
     }
 
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof unsent); /* inherited */
+    for (int i = 0; i < LISTEN_SOCKETS_MAX && fds[i] >= 0; i++) { /* connections inherit this */
+        (void)setsockopt(fds[i], IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof unsent);
+    }
 
     server->host = host;
     server->released = -1;
@@ -724,10 +748,10 @@ int prom_server_start(struct prom_server **out, const struct sti_host *host,
     server->errors = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_errors_total", NULL,
                                   "Requests answered with an error.");
 
-    server->names =
-        (struct prom_names){.address = conf->address,
-                            .more = conf->host_names,
-                            .loopback = address_show(fd, conf->address, address, &server->port)};
+    server->names = (struct prom_names){
+        .address = conf->address,
+        .more = conf->host_names,
+        .loopback = address_show(fds[0], conf->address, address, &server->port)};
     (void)gethostname(server->names.machine, sizeof server->names.machine - 1);
 
     prom_connections_init(&server->all, host, conf);
@@ -739,8 +763,7 @@ int prom_server_start(struct prom_server **out, const struct sti_host *host,
                          .total = pool_total(host, POOL_HTTP_RESPONSES, conf->response_bytes_max)});
     pool_publish(&server->responses, host);
 
-    if (!threads_start(server, conf, fd)) {
-        (void)close(fd);
+    if (!threads_start(server, conf, fds)) {
         server_free(server);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "no HTTP server on %s could be started",
                            address);
@@ -774,6 +797,9 @@ static void daemon_wake(struct prom_server *server)
 void prom_server_hand_over(struct prom_server *server, uint32_t deadline_ms)
 {
     uint64_t began_us = sti_now_us(server->host);
+
+    prom_acceptor_stop(server->acceptor);
+    server->acceptor = NULL;
 
     server->handing_over = true;
     daemon_wake(server);

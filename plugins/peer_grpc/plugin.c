@@ -3,6 +3,7 @@
 
 #include "lib/base/address.h"
 #include "lib/base/cores.h"
+#include "lib/base/localhost.h"
 #include "lib/base/xalloc.h"
 #include "lib/tls/options.h"
 #include "peer_grpc.h"
@@ -15,9 +16,9 @@ enum {
 
 #define CONF struct grpcpeer_conf
 static const struct sti_option *const options[] = {
-    STI_OPTION_STRING(
-        CONF, "host", host, "0.0.0.0", 0, 250,
-        "Address to listen on for other nodes. 0.0.0.0: all addresses, including IPv6."),
+    STI_OPTION_STRING(CONF, "host", host, "0.0.0.0", 0, 250,
+                      "Address to listen on for other nodes. 0.0.0.0: all addresses, including "
+                      "IPv6. localhost: this machine only."),
     STI_OPTION_INT(CONF, "port", port, "8081", 0, 65535, NULL,
                    "TCP port to listen on. 0: any free port."),
     STI_OPTION_STRING(CONF, "advertised_host", advertised_host, NULL, 0, 250,
@@ -107,7 +108,7 @@ static int start(void *self, struct sti_err *err)
                                   conf->host);
     address_format(advertised, sizeof advertised, advertised_host,
                    conf->advertised_port > 0 ? (int)conf->advertised_port : port);
-    address_format(address, sizeof address, conf->host, port);
+    address_format(address, sizeof address, localhost_numeric(conf->host), port);
     tls_start(node->h2_conf.net.tls);
     peerconn_start(&node->core, advertised);
     host->announce(host->ctx, address);

@@ -6,6 +6,7 @@
 #include "connection.h"
 #include "lib/base/address.h"
 #include "lib/base/cores.h"
+#include "lib/base/localhost.h"
 #include "lib/base/xalloc.h"
 #include "lib/tls/options.h"
 #include "streamit/identity.h"
@@ -159,7 +160,7 @@ static int start(void *self, struct sti_err *err)
     host->random(host->ctx, &listener->connection_base, sizeof listener->connection_base);
     listener->advertise_local =
         !address_advertised_host(listener->advertised_host, sizeof listener->advertised_host,
-                                 conf->advertised_host, conf->host);
+                                 conf->advertised_host, net_listener_host(conf->host, &conf->tls));
     kafka_metrics_init(listener);
 
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
@@ -178,7 +179,7 @@ static int start(void *self, struct sti_err *err)
     atomic_store(&listener->advertised_port, advertised);
     kafka_metrics_publish(listener);
     tls_start(listener->tls);
-    address_format(address, sizeof address, conf->host, port);
+    address_format(address, sizeof address, localhost_numeric(conf->host), port);
     host->announce(host->ctx, address);
     sti_log(host, STI_LOG_INFO, "listening", "ready for Kafka clients",
             STI_F_STR("address", address), STI_F_STR("advertised_host", listener->advertised_host),

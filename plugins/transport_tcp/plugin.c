@@ -4,6 +4,7 @@
 
 #include "lib/base/address.h"
 #include "lib/base/cores.h"
+#include "lib/base/localhost.h"
 #include "lib/base/xalloc.h"
 #include "lib/tls/options.h"
 #include "streamit/broker.h"
@@ -172,14 +173,14 @@ static int start(void *self, struct sti_err *err)
     }
 
     (void)address_advertised_host(listener->advertised_host, sizeof listener->advertised_host, NULL,
-                                  conf->host);
+                                  net_listener_host(conf->host, &conf->tls));
     atomic_store(&listener->port, port);
     net_port_publish(&listener->metrics.port, listener->net);
     net_memory_publish(&listener->memory, host);
     tls_start(listener->tls);
     tcp_watchdog_start(listener);
 
-    address_format(address, sizeof address, conf->host, port);
+    address_format(address, sizeof address, localhost_numeric(conf->host), port);
     host->announce(host->ctx, address);
     sti_log(host, STI_LOG_INFO, "listening", "ready for clients", STI_F_STR("address", address),
             STI_F_STR("protocol", listener->protocol.name));

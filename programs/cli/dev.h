@@ -12,7 +12,7 @@
 
 #include "cli.h"
 
-#define DEV_HOST "127.0.0.1"
+#define DEV_HOST "127.0.0.1" /* what is printed; the nodes listen on ::1 too */
 
 enum { DEV_NODES_MAX = 64 };
 enum { DEV_KAFKA, DEV_GRPC, DEV_HTTP, DEV_PEER, DEV_LISTENERS };

@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "dev.h"
+#include "lib/base/listen.h"
 #include "lib/base/units.h"
 #include "lib/base/xalloc.h"
 
@@ -303,31 +304,45 @@ static int listener_count(const struct dev *dev)
     return dev->count > 1 ? DEV_LISTENERS : DEV_PEER;
 }
 
-/* Bind a socket to a port, or to a free one for 0, until this process ends. The node can still
- * listen there, but while it is down, the system gives the port to no other program.
+/* Bind a socket until this process ends. The node can still listen there, but while it is down, the
+ * system gives the port to no other program.
  * @return the port, or a negative errno */
-static int reserve_port(int port)
+static int reserve_address(const union listen_address *at)
 {
-    struct sockaddr_in address = {.sin_family = AF_INET,
-                                  .sin_port = htons((uint16_t)port),
-                                  .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
-    socklen_t len = sizeof address;
     const int on = 1;
 
-    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    int fd = socket(at->any.sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0) {
         return -errno;
     }
 
     (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
-    if (bind(fd, (struct sockaddr *)&address, len) != 0) {
+    if (bind(fd, &at->any, sizeof *at) != 0) {
         int error = errno;
         (void)close(fd);
         return -error;
     }
+    return listen_port_of(fd);
+}
 
-    (void)getsockname(fd, (struct sockaddr *)&address, &len);
-    return ntohs(address.sin_port);
+/* Reserve a port, or a free one for 0, on 127.0.0.1, and on ::1 unless `ipv4_only` is set.
+ * @return the port, or a negative errno */
+static int reserve_port(int wanted, bool ipv4_only)
+{
+    const union listen_address v4 = {
+        .v4 = {.sin_family = AF_INET,
+               .sin_port = htons(wanted != 0 ? (uint16_t)wanted : listen_free_port()),
+               .sin_addr.s_addr = htonl(INADDR_LOOPBACK)}};
+    int port = reserve_address(&v4);
+    if (port < 0 || ipv4_only) {
+        return port;
+    }
+
+    /* Any other error means that the machine lacks IPv6. */
+    const union listen_address v6 = {.v6 = {.sin6_family = AF_INET6,
+                                            .sin6_port = htons((uint16_t)port),
+                                            .sin6_addr = IN6ADDR_LOOPBACK_INIT}};
+    return reserve_address(&v6) == -EADDRINUSE ? -EADDRINUSE : port;
 }
 
 /* A port that the user has set belongs to the first node, and must be free. The others are the
@@ -351,11 +366,14 @@ static int choose_port(struct dev *dev, struct dev_node *node, int listener, str
         wanted = listeners[listener].usual_port + PORT_STEP * (node->id - 1);
     }
 
-    int port = reserve_port((int)wanted);
+    const char *host = dev_setting(dev, dev_format(dev, "plugins.%s.host", plugin), "");
+    bool ipv4_only = strcmp(host, DEV_HOST) == 0;
+
+    int port = reserve_port((int)wanted, ipv4_only);
     if (port == -EADDRINUSE && !is_required) {
         fprintf(stderr, "warning: port %d is in use, so %s of node %d gets another one\n",
                 (int)wanted, plugin, node->id);
-        port = reserve_port(0);
+        port = reserve_port(0, ipv4_only);
     }
 
     if (port == -EADDRINUSE) {
@@ -465,9 +483,20 @@ static json_t *list_plugins(struct dev *dev, const struct dev_node *node)
     }
 
     for (int i = 0; i < listener_count(dev); i++) {
-        json_object_set_new(plugins, listeners[i].plugin,
-                            json_sprintf("host = \"" DEV_HOST "\"; port = %d; %s", node->ports[i],
-                                         i == DEV_HTTP ? "console_actions = true; " : ""));
+        const char *plugin = listeners[i].plugin;
+        bool has_host = dev_setting(dev, dev_format(dev, "plugins.%s.host", plugin), NULL) != NULL;
+
+        /* Clients and peers are told the address that is printed, also with TLS. */
+        const char *more = "";
+        if (i == DEV_HTTP) {
+            more = "console_actions = true; ";
+        } else if (!has_host) {
+            more = "advertised_host = \"" DEV_HOST "\"; ";
+        }
+
+        json_object_set_new(
+            plugins, plugin,
+            json_sprintf("host = \"localhost\"; port = %d; %s", node->ports[i], more));
     }
     return plugins;
 }

@@ -99,27 +99,30 @@ int metrics_open(struct mirror *m, struct sti_err *err)
         return STI_OK;
     }
 
-    int fd = -1;
+    int fds[LISTEN_SOCKETS_MAX];
     int rc = listen_dual_stack(listen_unshared, NULL, m->options.metrics_host,
-                               m->options.metrics_port, &fd, err);
+                               m->options.metrics_port, fds, err);
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "--metrics");
     }
 
-    m->metrics = MHD_start_daemon(
-        MHD_USE_AUTO_INTERNAL_THREAD | MHD_USE_ITC, 0, NULL, NULL, on_request, m,
-        MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, (unsigned)CONNECTIONS_MAX,
-        MHD_OPTION_CONNECTION_TIMEOUT, (unsigned)IDLE_SECONDS, MHD_OPTION_END);
-    if (m->metrics == NULL) {
-        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                           "--metrics: cannot start the HTTP server");
+    for (int i = 0; i < LISTEN_SOCKETS_MAX && fds[i] >= 0; i++) {
+        m->metrics[i] =
+            MHD_start_daemon(MHD_USE_AUTO_INTERNAL_THREAD | MHD_USE_ITC, 0, NULL, NULL, on_request,
+                             m, MHD_OPTION_LISTEN_SOCKET, fds[i], MHD_OPTION_CONNECTION_LIMIT,
+                             (unsigned)CONNECTIONS_MAX, MHD_OPTION_CONNECTION_TIMEOUT,
+                             (unsigned)IDLE_SECONDS, MHD_OPTION_END);
+        if (m->metrics[i] == NULL) {
+            return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                               "--metrics: cannot start the HTTP server");
+        }
     }
     return STI_OK;
 }
 
 void metrics_close(struct mirror *m)
 {
-    if (m->metrics != NULL) {
-        MHD_stop_daemon(m->metrics);
+    for (int i = 0; i < LISTEN_SOCKETS_MAX && m->metrics[i] != NULL; i++) {
+        MHD_stop_daemon(m->metrics[i]);
     }
 }

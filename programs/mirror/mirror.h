@@ -22,6 +22,7 @@
 #include "lib/base/hash.h"
 #include "lib/base/hash_table.h"
 #include "lib/base/list.h"
+#include "lib/base/listen.h"
 #include "lib/base/timespec.h"
 #include "lib/base/xalloc.h"
 #include "programs/cli/cli.h"
@@ -160,7 +161,7 @@ struct mirror {
     struct sti_err failure; /* why the program has failed; read it after the threads have ended */
     atomic_bool ending;     /* the work is done, or has failed */
     pthread_mutex_t groups_mu; /* held around groups_copy; taken before state_lock */
-    struct MHD_Daemon *metrics;
+    struct MHD_Daemon *metrics[LISTEN_SOCKETS_MAX]; /* one for each socket; NULL: none */
     int64_t sync_ms; /* the topics that were checked before this time are due */
     int64_t started_ms;
 };

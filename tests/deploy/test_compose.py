@@ -324,7 +324,7 @@ class Compose(Case):
         self.start_all()
         harness.until(
             "Kafka clients are told the published ports",
-            lambda: kafka_brokers() == {f"localhost:{port}" for port in (9092, 9192, 9292)},
+            lambda: kafka_brokers() == {f"127.0.0.1:{port}" for port in (9092, 9192, 9292)},
         )
         if shutil.which("prometheus"):
             self.project["prometheus"].start()

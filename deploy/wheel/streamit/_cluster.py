@@ -94,7 +94,7 @@ class Node:
 
 
 class Cluster:
-    """Start `size` nodes on free ports of 127.0.0.1, and wait until they are ready. Raises `Error` if one fails.
+    """Start `size` nodes on free ports of localhost, and wait until they are ready. Raises `Error` if one fails.
 
     `options` apply to all nodes, like `streamit dev --set`: {"broker.default_partitions": 6}. An option of a plugin
     loads that plugin, and a port applies only to the first node. With `users`, as {name: password}, clients must log

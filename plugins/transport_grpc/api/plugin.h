@@ -19,7 +19,8 @@ extern const struct sti_requirement *const rpc_needs[];
 /* The options of both transports. `conf` is struct rpc_conf. */
 #define RPC_OPTION_ROWS(conf)                                                                      \
     STI_OPTION_STRING(conf, "host", host, "0.0.0.0", 0, 250,                                       \
-                      "Address to listen on. 0.0.0.0: all addresses, including IPv6."),            \
+                      "Address to listen on. 0.0.0.0: all addresses, including IPv6. localhost: "  \
+                      "this machine only."),                                                       \
         STI_OPTION_INT(conf, "port", port, "8080", 0, 65535, NULL,                                 \
                        "TCP port to listen on. 0: any free port."),                                \
         STI_OPTION_STRING(conf, "advertised_host", advertised_host, NULL, 0, 250,                  \

@@ -5,6 +5,7 @@
 #include <time.h>
 
 #include "lib/base/address.h"
+#include "lib/base/localhost.h"
 #include "lib/base/timespec.h"
 #include "lib/base/xalloc.h"
 #include "plugin.h"
@@ -149,7 +150,7 @@ void rpc_listening(struct rpc_api *api, int port)
     char address[320];
     struct sti_err err;
 
-    address_format(address, sizeof address, conf->host, port);
+    address_format(address, sizeof address, localhost_numeric(conf->host), port);
     int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
     atomic_store(&api->advertised_port, advertised);
 

@@ -8,14 +8,14 @@
  */
 #include <errno.h>
 #include <grpc/grpc_security.h>
-#include <netdb.h>
 #include <string.h>
-#include <sys/socket.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "lib/base/address.h"
 #include "lib/base/cores.h"
+#include "lib/base/listen.h"
+#include "lib/base/localhost.h"
 #include "lib/limits/pool_sizes.h"
 #include "thread_check.h"
 #include "transport.h"
@@ -97,48 +97,62 @@ static grpc_server *server_new(const struct grpccore_transport *t)
     return server;
 }
 
-/* gRPC does not report why it cannot listen, so bind the port here to get the reason. */
-static int port_refused(const struct rpc_conf *conf, const char *address, struct sti_err *err)
+/* Listen on the port for a moment. Sets t->port, and *has_two if the host has two addresses. */
+static int port_try(struct grpccore_transport *t, bool *has_two, struct sti_err *err)
 {
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE};
-    struct addrinfo *found = NULL;
-    char port[16];
-    int reason = EADDRNOTAVAIL;
-    int fd = -1;
-
-    (void)snprintf(port, sizeof port, "%d", (int)conf->port);
-    if (getaddrinfo(conf->host, port, &hints, &found) == 0) {
-        fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
-        if (fd < 0 || bind(fd, found->ai_addr, found->ai_addrlen) != 0) {
-            reason = errno;
-        } else {
-            reason = EADDRINUSE; /* most likely, the port has just become free */
-        }
-        freeaddrinfo(found);
+    int fds[LISTEN_SOCKETS_MAX];
+    int rc =
+        listen_dual_stack(listen_unshared, NULL, t->conf->host, (uint16_t)t->conf->port, fds, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    if (fd >= 0) {
-        (void)close(fd);
+    t->port = listen_port_of(fds[0]);
+    *has_two = fds[1] >= 0;
+    for (int i = 0; i < LISTEN_SOCKETS_MAX && fds[i] >= 0; i++) {
+        (void)close(fds[i]);
+    }
+    return STI_OK;
+}
+
+static int port_add(struct grpccore_transport *t, const char *host, struct sti_err *err)
+{
+    char address[320];
+    address_format(address, sizeof address, host, t->port);
+
+    grpc_server_credentials *credentials = grpccore_credentials(t);
+    t->port = grpc_server_add_http2_port(t->server, address, credentials);
+    grpc_server_credentials_release(credentials);
+    if (t->port > 0) {
+        return STI_OK;
     }
 
-    return sti_err_set(err, reason == EADDRINUSE ? STI_E_IN_USE : STI_E_INVALID_ARGUMENT,
-                       "cannot listen on %s: %s", address, strerror(reason));
+    /* gRPC does not report why it cannot listen. If the port works now, it has just become free. */
+    bool has_two;
+    int rc = port_try(t, &has_two, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return sti_err_set(err, STI_E_IN_USE, "cannot listen on %.100s: another process uses the port",
+                       address);
 }
 
 static int port_open(struct grpccore_transport *t, struct sti_err *err)
 {
-    const struct rpc_conf *conf = t->conf;
-    char address[320];
+    const char *host = t->conf->host;
 
-    address_format(address, sizeof address, conf->host, (int)conf->port);
-    grpc_server_credentials *credentials = grpccore_credentials(t);
-    t->port = grpc_server_add_http2_port(t->server, address, credentials);
-    grpc_server_credentials_release(credentials);
-
-    if (t->port <= 0) {
-        return port_refused(conf, address, err);
+    t->port = (int)t->conf->port;
+    if (!localhost_is_name(host)) {
+        return port_add(t, host, err);
     }
-    return STI_OK;
+
+    /* gRPC listens on each address that the name has on this machine, but is content with one. */
+    bool has_two = false;
+    int rc = port_try(t, &has_two, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return port_add(t, has_two ? localhost_resolve(host) : localhost_numeric(host), err);
 }
 
 static int pollers_start(struct grpccore_transport *t, struct sti_err *err)

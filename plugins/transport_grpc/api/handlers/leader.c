@@ -10,6 +10,7 @@
 
 #include "codec/protobuf_reader.h"
 #include "lib/base/address.h"
+#include "lib/net/listener.h"
 #include "rpc.h"
 
 #include "streamit/v1/streamit.pb-c.h"
@@ -17,8 +18,9 @@
 void rpc_advertised_init(struct rpc_api *api)
 {
     const struct rpc_conf *conf = api->conf;
-    api->advertise_dialed = !address_advertised_host(
-        api->advertised_host, sizeof api->advertised_host, conf->advertised_host, conf->host);
+    api->advertise_dialed =
+        !address_advertised_host(api->advertised_host, sizeof api->advertised_host,
+                                 conf->advertised_host, net_listener_host(conf->host, &conf->tls));
 }
 
 /* Parse the address that the client dialed: "host:port", "[::1]:port" or "host".
