@@ -1,8 +1,10 @@
 #!/usr/bin/python3
 """A listener on `localhost` has both of its addresses, 127.0.0.1 and ::1, and no other."""
 
+import glob
 import http.client
 import os
+import re
 import socket
 import sys
 
@@ -111,6 +113,24 @@ class Both(harness.TestCase):
         self.reload(node, ports, ["127.0.0.1", "::1"], "localhost")
         self.reload(node, ports, ["127.0.0.1"], "127.0.0.1")
         self.reload(node, ports, ["127.0.0.1", "::1"], "localhost")
+
+
+class Examples(harness.TestCase):
+    def test_each_listener_of_a_template_or_shipped_file_is_on_localhost(self):
+        patterns = "etc/*.cfg", "deploy/debian/*.cfg", "sdk/template/*.cfg", "sdk/examples/*/README.md"
+        paths = [path for pattern in patterns for path in glob.glob(os.path.join(harness.ROOT, pattern))]
+        checked = 0
+
+        for path in paths + [os.path.join(harness.ROOT, "docs/guides/plugins.md")]:
+            if path.endswith("reference.cfg"):  # it shows the defaults
+                continue
+            text = harness.read(path).decode()
+            for options in re.findall(
+                r"(?:transport_(?:grpc|kafka|tcp)|metrics_prom|peer_grpc): \{(.*?)\}", text, re.S
+            ):
+                self.assertRegex(options, r'\bhost = "localhost";', path)
+                checked += 1
+        self.assertGreater(checked, 30)
 
 
 if __name__ == "__main__":

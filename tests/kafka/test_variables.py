@@ -81,6 +81,17 @@ class Variables(harness.TestCase):
             self.assertEqual(node.listeners["transport_kafka_b"].rpartition(":")[0], second or "0.0.0.0")
             self.assertEqual(node.stop(), 0)
 
+    def test_the_port_of_a_protocol_is_restricted_too(self):
+        with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
+            protocol = f'mqtt: {{ file = "{harness.BUILD}/tests/plugins/mqtt.so"; }};'
+            listener = 'transport_tcp: { protocol = "mqtt"; port = 0; };'
+            file.write(harness.read(DEV).decode().replace("plugins: {", f"plugins: {{ {protocol} {listener}"))
+
+        node = self.node(config=file.name)
+        node.kafka_options = {}
+        with environment({"LISTENERS": "PLAINTEXT://127.0.0.1:0"}):
+            self.assertRegex(node.start().listeners["transport_tcp"], r"^127\.0\.0\.1:")
+
     def test_the_deletion_of_topics_can_be_disabled(self):
         node = self.start(LISTENERS="PLAINTEXT://127.0.0.1:0", DELETE_TOPIC_ENABLE="false")
         self.cli(node, "create-topic", "t")
