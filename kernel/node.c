@@ -379,9 +379,13 @@ static int load_all(struct kernel_node *node, struct kernel_config *config, stru
     return kernel_check_ports(node->registry, err);
 }
 
-int kernel_node_variables(const struct kernel_node *node, struct kernel_config *config,
+int kernel_node_overrides(const struct kernel_node *node, struct kernel_config *config,
                           struct kernel_log *log, struct sti_err *err)
 {
+    if (node->args.localhost) {
+        kernel_config_use_localhost(config);
+    }
+
     int32_t mode = node->conf.kafka_variables;
     if (mode == KERNEL_VARIABLES_IGNORE || node->args.kafka_variables == NULL) {
         return STI_OK;
@@ -408,7 +412,7 @@ static int open_inner(struct kernel_node *node, struct sti_err *err)
         return status;
     }
 
-    status = kernel_node_variables(node, config, node->args.log, err);
+    status = kernel_node_overrides(node, config, node->args.log, err);
     if (status != STI_OK) {
         return status;
     }

@@ -99,8 +99,8 @@ struct kernel_node {
 };
 
 /* node.c */
-/* Call args.kafka_variables, as the option of that name says. */
-int kernel_node_variables(const struct kernel_node *node, struct kernel_config *config,
+/* Apply args.localhost, and call args.kafka_variables as the option of that name says. */
+int kernel_node_overrides(const struct kernel_node *node, struct kernel_config *config,
                           struct kernel_log *log, struct sti_err *err);
 /* Make an instance without a plugin, in `pool`. It is in no registry yet. */
 struct kernel_instance *kernel_instance_new(struct kernel_node *node, apr_pool_t *pool,

@@ -12,6 +12,7 @@
 #include "kernel/config/config_text.h"
 #include "kernel/config/option.h"
 #include "kernel/config/retired.h"
+#include "lib/base/address.h"
 
 /* One --set, or one call of kernel_config_override. */
 struct set {
@@ -32,6 +33,7 @@ struct kernel_config {
     const char *const *builtins, *const *roots;
     config_setting_t *plugins;    /* NULL: none */
     const char *reader;           /* the plugin whose section is being read */
+    bool localhost;               /* it replaces wildcard addresses as a default */
     apr_array_header_t *warnings; /* of const char * */
 };
 
@@ -351,6 +353,22 @@ static bool has_set(const struct kernel_config *config, const char *path, const 
     return false;
 }
 
+/* Plugins have different names for their address, so this goes by the default. An empty one is left
+ * alone, because it means "none" in most options. */
+static void default_to_localhost(const struct sti_option *const *table, void *conf)
+{
+    for (; table != NULL && *table != NULL; table++) {
+        if ((*table)->type != STI_OPT_STRING) {
+            continue;
+        }
+
+        const char **value = (const char **)(void *)((char *)conf + (*table)->offset);
+        if (*value != NULL && (*value)[0] != '\0' && address_is_wildcard(*value)) {
+            *value = "localhost";
+        }
+    }
+}
+
 /* Read one group: apply the defaults and the file's values, and refuse unknown and missing keys. */
 static int fill_group(struct kernel_config *config, apr_pool_t *pool, const char *path,
                       config_setting_t *group, const struct sti_option *const *table, bool has_file,
@@ -359,6 +377,10 @@ static int fill_group(struct kernel_config *config, apr_pool_t *pool, const char
     int status = kernel_option_defaults(pool, table, path, conf, err);
     if (status != STI_OK) {
         return status;
+    }
+
+    if (config->localhost) {
+        default_to_localhost(table, conf);
     }
 
     /* A section that the file lacks is read like an empty one. */
@@ -661,6 +683,11 @@ void kernel_config_override(struct kernel_config *config, const char *path, cons
         .path = path, .value = value, .where = apr_pstrcat(config->pool, origin, ": ", path, NULL)};
     config->sets = sets;
     config->set_count++;
+}
+
+void kernel_config_use_localhost(struct kernel_config *config)
+{
+    config->localhost = true;
 }
 
 void kernel_config_instance_add(struct kernel_config *config, const char *instance,

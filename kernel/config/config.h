@@ -44,6 +44,9 @@ apr_pool_t *kernel_config_pool(const struct kernel_config *config);
  * but not --set. Errors in the value name `origin`. The texts are borrowed while the pool lives. */
 void kernel_config_override(struct kernel_config *config, const char *path, const char *value,
                             const char *origin);
+/* In the sections that are read from now on, let each option whose default is a wildcard address
+ * default to "localhost". A value from the file or from --set still wins. */
+void kernel_config_use_localhost(struct kernel_config *config);
 /* Append an instance with a valid name, unless it exists or the file has no group `plugins`. */
 void kernel_config_instance_add(struct kernel_config *config, const char *instance,
                                 const char *file);

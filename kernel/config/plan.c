@@ -521,7 +521,7 @@ int kernel_plan_make(struct kernel_plan *plan, struct sti_err *err)
         return status;
     }
 
-    status = kernel_node_variables(node, plan->config, NULL, err);
+    status = kernel_node_overrides(node, plan->config, NULL, err);
     if (status != STI_OK) {
         return status;
     }

@@ -174,11 +174,12 @@ static json_t *describe(struct dev *dev)
         bool is_up = dev_is_running(node);
         json_array_append_new(
             nodes,
-            json_pack("{s:i,s:s,s:o?,s:s,s:s,s:s+,s:o,s:o}", "id", node->id, "state",
+            json_pack("{s:i,s:s,s:o?,s:s,s:s,s:s+,s:O?,s:o,s:o}", "id", node->id, "state",
                       is_up ? "up" : "down", "pid", is_up ? json_integer(node->pid) : NULL, "kafka",
                       node->addresses[DEV_KAFKA], "grpc", node->addresses[DEV_GRPC], "console",
-                      is_https ? "https://" : "http://", node->addresses[DEV_HTTP], "data_dir",
-                      cli_json_name(node->data_dir), "log", cli_json_name(node->log)));
+                      is_https ? "https://" : "http://", node->addresses[DEV_HTTP], "other_ports",
+                      node->other_ports, "data_dir", cli_json_name(node->data_dir), "log",
+                      cli_json_name(node->log)));
     }
 
     return json_pack("{s:o,s:o,s:o,s:o}", "bootstrap_servers", join_addresses(dev, DEV_KAFKA),
@@ -186,12 +187,30 @@ static json_t *describe(struct dev *dev)
                      describe_environment(dev));
 }
 
+static void print_other_ports(const struct dev *dev)
+{
+    for (const struct dev_node *node = dev->nodes; node < dev->nodes + dev->count; node++) {
+        if (json_array_size(node->other_ports) == 0) {
+            continue;
+        }
+
+        size_t i;
+        json_t *address;
+        printf("Other ports of node %d:", node->id);
+        json_array_foreach(node->other_ports, i, address)
+        {
+            printf(" %s", json_string_value(address));
+        }
+        (void)putchar('\n');
+    }
+}
+
 static void print_state(const struct dev *dev, json_t *state)
 {
     static const struct cli_column columns[] = {{"NODE", "id", 0},
                                                 {"STATE", "state", 0},
                                                 {"KAFKA", "kafka", 0},
-                                                {"GRPC", "grpc", CLI_COLUMN_OPTIONAL},
+                                                {"GRPC", "grpc", 0},
                                                 {"CONSOLE", "console", 0},
                                                 {"PID", "pid", 0},
                                                 {0}};
@@ -200,6 +219,7 @@ static void print_state(const struct dev *dev, json_t *state)
         cli_print_json(json_incref(state));
     } else {
         cli_print_table(json_object_get(state, "nodes"), columns);
+        print_other_ports(dev);
     }
 }
 
@@ -439,9 +459,9 @@ static const struct cli_option dev_options[] = {
 };
 const struct cli_command cli_dev = {
     "dev", "run a node or a cluster on this machine",
-    "Needs no configuration file. The nodes listen on 127.0.0.1, and their addresses are printed\n"
-    "when all are ready. Kafka clients create a topic by using it. Ctrl-C or SIGTERM stops all\n"
-    "nodes, with exit status 0.\n\n"
+    "Needs no configuration file. The nodes listen only on localhost (127.0.0.1 and ::1), unless\n"
+    "--set gives a plugin another host. All ports are printed when the nodes are ready. Kafka\n"
+    "clients create a topic by using it. Ctrl-C or SIGTERM stops all nodes, with exit status 0.\n\n"
     "With the Kafka port 9092, gRPC has 8080 and the web console 9090, and each further node adds\n"
     "100. With another Kafka port, or in place of a port that is in use, free ports are chosen.\n\n"
     "Example:\n"

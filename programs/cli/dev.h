@@ -1,7 +1,8 @@
 /* dev.h -- `streamit dev`: nodes on this machine, as children of the command.
  *
- * cmd_dev.c has the options and the output, dev_setup.c the folder, ports and configurations, and
- * dev_nodes.c the processes. The wheel's fixtures run `streamit dev --interactive --json`.
+ * cmd_dev.c has the options and the output, dev_setup.c the folder, ports and configurations,
+ * dev_nodes.c the processes, and dev_ports.c the check of their ports. The wheel's fixtures run
+ * `streamit dev --interactive --json`.
  *
  * Everything runs on the main thread: Linux kills a node when the thread that started it ends.
  */
@@ -23,13 +24,14 @@ struct dev_node {
     int status; /* of its last process, from waitpid */
     int ports[DEV_LISTENERS];
     const char *addresses[DEV_LISTENERS]; /* HOST:PORT */
+    json_t *other_ports; /* the further addresses of its last start; NULL while it starts */
     const char *data_dir, *config, *log;
     const char *ready_file; /* the node creates it when it accepts connections */
 };
 
 struct dev {
     struct cli *cli;
-    json_t *strings;  /* owns the results of dev_format */
+    json_t *strings;  /* owns the results of dev_format, and each other_ports */
     json_t *settings; /* PATH: VALUE, as for `streamitd --set` */
     json_t *users;    /* NAME: PASSWORD; the first is the superuser */
     bool interactive;
@@ -75,12 +77,18 @@ int dev_exit_error(struct dev *dev, const struct dev_node *node, struct sti_err 
 /* Start one node, or all for NULL, unless they run, and wait until they accept connections. If all
  * nodes then run, also wait until the cluster tolerates the loss of one.
  * @return STI_OK, STI_E_UNAVAILABLE (a node has ended), STI_E_TIMED_OUT, STI_E_CANCELLED, STI_E_IO;
- * the error of a refused login */
+ * the error of a refused login, or of dev_check_ports */
 int dev_start(struct dev *dev, const struct dev_node *only, struct sti_err *err);
 /* Create the users, after the first start. @return as sti_admin_create_user */
 int dev_create_users(struct dev *dev, struct sti_err *err);
 /* Send a signal to one node, or to all for NULL, and wait for their end. SIGKILL follows at the
  * timeout. @return STI_OK; STI_E_UNAVAILABLE if a graceful shutdown has failed */
 int dev_stop(struct dev *dev, const struct dev_node *only, int signo, struct sti_err *err);
+
+/* ---- dev_ports.c ---- */
+
+/* Set node->other_ports of a node that is ready, and warn of ports that other machines can reach.
+ * @return STI_OK; STI_E_PRECONDITION if the user has not asked for such a port */
+int dev_check_ports(struct dev *dev, struct dev_node *node, struct sti_err *err);
 
 #endif /* STREAMIT_CLI_DEV_H */

@@ -50,8 +50,10 @@ int dev_exit_error(struct dev *dev, const struct dev_node *node, struct sti_err 
 /* The caller frees the array, but not its strings. */
 static const char **make_arguments(struct dev *dev, const struct dev_node *node)
 {
-    const char *const first[] = {dev->program, "--log-format=text", "--config", node->config,
-                                 dev_format(dev, "--set=node.data_dir=%s", node->data_dir)};
+    const char *const first[] = {
+        dev->program,  "--log-format=text",
+        "--localhost", "--config",
+        node->config,  dev_format(dev, "--set=node.data_dir=%s", node->data_dir)};
     size_t count = sizeof first / sizeof *first;
     const char **argv = xcalloc(count + json_object_size(dev->settings) + 1, sizeof *argv);
     memcpy(argv, first, sizeof first);
@@ -108,6 +110,7 @@ static int spawn(struct dev *dev, struct dev_node *node, struct sti_err *err)
         return sti_err_set(err, STI_E_IO, "cannot open %.170s: %s", node->log, strerror(errno));
     }
     (void)unlink(node->ready_file);
+    node->other_ports = NULL;
 
     const char **argv = make_arguments(dev, node);
     const char **envp = make_environment(dev, node);
@@ -286,11 +289,21 @@ int dev_start(struct dev *dev, const struct dev_node *only, struct sti_err *err)
         running += node->pid != 0;
     }
 
-    for (const struct dev_node *node = dev->nodes; node < end; node++) {
+    for (struct dev_node *node = dev->nodes; node < end; node++) {
         while (rc == STI_OK && node->pid != 0 && access(node->ready_file, F_OK) != 0) {
             (void)sti_err_set(err, STI_E_UNAVAILABLE, "it does not accept connections");
             rc = wait_step(dev, node, deadline_us, err);
         }
+
+        if (rc == STI_OK && node->pid != 0 && node->other_ports == NULL) {
+            rc = dev_check_ports(dev, node, err);
+        }
+    }
+
+    /* All nodes have the same plugins, and none may keep such a port open. */
+    if (rc == STI_E_PRECONDITION) {
+        struct sti_err ignored;
+        (void)dev_stop(dev, NULL, SIGKILL, &ignored);
     }
 
     /* A part of a cluster may have no majority, so there is nothing more to wait for. */

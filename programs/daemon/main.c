@@ -44,7 +44,7 @@ struct args {
     const char *config_path;
     const char **sets; /* argc entries at most */
     size_t set_count;
-    bool check, list, json, help, version, first_steps;
+    bool check, list, json, help, version, first_steps, localhost;
     int log_format; /* -1: text on a terminal, else JSON */
 };
 
@@ -57,6 +57,7 @@ static void print_help(FILE *out)
           "  --config FILE          configuration file (see docs/reference/CONFIGURATION.md)\n"
           "  --set PATH=VALUE       override one option; repeatable, the last one wins\n"
           "  --log-format json|text log format (default: text on a terminal, else json)\n"
+          "  --localhost            a listener without a host uses localhost, not 0.0.0.0\n"
           "  --first-steps          when the node is ready, print commands to try on stdout\n"
           "\n"
           "modes:\n"
@@ -83,7 +84,7 @@ static int usage(const char *problem)
 /* Parse the command line. @return -1 to continue, or an exit status */
 static int parse_args(int argc, char **argv, struct args *args)
 {
-    enum { CONFIG = 1, SET, CHECK, LIST, JSON, VERSION, LOG_FORMAT, FIRST_STEPS };
+    enum { CONFIG = 1, SET, CHECK, LIST, JSON, VERSION, LOG_FORMAT, FIRST_STEPS, LOCALHOST };
     static const struct option options[] = {{"config", required_argument, NULL, CONFIG},
                                             {"set", required_argument, NULL, SET},
                                             {"check", no_argument, NULL, CHECK},
@@ -92,6 +93,7 @@ static int parse_args(int argc, char **argv, struct args *args)
                                             {"version", no_argument, NULL, VERSION},
                                             {"log-format", required_argument, NULL, LOG_FORMAT},
                                             {"first-steps", no_argument, NULL, FIRST_STEPS},
+                                            {"localhost", no_argument, NULL, LOCALHOST},
                                             {"help", no_argument, NULL, 'h'},
                                             {NULL, 0, NULL, 0}};
     struct long_options_error error;
@@ -122,6 +124,9 @@ static int parse_args(int argc, char **argv, struct args *args)
             break;
         case FIRST_STEPS:
             args->first_steps = true;
+            break;
+        case LOCALHOST:
+            args->localhost = true;
             break;
         case LOG_FORMAT:
             if (strcmp(optarg, "json") != 0 && strcmp(optarg, "text") != 0) {
@@ -351,6 +356,7 @@ static int run_mode(const struct args *args, struct kernel_log *log, const sigse
     const struct kernel_node_args node_args = {.config_path = args->config_path,
                                                .sets = args->sets,
                                                .set_count = args->set_count,
+                                               .localhost = args->localhost,
                                                .builtins = builtins,
                                                .log = log,
                                                .missed = deadline_missed,

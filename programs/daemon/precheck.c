@@ -50,13 +50,16 @@ static int check_start(const struct kernel_node_args *args, int fd, pid_t *pid)
         xalloc_fail();
     }
 
-    const char **argv = (const char **)xcalloc(2 * args->set_count + 5, sizeof *argv);
+    const char **argv = (const char **)xcalloc(2 * args->set_count + 6, sizeof *argv);
     const char **at = argv;
     program_path(program);
     *at++ = program;
     *at++ = "--check";
     *at++ = "--config";
     *at++ = args->config_path;
+    if (args->localhost) {
+        *at++ = "--localhost";
+    }
 
     for (size_t i = 0; i < args->set_count; i++) {
         *at++ = "--set";

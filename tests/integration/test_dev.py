@@ -25,6 +25,14 @@ def has_ended(pid):
         return True
 
 
+def accepts(host, port):
+    try:
+        socket.create_connection((host, port)).close()
+    except OSError:
+        return False
+    return True
+
+
 class Dev(harness.TestCase):
     def setUp(self):
         super().setUp()
@@ -167,6 +175,47 @@ class Dev(harness.TestCase):
             port = other.getsockname()[1]
             for option in "--kafka-port", "--set=plugins.metrics_prom.port":
                 self.assertIn(f"IN_USE: port {port} is in use", self.finish(self.spawn(f"{option}={port}"), 1))
+
+    def test_a_port_in_use_on_ipv6_alone_is_named(self):
+        if not harness.has_ipv6():
+            self.skipTest("this machine has no IPv6")
+        port = harness.reserve_port()
+        with socket.create_server(("::1", port), family=socket.AF_INET6):
+            self.assertIn(f"IN_USE: port {port} is in use", self.finish(self.spawn(f"--kafka-port={port}"), 1))
+
+    def test_every_port_is_printed_and_only_on_localhost(self):
+        second = ("--set=plugins.second.file=transport_kafka.so", "--set=plugins.second.port=0")
+        dev, state = self.start("--nodes", 2, "--interactive", *second)
+
+        for node in state["nodes"]:
+            self.assertEqual(len(node["other_ports"]), 2, "the ports for peers and of the second listener")
+            for address in node["kafka"], node["grpc"], node["console"], *node["other_ports"]:
+                self.assertIn("127.0.0.1:", address)
+                port = int(address.rpartition(":")[2])
+                self.assertTrue(accepts("127.0.0.1", port), address)
+                self.assertEqual(accepts("::1", port), harness.has_ipv6(), address)
+                self.assertFalse(accepts("127.0.0.2", port), address)
+
+        # A reload must not take the default of the host for a change.
+        changes = self.use(state, "reload", "--json").json["changes"]
+        self.assertEqual({change["action"] for change in changes}, {"unchanged"})
+        self.assertEqual(self.finish(dev), "")
+
+    def test_a_port_is_open_to_the_network_only_on_request(self):
+        port = harness.reserve_port()
+        dev, _ = self.start("--interactive", "--kafka-port", port, "--set=plugins.transport_kafka.host=0.0.0.0")
+        self.assertTrue(accepts("127.0.0.2", port))
+        self.assertRegex(self.finish(dev), rf"^warning: node 1 listens on 0.0.0.0:{port}, which other machines.*\n$")
+
+    def test_a_plugin_that_opens_a_port_to_the_network_is_refused(self):
+        plugin = f"--set=plugins.own.file={harness.BUILD}/tests/plugins/own_socket.so"
+        udp = "--set=plugins.own.udp=true"
+        for options, kind in ((), ""), ((udp, f"--set=plugins.own.port={harness.reserve_port()}"), "udp:"):
+            errors = self.finish(self.spawn("--interactive", plugin, *options), 1)
+            self.assertRegex(errors, rf"a plugin of node 1 listens on {kind}0.0.0.0:\d+, which other machines")
+
+        # A plugin that only sends datagrams has such a socket too.
+        self.assertIn("warning: node 1 listens on udp:0.0.0.0:", self.finish(self.spawn("--interactive", plugin, udp)))
 
     def test_wrong_options_are_named(self):
         for option, status, message in (
