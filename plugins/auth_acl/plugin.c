@@ -169,7 +169,8 @@ static const struct sti_option *const options[] = {
     STI_OPTION_ENUM(
         CONF, "anonymous", anonymous, "refuse", anonymous_words,
         "Clients without credentials: refuse them; apply the rules for User:anonymous; or allow "
-        "them everything except managing users and rules, while you introduce authentication.",
+        "them everything that no rule denies, except managing users and rules, while you introduce "
+        "authentication.",
         .flags = STI_OPT_RELOADABLE),
     STI_OPTION_ROW(CONF, "anonymous_listeners", anonymous_listeners, STRINGS,
                    "Instance names of the listeners to which `anonymous` applies. The others "

@@ -435,6 +435,7 @@ struct client {
     const char *all;     /* its wildcard, or NULL */
     const char *subject; /* of its certificate, or NULL */
     bool anonymous, has_password;
+    bool is_open;               /* anonymous = "allow": it needs no rule that allows */
     struct acl_address address; /* set only if a rule has a host */
 };
 
@@ -460,6 +461,12 @@ static struct verdict verdict_of(const struct acl_state *state, const struct cli
     }
 
     verdict.denied |= as_in_kafka.denied_by_marked;
+
+    /* The right to create topics comes from the cluster, so that a deny rule there takes it. */
+    if (client->is_open) {
+        bool is_topic = resource == STI_RESOURCE_TOPIC && !is_internal(resource, name);
+        verdict.allowed |= is_topic ? ~BIT(CREATE) : ~0u;
+    }
     return verdict;
 }
 
@@ -497,6 +504,11 @@ static bool allows_a_write(const struct acl_state *state, const struct client *c
 
 static bool may_write_somewhere(const struct acl_state *state, const struct client *client)
 {
+    if (client->is_open &&
+        (verdict_of(state, client, STI_RESOURCE_TOPIC, "*").denied & BIT(WRITE)) == 0) {
+        return true;
+    }
+
     return allows_a_write(state, client, client->principal) ||
            allows_a_write(state, client, client->all) ||
            allows_a_write(state, client, client->subject);
@@ -546,12 +558,12 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
     if (!has_rules || bit_of(operation) == 0) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "only superusers may do this");
     }
-    if (anonymous && conf->anonymous == ACL_ANONYMOUS_ALLOW && !needs_full) {
-        return STI_OK;
-    }
 
-    struct client client = {
-        .principal = principal, .anonymous = anonymous, .has_password = is_user && !anonymous};
+    bool is_open = anonymous && conf->anonymous == ACL_ANONYMOUS_ALLOW && !needs_full;
+    struct client client = {.principal = principal,
+                            .anonymous = anonymous,
+                            .has_password = is_user && !anonymous,
+                            .is_open = is_open};
 
     /* Kafka's rules name a certificate as "User:" with its subject. */
     char named[ACL_KIND_LEN + STI_PRINCIPAL_MAX + 1];
@@ -574,7 +586,7 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
 
     /* A deleted user loses its permissions at once, even if its connection is still open. */
     bool needs_no_user =
-        is_cert || is_provided || (anonymous && conf->anonymous == ACL_ANONYMOUS_RULES);
+        is_cert || is_provided || is_open || (anonymous && conf->anonymous == ACL_ANONYMOUS_RULES);
     struct verdict verdict = {0};
     struct acl_shard *shard = acl_lock(acl);
     if (shard->state->has_hosts) {

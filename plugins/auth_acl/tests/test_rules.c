@@ -136,6 +136,62 @@ static void test_no_rule_changes_the_principal_of_a_superuser(void **state)
     assert_string_equal(principal, root);
 }
 
+/* Load one rule, and decide a request of an anonymous client with anonymous = "allow". */
+static bool open_node_allows(const char *entry, int operation, int resource, const char *name)
+{
+    static const struct acl_conf open = {.anonymous = ACL_ANONYMOUS_ALLOW};
+    const struct sti_request request = {.principal = STI_PRINCIPAL_ANONYMOUS, .peer = "10.0.0.1:9"};
+
+    assert_int_equal(acl_load(&acl, 5, &entry, 1, NULL), STI_OK);
+    acl.conf = &open;
+    int rc = acl_authorize(&acl, &request, operation, resource, name, NULL);
+    acl.conf = &conf;
+    return rc == STI_OK;
+}
+
+static void test_deny_rules_apply_while_anonymous_clients_are_allowed(void **state)
+{
+    static const struct {
+        const char *entry;
+        bool applies;
+    } rules[] = {{"rule\tUser:anonymous\ttopic\tpay\tread\tdeny", true},
+                 {"rule\tUser:anonymous\ttopic\tp*\tall\tdeny", true},
+                 {"rule\tUser:anonymous\t10.0.0.0/8\ttopic\tpay\tread\tdeny", true},
+                 {"rule\tUser:ANONYMOUS\ttopic\tpay\tread\tdeny\tkafka", true},
+                 {"rule\tUser:*\ttopic\tpay\tread\tdeny\tkafka", true},
+                 {"rule\tUser:*\ttopic\tpay\tread\tdeny", false},
+                 {"rule\tUser:anonymous\t10.0.0.2\ttopic\tpay\tread\tdeny", false},
+                 {"rule\tUser:anonymous\ttopic\tpay\twrite\tdeny", false},
+                 {"rule\tUser:anonymous\tgroup\tpay\tread\tdeny", false}};
+    (void)state;
+
+    for (size_t i = 0; i < sizeof rules / sizeof rules[0]; i++) {
+        const char *entry = rules[i].entry;
+        bool may = !rules[i].applies;
+
+        assert_int_equal(open_node_allows(entry, STI_OP_READ, STI_RESOURCE_TOPIC, "pay"), may);
+        assert_int_equal(open_node_allows(entry, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, ""), may);
+        assert_true(open_node_allows(entry, STI_OP_READ, STI_RESOURCE_TOPIC, "other"));
+        assert_true(open_node_allows(entry, STI_OP_CREATE, STI_RESOURCE_TOPIC, "other"));
+    }
+}
+
+static void test_rules_for_the_cluster_while_anonymous_clients_are_allowed(void **state)
+{
+    const char *denial = "rule\tUser:anonymous\tcluster\t\tall\tdeny";
+    const char *full = "rule\tUser:anonymous\tcluster\t\tall\tallow\tfull";
+    (void)state;
+
+    assert_false(open_node_allows(denial, STI_OP_ALTER, STI_RESOURCE_CLUSTER, ""));
+    assert_false(open_node_allows(denial, STI_OP_CREATE, STI_RESOURCE_TOPIC, "t"));
+    assert_true(open_node_allows(denial, STI_OP_WRITE, STI_RESOURCE_TOPIC, "t"));
+    assert_true(open_node_allows(denial, STI_OP_IDEMPOTENT_WRITE, STI_RESOURCE_CLUSTER, ""));
+
+    /* No rule allows more than the option. */
+    assert_true(open_node_allows(full, STI_OP_ALTER, STI_RESOURCE_CLUSTER, ""));
+    assert_false(open_node_allows(full, STI_OP_CREATE, STI_RESOURCE_ACL, ""));
+}
+
 static void ignore_entry(struct sti_auth_change *change, const char *entry)
 {
     (void)change;
@@ -176,6 +232,8 @@ int main(void)
         cmocka_unit_test(test_hosts_are_compared_as_addresses),
         cmocka_unit_test(test_a_client_without_an_address_gets_only_denials),
         cmocka_unit_test(test_no_rule_changes_the_principal_of_a_superuser),
+        cmocka_unit_test(test_deny_rules_apply_while_anonymous_clients_are_allowed),
+        cmocka_unit_test(test_rules_for_the_cluster_while_anonymous_clients_are_allowed),
         cmocka_unit_test(test_a_rule_for_a_provider_needs_its_feature_level),
     };
     return cmocka_run_group_tests(tests, setup, teardown);
