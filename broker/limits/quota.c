@@ -82,21 +82,28 @@ static const char *rule_name(const struct quota_rule *rule, enum quota_by by)
     return by == QUOTA_CLIENT_ID ? rule->client_id : rule->principal;
 }
 
-/* Returns the rule for a name, else the rule "*", else NULL. */
-static const struct quota_rule *rule_for(const struct sti_option_rows *rows, enum quota_by by,
+/* @return NULL if no row has exactly this name */
+static const struct quota_rule *row_find(const struct sti_option_rows *rows, enum quota_by by,
                                          const char *name)
 {
-    const struct quota_rule *any = NULL;
     for (size_t i = 0; i < rows->count; i++) {
         const char *own = rule_name(rows->rows[i], by);
         if (own != NULL && strcmp(own, name) == 0) {
             return rows->rows[i];
         }
-        if (own != NULL && strcmp(own, ANY) == 0) {
-            any = rows->rows[i];
-        }
     }
-    return any;
+    return NULL;
+}
+
+/* Returns the rule for a name, else the rule "*", else NULL. */
+static const struct quota_rule *rule_for(const struct sti_option_rows *rows, enum quota_by by,
+                                         const char *name)
+{
+    const struct quota_rule *rule = row_find(rows, by, name);
+    if (rule == NULL && by == QUOTA_PRINCIPAL && strcmp(name, STI_PRINCIPAL_ANONYMOUS) == 0) {
+        rule = row_find(rows, by, PRINCIPAL_KAFKA_ANONYMOUS);
+    }
+    return rule != NULL ? rule : row_find(rows, by, ANY);
 }
 
 struct stored_key {
@@ -771,14 +778,73 @@ int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *er
     return STI_OK;
 }
 
+static bool names_kafka_anonymous(const struct quota_stored *stored)
+{
+    bool has_principal =
+        stored->by == QUOTA_PRINCIPAL || principal_qualifier(stored->name, NULL) != NULL;
+    return has_principal && principal_equals(stored->name, PRINCIPAL_KAFKA_ANONYMOUS);
+}
+
+/* Give each rule for Kafka's name of anonymous clients a copy with their principal. The original
+ * stays for a user of that name.
+ * @return the array, which may have moved */
+static struct quota_stored *anonymous_copy(struct quota_stored *stored, size_t *count)
+{
+    _Static_assert(sizeof PRINCIPAL_KAFKA_ANONYMOUS == sizeof STI_PRINCIPAL_ANONYMOUS,
+                   "one name can overwrite the other");
+    size_t given = *count, copies = 0;
+
+    for (size_t i = 0; i < given; i++) {
+        copies += names_kafka_anonymous(&stored[i]);
+    }
+    if (copies == 0) {
+        return stored;
+    }
+
+    stored = xrealloc(stored, (given + copies) * sizeof *stored);
+    for (size_t i = 0; i < given; i++) {
+        if (names_kafka_anonymous(&stored[i])) {
+            struct quota_stored *copy = &stored[(*count)++];
+            *copy = stored[i];
+            memcpy(copy->name, STI_PRINCIPAL_ANONYMOUS, sizeof STI_PRINCIPAL_ANONYMOUS - 1);
+        }
+    }
+    return stored;
+}
+
+/* Merge the sorted rules that have the same name. Both must hold, so the lower rates stay.
+ * @return the number of rules that are left */
+static size_t duplicates_merge(struct quota_stored *stored, size_t count)
+{
+    size_t kept = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        if (kept == 0 || order_stored(&stored[kept - 1], &stored[i]) != 0) {
+            stored[kept++] = stored[i];
+            continue;
+        }
+
+        double *rate = stored[kept - 1].rate;
+        for (int k = 0; k < QUOTA_KINDS; k++) {
+            if (stored[i].rate[k] > 0 && (rate[k] <= 0 || stored[i].rate[k] < rate[k])) {
+                rate[k] = stored[i].rate[k];
+            }
+        }
+    }
+    return kept;
+}
+
 void quota_store(struct quota *q, struct quota_stored *stored, size_t count)
 {
     bool has_pairs = false;
     for (size_t i = 0; i < count; i++) {
         has_pairs |= principal_qualifier(stored[i].name, NULL) != NULL;
     }
+
     if (count > 0) {
+        stored = anonymous_copy(stored, &count);
         qsort(stored, count, sizeof *stored, order_stored);
+        count = duplicates_merge(stored, count);
     }
 
     pthread_mutex_lock(&q->rules_mu);

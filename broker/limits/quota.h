@@ -2,7 +2,8 @@
  *
  * A rule limits a client ID or a principal. The rule "*" applies separately to each one that has no
  * rule of its own. A request must be within the quotas of both its client ID and its principal.
- * Principals that use the same client ID have separate buckets for it.
+ * Principals that use the same client ID have separate buckets for it. A rule for Kafka's
+ * User:ANONYMOUS also applies to anonymous clients.
  *
  * Rules come from the configuration, or are stored in the cluster. For each rate the first of these
  * applies: the client's stored rate, its configured rule, the stored rate "*", the configured "*".

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "fixture.h"
+#include "lib/base/xalloc.h"
 
 #define S 1000000u
 
@@ -317,6 +318,30 @@ static void test_change(void **state)
     assert_int_equal(quota_set(&b->q, &conf, NULL), STI_OK);
     assert_false(quota_active(&b->q, QUOTA_PRODUCE_BYTES));
 
+    bench_free(b);
+}
+
+static void test_kafkas_name_of_anonymous_clients(void **state)
+{
+    (void)state;
+    static const struct quota_stored rules[] = {
+        {.by = QUOTA_PRINCIPAL, .name = "User:ANONYMOUS", .rate = {10, 40}},
+        {.by = QUOTA_PRINCIPAL, .name = "User:anonymous", .rate = {20, 30}},
+        {.by = QUOTA_CLIENT_ID, .name = "User:ANONYMOUS\tpair", .rate = {50}}};
+    struct bench *b =
+        bench_new(2, (struct quota_rule[]){{.principal = "*", .rate = {1000}},
+                                           {.principal = "User:ANONYMOUS", .rate = {100}}});
+    struct sti_request nobody = who("a", "User:anonymous"), pair = who("pair", "User:anonymous");
+    struct sti_request user = who("a", "User:ANONYMOUS"), other = who("pair", "User:x");
+
+    assert_int_equal(quota_left(&b->q, &nobody, QUOTA_PRODUCE_BYTES, S), 100);
+
+    quota_store(&b->q, memcpy(xmalloc(sizeof rules), rules, sizeof rules), 3);
+    assert_int_equal(quota_left(&b->q, &nobody, QUOTA_PRODUCE_BYTES, S), 10);
+    assert_int_equal(quota_left(&b->q, &nobody, QUOTA_FETCH_BYTES, S), 30);
+    assert_int_equal(quota_left(&b->q, &pair, QUOTA_PRODUCE_BYTES, S), 50);
+    assert_int_equal(quota_left(&b->q, &user, QUOTA_FETCH_BYTES, S), 40);
+    assert_int_equal(quota_left(&b->q, &other, QUOTA_PRODUCE_BYTES, S), 1000);
     bench_free(b);
 }
 
@@ -809,6 +834,7 @@ int main(void)
         cmocka_unit_test(test_a_pair_has_its_own_bucket),
         TEST(a_waiting_command_ends_with_its_right),
         cmocka_unit_test(test_an_empty_client_id_hides_no_debt_of_the_principal),
+        cmocka_unit_test(test_kafkas_name_of_anonymous_clients),
         cmocka_unit_test(test_bad_rules),
         cmocka_unit_test(test_change_under_load),
         TEST(produce_and_fetch),

@@ -55,4 +55,7 @@ static inline bool principal_equals(const char *qualified, const char *principal
     return strncmp(qualified, principal, len) == 0 && principal[len] == '\0';
 }
 
+/* Kafka's name for STI_PRINCIPAL_ANONYMOUS. A user with a password can have it too. */
+#define PRINCIPAL_KAFKA_ANONYMOUS "User:ANONYMOUS"
+
 #endif /* STREAMIT_LIB_BASE_PRINCIPAL_H */

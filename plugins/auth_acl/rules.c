@@ -15,8 +15,6 @@
 #include "lib/base/hash.h"
 #include "lib/base/principal.h"
 
-#define KAFKA_ANONYMOUS "User:ANONYMOUS"
-
 #define BIT(operation) (1u << STI_OP_##operation)
 #define CONFIGS        (BIT(DESCRIBE_CONFIGS) | BIT(ALTER_CONFIGS))
 
@@ -77,7 +75,7 @@ bool acl_rule_needs_mark(const struct sti_acl *rule)
 {
     if (rule->deny) { /* in Kafka these two also name clients that have no password */
         return principal_equals(rule->principal, ACL_USER "*") ||
-               principal_equals(rule->principal, KAFKA_ANONYMOUS);
+               principal_equals(rule->principal, PRINCIPAL_KAFKA_ANONYMOUS);
     }
 
     bool has_settings = rule->resource != STI_RESOURCE_TRANSACTIONAL_ID;
@@ -456,7 +454,8 @@ static struct verdict verdict_of(const struct acl_state *state, const struct cli
     if (!client->has_password && state->denies != NULL) {
         collect(state, ACL_USER "*", &client->address, resource, name, &as_in_kafka);
         if (client->anonymous) {
-            collect(state, KAFKA_ANONYMOUS, &client->address, resource, name, &as_in_kafka);
+            collect(state, PRINCIPAL_KAFKA_ANONYMOUS, &client->address, resource, name,
+                    &as_in_kafka);
         }
     }
 
