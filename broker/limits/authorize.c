@@ -197,6 +197,21 @@ bool broker_is_authorized(struct broker *broker, const struct sti_request *reque
     return request == NULL || decide(broker, request, operation, resource, name, &cause);
 }
 
+bool broker_is_superuser(const struct broker_limits *limits, const char *principal)
+{
+    const struct sti_binding *auth = &limits->auth;
+
+    /* A plugin without users may allow everything to every client that it knows. */
+    if (!limits->has_auth || (auth->vtable->caps & STI_AUTH_MANAGED) == 0 || principal[0] == '\0') {
+        return false;
+    }
+
+    const struct sti_request request = REQUEST_OF(principal);
+    struct sti_err ignored = {0};
+    return sti_auth_of(auth)->authorize(auth->self, &request, STI_OP_ALTER, STI_RESOURCE_USER, "",
+                                        &ignored) == STI_OK;
+}
+
 /* True if the auth plugin admits a client without credentials, whatever its listener is. A plugin
  * that admits them only on certain listeners refuses one that has no name. */
 static bool admits_anonymous_everywhere(const struct sti_binding *auth)

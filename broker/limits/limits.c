@@ -84,6 +84,11 @@ static uint64_t fetch_partitions_max(const struct broker *broker)
     return fit > DEFAULT_MIN ? fit : DEFAULT_MIN;
 }
 
+static bool on_is_superuser(struct quota *quota, const char *principal)
+{
+    return broker_is_superuser(STI_CONTAINER_OF(quota, struct broker_limits, quota), principal);
+}
+
 void broker_limits_init(struct broker *broker, const void *options)
 {
     const struct broker_limits_conf *conf = options;
@@ -105,6 +110,7 @@ void broker_limits_init(struct broker *broker, const void *options)
                                            .total = fetch_partitions_max(broker)});
     pthread_mutex_init(&limits->admit_mu, NULL);
     quota_init(&limits->quota, broker->host);
+    limits->quota.is_superuser = on_is_superuser;
     broker_disk_init(broker);
 }
 

@@ -114,6 +114,8 @@ int broker_authorize_partition(struct broker *broker, const struct sti_request *
 /* Authorize without an audit event, for example to filter a list or to repeat a check. */
 bool broker_is_authorized(struct broker *broker, const struct sti_request *request, int operation,
                           int resource, const char *name);
+/* True if the auth plugin has users, and lets this principal change them. Nothing is audited. */
+bool broker_is_superuser(const struct broker_limits *limits, const char *principal);
 /* True if this node has an auth plugin that refuses anonymous clients on some listener, or forbids
  * them to alter the cluster or to read all topics. */
 bool broker_is_secured(struct broker *broker);

@@ -402,6 +402,11 @@ static bool bucket_lock(struct quota *q, const struct sti_request *request, enum
         principal = principal_without_subject(request->principal, buffer);
     }
 
+    bool limits_every_request = kind == QUOTA_TIME || kind == QUOTA_REQUESTS;
+    if (limits_every_request && q->is_superuser != NULL && q->is_superuser(q, principal)) {
+        return false;
+    }
+
     const char *name = by == QUOTA_CLIENT_ID && request != NULL ? request->client_id : principal;
     if (name == NULL) {
         name = "";

@@ -17,6 +17,9 @@
  * bucket only delays the next one, by at most QUOTA_THROTTLE_MAX_MS. Measured time includes stalls
  * of the machine, so it delays a client by at most QUOTA_TIME_THROTTLE_MAX_MS.
  *
+ * The quotas of time and of requests do not apply to superusers. They hold back every request, also
+ * the one that would remove them.
+ *
  * Cost. Without rules, a check is one relaxed load. With rules, it takes a hash and one of 64
  * locks, once for the client ID and once for the principal.
  *
@@ -98,6 +101,8 @@ struct quota {
     uint32_t shard_max;       /* the most entities in a shard */
     struct quota_shard shards[QUOTA_BYS][QUOTA_SHARDS];
     struct sti_metric *throttled[QUOTA_BYS][QUOTA_KINDS], *entities, *evicted;
+    /* Callback, set before the first check; NULL: there are no superusers. */
+    bool (*is_superuser)(struct quota *q, const char *principal);
 };
 
 struct quota_refusal {

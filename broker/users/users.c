@@ -446,6 +446,16 @@ static int command_check(struct broker *broker, const struct sti_access_command 
     return STI_OK;
 }
 
+/* True if a command may run although its client is over a quota. A node without superusers needs
+ * this, or a tiny request_percentage for all clients could never be removed. */
+static bool passes_quotas(struct broker *broker, const struct sti_access *call)
+{
+    return call->command->operation == STI_ACCESS_SET_QUOTA &&
+           broker_managed_auth(broker) == NULL &&
+           broker_is_authorized(broker, call->request, STI_OP_ALTER_CONFIGS, STI_RESOURCE_CLUSTER,
+                                "");
+}
+
 int broker_access(void *self, struct sti_access *call, struct sti_err *err)
 {
     struct broker *broker = self;
@@ -458,7 +468,10 @@ int broker_access(void *self, struct sti_access *call, struct sti_err *err)
 
     rc =
         broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
-    if (rc != STI_OK) {
+    if (rc == STI_E_THROTTLED && passes_quotas(broker, call)) {
+        broker_retry_after(call->request, 0);
+        sti_err_clear(err);
+    } else if (rc != STI_OK) {
         return rc;
     }
 

@@ -144,6 +144,38 @@ class Commands(Case):
             self.assertEqual(answer["throttle_time_ms"] > 0, user != "admin")
         self.assertNotIn("no_quotas", self.admin("doctor", "--json", status=None).out)
 
+    def test_no_quota_locks_a_superuser_out(self):
+        self.start(harness.CONFIG)
+        self.admin("create-topic", "t")
+        every = ["--principal", "*"], ["--for-client-id", "*"], ["--principal", "*", "--for-client-id", "*"]
+        for names in every:
+            self.admin("quota", "set", *names, *(f"{key}={1 if 'byte' in key else 1e-9}" for key in RATES))
+
+        admin = Kafka(self, "admin").wire
+        self.assertEqual([admin.call("DescribeCluster", 0)["throttle_time_ms"] for _ in range(2)], [0, 0])
+        Kafka(self, "eve").wire.call("DescribeCluster", 0)
+        self.host.wait_log("quota_exceeded", principal="User:eve", quota="request_percentage")
+
+        # The other quotas apply to it, because they do not hold back the command that removes them.
+        rows = [{"name": "t", "partition_data": [{"records": BATCH}]}]
+        self.assertGreater(admin.call("Produce", 9, acks=1, timeout_ms=600000, topic_data=rows)["throttle_time_ms"], 0)
+
+        self.assertIn("findings", self.admin("doctor", "--json", status=None).json)
+        self.admin("user", "delete", "eve")
+        for names in every:
+            self.admin("quota", "remove", *names)
+        self.assertEqual(self.admin("quota", "list", "--json").json["quotas"], [])
+
+    def test_a_node_without_superusers_lets_a_quota_be_removed(self):
+        node = self.node().start()
+        self.cli(node, "quota", "set", "--principal", "*", "request_percentage=1e-9")
+        with kafka_wire.Connection(node.kafka) as wire:
+            wire.call("DescribeCluster", 0)
+        node.wait_log("quota_exceeded", quota="request_percentage")
+
+        self.cli(node, "quota", "remove", "--principal", "*")
+        self.assertEqual(self.cli(node, "quota", "list", "--json").json["quotas"], [])
+
 
 class Slowed(Case):
     def test_commands_outlast_their_timeout(self):
