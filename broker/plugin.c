@@ -459,7 +459,7 @@ static int broker_reload(void *self, const void *conf, struct sti_err *err)
     const struct broker_conf *options = conf;
 
     int rc = quota_set(&broker->limits->quota, &options->limits.quota, err);
-    broker_quotas_advise(broker);
+    broker_quotas_advise(broker, /*has_new_conf=*/true);
     if (rc == STI_OK) {
         broker_repair_reload(broker, options->cluster.repair_after_ms);
     }

@@ -10,16 +10,34 @@ _Static_assert((int)STREAMIT__V1__ACL_OPERATION__ACL_READ == (int)STI_ADMIN_ACL_
 
 /* ---- changes ---- */
 
+struct change {
+    struct client_request req;
+    struct sti_err warning;
+};
+
+static int change_parse(struct client_request *req)
+{
+    const Streamit__V1__AccessResponse *response = req->response;
+    struct change *call = STI_CONTAINER_OF(req, struct change, req);
+    return sti_err_set(&call->warning, STI_OK, "%s", response->warning);
+}
+
 static int change(struct sti_client *client, enum client_method method,
                   const ProtobufCMessage *request, struct sti_err *err)
 {
     /* A retry of the other methods would fail, or invalidate new tokens. */
-    struct client_request req = {.method = method,
-                                 .message = request,
-                                 .idempotent =
-                                     method == CLIENT_ADD_ACLS || method == CLIENT_ALTER_QUOTA,
-                                 .secret = method == CLIENT_CREATE_USER};
-    return client_request_run(client, &req, err);
+    bool stores = method == CLIENT_ADD_ACLS || method == CLIENT_ALTER_QUOTA;
+    struct change call = {.req = {.method = method,
+                                  .message = request,
+                                  .idempotent = stores,
+                                  .secret = method == CLIENT_CREATE_USER,
+                                  .parse = stores ? change_parse : NULL}};
+
+    int rc = client_request_run(client, &call.req, err);
+    if (rc == STI_OK && err != NULL) {
+        *err = call.warning;
+    }
+    return rc;
 }
 
 int sti_admin_create_user(struct sti_client *client, const char *name, const char *password,

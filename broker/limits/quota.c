@@ -864,3 +864,28 @@ void quota_store(struct quota *q, struct quota_stored *stored, size_t count)
 
     free(old);
 }
+
+void quota_each(struct quota *q,
+                void (*visit)(void *arg, const struct quota_stored *rule, bool is_configured),
+                void *arg)
+{
+    pthread_mutex_lock(&q->rules_mu);
+    const struct quota_rules *rules = atomic_load(&q->rules);
+
+    for (size_t i = 0; i < rules->rows.count; i++) {
+        const struct quota_rule *row = rules->rows.rows[i];
+        struct quota_stored rule = {.by =
+                                        row->client_id != NULL ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL};
+
+        (void)snprintf(rule.name, sizeof rule.name, "%s", rule_name(row, rule.by));
+        for (int k = 0; k < QUOTA_KINDS; k++) {
+            rule.rate[k] = (double)row->rate[k];
+        }
+        visit(arg, &rule, true);
+    }
+
+    for (size_t i = 0; i < rules->stored_count; i++) {
+        visit(arg, &rules->stored[i], false);
+    }
+    pthread_mutex_unlock(&q->rules_mu);
+}

@@ -126,6 +126,11 @@ int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *er
 /* Replace the stored rules, after the first quota_set.
  * @param stored  given */
 void quota_store(struct quota *q, struct quota_stored *stored, size_t count);
+/* Call `visit` for each configured rule, and then for each stored one. The rule is borrowed.
+ * `visit` runs under rules_mu. */
+void quota_each(struct quota *q,
+                void (*visit)(void *arg, const struct quota_stored *rule, bool is_configured),
+                void *arg);
 /* Check the rules without using them. @return STI_OK, STI_E_CONFIG */
 int quota_check(const struct quota_conf *conf, struct sti_err *err);
 

@@ -95,19 +95,14 @@ static bool entry_parse(const char *entry, char name[QUOTA_PAIR_SIZE], struct st
     return *end == '\0' || (out->of_client_id && strcmp(end, FALLBACK) == 0);
 }
 
-void broker_quotas_advise(struct broker *broker)
+/* Set all of a rule but its name and its mark. */
+static void rule_fill(const struct sti_quota *quota, struct quota_stored *rule)
 {
-    uint32_t active = 0;
-    for (int k = 0; k < QUOTA_KINDS; k++) {
-        active |= atomic_load(&broker->limits->quota.active[k]);
-    }
-
-    if (broker->limits->has_auth) {
-        broker->host->health(broker->host->ctx, "no_quotas",
-                             (active & 1u << QUOTA_PRINCIPAL) == 0 ? STI_HEALTH_ADVICE
-                                                                   : STI_HEALTH_OK,
-                             "there are users, but none of them has a quota");
-    }
+    rule->by = quota->of_client_id || is_pair(quota) ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
+    rule->rate[QUOTA_PRODUCE_BYTES] = (double)quota->produce_bytes_per_s;
+    rule->rate[QUOTA_FETCH_BYTES] = (double)quota->fetch_bytes_per_s;
+    rule->rate[QUOTA_TIME] = quota->request_percentage;
+    rule->rate[QUOTA_MUTATIONS] = quota->controller_mutation_rate;
 }
 
 int broker_quotas_load(struct broker *broker, const struct catalog_entries *access,
@@ -124,12 +119,8 @@ int broker_quotas_load(struct broker *broker, const struct catalog_entries *acce
                                "cannot read stored quota %u: a newer version wrote it", i);
         }
 
-        stored[i].by = quota.of_client_id || is_pair(&quota) ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
+        rule_fill(&quota, &stored[i]);
         stored[i].is_fallback = is_fallback(access->entries[i]);
-        stored[i].rate[QUOTA_PRODUCE_BYTES] = (double)quota.produce_bytes_per_s;
-        stored[i].rate[QUOTA_FETCH_BYTES] = (double)quota.fetch_bytes_per_s;
-        stored[i].rate[QUOTA_TIME] = quota.request_percentage;
-        stored[i].rate[QUOTA_MUTATIONS] = quota.controller_mutation_rate;
     }
 
     quota_store(&broker->limits->quota, stored, count);
@@ -156,7 +147,7 @@ static uint32_t level_of(const struct sti_quota *quota)
     return has_four ? CATALOG_LEVEL_FOUR_QUOTAS : CATALOG_LEVEL_KAFKA_ACCESS;
 }
 
-static int quota_validate(const struct sti_quota *quota, struct sti_err *err)
+static int quota_validate(struct broker *broker, const struct sti_quota *quota, struct sti_err *err)
 {
     const double rates[] = {(double)quota->produce_bytes_per_s, (double)quota->fetch_bytes_per_s,
                             quota->request_percentage, quota->controller_mutation_rate};
@@ -178,11 +169,15 @@ static int quota_validate(const struct sti_quota *quota, struct sti_err *err)
         }
     }
 
-    return STI_OK;
+    struct quota_stored rule = {0};
+    (void)snprintf(rule.name, sizeof rule.name, "%s", quota->name);
+    rule_fill(quota, &rule);
+    return broker_quota_effect_check(broker, &rule, err);
 }
 
-static int quota_change(const struct catalog_image *image, const struct sti_access_command *command,
-                        struct sti_auth_change *change, struct sti_err *err)
+static int quota_change(struct broker *broker, const struct catalog_image *image,
+                        const struct sti_access_command *command, struct sti_auth_change *change,
+                        struct sti_err *err)
 {
     const struct catalog_entries *access = image->access;
 
@@ -195,7 +190,7 @@ static int quota_change(const struct catalog_image *image, const struct sti_acce
     struct sti_quota old = {0};
     uint32_t count = broker_quotas_count(access);
 
-    int rc = quota_validate(given, err);
+    int rc = quota_validate(broker, given, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -255,14 +250,15 @@ static int quota_change(const struct catalog_image *image, const struct sti_acce
     return STI_OK;
 }
 
-int broker_quotas_run(const struct catalog_image *image, const struct sti_access_command *command,
-                      struct sti_auth_change *change, struct sti_err *err)
+int broker_quotas_run(struct broker *broker, const struct catalog_image *image,
+                      const struct sti_access_command *command, struct sti_auth_change *change,
+                      struct sti_err *err)
 {
     const struct catalog_entries *access = image->access;
 
     change->version = access == NULL ? 0 : access->version;
     if (command->operation == STI_ACCESS_SET_QUOTA) {
-        return quota_change(image, command, change, err);
+        return quota_change(broker, image, command, change, err);
     }
 
     for (uint32_t i = 0, count = broker_quotas_count(access); i < count; i++) {

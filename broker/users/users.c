@@ -282,6 +282,11 @@ static void on_committed(struct broker_proposal *commit, int status, const struc
         call->err = *err;
     } else if (call->status == STI_OK && !bootstrap) {
         (void)authorize_or_audit(commit->broker, call, true, NULL);
+
+        /* Kafka's responses have no place for a warning. */
+        if (call->err.msg[0] != '\0') {
+            sti_log(commit->broker->host, STI_LOG_WARN, "no_effect", call->err.msg);
+        }
     }
 
     if (status == STI_OK && !bootstrap) {
@@ -322,7 +327,7 @@ static int current_check(struct broker *broker, struct sti_access *call,
     if (from_kafka && catalog_level_is_pending(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
         rc = STI_E_UNSUPPORTED;
     } else if (is_about_quotas(command->operation)) {
-        rc = broker_quotas_run(image, command, change, &call->err);
+        rc = broker_quotas_run(broker, image, command, change, &call->err);
     } else if (has_filters(command->operation)) {
         rc = broker_filters_run(broker, change, &call->err);
     } else {
@@ -357,6 +362,8 @@ static void current_run(struct broker *broker, struct sti_access *call)
     if (rc != STI_OK) {
         strings_free(&change.add);
         strings_free(&change.remove);
+    } else if (call->err.code != STI_OK) {
+        sti_err_clear(&call->err); /* it is no warning, but an error that the plugin has handled */
     }
 
     /* This node's entries may be out of date. So a result that depends on them is proposed even
@@ -542,13 +549,12 @@ int broker_users_load(struct broker *broker, const struct catalog_entries *now, 
 
     sti_err_clear(err);
     int rc = broker_quotas_load(broker, now, err);
-    broker_quotas_advise(broker);
-
     if (rc == STI_OK && auth != NULL) {
         rc = auth->load(broker->limits->auth.self, now->version, now->entries + own,
                         now->count - own, err);
     }
 
+    broker_quotas_advise(broker, /*has_new_conf=*/false);
     atomic_store(&broker->users->loaded, now->version);
     return rc;
 }
@@ -582,7 +588,7 @@ void broker_users_start(struct broker *broker)
                                                       .user = "",
                                                       .password = ""};
 
-    broker_quotas_advise(broker);
+    broker_quotas_advise(broker, /*has_new_conf=*/true);
     if (broker_managed_auth(broker) != NULL) {
         broker->users->bootstrap =
             (struct sti_access){.command = &command, .done = on_bootstrapped, .user = broker};

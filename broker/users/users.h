@@ -115,14 +115,24 @@ void broker_filters_end(struct broker_users *users, bool visit);
 
 /* The number of quotas, which are the first entries. */
 uint32_t broker_quotas_count(const struct catalog_entries *access);
-/* Tell `streamit doctor` whether users lack quotas. Call it after the quotas have changed. */
-void broker_quotas_advise(struct broker *broker);
 /* Put the stored quotas into effect. @return STI_OK, STI_E_DATA_LOSS */
 int broker_quotas_load(struct broker *broker, const struct catalog_entries *access,
                        struct sti_err *err);
 /* Run a command about quotas, like sti_auth.manage. */
-int broker_quotas_run(const struct catalog_image *image, const struct sti_access_command *command,
-                      struct sti_auth_change *change, struct sti_err *err);
+int broker_quotas_run(struct broker *broker, const struct catalog_image *image,
+                      const struct sti_access_command *command, struct sti_auth_change *change,
+                      struct sti_err *err);
+
+/* ---- quota_effect.c ---- */
+
+/* Check that the positive rates of a rule would limit some client.
+ * @return STI_OK, with a warning in `err` if they do not yet; STI_E_INVALID_ARGUMENT */
+int broker_quota_effect_check(struct broker *broker, const struct quota_stored *rule,
+                              struct sti_err *err);
+/* Tell `streamit doctor` whether users lack quotas, and which quotas have no effect. Call it after
+ * the quotas or the users have changed.
+ * @param has_new_conf  also log the rows of broker.quotas that have no effect */
+void broker_quotas_advise(struct broker *broker, bool has_new_conf);
 
 /* ---- logins.c ---- */
 

@@ -1,4 +1,4 @@
-streamit_plugin(auth_acl plugin.c hosts.c manage.c rules.c scram.c state.c superuser.c users.c verifiers.c
+streamit_plugin(auth_acl plugin.c effect.c hosts.c manage.c rules.c scram.c state.c superuser.c users.c verifiers.c
   LINK streamit_engine PkgConfig::NETTLE Threads::Threads)
 
 foreach(name rules users)

@@ -258,6 +258,16 @@ bool acl_has_rules(const struct acl_state *state, const char *principal);
 int acl_authorize(void *self, const struct sti_request *request, int operation, int resource,
                   const char *name, struct sti_err *err);
 
+/* ---- effect.c ---- */
+
+/* Check that a valid rule would have an effect if it were added with this mark.
+ * @return STI_OK, with a warning in `err` if it has none; STI_E_INVALID_ARGUMENT */
+int acl_effect_check(const struct acl_job *job, const struct sti_acl *rule, enum acl_mark mark,
+                     struct sti_err *err);
+/* Tell `streamit doctor` which rules have no effect. Call it after the rules or the options have
+ * changed. */
+void acl_effects_advise(struct acl *acl);
+
 /* ---- manage.c ---- */
 
 /* The `manage` function of struct sti_auth.

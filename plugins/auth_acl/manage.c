@@ -232,24 +232,6 @@ static int entry_add(const struct acl_job *job, const struct sti_acl *rule, enum
     return rc;
 }
 
-/* Refuse a rule that would have no effect, because it is a mistake. Kafka's API stores it. */
-static int check_effect(const struct sti_acl *rule, struct sti_err *err)
-{
-    if (!acl_rule_fits_resource(rule)) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a %s has no operation \"%s\"",
-                           sti_resource_name(rule->resource), sti_operation_word(rule->operation));
-    }
-
-    const char *host = principal_qualifier(rule->principal, NULL);
-    struct acl_address address;
-    if (host != NULL && acl_host_parse(host, &address, NULL) == STI_OK && address.len == 0) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "host \"%.100s\" is not an IP address; host names are not resolved",
-                           host);
-    }
-    return STI_OK;
-}
-
 static int check_user_exists(const struct acl_job *job, const char *principal, struct sti_err *err)
 {
     if (!acl_is(principal, ACL_USER)) {
@@ -282,9 +264,10 @@ static int rule_add(const struct acl_job *job, const struct sti_acl *rule,
             ACL_HOST_RULES_MAX);
     }
 
-    int rc = has_flag(job, STI_ACCESS_FROM_KAFKA) ? STI_OK : check_effect(rule, err);
+    enum acl_mark mark = mark_of(job, rule, stored);
+    int rc = acl_effect_check(job, rule, full ? ACL_MARK_FULL : mark, err);
     if (rc == STI_OK) {
-        rc = entry_add(job, rule, mark_of(job, rule, stored), err);
+        rc = entry_add(job, rule, mark, err);
     }
     if (rc == STI_OK && full) {
         rc = entry_add(job, rule, ACL_MARK_FULL, err);

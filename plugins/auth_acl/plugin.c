@@ -115,7 +115,19 @@ static int start(void *self, struct sti_err *err)
     if (is_open) {
         sti_log(host, STI_LOG_WARN, "anonymous_allowed", open);
     }
+
+    acl_effects_advise(acl);
     return STI_OK;
+}
+
+static int load(void *self, uint64_t version, const char *const *entries, uint32_t count,
+                struct sti_err *err)
+{
+    int rc = acl_load(self, version, entries, count, err);
+    if (rc == STI_OK) {
+        acl_effects_advise(self);
+    }
+    return rc;
 }
 
 static int reload(void *self, const void *conf, struct sti_err *err)
@@ -209,7 +221,7 @@ static const struct sti_auth auth = {.iface = {.struct_size = sizeof auth,
                                                        STI_AUTH_IDENTITIES},
                                      .authenticate = acl_authenticate,
                                      .authorize = acl_authorize,
-                                     .load = acl_load,
+                                     .load = load,
                                      .manage = acl_manage,
                                      .login = acl_login,
                                      .reachable = reachable,

@@ -303,6 +303,11 @@ const struct advice advice[] = {
     {"anonymous_allowed", false, "A client can bypass the rules by not logging in.",
      "Give all clients credentials, then set plugins.auth_acl.anonymous = \"refuse\" and send "
      "SIGHUP."},
+    {"rule_without_effect", false, "The rule is listed, but it does not allow or deny that.",
+     "Add the rule that was meant, and remove this one. `streamit acl list` shows all rules."},
+    {"quota_without_effect", false, "The quota is accepted, but it does not slow these clients.",
+     "Set the quota that was meant, and remove this one with `streamit quota remove`, or from "
+     "broker.quotas."},
     {"oidc_keys", false,
      "Tokens with a new key cannot log in, and removed keys are still accepted.",
      "Check that the node can reach the identity provider, and check issuer, jwks_url and ca_file "

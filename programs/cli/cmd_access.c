@@ -477,6 +477,10 @@ static int run_acl_change(struct cli *cli, int argc, char **argv)
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
+    if (add && err.msg[0] != '\0') {
+        cli_line(stderr, "warning: %s", err.msg);
+    }
     if (!cli->json) {
         printf("%s %zu rule%s:\n", add ? "added" : "removed", r.count, r.count == 1 ? "" : "s");
     }

@@ -194,6 +194,9 @@ static int run_change(struct cli *cli, int argc, char **argv)
         return cli_error(rc, &err);
     }
 
+    if (err.msg[0] != '\0') {
+        cli_line(stderr, "warning: %s", err.msg);
+    }
     if (cli->json) {
         cli_print_json(clients_json(&quota));
     } else {

@@ -100,9 +100,8 @@ class Commands(Case):
             self.assertIn(text, self.cli(node, "quota", *line.split(), status=2).err)
         wrong = [({key: value}, key) for key in RATES for value in (-2, -0.5, float("nan"), float("inf"))]
         wrong += [({"producer_byte_rate": value}, "whole") for value in (1.5, 1e300)]
-        wrong += [
-            ({"name": name, "request_percentage": 1}, "matches nobody") for name in ("", "alice", "User:", "User:*")
-        ]
+        wrong += [({"name": name, "request_percentage": 1}, "matches nobody") for name in ("alice", "User:", "User:*")]
+        wrong.append(({"name": "", "request_percentage": 1}, "1 to 255 bytes"))
         with Client(node) as client:
             for fields, text in [*wrong, ({"name": "User:a\tb\tc"}, "control characters")]:
                 with self.assertRaises(grpc.RpcError) as caught:

@@ -81,7 +81,8 @@ struct sti_admin_acl {
     bool deny;
 };
 
-/* Add 1 to 1,000 rules, all or none. A rule that already exists is not an error.
+/* Add 1 to 1,000 rules, all or none. A rule that already exists is not an error. After STI_OK,
+ * err->msg is "", or a warning that one of the rules has no effect on this node.
  * @return STI_OK; STI_E_INVALID_ARGUMENT (a rule, or the count); STI_E_RESOURCE_EXHAUSTED
  * (entries_max); a request error */
 STI_CLIENT_API int sti_admin_add_acls(struct sti_client *client, const struct sti_admin_acl *acls,
@@ -115,8 +116,10 @@ struct sti_admin_quota {
 };
 
 /* Store the positive rates of a quota, remove those that are STI_ADMIN_RATE_REMOVE, and keep those
- * that are 0. It is no error to remove a rate that is not stored.
- * @return STI_OK; STI_E_RESOURCE_EXHAUSTED (too many quotas); a request error */
+ * that are 0. It is no error to remove a rate that is not stored. After STI_OK, err->msg is "", or
+ * a warning that the quota has no effect on this node.
+ * @return STI_OK; STI_E_INVALID_ARGUMENT (it could limit no client); STI_E_RESOURCE_EXHAUSTED (too
+ * many quotas); a request error */
 STI_CLIENT_API int sti_admin_alter_quota(struct sti_client *client,
                                          const struct sti_admin_quota *quota, struct sti_err *err);
 

@@ -334,7 +334,8 @@ struct sti_auth {
     int (*load)(void *self, uint64_t version, const char *const *entries, uint32_t count,
                 struct sti_err *err);
     /* Check a command that has been authorized, and report its change or its rows. Nothing takes
-     * effect before `load`. On the executor, one call at a time; it may take milliseconds.
+     * effect before `load`. On the executor, one call at a time; it may take milliseconds. If
+     * ADD_ACLS succeeds with the code STI_OK and a message in `err`, that is a warning for the client.
      * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_ALREADY_EXISTS, STI_E_NOT_FOUND,
      * STI_E_PRECONDITION, STI_E_RESOURCE_EXHAUSTED, STI_E_UNSUPPORTED, STI_E_CONFIG (bootstrap) */
     int (*manage)(void *self, const struct sti_access_command *command,

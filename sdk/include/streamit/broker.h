@@ -711,7 +711,7 @@ struct sti_access {
     int32_t status; /* result */
     const struct sti_request *request;
     const struct sti_access_command *command;
-    struct sti_err err;
+    struct sti_err err; /* with STI_OK: "", or why the new rule or quota has no effect */
     void (*done)(struct sti_access *call);
     void *user;     /* for the caller */
     void *state[2]; /* for the broker */

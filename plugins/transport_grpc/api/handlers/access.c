@@ -2,7 +2,6 @@
 #include <math.h>
 #include <string.h>
 
-#include "lib/base/principal.h"
 #include "rpc.h"
 #include "streamit/v1/streamit.pb-c.h"
 
@@ -129,6 +128,7 @@ static void on_done(struct sti_access *call)
     struct access *access = (struct access *)(void *)call;
     Streamit__V1__AccessResponse response = STREAMIT__V1__ACCESS_RESPONSE__INIT;
 
+    response.warning = rpc_list_text(&access->list, call->err.msg);
     if (access->list.no_memory) {
         refuse(access->rpc, STI_E_NO_MEMORY, &call->err);
         return;
@@ -195,7 +195,6 @@ static int quota_read(const Streamit__V1__Quota *from, struct sti_quota *out, st
     double rates[] = {from->producer_byte_rate, from->consumer_byte_rate, from->request_percentage,
                       from->controller_mutation_rate};
 
-    bool removes_only = true;
     for (size_t i = 0; i < sizeof rates / sizeof rates[0]; i++) {
         bool whole = i < 2; /* the byte rates */
         bool in_range = isfinite(rates[i]) && (rates[i] >= 0 || !islessgreater(rates[i], -1.0));
@@ -207,25 +206,11 @@ static int quota_read(const Streamit__V1__Quota *from, struct sti_quota *out, st
 
         /* A field that the client leaves out is 0, and must keep the rate. For the broker, 0
          * removes it. */
-        if (rates[i] > 0) {
-            removes_only = false;
-        } else if (rates[i] < 0) {
+        if (rates[i] < 0) {
             rates[i] = 0;
-        } else {
+        } else if (rates[i] <= 0) {
             rates[i] = STI_QUOTA_KEEP;
         }
-    }
-
-    /* A quota for a malformed principal would silently have no effect. One that is already stored
-     * can still be removed. */
-    const char *colon = memchr(from->name, ':', principal_len(from->name));
-    bool names_principal =
-        colon != NULL && !principal_equals(colon, ":") && !principal_equals(colon, ":*");
-    bool can_match = from->of_client_id || principal_equals(from->name, "*") || names_principal;
-    if (!removes_only && !can_match) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "principal \"%.100s\" matches nobody: write User:NAME, Cert:NAME or *",
-                           from->name);
     }
 
     *out = (struct sti_quota){.struct_size = sizeof *out,
