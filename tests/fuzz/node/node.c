@@ -25,7 +25,7 @@ enum {
     INSTANCES_MAX = 10,
     PATH_BYTES = 256,
     AT_RANDOM_BYTES = 16,
-    BOOT_US = 3000000,
+    BOOT_US = 6000000, /* an empty member listens for 3 s before it creates a cluster */
     STOP_MS = 10000,
     SLEEP_MS_MAX = 70000 /* of one input; longer than the default timeouts of sessions */
 };
