@@ -433,15 +433,15 @@ static void check_cluster(struct broker_repair *repair, const struct catalog_ima
     bool may_move = needs_relief || seen->moving;
     bool is_degraded = seen->timers.replicas.count > 0 || image->leaderless > 0;
 
+    const char *off = why_off(image, after_us);
     const struct catalog_usage *sizes = NULL;
-    if (may_move || is_degraded) {
+    if (off == NULL && (may_move || is_degraded)) {
         sizes = broker_usage_get(repair->broker, BROKER_USAGE_REPLICAS);
     }
 
     track_failures(seen, sizes != NULL ? sizes : disks, now, after_us);
     bool any_failed = seen->timers.failure_count > 0 || image->leaderless > 0;
 
-    const char *off = why_off(image, after_us);
     advise(repair, "repair_waits:off", off != NULL && any_failed ? off : "");
     if (off == NULL) {
         track_index(seen, image->index, now, after_us);
