@@ -278,7 +278,8 @@ static const struct sti_option *const own_options[] = {
     STI_OPTION_INT(
         CONF, "reopen_min_ms", partitions.reopen_min_ms, "1000", 0, 3600000, "ms",
         "Time until a partition that is offline after a failed write, sync or open is opened "
-        "again; doubled after each failure. 0: only after a restart of the node."),
+        "again; doubled after each failure. 0: only after a restart of the node, which then also "
+        "applies to failed removals of logs and failed syncs for moves."),
     STI_OPTION_INT(CONF, "repair_after_ms", cluster.repair_after_ms, "15m", 0, INT32_MAX, "ms",
                    "A replica that has failed for this long is replaced on another node. A slow "
                    "one has not failed. 0: never, and replicas also stay on disks that are nearly "
