@@ -16,7 +16,7 @@ import cluster
 import harness
 from cluster_load import LoadCase
 
-PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.4.1", "bb5099fa"
+PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.5.0", "11ad9442"
 
 
 def build_previous():
