@@ -249,6 +249,15 @@ int group_fetch_checked_offsets(struct group_shard *shard, struct sti_group_call
 
 /* ---- members that keep running --------------------------------------------------------------- */
 
+static bool has_any_offset(const struct consumer_group *group)
+{
+    bool any = false;
+    for (uint32_t t = 0; !any && t < group->topic_count; t++) {
+        any = group_has_offsets(group->topics[t]);
+    }
+    return any;
+}
+
 void group_evict_after_power_loss(struct group_shard *shard)
 {
     struct broker *broker = shard->broker;
@@ -257,7 +266,9 @@ void group_evict_after_power_loss(struct group_shard *shard)
     }
 
     GROUP_FOR_EACH (group, &shard->groups) {
-        if (group->member_count == 0 || count_unchecked(broker, group, NULL) == 0) {
+        /* A position can be beyond the loss even if its commit is 0. But without any offset, a
+         * member that joins again may start at the end, and so skip more. */
+        if (group->member_count == 0 || !has_any_offset(group)) {
             continue;
         }
 

@@ -145,6 +145,35 @@ static void members_join_again_only_after_a_power_failure(void **state)
     beat(fix, &b, 1, STI_E_UNKNOWN_MEMBER);
 }
 
+/* A member that has read records since its commit has a position beyond them too. */
+static void a_commit_at_offset_0_makes_members_join_again_too(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b;
+    struct offsets o;
+
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    member_init(&a, "");
+    member_init(&b, "");
+    form(fix, &a, &b);
+
+    /* Without any offset, a new member may start at the end, and so skip more. */
+    fix->node.last_end = STI_END_POWER_LOST;
+    fix_restart(fix);
+    beat(fix, &a, 1, STI_OK);
+
+    offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
+    o.call.flags = STI_GROUP_KAFKA;
+    o.call.member_id = a.id;
+    o.call.member_epoch = a.call.generation;
+    offsets_add(&o, "t", 0, 0);
+    assert_int_equal(offsets_run(fix, &o), STI_OK);
+    assert_int_equal(o.rows[0].status, STI_OK);
+
+    fix_restart(fix);
+    beat(fix, &a, 1, STI_E_UNKNOWN_MEMBER);
+}
+
 /* The series of the only group; -1: there is none. */
 struct lag_series {
     int records, without_offset;
@@ -743,6 +772,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(only_a_subscribed_topic_makes_a_group_parse_again),
         TEST(members_join_again_only_after_a_power_failure),
+        TEST(a_commit_at_offset_0_makes_members_join_again_too),
         TEST(the_lag_counts_the_partitions_that_it_leaves_out),
         TEST(a_commit_in_a_transaction_needs_only_the_generation),
         TEST(a_rebalance_names_the_member_that_it_waits_for),
