@@ -291,8 +291,9 @@ const struct topic_setting topic_settings[] = {
      .min = 1 << 14,
      .max = INT32_MAX,
      .unit = "bytes",
-     .help = "Limit on the size of a segment. A new one is started before an append would exceed "
-             "it. It is below Kafka's 1G, because the last segment is read after a crash."},
+     .help =
+         "Limit on the size of a segment. A new one is started before an append would exceed "
+         "it. The default is below Kafka's 1G, because the last segment is read after a crash."},
 
     {.key = "segment.ms",
      .type = SETTING_INT,

@@ -49,7 +49,8 @@ void group_set_commit_epochs(struct broker *broker, const struct consumer_group 
         }
 
         /* No record before the offset is newer than the current leader. A commit beyond the log end
-         * is deliberate and names no record, so it gets no epoch and never moves. */
+         * is deliberate and names no record, so it gets no epoch and never moves. Only the leader
+         * knows that end: on another coordinator, such a commit moves back after a loss. */
         int32_t epoch = topic->partitions[entry->partition].leader_epoch;
         if (group->kind != GROUP_QUEUE && !is_beyond_log_end(broker, entry)) {
             group_entry_set_commit_epoch(entry, epoch);

@@ -39,8 +39,8 @@ static inline int broker_topic_set_error_part(struct sti_topic_change *call,
 struct broker_settings {
     uint32_t count, base_count;
 
-    /* A client of Kafka calls the only node. Applications are tested there with their production
-     * settings, so values that concern only replication are accepted even if they cannot apply. */
+    /* The caller is a Kafka client, and this is the only node. Applications are tested there with
+     * their production settings, so values that concern only replication are always accepted. */
     bool is_kafka_on_one_node;
 
     struct catalog_setting

@@ -64,7 +64,7 @@ struct net {
     struct net_pool pool;
     struct net_loop *loops;
     int listeners[LISTEN_SOCKETS_MAX]; /* -1: none. The first loop accepts */
-    atomic_bool handing_over;          /* the first loop must close `listener` */
+    atomic_bool handing_over;          /* the first loop must close `listeners` */
     int spare_fd;     /* closed when accept needs a descriptor and the process has none left */
     atomic_uint refs; /* one for the user, and one for each connection and name lookup */
     atomic_uint next_loop;

@@ -469,8 +469,8 @@ int seglog_folder_open(struct seglog_store *store, struct sti_err *err)
 
     if (home_has_other_case(host)) {
         return sti_err_set(err, STI_E_CONFIG,
-                           "plugins.%s: the file system ignores case, and the data folder has this "
-                           "name with other capitals: rename the instance",
+                           "plugins.%s: the file system ignores case, and the data folder has a "
+                           "name that differs only in case: rename the instance",
                            host->instance);
     }
 

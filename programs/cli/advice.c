@@ -303,7 +303,7 @@ const struct advice advice[] = {
     {"anonymous_allowed", false, "A client can bypass the rules by not logging in.",
      "Give all clients credentials, then set plugins.auth_acl.anonymous = \"refuse\" and send "
      "SIGHUP."},
-    {"rule_without_effect", false, "The rule is listed, but it does not allow or deny that.",
+    {"rule_without_effect", false, "The rule is listed, but it allows or denies nothing.",
      "Add the rule that was meant, and remove this one. `streamit acl list` shows all rules."},
     {"quota_without_effect", false, "The quota is accepted, but it does not slow these clients.",
      "Set the quota that was meant, and remove this one with `streamit quota remove`, or from "

@@ -719,7 +719,7 @@ static void warn_of_new_group(const struct consume *c)
         cli_line(
             stderr,
             "warning: group %s has no offsets in %s, so it starts at the end. To read the "
-            "existing records, give a new group --from beginning, or use `streamit group reset`",
+            "existing records, use another group with --from beginning, or `streamit group reset`",
             source->group, source->topic);
     }
 }

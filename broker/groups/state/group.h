@@ -160,8 +160,7 @@ struct group_partition {
     char *metadata;             /* the metadata of the commit, or the state of a queue; or NULL */
     struct group_charge charge; /* for `metadata`, and for that of pending commits */
     int64_t skipped_to;         /* the log start offset at the last warning about skipped records */
-    int32_t
-        commit_epoch;    /* the partition's leader epoch at the commit, or -1: see lost_offsets.c */
+    int32_t commit_epoch;       /* the leader epoch at the commit, or -1: see lost_offsets.c */
     int16_t read_status; /* why the assignee cannot read it, as of its last poll; not stored */
     bool reported;       /* the poll or deletion that is being processed lists it */
 };

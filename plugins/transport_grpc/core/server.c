@@ -146,7 +146,7 @@ static int port_open(struct grpccore_transport *t, struct sti_err *err)
         return port_add(t, host, err);
     }
 
-    /* gRPC listens on each address that the name has on this machine, but is content with one. */
+    /* gRPC listens on each address of the name, but reports no error if only one of them works. */
     bool has_two = false;
     int rc = port_try(t, &has_two, err);
     if (rc != STI_OK) {
