@@ -53,6 +53,7 @@ enum {
     CATALOG_LEVEL_KEPT_DRAINS = 6,    /* a drain gives no leader to another drained node */
     CATALOG_LEVEL_REPAIR = 6, /* automatic moves, and moves that end while a replica is down */
     CATALOG_LEVEL_SYNCED_MOVES = 7, /* a move drops replicas only after the others have synced */
+    CATALOG_LEVEL_NEXT_LEADER = 7,  /* a leader that gives up is followed by the next replica */
     CATALOG_LEVEL = 7               /* the highest level that this release supports */
 };
 

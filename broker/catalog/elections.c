@@ -18,6 +18,8 @@
  * or a loss must be accepted. The cluster state does not say which of the other logs is longest, so
  * an unclean election is a separate command (cluster/unclean_recovery.c).
  *
+ * A leader that reports a failure is followed by the next in-sync replica in the list.
+ *
  * When a node gives up all its partitions, a later in-sync replica is elected instead of the first
  * if that evens out the leaders of the topic (catalog_spread_failover).
  *
@@ -606,6 +608,22 @@ int catalog_apply_isr(const struct catalog_image *image, struct catalog_image *n
     return verdict;
 }
 
+/* Replace a leader that has left the ISR by the next member in the list, if there is one. With the
+ * first member, two replicas on full disks would pass the partition back and forth. */
+static void elect_next(const struct catalog_image *image, struct catalog_partition *p)
+{
+    int old_leader = catalog_replica_index(p, p->leader);
+    if (old_leader < 0 || (p->isr & bit(old_leader)) != 0) {
+        return;
+    }
+
+    uint32_t later = ~catalog_replica_mask((uint32_t)old_leader + 1);
+    int next = first_up(image, p, p->isr & ~p->restarted & later, -1);
+    if (next >= 0 && !catalog_node_avoids_leading(catalog_node(image, p->replicas[next]))) {
+        set_leader(p, next, CLEAN);
+    }
+}
+
 static bool report_change(void *ctx, const struct catalog_image *image, struct catalog_topic *topic,
                           struct catalog_partition *p)
 {
@@ -620,6 +638,9 @@ static bool report_change(void *ctx, const struct catalog_image *image, struct c
         p->may_lack_records = catalog_replica_mask(p->replica_count);
     }
 
+    if (catalog_level_finalized(image, CATALOG_LEVEL_NEXT_LEADER)) {
+        elect_next(image, p);
+    }
     catalog_elect_leader(image, p, -1);
     catalog_finish_change(image, topic, p);
     return false;

@@ -779,6 +779,23 @@ static void test_a_move_ends_when_all_that_remain_have_synced(void **state_at)
     assert_int_equal(part(w)->replica_count, 2);
 }
 
+/* A full replica of an idle partition is in sync again at once. */
+static void test_each_replica_gets_a_turn_when_leaders_give_up(void **state_at)
+{
+    static const int32_t leaders[] = {2, 1, /* from level 7: */ 2, 3, 1};
+    struct world *w = begin(state_at, 3, NULL, NULL);
+
+    for (size_t turn = 0; turn < sizeof leaders / sizeof *leaders; turn++) {
+        if (turn == 2) {
+            finalize_synced_moves(w);
+        }
+
+        assert_int_equal(report(w, part(w)->leader, CATALOG_BEHIND), STI_OK);
+        assert_int_equal(part(w)->leader, leaders[turn]);
+        assert_int_equal(ISR(w, 0, 1, 2, 3), STI_OK);
+    }
+}
+
 static void test_a_cancellation_keeps_a_copy_while_no_replica_is_complete(void **state_at)
 {
     struct world *w = begin(state_at, 1, NULL, NULL);
@@ -1297,6 +1314,7 @@ int main(void)
         TEST(move),
         TEST(a_move_ends_while_an_old_replica_is_down),
         TEST(a_move_ends_when_all_that_remain_have_synced),
+        TEST(each_replica_gets_a_turn_when_leaders_give_up),
         TEST(a_cancellation_keeps_a_copy_while_no_replica_is_complete),
         TEST(a_move_keeps_one_of_the_last_copies),
         TEST(dead_replicas_are_replaced_one_by_one),
