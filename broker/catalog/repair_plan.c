@@ -300,7 +300,7 @@ static void start_move(struct repairer *r, struct planned *p, uint32_t at,
 struct node_state {
     bool works; /* it has a replica that does not fail */
     bool fails; /* it is down now, and a repair would copy one of its replicas */
-    bool lags;  /* it is up, and one of its followers is out of sync */
+    bool lags;  /* it is up, and one of its followers is slow */
 };
 
 struct survey {
@@ -341,10 +341,11 @@ static void survey_partition(struct repairer *r, const struct planned *p, uint32
             continue;
         }
 
+        /* A stalled follower shows no overload, and waiting would not help it. */
         survey->followers++;
         if (has_bit(failed & ~marks->stalled, at)) {
             node->fails = node->fails || can_move(r, p, at);
-        } else if (!has_bit(p->now->isr, at)) {
+        } else if (!has_bit(p->now->isr | marks->stalled, at)) {
             node->lags = true;
             survey->lagging++;
         }

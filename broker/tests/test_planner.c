@@ -1120,6 +1120,16 @@ static void test_nothing_moves_while_most_followers_lag(void **state)
     assert_waits(CATALOG_WAITS_OUTAGE, 1);
 }
 
+static void test_two_full_disks_are_no_outage(void **state)
+{
+    (void)state;
+    begin("aaaaa");
+    create("034 034", 10);
+    w.nodes[3].stalled = w.nodes[4].stalled = true;
+    catch_up_all();
+    assert_int_equal(repair_after(AFTER_S), 2);
+}
+
 /* ---- relief --------------------------------------------------------------------------------- */
 
 static void test_relief_ends_well_below_where_it_begins(void **state)
@@ -1454,6 +1464,7 @@ int main(void)
         TEST(more_than_a_third_of_the_nodes_is_an_outage),
         TEST(an_old_failure_is_no_part_of_an_outage),
         TEST(nothing_moves_while_most_followers_lag),
+        TEST(two_full_disks_are_no_outage),
         TEST(a_requested_move_gets_another_target_and_keeps_its_purpose),
         TEST(a_move_ends_whichever_side_dies),
         TEST(relief_ends_well_below_where_it_begins),
