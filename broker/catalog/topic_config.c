@@ -485,26 +485,41 @@ static const char *help_as_set(const struct topic_setting *setting,
     bool own = false;
     (void)catalog_setting(topic, setting->key, &own);
 
+    static const char needs_compact[] = "No effect. It needs cleanup.policy=compact.";
+    static const char needs_delete[] = "No effect. It needs cleanup.policy=compact,delete.";
+    static const char needs_tiering[] = "No effect. It needs remote.storage.enable=true.";
+    bool never_compacts = own && now.cleanup_policy == TOPIC_DELETE;
+    bool never_deletes = own && now.cleanup_policy == TOPIC_COMPACT;
+    bool is_local = own && now.tiered == 0;
+
     const struct {
         const char *key;
         bool overridden;
         const char *help;
-    } reasons[] = {{"cleanup.policy", set.cleanup_policy != now.cleanup_policy,
-                    "No effect. A tiered topic is never compacted."},
-                   {"compression.type", codec != NULL && strcmp(codec, "producer") != 0,
-                    "No effect. Record batches are stored as the producer compressed them."},
-                   {"flush.interval.ms", set.flush_interval_ms != now.flush_interval_ms,
-                    "No effect. flush.ms decides the interval."},
-                   {"flush.interval.ms", own && now.flush_policy != STI_FLUSH_INTERVAL,
-                    "No effect. It needs flush.policy=interval."},
-                   {"remote.upload.ms", own && now.tiered == 0,
-                    "No effect. It needs remote.storage.enable=true."},
-                   {"flush.policy", set.flush_policy != now.flush_policy,
-                    "No effect. flush.messages or flush.ms needs a stricter policy."},
-                   {"max.compaction.lag.ms", now.min_compaction_lag_ms > now.max_compaction_lag_ms,
-                    "No effect. min.compaction.lag.ms is longer."},
-                   {"min.insync.replicas", set.min_insync_replicas > now.min_insync_replicas,
-                    "No effect. It exceeds the number of replicas, which applies instead."}};
+    } reasons[] = {
+        {"cleanup.policy", set.cleanup_policy != now.cleanup_policy,
+         "No effect. A tiered topic is never compacted."},
+        {"compression.type", codec != NULL && strcmp(codec, "producer") != 0,
+         "No effect. Record batches are stored as the producer compressed them."},
+        {"flush.interval.ms", set.flush_interval_ms != now.flush_interval_ms,
+         "No effect. flush.ms decides the interval."},
+        {"flush.interval.ms", own && now.flush_policy != STI_FLUSH_INTERVAL,
+         "No effect. It needs flush.policy=interval."},
+        {"remote.upload.ms", is_local, needs_tiering},
+        {"local.retention.bytes", is_local && set.local_retention_bytes >= 0, needs_tiering},
+        {"local.retention.ms", is_local && set.local_retention_ms >= 0, needs_tiering},
+        {"retention.bytes", never_deletes && now.retention_bytes >= 0, needs_delete},
+        {"retention.ms", never_deletes && now.retention_ms >= 0, needs_delete},
+        {"delete.retention.ms", never_compacts, needs_compact},
+        {"max.compaction.lag.ms", never_compacts, needs_compact},
+        {"min.cleanable.dirty.ratio", never_compacts, needs_compact},
+        {"min.compaction.lag.ms", never_compacts, needs_compact},
+        {"flush.policy", set.flush_policy != now.flush_policy,
+         "No effect. flush.messages or flush.ms needs a stricter policy."},
+        {"max.compaction.lag.ms", now.min_compaction_lag_ms > now.max_compaction_lag_ms,
+         "No effect. min.compaction.lag.ms is longer."},
+        {"min.insync.replicas", set.min_insync_replicas > now.min_insync_replicas,
+         "No effect. It exceeds the number of replicas, which applies instead."}};
     for (size_t i = 0; i < sizeof reasons / sizeof reasons[0]; i++) {
         if (reasons[i].overridden && strcmp(reasons[i].key, setting->key) == 0) {
             return reasons[i].help;

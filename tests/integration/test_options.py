@@ -71,6 +71,14 @@ class Ignored(cluster.ClusterCase):
         self.assertEqual(warned("alter", "t", "--config=remote.upload.ms=1m"), ["remote.upload.ms"])
         self.assertEqual(warned("alter", "--defaults", "--config=compression.type=zstd"), ["compression.type"])
 
+        # Somebody may rely on these to erase records.
+        self.assertEqual(warned("create", "c", "--config=cleanup.policy=compact", "--config=retention.ms=-1"), [])
+        self.assertEqual(warned("alter", "c", "--config=retention.ms=1d"), ["retention.ms"])
+        self.assertEqual(warned("alter", "c", "--config=local.retention.ms=1h"), ["local.retention.ms"])
+        self.assertEqual(warned("alter", "c", "--config=max.compaction.lag.ms=1d"), [])
+        self.assertEqual(warned("alter", "t", "--config=max.compaction.lag.ms=1d"), ["max.compaction.lag.ms"])
+        self.assertEqual(warned("alter", "c", "--config=cleanup.policy=compact,delete", "--config=retention.ms=2d"), [])
+
         # A default is meant for the topics that can use it.
         self.assertEqual(warned("alter", "--defaults", "--config=flush.interval.ms=50"), [])
 
