@@ -74,8 +74,10 @@ class DiskTest(harness.TestCase):
         return stat.f_bavail * stat.f_frsize
 
     def total(self):
+        """The size as a node counts it: without the blocks that the file system reserves."""
         stat = os.statvfs(self.mount)
-        return stat.f_blocks * stat.f_frsize
+        reserved = stat.f_bfree - stat.f_bavail
+        return (stat.f_blocks - reserved) * stat.f_frsize
 
     def fill(self, name, leave=0):
         """Write to a file until only `leave` bytes are free; 0: until not one byte more can be written."""
