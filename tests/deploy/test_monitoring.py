@@ -47,6 +47,7 @@ ALERTS = {
     "StreamItDiskLow": {},
     "StreamItDiskFailed": {},
     "StreamItLagGrowing": {},
+    "StreamItLagUnknown": {},
     "StreamItTransactionOpenTooLong": {},
     "StreamItDamageFound": {},
     "StreamItUploadsFailing": {},
