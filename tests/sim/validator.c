@@ -15,7 +15,9 @@
 #include "schema_id.h"
 #include "sim.h"
 
-#define TWIN "twin"
+/* A twin is recognized by the address of its principal. With another name or peer it would belong
+ * to another client, and the broker keeps only the batches of one client in order. */
+static const char twin_principal[] = "User:anonymous";
 
 enum {
     IDS = 1 << 20,
@@ -89,7 +91,8 @@ static int check(void *self, struct sti_validation *batch, struct sti_err *err)
 {
     struct validator *v = self;
     struct sti_record record;
-    enum schema_result result = strcmp(batch->client, TWIN) == 0 ? SCHEMA_UNKNOWN : SCHEMA_ACCEPTED;
+    enum schema_result result =
+        batch->principal == twin_principal ? SCHEMA_UNKNOWN : SCHEMA_ACCEPTED;
     bool queued = false;
 
     while (result == SCHEMA_ACCEPTED && sti_validation_next(batch, &record)) {
@@ -201,7 +204,7 @@ static struct watched *watched_new(struct sti_produce *call)
     w->unregistered = register_record(w, -1);
     w->first.done = first_done;
     w->row.slices = &w->slice;
-    w->request.peer = TWIN;
+    w->request.principal = twin_principal;
     w->twin.request = &w->request;
     w->twin.rows = w->rows;
     w->twin.done = twin_done;
