@@ -568,7 +568,8 @@ class Page(InBrowser, harness.TestCase):
 
         page = self.page(node, "groups")
         lags = {"slow": "at least 2", "stopped": "at least 2", "stuck": "not known", "whole": "4"}
-        harness.until("the list", lambda: {row[0]: row[3] for row in page.run(rows("#groups"))} == lags)
+        # Until the groups have arrived, the table has a row with fewer cells.
+        harness.until("the list", lambda: {row[0]: row[3] for row in page.run(rows("#groups")) if row[3:]} == lags)
         for group, lag in lags.items():
             self.go(page, group=group)
             page.wait(f"document.title.includes('{group}') && document.body.innerText.includes('· lag {lag}')")
