@@ -212,7 +212,7 @@ static void results_report(struct sti_gateway_client *client)
 
 /* A round that is being built. */
 struct round {
-    const struct catalog_image *image;
+    const struct catalog_image *image; /* NULL until the node is found serving */
     uint32_t batch_count;
     bool is_full;    /* it gets no further batch */
     bool is_stopped; /* it gets no further record */
@@ -233,6 +233,11 @@ static int topic_find(struct sti_gateway_client *client, struct round *round)
     }
     if (rc != STI_OK) {
         return rc;
+    }
+
+    /* The image of a node that is still starting may lack any topic, so take it only now. */
+    if (round->image == NULL) {
+        round->image = catalog_get(client->broker->catalog);
     }
 
     round->topic = catalog_find(round->image, round->name);
@@ -371,7 +376,7 @@ static void batch_add(struct batch *batch, struct record *record)
 
 static void round_build(struct sti_gateway_client *client)
 {
-    struct round round = {.image = catalog_get(client->broker->catalog)};
+    struct round round = {0};
 
     LIST_FOR_EACH (record, &client->records, struct record, node) {
         if (record->is_done) {
