@@ -20,7 +20,7 @@ run()
 
 run plain --seeds "1-${2:-200}"
 for scenario in files zones racks controllers deletions classic members gray restore tombstones recover backups mixed transactions \
-    validator reassign moves consumer-protocol full-disks queues lasting repair; do
+    validator reassign moves consumer-protocol full-disks queues lasting repair gateway; do
     run "$scenario" "--$scenario" --seeds "1-${3:-20}"
 done
 exit $status

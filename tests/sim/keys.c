@@ -75,13 +75,13 @@ static void create_run(struct sti_task *task)
     }
 }
 
-void sim_topic_create(struct sim *sim, const char *name,
-                      const struct sti_config_entry *const *config, uint32_t count)
+void sim_topic_create_partitioned(struct sim *sim, const char *name, int32_t partitions,
+                                  const struct sti_config_entry *const *config, uint32_t count)
 {
     struct call call = {.task.run = create_run};
 
     call.create = (struct sti_topic_change){.struct_size = sizeof call.create,
-                                            .partitions = 1,
+                                            .partitions = partitions,
                                             .replication = sim->replication,
                                             .request = &request,
                                             .name = name,
@@ -91,6 +91,12 @@ void sim_topic_create(struct sim *sim, const char *name,
                                             .done = create_done,
                                             .user = &call};
     call_until_ok(sim, &call);
+}
+
+void sim_topic_create(struct sim *sim, const char *name,
+                      const struct sti_config_entry *const *config, uint32_t count)
+{
+    sim_topic_create_partitioned(sim, name, 1, config, count);
 }
 
 void sim_keys_create(struct sim *sim)

@@ -23,6 +23,7 @@
  *     --consumer-protocol  the members of the group send the heartbeats of KIP-848
  *     --full-disks   disks fill up, and get space again
  *     --conditional  producers compete with conditional appends, and two mirrors fill a topic
+ *     --gateway      more clients publish and subscribe through the gateway of any node
  *     --racks        each machine is in a rack, and consumers read from the replica in theirs
  *     --zones        six machines in three racks; whole racks fail, also while a vote moves
  *     --tiered       tier the topics in every seed, and not only in half of them
@@ -64,7 +65,7 @@ int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
 static bool validated, conditional, files, controllers, members, gray, racks, queues, bandwidth;
-static bool reassign;
+static bool reassign, gateway;
 static void (*scenario)(struct sim *sim); /* takes the place of the random faults; may be NULL */
 
 void *sim_alloc(size_t size)
@@ -137,6 +138,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->seed = seed;
     sim->files = files;
     sim->conditional = conditional;
+    sim->gateway = gateway;
     sim->racks = racks;
     sim->classic = classic;
     sim->heartbeats = heartbeats;
@@ -229,6 +231,7 @@ static const char *sim_problem(const struct sim *sim, bool tell)
                                                        : NULL;
     bool equal = sim_history_settled(sim, tell);
 
+    problem = problem != NULL || !sim->gateway ? problem : sim_gateway_problem();
     problem = problem != NULL ? problem : sim_nodes_problem(sim);
     problem = problem != NULL || !sim->moves ? problem : sim_moves_problem(sim, tell);
     problem = problem != NULL || equal ? problem : "the replicas still differ";
@@ -288,6 +291,9 @@ static int64_t run_records(struct sim *sim)
     if (conditional) {
         sim_mirrors_start(sim);
     }
+    if (gateway) {
+        sim_gateway_start(sim);
+    }
     if (deletions && sim_chance(sim, 3)) {
         sim_network_limit(sim, SLOW_LINK_MIN + sim_random(sim, 2 * SLOW_LINK_MIN));
     }
@@ -310,9 +316,15 @@ static int64_t run_records(struct sim *sim)
     virtual_host_run(sim->vh, 1000000);
     sim_clients_finish(sim);
     sim_group_finish(sim);
+    if (gateway) {
+        sim_gateway_finish();
+    }
     sim_settle(sim);
     sim_clients_check(sim);
 
+    if (gateway) {
+        sim_gateway_check();
+    }
     if (conditional) {
         sim_mirrors_check(sim);
     }
@@ -356,6 +368,13 @@ static const char *const reached_names[SIM_REACHED] = {[SIM_COMMITS] = "manifest
                                                        "reliefs",
                                                        "cancellations",
                                                        "changes of the controller",
+                                                       [SIM_GATEWAY_CONNECTIONS] = "connections",
+                                                       "acknowledged",
+                                                       "failed",
+                                                       "duplicates",
+                                                       "delivered",
+                                                       "full windows",
+                                                       "starts during a poll",
                                                        [SIM_DELIVERIES] = "deliveries",
                                                        "gaps",
                                                        "accepts",
@@ -392,7 +411,8 @@ static void reached_print(const struct sim *sim)
                  {"group", SIM_JOINS, SIM_VALIDATOR_WAITS, sim->heartbeats},
                  {"validator", SIM_VALIDATOR_WAITS, SIM_FILLS, sim->validated},
                  {"disks", SIM_FILLS, SIM_REPAIRS, sim->full_disks},
-                 {"moves", SIM_REPAIRS, SIM_DELIVERIES, sim->repairs},
+                 {"moves", SIM_REPAIRS, SIM_GATEWAY_CONNECTIONS, sim->repairs},
+                 {"gateway", SIM_GATEWAY_CONNECTIONS, SIM_DELIVERIES, sim->gateway},
                  {"queue", SIM_DELIVERIES, SIM_REACHED, sim->queues != NULL}};
 
     for (size_t k = 0; k < sizeof parts / sizeof *parts; k++) {
@@ -489,7 +509,7 @@ static int usage(void)
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
           "[--gray | --lasting | --repair] [--conditional] [--validator] [--moves] [--full-disks] "
           "[--classic | --consumer-protocol] [--transactions | --queues] [--tiered] [--mutant N] "
-          "[--reassign] [--bandwidth] [-v]\n",
+          "[--reassign] [--gateway] [--bandwidth] [-v]\n",
           stderr);
     return 2;
 }
@@ -511,6 +531,8 @@ static bool set_mode(const char *option)
         bandwidth = true;
     } else if (strcmp(option, "--conditional") == 0) {
         conditional = true;
+    } else if (SIM_CLUSTER && strcmp(option, "--gateway") == 0) {
+        gateway = true;
     } else if (strcmp(option, "--racks") == 0) {
         racks = true;
     } else if (strcmp(option, "--classic") == 0) {
@@ -588,6 +610,10 @@ static const char *modes_conflict(void)
     if (reassign && (files || tiered || transactions || validated || moves || controllers ||
                      members || gray || scenario != NULL)) {
         return "--reassign has its own client and faults, and needs simulated disks";
+    }
+    if (gateway && (transactions || backups || reassign || scenario == sim_faults_lasting ||
+                    scenario == sim_faults_repair)) {
+        return "--gateway needs the plain clients, and excludes --lasting and --repair";
     }
     if (heartbeats && (classic || transactions || backups)) {
         return "--consumer-protocol excludes --classic, --transactions and --backups";

@@ -31,6 +31,9 @@ NODES = "broker/catalog/nodes.c"
 REPAIR = "broker/cluster/repair.c"
 PLAN = "broker/catalog/repair_plan.c"
 TIMERS = "broker/catalog/replica_timers.c"
+FORWARD = "broker/gateway/forward.c"
+GATEWAY_PUBLISH = "broker/gateway/publish.c"
+GATEWAY_READ = "broker/gateway/read.c"
 RESTART = "broker/cluster/log_election.c"
 SEQUENCES = "broker/partition/producers/idempotence.c"
 ASSIGN = "broker/groups/state/assign.c"
@@ -571,6 +574,53 @@ MUTANTS = [
     (163, PLAN, "return producers_wait ?", "return producers_wait || MUTANT(163) ?"),
     # A replica that is only slow is not replaced.
     (164, TIMERS, "size->stalled ?", "size->stalled || MUTANT(164) ?"),
+    # The following need --gateway. An acknowledgement means that every in-sync replica has the record.
+    (170, FORWARD, ".acks = STI_ACKS_QUORUM,", ".acks = MUTANT(170) ? STI_ACKS_LEADER : STI_ACKS_QUORUM,"),
+    # No record overtakes one that waits for a retry.
+    (171, GATEWAY_PUBLISH, "round->is_stopped = true;", "round->is_stopped = !MUTANT(171);"),
+    # Results have the order of the records.
+    (
+        172,
+        GATEWAY_PUBLISH,
+        "if (!record->is_done) { break; }",
+        "if (!record->is_done) { if (MUTANT(172)) { continue; } break; }",
+    ),
+    # A record that is stored is not sent again.
+    (
+        173,
+        GATEWAY_PUBLISH,
+        "record->is_done = true; record->offset = offset++;",
+        "record->is_done = !MUTANT(173) || count > 1 || record->offset >= 0; record->offset = offset++;",
+    ),
+    # A publisher that had to wait is told when it can continue.
+    (
+        174,
+        GATEWAY_PUBLISH,
+        "if (client->callbacks.writable != NULL) {",
+        "if (client->callbacks.writable != NULL && !MUTANT(174)) {",
+    ),
+    # A read that begins inside a batch repeats no record.
+    (
+        175,
+        GATEWAY_READ,
+        "if (record.offset >= position->offset) {",
+        "if (record.offset >= position->offset || MUTANT(175)) {",
+    ),
+    # A read that is dropped inside a batch skips no record.
+    (
+        176,
+        GATEWAY_READ,
+        "if (read->position != NULL) { read->position->read = NULL;",
+        "if (read->position != NULL) { if (MUTANT(176) && read->slice_count > 0) { read->position->offset++; }"
+        "read->position->read = NULL;",
+    ),
+    # A subscription is confirmed only when it has its start offsets.
+    (
+        177,
+        "broker/gateway/subscribe.c",
+        "&& subscription->unknown_count == 0;",
+        "&& (subscription->unknown_count == 0 || MUTANT(177));",
+    ),
 ]
 
 

@@ -370,8 +370,13 @@ static struct replicas replicas_of(const struct sim_node *node, const char *name
 /* Like replicas_of for SIM_TOPIC, but `covered` and `all_in_sync` include the other topics. */
 static struct replicas replicas_of_all(const struct sim_node *node, uint32_t nodes)
 {
-    static const char *const others[] = {BROKER_OFFSETS_TOPIC, CATALOG_TRANSACTIONS_TOPIC,
-                                         SIM_COPIES, SIM_LATEST, SIM_RECENT};
+    static const char *const others[] = {BROKER_OFFSETS_TOPIC,
+                                         CATALOG_TRANSACTIONS_TOPIC,
+                                         SIM_COPIES,
+                                         SIM_LATEST,
+                                         SIM_RECENT,
+                                         SIM_EVENTS,
+                                         SIM_ALERTS};
     struct replicas all = replicas_of(node, SIM_TOPIC, nodes);
 
     for (size_t i = 0; i < sizeof others / sizeof *others; i++) {
@@ -401,7 +406,12 @@ uint32_t sim_node_isr(const struct sim_node *node, int32_t partition)
 
 int32_t sim_node_leader_epoch(const struct sim_node *node, int32_t partition)
 {
-    return replicas_of(node, SIM_TOPIC, 0).leader_epochs[partition];
+    return sim_node_topic_epoch(node, SIM_TOPIC, partition);
+}
+
+int32_t sim_node_topic_epoch(const struct sim_node *node, const char *topic, int32_t partition)
+{
+    return replicas_of(node, topic, 0).leader_epochs[partition];
 }
 
 int32_t sim_node_loss_epoch(const struct sim_node *node, const char *topic, int32_t partition)
@@ -559,6 +569,9 @@ static void stop_run(struct sti_task *task)
 
     if (node->sim->queues != NULL) {
         sim_queues_disconnect(node);
+    }
+    if (node->sim->gateway) {
+        sim_gateway_disconnect(node);
     }
 
     for (int i = PART_COUNT; i-- > boot->first;) {

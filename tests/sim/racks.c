@@ -69,6 +69,9 @@ SIM_WRAP(void, broker_set_high_watermark, void *ctx, uint32_t generation, int64_
         int64_t *highest = &led_of(part->topic, part->index)->watermark;
         *highest = MAX(*highest, offset);
     }
+    if (part->leads) {
+        sim_gateway_watermark(part->topic, part->index, part->role->leader_epoch, offset);
+    }
     __real_broker_set_high_watermark(ctx, generation, offset, replicas, synced);
 }
 

@@ -65,6 +65,14 @@ enum sim_reached {
     SIM_RELIEFS,
     SIM_CANCELLATIONS,
     SIM_CONTROLLER_CHANGES,
+    /* --gateway */
+    SIM_GATEWAY_CONNECTIONS,
+    SIM_GATEWAY_ACKNOWLEDGED,
+    SIM_GATEWAY_FAILED,
+    SIM_GATEWAY_DUPLICATES,
+    SIM_GATEWAY_DELIVERED,
+    SIM_GATEWAY_WAITS,
+    SIM_GATEWAY_STARTS,
     /* --queues */
     SIM_DELIVERIES,
     SIM_GAPS, /* this and the next four are in the order of enum sti_queue_ack_type */
@@ -112,6 +120,9 @@ enum sim_service {
 #define SIM_COPIES "copies"
 #define SIM_LATEST "latest"
 #define SIM_RECENT "recent"
+/* More topics, with --gateway. */
+#define SIM_EVENTS "events"
+#define SIM_ALERTS "alerts"
 
 struct sim_disk;
 struct sim_history;
@@ -147,6 +158,7 @@ struct sim {
     bool full_disks;     /* disks fill up during the random faults */
     bool deletions;      /* a client deletes records, and links may be slow */
     bool conditional;    /* all appends are conditional, and two mirrors fill SIM_COPIES */
+    bool gateway;        /* more clients use the gateway, with topics of their own */
     bool racks;          /* consumers name racks, and read from followers */
     bool zones;          /* six machines stand in three racks, and whole racks fail */
     bool lasting;        /* faults last; clients are slow and patient, and new ones arrive */
@@ -356,7 +368,7 @@ void sim_node_kill(struct sim_node *node, bool power);
 /* Stop the process cleanly and then call `stopped`, unless the process is killed first. */
 void sim_node_stop(struct sim_node *node, void (*stopped)(struct sim_node *node));
 /* True if, in this node's metadata, every partition has an in-sync or eligible replica among
- * `nodes` (one bit for each node id). The internal topics and those of transactions count too. Also
+ * `nodes` (one bit for each node id). The internal topics and those of other clients count too. Also
  * true if the node is down.
  */
 bool sim_node_covered(const struct sim_node *node, uint32_t nodes);
@@ -367,6 +379,8 @@ bool sim_node_all_in_sync(const struct sim_node *node);
 uint32_t sim_node_isr(const struct sim_node *node, int32_t partition);
 /* The leader epoch of a partition of SIM_TOPIC in this node's metadata; 0 if the node is down. */
 int32_t sim_node_leader_epoch(const struct sim_node *node, int32_t partition);
+/* The same for any topic. */
+int32_t sim_node_topic_epoch(const struct sim_node *node, const char *topic, int32_t partition);
 /* The last epoch of a partition that began with a loss, in this node's metadata; -1 if there is
  * none or the node is down. */
 int32_t sim_node_loss_epoch(const struct sim_node *node, const char *topic, int32_t partition);
@@ -491,6 +505,21 @@ void sim_mirrors_start(struct sim *sim);
 /* After the last fault: let them end, and compare each replica with the source. */
 void sim_mirrors_check(struct sim *sim);
 
+/* ---- gateway.c: clients that publish and subscribe through any node */
+
+/* Create their topics, and start them. */
+void sim_gateway_start(struct sim *started);
+/* Record a high watermark that a leader of any topic is about to set. */
+void sim_gateway_watermark(const char *topic, int32_t partition, int32_t epoch, int64_t offset);
+/* Close the clients of a node that stops, as a transport does. It blocks a task of that node. */
+void sim_gateway_disconnect(const struct sim_node *node);
+/* From now on, each client stops publishing once a new record is acknowledged. */
+void sim_gateway_finish(void);
+/* Say what is not finished. @return NULL if everything is */
+const char *sim_gateway_problem(void);
+/* Compare all replicas with the history, and check the order and the copies of the records. */
+void sim_gateway_check(void);
+
 /* ---- validator.c */
 
 extern const struct sti_config_entry sim_validator_setting;
@@ -570,6 +599,9 @@ struct sim_keys {
 /* Create any topic with one partition. All nodes must be running. */
 void sim_topic_create(struct sim *sim, const char *name,
                       const struct sti_config_entry *const *config, uint32_t count);
+/* The same with more partitions. */
+void sim_topic_create_partitioned(struct sim *sim, const char *name, int32_t partitions,
+                                  const struct sti_config_entry *const *config, uint32_t count);
 /* Write batches of 13 KB to such a topic, and wait for each acknowledgement. */
 void sim_topic_fill(struct sim *sim, const char *name, int32_t acks, uint32_t batches);
 void sim_keys_create(struct sim *sim);
