@@ -57,7 +57,7 @@ streamit_unit_test(test_broker_gateway_start test_gateway_start.c group_fixture.
 target_link_options(test_broker_gateway_start PRIVATE "LINKER:--wrap=broker_node_check_serving")
 streamit_unit_test(test_broker_gateway_threads test_gateway_threads.c LINK broker_fixture)
 streamit_unit_test(test_broker_gateway test_gateway.c group_fixture.c transaction_fixture.c LINK broker_fixture streamit_virtual_host)
-target_link_options(test_broker_gateway PRIVATE "LINKER:--wrap=forward_send,--wrap=broker_lane_call")
+target_link_options(test_broker_gateway PRIVATE "LINKER:--wrap=forward_send,--wrap=broker_lane_call,--wrap=broker_node_check_serving")
 
 streamit_unit_test(test_broker_remote_format test_remote_format.c LINK streamit_broker)
 streamit_unit_test(test_broker_producers test_producers.c LINK streamit_broker)

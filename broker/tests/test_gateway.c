@@ -9,6 +9,7 @@
 #include "broker/requests/requests.h"
 #include "gateway_fixture.h"
 #include "group_fixture.h"
+#include "lib/base/buffer.h"
 #include "lib/base/cursor.h"
 #include "lib/base/murmur2.h"
 #include "lib/base/xalloc.h"
@@ -20,12 +21,21 @@ static struct device devices[DEVICES], *const a = &devices[0], *const b = &devic
 
 /* ---- the other node ------------------------------------------------------------------------- */
 
+/* The fields of a response that a test makes up. The others are 0. */
+struct forgery {
+    int32_t status;
+    uint16_t message_len;
+    int64_t base_offset;
+};
+
 static struct wire {
     bool is_used;
     int refusals[BROKER_LANES]; /* the status of each call on that lane */
     unsigned calls[BROKER_LANES];
-    unsigned losses;   /* the next responses that do not arrive */
-    size_t damage_pos; /* 0, or 1 + the byte that is wrong in each response to a read */
+    unsigned losses;               /* the next responses that do not arrive */
+    size_t damage_pos;             /* 0, or 1 + the byte that is wrong in each response to a read */
+    const struct forgery *forgery; /* NULL, or what replaces each response */
+    bool has_new_operation; /* requests without a batch name an operation that does not exist */
 } wire;
 
 struct exchange {
@@ -52,12 +62,32 @@ void __wrap_forward_send(struct forward *forward)
     broker->clustered = false;
 }
 
+static uint8_t *forgery_encode(const struct forgery *forgery, size_t *len)
+{
+    enum { BEFORE_MESSAGE = 5, AFTER_OFFSET = 32 };
+    static const uint8_t zeros[AFTER_OFFSET];
+    struct buffer out = {0};
+
+    buffer_put32(&out, (uint32_t)forgery->status);
+    buffer_put(&out, zeros, BEFORE_MESSAGE);
+    buffer_put16(&out, forgery->message_len);
+    for (size_t i = 0; i < forgery->message_len; i++) {
+        buffer_put8(&out, 'x');
+    }
+    buffer_put64(&out, (uint64_t)forgery->base_offset);
+    buffer_put(&out, zeros, AFTER_OFFSET);
+
+    *len = out.len;
+    return out.data;
+}
+
 static void on_respond(struct sti_peer_incoming *incoming, int status, const struct sti_err *err,
                        const struct sti_slice *response, uint32_t count)
 {
     struct exchange *exchange = STI_CONTAINER_OF(incoming, struct exchange, incoming);
     size_t len;
-    uint8_t *bytes = xcheck(slices_join(response, count, &len));
+    uint8_t *bytes = wire.forgery != NULL ? forgery_encode(wire.forgery, &len)
+                                          : xcheck(slices_join(response, count, &len));
     const struct sti_slice halves[] = {sti_slice_borrow(bytes, len / 2),
                                        sti_slice_borrow(bytes + len / 2, len - len / 2)};
 
@@ -80,6 +110,7 @@ static void on_respond(struct sti_peer_incoming *incoming, int status, const str
 int __wrap_broker_lane_call(struct broker *broker, int32_t node_id, enum broker_lane lane,
                             struct sti_peer_call *call)
 {
+    enum { OPERATION_FROM_END = 13 };
     static const struct sti_peer peer = {.respond = on_respond};
     size_t len;
 
@@ -91,6 +122,10 @@ int __wrap_broker_lane_call(struct broker *broker, int32_t node_id, enum broker_
 
     struct exchange *exchange = xmalloc(sizeof *exchange);
     uint8_t *bytes = xcheck(slices_join(call->request, call->request_count, &len));
+    if (wire.has_new_operation) {
+        bytes[len - OPERATION_FROM_END] = FORWARD_OPERATIONS;
+    }
+
     *exchange = (struct exchange){
         .incoming = {.method = call->method, .request = exchange->request, .request_count = 2},
         .request = {sti_slice_borrow(bytes, 25), sti_slice_borrow(bytes + 25, len - 25)},
@@ -103,11 +138,31 @@ int __wrap_broker_lane_call(struct broker *broker, int32_t node_id, enum broker_
 }
 /* NOLINTEND(bugprone-reserved-identifier) */
 
+/* ---- a node that starts --------------------------------------------------------------------- */
+
+static unsigned early_checks; /* the next checks, which find that the node is not serving yet */
+
+/* NOLINTBEGIN(bugprone-reserved-identifier): the linker defines these names */
+int __real_broker_node_check_serving(struct broker *broker, struct sti_err *err);
+int __wrap_broker_node_check_serving(struct broker *broker, struct sti_err *err);
+
+int __wrap_broker_node_check_serving(struct broker *broker, struct sti_err *err)
+{
+    if (early_checks == 0) {
+        return __real_broker_node_check_serving(broker, err);
+    }
+
+    early_checks--;
+    return sti_err_set(err, STI_E_UNAVAILABLE, "the node is starting");
+}
+/* NOLINTEND(bugprone-reserved-identifier) */
+
 /* ---- users ---------------------------------------------------------------------------------- */
 
 static struct guard {
     bool is_revoked;
-    int denied; /* an operation */
+    int denied;         /* an operation */
+    bool saw_encrypted; /* in the last credentials */
 } guard;
 
 static bool has_secret(const struct sti_credentials *credentials, const char *secret)
@@ -120,8 +175,11 @@ static int guard_authenticate(void *self, const struct sti_credentials *credenti
                               char *principal, size_t size, struct sti_err *err)
 {
     (void)self;
+    guard.saw_encrypted = credentials->encrypted;
     if (strcmp(credentials->mechanism, "x509") == 0) {
-        (void)snprintf(principal, size, "Cert:%s", credentials->identity);
+        const char *subject = credentials->secret;
+        (void)snprintf(principal, size, "Cert:%s",
+                       subject != NULL ? subject : credentials->identity);
         return STI_OK;
     }
 
@@ -209,6 +267,7 @@ static int close_all(void **state)
 {
     struct broker *broker = ((struct fixture *)*state)->self;
 
+    broker->clustered = false;
     for (int i = 0; i < DEVICES; i++) {
         device_close(&devices[i]);
     }
@@ -326,13 +385,41 @@ static void test_results_keep_their_order_and_records_share_batches(void **state
     PUBLISH(a, 4, "t", 2, NULL, 1);
     PUBLISH(a, 5, "", 0, NULL, 1);
     PUBLISH(a, 6, "t", 0, NULL, 1);
+    PUBLISH(a, 7, "t", -2, NULL, 1);
     assert_events(a, 1, "");
     fake_storage_release_append(fix->fs, "t", 1);
     assert_events(a, 1, "");
     fake_storage_release_append(fix->fs, "t", 0);
     assert_events(a, 1,
-                  "1=0@0 2=UNKNOWN_TOPIC 3=1@0 4=UNKNOWN_PARTITION 5=INVALID_ARGUMENT 6=0@1 ");
+                  "1=0@0 2=UNKNOWN_TOPIC 3=1@0 4=UNKNOWN_PARTITION 5=INVALID_ARGUMENT 6=0@1 "
+                  "7=UNKNOWN_PARTITION ");
     assert_int_equal(fix->fs->batches_max, 1);
+}
+
+static void test_an_acknowledgement_waits_for_the_followers(void **state)
+{
+    struct fixture *fix = *state;
+
+    fix->fr->hold = true;
+    PUBLISH(a, 1, "t", 0, NULL, 1);
+    assert_events(a, 10000, "");
+    assert_int_equal(fix_partition(fix, "t", 0).log_end, 1);
+
+    fake_replication_release(fix->fr);
+    assert_events(a, 1, "1=0@0 ");
+}
+
+/* The node begins to serve in the middle of a round, after it has refused only the first record. */
+static void test_no_record_overtakes_one_that_is_retried(void **state)
+{
+    assert_int_equal(fix_create(*state, "u", 1, NULL, NULL), STI_OK);
+    PUBLISH(a, 1, "t", 0, NULL, 1);
+    PUBLISH(a, 2, "u", 0, NULL, 1);
+    PUBLISH(a, 3, "t", 0, NULL, 1);
+
+    early_checks = 1;
+    assert_events(a, 100, "1=0@0 2=0@0 3=0@1 ");
+    assert_int_equal(early_checks, 0);
 }
 
 static void test_keys_choose_partitions_as_in_kafka(void **state)
@@ -348,6 +435,30 @@ static void test_keys_choose_partitions_as_in_kafka(void **state)
     virtual_host_run(vh, 100000);
     for (int32_t i = 0; i < 100; i++) {
         assert_int_equal(fix_partition(*state, "wide", i).log_end, expected[i]);
+    }
+}
+
+static void test_records_without_a_key_stay_in_one_partition(void **state)
+{
+    for (int i = 0; i < 10; i++) {
+        PUBLISH(a, 0, "t", STI_PARTITION_ANY, NULL, 1);
+        virtual_host_run(vh, 1000);
+    }
+
+    int64_t first = fix_partition(*state, "t", 0).log_end;
+    assert_true(first == 0 || first == 10);
+    assert_int_equal(a->stored, 10);
+}
+
+static void test_a_batch_of_256_kib_gets_no_further_record(void **state)
+{
+    (void)state;
+    for (unsigned is_full = 0; is_full <= 1; is_full++) {
+        wire.calls[BROKER_LANE_APPENDS] = 0;
+        PUBLISH(a, 1, "t", 0, NULL, is_full ? 256 << 10 : 255 << 10);
+        PUBLISH(a, 2, "t", 0, NULL, 1);
+        virtual_host_run(vh, 1000);
+        assert_int_equal(wire.calls[BROKER_LANE_APPENDS], 1 + is_full);
     }
 }
 
@@ -375,6 +486,41 @@ static void test_only_the_records_at_fault_fail(void **state)
     assert_events(a, 1, "5=INVALID_ARGUMENT 6=1@0 ");
 }
 
+static void test_a_refused_timestamp_fails_only_its_record(void **state)
+{
+    struct fixture *fix = *state;
+    struct sti_gateway_message message = {.struct_size = sizeof message, .topic = "t"};
+
+    assert_int_equal(fix_alter(fix, "t", -1, "message.timestamp.after.max.ms", "60000"), STI_OK);
+    for (unsigned i = 0; i < 3; i++) {
+        message.timestamp_ms = sti_now_ms(&fix->host) + (i == 1 ? 61000 : 60000);
+        assert_int_equal(gateway->publish(a->client, &message, i, NULL), STI_OK);
+    }
+    assert_events(a, 1, "0=0@0 1=INVALID_TIMESTAMP 2=0@1 ");
+}
+
+static void test_a_record_without_a_timestamp_gets_the_time_of_the_node(void **state)
+{
+    assert_int_equal(fix_alter(*state, "t", -1, "message.timestamp.before.max.ms", "1000"), STI_OK);
+    PUBLISH(a, 1, "t", 0, NULL, 1);
+    assert_events(a, 1, "1=0@0 ");
+}
+
+/* The topic may have been created through another node a moment ago. */
+static void test_in_a_cluster_an_unknown_topic_is_awaited_for_half_a_second(void **state)
+{
+    struct broker *broker = ((struct fixture *)*state)->self;
+
+    broker->clustered = true;
+    PUBLISH(a, 1, "none", 0, NULL, 1);
+    assert_events(a, 499, "");
+    assert_events(a, 251, "1=UNKNOWN_TOPIC ");
+
+    SUBSCRIBE(a, 2, "none", 0, STI_FROM_END, 0);
+    assert_events(a, 499, "");
+    assert_events(a, 2, "-2:UNKNOWN_TOPIC ");
+}
+
 static void test_a_missing_topic_is_created(void **state)
 {
     struct fixture *fix = *state;
@@ -400,6 +546,15 @@ static void test_records_wait_for_a_leader_until_their_timeout(void **state)
     assert_events(a, 300, "2=0@0 3=0@1 ");
 }
 
+static void test_a_client_chooses_its_timeout(void **state)
+{
+    device_login(*state, b, (struct sti_gateway_login){.timeout_ms = 2000});
+    fix_role(*state, "t", 0, 2, 2);
+    PUBLISH(b, 1, "t", 0, NULL, 1);
+    assert_events(b, 1999, "User:anonymous ");
+    assert_events(b, 251, "1=TIMED_OUT ");
+}
+
 static void test_failures_of_the_connection_are_retried(void **state)
 {
     (void)state;
@@ -411,6 +566,36 @@ static void test_failures_of_the_connection_are_retried(void **state)
     wire.refusals[BROKER_LANE_APPENDS] = STI_OK;
     wire.losses = 1;
     assert_events(a, 600, "1=0@1 ");
+}
+
+static void test_a_malformed_response_fails_its_records(void **state)
+{
+    enum { MESSAGE_SIZE = sizeof((struct sti_err *)NULL)->msg };
+    static const struct {
+        struct forgery response;
+        const char *events;
+    } rows[] = {{{.status = STI_E_PERMISSION_DENIED, .message_len = MESSAGE_SIZE - 1},
+                 "1=PERMISSION_DENIED "},
+                {{.status = STI_E_PERMISSION_DENIED, .message_len = MESSAGE_SIZE}, "1=INTERNAL "},
+                {{.status = STI_OK, .base_offset = 7}, "1=0@7 "},
+                {{.status = 1}, "1=INTERNAL "},
+                /* The offsets of a batch could overflow. */
+                {{.status = STI_OK, .base_offset = INT64_MAX - INT32_MAX + 1}, "1=INTERNAL "}};
+    (void)state;
+
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        wire.forgery = &rows[i].response;
+        PUBLISH(a, 1, "t", 0, NULL, 1);
+        assert_events(a, 1, rows[i].events);
+    }
+}
+
+static void test_a_leader_refuses_an_unknown_operation(void **state)
+{
+    (void)state;
+    wire.has_new_operation = true;
+    SUBSCRIBE(a, 1, "t", 0, STI_FROM_END, 0);
+    assert_events(a, 1, "-1:INVALID_ARGUMENT ");
 }
 
 static void test_older_nodes_get_no_call(void **state)
@@ -543,6 +728,59 @@ static void test_only_committed_records_arrive(void **state)
     assert_events(a, 50, "t0@3 ");
 }
 
+static void test_the_end_is_before_an_open_transaction(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "p", 0);
+
+    fix_produce(fix, "t", 0, 1);
+    SEND(&p, 0);
+    SUBSCRIBE(a, 1, "t", 0, STI_FROM_END, 0);
+    assert_events(a, 1, "+1 ");
+    assert_int_equal(end(fix, &p, true), STI_OK);
+    assert_events(a, 50, "t0@1 ");
+}
+
+static void test_the_fetch_quota_of_a_subscriber_applies(void **state)
+{
+    static const struct quota_rule rule = {.client_id = "sensor", .rate[QUOTA_FETCH_BYTES] = 1000};
+    static const void *const rules[] = {&rule};
+    struct fixture *fix = *state;
+
+    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
+    assert_int_equal(sti_broker_plugin.life->reload(fix->self, &fix->conf, NULL), STI_OK);
+    PUBLISH(a, 1, "t", 0, NULL, 60000);
+    SUBSCRIBE(a, 1, "t", 0, STI_FROM_START, 0);
+    virtual_host_run(vh, 1000);
+    assert_int_equal(a->records, 1);
+
+    fix_produce(fix, "t", 0, 1);
+    virtual_host_run(vh, 40000000);
+    assert_int_equal(a->records, 1);
+    virtual_host_run(vh, 22000000);
+    assert_int_equal(a->records, 2);
+}
+
+static void test_a_client_has_at_most_four_reads(void **state)
+{
+    enum { PARTITIONS = 5 };
+    struct fixture *fix = *state;
+
+    assert_int_equal(fix_alter(fix, "t", PARTITIONS, NULL, NULL), STI_OK);
+    for (int32_t i = 0; i < PARTITIONS; i++) {
+        fix_produce(fix, "t", i, 1);
+    }
+
+    fix->fs->hold_reads = true;
+    SUBSCRIBE(a, 1, "t", STI_PARTITION_ALL, STI_FROM_START, 0);
+    assert_events(a, 1, "+1 ");
+    fix->fs->hold_reads = false;
+    assert_int_equal(fake_storage_release_reads(fix->fs), 4);
+
+    virtual_host_run(vh, 1000);
+    assert_int_equal(a->records, PARTITIONS);
+}
+
 static void test_topics_grow_vanish_and_return(void **state)
 {
     struct fixture *fix = *state;
@@ -602,6 +840,23 @@ static void test_a_subscription_follows_a_log_that_has_lost_records(void **state
     gateway->resume(a->client);
     assert_events(a, CHECK_MS, "t0@1 t0@2 t0@3 ");
     assert_events(b, 0, "t0@1 t0@2 t0@3 ");
+}
+
+static void test_a_subscription_follows_a_log_that_has_lost_all_records(void **state)
+{
+    struct fixture *fix = *state;
+
+    fix_produce(fix, "t", 0, 2);
+    SUBSCRIBE(a, 1, "t", 0, STI_FROM_START, 0);
+    assert_events(a, 1, "+1 t0@0 t0@1 ");
+
+    gateway->pause(a->client);
+    fake_storage_fail(fix->fs, "t", 0);
+    fake_storage_cut(fix->fs, "t", 0, 0);
+    assert_events(a, 20000, "");
+    fix_produce(fix, "t", 0, 3);
+    gateway->resume(a->client);
+    assert_events(a, CHECK_MS, "t0@0 t0@1 t0@2 ");
 }
 
 static void test_a_paused_client_keeps_its_place_but_no_memory(void **state)
@@ -735,6 +990,7 @@ static void test_kinds_of_logins(void **state)
     } rows[] = {
         {{.secret = "token"}, "User:eve "},
         {{.certificate = "app"}, "Cert:app "},
+        {{.certificate = "app", .subject = "CN=app"}, "Cert:CN=app "},
         {{.certificate = "app", .user = "eve", .secret = "wrong"}, "ended:UNAUTHENTICATED "},
         {{.certificate = memset(long_name, 'a', 256)}, "ended:UNAUTHENTICATED "},
         {{.user = "eve"}, "ended:UNAUTHENTICATED "}};
@@ -753,6 +1009,39 @@ static void test_kinds_of_logins(void **state)
     device_login(*state, b, (struct sti_gateway_login){.user = "eve", .secret = "right"});
     device_close(b);
     assert_events(b, CHECK_MS, "");
+}
+
+static void test_a_secret_has_a_limit(void **state)
+{
+    static char secret[UINT16_MAX + 1];
+    struct fixture *fix = *state;
+
+    memset(secret, 'x', UINT16_MAX);
+    device_login(fix, b, (struct sti_gateway_login){.secret = secret});
+
+    const struct sti_gateway_callbacks callbacks = {.struct_size = sizeof callbacks,
+                                                    .wake = device_wake};
+    const struct sti_gateway_login longer = {.struct_size = sizeof longer,
+                                             .listener = "devices",
+                                             .secret = secret,
+                                             .secret_len = sizeof secret};
+    struct device *refused = &devices[2];
+    *refused = (struct device){.host = &fix->host, .task.run = device_poll};
+    assert_int_equal(gateway->open(fix->self, &longer, &callbacks, refused, &refused->client, NULL),
+                     STI_E_INVALID_ARGUMENT);
+}
+
+/* The auth plugin refuses secrets that were sent in plain text. */
+static void test_a_login_is_encrypted_only_if_its_transport_says_so(void **state)
+{
+    secure(*state);
+    assert_events(a, 10, "User:eve ");
+    assert_false(guard.saw_encrypted);
+
+    device_login(*state, b,
+                 (struct sti_gateway_login){.secret = "token", .flags = STI_GATEWAY_ENCRYPTED});
+    assert_events(b, 1, "User:eve ");
+    assert_true(guard.saw_encrypted);
 }
 
 static void test_rights_and_logins_are_revoked(void **state)
@@ -791,11 +1080,21 @@ int main(void)
     const struct CMUnitTest tests[] = {
         BOTH(test_a_record_arrives_unchanged),
         BOTH(test_results_keep_their_order_and_records_share_batches),
+        BOTH(test_an_acknowledgement_waits_for_the_followers),
+        BOTH(test_no_record_overtakes_one_that_is_retried),
         BOTH(test_keys_choose_partitions_as_in_kafka),
+        HERE(test_records_without_a_key_stay_in_one_partition),
+        THERE(test_a_batch_of_256_kib_gets_no_further_record),
         BOTH(test_only_the_records_at_fault_fail),
+        BOTH(test_a_refused_timestamp_fails_only_its_record),
+        HERE(test_a_record_without_a_timestamp_gets_the_time_of_the_node),
+        HERE(test_in_a_cluster_an_unknown_topic_is_awaited_for_half_a_second),
         HERE(test_a_missing_topic_is_created),
         BOTH(test_records_wait_for_a_leader_until_their_timeout),
+        HERE(test_a_client_chooses_its_timeout),
         THERE(test_failures_of_the_connection_are_retried),
+        THERE(test_a_malformed_response_fails_its_records),
+        THERE(test_a_leader_refuses_an_unknown_operation),
         cmocka_unit_test_setup_teardown(test_older_nodes_get_no_call, setup_upgrade, close_all),
         HERE(test_waiting_records_have_limits),
         BOTH(test_a_quota_delays_records_beyond_their_timeout),
@@ -804,9 +1103,13 @@ int main(void)
         HERE(test_subscriptions_have_limits),
         BOTH(test_compressed_batches_of_each_size),
         BOTH(test_only_committed_records_arrive),
+        BOTH(test_the_end_is_before_an_open_transaction),
+        BOTH(test_the_fetch_quota_of_a_subscriber_applies),
+        HERE(test_a_client_has_at_most_four_reads),
         BOTH(test_topics_grow_vanish_and_return),
         BOTH(test_a_partition_without_a_leader_stops_no_other),
         BOTH(test_a_subscription_follows_a_log_that_has_lost_records),
+        BOTH(test_a_subscription_follows_a_log_that_has_lost_all_records),
         BOTH(test_a_paused_client_keeps_its_place_but_no_memory),
         BOTH(test_callbacks_may_unsubscribe_and_close),
         THERE(test_subscribers_share_one_wait_and_little_memory),
@@ -815,6 +1118,8 @@ int main(void)
         THERE(test_corrupted_responses_deliver_no_wrong_record),
         HERE(test_a_client_id_becomes_printable),
         HERE(test_kinds_of_logins),
+        HERE(test_a_secret_has_a_limit),
+        HERE(test_a_login_is_encrypted_only_if_its_transport_says_so),
         BOTH(test_rights_and_logins_are_revoked),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
