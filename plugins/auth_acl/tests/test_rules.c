@@ -5,6 +5,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include <arpa/inet.h>
 #include <cmocka.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -13,7 +14,8 @@
 #include "auth_acl.h"
 
 static const char *const root = "Cert:root";
-static const struct acl_conf conf = {.superusers = {1, &root}, .entries_max = 10};
+static const struct acl_conf conf = {.superusers = {1, &root},
+                                     .entries_max = 2 * ACL_HOST_RULES_MAX};
 static struct acl acl = {.conf = &conf};
 
 static int setup(void **state)
@@ -110,6 +112,52 @@ static void test_hosts_are_compared_as_addresses(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         assert_int_equal(applies(cases[i].host, false, cases[i].peer), cases[i].applies);
         assert_int_equal(applies(cases[i].host, true, cases[i].peer), cases[i].applies);
+    }
+}
+
+/* For each prefix length, change each single bit of an address. Only the prefix must matter. */
+static void check_subnets(int family, const char *address, unsigned address_bits)
+{
+    for (unsigned prefix_bits = 0; prefix_bits <= address_bits; prefix_bits++) {
+        char host[ACL_HOST_MAX];
+        (void)snprintf(host, sizeof host, "%s/%u", address, prefix_bits);
+
+        for (unsigned bit = 0; bit < address_bits; bit++) {
+            uint8_t bytes[sizeof(struct in6_addr)];
+            assert_int_equal(inet_pton(family, address, bytes), 1);
+            bytes[bit / 8] ^= (uint8_t)(0x80u >> bit % 8);
+
+            char text[INET6_ADDRSTRLEN], peer[ACL_HOST_MAX];
+            assert_non_null(inet_ntop(family, bytes, text, sizeof text));
+            (void)snprintf(peer, sizeof peer, family == AF_INET ? "%s:9" : "[%s]:9", text);
+            if (applies(host, false, peer) != (bit >= prefix_bits)) {
+                fail_msg("the rule for %s decides wrongly about %s", host, peer);
+            }
+        }
+    }
+}
+
+static void test_a_subnet_has_exactly_the_addresses_with_its_prefix(void **state)
+{
+    (void)state;
+    check_subnets(AF_INET, "172.21.90.195", 32);
+    check_subnets(AF_INET6, "2001:db8:5a5a:c3c3:f0f:9669:1234:a5a5", 128);
+}
+
+static void test_a_prefix_is_a_number_that_fits_its_address(void **state)
+{
+    static const char *const valid[] = {"10.0.0.0/0", "10.0.0.0/32", "::/0", "::/128"};
+    static const char *const invalid[] = {"10.0.0.0/33", "10.0.0.0/264", "::/129",
+                                          "10.0.0.0/",   "10.0.0.0/-0",  "10.0.0.0/8x",
+                                          "localhost/8", "/8",           "::ffff:10.0.0.0/33"};
+    struct acl_address address;
+    (void)state;
+
+    for (size_t i = 0; i < sizeof valid / sizeof valid[0]; i++) {
+        assert_int_equal(acl_host_parse(valid[i], &address, NULL), STI_OK);
+    }
+    for (size_t i = 0; i < sizeof invalid / sizeof invalid[0]; i++) {
+        assert_int_equal(acl_host_parse(invalid[i], &address, NULL), STI_E_INVALID_ARGUMENT);
     }
 }
 
@@ -224,17 +272,54 @@ static void test_a_rule_for_a_provider_needs_its_feature_level(void **state)
     assert_int_equal(acl_load(&acl, 4, &entry, 1, NULL), STI_OK);
 }
 
+/* Load `count` rules for hosts on the topic "t", and add one more on `topic`. @return the status */
+static int add_host_rule(uint32_t count, const char *topic)
+{
+    static char entries[ACL_HOST_RULES_MAX][64];
+    static const char *rows[ACL_HOST_RULES_MAX];
+
+    for (uint32_t i = 0; i < count; i++) {
+        (void)snprintf(entries[i], sizeof entries[i],
+                       "rule\tCert:app\t10.0.%u.%u\ttopic\tt\twrite\tallow", i / 256, i % 256);
+        rows[i] = entries[i];
+    }
+    assert_int_equal(acl_load(&acl, 5, rows, count, NULL), STI_OK);
+
+    const struct sti_acl *rule = &(struct sti_acl){.principal = "Cert:app\t10.1.0.0",
+                                                   .resource = STI_RESOURCE_TOPIC,
+                                                   .name = topic,
+                                                   .operation = STI_OP_WRITE};
+    const struct sti_access_command command = {
+        .struct_size = sizeof command,
+        .operation = STI_ACCESS_ADD_ACLS,
+        .flags = STI_ACCESS_NEW_ENTRIES | STI_ACCESS_KAFKA_RULES | STI_ACCESS_SITE_RULES,
+        .acls = &rule,
+        .acl_count = 1};
+    return acl_manage(&acl, &command, &(struct sti_auth_change){.add = ignore_entry}, NULL);
+}
+
+static void test_the_rules_for_hosts_of_one_principal_and_name_have_a_limit(void **state)
+{
+    (void)state;
+    assert_int_equal(add_host_rule(ACL_HOST_RULES_MAX - 1, "t"), STI_OK);
+    assert_int_equal(add_host_rule(ACL_HOST_RULES_MAX, "t"), STI_E_RESOURCE_EXHAUSTED);
+    assert_int_equal(add_host_rule(ACL_HOST_RULES_MAX, "u"), STI_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_the_longest_rules_apply),
         cmocka_unit_test(test_the_rest_of_a_long_name_is_not_read),
         cmocka_unit_test(test_hosts_are_compared_as_addresses),
+        cmocka_unit_test(test_a_subnet_has_exactly_the_addresses_with_its_prefix),
+        cmocka_unit_test(test_a_prefix_is_a_number_that_fits_its_address),
         cmocka_unit_test(test_a_client_without_an_address_gets_only_denials),
         cmocka_unit_test(test_no_rule_changes_the_principal_of_a_superuser),
         cmocka_unit_test(test_deny_rules_apply_while_anonymous_clients_are_allowed),
         cmocka_unit_test(test_rules_for_the_cluster_while_anonymous_clients_are_allowed),
         cmocka_unit_test(test_a_rule_for_a_provider_needs_its_feature_level),
+        cmocka_unit_test(test_the_rules_for_hosts_of_one_principal_and_name_have_a_limit),
     };
     return cmocka_run_group_tests(tests, setup, teardown);
 }
