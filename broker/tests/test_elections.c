@@ -828,6 +828,22 @@ static void test_a_move_keeps_one_of_the_last_copies(void **state_at)
     assert_int_equal(part(w)->replica_count, 3);
 }
 
+/* A power failure may have cost the old replica nothing, and the new one may have the next. */
+static void test_a_move_keeps_one_of_the_last_copies_after_its_power_failure(void **state_at)
+{
+    struct world *w = begin(state_at, 3, NULL, NULL);
+    finalize_repair(w);
+    assert_int_equal(ISR(w, 0, 1), STI_OK);
+
+    assert_int_equal(MOVE(w, 4, 2, 3), STI_OK);
+    assert_int_equal(ISR(w, 0, 1, 4), STI_OK);
+    restart(w, 1, CATALOG_END_POWER_LOST);
+    EXPECT(w, "4 isr 4 eligible doubtful 1");
+
+    assert_int_equal(ISR(w, 0, 4, 2), STI_OK);
+    assert_int_equal(part(w)->replica_count, 3);
+}
+
 static void test_dead_replicas_are_replaced_one_by_one(void **state_at)
 {
     struct world *w = begin(state_at, 3, "min.insync.replicas", "3");
@@ -1317,6 +1333,7 @@ int main(void)
         TEST(each_replica_gets_a_turn_when_leaders_give_up),
         TEST(a_cancellation_keeps_a_copy_while_no_replica_is_complete),
         TEST(a_move_keeps_one_of_the_last_copies),
+        TEST(a_move_keeps_one_of_the_last_copies_after_its_power_failure),
         TEST(dead_replicas_are_replaced_one_by_one),
         TEST(an_operator_overrides_a_repair),
         TEST(dropped_nodes_are_known_until_a_recovery),
