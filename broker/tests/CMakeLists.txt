@@ -18,6 +18,7 @@ streamit_unit_test(test_broker_move_sync test_move_sync.c virtual_cluster.c LINK
 streamit_unit_test(test_broker_inspection test_inspection.c virtual_cluster.c LINK broker_fixture streamit_virtual_host)
 target_link_options(test_broker_inspection PRIVATE "LINKER:--wrap=broker_query_send")
 streamit_unit_test(test_broker_usage test_usage.c LINK broker_fixture)
+streamit_unit_test(test_broker_automatic_moves test_automatic_moves.c virtual_cluster.c LINK broker_fixture streamit_virtual_host)
 streamit_unit_test(test_broker_racks test_racks.c LINK broker_fixture)
 streamit_unit_test(test_broker_election_model test_election_model.c LINK broker_fixture streamit_explore
   LABELS unit one_thread long_form)
