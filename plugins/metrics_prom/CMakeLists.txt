@@ -12,7 +12,7 @@ streamit_plugin(metrics_prom plugin.c server.c acceptor.c console_http.c connect
   pages.c exposition.c process.c text.c
   LINK PkgConfig::MICROHTTPD lib_console lib_tls m)
 
-foreach(name pages server console)
+foreach(name pages server console actions)
   streamit_unit_test(test_metrics_prom_${name} tests/test_${name}.c tests/fake_host.c tests/promtext.c
     LINK metrics_prom_code streamit_test_host)
   target_include_directories(test_metrics_prom_${name} PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
