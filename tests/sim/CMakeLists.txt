@@ -48,6 +48,7 @@ set(sim_checked "${STREAMIT_FAULT_BUILD}/tests/sim_cluster")
 # sim_test(NAME QUICK SEEDS [FULL LAST] [OPTION...]): the first SEEDS seeds of a scenario. A seed takes 0.2 to 1 s of a
 # core, and five times as long with sanitizers. So only the first QUICK seeds run in `make test` and with sanitizers;
 # NAME_slow has the others. NAME_full continues up to the seed LAST.
+# Where the seed selects a row of a table, as in gray.c, lasting.c, reassign.c and repair.c, QUICK covers every row.
 function(sim_test name quick seeds)
   cmake_parse_arguments(ARG "" "FULL" "" ${ARGN})
   if(ARG_UNPARSED_ARGUMENTS AND NOT SIM_CLUSTER)
@@ -74,8 +75,8 @@ sim_test(sim_bandwidth 2 12 --bandwidth)
 sim_test(sim_classic 4 20 FULL 400 --classic)
 sim_test(sim_conditional 2 20 FULL 400 --conditional)
 sim_test(sim_members 4 18 FULL 400 --members)
-sim_test(sim_gray 3 12 FULL 400 --gray)
-sim_test(sim_lasting 3 34 FULL 500 --lasting)
+sim_test(sim_gray 4 12 FULL 400 --gray)
+sim_test(sim_lasting 17 34 FULL 500 --lasting)
 sim_test(sim_repair 17 51 FULL 500 --repair)
 sim_test(sim_reassign 8 80 FULL 800 --reassign)
 sim_test(sim_restore 6 35 FULL 400 --restore)
