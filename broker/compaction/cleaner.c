@@ -14,7 +14,7 @@
  *
  * A run is a job (partition/log/log.h) of short steps on the executor, throttled by
  * compaction_bytes_per_s. It keeps the storage of the partition open. It ends early when the
- * partition closes, when it finds corruption, or when the log was truncated or repaired, because
+ * partition closes, when it finds corruption, or when the log was truncated or refetched, because
  * the data that it has read is then stale.
  *
  * A few bytes on disk can decompress to gigabytes. A run that decompresses far more than it reads

@@ -71,7 +71,7 @@ struct broker_partitions_callbacks {
      * its topic, and the broker may be freed as soon as the callback returns. */
     void (*settled)(struct broker_topic *topic, struct broker_partition *part, bool closed,
                     int status, const struct sti_err *err);
-    /* A partition may need a reopen, a repair or a failure report. @locks any */
+    /* A partition may need a reopen, a refetch or a failure report. @locks any */
     void (*schedule_recovery)(struct broker *broker);
     /* A replica may have to move, or the locations must be saved. @locks any */
     void (*schedule_moves)(struct broker *broker, uint64_t delay_us);

@@ -195,7 +195,7 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
         return STI_OK;
     }
 
-    /* Repairs and comparisons of replicas do not set the flag, and read the log. */
+    /* Refetches and comparisons of replicas do not set the flag, and read the log. */
     if (may_wait(op) && broker_follower_read_buffered(part, op)) {
         read_done(op->read, STI_OK, NULL);
         return STI_OK;

@@ -1,7 +1,7 @@
-/* recovery.c -- decides when offline partitions are reopened or repaired.
+/* recovery.c -- decides when offline partitions are reopened or refetched.
  *
  * One periodic task runs while any partition needs attention. Each round starts the reopens,
- * repairs, failure reports and syncs for moves that are due. The delay of a reopen or repair
+ * refetches, failure reports and syncs for moves that are due. The delay of a reopen or refetch
  * doubles with each failure, from reopen_min_ms up to reopen_max_ms.
  */
 #include "broker/recovery/recovery.h"
@@ -19,7 +19,7 @@ static void check_partition(struct broker_partition *part, void *arg)
 {
     struct round *round = arg;
     round->again |= broker_reopen_if_due(part, round->epochs_bumped);
-    round->again |= broker_repair_if_due(part);
+    round->again |= broker_refetch_if_due(part);
     broker_move_sync_if_due(part);
 }
 

@@ -65,7 +65,7 @@ void broker_recovery_init(struct broker *broker, const void *conf);
 void broker_comparison_start(struct broker *broker);
 void broker_recovery_stop(struct broker *broker);
 void broker_recovery_fini(struct broker *broker);
-/* Schedule a round of reopens, repairs and failure reports. Any thread, with any lock. */
+/* Schedule a round of reopens, refetches and failure reports. Any thread, with any lock. */
 void broker_recovery_schedule(struct broker *broker);
 /* Have the partitions of all disks that are down given up soon. Any thread. */
 void broker_recovery_check_disks(struct broker *broker);
@@ -77,7 +77,7 @@ void broker_recovery_release_clients(struct broker *broker);
  * @param may_hand_over  false if the followers may be silent because their disks hang
  * @locks none */
 struct broker_progress_report broker_progress_check(struct broker *broker, bool may_hand_over);
-/* True if the log is missing, or is corrupted and cannot be repaired in place. The whole replica
+/* True if the log is missing, or is corrupted and cannot be refetched in place. The whole replica
  * must then be copied again. @locks takes part->mu */
 bool broker_partition_is_unusable(struct broker_partition *part);
 
@@ -88,9 +88,9 @@ uint64_t broker_recovery_run(void *ctx);
 uint64_t broker_comparison_run(void *ctx);
 /* Drop the references of an unfinished round, and destroy the periodic task. */
 void broker_comparison_fini(struct broker_comparison *comparison);
-/* Start to repair a corrupted log, if that is possible now. Returns true if it still needs a
- * repair. */
-bool broker_repair_if_due(struct broker_partition *part);
+/* Start to refetch a corrupted log, if that is possible now. Returns true if it still needs a
+ * refetch. */
+bool broker_refetch_if_due(struct broker_partition *part);
 /* Decide whether a leader hands over its partition, and propose all handovers of a round. */
 void broker_handover_check(struct broker_partition *part, const struct broker_activity *now,
                            struct broker_stall_counts *state, struct broker_progress_round *check);

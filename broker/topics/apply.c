@@ -409,7 +409,7 @@ bool broker_purge_moved_replica(struct broker *broker, const struct sti_partitio
     return older || !moved;
 }
 
-/* True if the local log is missing or beyond repair, and may be copied again from the leader. */
+/* True if the local log is missing or unusable, and may be copied again from the leader. */
 static bool should_replace(struct broker_partition *part, const struct catalog_partition *current)
 {
     int replica = catalog_replica_index(current, part->broker->host->node->node_id);

@@ -101,7 +101,7 @@ void tls_crl_free(struct tls_crl *crl);
  * @param at_once  do not wait until two checks have seen the same content
  * @locks watch_mu held */
 void tls_crl_check(struct tls *tls, bool at_once);
-/* Describe what an operator must repair; STI_OK if nothing. @locks watch_mu held */
+/* Describe what an operator must fix; STI_OK if nothing. @locks watch_mu held */
 void tls_crl_problem(const struct tls *tls, struct sti_err *out);
 
 /* ---- listener.c ---- */

@@ -458,7 +458,7 @@ uint64_t isr_fetcher_throttle(struct isr_fetcher *fetcher, uint64_t bytes);
 bool isr_can_redirect(struct sti_replication_partition *opaque, int32_t node, int64_t offset);
 uint64_t isr_serve_until(struct sti_replication_partition *opaque, uint32_t generation);
 
-/* ---- range_fetch.c: ranges of a leader's log, for verification and repair -------------------- */
+/* ---- range_fetch.c: ranges of a leader's log, for verification and refetch ------------------- */
 /* The slot `fetch_part`. op->done runs only after STI_OK.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the call could not be sent; retry later) */
 int isr_fetch_range(struct sti_replication_partition *opaque, int32_t leader, int32_t leader_epoch,

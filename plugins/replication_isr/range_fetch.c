@@ -1,4 +1,4 @@
-/* range_fetch.c -- fetches ranges of a leader's log, for replicas that verify or repair their own.
+/* range_fetch.c -- fetches ranges of a leader's log, for replicas that verify or refetch their own.
  *
  * A request names a range of offsets, and the response has its records or their checksum. These
  * records are committed and never change, so sessions and positions do not apply. Calls use the

@@ -168,8 +168,8 @@ static uint32_t fingerprint(const struct seglog_corruption *range, int fd, uint8
 }
 
 /* True if the bytes of the range have changed, and are now valid batches for all its offsets. */
-static bool is_repaired(struct sti_storage_partition *part, const struct seglog_segment *seg,
-                        const struct seglog_corruption *range)
+static bool is_valid_again(struct sti_storage_partition *part, const struct seglog_segment *seg,
+                           const struct seglog_corruption *range)
 {
     struct seglog_file *file;
     struct sti_log_walk walk;
@@ -223,7 +223,7 @@ static bool restore_range(struct sti_storage_partition *part, struct seglog_corr
     } else if (range.to_pos > seg->size) { /* the file is still too short */
         range.to_pos = seg->size;
         range.from_pos = MIN(range.from_pos, seg->size);
-    } else if (is_repaired(part, seg, &range)) {
+    } else if (is_valid_again(part, seg, &range)) {
         return false;
     }
 

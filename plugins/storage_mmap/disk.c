@@ -27,7 +27,7 @@ int seglog_disk_check_present(const struct seglog_store *store, struct sti_err *
 
     return sti_err_set(
         err, STI_E_IO,
-        "%.40s has started without %.100s: mount or repair its disk, and restart the node",
+        "%.40s has started without %.100s: mount or fix its disk, and restart the node",
         store->host->instance, store->conf->folder);
 }
 

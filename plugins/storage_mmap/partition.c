@@ -478,7 +478,7 @@ static int open_named(struct seglog_store *store, const char *name,
         rc = seglog_recover(part, err);
     }
 
-    /* A corrupt log opens too, so that it can be read and repaired. */
+    /* A corrupt log opens too, so that it can be read and refetched. */
     if (rc != STI_OK && rc != STI_E_DATA_LOSS) {
         for (uint32_t i = 0; i < part->seg_count; i++) {
             seglog_file_drop(part, part->segs[i]);

@@ -1,4 +1,4 @@
-/* replace.c -- replaces closed segments atomically, for compaction and repair.
+/* replace.c -- replaces closed segments atomically, for compaction and refetches.
  *
  * The new batches are written to a staged log, which is a separate partition. Its folder is named
  * like a deleted one, so that startup removes it after a crash. The replacement has three steps:
@@ -445,7 +445,7 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
         return STI_E_IO;
     }
 
-    /* A replacement is also how a corrupted range is repaired. */
+    /* A replacement is also how a corrupted range is refetched. */
     pthread_mutex_lock(&part->mu);
     bool was_corrupt = part->corrupt;
     seglog_corruption_drop(part, from, to);

@@ -255,7 +255,7 @@ static bool segment_exists(struct seglog_scrub *s, int64_t *next_base)
 }
 
 /* At the end of a segment, rebuild its indexes if they are missing or wrong. */
-static void repair_indexes(struct seglog_scrub *s)
+static void rebuild_indexes(struct seglog_scrub *s)
 {
     struct sti_storage_partition *part = s->part;
     struct seglog_file *file;
@@ -612,7 +612,7 @@ static void end_segment(struct seglog_scrub *s, bool present, int64_t next_base)
     if (read_all && s->whole && s->expected != next_base) {
         report_corruption(s, s->limit, next_base); /* offsets are missing at its end */
     } else if (read_all && s->check_indexes) {
-        repair_indexes(s);
+        rebuild_indexes(s);
     }
     close_segment(s);
 }

@@ -58,7 +58,7 @@ const struct advice advice[] = {
      "Check that all nodes reach its plugins.peer_grpc.port. It leads again by itself when they "
      "do."},
     {"node_down", true, "Its replicas fall behind, and another failure can stop partitions.",
-     "Look at its log. Start it again, or repair its disk or its network."},
+     "Look at its log. Start it again, or fix its disk or its network."},
     {"node_down:empty", true, "It has no replicas, so no partition waits for it.",
      "Look at its log, and start it again. If it will not return, run `streamit node remove` "
      "with its id."},
@@ -91,7 +91,7 @@ const struct advice advice[] = {
      "Restart the node, or undo the changes and run `streamit reload`."},
     {"disk_full", true, "The node refuses records.", free_disk},
     {"below_min_insync", true, "These partitions refuse records that are sent with acks=quorum.",
-     "First repair partitions without a leader, if any. Start the nodes that are down, or wait "
+     "First fix partitions without a leader, if any. Start the nodes that are down, or wait "
      "until their replicas have caught up."},
     {"users_ignored", true, "Everybody who can connect to this node bypasses the rules.",
      "Set broker.auth and its plugin as on the other nodes, and restart the node."},
@@ -127,13 +127,13 @@ const struct advice advice[] = {
      "--cancel`."},
     {"disk_low", true, "The node slows down producers, and will refuse records soon.", free_disk},
     {"under_replicated", true, "Fewer copies exist than the topic asks for.",
-     "First repair partitions without a leader, if any. Start the nodes that are down. If none is, "
+     "First fix partitions without a leader, if any. Start the nodes that are down. If none is, "
      "look at the disk and the network of the slowest. Its limits must be above the rate of new "
      "records: `streamit topic reassign --rate` during a move or on a replaced node, and "
      "plugins.replication_isr.catch_up_bytes_per_s."},
     {"catching_up", true, "Its partitions have fewer copies, so a restart can stop them.",
      "Wait. On a replaced node, `streamit topic reassign --rate` limits the copying. A partition "
-     "without a leader cannot catch up: repair it first."},
+     "without a leader cannot catch up: fix it first."},
     {"object_store", true,
      "Records that are only in the store cannot be read. Nothing is uploaded, so the disks fill.",
      "Check the store, and the address, bucket, prefix or folder and credentials of the plugin "
@@ -155,7 +155,7 @@ const struct advice advice[] = {
     {"dead_letters", true,
      "The failed records stay unfinished. When a partition has share.partition.max.record.locks of "
      "them, the queue group gets no new records from it.",
-     "Create or repair the dead-letter topic. The user who has set it needs write on it, and read "
+     "Create or fix the dead-letter topic. The user who has set it needs write on it, and read "
      "on the source. The node keeps trying. See StreamItDeadLettersFailing in "
      "docs/reference/OPERATIONS.md."},
     {"condition", true, "The node reports that this needs attention.",
@@ -165,7 +165,7 @@ const struct advice advice[] = {
     {"follower_slow", false,
      "It stays in sync, so producers with acks=all, and consumers, wait for it in all its "
      "partitions.",
-     "Check its network, disk and CPU. Until it is repaired, stop it, if this command shows that "
+     "Check its network, disk and CPU. Until it is fixed, stop it, if this command shows that "
      "the cluster survives its loss. With a spare node, `streamit node remove` also helps. "
      "`streamit node drain` does not help, because it moves only leaders."},
     {"kafka_unreachable", false, "Kafka clients on this machine cannot use this listener.",

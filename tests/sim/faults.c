@@ -18,7 +18,7 @@ enum {
     PAUSE_US_MAX = 5000000,
     CUT_US_MAX = 5000000,
     HANG_US_MAX = 8000000,
-    REPAIR_US = 5000000,
+    RECOVERY_US = 5000000,
     CLOCK_US_MAX = 120000000
 };
 
@@ -326,7 +326,7 @@ void sim_faults_start(struct sim *sim)
 {
     struct sim_faults *faults = sim_alloc(sizeof *faults);
 
-    faults->lost = sim->faults != NULL; /* an earlier fault may not be repaired yet */
+    faults->lost = sim->faults != NULL; /* an earlier fault may not be over yet */
     sim->faults = faults;
 
     faults->sim = sim;
@@ -355,7 +355,7 @@ void sim_faults_aim(struct sim *sim, int32_t node_id, uint64_t us_max)
     }
 }
 
-void sim_faults_during_repair(struct sim *sim)
+void sim_faults_during_recovery(struct sim *sim)
 {
     if (sim->seed % 2 == 1) {
         return;
@@ -372,7 +372,7 @@ void sim_faults_during_repair(struct sim *sim)
     sim->faults->lossless = true;
     (void)sim->host->timer_cancel(sim->host->ctx, &sim->faults->timer);
     arm(sim, &sim->faults->timer, sim_random(sim, SOON_US_MAX));
-    virtual_host_run(sim->vh, REPAIR_US);
+    virtual_host_run(sim->vh, RECOVERY_US);
     sim_faults_heal(sim);
 }
 

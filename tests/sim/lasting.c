@@ -1,5 +1,5 @@
 /* lasting.c -- the scenario --lasting: a fault outlasts the timers of the nodes, and a second one
- * begins during it. Then the machines are repaired one by one, in any order.
+ * begins during it. Then the machines are fixed one by one, in any order.
  *
  * The clients are judged all that time against the table of failures in the cluster guide: a client
  * that `promised_service` covers must not wait longer than the rows of the faults allow together.
@@ -31,7 +31,7 @@ enum {
     LONG_SEEDS = 47,    /* one of this many seeds waits for those */
     REACTION_S = 12,    /* the cluster may still be reacting to a fault */
     PHASE_S = 25,       /* both faults last that long together, and then one of them alone */
-    REPAIR_S = 10,      /* the victims of a fault are repaired within this time */
+    FIX_S = 10,         /* the victims of a fault are fixed within this time */
     GROUP_S = 15        /* members crash on purpose, and then their sessions must expire */
 };
 
@@ -454,14 +454,14 @@ static bool is_reset_of_all(const struct run *run)
     return run->faults[0].kind->scope == ALL_BROKERS && run->faults[1].kind == &reset;
 }
 
-/* Choose the victims of a fault, and a time from `repair_us` on at which each is repaired. */
-static void begin_fault(struct run *run, struct fault *fault, uint64_t repair_us)
+/* Choose the victims of a fault, and a time from `fix_us` on at which each is fixed. */
+static void begin_fault(struct run *run, struct fault *fault, uint64_t fix_us)
 {
     struct sim *sim = run->sim;
     uint32_t victims = choose_victims(sim, fault->kind->scope);
     for (int32_t i = 0; i < sim->node_count; i++) {
         if (has(victims, i + 1)) {
-            fault->end_us[i] = repair_us + sim_random(sim, SECONDS(REPAIR_S));
+            fault->end_us[i] = fix_us + sim_random(sim, SECONDS(FIX_S));
         }
     }
 
@@ -471,7 +471,7 @@ static void begin_fault(struct run *run, struct fault *fault, uint64_t repair_us
 
     /* After a fault of all disks, the shortest log gets its chance to be elected alone. */
     if (is_reset_of_all(run) && fault->kind == &reset && sim->flush_policy != STI_FLUSH_COMMIT) {
-        fault->end_us[__builtin_ctz(run->may_lose) - 1] = repair_us - SECONDS(REPAIR_S);
+        fault->end_us[__builtin_ctz(run->may_lose) - 1] = fix_us - SECONDS(FIX_S);
     }
 
     sim_note(sim, "fault: %s; effect %d on the set %#x", fault->kind->row, (int)fault->kind->effect,
@@ -554,19 +554,19 @@ void sim_faults_lasting(struct sim *sim)
     first->start_us = virtual_host_now_us(sim->vh);
     second->start_us =
         first->start_us + (is_early ? sim_random(sim, SECONDS(REACTION_S)) : lasts_us);
-    uint64_t repair_us = second->start_us + (is_early ? lasts_us : SECONDS(PHASE_S));
-    uint64_t last_repair_us = repair_us + SECONDS(PHASE_S);
+    uint64_t fix_us = second->start_us + (is_early ? lasts_us : SECONDS(PHASE_S));
+    uint64_t last_fix_us = fix_us + SECONDS(PHASE_S);
     bool first_stays = sim_chance(sim, is_reset_of_all(&run) ? 6 : 2);
 
-    begin_fault(&run, first, first_stays ? last_repair_us : repair_us);
+    begin_fault(&run, first, first_stays ? last_fix_us : fix_us);
     run_until(&run, second->start_us);
-    begin_fault(&run, second, first_stays ? repair_us : last_repair_us);
-    run_until(&run, repair_us);
+    begin_fault(&run, second, first_stays ? fix_us : last_fix_us);
+    run_until(&run, fix_us);
 
     uint64_t return_us = guide_pause_us(sim, RETURN_ROW);
     run.pause_us_max = return_us + guide_pause_us(sim, (first_stays ? first : second)->kind->row);
-    run_until(&run, last_repair_us + SECONDS(REPAIR_S));
+    run_until(&run, last_fix_us + SECONDS(FIX_S));
 
     run.pause_us_max = return_us;
-    run_until(&run, last_repair_us + SECONDS(REPAIR_S + 1) + return_us);
+    run_until(&run, last_fix_us + SECONDS(FIX_S + 1) + return_us);
 }

@@ -53,7 +53,7 @@ static void replace_repeatedly(struct sim *sim, struct sim_node *node)
     }
 
     virtual_node_pause(node->process, false);
-    sim_faults_during_repair(sim);
+    sim_faults_during_recovery(sim);
     wait_healthy(sim, "a node was replaced repeatedly");
 }
 
@@ -112,7 +112,7 @@ static void forget_acknowledgements(struct sim *sim, struct sim_node *node)
     sim_node_boot(node);
     wait_healthy(sim, "a restart");
     restore_metadata(node, copy, sim_chance(sim, 2));
-    sim_faults_during_repair(sim);
+    sim_faults_during_recovery(sim);
     wait_healthy(sim, "a node was restored");
 }
 

@@ -491,7 +491,7 @@ const char *sim_nodes_problem(const struct sim *sim)
             return "a replica is not in sync";
         }
         if (sim_disk_is_corrupt(node->disk)) {
-            return "a log is not repaired";
+            return "a log is not refetched";
         }
 
         /* Only the leader's count is current. */

@@ -173,7 +173,7 @@ void sim_faults_restore(struct sim *sim)
             restore(node, &copy);
         }
 
-        sim_faults_during_repair(sim);
+        sim_faults_during_recovery(sim);
         boot_all(sim);
         wait_whole(sim);
     }
@@ -330,6 +330,6 @@ void sim_faults_recover(struct sim *sim)
     sim_tiers_recover(sim);
     sim_node_boot(survivor);
     pass_time(sim);
-    sim_faults_during_repair(sim);
+    sim_faults_during_recovery(sim);
     boot_all(sim);
 }

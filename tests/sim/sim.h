@@ -541,9 +541,9 @@ void sim_faults_mixed(struct sim *sim);
 void sim_faults_start(struct sim *sim);
 /* During the random faults: let the next one hit this machine, within `us_max`. */
 void sim_faults_aim(struct sim *sim, int32_t node_id, uint64_t us_max);
-/* If the seed is even, start the machines that are down, and disturb their repair for some seconds
- * with random faults that lose no records. */
-void sim_faults_during_repair(struct sim *sim);
+/* If the seed is even, start the machines that are down, and disturb their recovery for some
+ * seconds with random faults that lose no records. */
+void sim_faults_during_recovery(struct sim *sim);
 /* Instead of random faults, kill a majority of the dedicated controllers, and check that every
  * partition is still served. */
 void sim_faults_controllers(struct sim *sim);

@@ -12,7 +12,7 @@
  *
  * The caller stores the group after each change (records.h), and never sends an unstored epoch.
  * Each part of the group notes the group epoch of its last change, and is written while that is
- * above `stored_epoch`. So a failed write needs no repair.
+ * above `stored_epoch`. So a failed write needs no cleanup.
  */
 #ifndef STREAMIT_BROKER_GROUPS_STATE_GROUP_H
 #define STREAMIT_BROKER_GROUPS_STATE_GROUP_H

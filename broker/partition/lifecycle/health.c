@@ -1,4 +1,4 @@
-/* health.c -- why a replica is offline or closed, and when its next reopen or repair may start. */
+/* health.c -- why a replica is offline or closed, and when its next reopen or refetch may start. */
 #include <stdlib.h>
 
 #include "broker/partition/internal.h"
@@ -65,35 +65,35 @@ void broker_corruption_ended(struct broker_partition *part)
     struct sti_err reason;
 
     /* reopen.c leaves a partition with DATA_LOSS alone, but retries this code. */
-    sti_err_set(&reason, STI_E_UNAVAILABLE, "%s-%d was repaired, and is opened again", part->topic,
-                part->index);
+    sti_err_set(&reason, STI_E_UNAVAILABLE, "%s-%d is intact again, and is being opened",
+                part->topic, part->index);
     part->corrupt = false;
     part->health.retry_us = 0;
     broker_partition_set_offline_reason(part, &reason);
     part->broker->partitions->callbacks->schedule_recovery(part->broker);
 }
 
-struct broker_log *broker_repair_begin(struct broker_partition *part)
+struct broker_log *broker_refetch_begin(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     struct broker_log *log = NULL;
-    bool needs_repair =
-        broker_is_corrupt(part) && broker_can_change(part) && !part->health.repairing;
-    if (needs_repair && sti_now_us(part->broker->host) >= part->health.retry_us) {
+    bool needs_refetch =
+        broker_is_corrupt(part) && broker_can_change(part) && !part->health.refetching;
+    if (needs_refetch && sti_now_us(part->broker->host) >= part->health.retry_us) {
         log = broker_log_ref(part->log);
-        part->health.repairing = true;
+        part->health.refetching = true;
     }
     pthread_mutex_unlock(&part->mu);
     return log;
 }
 
-void broker_repair_end(struct broker_partition *part, bool repaired)
+void broker_refetch_end(struct broker_partition *part, bool refetched)
 {
     pthread_mutex_lock(&part->mu);
-    part->health.repairing = false;
-    broker_retry_backoff(part, !repaired);
+    part->health.refetching = false;
+    broker_retry_backoff(part, !refetched);
 
-    if (repaired) {
+    if (refetched) {
         broker_corruption_ended(part);
     }
     pthread_mutex_unlock(&part->mu);

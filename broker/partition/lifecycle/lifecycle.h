@@ -60,10 +60,10 @@ struct broker_health {
     int32_t reported_epoch;         /* the partition epoch in which a failure was last reported */
     uint64_t full_us;               /* when a full disk was last reported; 0: never */
     uint8_t full_reports;           /* such reports in quick succession */
-    uint64_t retry_us;              /* no reopen or repair starts before this time */
+    uint64_t retry_us;              /* no reopen or refetch starts before this time */
     int64_t unreadable;      /* if the log was opened with a corrupted end: the offsets from its
                                  * first corruption to that end; else 0 */
-    uint8_t retries;         /* consecutive failed reopens and repairs */
+    uint8_t retries;         /* consecutive failed reopens and refetches */
     _Atomic bool missing;    /* the last open has found no log. It needs no lock */
     bool unsaved;            /* the log was poisoned, and has not been online since */
     bool disk_full;          /* the leader's disk is full, and that is not reported yet */
@@ -71,7 +71,7 @@ struct broker_health {
     bool disk_report_posted; /* the same, for a disk that is down */
     bool disk_changed;       /* replication has not got the last change of part->disk_down yet */
     bool reopen_posted;      /* reopen.c or open.c is bringing the partition online */
-    bool repairing;          /* broker/recovery is repairing the log */
+    bool refetching;         /* broker/recovery is refetching the log */
     int32_t lost_epoch;      /* the last one that lost readable records, or -1. @thread strand */
 };
 
@@ -95,9 +95,9 @@ struct broker_closing {
     bool moved;        /* the log is deleted because the replica was reassigned */
 };
 
-static inline bool broker_is_repairing(const struct broker_health *health)
+static inline bool broker_is_refetching(const struct broker_health *health)
 {
-    return health->repairing;
+    return health->refetching;
 }
 
 static inline bool broker_is_reassigned(const struct broker_closing *close)
@@ -130,17 +130,17 @@ void broker_partition_offline_reason(const struct broker_partition *part, struct
 /* Store the reason why the partition refuses appends. @locks part->mu held */
 void broker_partition_set_offline_reason(struct broker_partition *part,
                                          const struct sti_err *reason);
-/* Set the earliest time of the next reopen or repair. A failure doubles the delay.
+/* Set the earliest time of the next reopen or refetch. A failure doubles the delay.
  * @locks part->mu held */
 void broker_retry_backoff(struct broker_partition *part, bool failed);
 /* Let reopen.c bring a partition online whose corruption is gone. Any thread.
  * @locks part->mu held */
 void broker_corruption_ended(struct broker_partition *part);
-/* Mark a corrupted log as being repaired, and return it with a reference. Returns NULL if a repair
- * runs or is not due. @locks takes part->mu */
-struct broker_log *broker_repair_begin(struct broker_partition *part);
-/* Allow a reopen if the log is `repaired`, or else a later repair. @locks takes part->mu */
-void broker_repair_end(struct broker_partition *part, bool repaired);
+/* Mark a corrupted log as being refetched, and return it with a reference. Returns NULL if a
+ * refetch runs or is not due. @locks takes part->mu */
+struct broker_log *broker_refetch_begin(struct broker_partition *part);
+/* Allow a reopen if the log is `refetched`, or else a later refetch. @locks takes part->mu */
+void broker_refetch_end(struct broker_partition *part, bool refetched);
 /* Return why there is no open log: the offline reason, or STI_E_UNAVAILABLE.
  * @locks takes part->mu */
 int broker_partition_not_open_error(struct broker_partition *part, struct sti_err *err);

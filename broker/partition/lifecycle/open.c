@@ -214,7 +214,7 @@ static void on_corruption(void *ctx, const struct sti_err *err)
             STI_F_STR("code", sti_status_name(STI_E_DATA_LOSS)));
     broker_offline_report(part->broker);
 
-    /* In a cluster this starts a repair. */
+    /* In a cluster this starts a refetch. */
     part->broker->partitions->callbacks->schedule_recovery(part->broker);
 
     if (broker_has_remote(part)) {
@@ -664,7 +664,7 @@ static int open_all(struct broker_partition *part, struct sti_storage_state *sta
         log = NULL;
     }
 
-    /* A corrupted log is open in spite of the error, so that it can be read and repaired. */
+    /* A corrupted log is open in spite of the error, so that it can be read and refetched. */
     check_log_end(part, rc, log, state);
     if (log != NULL) {
         struct sti_err later; /* only the first error is reported */

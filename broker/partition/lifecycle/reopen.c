@@ -3,7 +3,8 @@
  * A failed write or sync poisons a partition: the content of its files is unknown until they are
  * read again. An open can also fail, for lack of file descriptors or memory, or with a read error.
  * These conditions may be temporary, so the partition is closed and opened again, which recovers
- * its log as at startup. A corrupted log is not reopened; in a cluster, broker/recovery repairs it.
+ * its log as at startup. A corrupted log is not reopened; in a cluster, broker/recovery refetches
+ * it.
  */
 #include <stdlib.h>
 
@@ -13,11 +14,11 @@
 static bool can_reopen(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (part->state != BROKER_PART_OFFLINE || part->health.repairing) {
+    if (part->state != BROKER_PART_OFFLINE || part->health.refetching) {
         return false;
     }
 
-    /* A reopen would find the same corruption. But a poisoned log needs one before its repair. */
+    /* A reopen would find the same corruption. But a poisoned log needs one before its refetch. */
     if (part->corrupt && !part->poisoned) {
         return false;
     }

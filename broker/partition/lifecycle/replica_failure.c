@@ -15,8 +15,8 @@
  * The replication plugin sees an offline follower as a replica without a leader. Otherwise the
  * follower would report its log end offset, and rejoin the ISR of an idle partition.
  *
- * Once the replica cannot be elected, a corrupted log is repaired (recovery/), and a missing log is
- * created and replicated again (topics/apply.c).
+ * Once the replica cannot be elected, a corrupted log is refetched (recovery/), and a missing log
+ * is created and replicated again (topics/apply.c).
  *
  * While a disk is down, all its replicas leave the ISR, except a last member. Their strands may
  * hang, so these reports do not use them. The logs stay open, and resume when the disk does. A

@@ -27,7 +27,7 @@ static const struct steps {
     /* The records are copied again, so none is lost. */
     [BROKER_CHANGE_STALE] = {false, ALWAYS, IF_NEEDED, NULL},
     /* Likewise. The replica is offline, and its reopen publishes the offsets. */
-    [BROKER_CHANGE_REPAIR] = {false, ALWAYS, NEVER, NULL},
+    [BROKER_CHANGE_REFETCH] = {false, ALWAYS, NEVER, NULL},
     /* The offsets stay, and the cleaner writes its own checkpoint. */
     [BROKER_CHANGE_COMPACTION] = {false, NEVER, NEVER, NULL},
     /* The log is empty. Replication would fetch deleted records if it saw the lower start. */

@@ -1,4 +1,4 @@
-/* job.c -- runs the steps of background work on a log: compaction, moves, repairs and replays. */
+/* job.c -- runs the steps of background work on a log: compaction, moves, refetches and replays. */
 #include <stdlib.h>
 
 #include "broker/partition/internal.h"

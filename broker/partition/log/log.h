@@ -53,7 +53,7 @@ struct broker_log_change {
         BROKER_CHANGE_LEADER,      /* the log differs from the leader's, or ends before its start */
         BROKER_CHANGE_REMOTE,      /* the log does not continue the remote log */
         BROKER_CHANGE_STALE,       /* the log is older than the leader's removal of tombstones */
-        BROKER_CHANGE_REPAIR,      /* the log is corrupted */
+        BROKER_CHANGE_REFETCH,     /* the log is corrupted */
         BROKER_CHANGE_COMPACTION,  /* the cleaner has rewritten segments */
         BROKER_CHANGE_LOWER_START, /* an empty log starts inside the first batch from the leader */
         BROKER_CHANGE_RAISE_START  /* that batch was not appended after all */
@@ -113,7 +113,7 @@ struct broker_compacted {
     int64_t horizon_ms;  /* when the next tombstone may be removed; 0: there is none */
     /* Tombstones below this offset may be gone, with the records of their keys. */
     int64_t purged_end;
-    uint32_t truncations; /* counts truncations and repairs below the high watermark */
+    uint32_t truncations; /* counts truncations and refetches below the high watermark */
     bool known;           /* the checkpoint has been loaded */
 };
 

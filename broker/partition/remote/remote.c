@@ -317,7 +317,7 @@ void broker_remote_before_leading(struct broker_partition *part)
 static bool must_reset(const struct broker_partition *part, enum broker_match match, int64_t end)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (part->leads || broker_is_repairing(&part->health)) {
+    if (part->leads || broker_is_refetching(&part->health)) {
         return false;
     }
     if (match == BROKER_DIFFERS) { /* without an accepted loss, acknowledged records never differ */
@@ -325,12 +325,12 @@ static bool must_reset(const struct broker_partition *part, enum broker_match ma
                part->role->loss_epoch > part->offsets.last_epoch;
     }
 
-    /* A repair cannot fetch what the leader has deleted. */
-    bool needs_repair = match == BROKER_UNREADABLE && broker_is_corrupt(part) && !part->electable;
+    /* A refetch cannot get what the leader has deleted. */
+    bool needs_refetch = match == BROKER_UNREADABLE && broker_is_corrupt(part) && !part->electable;
     bool leader_has_deleted =
         part->role->leader >= 0 && part->offsets.leader_start > broker_local_start(part);
-    bool is_beyond_repair = needs_repair && leader_has_deleted;
-    if (match != BROKER_ENDS_EARLIER && !is_beyond_repair) {
+    bool is_beyond_refetch = needs_refetch && leader_has_deleted;
+    if (match != BROKER_ENDS_EARLIER && !is_beyond_refetch) {
         return false;
     }
 

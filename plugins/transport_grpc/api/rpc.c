@@ -426,7 +426,7 @@ char *rpc_list_text(struct rpc_list *list, const char *text)
     }
 
     /* Protobuf libraries refuse a whole message if one of its strings is not UTF-8. */
-    rpc_text_repair((uint8_t *)copy, len);
+    rpc_text_sanitize((uint8_t *)copy, len);
     return copy;
 }
 

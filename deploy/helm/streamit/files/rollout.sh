@@ -36,7 +36,7 @@ evict() {
     fi
 }
 
-# The new template may be the repair for pods that are down. This is done only at the start: a pod that fails later
+# The new template may be the fix for pods that are down. This is done only at the start: a pod that fails later
 # must not get a version that may be the cause.
 read_state
 down=$(old_pods 'any(.status.conditions[]?; .type == "Ready" and .status == "True") | not')

@@ -184,6 +184,6 @@ metadata:
   labels: {{- include "streamit.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
-  unhealthyPodEvictionPolicy: AlwaysAllow # so that an upgrade can repair pods that do not start
+  unhealthyPodEvictionPolicy: AlwaysAllow # so that an upgrade can fix pods that do not start
   selector:
     matchLabels: {{- include "streamit.nodeLabels" . | nindent 6 }}

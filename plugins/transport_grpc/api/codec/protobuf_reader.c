@@ -86,7 +86,7 @@ bool rpc_text_valid(const uint8_t *data, size_t len)
     return true;
 }
 
-void rpc_text_repair(uint8_t *data, size_t len)
+void rpc_text_sanitize(uint8_t *data, size_t len)
 {
     while (len > 0) {
         size_t n = utf8_step(data, len);

@@ -46,7 +46,7 @@ bool rpc_skip_field(struct cursor *cur, uint32_t type);
 /* True if the bytes are valid UTF-8 without a zero byte. */
 bool rpc_text_valid(const uint8_t *data, size_t len);
 /* Replace each byte that is not valid UTF-8 by a question mark. */
-void rpc_text_repair(uint8_t *data, size_t len);
+void rpc_text_sanitize(uint8_t *data, size_t len);
 
 /* Check that `data` is a message of that type, with at most `fields_max` fields in it and its
  * sub-messages. Unknown fields are skipped.

@@ -186,7 +186,7 @@ static void put_record(struct writer *w, const struct sti_record *record, size_t
 
         /* A header name may be any bytes. Invalid UTF-8 in a string field would make the whole
          * message unreadable for the client. */
-        rpc_text_repair(w->bytes + w->len - name_len, name_len);
+        rpc_text_sanitize(w->bytes + w->len - name_len, name_len);
 
         if (value_len >= 0) {
             put_bytes(w, HEADER_VALUE, value, (uint64_t)value_len);

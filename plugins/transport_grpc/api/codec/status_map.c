@@ -102,7 +102,7 @@ Streamit__V1__Error *rpc_error_new(struct net_arena *arena, int code, const stru
     }
 
     /* A truncated name may end inside a character. */
-    rpc_text_repair((uint8_t *)out->message, strlen(text));
+    rpc_text_sanitize((uint8_t *)out->message, strlen(text));
 
     out->retriable = (traits & STI_TRAIT_RETRIABLE) != 0;
     out->refresh = (traits & STI_TRAIT_REFRESH) != 0;

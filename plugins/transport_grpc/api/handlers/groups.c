@@ -580,7 +580,7 @@ static char *text(struct rpc_call *rpc, const char *from)
         return (char *)"?";
     }
 
-    rpc_text_repair((uint8_t *)copy, len);
+    rpc_text_sanitize((uint8_t *)copy, len);
     return copy;
 }
 

@@ -1,7 +1,7 @@
-/* repair.c -- repairs a corrupted log with records from the leader, while the node runs.
+/* refetch.c -- fetches the corrupted segments of a log again from the leader.
  *
- * A repair starts when the replica has left the ISR and another node leads (replica_failure.c). The
- * cluster then does not depend on this log, so it may be changed. For each corrupted range:
+ * A refetch starts when the replica has left the ISR and another node leads (replica_failure.c).
+ * The cluster then does not depend on this log, so it may be changed. For each corrupted range:
  *
  *     stage the closed segments that contain it -> fetch their records -> replace the segments
  *
@@ -12,7 +12,10 @@
  * if the leader has different batches. The log is then truncated at the corruption, provided that
  * enough replicas are in sync, and the replica catches up by normal replication.
  *
- * recovery.c starts a repair, retries a failed one, and reopens the partition afterwards.
+ * recovery.c starts a refetch, retries a failed one, and reopens the partition afterwards.
+ *
+ * The metric and the log events of a refetch have "repair" in their names. Everywhere else, that
+ * word means that the controller replaces a replica (cluster/repair.c).
  */
 #include <stdlib.h>
 #include <string.h>
@@ -23,7 +26,7 @@
 /* The most bytes in one request to the leader. */
 enum { FETCH_BYTES = 1 << 20 };
 
-struct repair {
+struct refetch {
     struct broker_job job;
     int64_t corrupt_from; /* the first corrupted offset */
     int64_t from, to;     /* the offsets of the segments that contain the corruption */
@@ -37,12 +40,12 @@ struct repair {
     struct sti_storage_append append;
 };
 
-static struct repair *repair_of(struct broker_job *job)
+static struct refetch *refetch_of(struct broker_job *job)
 {
-    return STI_CONTAINER_OF(job, struct repair, job);
+    return STI_CONTAINER_OF(job, struct refetch, job);
 }
 
-static bool can_repair(const struct broker *broker, const struct broker_partition_snapshot *now)
+static bool can_refetch(const struct broker *broker, const struct broker_partition_snapshot *now)
 {
     const struct sti_storage *vt = sti_storage_of(&now->storage);
     return broker->clustered && now->readable && broker->partitions->conf->reopen_min_ms > 0 &&
@@ -53,7 +56,7 @@ static bool can_repair(const struct broker *broker, const struct broker_partitio
 bool broker_partition_is_unusable(struct broker_partition *part)
 {
     struct broker_partition_snapshot now = broker_partition_snapshot(part);
-    return now.offline_code == STI_E_DATA_LOSS && !can_repair(part->broker, &now);
+    return now.offline_code == STI_E_DATA_LOSS && !can_refetch(part->broker, &now);
 }
 
 /* True if another node leads and this offline replica cannot be elected. */
@@ -64,36 +67,36 @@ static bool is_allowed(const struct broker_partition_snapshot *now)
 }
 
 /* Free the leader's last response. */
-static void response_free(struct repair *repair)
+static void response_free(struct refetch *refetch)
 {
-    for (uint32_t i = 0; i < repair->slice_count; i++) {
-        sti_slice_release(&repair->slices[i]);
+    for (uint32_t i = 0; i < refetch->slice_count; i++) {
+        sti_slice_release(&refetch->slices[i]);
     }
 
-    free(repair->slices);
-    free(repair->set);
-    free(repair->entries);
-    repair->slices = NULL;
-    repair->slice_count = 0;
-    repair->set = NULL;
-    repair->entries = NULL;
+    free(refetch->slices);
+    free(refetch->set);
+    free(refetch->entries);
+    refetch->slices = NULL;
+    refetch->slice_count = 0;
+    refetch->set = NULL;
+    refetch->entries = NULL;
 }
 
-static void repair_end(struct broker_job *job)
+static void refetch_end(struct broker_job *job)
 {
     struct broker_partition *part = job->part;
 
     if (job->status != STI_OK && job->status != STI_E_CANCELLED) {
         sti_log(part->broker->host, STI_LOG_WARN, "repair_failed",
-                "corrupted segments could not be repaired; the node tries again",
+                "corrupted segments could not be fetched again; the node tries again",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_STR("code", sti_status_name(job->status)), STI_F_STR("error", job->err.msg));
     }
 
-    response_free(repair_of(job));
-    broker_repair_end(part, job->status == STI_OK);
+    response_free(refetch_of(job));
+    broker_refetch_end(part, job->status == STI_OK);
     broker_recovery_schedule(part->broker);
-    broker_job_finish(job, repair_of(job));
+    broker_job_finish(job, refetch_of(job));
 }
 
 /* ---- changing the log: exclusive steps ------------------------------------------------------- */
@@ -102,12 +105,12 @@ static void range_next(struct broker_job *job);
 
 static void replace_range(struct broker_job *job)
 {
-    const struct repair *repair = repair_of(job);
+    const struct refetch *refetch = refetch_of(job);
     struct broker_partition *part = job->part;
     struct broker_partition_snapshot now = broker_partition_snapshot(part);
     const struct broker_log_change change = {.kind = BROKER_REPLACE,
-                                             .reason = BROKER_CHANGE_REPAIR,
-                                             .offset = repair->from,
+                                             .reason = BROKER_CHANGE_REFETCH,
+                                             .offset = refetch->from,
                                              .staged = job->staged};
     int rc = STI_E_CANCELLED;
 
@@ -117,11 +120,11 @@ static void replace_range(struct broker_job *job)
     }
 
     if (rc == STI_OK) {
-        sti_metric_add(part->broker->metrics.repaired_bytes, repair->bytes);
+        sti_metric_add(part->broker->metrics.repaired_bytes, refetch->bytes);
         sti_log(part->broker->host, STI_LOG_WARN, "segments_repaired",
                 "fetched corrupted segments again from the leader", STI_F_STR("topic", part->topic),
-                STI_F_INT("partition", part->index), STI_F_INT("from_offset", repair->from),
-                STI_F_INT("to_offset", repair->to), STI_F_UINT("bytes", repair->bytes));
+                STI_F_INT("partition", part->index), STI_F_INT("from_offset", refetch->from),
+                STI_F_INT("to_offset", refetch->to), STI_F_UINT("bytes", refetch->bytes));
     }
 
     broker_job_continue(job, rc, range_next);
@@ -130,11 +133,11 @@ static void replace_range(struct broker_job *job)
 /* Intact records are deleted too, so enough other replicas must be in sync. */
 static void truncate_at_corruption(struct broker_job *job)
 {
-    const struct repair *repair = repair_of(job);
+    const struct refetch *refetch = refetch_of(job);
     struct broker_partition *part = job->part;
     struct broker_partition_snapshot now = broker_partition_snapshot(part);
     const struct broker_log_change change = {
-        .kind = BROKER_TRUNCATE, .reason = BROKER_CHANGE_REPAIR, .offset = repair->corrupt_from};
+        .kind = BROKER_TRUNCATE, .reason = BROKER_CHANGE_REFETCH, .offset = refetch->corrupt_from};
 
     if (job->staged != NULL) {
         (void)job->log->vt->close(job->staged, NULL);
@@ -151,7 +154,7 @@ static void truncate_at_corruption(struct broker_job *job)
                 "the log of this replica was truncated at the start of the corruption: copying the "
                 "rest from the leader",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("from_offset", repair->corrupt_from),
+                STI_F_INT("from_offset", refetch->corrupt_from),
                 STI_F_INT("to_offset", now.written_end));
     }
 
@@ -164,90 +167,92 @@ static void fetch_next(struct broker_job *job);
 
 /* Prepare the append of the fetched batches to the staged log.
  * @return STI_OK; STI_E_PRECONDITION if the leader's batches do not fit the staged range */
-static int collect_batches(struct repair *repair)
+static int collect_batches(struct refetch *refetch)
 {
-    int64_t purged_end = broker_partition_snapshot(repair->job.part).compacted.purged_end;
+    int64_t purged_end = broker_partition_snapshot(refetch->job.part).compacted.purged_end;
     uint32_t count = 0;
-    for (uint32_t i = 0; i < repair->set->count; i++) {
-        struct broker_batch *batch = &repair->set->batches[i].batch;
+    for (uint32_t i = 0; i < refetch->set->count; i++) {
+        struct broker_batch *batch = &refetch->set->batches[i].batch;
         struct sti_append_batch *entry = &batch->entry;
-        if (entry->base_offset >= repair->to) {
+        if (entry->base_offset >= refetch->to) {
             break;
         }
 
-        if (batch->header.total_len == STI_BATCH_HEADER_LEN && entry->last_offset >= repair->next) {
-            int64_t last = MIN(entry->last_offset, repair->to - 1);
-            broker_gap_shorten(batch, repair->next, last);
+        if (batch->header.total_len == STI_BATCH_HEADER_LEN &&
+            entry->last_offset >= refetch->next) {
+            int64_t last = MIN(entry->last_offset, refetch->to - 1);
+            broker_gap_shorten(batch, refetch->next, last);
         }
 
         /* A leader from a backup can have a transactional batch whose marker is gone here. */
         bool needs_marker =
             (batch->header.attributes & (STI_BATCH_TRANSACTIONAL | STI_BATCH_CONTROL)) ==
             STI_BATCH_TRANSACTIONAL;
-        if (entry->base_offset != repair->next || entry->last_offset >= repair->to ||
+        if (entry->base_offset != refetch->next || entry->last_offset >= refetch->to ||
             (needs_marker && entry->base_offset < purged_end)) {
             return STI_E_PRECONDITION;
         }
 
         sti_batch_patch(entry->head, entry->base_offset, entry->len, entry->leader_epoch);
-        repair->next = entry->last_offset + 1;
-        repair->bytes += entry->len;
-        repair->entries[count++] = entry;
+        refetch->next = entry->last_offset + 1;
+        refetch->bytes += entry->len;
+        refetch->entries[count++] = entry;
     }
 
-    repair->append = (struct sti_storage_append){.batch_count = count, .batches = repair->entries};
+    refetch->append =
+        (struct sti_storage_append){.batch_count = count, .batches = refetch->entries};
     return count > 0 ? STI_OK : STI_E_PRECONDITION;
 }
 
 /* Keep the slices of a response, and prepare their append.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_CORRUPT_BATCH, STI_E_PRECONDITION */
-static int response_take(struct repair *repair, const struct sti_replica_part *op)
+static int response_take(struct refetch *refetch, const struct sti_replica_part *op)
 {
-    repair->slices = calloc(op->slice_count + 1u, sizeof(*repair->slices));
-    if (repair->slices == NULL) {
+    refetch->slices = calloc(op->slice_count + 1u, sizeof(*refetch->slices));
+    if (refetch->slices == NULL) {
         return STI_E_NO_MEMORY;
     }
 
     for (uint32_t i = 0; i < op->slice_count; i++) {
-        repair->slices[i] = op->slices[i];
-        sti_slice_ref(&repair->slices[i]);
+        refetch->slices[i] = op->slices[i];
+        sti_slice_ref(&refetch->slices[i]);
     }
 
-    repair->slice_count = op->slice_count;
-    int rc = broker_parse_from_leader(repair->job.part, op->offset, repair->slices,
-                                      repair->slice_count, &repair->set);
+    refetch->slice_count = op->slice_count;
+    int rc = broker_parse_from_leader(refetch->job.part, op->offset, refetch->slices,
+                                      refetch->slice_count, &refetch->set);
     if (rc != STI_OK) {
         return rc;
     }
 
-    repair->entries = calloc(repair->set->count, sizeof(*repair->entries));
-    if (repair->entries == NULL) {
+    refetch->entries = calloc(refetch->set->count, sizeof(*refetch->entries));
+    if (refetch->entries == NULL) {
         return STI_E_NO_MEMORY;
     }
 
-    return collect_batches(repair);
+    return collect_batches(refetch);
 }
 
 static void fetch_done(struct sti_replica_part *op, int status, const struct sti_err *err)
 {
-    struct repair *repair = op->user;
-    struct broker_job *job = &repair->job;
+    struct refetch *refetch = op->user;
+    struct broker_job *job = &refetch->job;
 
     int rc = status;
     if (rc == STI_OK) {
-        rc = response_take(repair, op);
+        rc = response_take(refetch, op);
     }
 
-    if (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start >= repair->to) {
+    if (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start >= refetch->to) {
         broker_retention_follow(job->part,
                                 op->log_start); /* the leader has deleted these segments */
         broker_job_continue(job, STI_E_CANCELLED, NULL);
     } else if (rc == STI_E_PRECONDITION ||
-               (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start > repair->next)) {
+               (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start > refetch->next)) {
         /* The batches of the leader cannot replace exactly this range. */
         broker_job_exclusive(job, truncate_at_corruption);
     } else if (broker_job_ok(job, rc, err)) {
-        broker_job_append(job, NULL, &repair->append, fetch_next);
+        broker_job_append(job, NULL, &refetch->append, fetch_next);
     } else {
         broker_job_next(job, NULL, 0);
     }
@@ -255,44 +260,44 @@ static void fetch_done(struct sti_replica_part *op, int status, const struct sti
 
 static void fetch_next(struct broker_job *job)
 {
-    struct repair *repair = repair_of(job);
+    struct refetch *refetch = refetch_of(job);
     struct broker_partition_snapshot now = broker_partition_snapshot(job->part);
 
-    response_free(repair);
-    repair->request = (struct sti_replica_part){.struct_size = sizeof repair->request,
-                                                .offset = repair->next,
-                                                .end_offset = repair->to,
-                                                .max_bytes = FETCH_BYTES,
-                                                .done = fetch_done,
-                                                .user = repair};
+    response_free(refetch);
+    refetch->request = (struct sti_replica_part){.struct_size = sizeof refetch->request,
+                                                 .offset = refetch->next,
+                                                 .end_offset = refetch->to,
+                                                 .max_bytes = FETCH_BYTES,
+                                                 .done = fetch_done,
+                                                 .user = refetch};
 
-    if (repair->next == repair->to) {
+    if (refetch->next == refetch->to) {
         broker_job_exclusive(job, replace_range);
     } else if (!is_allowed(&now) ||
-               broker_fetch_from_leader(job->log, &now, &repair->request) != STI_OK) {
+               broker_fetch_from_leader(job->log, &now, &refetch->request) != STI_OK) {
         broker_job_continue(job, STI_E_CANCELLED, NULL);
     }
 }
 
-/* Start to repair the first remaining corrupted range, or end the repair if there is none. */
+/* Start to refetch the first remaining corrupted range, or end the refetch if there is none. */
 static void range_next(struct broker_job *job)
 {
-    struct repair *repair = repair_of(job);
+    struct refetch *refetch = refetch_of(job);
     struct broker_log *log = job->log;
-    if (log->vt->damage(log->store, &repair->corrupt_from, &repair->to) != STI_OK) {
+    if (log->vt->damage(log->store, &refetch->corrupt_from, &refetch->to) != STI_OK) {
         broker_job_next(job, NULL, 0);
         return;
     }
 
-    repair->from = repair->corrupt_from;
-    repair->bytes = 0;
+    refetch->from = refetch->corrupt_from;
+    refetch->bytes = 0;
     broker_compacted_load(log);
-    int rc = log->vt->stage(log->store, &repair->from, &repair->to, &job->staged, &job->err);
+    int rc = log->vt->stage(log->store, &refetch->from, &refetch->to, &job->staged, &job->err);
     struct broker_partition_snapshot now = broker_partition_snapshot(job->part);
 
     /* A data loss that was accepted after the last batch invalidates the watermark. */
-    bool committed = now.loss_epoch <= now.last_epoch && repair->to <= now.high_watermark;
-    repair->next = repair->from;
+    bool committed = now.loss_epoch <= now.last_epoch && refetch->to <= now.high_watermark;
+    refetch->next = refetch->from;
 
     if (rc == STI_E_NOT_FOUND || (rc == STI_OK && !committed)) { /* NOT_FOUND: the active segment */
         broker_job_exclusive(job, truncate_at_corruption);
@@ -301,11 +306,11 @@ static void range_next(struct broker_job *job)
     }
 }
 
-bool broker_repair_if_due(struct broker_partition *part)
+bool broker_refetch_if_due(struct broker_partition *part)
 {
     struct broker_partition_snapshot now = broker_partition_snapshot(part);
     if (now.offline_code != STI_E_DATA_LOSS || now.replica_count == 1 ||
-        !can_repair(part->broker, &now)) {
+        !can_refetch(part->broker, &now)) {
         return false;
     }
 
@@ -313,12 +318,12 @@ bool broker_repair_if_due(struct broker_partition *part)
         return true;
     }
 
-    struct broker_log *log = broker_repair_begin(part);
+    struct broker_log *log = broker_refetch_begin(part);
     if (log != NULL) {
-        struct repair *repair = xcalloc(1, sizeof *repair);
-        repair->job.end = repair_end;
-        broker_job_init(&repair->job, log);
-        broker_job_next(&repair->job, range_next, 0);
+        struct refetch *refetch = xcalloc(1, sizeof *refetch);
+        refetch->job.end = refetch_end;
+        broker_job_init(&refetch->job, log);
+        broker_job_next(&refetch->job, range_next, 0);
     }
 
     return true;

@@ -1,4 +1,4 @@
-/* test_repair.c -- the repair of corrupted logs, and the comparison of replicas.
+/* test_refetch.c -- the refetch of corrupted logs, and the comparison of replicas.
  *
  * This node has a replica of t-0, and node 2 leads it or soon will. The log of node 2 is a copy
  * from before the corruption. Staging is built from the operations of the fake storage.
@@ -362,7 +362,7 @@ static void damage(int64_t from, int64_t to)
 }
 
 /* The log is open again, follows node 2, and was never copied as a whole. */
-static void expect_repaired(struct fixture *fix, int64_t end)
+static void expect_refetched(struct fixture *fix, int64_t end)
 {
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
     fix_settle(fix, "t", 0);
@@ -379,7 +379,7 @@ static void test_closed_segment(void **state)
     struct fixture *fix = *state;
 
     damage(BEHIND, BEHIND + RECORDS);
-    expect_repaired(fix, END);
+    expect_refetched(fix, END);
     assert_int_equal(get(&test.asked), SEGMENT);
     assert_int_equal(get(&test.replaced), 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_replica_repaired_bytes_total", NULL),
@@ -421,7 +421,7 @@ static void test_a_batch_without_its_marker(void **state)
     broker_partition_unref(part);
     sti_batch_set_transactional(batch + STI_BATCH_PATCH_LEN, test.copy[3].len, true);
     damage(BEHIND, BEHIND + RECORDS);
-    expect_repaired(fix, BEHIND);
+    expect_refetched(fix, BEHIND);
     assert_int_equal(get(&test.replaced), 0);
 }
 
@@ -430,7 +430,7 @@ static void test_newest_segment(void **state)
 {
     struct fixture *fix = *state;
     damage(END - RECORDS, END);
-    expect_repaired(fix, END - RECORDS);
+    expect_refetched(fix, END - RECORDS);
     assert_int_equal(get(&test.asked), 0);
     assert_int_equal(test_host_logged(fix->th, "log_cut_at_damage"), 1);
 }
@@ -443,7 +443,7 @@ static void test_leader_fails(void **state)
     test.refuse = 3;
     test.status = STI_E_DATA_LOSS;
     damage(BEHIND, BEHIND + RECORDS);
-    expect_repaired(fix, END);
+    expect_refetched(fix, END);
     assert_int_equal(get(&test.asked), 3 + SEGMENT);
     assert_int_equal(test_host_logged(fix->th, "log_cut_at_damage"), 0);
 }
@@ -454,7 +454,7 @@ static void test_other_batches(void **state)
     struct fixture *fix = *state;
     test.copy_end[1] = BEHIND + 1; /* so that this one is sent */
     damage(BEHIND, BEHIND + RECORDS);
-    expect_repaired(fix, BEHIND);
+    expect_refetched(fix, BEHIND);
     assert_int_equal(get(&test.replaced), 0);
 }
 
