@@ -20,7 +20,7 @@ struct cluster {
     struct catalog catalog;
     struct catalog_disk disks[NODES];
     struct catalog_replica_size *sizes[NODES];
-    struct catalog_node_usage reports[NODES];
+    struct catalog_node_space reports[NODES];
     uint64_t used[NODES];
     unsigned seed;
 };
@@ -95,7 +95,7 @@ static struct cluster *cluster_new(int32_t partitions, int32_t topic_size)
         apply(c, catalog_encode_register(&(struct catalog_register){.node = &node}, &len), &len);
 
         c->sizes[id] = xcalloc((size_t)partitions, sizeof *c->sizes[id]);
-        c->reports[id] = (struct catalog_node_usage){
+        c->reports[id] = (struct catalog_node_space){
             .node = id, .disks = &c->disks[id], .disk_count = 1, .replicas = c->sizes[id]};
     }
 
@@ -132,19 +132,19 @@ static void prepare(struct cluster *c, enum plan kind)
 
 static double plan_ms(const struct cluster *c, enum plan kind)
 {
-    const struct catalog_usage usage = {.nodes = c->reports, .count = NODES};
+    const struct catalog_space space = {.nodes = c->reports, .count = NODES};
     struct catalog_timers timers = {.image = NULL};
     catalog_timers_follow(&timers, c->catalog.image, 1);
-    catalog_timers_update(&timers, &usage, 1, 0, false);
+    catalog_timers_update(&timers, &space, 1, 0, false);
 
-    const struct catalog_repair repair = {.usage = &usage,
+    const struct catalog_repair repair = {.space = &space,
                                           .failures = timers.failures,
                                           .failure_count = timers.failure_count,
                                           .moving_max = 8};
     const struct catalog_selection selection = {.partition = -1,
                                                 .excluded_node = kind == REMOVAL ? 0 : -1,
                                                 .balance = kind == BALANCE,
-                                                .usage = &usage};
+                                                .space = &space};
     struct catalog_repair_plan out = {.decisions = NULL};
     struct sti_err err = {.msg = "the plan is empty"};
 

@@ -98,7 +98,7 @@ int catalog_place(const struct catalog_image *image, const struct catalog_placem
     }
 
     struct placer placer;
-    if (!placer_init(&placer, image, placement->usage, -1, (size_t)replication)) {
+    if (!placer_init(&placer, image, placement->space, -1, (size_t)replication)) {
         free(list);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -394,7 +394,7 @@ int catalog_plan(const struct catalog_image *image, const struct catalog_selecti
         return rc;
     }
 
-    if (!placer_init(&placer, image, selection->usage, selection->excluded_node, 0)) {
+    if (!placer_init(&placer, image, selection->space, selection->excluded_node, 0)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     placer_load(&placer);
@@ -492,12 +492,12 @@ static void forecast_nodes(const struct placer *placer, struct catalog_forecast 
     free(sums);
 }
 
-int catalog_forecast(const struct catalog_image *image, const struct catalog_usage *usage,
+int catalog_forecast(const struct catalog_image *image, const struct catalog_space *space,
                      const struct catalog_plan *plan, struct catalog_forecast *out,
                      struct sti_err *err)
 {
     struct placer placer;
-    if (!placer_init(&placer, image, usage, -1, 0)) {
+    if (!placer_init(&placer, image, space, -1, 0)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     placer_load(&placer);

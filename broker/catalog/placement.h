@@ -42,7 +42,7 @@ struct catalog_replica_size {
 
 /* The report of one node. It may be older than the image, but its disks and replicas must have been
  * measured together: the planner derives from them what is still to be copied or deleted. */
-struct catalog_node_usage {
+struct catalog_node_space {
     int32_t node;
     uint32_t disk_count, replica_count;
     const struct catalog_disk *disks; /* all; the first has the topics that name no storage */
@@ -51,8 +51,8 @@ struct catalog_node_usage {
 
 /* The reports that are fresh, in any order. Their numbers need not be valid. A node without a report
  * gets no automatic move; in other plans everything fits on it. */
-struct catalog_usage {
-    const struct catalog_node_usage *nodes;
+struct catalog_space {
+    const struct catalog_node_space *nodes;
     uint32_t count;
 };
 
@@ -66,7 +66,7 @@ struct catalog_placement {
     /* NULL, or the replica lists of partitions that are proposed and not in the image yet. Each
      * list follows its length, and the length 0 ends them. */
     const int32_t *pending;
-    const struct catalog_usage *usage; /* may be NULL; only its disks are read */
+    const struct catalog_space *space; /* may be NULL; only its disks are read */
 };
 
 /* Choose nodes for new partitions. They avoid disks that are down or nearly full, if others have
@@ -89,7 +89,7 @@ struct catalog_selection {
     bool balance;          /* spread the replicas and leaders of each topic, and the bytes */
     bool cancel;           /* undo reassignments that are in progress */
     bool partial;          /* leave out the moves that do not fit, and fail only if none does */
-    const struct catalog_usage *usage; /* NULL: plan by counts alone */
+    const struct catalog_space *space; /* NULL: plan by counts alone */
 };
 
 /* The moves of a reassignment. `moves` is one block that the caller frees, or NULL if it is
@@ -118,7 +118,7 @@ struct catalog_forecast {
 /* Compute the effect of any moves, and check that they fit. Unknown partitions are ignored.
  * @param out  NULL, or one entry for each of image->nodes; also filled if the moves do not fit
  * @return STI_OK, STI_E_PRECONDITION (as for catalog_plan), STI_E_NO_MEMORY */
-int catalog_forecast(const struct catalog_image *image, const struct catalog_usage *usage,
+int catalog_forecast(const struct catalog_image *image, const struct catalog_space *space,
                      const struct catalog_plan *plan, struct catalog_forecast *out,
                      struct sti_err *err);
 
@@ -167,7 +167,7 @@ struct catalog_failure {
 };
 
 struct catalog_repair {
-    const struct catalog_usage *usage;
+    const struct catalog_space *space;
     const struct catalog_failure *failures; /* unknown replicas are ignored */
     uint32_t failure_count;
     /* From the previous plan; a new controller has none. */

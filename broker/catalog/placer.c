@@ -81,7 +81,7 @@ static void add_node(struct placer *placer, const struct catalog_node *node)
 }
 
 bool placer_init(struct placer *placer, const struct catalog_image *image,
-                 const struct catalog_usage *usage, int32_t excluded_node, size_t wanted)
+                 const struct catalog_space *space, int32_t excluded_node, size_t wanted)
 {
     size_t nodes = image->nodes == NULL ? 0 : image->nodes->count;
 
@@ -115,7 +115,7 @@ bool placer_init(struct placer *placer, const struct catalog_image *image,
             add_node(placer, image->nodes->nodes[i]);
         }
     }
-    placer_init_disks(placer, usage);
+    placer_init_disks(placer, space);
 
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;

@@ -55,7 +55,7 @@ struct planned_disk {
 /* A node and its load. */
 struct candidate {
     const struct catalog_node *node;
-    const struct catalog_node_usage *report; /* NULL: none */
+    const struct catalog_node_space *report; /* NULL: none */
     struct planned_disk *disks;              /* one for each disk of the report */
     uint32_t disk_count;
     uint32_t rack; /* equal for the nodes of a rack */
@@ -173,11 +173,11 @@ static inline bool is_less(const uint32_t *a, const uint32_t *b, size_t count)
 /* ---- placer.c ------------------------------------------------------------------------------- */
 
 /* Find the candidates and their disks, and count their totals. The caller calls placer_fini.
- * @param usage   may be NULL
+ * @param space   may be NULL
  * @param wanted  add brokers that are down until there are this many, if one is up to lead
  * @return false if out of memory; there is nothing to free then */
 bool placer_init(struct placer *placer, const struct catalog_image *image,
-                 const struct catalog_usage *usage, int32_t excluded_node, size_t wanted);
+                 const struct catalog_space *space, int32_t excluded_node, size_t wanted);
 void placer_fini(struct placer *placer);
 
 /* Add (`sign` 1) or subtract (`sign` -1) a list of replicas from the counts of the candidates. */
@@ -220,7 +220,7 @@ void placer_add_move(struct catalog_plan *plan, uint32_t capacity, const struct 
 /* ---- placer_space.c ------------------------------------------------------------------------- */
 
 /* Give the nodes their reports and disks. It is a part of placer_init. */
-void placer_init_disks(struct placer *placer, const struct catalog_usage *usage);
+void placer_init_disks(struct placer *placer, const struct catalog_space *space);
 /* Fill placer->list, and count what the disks are still to receive and to delete. */
 void placer_load(struct placer *placer);
 /* Find a partition in placer->list. Returns NULL if there is none. */

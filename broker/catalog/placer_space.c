@@ -47,15 +47,15 @@ static double emptiest_percent(const struct placer *placer, const char *storage)
     return least;
 }
 
-void placer_init_disks(struct placer *placer, const struct catalog_usage *usage)
+void placer_init_disks(struct placer *placer, const struct catalog_space *space)
 {
-    for (uint32_t i = 0; usage != NULL && i < usage->count; i++) {
-        struct candidate *c = placer_node(placer, usage->nodes[i].node);
+    for (uint32_t i = 0; space != NULL && i < space->count; i++) {
+        struct candidate *c = placer_node(placer, space->nodes[i].node);
         if (c == NULL || c->report != NULL) {
             continue;
         }
 
-        c->report = &usage->nodes[i];
+        c->report = &space->nodes[i];
         c->disks = xcalloc(c->report->disk_count, sizeof *c->disks);
         for (uint32_t k = 0; k < c->report->disk_count; k++) {
             const struct catalog_disk *report = &c->report->disks[k];

@@ -764,7 +764,7 @@ int catalog_plan_repair(const struct catalog_image *image, const struct catalog_
                          .capacity = MIN(repair->moving_max, partitions) + CANCELLATIONS_MAX};
 
     *out = (struct catalog_repair_plan){.decisions = NULL};
-    if (!placer_init(&r.placer, image, repair->usage, -1, 0)) {
+    if (!placer_init(&r.placer, image, repair->space, -1, 0)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
 

@@ -162,13 +162,13 @@ void catalog_timers_follow(struct catalog_timers *timers, const struct catalog_i
 
 /* ---- failures ------------------------------------------------------------------------------- */
 
-/* True if a node has reported that its disk for a topic is down. `usage` may be NULL. */
-static bool disk_is_down(const struct catalog_usage *usage, int32_t node,
+/* True if a node has reported that its disk for a topic is down. `space` may be NULL. */
+static bool disk_is_down(const struct catalog_space *space, int32_t node,
                          const struct catalog_topic *topic)
 {
-    const struct catalog_node_usage *report = NULL;
-    for (uint32_t i = 0; usage != NULL && i < usage->count && report == NULL; i++) {
-        report = usage->nodes[i].node == node ? &usage->nodes[i] : NULL;
+    const struct catalog_node_space *report = NULL;
+    for (uint32_t i = 0; space != NULL && i < space->count && report == NULL; i++) {
+        report = space->nodes[i].node == node ? &space->nodes[i] : NULL;
     }
 
     const char *storage = catalog_setting(topic, "storage", NULL);
@@ -181,14 +181,14 @@ static bool disk_is_down(const struct catalog_usage *usage, int32_t node,
 }
 
 /* Give the cause CATALOG_REPLICA_STALLED to the replicas that are reported so, and to no others. */
-static void mark_stalled(struct catalog_timers *timers, const struct catalog_usage *usage)
+static void mark_stalled(struct catalog_timers *timers, const struct catalog_space *space)
 {
     HASH_FOR_EACH (timer, &timers->replicas, struct replica_timer, node) {
         timer->replica.cause = CATALOG_NO_REASON;
     }
 
-    for (uint32_t i = 0; usage != NULL && i < usage->count; i++) {
-        const struct catalog_node_usage *report = &usage->nodes[i];
+    for (uint32_t i = 0; space != NULL && i < space->count; i++) {
+        const struct catalog_node_space *report = &space->nodes[i];
 
         for (uint32_t k = 0; k < report->replica_count; k++) {
             const struct catalog_replica_size *size = &report->replicas[k];
@@ -201,7 +201,7 @@ static void mark_stalled(struct catalog_timers *timers, const struct catalog_usa
     }
 }
 
-void catalog_timers_update(struct catalog_timers *timers, const struct catalog_usage *usage,
+void catalog_timers_update(struct catalog_timers *timers, const struct catalog_space *space,
                            uint64_t now_us, uint64_t after_us, bool paused)
 {
     const struct catalog_image *image = timers->image;
@@ -211,7 +211,7 @@ void catalog_timers_update(struct catalog_timers *timers, const struct catalog_u
     timers->failures =
         xrealloc(timers->failures, (timers->replicas.count + 1u) * sizeof *timers->failures);
     timers->failure_count = timers->overdue_count = 0;
-    mark_stalled(timers, usage);
+    mark_stalled(timers, space);
 
     HASH_FOR_EACH (timer, &timers->replicas, struct replica_timer, node) {
         struct catalog_failure *replica = &timer->replica;
@@ -221,7 +221,7 @@ void catalog_timers_update(struct catalog_timers *timers, const struct catalog_u
         if (!catalog_node_is_up(image, replica->node) ||
             is_in_crash_loop(timers, replica->node, now_us, after_us)) {
             replica->cause = CATALOG_NODE_LOST;
-        } else if (disk_is_down(usage, replica->node, topic)) {
+        } else if (disk_is_down(space, replica->node, topic)) {
             replica->cause = CATALOG_DISK_LOST;
         }
 
@@ -233,7 +233,7 @@ void catalog_timers_update(struct catalog_timers *timers, const struct catalog_u
 
         /* Without a leader, no replica could catch up, and its node may be about to return too. */
         int32_t leader = topic->partitions[replica->partition].leader;
-        if (failed_before && leader >= 0 && !disk_is_down(usage, leader, topic)) {
+        if (failed_before && leader >= 0 && !disk_is_down(space, leader, topic)) {
             timer->failed_us += elapsed_us;
         }
 

@@ -36,10 +36,10 @@ void catalog_timers_follow(struct catalog_timers *timers, const struct catalog_i
 
 /* Count the time since the last update for the replicas that failed then and still do, and list
  * the failures. Call catalog_timers_follow first.
- * @param usage     the newest reports; may be NULL. Without a report, only a node can fail
+ * @param space     the newest reports; may be NULL. Without a report, only a node can fail
  * @param after_us  broker.repair_after_ms: a failure that has lasted this long is overdue
  * @param paused    do not count this time, because it belongs to an outage */
-void catalog_timers_update(struct catalog_timers *timers, const struct catalog_usage *usage,
+void catalog_timers_update(struct catalog_timers *timers, const struct catalog_space *space,
                            uint64_t now_us, uint64_t after_us, bool paused);
 
 /* Free the timers, and make the set empty. */

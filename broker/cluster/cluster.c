@@ -4,7 +4,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/cluster/repair.h"
-#include "broker/cluster/usage.h"
+#include "broker/cluster/space.h"
 #include "lib/base/xalloc.h"
 #include "streamit/metrics.h"
 
@@ -23,7 +23,7 @@ void broker_cluster_init(struct broker *broker, const void *conf)
     broker_periodic_task_init(&broker->cluster->maintenance.periodic_task, broker->host,
                               broker_maintenance_run, broker);
     broker_membership_init(broker);
-    broker_usage_init(broker);
+    broker_space_init(broker);
     broker_inspection_init(broker);
 }
 
@@ -33,7 +33,7 @@ void broker_cluster_fini(struct broker *broker)
     broker_periodic_task_fini(&broker->cluster->maintenance.periodic_task);
     broker_periodic_task_fini(&broker->cluster->recovery.periodic_task);
     broker_periodic_task_fini(&broker->cluster->watchdog.periodic_task);
-    broker_usage_fini(broker);
+    broker_space_fini(broker);
     broker_controller_fini(broker);
     broker_membership_fini(broker);
     pthread_mutex_destroy(&broker->cluster->producer_ids.mu);
@@ -76,7 +76,7 @@ int broker_cluster_start(struct broker *broker, struct sti_err *err)
         atomic_store(&broker->cluster->started, true);
         broker_periodic_task_schedule(&broker->cluster->controller.connections,
                                       sti_now_us(broker->host));
-        broker_usage_start(broker);
+        broker_space_start(broker);
         broker_membership_start(broker);
         broker_periodic_task_schedule(&broker->cluster->recovery.periodic_task,
                                       sti_now_us(broker->host));
@@ -98,7 +98,7 @@ void broker_cluster_stop(struct broker *broker)
         broker_repair_stop(broker);
         broker_periodic_task_stop(&broker->cluster->recovery.periodic_task);
         broker_periodic_task_stop(&broker->cluster->maintenance.periodic_task);
-        broker_usage_stop(broker);
+        broker_space_stop(broker);
         broker_controller_stop(broker);
         broker_peer_service_stop(broker);
     }

@@ -190,7 +190,7 @@ struct broker_cluster {
     struct broker_membership membership;
     struct broker_controller controller;
     struct broker_watchdog watchdog;
-    struct broker_usage *usage; /* usage.c */
+    struct broker_space *space; /* space.c */
     struct {
         size_t key;               /* of its state in a partition */
         _Atomic uint64_t next_us; /* the earliest time of the next check; BROKER_NEVER during one */

@@ -5,7 +5,7 @@
  *     finalize                  one command, which sets the feature level of the cluster
  *     progress                  no command: see move_report.c
  *
- * A call that places replicas first collects the sizes from all nodes (usage.c). A cancellation
+ * A call that places replicas first collects the sizes from all nodes (space.c). A cancellation
  * first ends the removals that would start its moves again.
  *
  * A call completes when its commands have been applied on this node. Replicas move afterwards.
@@ -35,8 +35,8 @@ struct change {
     struct broker_proposal proposal;
     struct sti_cluster_change *call;
     const struct catalog_image *image; /* the entries point into this image */
-    struct broker_usage_waiter waiter;
-    const struct catalog_usage *usage; /* a reference; NULL unless the call needs sizes */
+    struct broker_space_waiter waiter;
+    const struct catalog_space *space; /* a reference; NULL unless the call needs sizes */
     struct catalog_plan moves;
     int32_t *kept_nodes; /* whose removal a cancellation still has to end */
     uint32_t kept_count;
@@ -333,7 +333,7 @@ static void entries_check_room(struct change *change)
     const struct catalog_image *image = change->image;
     struct sti_err err;
 
-    int rc = catalog_forecast(image, change->usage, &change->moves, NULL, &err);
+    int rc = catalog_forecast(image, change->space, &change->moves, NULL, &err);
     if (rc == STI_OK) {
         return;
     }
@@ -398,7 +398,7 @@ static int entries_plan(struct change *change, struct sti_err *err)
         }
     }
 
-    if (change->usage != NULL) {
+    if (change->space != NULL) {
         entries_check_room(change);
     }
 
@@ -477,7 +477,7 @@ static void change_end(struct change *change, int status, const struct sti_err *
     free(change->moves.moves);
     free(change->elects);
     free(change->kept_nodes);
-    broker_usage_unref(change->usage);
+    broker_space_unref(change->space);
     free(change);
 
     if (call->status == STI_OK && !changes_nothing(call)) {
@@ -537,7 +537,7 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
     struct sti_cluster_change *call = change->call;
     const struct catalog_image *image = change->image;
     const struct catalog_selection selection = {
-        .partition = -1, .excluded_node = call->node_id, .usage = change->usage};
+        .partition = -1, .excluded_node = call->node_id, .space = change->space};
 
     const struct catalog_node *node = catalog_node(image, call->node_id);
     if (node == NULL) {
@@ -581,7 +581,7 @@ static int change_partitions(struct change *change, struct sti_err *err)
         .excluded_node = -1,
         .balance = call->operation == STI_CLUSTER_MOVE && unconstrained,
         .cancel = call->operation == STI_CLUSTER_CANCEL,
-        .usage = change->usage};
+        .space = change->space};
 
     if (selection.cancel) {
         keep_nodes_of_topics(change, topic);
@@ -656,8 +656,8 @@ static int change_report(struct change *change, struct sti_err *err)
 {
     struct sti_cluster_change *call = change->call;
 
-    if (change->usage != NULL && changes_nothing(call)) {
-        return broker_move_report(change->image, change->usage, &change->moves, call, err);
+    if (change->space != NULL && changes_nothing(call)) {
+        return broker_move_report(change->image, change->space, &change->moves, call, err);
     }
 
     if (change->kept_count > 0 && STI_HAS(call, visit)) {
@@ -728,18 +728,18 @@ static void change_start_on_executor(struct sti_task *task)
     sti_work_end(broker->pending);
 }
 
-static void on_usage(struct broker_usage_waiter *waiter, const struct catalog_usage *usage)
+static void on_space_reported(struct broker_space_waiter *waiter, const struct catalog_space *space)
 {
     struct change *change = STI_CONTAINER_OF(waiter, struct change, waiter);
     struct broker *broker = change->proposal.broker;
 
-    if (usage == NULL) {
+    if (space == NULL) {
         struct sti_err err;
         change_end(change, sti_err_set(&err, STI_E_UNAVAILABLE, "this node is stopping"), &err);
         return;
     }
 
-    change->usage = usage;
+    change->space = space;
     change->planning.task.run = change_start_on_executor;
     change->planning.client_key = client_key_of(change->call->request);
     sti_work_begin(broker->pending);
@@ -787,8 +787,8 @@ int broker_change_cluster(void *self, struct sti_cluster_change *call, struct st
     /* Placing replicas can take a second, which is too long for a network thread. The other
      * changes are quick, and must also work while a hung disk occupies the executor. */
     if (broker->clustered && needs_sizes(call)) {
-        change->waiter.done = on_usage;
-        broker_usage_await(broker, &change->waiter);
+        change->waiter.done = on_space_reported;
+        broker_space_await(broker, &change->waiter);
     } else {
         change_start(change);
     }
@@ -855,14 +855,14 @@ static void remove_node(struct broker *broker, const struct catalog_node *node, 
 static void move_off_node(struct broker *broker, const struct catalog_image *image, int32_t node,
                           uint32_t count_max)
 {
-    const struct catalog_usage *usage = broker_usage_get(broker, BROKER_USAGE_REPLICAS);
-    if (usage == NULL) {
+    const struct catalog_space *space = broker_space_get(broker, BROKER_SPACE_REPLICAS);
+    if (space == NULL) {
         return;
     }
 
     /* The partitions may have grown since the removal was accepted. Those that fit still move. */
     const struct catalog_selection selection = {
-        .partition = -1, .excluded_node = node, .partial = true, .usage = usage};
+        .partition = -1, .excluded_node = node, .partial = true, .space = space};
     struct catalog_plan plan;
     struct sti_err err;
     size_t len = 0;
@@ -876,7 +876,7 @@ static void move_off_node(struct broker *broker, const struct catalog_image *ima
     }
 
     free(plan.moves);
-    broker_usage_unref(usage);
+    broker_space_unref(space);
 }
 
 /* Take the next step in removing a node: move some of its replicas, or remove it if it has none. */

@@ -116,24 +116,24 @@ static void copies_add_size(const struct copies *copies, int32_t node,
 }
 
 /* Fill in the sizes and the pauses. @return the milliseconds left, or 0 if they are unknown */
-static int64_t copies_measure(const struct copies *copies, const struct catalog_usage *usage)
+static int64_t copies_measure(const struct copies *copies, const struct catalog_space *space)
 {
-    for (uint32_t n = 0; copies->count > 0 && n < usage->count; n++) {
-        for (uint32_t i = 0; i < usage->nodes[n].replica_count; i++) {
-            copies_add_size(copies, usage->nodes[n].node, &usage->nodes[n].replicas[i]);
+    for (uint32_t n = 0; copies->count > 0 && n < space->count; n++) {
+        for (uint32_t i = 0; i < space->nodes[n].replica_count; i++) {
+            copies_add_size(copies, space->nodes[n].node, &space->nodes[n].replicas[i]);
         }
     }
 
     double longest_ms = 0;
     size_t estimated = 0;
-    for (uint32_t n = 0; n < usage->count; n++) {
-        const struct broker_copying copying = broker_usage_copying(usage, n);
+    for (uint32_t n = 0; n < space->count; n++) {
+        const struct broker_copying copying = broker_space_copying(space, n);
         bool advances = copying.bytes_per_s > 0 && !copying.paused;
         double left_bytes = 0;
 
         for (size_t i = 0; i < copies->count; i++) {
             struct sti_replica_copy *info = &copies->items[i].info;
-            if (info->node_id == usage->nodes[n].node) {
+            if (info->node_id == space->nodes[n].node) {
                 uint64_t missing = info->total_bytes - info->copied_bytes;
                 info->paused = copying.paused && missing > 0;
                 left_bytes += (double)missing;
@@ -151,23 +151,23 @@ static int64_t copies_measure(const struct copies *copies, const struct catalog_
 }
 
 static struct sti_node_bytes node_bytes(const struct catalog_forecast *forecast,
-                                        const struct catalog_usage *usage)
+                                        const struct catalog_space *space)
 {
     struct sti_node_bytes node = {.struct_size = sizeof node,
                                   .node_id = forecast->node,
                                   .before_bytes = forecast->before_bytes,
                                   .after_bytes = forecast->after_bytes};
 
-    for (uint32_t i = 0; i < usage->count; i++) {
-        if (usage->nodes[i].node == node.node_id) {
-            node.free_bytes = usage->nodes[i].disks[0].free_bytes;
+    for (uint32_t i = 0; i < space->count; i++) {
+        if (space->nodes[i].node == node.node_id) {
+            node.free_bytes = space->nodes[i].disks[0].free_bytes;
             node.reported = true;
         }
     }
     return node;
 }
 
-static void visit(const struct catalog_image *image, const struct catalog_usage *usage,
+static void visit(const struct catalog_image *image, const struct catalog_space *space,
                   const struct catalog_forecast *forecasts, const struct copies *copies,
                   struct sti_cluster_change *call)
 {
@@ -177,11 +177,11 @@ static void visit(const struct catalog_image *image, const struct catalog_usage 
     struct sti_cluster_report report = {.struct_size = sizeof report,
                                         .nodes = node_pointers,
                                         .copies = copy_pointers,
-                                        .left_ms = copies_measure(copies, usage)};
+                                        .left_ms = copies_measure(copies, space)};
 
     for (uint32_t i = 0; i < image->nodes->count; i++) {
         if (!image->nodes->nodes[i]->controller_only) {
-            nodes[i] = node_bytes(&forecasts[i], usage);
+            nodes[i] = node_bytes(&forecasts[i], space);
             node_pointers[report.node_count++] = &nodes[i];
         }
     }
@@ -196,7 +196,7 @@ static void visit(const struct catalog_image *image, const struct catalog_usage 
     free(nodes);
 }
 
-int broker_move_report(const struct catalog_image *image, const struct catalog_usage *usage,
+int broker_move_report(const struct catalog_image *image, const struct catalog_space *space,
                        const struct catalog_plan *plan, struct sti_cluster_change *call,
                        struct sti_err *err)
 {
@@ -204,7 +204,7 @@ int broker_move_report(const struct catalog_image *image, const struct catalog_u
     struct copies copies = {0};
 
     /* Moves that have outgrown their disks are reported too. */
-    int rc = catalog_forecast(image, usage, plan, forecasts, err);
+    int rc = catalog_forecast(image, space, plan, forecasts, err);
     if (rc == STI_E_PRECONDITION) {
         rc = STI_OK;
     }
@@ -213,7 +213,7 @@ int broker_move_report(const struct catalog_image *image, const struct catalog_u
         rc = copies_list(image, call, &copies, err);
     }
     if (rc == STI_OK && STI_HAS(call, visit)) {
-        visit(image, usage, forecasts, &copies, call);
+        visit(image, space, forecasts, &copies, call);
     }
 
     free(copies.items);

@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
-#include "broker/cluster/usage.h"
+#include "broker/cluster/space.h"
 #include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
 
@@ -164,9 +164,9 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
     } else if (strcmp(incoming->method, "ends") == 0) {
         serve_ends(broker, peer, incoming);
     } else if (strcmp(incoming->method, "disks") == 0) {
-        broker_usage_serve(broker, incoming, BROKER_USAGE_DISKS);
+        broker_space_serve(broker, incoming, BROKER_SPACE_DISKS);
     } else if (strcmp(incoming->method, "sizes") == 0) {
-        broker_usage_serve(broker, incoming, BROKER_USAGE_REPLICAS);
+        broker_space_serve(broker, incoming, BROKER_SPACE_REPLICAS);
     } else if (strcmp(incoming->method, "heavy") == 0) {
         peer->respond(incoming, STI_OK, NULL, NULL, 0); /* only version 0.2.0 sends it */
     } else if (!broker->cluster->callbacks->serve(broker, incoming)) {

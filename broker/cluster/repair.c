@@ -21,7 +21,7 @@
 
 #include "broker/catalog/replica_timers.h"
 #include "broker/cluster/cluster.h"
-#include "broker/cluster/usage.h"
+#include "broker/cluster/space.h"
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
 
@@ -102,7 +102,7 @@ static void advise(const struct broker_repair *repair, const char *condition, co
 /* ---- timers --------------------------------------------------------------------------------- */
 
 /* Advance the timers of the replicas. A plan is due at once if they show something new. */
-static void track_failures(struct observations *seen, const struct catalog_usage *usage,
+static void track_failures(struct observations *seen, const struct catalog_space *space,
                            uint64_t now, uint64_t after_us)
 {
     struct catalog_timers *timers = &seen->timers;
@@ -111,7 +111,7 @@ static void track_failures(struct observations *seen, const struct catalog_usage
 
     /* After an outage, nodes return one by one, and the last ones must not be overdue. A reset of
      * the timers instead of this pause would let a flapping node stop all repairs. */
-    catalog_timers_update(timers, usage, now, after_us, seen->paused);
+    catalog_timers_update(timers, space, now, after_us, seen->paused);
 
     if (timers->failure_count != failures || timers->overdue_count != overdue) {
         seen->plan_us = now;
@@ -346,11 +346,11 @@ static void propose(struct broker_repair *repair, const struct catalog_image *im
 
 /* Make a plan, report what it leaves waiting, and propose its moves. */
 static void plan_moves(struct broker_repair *repair, const struct catalog_image *image,
-                       const struct catalog_usage *usage, uint64_t now)
+                       const struct catalog_space *space, uint64_t now)
 {
     struct observations *seen = &repair->seen;
     const struct catalog_repair input = {
-        .usage = usage,
+        .space = space,
         .failures = seen->timers.failures,
         .failure_count = seen->timers.failure_count,
         .relieving = (const void *)seen->relieving.data,
@@ -386,12 +386,12 @@ static void plan_moves(struct broker_repair *repair, const struct catalog_image 
 
 /* ---- the periodic task ---------------------------------------------------------------------- */
 
-/* True if a reported disk may need relief. `usage` may be NULL. */
-static bool any_nearly_full(const struct catalog_usage *usage)
+/* True if a reported disk may need relief. `space` may be NULL. */
+static bool any_nearly_full(const struct catalog_space *space)
 {
-    for (uint32_t i = 0; usage != NULL && i < usage->count; i++) {
-        for (uint32_t k = 0; k < usage->nodes[i].disk_count; k++) {
-            const struct catalog_disk *disk = &usage->nodes[i].disks[k];
+    for (uint32_t i = 0; space != NULL && i < space->count; i++) {
+        for (uint32_t k = 0; k < space->nodes[i].disk_count; k++) {
+            const struct catalog_disk *disk = &space->nodes[i].disks[k];
             double free_bytes_min =
                 (double)disk->total_bytes * (100 - CATALOG_NEARLY_FULL_PERCENT) / 100;
             if ((double)disk->free_bytes < free_bytes_min) {
@@ -428,15 +428,15 @@ static void check_cluster(struct broker_repair *repair, const struct catalog_ima
 
     /* The nodes list their replicas only while one is out of sync or may move. The first such
      * reports come later, but the timers of a node that is down need none. */
-    const struct catalog_usage *disks = broker_usage_get(repair->broker, BROKER_USAGE_DISKS);
+    const struct catalog_space *disks = broker_space_get(repair->broker, BROKER_SPACE_DISKS);
     bool needs_relief = any_nearly_full(disks) || seen->relieving.len > 0;
     bool may_move = needs_relief || seen->moving;
     bool is_degraded = seen->timers.replicas.count > 0 || image->leaderless > 0;
 
     const char *off = why_off(image, after_us);
-    const struct catalog_usage *sizes = NULL;
+    const struct catalog_space *sizes = NULL;
     if (off == NULL && (may_move || is_degraded)) {
-        sizes = broker_usage_get(repair->broker, BROKER_USAGE_REPLICAS);
+        sizes = broker_space_get(repair->broker, BROKER_SPACE_REPLICAS);
     }
 
     track_failures(seen, sizes != NULL ? sizes : disks, now, after_us);
@@ -453,8 +453,8 @@ static void check_cluster(struct broker_repair *repair, const struct catalog_ima
         plan_moves(repair, image, sizes, now);
     }
 
-    broker_usage_unref(sizes);
-    broker_usage_unref(disks);
+    broker_space_unref(sizes);
+    broker_space_unref(disks);
 }
 
 static void observations_reset(struct observations *seen, uint64_t term)

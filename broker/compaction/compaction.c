@@ -33,7 +33,7 @@ enum {
 };
 
 /* The part of a partition that can be compacted. */
-struct usage {
+struct sizes {
     int64_t end;           /* end offset of the segments that count */
     uint64_t clean, dirty; /* bytes compacted before, and bytes never compacted */
     int64_t dirty_start;   /* first offset of the dirty part */
@@ -41,7 +41,7 @@ struct usage {
 };
 
 static void measure(struct broker_partition *part, struct broker_log *log, int64_t stable,
-                    const struct topic_config *values, int64_t now_ms, struct usage *out)
+                    const struct topic_config *values, int64_t now_ms, struct sizes *out)
 {
     const struct sti_storage *vt = log->vt;
     int64_t end, newest_ms;
@@ -52,7 +52,7 @@ static void measure(struct broker_partition *part, struct broker_log *log, int64
         MIN(stable, broker_is_durable(&log->storage) ? state.synced_end : state.written_end);
 
     broker_compacted_load(log);
-    *out = (struct usage){.end = start, .compacted = broker_partition_snapshot(part).compacted};
+    *out = (struct sizes){.end = start, .compacted = broker_partition_snapshot(part).compacted};
     out->dirty_start = MAX(out->compacted.end, start);
 
     while (vt->segment(log->store, out->end, &end, &bytes, &newest_ms) == STI_OK && end <= limit) {
@@ -74,22 +74,22 @@ static int first_time(void *arg, const struct sti_batch_header *header)
 }
 
 static bool is_due(struct broker_partition *part, struct broker_log *log,
-                   const struct topic_config *values, int64_t now_ms, const struct usage *usage)
+                   const struct topic_config *values, int64_t now_ms, const struct sizes *sizes)
 {
     uint64_t ratio =
-        usage->dirty == 0 ? 0 : usage->dirty * RATIO_ONE / (usage->clean + usage->dirty);
+        sizes->dirty == 0 ? 0 : sizes->dirty * RATIO_ONE / (sizes->clean + sizes->dirty);
     int64_t first_ms = now_ms;
 
-    if (usage->dirty > 0 && (ratio >= (uint64_t)values->min_cleanable_dirty_ratio ||
+    if (sizes->dirty > 0 && (ratio >= (uint64_t)values->min_cleanable_dirty_ratio ||
                              atomic_load(&broker_cleaner_of(part)->wanted))) {
         return true;
     }
-    if (usage->dirty > 0 && values->max_compaction_lag_ms < now_ms) {
-        (void)log->vt->headers(log->store, usage->dirty_start, usage->dirty_start + 1, first_time,
+    if (sizes->dirty > 0 && values->max_compaction_lag_ms < now_ms) {
+        (void)log->vt->headers(log->store, sizes->dirty_start, sizes->dirty_start + 1, first_time,
                                &first_ms, NULL);
     }
 
-    bool expired = usage->compacted.horizon_ms > 0 && usage->compacted.horizon_ms <= now_ms;
+    bool expired = sizes->compacted.horizon_ms > 0 && sizes->compacted.horizon_ms <= now_ms;
     return first_ms < now_ms - values->max_compaction_lag_ms || expired;
 }
 
@@ -159,7 +159,7 @@ static void consider(struct candidate *candidate, struct broker_partition *part,
         .segment_bytes = values->segment_bytes,
         .retention_ms = topic_config_deletes(values) ? values->retention_ms : -1};
     uint64_t now_us = sti_now_us(part->broker->host);
-    struct usage usage = {.dirty = 0};
+    struct sizes sizes = {.dirty = 0};
     bool due = false;
 
     if (plan.log == NULL) {
@@ -182,13 +182,13 @@ static void consider(struct candidate *candidate, struct broker_partition *part,
 
     int64_t stable = possible ? broker_stable_offset_load(part) : -1;
     if (stable >= 0) {
-        measure(part, plan.log, stable, values, candidate->now_ms, &usage);
-        candidate->all_dirty += usage.dirty;
-        plan.end = usage.end;
-        due = is_due(part, plan.log, values, candidate->now_ms, &usage);
+        measure(part, plan.log, stable, values, candidate->now_ms, &sizes);
+        candidate->all_dirty += sizes.dirty;
+        plan.end = sizes.end;
+        due = is_due(part, plan.log, values, candidate->now_ms, &sizes);
 
         if (candidate->rolls && values->max_compaction_lag_ms < candidate->now_ms &&
-            usage.end < snapshot.written_end) {
+            sizes.end < snapshot.written_end) {
             broker_retention_post(part);
         }
     }
@@ -197,7 +197,7 @@ static void consider(struct candidate *candidate, struct broker_partition *part,
         struct broker_compact_plan other = candidate->plan;
         candidate->plan = plan;
         candidate->owner = owner;
-        candidate->dirty = usage.dirty;
+        candidate->dirty = sizes.dirty;
         candidate->ready_us = ready_us;
         plan = other;
     }

@@ -7,7 +7,7 @@
  */
 #include "broker/catalog/placement.h"
 #include "broker/cluster/cluster.h"
-#include "broker/cluster/usage.h"
+#include "broker/cluster/space.h"
 #include "broker/coordinator/state_topic.h"
 #include "broker/limits/limits.h"
 #include "broker/topics/admin.h"
@@ -308,11 +308,11 @@ static uint8_t *next_command(struct broker *broker, const struct catalog_image *
 
     if (topic->replication < selection.replication) {
         /* These logs are small, so it is enough to avoid the disks that are nearly full. */
-        selection.usage = broker_usage_get(broker, BROKER_USAGE_DISKS);
+        selection.space = broker_space_get(broker, BROKER_SPACE_DISKS);
         uint8_t *command = catalog_plan(image, &selection, &plan, &err) == STI_OK && plan.count > 0
                                ? catalog_encode_reassign(plan.moves, plan.count, len)
                                : NULL;
-        broker_usage_unref(selection.usage);
+        broker_space_unref(selection.space);
         free(plan.moves);
         return command;
     }

@@ -56,7 +56,7 @@ static int fake_dial(void *self, const struct sti_peer_dial *args, struct sti_pe
 }
 
 /* Give the report of a node. The broker asks at any time, so these calls are not held. */
-static int report_usage(const struct sti_peer_connection *connection, struct sti_peer_call *call)
+static int report_space(const struct sti_peer_connection *connection, struct sti_peer_call *call)
 {
     struct fake_peer *fp = connection->fp;
     size_t len = 0;
@@ -81,7 +81,7 @@ static int fake_call(struct sti_peer_connection *connection, struct sti_peer_cal
     struct fake_peer *fp = connection->fp;
 
     if (strcmp(call->method, "disks") == 0 || strcmp(call->method, "sizes") == 0) {
-        return report_usage(connection, call);
+        return report_space(connection, call);
     }
 
     pthread_mutex_lock(&fp->mu);

@@ -194,7 +194,7 @@ struct fake_peer {
         bool dialed, up;
         unsigned calls, severed;
     } nodes[FAKE_PEER_NODES];
-    /* The UsageResponse of each node to "disks" and "sizes". It is borrowed, and given at once.
+    /* The SpaceResponse of each node to "disks" and "sizes". It is borrowed, and given at once.
      * NULL: the node runs an older version. */
     const struct ProtobufCMessage *reports[FAKE_PEER_NODES];
     unsigned violations;

@@ -39,9 +39,9 @@ static void commit(struct fixture *fix, uint8_t *command, const size_t *len)
 static void set_reports(struct fixture *fix, int32_t partitions)
 {
     static char storage[] = "storage_mmap";
-    static Streamit__Internal__DiskUsage disk = STREAMIT__INTERNAL__DISK_USAGE__INIT;
-    static Streamit__Internal__DiskUsage *disks = &disk;
-    static Streamit__Internal__UsageResponse report = STREAMIT__INTERNAL__USAGE_RESPONSE__INIT;
+    static Streamit__Internal__DiskSpace disk = STREAMIT__INTERNAL__DISK_SPACE__INIT;
+    static Streamit__Internal__DiskSpace *disks = &disk;
+    static Streamit__Internal__SpaceResponse report = STREAMIT__INTERNAL__SPACE_RESPONSE__INIT;
     static uint8_t ids[PARTITIONS_MAX][16];
     static int32_t indexes[PARTITIONS_MAX];
     static uint64_t sizes[PARTITIONS_MAX];

@@ -548,21 +548,21 @@ static const struct transition *plan_repair(const struct metadata *from, int32_t
 {
     static const struct catalog_disk disks[] = {{.storage = "d"}, {.storage = "d", .down = true}};
     const struct catalog_replica_size size = {.id = {topic_id[0]}};
-    struct catalog_node_usage reports[NODES];
+    struct catalog_node_space reports[NODES];
     for (int32_t id = 0; id < NODES; id++) {
-        reports[id] = (struct catalog_node_usage){.node = id,
+        reports[id] = (struct catalog_node_space){.node = id,
                                                   .disks = &disks[id == disk_down],
                                                   .disk_count = 1,
                                                   .replicas = &size,
                                                   .replica_count = 1};
     }
 
-    const struct catalog_usage usage = {.nodes = reports, .count = NODES};
+    const struct catalog_space space = {.nodes = reports, .count = NODES};
     struct catalog_timers timers = {.image = NULL};
     catalog_timers_follow(&timers, from->image, 1);
-    catalog_timers_update(&timers, &usage, 1, 0, false);
+    catalog_timers_update(&timers, &space, 1, 0, false);
 
-    const struct catalog_repair input = {.usage = &usage,
+    const struct catalog_repair input = {.space = &space,
                                          .failures = timers.failures,
                                          .failure_count = timers.failure_count,
                                          .moving_max = 1,

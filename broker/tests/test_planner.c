@@ -44,8 +44,8 @@ static struct world {
     int topic_count, count;
     struct node nodes[NODES];
     struct partition partitions[PARTITIONS];
-    struct catalog_node_usage reports[NODES];
-    struct catalog_usage usage;
+    struct catalog_node_space reports[NODES];
+    struct catalog_space space;
     struct catalog_timers timers;
     uint64_t now_s;
     struct catalog_repair repair;
@@ -136,7 +136,7 @@ static void join(char rack)
 
     apply(catalog_encode_register(&(struct catalog_register){.node = &node}, &len), &len);
     w.nodes[node.id].total_mb = DISK_MB;
-    w.reports[w.usage.count++].node = -1;
+    w.reports[w.space.count++].node = -1;
 }
 
 /* Begin a cluster with one node for each letter, which is its rack. The first node has the ID 0. */
@@ -148,8 +148,8 @@ static void begin(const char *racks)
     memset(&w, 0, sizeof w);
     w.catalog =
         (struct catalog){.mu = PTHREAD_MUTEX_INITIALIZER, .image = catalog_image_copy(NULL, 0)};
-    w.usage.nodes = w.reports;
-    w.repair = (struct catalog_repair){.usage = &w.usage, .moving_max = 4};
+    w.space.nodes = w.reports;
+    w.repair = (struct catalog_repair){.space = &w.space, .moving_max = 4};
 
     for (; *racks != '\0'; racks++) {
         join(*racks);
@@ -177,7 +177,7 @@ static void create_topic(int disk, int32_t partitions, int32_t replication, cons
                                                 .storage = storages[disk],
                                                 .partitions = partitions,
                                                 .replication = replication,
-                                                .usage = &w.usage};
+                                                .space = &w.space};
     assert_int_equal(catalog_place(w.catalog.image, &placement, placed, &w.err), STI_OK);
 
     const uint8_t id[16] = {(uint8_t)w.topic_count};
@@ -266,7 +266,7 @@ static void report(int32_t id)
     }
 
     w.reports[id] =
-        (struct catalog_node_usage){.node = catalog_node_is_up(w.catalog.image, id) ? id : -1,
+        (struct catalog_node_space){.node = catalog_node_is_up(w.catalog.image, id) ? id : -1,
                                     .disks = node->disks,
                                     .disk_count = DISKS,
                                     .replicas = node->sizes,
@@ -383,7 +383,7 @@ static int request(struct catalog_selection selection)
     struct catalog_plan plan;
 
     report_all();
-    selection.usage = &w.usage;
+    selection.space = &w.space;
     int rc = catalog_plan(w.catalog.image, &selection, &plan, &w.err);
     int moves = start(&plan);
     free(plan.moves);
@@ -413,7 +413,7 @@ static int repair_as_reported(void)
     struct catalog_repair_plan plan;
 
     catalog_timers_follow(&w.timers, w.catalog.image, (w.now_s + 1) * US);
-    catalog_timers_update(&w.timers, &w.usage, (w.now_s + 1) * US, (uint64_t)AFTER_S * US,
+    catalog_timers_update(&w.timers, &w.space, (w.now_s + 1) * US, (uint64_t)AFTER_S * US,
                           w.last.outage);
     for (uint32_t i = 0; i < w.timers.failure_count; i++) {
         w.timers.failures[i].overdue |= w.nodes[w.timers.failures[i].node].overdue;
@@ -613,7 +613,7 @@ static void test_the_forecast_has_each_node_before_and_after(void **state)
     report_all();
 
     assert_int_equal(catalog_plan(w.catalog.image, &removal, &plan, &w.err), STI_OK);
-    assert_int_equal(catalog_forecast(w.catalog.image, &w.usage, &plan, nodes, &w.err), STI_OK);
+    assert_int_equal(catalog_forecast(w.catalog.image, &w.space, &plan, nodes, &w.err), STI_OK);
 
     static const int expected[3][3] = {{100, 0, 0}, {120, 120, 0}, {30, 130, 100}};
     for (int i = 0; i < 3; i++) {
@@ -624,7 +624,7 @@ static void test_the_forecast_has_each_node_before_and_after(void **state)
     }
 
     w.nodes[2].disks[0].free_bytes = 100 * MB;
-    assert_int_equal(catalog_forecast(w.catalog.image, &w.usage, &plan, NULL, &w.err),
+    assert_int_equal(catalog_forecast(w.catalog.image, &w.space, &plan, NULL, &w.err),
                      STI_E_PRECONDITION);
     free(plan.moves);
 }
@@ -1319,7 +1319,7 @@ static int planned_percent(int32_t node, int disk)
 /* True if a report has the full size of the partition. */
 static bool is_measured(int p)
 {
-    for (const struct catalog_node_usage *r = w.reports; r < w.reports + w.node_count; r++) {
+    for (const struct catalog_node_space *r = w.reports; r < w.reports + w.node_count; r++) {
         for (uint32_t i = 0; r->node >= 0 && i < r->replica_count; i++) {
             const struct catalog_replica_size *size = &r->replicas[i];
             if (size->id[0] == w.partitions[p].id[0] && size->partition == w.partitions[p].index &&
@@ -1425,7 +1425,7 @@ static void test_absurd_reports_give_valid_plans(void **state)
 
         struct catalog_selection selection = balance;
         struct catalog_plan plan;
-        selection.usage = &w.usage;
+        selection.space = &w.space;
         repair_as_reported();
         assert_holds(catalog_plan(w.catalog.image, &selection, &plan, &w.err) == STI_OK);
         start(&plan);

@@ -21,7 +21,7 @@
 
 #include "broker/catalog/placement.h"
 #include "broker/cluster/cluster.h"
-#include "broker/cluster/usage.h"
+#include "broker/cluster/space.h"
 #include "broker/topics/admin.h"
 #include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
@@ -712,16 +712,16 @@ int32_t *broker_topic_place(struct broker *broker, const struct sti_topic_change
     int32_t *pending = pending_replicas(broker);
     pthread_mutex_unlock(&broker->admin_mu);
 
-    const struct catalog_usage *usage = broker_usage_get(broker, BROKER_USAGE_DISKS);
+    const struct catalog_space *space = broker_space_get(broker, BROKER_SPACE_DISKS);
     const struct catalog_placement placement = {.topic = call->name,
                                                 .self = broker->host->node->node_id,
                                                 .storage = storage,
                                                 .partitions = partitions,
                                                 .replication = replication,
                                                 .pending = pending,
-                                                .usage = usage};
+                                                .space = space};
     int rc = catalog_place(image, &placement, replicas, err);
-    broker_usage_unref(usage);
+    broker_space_unref(space);
     free(pending);
 
     /* If any chosen node is down, all partitions have the same nodes. So the first one decides. */

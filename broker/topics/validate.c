@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "broker/catalog/storage_needs.h"
-#include "broker/cluster/usage.h"
+#include "broker/cluster/space.h"
 #include "broker/topics/admin.h"
 #include "streamit/objects.h"
 
@@ -100,7 +100,7 @@ int broker_topic_storage_check(const struct sti_host *host, const struct topic_c
     return local_storage_check(host, values, catalog_storage_needs(values), err);
 }
 
-static int reported_storage_check(const struct catalog_node_usage *report, const char *storage,
+static int reported_storage_check(const struct catalog_node_space *report, const char *storage,
                                   uint32_t needs, struct sti_err *err)
 {
     for (uint32_t i = 0; i < report->disk_count; i++) {
@@ -126,14 +126,14 @@ int broker_topic_engines_check(struct broker *broker, const struct topic_config 
         return rc;
     }
 
-    const struct catalog_usage *usage = broker_usage_get(broker, BROKER_USAGE_DISKS);
-    for (uint32_t i = 0; usage != NULL && i < usage->count && rc != STI_E_UNSUPPORTED; i++) {
-        if (reported_storage_check(&usage->nodes[i], values->storage, needs, err) != STI_OK) {
+    const struct catalog_space *space = broker_space_get(broker, BROKER_SPACE_DISKS);
+    for (uint32_t i = 0; space != NULL && i < space->count && rc != STI_E_UNSUPPORTED; i++) {
+        if (reported_storage_check(&space->nodes[i], values->storage, needs, err) != STI_OK) {
             rc = STI_E_UNSUPPORTED;
         }
     }
 
-    broker_usage_unref(usage);
+    broker_space_unref(space);
     return rc;
 }
 

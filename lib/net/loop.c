@@ -249,8 +249,8 @@ static int wait_ms(struct net_loop *loop)
     if (atomic_load(&loop->net->pool.bytes) > 0) {
         until_us = MIN(until_us, now_us + POOL_TRIM_US);
     }
-    if (loop->usage.percent > 0) { /* the metric must return to 0 */
-        until_us = MIN(until_us, loop->usage.at_us + NET_USAGE_PERIOD_US);
+    if (loop->cpu.percent > 0) { /* the metric must return to 0 */
+        until_us = MIN(until_us, loop->cpu.at_us + NET_CPU_PERIOD_US);
     }
 
     if (until_us == UINT64_MAX) {
@@ -479,12 +479,12 @@ void *net_loop_main(void *arg)
     net_current_loop = loop;
     while (!try_finish(loop)) {
         net_loop_pass(loop);
-        if (loop->now_us >= loop->usage.at_us + NET_USAGE_PERIOD_US) {
-            net_usage_update(loop, thread_cpu_us());
+        if (loop->now_us >= loop->cpu.at_us + NET_CPU_PERIOD_US) {
+            net_cpu_update(loop, thread_cpu_us());
         }
     }
 
-    net_usage_fini(loop);
+    net_cpu_fini(loop);
     net_current_loop = NULL;
     pthread_mutex_lock(&net->mu);
     net->running--;

@@ -144,7 +144,7 @@ int net_start(struct net *net, struct sti_err *err)
         struct net_loop *loop = &net->loops[net->threads];
         char name[16];
         (void)snprintf(name, sizeof name, "%.13s%u", net->conf.thread_name, loop->index % 100);
-        net_usage_init(loop);
+        net_cpu_init(loop);
 
         rc = pthread_create(&loop->thread, NULL, net_loop_main, loop);
         if (rc == 0) {

@@ -107,7 +107,7 @@ struct net_load {
 };
 
 /* The latest measurement of a loop's thread. */
-struct net_usage {
+struct net_cpu {
     struct sti_metric *gauge;
     uint64_t at_us, cpu_us; /* when it was taken, and the CPU time of the thread until then */
     uint64_t percent;       /* of a core, since the measurement before */
@@ -133,7 +133,7 @@ struct net_loop {
     struct net_task *deferred, **deferred_end;
     struct net_output *spare_out;
     struct net_load load;
-    struct net_usage usage;
+    struct net_cpu cpu;
     struct list cold_outputs; /* struct net_output that wait for `load`, in order of arrival */
     struct list conns;
     struct list unused, idle; /* connections that never had a request; that have none now */
@@ -249,14 +249,14 @@ bool net_gather_is_over(struct net_conn *conn);
 
 /* ---- saturation.c ---------------------------------------------------------------------------- */
 
-enum { NET_USAGE_PERIOD_US = 5000000 };
+enum { NET_CPU_PERIOD_US = 5000000 };
 
 /* Register the metric of a loop, before its thread starts. @thread any */
-void net_usage_init(struct net_loop *loop);
+void net_cpu_init(struct net_loop *loop);
 /* Publish the usage since the previous call. @param cpu_us  the total CPU time of the thread */
-void net_usage_update(struct net_loop *loop, uint64_t cpu_us);
+void net_cpu_update(struct net_loop *loop, uint64_t cpu_us);
 /* Withdraw what was published, because the thread ends. */
-void net_usage_fini(struct net_loop *loop);
+void net_cpu_fini(struct net_loop *loop);
 
 /* ---- handshake.c ----------------------------------------------------------------------------- */
 

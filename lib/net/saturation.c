@@ -9,15 +9,15 @@
 
 enum { SATURATED_PERCENT = 90 };
 
-void net_usage_init(struct net_loop *loop)
+void net_cpu_init(struct net_loop *loop)
 {
     const struct sti_host *host = loop->net->host;
     char labels[160];
     (void)snprintf(labels, sizeof labels, "listener=\"%.100s\",thread=\"%u\"", host->instance,
                    loop->index);
 
-    loop->usage.at_us = sti_now_us(host);
-    loop->usage.gauge =
+    loop->cpu.at_us = sti_now_us(host);
+    loop->cpu.gauge =
         host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_network_thread_cpu_percent", labels,
                      "CPU usage of a network thread over five seconds; 100 is a whole core.");
 }
@@ -25,11 +25,11 @@ void net_usage_init(struct net_loop *loop)
 static void publish(struct net_loop *loop, uint64_t percent)
 {
     struct net *net = loop->net;
-    bool was_saturated = loop->usage.percent >= SATURATED_PERCENT;
+    bool was_saturated = loop->cpu.percent >= SATURATED_PERCENT;
     bool is_saturated = percent >= SATURATED_PERCENT;
 
-    loop->usage.percent = percent;
-    sti_metric_set(loop->usage.gauge, percent);
+    loop->cpu.percent = percent;
+    sti_metric_set(loop->cpu.gauge, percent);
     if (is_saturated == was_saturated) {
         return;
     }
@@ -45,18 +45,18 @@ static void publish(struct net_loop *loop, uint64_t percent)
     pthread_mutex_unlock(&net->mu);
 }
 
-void net_usage_update(struct net_loop *loop, uint64_t cpu_us)
+void net_cpu_update(struct net_loop *loop, uint64_t cpu_us)
 {
-    struct net_usage *usage = &loop->usage;
-    STI_ASSERT(loop->now_us > usage->at_us);
-    uint64_t percent = (cpu_us - usage->cpu_us) * 100 / (loop->now_us - usage->at_us);
+    struct net_cpu *cpu = &loop->cpu;
+    STI_ASSERT(loop->now_us > cpu->at_us);
+    uint64_t percent = (cpu_us - cpu->cpu_us) * 100 / (loop->now_us - cpu->at_us);
 
-    usage->at_us = loop->now_us;
-    usage->cpu_us = cpu_us;
+    cpu->at_us = loop->now_us;
+    cpu->cpu_us = cpu_us;
     publish(loop, MIN(percent, 100));
 }
 
-void net_usage_fini(struct net_loop *loop)
+void net_cpu_fini(struct net_loop *loop)
 {
     publish(loop, 0);
 }

@@ -1,4 +1,4 @@
-set(storage_mmap_sources plugin.c folder.c store.c partition.c usage.c segment.c file.c index.c log.c view.c read.c tail_cache.c time_lookup.c
+set(storage_mmap_sources plugin.c folder.c store.c partition.c sizes.c segment.c file.c index.c log.c view.c read.c tail_cache.c time_lookup.c
   flush.c journal.c journal_replay.c truncate.c replace.c recovery.c epochs.c checkpoint.c blob.c disk.c space.c spare.c corruption.c scrub.c verify.c)
 streamit_plugin(storage_mmap ${storage_mmap_sources} LINK streamit_batch streamit_engine)
 

@@ -587,17 +587,17 @@ static void record_health(void *ctx, const char *condition, int level, const cha
 
 static void use_cpu(struct net_loop *loop, uint64_t percent)
 {
-    loop->now_us = loop->usage.at_us + NET_USAGE_PERIOD_US;
-    net_usage_update(loop, loop->usage.cpu_us + NET_USAGE_PERIOD_US * percent / 100);
-    assert_int_equal(gauge_value(loop->usage.gauge), percent);
+    loop->now_us = loop->cpu.at_us + NET_CPU_PERIOD_US;
+    net_cpu_update(loop, loop->cpu.cpu_us + NET_CPU_PERIOD_US * percent / 100);
+    assert_int_equal(gauge_value(loop->cpu.gauge), percent);
 }
 
 static void test_saturation_is_reported_while_any_loop_has_it(void **state)
 {
     (void)state;
     host.health = record_health;
-    net_usage_init(&net->loops[0]);
-    net_usage_init(&net->loops[1]);
+    net_cpu_init(&net->loops[0]);
+    net_cpu_init(&net->loops[1]);
 
     use_cpu(&net->loops[0], 80);
     assert_int_equal(saturation_level, STI_HEALTH_OK);
@@ -607,7 +607,7 @@ static void test_saturation_is_reported_while_any_loop_has_it(void **state)
     use_cpu(&net->loops[0], 0);
     assert_int_equal(saturation_level, STI_HEALTH_ADVICE);
 
-    net_usage_fini(&net->loops[1]);
+    net_cpu_fini(&net->loops[1]);
     assert_int_equal(saturation_level, STI_HEALTH_OK);
 }
 

@@ -493,7 +493,7 @@ struct plain_call {
     int rc;
 };
 
-static void usage_run(void *arg)
+static void space_run(void *arg)
 {
     struct plain_call *call = arg;
     call->usage.struct_size = sizeof call->usage;
@@ -503,7 +503,7 @@ static void usage_run(void *arg)
 struct sti_storage_usage storage_usage(struct storage_part *p)
 {
     struct plain_call call = {.p = p};
-    storage_run(p->fixture, NULL, usage_run, &call);
+    storage_run(p->fixture, NULL, space_run, &call);
     return call.usage;
 }
 

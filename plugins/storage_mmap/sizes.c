@@ -1,4 +1,4 @@
-/* usage.c -- reports the sizes of partitions, for the broker and for metrics. */
+/* sizes.c -- reports the sizes of partitions, for the broker and for metrics. */
 #include <dirent.h>
 #include <fcntl.h>
 #include <string.h>

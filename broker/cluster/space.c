@@ -1,4 +1,4 @@
-/* usage.c -- collects the free bytes of each disk and the size of each replica from all nodes.
+/* space.c -- collects the free bytes of each disk and the size of each replica from all nodes.
  *
  * Any node plans, so each node asks the others itself. It does that in rounds, one at a time. A
  * round ends when all nodes that are up have responded or timed out, and its reports then replace
@@ -12,7 +12,7 @@
  *
  * Neither response needs I/O. The intervals grow with the cluster, so that the cost stays level.
  */
-#include "broker/cluster/usage.h"
+#include "broker/cluster/space.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -24,7 +24,7 @@
 #include "lib/base/xalloc.h"
 
 enum {
-    DETAILS = BROKER_USAGE_REPLICAS + 1,
+    DETAILS = BROKER_SPACE_REPLICAS + 1,
     TIMEOUT_MS = 2000,
     INTERVAL_MIN_US = 1000000,
     INTERVAL_PER_NODE_US = 50000,
@@ -39,17 +39,17 @@ struct query {
     struct sti_peer_call call;
     struct round *round;
     bool reported;
-    struct catalog_node_usage report; /* owns its arrays and strings */
+    struct catalog_node_space report; /* owns its arrays and strings */
     struct broker_copying copying;
 };
 
-/* A round. It is immutable after its end, when queries[i] belongs to usage.nodes[i]. */
+/* A round. It is immutable after its end, when queries[i] belongs to space.nodes[i]. */
 struct round {
-    struct catalog_usage usage;
+    struct catalog_space space;
     struct broker *broker;
     _Atomic uint32_t refs;
     _Atomic uint32_t pending; /* calls in flight */
-    enum broker_usage_detail detail;
+    enum broker_space_detail detail;
     uint64_t fresh_until_us;
     struct list waiters;
     uint32_t query_count;
@@ -60,7 +60,7 @@ struct sample {
     uint64_t at_us, bytes;
 };
 
-struct broker_usage {
+struct broker_space {
     struct broker_periodic_task periodic_task;
     _Atomic uint64_t copy_bytes_per_s;
 
@@ -80,7 +80,7 @@ struct broker_usage {
 
 static void schedule(struct broker *broker)
 {
-    broker_periodic_task_schedule(&broker->cluster->usage->periodic_task, sti_now_us(broker->host));
+    broker_periodic_task_schedule(&broker->cluster->space->periodic_task, sti_now_us(broker->host));
 }
 
 /* ---- the report of this node ---------------------------------------------------------------- */
@@ -117,7 +117,7 @@ static void measure_replica(struct broker_partition *part, void *arg)
     buffer_put(&columns->stalled, &stalled, sizeof stalled);
 }
 
-static void measure_disks(struct broker *broker, Streamit__Internal__UsageResponse *m)
+static void measure_disks(struct broker *broker, Streamit__Internal__SpaceResponse *m)
 {
     const struct broker_disks *disks = broker->limits->disks;
     const char *default_storage = broker->defaults->storage;
@@ -127,9 +127,9 @@ static void measure_disks(struct broker *broker, Streamit__Internal__UsageRespon
 
     for (uint32_t i = 0; i < disks->count; i++) {
         const struct broker_disk *disk = disks->disks[i];
-        Streamit__Internal__DiskUsage *entry = m->disks[i];
+        Streamit__Internal__DiskSpace *entry = m->disks[i];
 
-        streamit__internal__disk_usage__init(entry);
+        streamit__internal__disk_space__init(entry);
         entry->storage = (char *)(uintptr_t)disk->storage.name;
         entry->total_bytes = disk->total_bytes;
         entry->free_bytes = broker_disk_free_bytes(disk);
@@ -147,15 +147,15 @@ static void measure_disks(struct broker *broker, Streamit__Internal__UsageRespon
 
 /* Fill in the report of this node. The caller calls measured_fini. If memory runs out, the columns
  * differ in length, and the receiver ignores the report. */
-static void measure(struct broker *broker, enum broker_usage_detail detail,
-                    Streamit__Internal__UsageResponse *m)
+static void measure(struct broker *broker, enum broker_space_detail detail,
+                    Streamit__Internal__SpaceResponse *m)
 {
     struct columns columns = {0};
-    if (detail == BROKER_USAGE_REPLICAS) {
+    if (detail == BROKER_SPACE_REPLICAS) {
         broker_table_visit(broker, measure_replica, &columns);
     }
 
-    streamit__internal__usage_response__init(m);
+    streamit__internal__space_response__init(m);
     m->topic_ids = (ProtobufCBinaryData){.len = columns.ids.len, .data = columns.ids.data};
     m->partitions = (void *)columns.partitions.data;
     m->n_partitions = columns.partitions.len / sizeof *m->partitions;
@@ -168,10 +168,10 @@ static void measure(struct broker *broker, enum broker_usage_detail detail,
 
     /* The disks come last, so that bytes which are copied meanwhile never count as free. */
     measure_disks(broker, m);
-    m->copy_bytes_per_s = broker->cluster->usage->copy_bytes_per_s;
+    m->copy_bytes_per_s = broker->cluster->space->copy_bytes_per_s;
 }
 
-static void measured_fini(Streamit__Internal__UsageResponse *m)
+static void measured_fini(Streamit__Internal__SpaceResponse *m)
 {
     free((void *)m->disks);
     free(m->topic_ids.data);
@@ -183,7 +183,7 @@ static void measured_fini(Streamit__Internal__UsageResponse *m)
 
 static void update_copy_rate(struct broker *broker, uint64_t now_us)
 {
-    struct broker_usage *state = broker->cluster->usage;
+    struct broker_space *state = broker->cluster->space;
     const struct broker_disks *disks = broker->limits->disks;
     struct sample now = {.at_us = now_us};
 
@@ -205,10 +205,10 @@ static void update_copy_rate(struct broker *broker, uint64_t now_us)
     state->copy_bytes_per_s = (now.bytes - state->older.bytes) * 1000 / elapsed_ms;
 }
 
-static void respond(struct broker *broker, enum broker_usage_detail detail,
+static void respond(struct broker *broker, enum broker_space_detail detail,
                     struct sti_peer_incoming *const *incoming, uint32_t count)
 {
-    Streamit__Internal__UsageResponse m;
+    Streamit__Internal__SpaceResponse m;
 
     measure(broker, detail, &m);
     for (uint32_t i = 0; i < count; i++) {
@@ -220,7 +220,7 @@ static void respond(struct broker *broker, enum broker_usage_detail detail,
 /* Give one report to all calls that wait for it. */
 static void respond_to_waiting(struct broker *broker)
 {
-    struct broker_usage *state = broker->cluster->usage;
+    struct broker_space *state = broker->cluster->space;
     struct sti_peer_incoming *incoming[INCOMING_MAX];
 
     pthread_mutex_lock(&state->mu);
@@ -230,16 +230,16 @@ static void respond_to_waiting(struct broker *broker)
     pthread_mutex_unlock(&state->mu);
 
     if (count > 0) {
-        respond(broker, BROKER_USAGE_REPLICAS, incoming, count);
+        respond(broker, BROKER_SPACE_REPLICAS, incoming, count);
     }
 }
 
-void broker_usage_serve(struct broker *broker, struct sti_peer_incoming *incoming,
-                        enum broker_usage_detail detail)
+void broker_space_serve(struct broker *broker, struct sti_peer_incoming *incoming,
+                        enum broker_space_detail detail)
 {
-    struct broker_usage *state = broker->cluster->usage;
+    struct broker_space *state = broker->cluster->space;
 
-    if (detail == BROKER_USAGE_DISKS) {
+    if (detail == BROKER_SPACE_DISKS) {
         respond(broker, detail, &incoming, 1);
         return;
     }
@@ -263,7 +263,7 @@ void broker_usage_serve(struct broker *broker, struct sti_peer_incoming *incomin
 /* ---- rounds --------------------------------------------------------------------------------- */
 
 /* Keep a copy of a report, unless it is malformed or memory runs out. */
-static void query_store(struct query *query, const Streamit__Internal__UsageResponse *m)
+static void query_store(struct query *query, const Streamit__Internal__SpaceResponse *m)
 {
     size_t count = m->n_partitions;
     if (m->n_disks == 0 || m->topic_ids.len != count * 16 || m->n_sizes != count ||
@@ -309,16 +309,16 @@ static void query_done(struct sti_peer_call *call, int status, const struct sti_
 {
     struct query *query = STI_CONTAINER_OF(call, struct query, call);
     struct broker *broker = query->round->broker;
-    Streamit__Internal__UsageResponse *m = NULL;
+    Streamit__Internal__SpaceResponse *m = NULL;
     (void)err;
 
     if (status == STI_OK) {
-        m = broker_peer_unpack(&streamit__internal__usage_response__descriptor, call->response,
+        m = broker_peer_unpack(&streamit__internal__space_response__descriptor, call->response,
                                call->response_count);
     }
     if (m != NULL) {
         query_store(query, m);
-        streamit__internal__usage_response__free_unpacked(m, NULL);
+        streamit__internal__space_response__free_unpacked(m, NULL);
     }
 
     if (atomic_fetch_sub(&query->round->pending, 1) == 1) {
@@ -330,13 +330,13 @@ static void query_start(struct round *round, int32_t node)
 {
     struct broker *broker = round->broker;
     struct query *query = &round->queries[round->query_count++];
-    bool is_small = round->detail == BROKER_USAGE_DISKS;
+    bool is_small = round->detail == BROKER_SPACE_DISKS;
 
     query->round = round;
     query->report.node = node;
 
     if (node == broker->host->node->node_id) {
-        Streamit__Internal__UsageResponse m;
+        Streamit__Internal__SpaceResponse m;
         measure(broker, round->detail, &m);
         query_store(query, &m);
         measured_fini(&m);
@@ -362,24 +362,24 @@ static uint32_t node_count(const struct catalog_image *image)
     return image->nodes == NULL ? 0 : image->nodes->count;
 }
 
-static uint64_t interval_us(const struct catalog_image *image, enum broker_usage_detail detail)
+static uint64_t interval_us(const struct catalog_image *image, enum broker_space_detail detail)
 {
     uint64_t interval = (uint64_t)node_count(image) * INTERVAL_PER_NODE_US;
-    if (detail == BROKER_USAGE_REPLICAS) {
+    if (detail == BROKER_SPACE_REPLICAS) {
         interval += (uint64_t)image->partition_count * INTERVAL_PER_PARTITION_US;
     }
     return MAX(interval, INTERVAL_MIN_US);
 }
 
 static void round_start(struct broker *broker, const struct catalog_image *image,
-                        enum broker_usage_detail detail, uint64_t now_us)
+                        enum broker_space_detail detail, uint64_t now_us)
 {
-    struct broker_usage *state = broker->cluster->usage;
+    struct broker_space *state = broker->cluster->space;
     struct round *round = xcalloc(1, sizeof *round + node_count(image) * sizeof(struct query));
 
     STI_ASSERT(state->running == NULL);
     state->running = round;
-    state->started_us[BROKER_USAGE_DISKS] = state->started_us[detail] = now_us;
+    state->started_us[BROKER_SPACE_DISKS] = state->started_us[detail] = now_us;
 
     /* The reports last until the next round has ended, even if both wait for a silent node. */
     round->fresh_until_us = now_us + interval_us(image, detail) + UINT64_C(2000) * TIMEOUT_MS;
@@ -387,7 +387,7 @@ static void round_start(struct broker *broker, const struct catalog_image *image
     round->detail = detail;
     round->refs = 1;
 
-    if (detail == BROKER_USAGE_REPLICAS) {
+    if (detail == BROKER_SPACE_REPLICAS) {
         pthread_mutex_lock(&state->mu);
         state->replicas_wanted = false;
         list_move_all(&round->waiters, &state->waiters);
@@ -404,14 +404,14 @@ static void round_start(struct broker *broker, const struct catalog_image *image
     }
 }
 
-static const struct catalog_usage *round_ref(struct round *round)
+static const struct catalog_space *round_ref(struct round *round)
 {
     if (round == NULL) {
         return NULL;
     }
 
     round->refs++;
-    return &round->usage;
+    return &round->space;
 }
 
 static void round_unref(struct round *round)
@@ -421,7 +421,7 @@ static void round_unref(struct round *round)
     }
 
     for (uint32_t i = 0; i < round->query_count; i++) {
-        const struct catalog_node_usage *report = &round->queries[i].report;
+        const struct catalog_node_space *report = &round->queries[i].report;
         for (uint32_t d = 0; d < report->disk_count; d++) {
             free((void *)(uintptr_t)report->disks[d].storage);
         }
@@ -429,12 +429,12 @@ static void round_unref(struct round *round)
         free((void *)(uintptr_t)report->replicas);
     }
 
-    free((void *)(uintptr_t)round->usage.nodes);
+    free((void *)(uintptr_t)round->space.nodes);
     free(round);
 }
 
 /* @param round  may be NULL */
-static void publish(struct broker_usage *state, enum broker_usage_detail detail,
+static void publish(struct broker_space *state, enum broker_space_detail detail,
                     struct round *round)
 {
     (void)round_ref(round);
@@ -451,16 +451,16 @@ static void publish(struct broker_usage *state, enum broker_usage_detail detail,
 static void complete_waiters(struct list *waiters, struct round *round)
 {
     while (!list_is_empty(waiters)) {
-        struct broker_usage_waiter *waiter =
-            STI_CONTAINER_OF(list_pop_front(waiters), struct broker_usage_waiter, node);
+        struct broker_space_waiter *waiter =
+            STI_CONTAINER_OF(list_pop_front(waiters), struct broker_space_waiter, node);
         waiter->done(waiter, round_ref(round));
     }
 }
 
-static void round_end(struct broker_usage *state)
+static void round_end(struct broker_space *state)
 {
     struct round *round = state->running;
-    struct catalog_node_usage *nodes = xcalloc(round->query_count + 1, sizeof *nodes);
+    struct catalog_node_space *nodes = xcalloc(round->query_count + 1, sizeof *nodes);
     uint32_t count = 0;
 
     for (uint32_t i = 0; i < round->query_count; i++) {
@@ -470,9 +470,9 @@ static void round_end(struct broker_usage *state)
         }
     }
     round->query_count = count;
-    round->usage = (struct catalog_usage){.nodes = nodes, .count = count};
+    round->space = (struct catalog_space){.nodes = nodes, .count = count};
 
-    publish(state, BROKER_USAGE_DISKS, round);
+    publish(state, BROKER_SPACE_DISKS, round);
     publish(state, round->detail, round);
     complete_waiters(&round->waiters, round);
 
@@ -481,26 +481,26 @@ static void round_end(struct broker_usage *state)
 }
 
 /* When the next round with replicas is due, or BROKER_NEVER. */
-static uint64_t replicas_due_us(struct broker_usage *state, const struct catalog_image *image)
+static uint64_t replicas_due_us(struct broker_space *state, const struct catalog_image *image)
 {
-    uint64_t last_us = state->started_us[BROKER_USAGE_REPLICAS];
+    uint64_t last_us = state->started_us[BROKER_SPACE_REPLICAS];
     uint64_t due_us = BROKER_NEVER;
 
     pthread_mutex_lock(&state->mu);
     if (!list_is_empty(&state->waiters)) {
         due_us = last_us + (uint64_t)image->partition_count * WAITERS_PER_PARTITION_US;
     } else if (state->replicas_wanted) {
-        due_us = last_us + interval_us(image, BROKER_USAGE_REPLICAS);
+        due_us = last_us + interval_us(image, BROKER_SPACE_REPLICAS);
     }
     pthread_mutex_unlock(&state->mu);
     return due_us;
 }
 
 /* The function of the periodic task. @thread executor */
-static uint64_t usage_run(void *ctx)
+static uint64_t space_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct broker_usage *state = broker->cluster->usage;
+    struct broker_space *state = broker->cluster->space;
     uint64_t now = sti_now_us(broker->host);
 
     update_copy_rate(broker, now);
@@ -514,20 +514,20 @@ static uint64_t usage_run(void *ctx)
     }
 
     /* The lists of replicas are large, so they do not stay. Only this task writes `newest`. */
-    const struct round *large = state->newest[BROKER_USAGE_REPLICAS];
+    const struct round *large = state->newest[BROKER_SPACE_REPLICAS];
     if (large != NULL && now > large->fresh_until_us) {
-        publish(state, BROKER_USAGE_REPLICAS, NULL);
+        publish(state, BROKER_SPACE_REPLICAS, NULL);
     }
 
     const struct catalog_image *image = catalog_get(broker->catalog);
     uint64_t replicas_us = replicas_due_us(state, image);
     uint64_t disks_us =
-        state->started_us[BROKER_USAGE_DISKS] + interval_us(image, BROKER_USAGE_DISKS);
+        state->started_us[BROKER_SPACE_DISKS] + interval_us(image, BROKER_SPACE_DISKS);
 
     if (now >= replicas_us) {
-        round_start(broker, image, BROKER_USAGE_REPLICAS, now);
+        round_start(broker, image, BROKER_SPACE_REPLICAS, now);
     } else if (now >= disks_us) {
-        round_start(broker, image, BROKER_USAGE_DISKS, now);
+        round_start(broker, image, BROKER_SPACE_DISKS, now);
     }
 
     catalog_unref(image);
@@ -536,40 +536,40 @@ static uint64_t usage_run(void *ctx)
 
 /* ---- readers -------------------------------------------------------------------------------- */
 
-static struct round *round_of(const struct catalog_usage *usage)
+static struct round *round_of(const struct catalog_space *space)
 {
-    return STI_CONTAINER_OF((struct catalog_usage *)(uintptr_t)usage, struct round, usage);
+    return STI_CONTAINER_OF((struct catalog_space *)(uintptr_t)space, struct round, space);
 }
 
-const struct catalog_usage *broker_usage_get(struct broker *broker, enum broker_usage_detail detail)
+const struct catalog_space *broker_space_get(struct broker *broker, enum broker_space_detail detail)
 {
-    struct broker_usage *state = broker->cluster->usage;
+    struct broker_space *state = broker->cluster->space;
     uint64_t now = sti_now_us(broker->host);
 
     pthread_mutex_lock(&state->mu);
     struct round *round = state->newest[detail];
-    const struct catalog_usage *usage =
+    const struct catalog_space *space =
         round != NULL && now <= round->fresh_until_us ? round_ref(round) : NULL;
-    bool orders = state->active && detail == BROKER_USAGE_REPLICAS;
+    bool orders = state->active && detail == BROKER_SPACE_REPLICAS;
     state->replicas_wanted |= orders;
     pthread_mutex_unlock(&state->mu);
 
     if (orders) {
         schedule(broker);
     }
-    return usage;
+    return space;
 }
 
-void broker_usage_unref(const struct catalog_usage *usage)
+void broker_space_unref(const struct catalog_space *space)
 {
-    if (usage != NULL) {
-        round_unref(round_of(usage));
+    if (space != NULL) {
+        round_unref(round_of(space));
     }
 }
 
-void broker_usage_await(struct broker *broker, struct broker_usage_waiter *waiter)
+void broker_space_await(struct broker *broker, struct broker_space_waiter *waiter)
 {
-    struct broker_usage *state = broker->cluster->usage;
+    struct broker_space *state = broker->cluster->space;
 
     pthread_mutex_lock(&state->mu);
     bool active = state->active;
@@ -585,26 +585,26 @@ void broker_usage_await(struct broker *broker, struct broker_usage_waiter *waite
     }
 }
 
-struct broker_copying broker_usage_copying(const struct catalog_usage *usage, uint32_t index)
+struct broker_copying broker_space_copying(const struct catalog_space *space, uint32_t index)
 {
-    STI_ASSERT(index < usage->count);
-    return round_of(usage)->queries[index].copying;
+    STI_ASSERT(index < space->count);
+    return round_of(space)->queries[index].copying;
 }
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */
 
-void broker_usage_init(struct broker *broker)
+void broker_space_init(struct broker *broker)
 {
-    struct broker_usage *state = xcalloc(1, sizeof *state);
+    struct broker_space *state = xcalloc(1, sizeof *state);
 
     pthread_mutex_init(&state->mu, NULL);
-    broker_periodic_task_init(&state->periodic_task, broker->host, usage_run, broker);
-    broker->cluster->usage = state;
+    broker_periodic_task_init(&state->periodic_task, broker->host, space_run, broker);
+    broker->cluster->space = state;
 }
 
-void broker_usage_start(struct broker *broker)
+void broker_space_start(struct broker *broker)
 {
-    struct broker_usage *state = broker->cluster->usage;
+    struct broker_space *state = broker->cluster->space;
 
     pthread_mutex_lock(&state->mu);
     state->active = true;
@@ -613,9 +613,9 @@ void broker_usage_start(struct broker *broker)
     schedule(broker);
 }
 
-void broker_usage_stop(struct broker *broker)
+void broker_space_stop(struct broker *broker)
 {
-    struct broker_usage *state = broker->cluster->usage;
+    struct broker_space *state = broker->cluster->space;
     struct list waiters = {0};
 
     broker_periodic_task_stop(&state->periodic_task);
@@ -632,9 +632,9 @@ void broker_usage_stop(struct broker *broker)
     respond_to_waiting(broker);
 }
 
-void broker_usage_fini(struct broker *broker)
+void broker_space_fini(struct broker *broker)
 {
-    struct broker_usage *state = broker->cluster->usage;
+    struct broker_space *state = broker->cluster->space;
 
     round_unref(state->running);
     for (int i = 0; i < DETAILS; i++) {

@@ -1,10 +1,10 @@
-/* test_usage.c -- the reports of disk space and replica sizes, and the moves that depend on them. */
+/* test_space_reports.c -- the reports of disk and replica sizes, and the moves that need them. */
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
 #include "broker/cluster/cluster.h"
-#include "broker/cluster/usage.h"
+#include "broker/cluster/space.h"
 #include "cluster_fixture.h"
 
 /* Producers are slowed below 100,000 free bytes, and refused below 50,000. */
@@ -17,8 +17,8 @@ enum { TOTAL = 1000000, RESERVED = 112500, REFUSE_UNTIL = 62500, NO_REPLICA = -1
     }
 
 static struct report {
-    Streamit__Internal__UsageResponse m;
-    Streamit__Internal__DiskUsage disk, *disks;
+    Streamit__Internal__SpaceResponse m;
+    Streamit__Internal__DiskSpace disk, *disks;
     int32_t partition;
     uint64_t size;
     protobuf_c_boolean behind;
@@ -33,8 +33,8 @@ static void report(struct fixture *fix, int32_t node, uint64_t free_bytes, int64
     size_t count = size != NO_REPLICA;
 
     pthread_mutex_lock(&fix->fp->mu);
-    *r = (struct report){.m = STREAMIT__INTERNAL__USAGE_RESPONSE__INIT,
-                         .disk = STREAMIT__INTERNAL__DISK_USAGE__INIT,
+    *r = (struct report){.m = STREAMIT__INTERNAL__SPACE_RESPONSE__INIT,
+                         .disk = STREAMIT__INTERNAL__DISK_SPACE__INIT,
                          .disks = &r->disk,
                          .size = (uint64_t)size};
     r->disk.storage = storage;
@@ -93,31 +93,31 @@ static int setup(void **state)
 /* ---- reports -------------------------------------------------------------------------------- */
 
 struct collection {
-    struct broker_usage_waiter waiter;
-    const struct catalog_usage *usage;
+    struct broker_space_waiter waiter;
+    const struct catalog_space *space;
     struct flag done;
 };
 
-static void on_collected(struct broker_usage_waiter *waiter, const struct catalog_usage *usage)
+static void on_collected(struct broker_space_waiter *waiter, const struct catalog_space *space)
 {
     struct collection *c = STI_CONTAINER_OF(waiter, struct collection, waiter);
-    c->usage = usage;
+    c->space = space;
     flag_raise(&c->done);
 }
 
-static const struct catalog_usage *collect(struct fixture *fix)
+static const struct catalog_space *collect(struct fixture *fix)
 {
     struct collection c = {.waiter.done = on_collected};
 
-    broker_usage_await(fix->self, &c.waiter);
+    broker_space_await(fix->self, &c.waiter);
     flag_wait(&c.done, 1);
-    return c.usage;
+    return c.space;
 }
 
-static uint32_t count_reports(const struct catalog_usage *usage)
+static uint32_t count_reports(const struct catalog_space *space)
 {
-    uint32_t count = usage == NULL ? 0 : usage->count;
-    broker_usage_unref(usage);
+    uint32_t count = space == NULL ? 0 : space->count;
+    broker_space_unref(space);
     return count;
 }
 
@@ -135,8 +135,8 @@ static void test_only_sizes_lists_the_replicas(void **state)
         assert_int_equal(fake_peer_ask(fix->fp, replicas ? "sizes" : "disks", "", 0, data, &len),
                          STI_OK);
 
-        Streamit__Internal__UsageResponse *m =
-            streamit__internal__usage_response__unpack(NULL, len, data);
+        Streamit__Internal__SpaceResponse *m =
+            streamit__internal__space_response__unpack(NULL, len, data);
         assert_string_equal(m->disks[0]->storage, "storage_mmap");
         assert_int_equal(m->disks[0]->free_bytes, 700000);
         assert_int_equal(m->disks[0]->reserved_bytes, RESERVED);
@@ -146,7 +146,7 @@ static void test_only_sizes_lists_the_replicas(void **state)
             assert_int_equal(m->sizes[0], fix_partition(fix, "t", 0).bytes);
             assert_false(m->behind[0]);
         }
-        streamit__internal__usage_response__free_unpacked(m, NULL);
+        streamit__internal__space_response__free_unpacked(m, NULL);
     }
 }
 
@@ -155,12 +155,12 @@ static void test_old_fenced_and_malformed_nodes_have_no_report(void **state)
     struct fixture *fix = *state;
 
     report(fix, THIRD, 500000, 7);
-    const struct catalog_usage *usage = collect(fix);
-    assert_int_equal(usage->count, 2);
-    assert_int_equal(usage->nodes[1].node, THIRD);
-    assert_int_equal(usage->nodes[1].disks[0].free_bytes, 500000);
-    assert_int_equal(usage->nodes[1].replicas[0].bytes, 7);
-    broker_usage_unref(usage);
+    const struct catalog_space *space = collect(fix);
+    assert_int_equal(space->count, 2);
+    assert_int_equal(space->nodes[1].node, THIRD);
+    assert_int_equal(space->nodes[1].disks[0].free_bytes, 500000);
+    assert_int_equal(space->nodes[1].replicas[0].bytes, 7);
+    broker_space_unref(space);
 
     REPORT_SET(fix, THIRD, m.n_sizes, 0);
     assert_int_equal(count_reports(collect(fix)), 1);
@@ -175,8 +175,8 @@ static void test_replicas_are_collected_on_demand(void **state)
     struct fixture *fix = *state;
 
     report(fix, SECOND, 500000, 7);
-    assert_null(broker_usage_get(fix->self, BROKER_USAGE_REPLICAS));
-    WAIT_UNTIL(count_reports(broker_usage_get(fix->self, BROKER_USAGE_REPLICAS)) == 2);
+    assert_null(broker_space_get(fix->self, BROKER_SPACE_REPLICAS));
+    WAIT_UNTIL(count_reports(broker_space_get(fix->self, BROKER_SPACE_REPLICAS)) == 2);
 }
 
 /* ---- copies --------------------------------------------------------------------------------- */
@@ -463,5 +463,5 @@ int main(void)
         TEST(test_progress_has_the_bytes_and_the_time_left),
         TEST(test_a_cancellation_ends_the_removal_that_caused_the_move),
     };
-    return cmocka_run_group_tests_name("broker_usage", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("broker_space_reports", tests, NULL, NULL);
 }
