@@ -228,7 +228,7 @@ class FrozenHeaders(harness.TestCase):
         os.chmod(self.path(f"{name}.so"), 0o644)
 
     def test_a_plugin_for_the_broker_of_0_4_is_refused(self):
-        shutil.copytree(SDK / "abi/1.2/include", self.path("include"))
+        shutil.copytree(SDK / "abi/1.0/include", self.path("include"))
         Path(self.path("old.c")).write_text(CALLS_OLD_BROKER)
         self.build("old", "old.c", "-I", SDK / "include")
 
