@@ -166,7 +166,6 @@ static void causes_fill(struct group_block *block, const Streamit__V1__DescribeG
 
     block->causes.waits = block->waits;
     block->causes.wait_count = m->n_waits;
-    block->causes.member_waits = m->member_waits != 0;
     block->causes.awaited_member = m->awaited_member;
 
     if (m->rebalances != NULL) {

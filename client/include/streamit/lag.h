@@ -26,8 +26,7 @@ struct sti_admin_wait {
 struct sti_admin_lag_causes {
     size_t wait_count;
     const struct sti_admin_wait *waits;
-    /* 1: a Kafka consumer with another group.protocol waits for the members to leave */
-    int member_waits;
+    int member_waits; /* always 0; it keeps the layout of the struct */
     /* The next four fields are zero unless the group rebalances again and again. */
     uint32_t rebalances;
     int64_t first_ms, last_ms; /* time since the first and the last of them */

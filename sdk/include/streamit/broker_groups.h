@@ -226,9 +226,6 @@ struct sti_group_info {
     const struct sti_group_rebalances *rebalances; /* NULL unless `keeps_rebalancing` */
     uint32_t wait_count;
     bool keeps_rebalancing;
-    /* Always false since 0.23, in which consumers with both of Kafka's protocols share a group. It
-     * keeps the layout of the struct. */
-    bool member_waits;
     /* Only with STI_GROUP_WITH_LAG: the records that are not committed, and the age of the oldest,
      * as last measured. Both are -1 if no lag is known; only lag_ms if partitions are left out. */
     int64_t lag_records, lag_ms;
