@@ -194,12 +194,44 @@ static uint32_t lack_of_room(const struct candidate *c, const struct planned *p)
     return (uint32_t)MIN(cost, UINT32_MAX);
 }
 
+/* The costs of putting a replica on a node. The first one in which two nodes differ decides. */
+enum cost {
+    COST_AVOIDS_LEADING, /* the replica would lead, and the node should not */
+    COST_IN_RACK,        /* the other replicas in its rack */
+    COST_ROOM,           /* enum room */
+    COST_FEW_FREE_BYTES, /* only while space is short */
+    COST_TOPIC_LOAD,     /* its share of this topic */
+    COST_TOPIC_FAILOVER, /* what it leads of this topic after the leader has failed */
+    COST_TOTAL_LOAD,     /* the same two for all topics */
+    COST_TOTAL_FAILOVER,
+    COST_TOTAL_REPLICAS, /* decides between nodes that lead equally many partitions */
+    COSTS
+};
+
+/* Compute the costs of `c` for the replica at index `at`, as if it had ample room. */
+static void costs_with_room(const struct placer *placer, const struct planned *p, uint32_t at,
+                            const struct candidate *c, uint32_t cost[COSTS])
+{
+    /* The first replica goes where few partitions are led, the others where few are stored. */
+    const uint32_t *load = p->count == 0 ? c->leads : c->replicas;
+
+    /* The second replica takes over when the first one fails. */
+    const struct candidate *leader = at == 1 ? candidate_of(placer, p->replicas[0]) : NULL;
+    bool appends_successor = at == 1 && p->count == 1;
+
+    cost[COST_AVOIDS_LEADING] = at == 0 && catalog_node_avoids_leading(c->node);
+    cost[COST_IN_RACK] = c->in_rack;
+    cost[COST_ROOM] = ROOM_AMPLE;
+    cost[COST_FEW_FREE_BYTES] = placer->by_room ? lack_of_room(c, p) : 0;
+    cost[COST_TOPIC_LOAD] = load[TOPIC];
+    cost[COST_TOPIC_FAILOVER] = appends_successor ? leads_without(placer, c, leader, TOPIC) : 0;
+    cost[COST_TOTAL_LOAD] = load[TOTAL];
+    cost[COST_TOTAL_FAILOVER] = leads_without(placer, c, leader, TOTAL);
+    cost[COST_TOTAL_REPLICAS] = c->replicas[TOTAL];
+}
+
 struct candidate *placer_choose(struct placer *placer, const struct planned *p, uint32_t at)
 {
-    enum { ROOM = 2, COSTS = 9 };
-    const struct candidate *leader = at == 1 ? candidate_of(placer, p->replicas[0]) : NULL;
-    bool first = p->count == 0;
-    bool successor = at == 1 && p->count == 1;
     struct candidate *best = NULL;
     uint32_t best_cost[COSTS] = {0};
     placer_mark_used(placer, p, at);
@@ -210,25 +242,14 @@ struct candidate *placer_choose(struct placer *placer, const struct planned *p, 
             continue;
         }
 
-        /* The first replica goes where few partitions are led, the others where few are stored. */
-        const uint32_t *load = first ? c->leads : c->replicas;
-
-        /* In order of weight. */
-        uint32_t cost[COSTS] = {at == 0 && catalog_node_avoids_leading(c->node),
-                                c->in_rack,
-                                ROOM_AMPLE,
-                                placer->by_room ? lack_of_room(c, p) : 0,
-                                load[TOPIC],
-                                successor ? leads_without(placer, c, leader, TOPIC) : 0,
-                                load[TOTAL],
-                                leads_without(placer, c, leader, TOTAL),
-                                c->replicas[TOTAL]};
+        /* The room takes longest to find, and most nodes lose even if they have it. */
+        uint32_t cost[COSTS];
+        costs_with_room(placer, p, at, c, cost);
         if (best != NULL && !is_less(cost, best_cost, COSTS)) {
             continue;
         }
 
-        /* The room takes longest to find, and most nodes lose even if they have it. */
-        cost[ROOM] = placer_room(c, p);
+        cost[COST_ROOM] = placer_room(c, p);
         if (best == NULL || is_less(cost, best_cost, COSTS)) {
             best = c;
             memcpy(best_cost, cost, sizeof cost);
