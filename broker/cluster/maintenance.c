@@ -177,33 +177,43 @@ static int check_outcome(struct broker *broker, const struct sti_cluster_change 
     return name == NULL ? STI_OK : STI_E_PRECONDITION;
 }
 
-/* Note the nodes of a partition that are being removed. The controller would move it again. */
-static void keep_nodes_of(struct change *change, const struct catalog_partition *p)
+static bool is_kept(const struct change *change, int32_t node)
+{
+    for (uint32_t i = 0; i < change->kept_count; i++) {
+        if (change->kept_nodes[i] == node) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* A cancellation returns a partition to its old replicas. If the node of one is being removed, the
+ * controller would start the move again. So add such nodes to those whose removal ends. */
+static void keep_leaving_nodes(struct change *change, const struct catalog_partition *p)
 {
     for (uint32_t i = 0; i < p->replica_count; i++) {
         const struct catalog_node *node = catalog_node(change->image, p->replicas[i]);
-        bool is_new = node != NULL && node->leaving && (p->joining >> i & 1u) == 0;
-        for (uint32_t k = 0; is_new && k < change->kept_count; k++) {
-            is_new = change->kept_nodes[k] != node->id;
+        bool is_old_replica = (p->joining >> i & 1u) == 0;
+        bool is_leaving = node != NULL && node->leaving;
+        if (!is_old_replica || !is_leaving || is_kept(change, node->id)) {
+            continue;
         }
 
-        if (is_new) {
-            change->kept_nodes =
-                xrealloc(change->kept_nodes, (change->kept_count + 1) * sizeof(int32_t));
-            change->kept_nodes[change->kept_count++] = node->id;
-        }
+        change->kept_nodes =
+            xrealloc(change->kept_nodes, (change->kept_count + 1) * sizeof(int32_t));
+        change->kept_nodes[change->kept_count++] = node->id;
     }
 }
 
 /* The same for a topic, or for all with NULL. Moves that wait for their turn count too. */
-static void keep_nodes_of_topics(struct change *change, const struct catalog_topic *only)
+static void keep_leaving_nodes_of_topics(struct change *change, const struct catalog_topic *only)
 {
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
 
     while ((topic = catalog_next(change->image, &at)) != NULL) {
         for (int32_t i = 0; (only == NULL || topic == only) && i < topic->partition_count; i++) {
-            keep_nodes_of(change, &topic->partitions[i]);
+            keep_leaving_nodes(change, &topic->partitions[i]);
         }
     }
 }
@@ -310,7 +320,7 @@ static int entry_move(struct change *change, const struct catalog_topic *topic,
     }
 
     if (cancels) {
-        keep_nodes_of(change, p);
+        keep_leaving_nodes(change, p);
     }
     change->moves.moves[change->moves.count++] = move;
     return STI_OK;
@@ -584,7 +594,7 @@ static int change_partitions(struct change *change, struct sti_err *err)
         .space = change->space};
 
     if (selection.cancel) {
-        keep_nodes_of_topics(change, topic);
+        keep_leaving_nodes_of_topics(change, topic);
     }
 
     if (call->operation != STI_CLUSTER_ELECT) {

@@ -48,7 +48,24 @@ static bool hand_over_if_due(const struct handover *handover, bool helps, int pa
     return true;
 }
 
-/* The strand may hang with an old role, so only the cluster state counts here. */
+/* The set of a partition's replicas whose disks hang or may hang. */
+static uint32_t replicas_on_silent_disks(struct broker_partition *part,
+                                         const struct catalog_partition *p)
+{
+    struct broker *broker = part->broker;
+    uint32_t silent = 0;
+
+    for (uint32_t i = 0; i < p->replica_count; i++) {
+        if (broker->partitions->callbacks->disk_is_silent(broker, p->replicas[i],
+                                                          broker_partition_disk(part))) {
+            silent |= 1u << i;
+        }
+    }
+    return silent;
+}
+
+/* Hand over a partition whose local disk is down, if this node is the last member of its ISR.
+ * The strand may hang with an old role, so only the cluster state counts here. */
 static void check_on_down_disk(struct broker_partition *part, struct broker_stall_counts *state,
                                struct broker_progress_round *check)
 {
@@ -58,21 +75,21 @@ static void check_on_down_disk(struct broker_partition *part, struct broker_stal
     }
 
     const struct catalog_partition *p = &topic->partitions[part->index];
-    uint32_t eligible = p->eligible & catalog_replicas_up(check->image, p);
     bool leads_alone =
         p->leader == part->broker->host->node->node_id && __builtin_popcount(p->isr) == 1;
 
-    struct broker *broker = part->broker;
-    for (uint32_t i = 0; leads_alone && i < p->replica_count; i++) {
-        if (broker->partitions->callbacks->disk_is_silent(broker, p->replicas[i],
-                                                          broker_partition_disk(part))) {
-            eligible &= ~(1u << i);
-        }
+    /* A replica whose own disk hangs would be no better as the leader. */
+    uint32_t healthy = 0;
+    if (leads_alone) {
+        healthy =
+            p->eligible & catalog_replicas_up(check->image, p) & ~replicas_on_silent_disks(part, p);
     }
 
+    /* A restarted replica is a reason for the handover too, but it leads only after a comparison
+     * of the logs. */
     const struct handover handover = {
-        .topic = topic, .index = part->index, .successors = eligible & ~p->restarted};
-    (void)hand_over_if_due(&handover, leads_alone && eligible != 0, DISK_DOWN_CHECKS, state, check);
+        .topic = topic, .index = part->index, .successors = healthy & ~p->restarted};
+    (void)hand_over_if_due(&handover, healthy != 0, DISK_DOWN_CHECKS, state, check);
 }
 
 void broker_handover_check(struct broker_partition *part, const struct broker_activity *now,
