@@ -395,36 +395,60 @@ struct reset {
     size_t step_count;
 };
 
-/* Make a step of each offset of --to-group, or else of each topic of the group itself. */
-static int reset_plan(struct reset *r, struct sti_err *err)
+/* True if a partition has a committed offset, and --topic and --partition include it. */
+static bool is_selected(const struct reset *r, const struct sti_admin_group_offset *p)
 {
-    const struct sti_admin_group_description *from = r->source != NULL ? r->source : r->before;
-    size_t count = from == NULL ? 0 : from->offset_count;
+    bool has_topic = r->to.topic == NULL || strcmp(p->topic, r->to.topic) == 0;
+    bool has_partition = r->to.partition < 0 || p->partition == r->to.partition;
+    return p->committed >= 0 && has_topic && has_partition;
+}
 
-    r->steps = xcalloc(count + 1, sizeof *r->steps);
-    if (r->source == NULL && r->to.topic != NULL) {
-        r->steps[r->step_count++] = r->to;
-        return STI_OK;
-    }
+/* With --to-group, each selected offset of that group is a step. */
+static void plan_copies(struct reset *r)
+{
+    r->steps = xcalloc(r->source->offset_count + 1, sizeof *r->steps);
 
-    const char *last_topic = ""; /* the offsets are sorted by topic */
-    for (size_t i = 0; i < count; i++) {
-        const struct sti_admin_group_offset *p = &from->offsets[i];
-        bool other_topic = r->to.topic != NULL && strcmp(p->topic, r->to.topic) != 0;
-        bool other_partition = r->to.partition >= 0 && p->partition != r->to.partition;
-        if (p->committed < 0 || other_topic || other_partition) {
-            continue;
-        }
-
-        if (r->source != NULL) {
+    for (size_t i = 0; i < r->source->offset_count; i++) {
+        const struct sti_admin_group_offset *p = &r->source->offsets[i];
+        if (is_selected(r, p)) {
             r->steps[r->step_count++] = (struct sti_assigned){.topic = p->topic,
                                                               .partition = p->partition,
                                                               .offset = p->committed,
                                                               .timestamp_ms = -1};
-        } else if (strcmp(p->topic, last_topic) != 0) {
-            r->steps[r->step_count] = r->to;
-            r->steps[r->step_count++].topic = last_topic = p->topic;
         }
+    }
+}
+
+/* With --to and without --topic, each topic in which the group has an offset is a step. */
+static void plan_own_topics(struct reset *r)
+{
+    const char *last_topic = ""; /* the offsets are sorted by topic */
+    r->steps = xcalloc(r->before->offset_count + 1, sizeof *r->steps);
+
+    for (size_t i = 0; i < r->before->offset_count; i++) {
+        const struct sti_admin_group_offset *p = &r->before->offsets[i];
+        if (!is_selected(r, p) || strcmp(p->topic, last_topic) == 0) {
+            continue;
+        }
+
+        struct sti_assigned *step = &r->steps[r->step_count++];
+        *step = r->to;
+        step->topic = p->topic;
+        last_topic = p->topic;
+    }
+}
+
+/* Fill r->steps. @return STI_OK, or STI_E_NOT_FOUND if there is nothing to reset */
+static int reset_plan(struct reset *r, struct sti_err *err)
+{
+    if (r->source != NULL) {
+        plan_copies(r);
+    } else if (r->to.topic == NULL) {
+        plan_own_topics(r);
+    } else {
+        /* The group need not have an offset in this topic yet. */
+        r->steps = xcalloc(1, sizeof *r->steps);
+        r->steps[r->step_count++] = r->to;
     }
 
     if (r->step_count == 0) {

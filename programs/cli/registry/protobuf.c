@@ -436,33 +436,44 @@ static void member_put(struct printer *p, const struct proto_field *declared, st
     }
 }
 
+/* Write "name":value. An unknown field has its number as its name. */
+static void named_member_put(struct printer *p, const struct proto_field *declared,
+                             struct fields member)
+{
+    comma_put(p->dec);
+    if (declared != NULL) {
+        decoding_put_string(p->dec, declared->name, strlen(declared->name));
+    } else {
+        decoding_printf(p->dec, "\"%u\"", member.items->number);
+    }
+
+    decoding_put(p->dec, ":");
+    member_put(p, declared, member);
+}
+
 /* Write fields into an object that has begun. Proto3 does not encode a zero, an empty string or
- * the first value of an enum. They are written all the same, so that a search finds them. */
+ * the first value of an enum. These implicit fields are written all the same, so that a search
+ * finds them. They are sorted as the encoded fields in `rest` are, so the two lists are merged. */
 static void members_put(struct printer *p, const struct proto_type *type, struct fields rest)
 {
     const struct proto_field *implicit = type != NULL ? type->implicit : NULL;
 
     while ((rest.count > 0 || implicit != NULL) && decoding_ok(p->dec)) {
-        struct fields member = {0};
-        const struct proto_field *declared = implicit;
-
-        if (implicit == NULL || (rest.count > 0 && rank_of(rest.items) <= implicit->slot)) {
-            member = member_take(&rest);
-            declared = member.items->declared;
+        bool next_is_absent =
+            implicit != NULL && (rest.count == 0 || implicit->slot < rank_of(rest.items));
+        if (next_is_absent) {
+            named_member_put(p, implicit, (struct fields){0});
+            implicit = implicit->next_implicit;
+            continue;
         }
-        if (implicit != NULL && declared == implicit) {
+
+        struct fields member = member_take(&rest);
+        named_member_put(p, member.items->declared, member);
+
+        /* An implicit field that is encoded must not be written again as zero. */
+        if (implicit != NULL && member.items->declared == implicit) {
             implicit = implicit->next_implicit;
         }
-
-        comma_put(p->dec);
-        if (declared != NULL) {
-            decoding_put_string(p->dec, declared->name, strlen(declared->name));
-        } else {
-            decoding_printf(p->dec, "\"%u\"", member.items->number);
-        }
-
-        decoding_put(p->dec, ":");
-        member_put(p, declared, member);
     }
 }
 
