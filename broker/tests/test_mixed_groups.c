@@ -18,6 +18,7 @@ enum {
     REBALANCE_MS = 20000,
     STEP_US = 50000,
     SETTLE_STEPS = 400,
+    CALM_STEPS = 10, /* the last of those, in which no member may join */
     ID_SIZE = 80,
     TOPICS_LEN = 9 /* the bytes that put_topics writes */
 };
@@ -54,10 +55,11 @@ static struct fixture *fix;
 static struct consumer consumers[CONSUMERS];
 static struct consumer *const a = &consumers[0], *const b = &consumers[1], *const c = &consumers[2];
 static uint8_t topic_id[16];
-static uint32_t lost_percent; /* of the responses */
-static unsigned joins, starts;
+static uint32_t lost_percent;  /* of the responses */
+static unsigned joins, starts; /* the classic joins so far, and the starts with KIP-848 */
 
-static uint32_t below(uint32_t limit)
+/* A random number from 0 to limit - 1. */
+static uint32_t random_below(uint32_t limit)
 {
     return (uint32_t)(virtual_host_random(vh) % limit);
 }
@@ -118,6 +120,7 @@ static void add_entry(struct consumer *self, const char *name, uint32_t partitio
     free(out.data);
 }
 
+/* Read the partitions of an entry that add_entry has written. */
 static uint32_t partitions_in(const uint8_t *data, uint32_t len, bool subscribes)
 {
     struct cursor in = cursor_of_bytes(data, len);
@@ -158,7 +161,7 @@ static void classic_done(struct sti_group_classic *call)
 
     assert_int_not_equal(call->status, STI_E_PRECONDITION); /* that ends a consumer */
     self->waits = false;
-    self->status = below(100) < lost_percent ? STI_E_UNAVAILABLE : call->status;
+    self->status = random_below(100) < lost_percent ? STI_E_UNAVAILABLE : call->status;
 
     if (self->status == STI_OK && call->operation == STI_CLASSIC_JOIN) {
         snprintf(self->id, ID_SIZE, "%s", result->member);
@@ -182,6 +185,7 @@ static void classic_done(struct sti_group_classic *call)
 static void classic_send(struct consumer *self, int operation)
 {
     if (operation == STI_CLASSIC_JOIN) {
+        /* An eager consumer releases all partitions, a cooperative one those that it has lost. */
         self->reads &= self->protocol == EAGER ? 0 : self->assigned;
         self->call.entry_count = 0;
         add_entry(self, "test", self->reads, true);
@@ -217,7 +221,7 @@ static void heartbeat_done(struct sti_group_poll *poll)
     uint32_t assigned = 0;
 
     self->waits = false;
-    self->status = below(100) < lost_percent ? STI_E_UNAVAILABLE : poll->status;
+    self->status = random_below(100) < lost_percent ? STI_E_UNAVAILABLE : poll->status;
 
     if (self->status == STI_OK && !poll->unchanged) {
         for (uint32_t i = 0; i < poll->assigned_count; i++) {
@@ -298,7 +302,10 @@ static void act(struct consumer *self)
     }
 
     if (self->protocol == KIP_848) {
-        self->reads &= below(2) == 0 ? self->assigned : ALL;
+        /* It may be slow to release the partitions that it has lost. */
+        if (random_below(2) == 0) {
+            self->reads &= self->assigned;
+        }
         heartbeat_send(self, self->epoch);
     } else {
         classic_send(self, self->next);
@@ -320,11 +327,13 @@ static int run(struct consumer *self, int steps)
 static void settle(void)
 {
     uint32_t read = 0;
-    unsigned calm_joins = 0;
+    unsigned joins_before_calm = 0;
     bool is_classic = true;
 
     for (int step = 0; step < SETTLE_STEPS; step++) {
-        calm_joins = step < SETTLE_STEPS - 10 ? joins : calm_joins;
+        if (step < SETTLE_STEPS - CALM_STEPS) {
+            joins_before_calm = joins;
+        }
         for (int i = 0; i < CONSUMERS; i++) {
             act(&consumers[i]);
         }
@@ -338,7 +347,7 @@ static void settle(void)
     }
 
     assert_int_equal(read, ALL);
-    assert_int_equal(joins, calm_joins);
+    assert_int_equal(joins, joins_before_calm);
     assert_int_equal(group()->kind, is_classic ? GROUP_CLASSIC : GROUP_SERVER_DRIVEN);
 }
 
@@ -365,27 +374,94 @@ static void hold_writes(bool holds)
 
 /* ---- tests ---- */
 
-/* Start or stop a consumer, delay or fail the writes, or replace the coordinator. */
+enum event {
+    START_OR_CRASH, /* the consumer starts; if it runs, it crashes first */
+    START_OR_STOP,
+    STOP,
+    HOLD_WRITES,
+    REFUSE_WRITES,
+    NEW_COORDINATOR,
+    NEW_COORDINATOR_IF_REFUSING,
+    NOTHING,
+    ALLOW_WRITES,
+    EVENTS
+};
+
+static enum event random_event(void)
+{
+    enum { TOTAL_WEIGHT = 200 };
+    static const uint32_t weights[EVENTS] = {
+        [START_OR_CRASH] = 1,
+        [START_OR_STOP] = 7,
+        [STOP] = 6,
+        [HOLD_WRITES] = 1,
+        [REFUSE_WRITES] = 2,
+        [NEW_COORDINATOR] = 1,
+        [NEW_COORDINATOR_IF_REFUSING] = 22,
+        [NOTHING] = 130,
+        [ALLOW_WRITES] = 30,
+    };
+
+    enum event event = 0;
+    for (uint32_t left = random_below(TOTAL_WEIGHT); left >= weights[event]; event++) {
+        left -= weights[event];
+    }
+    return event;
+}
+
+static void replace_coordinator(void)
+{
+    hold_writes(false);
+    fix_restart(fix);
+    fix->fs->append_refuse = STI_OK;
+}
+
+/* Start or stop a consumer, delay or fail the writes, or replace the coordinator.
+ * @param newest  a consumer starts with this protocol or an older one */
 static void disturb(enum protocol newest)
 {
-    struct consumer *self = &consumers[below(CONSUMERS)];
-    uint32_t event = below(200);
+    struct consumer *self = &consumers[random_below(CONSUMERS)];
+    enum event event = random_event();
 
-    if (event < 8 && !self->waits && (self->protocol == STOPPED || event == 0)) {
-        start(self, (enum protocol)(EAGER + below(newest)), self <= b);
-    } else if (event < 14 && !self->waits) {
+    /* A consumer cannot start or stop during its call. */
+    bool concerns_consumer = event == START_OR_CRASH || event == START_OR_STOP || event == STOP;
+    if (concerns_consumer && self->waits) {
+        event = NEW_COORDINATOR_IF_REFUSING;
+    }
+
+    switch (event) {
+    case START_OR_CRASH:
+    case START_OR_STOP:
+        if (event == START_OR_CRASH || self->protocol == STOPPED) {
+            bool is_static = self == a || self == b;
+            start(self, (enum protocol)(EAGER + random_below(newest)), is_static);
+        } else {
+            stop(self);
+        }
+        break;
+    case STOP:
         stop(self);
-    } else if (event == 14) {
+        break;
+    case HOLD_WRITES:
         hold_writes(true);
-    } else if (event == 15 || event == 16) {
+        break;
+    case REFUSE_WRITES:
         fix->fs->append_refuse = STI_E_UNAVAILABLE;
-    } else if (event == 17 || (event < 40 && fix->fs->append_refuse != STI_OK)) {
+        break;
+    case NEW_COORDINATOR:
+        replace_coordinator();
+        break;
+    case NEW_COORDINATOR_IF_REFUSING:
+        if (fix->fs->append_refuse != STI_OK) {
+            replace_coordinator();
+        }
+        break;
+    case ALLOW_WRITES:
         hold_writes(false);
-        fix_restart(fix);
         fix->fs->append_refuse = STI_OK;
-    } else if (event >= 170) {
-        hold_writes(false);
-        fix->fs->append_refuse = STI_OK;
+        break;
+    default:
+        break;
     }
 }
 
@@ -402,7 +478,7 @@ static void a_partition_never_has_two_readers(void **state)
 
             disturb(round % 2 == 0 ? KIP_848 : COOPERATIVE);
             for (int i = 0; i < CONSUMERS; i++) {
-                if (below(3) == 0) {
+                if (random_below(3) == 0) {
                     act(&consumers[i]);
                 }
                 read_by[consumers[i].protocol] |= consumers[i].reads;
@@ -421,6 +497,7 @@ static void a_partition_never_has_two_readers(void **state)
         settle();
     }
 
+    /* The test proves little unless both kinds of member often read at the same time. */
     assert_true(mixed_steps > ROUNDS * STEPS / 10);
 }
 
@@ -465,6 +542,7 @@ static void a_static_member_keeps_its_partitions_and_fences_its_predecessor(void
     uint32_t share = a->reads;
 
     for (int i = 0; i < 2; i++) {
+        /* c goes on as the old process of a, which restarts with the other protocol. */
         *c = *a;
         c->reads = 0;
         start(a, i == 0 ? KIP_848 : EAGER, true);
@@ -479,6 +557,7 @@ static void a_static_member_keeps_its_partitions_and_fences_its_predecessor(void
     }
 }
 
+/* A plain commit and one in a transaction must both end with `status`. */
 static void assert_commit(const struct consumer *self, int32_t generation, int status)
 {
     const struct sti_transaction transaction = {.id = "a", .producer_id = INT64_C(1) << 52};

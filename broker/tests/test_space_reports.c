@@ -7,8 +7,16 @@
 #include "broker/cluster/space.h"
 #include "cluster_fixture.h"
 
-/* Producers are slowed below 100,000 free bytes, and refused below 50,000. */
-enum { TOTAL = 1000000, RESERVED = 112500, REFUSE_UNTIL = 62500, NO_REPLICA = -1 };
+/* Each disk has TOTAL bytes. Producers are slowed below 100,000 free bytes, and refused below
+ * 50,000. Each of these levels ends a quarter of their distance above where it began. */
+enum {
+    TOTAL = 1000000,
+    RESERVED = 112500,    /* the slowing ends here, and a copy leaves this much free */
+    REFUSE_UNTIL = 62500, /* the refusal ends here; a copy that producers need leaves this much */
+    TOO_LITTLE = 50,      /* the batch of `replicate` does not fit into this */
+    ENOUGH = 500,         /* but into this */
+    NO_REPLICA = -1
+};
 
 #define WAIT_UNTIL(condition)                                                                      \
     for (int waited_ms = 0; !(condition); waited_ms++) {                                           \
@@ -16,8 +24,9 @@ enum { TOTAL = 1000000, RESERVED = 112500, REFUSE_UNTIL = 62500, NO_REPLICA = -1
         usleep(1000);                                                                              \
     }
 
+/* What each of the other nodes responds, by node ID. */
 static struct report {
-    Streamit__Internal__SpaceResponse m;
+    Streamit__Internal__SpaceResponse message;
     Streamit__Internal__DiskSpace disk, *disks;
     int32_t partition;
     uint64_t size;
@@ -25,7 +34,7 @@ static struct report {
 } reports[NODES + 1];
 
 /* Set the report of another node. @param size  of its replica of t-0, or NO_REPLICA */
-static void report(struct fixture *fix, int32_t node, uint64_t free_bytes, int64_t size)
+static void set_report(struct fixture *fix, int32_t node, uint64_t free_bytes, int64_t size)
 {
     static char storage[] = "storage_mmap";
     static uint8_t id[] = "0123456789abcdef";
@@ -33,7 +42,7 @@ static void report(struct fixture *fix, int32_t node, uint64_t free_bytes, int64
     size_t count = size != NO_REPLICA;
 
     pthread_mutex_lock(&fix->fp->mu);
-    *r = (struct report){.m = STREAMIT__INTERNAL__SPACE_RESPONSE__INIT,
+    *r = (struct report){.message = STREAMIT__INTERNAL__SPACE_RESPONSE__INIT,
                          .disk = STREAMIT__INTERNAL__DISK_SPACE__INIT,
                          .disks = &r->disk,
                          .size = (uint64_t)size};
@@ -42,14 +51,14 @@ static void report(struct fixture *fix, int32_t node, uint64_t free_bytes, int64
     r->disk.free_bytes = free_bytes;
     r->disk.reserved_bytes = RESERVED;
 
-    r->m.n_disks = 1;
-    r->m.disks = &r->disks;
-    r->m.topic_ids = (ProtobufCBinaryData){.len = 16 * count, .data = id};
-    r->m.n_partitions = r->m.n_sizes = r->m.n_behind = count;
-    r->m.partitions = &r->partition;
-    r->m.sizes = &r->size;
-    r->m.behind = &r->behind;
-    fix->fp->reports[node] = &r->m.base;
+    r->message.n_disks = 1;
+    r->message.disks = &r->disks;
+    r->message.topic_ids = (ProtobufCBinaryData){.len = 16 * count, .data = id};
+    r->message.n_partitions = r->message.n_sizes = r->message.n_behind = count;
+    r->message.partitions = &r->partition;
+    r->message.sizes = &r->size;
+    r->message.behind = &r->behind;
+    fix->fp->reports[node] = &r->message.base;
     pthread_mutex_unlock(&fix->fp->mu);
 }
 
@@ -105,6 +114,7 @@ static void on_collected(struct broker_space_waiter *waiter, const struct catalo
     flag_raise(&c->done);
 }
 
+/* Ask all nodes for new reports, and wait for them. @return a reference */
 static const struct catalog_space *collect(struct fixture *fix)
 {
     struct collection c = {.waiter.done = on_collected};
@@ -114,6 +124,7 @@ static const struct catalog_space *collect(struct fixture *fix)
     return c.space;
 }
 
+/* The number of nodes that have reported, with this one. Releases `space`. */
 static uint32_t count_reports(const struct catalog_space *space)
 {
     uint32_t count = space == NULL ? 0 : space->count;
@@ -154,7 +165,8 @@ static void test_old_fenced_and_malformed_nodes_have_no_report(void **state)
 {
     struct fixture *fix = *state;
 
-    report(fix, THIRD, 500000, 7);
+    /* SECOND has no report, like a node of an older version. */
+    set_report(fix, THIRD, 500000, 7);
     const struct catalog_space *space = collect(fix);
     assert_int_equal(space->count, 2);
     assert_int_equal(space->nodes[1].node, THIRD);
@@ -162,10 +174,11 @@ static void test_old_fenced_and_malformed_nodes_have_no_report(void **state)
     assert_int_equal(space->nodes[1].replicas[0].bytes, 7);
     broker_space_unref(space);
 
-    REPORT_SET(fix, THIRD, m.n_sizes, 0);
+    /* A partition without its size is malformed. */
+    REPORT_SET(fix, THIRD, message.n_sizes, 0);
     assert_int_equal(count_reports(collect(fix)), 1);
 
-    report(fix, THIRD, 500000, 7);
+    set_report(fix, THIRD, 500000, 7);
     cl_fence(fix, THIRD);
     assert_int_equal(count_reports(collect(fix)), 1);
 }
@@ -174,7 +187,9 @@ static void test_replicas_are_collected_on_demand(void **state)
 {
     struct fixture *fix = *state;
 
-    report(fix, SECOND, 500000, 7);
+    set_report(fix, SECOND, 500000, 7);
+
+    /* The first call finds nothing, but orders the reports. */
     assert_null(broker_space_get(fix->self, BROKER_SPACE_REPLICAS));
     WAIT_UNTIL(count_reports(broker_space_get(fix->self, BROKER_SPACE_REPLICAS)) == 2);
 }
@@ -226,19 +241,19 @@ static void test_a_copy_pauses_before_producers_are_slowed(void **state)
     cl_move(fix, cl_second_self, 2);
     fix_wait_idle(fix);
 
-    set_free_bytes(fix, RESERVED + 50);
+    set_free_bytes(fix, RESERVED + TOO_LITTLE);
     assert_int_equal(replicate(fix, 0), STI_E_UNAVAILABLE);
     assert_int_equal(test_host_wait_logged(fix->th, "copy_paused", 1), 1);
     assert_int_equal(test_host_logged(fix->th, "disk_low"), 0);
 
-    set_free_bytes(fix, RESERVED + 500);
+    set_free_bytes(fix, RESERVED + ENOUGH);
     assert_int_equal(test_host_wait_logged(fix->th, "copy_resumed", 1), 1);
     assert_int_equal(replicate(fix, 0), STI_OK);
 
     /* Producers wait for a replica that is in sync, so it does not pause. */
     cl_in_sync(fix, cl_second_self, 2);
     WAIT_UNTIL(fake_replication_partition(fix->fr, "t", 0).role.isr_count == 2);
-    set_free_bytes(fix, RESERVED - 50);
+    set_free_bytes(fix, RESERVED - TOO_LITTLE);
     assert_int_equal(replicate(fix, 1), STI_OK);
 }
 
@@ -253,14 +268,16 @@ static void test_a_copy_that_producers_need_pauses_later(void **state)
     cl_move(fix, cl_second_self, 2);
     fix_wait_idle(fix);
 
-    set_free_bytes(fix, REFUSE_UNTIL + 500);
+    /* Two replicas are in sync, so producers do not need this copy. */
+    set_free_bytes(fix, REFUSE_UNTIL + ENOUGH);
     assert_int_equal(replicate(fix, 0), STI_E_UNAVAILABLE);
 
+    /* Now they do, and it may use the reserve. */
     cl_fence(fix, THIRD);
     WAIT_UNTIL(fake_replication_partition(fix->fr, "t", 0).role.isr_count == 1);
     assert_int_equal(replicate(fix, 0), STI_OK);
 
-    set_free_bytes(fix, REFUSE_UNTIL + 50);
+    set_free_bytes(fix, REFUSE_UNTIL + TOO_LITTLE);
     assert_int_equal(replicate(fix, 1), STI_E_UNAVAILABLE);
 }
 
@@ -344,8 +361,8 @@ static void test_new_partitions_avoid_a_nearly_full_disk(void **state)
     struct fixture *fix = *state;
     struct topic_call t;
 
-    report(fix, SECOND, 150000, NO_REPLICA);
-    report(fix, THIRD, TOTAL, NO_REPLICA);
+    set_report(fix, SECOND, 150000, NO_REPLICA);
+    set_report(fix, THIRD, TOTAL, NO_REPLICA);
     assert_int_equal(count_reports(collect(fix)), 3);
 
     topic_call_init(&t, "t", 3);
@@ -368,10 +385,11 @@ static void test_moves_that_do_not_fit_are_refused(void **state)
         {.operation = STI_CLUSTER_MOVE, .topic = "t", .replication = 2},
         {.operation = STI_CLUSTER_MOVE, .topic = "t", .replicas = third, .replica_count = 1}};
 
+    /* The replica would leave 100,000 bytes free on either target, which is less than RESERVED. */
     cl_create(fix, "t", cl_second, 1);
     set_free_bytes(fix, 400000);
-    report(fix, SECOND, 700000, 300000);
-    report(fix, THIRD, 400000, NO_REPLICA);
+    set_report(fix, SECOND, 700000, 300000);
+    set_report(fix, THIRD, 400000, NO_REPLICA);
 
     for (size_t i = 0; i < sizeof calls / sizeof *calls; i++) {
         assert_int_equal(change(fix, calls[i]), STI_E_PRECONDITION);
@@ -381,7 +399,7 @@ static void test_moves_that_do_not_fit_are_refused(void **state)
     assert_false(is_moving(fix) || second_is_leaving(fix));
 
     /* The very next call sees the space. */
-    report(fix, THIRD, 500000, NO_REPLICA);
+    set_report(fix, THIRD, 500000, NO_REPLICA);
     assert_int_equal(move_listed(fix, third), STI_OK);
     assert_true(is_moving(fix));
 }
@@ -393,8 +411,8 @@ static void test_a_dry_run_shows_each_node_before_and_after(void **state)
 
     cl_create(fix, "t", cl_second, 1);
     set_free_bytes(fix, 200000);
-    report(fix, SECOND, 700000, 300000);
-    report(fix, THIRD, 900000, NO_REPLICA);
+    set_report(fix, SECOND, 700000, 300000);
+    set_report(fix, THIRD, 900000, NO_REPLICA);
 
     call.flags = STI_CLUSTER_VALIDATE_ONLY;
     assert_int_equal(change(fix, call), STI_OK);
@@ -412,18 +430,18 @@ static void test_progress_has_the_bytes_and_the_time_left(void **state)
 
     cl_create(fix, "t", cl_second, 1);
     cl_move(fix, third, 1);
-    report(fix, SECOND, 700000, 300000);
-    report(fix, THIRD, 900000, 100000);
-    REPORT_SET(fix, THIRD, m.copy_bytes_per_s, 50000);
+    set_report(fix, SECOND, 700000, 300000);
+    set_report(fix, THIRD, 900000, 100000);
+    REPORT_SET(fix, THIRD, message.copy_bytes_per_s, 50000);
 
     assert_int_equal(change(fix, progress), STI_OK);
     assert_int_equal(last.call.changed, 1);
     assert_int_equal(last.copy.node_id, THIRD);
     assert_int_equal(last.copy.total_bytes, 300000);
     assert_int_equal(last.copy.copied_bytes, 100000);
-    assert_int_equal(last.report.left_ms, 4000);
+    assert_int_equal(last.report.left_ms, 4000); /* 200,000 bytes at 50,000 per second */
 
-    REPORT_SET(fix, THIRD, m.copies_paused, true);
+    REPORT_SET(fix, THIRD, message.copies_paused, true);
     assert_int_equal(change(fix, progress), STI_OK);
     assert_true(last.copy.paused);
     assert_int_equal(last.report.left_ms, 0);
@@ -441,6 +459,7 @@ static void test_a_cancellation_ends_the_removal_that_caused_the_move(void **sta
     assert_int_equal(last.report.removals_cancelled, 1);
     assert_false(second_is_leaving(fix));
 
+    /* The move is in progress, and a client of Kafka cancels it. */
     cl_move(fix, third, 1);
     assert_int_equal(change(fix, remove_second), STI_OK);
     assert_int_equal(move_listed(fix, NULL), STI_OK);
