@@ -6,7 +6,8 @@ names the folders whose headers it may include; everything else is an error that
 rule. Tests of a folder may use what the folder may, and the stand-in host of tests/lib. FOLDER_ORDER forbids cycles
 inside a layer. Two rules keep the fields of the broker's structs in one folder: a header named internal.h is for its
 folder and the subfolders only, and FIELD_OWNERS covers the structs that are embedded in another one. A rule that
-matches nothing is an error too, because it would hide that a rename has turned it off.
+matches nothing is an error too, because it would hide that a rename has turned it off. And ARCHITECTURE.md must name
+each folder of the product, and each interface of the SDK.
 
     tools/check_layers.py             check the tree
     tools/check_layers.py --self-test prove that the check finds what it looks for
@@ -177,6 +178,8 @@ C_STANDARD = {
 INCLUDE = re.compile(r'^\s*#\s*include\s*([<"])([^>"]+)[>"]')
 # FIELD_OWNERS says `part` for every pointer to a partition.
 PARTITION_POINTER = re.compile(r"struct broker_partition \*(?:const |_Atomic )?(\w+)")
+INTERFACE = re.compile(r'^#define STI_\w+_ID +"streamit\.', re.M)
+ARCHITECTURE = "docs/internals/ARCHITECTURE.md"
 # Where compile commands let a quoted include start, besides the including file's own folder.
 SEARCH = ["", "sdk/include", "tests/lib", "client/include", "client"]
 
@@ -319,6 +322,78 @@ def unused_rules(root, field_owners):
     return [f"tools/check_layers.py: the rule for {name} matches nothing" for name in unused]
 
 
+def names_for_the_page(root, path):
+    """What ARCHITECTURE.md must name because of one source file, spelled as on that page."""
+    *folders, file = path.split("/")
+    if not folders or "tests" in folders:
+        return []
+
+    top, *inner = folders
+    names = [f"{top}/"]
+    if top == "broker":
+        names += [f"{folder}/" for folder in inner]
+    elif top == "plugins" and inner:
+        names.append(f"`{inner[0]}`")
+    elif top in ("kernel", "lib", "programs") and inner:
+        names.append(f"{top}/{inner[0]}/")
+    elif path.startswith("sdk/include/") and INTERFACE.search(Path(root, path).read_text(encoding="utf-8")):
+        names.append(file)
+    return names
+
+
+def check_architecture(root):
+    """One line for each folder, plugin or interface that ARCHITECTURE.md lacks."""
+    page = Path(root, ARCHITECTURE).read_text(encoding="utf-8")
+    wanted = {name: path for path in sources(root) for name in names_for_the_page(root, path)}
+
+    # The end of a longer name does not count: lib/limits/ is not the broker's limits/.
+    return [
+        f"{ARCHITECTURE}:1: add {name} to this page; see {path}"
+        for name, path in sorted(wanted.items())
+        if not re.search(rf"(?<![\w/]){re.escape(name)}", page)
+    ]
+
+
+def write_tree(root, files):
+    for path, text in files.items():
+        Path(root, path).parent.mkdir(parents=True, exist_ok=True)
+        Path(root, path).write_text(text, encoding="utf-8")
+
+
+def architecture_self_test():
+    """A page that has one name of each kind, and lacks another one."""
+    interface = '#define STI_X_ID "streamit.x"\n'
+    named = ["broker/groups/lag/a.c", "lib/limits/a.c", "plugins/peer_grpc/sub/a.c", "broker/tests/a.c"]
+    lacking = {
+        "broker/limits/a.c": "limits/",
+        "broker/groups/state/a.c": "state/",
+        "lib/net/a.c": "lib/net/",
+        "plugins/peer/a.c": "`peer`",
+        "client/a.c": "client/",
+    }
+    files = dict.fromkeys([*named, *lacking], "") | {
+        "sdk/include/streamit/command_log.h": interface,
+        "sdk/include/streamit/log.h": interface,
+        "sdk/include/streamit/helper.h": "",
+        ARCHITECTURE: "sdk/ plugins/ broker/ groups/ (lag/) lib/limits/ `peer_grpc` command_log.h",
+    }
+    with tempfile.TemporaryDirectory() as root:
+        write_tree(root, files)
+        found = {line.split()[2] for line in check_architecture(root)}
+
+    return compare_findings(found, {*lacking.values(), "log.h"})
+
+
+def compare_findings(found, wanted):
+    """The exit status of a self test."""
+    if found != wanted:
+        print(
+            f"check_layers: self test failed: missed {sorted(wanted - found)}, wrongly found {sorted(found - wanted)}"
+        )
+        return 1
+    return 0
+
+
 def self_test():
     """A tree with one violation of each rule, and one clean file: all of the first, none of the second."""
     bad = {
@@ -356,10 +431,7 @@ def self_test():
         "plugins/one/plugin.c": '#include "one.h"\n#include "streamit/x.h"\n#include <stdio.h>\n',
     }
     with tempfile.TemporaryDirectory() as root:
-        for path, text in {**bad, **good}.items():
-            os.makedirs(os.path.join(root, os.path.dirname(path)), exist_ok=True)
-            with open(os.path.join(root, path), "w", encoding="utf-8") as file:
-                file.write(text)
+        write_tree(root, {**bad, **good})
         found = {line.split(":")[0] for line in check(root, [("broker", "part->log", "broker/topics")])}
 
         stale = {"part->lo", "broker/queues", "programs/mirror", "^curl/"}
@@ -367,19 +439,13 @@ def self_test():
         lines = unused_rules(root, [("broker", member, "broker/topics") for member in ("part->log", "part->lo")])
         found |= set(" ".join(lines).split()) & (stale | current)
 
-    wanted = stale | {path for path, text in bad.items() if text}
-    if found != wanted:
-        print(
-            f"check_layers: self test failed: missed {sorted(wanted - found)}, wrongly found {sorted(found - wanted)}"
-        )
-        return 1
-    return 0
+    return compare_findings(found, stale | {path for path, text in bad.items() if text})
 
 
 def main():
     if "--self-test" in sys.argv[1:]:
-        return self_test()
-    errors = check(ROOT, FIELD_OWNERS) + unused_rules(ROOT, FIELD_OWNERS)
+        return self_test() or architecture_self_test()
+    errors = check(ROOT, FIELD_OWNERS) + unused_rules(ROOT, FIELD_OWNERS) + check_architecture(ROOT)
     for line in errors:
         print(line)
     return 1 if errors else 0
