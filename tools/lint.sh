@@ -95,7 +95,7 @@ tidy()
 
 shell()
 {
-    { files '*.sh' && echo .ci/run programs/cli/streamit-certificates programs/cli/completions/streamit; } | xargs shellcheck
+    { files '*.sh' && echo .ci/run tests/python programs/cli/streamit-certificates programs/cli/completions/streamit; } | xargs shellcheck
 }
 
 python_format()

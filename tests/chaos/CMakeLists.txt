@@ -10,7 +10,7 @@ streamit_scripts(chaos power io_errors LABELS chaos release TIMEOUT 3600)
 
 foreach(name cluster groups)
   streamit_test(chaos_${name}_kafka LABELS chaos kafka full TIMEOUT 3600
-    COMMAND env STREAMIT_CLIENTS=kafka /usr/bin/python3 ${CMAKE_CURRENT_SOURCE_DIR}/test_${name}.py)
+    COMMAND env STREAMIT_CLIENTS=kafka ${PROJECT_SOURCE_DIR}/tests/python ${CMAKE_CURRENT_SOURCE_DIR}/test_${name}.py)
 endforeach()
 
 streamit_test(chaos_lasting LABELS chaos kafka COMMAND test_lasting.py Lasting.test_most_voters_are_down)

@@ -3,7 +3,6 @@
 
 import concurrent.futures
 import glob
-import importlib
 import json
 import os
 import re
@@ -17,6 +16,7 @@ from unittest import mock
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
+import imports
 
 # The forked child has all descriptors of pytest, and outlives it until its input ends.
 HANGING_TEST = """import os
@@ -96,8 +96,7 @@ class Installed(WheelTest):
         pip = [sys.executable, "-m", "pip", "--isolated", "install", "--quiet", "--no-index", "--no-cache-dir"]
         subprocess.run([*pip, "--target", cls.site, cls.wheel], check=True, umask=0o002)
 
-        sys.path.insert(0, cls.site)
-        cls.api = importlib.import_module("streamit")
+        cls.api = imports.load(cls.site, "streamit")
 
     def cluster(self, size, **arguments):
         with mock.patch.object(tempfile, "tempdir", self.tmp):

@@ -23,6 +23,7 @@ import kafka_wire
 import mqtt_wire
 import oidc
 import record_batch
+from test_cli_decode import INVALID, VALID
 
 pb = grpc_client.pb
 
@@ -63,9 +64,6 @@ def seed(corpus, name, data):
 
 
 def decoders():
-    sys.path.insert(0, os.path.join(HERE, "..", "integration"))
-    from test_cli_decode import INVALID, VALID
-
     for index, (document, data, _) in enumerate(VALID + INVALID):
         seed("decoders", f"{index:02}", document["schema"].encode() + b"\n" + data)
 

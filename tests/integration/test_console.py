@@ -55,7 +55,9 @@ def produce(node, topic, partition, *batches, **kwargs):
             assert not answer.HasField("error"), answer
 
 
-class Data(harness.TestCase):
+class ConsoleRequests:
+    """Requests for the data of the console, without a browser."""
+
     def get(self, server, what, headers=None, **args):
         """Status and answer."""
         url = f"http://{server.http}/console/{what}?{urllib.parse.urlencode(args)}"
@@ -65,6 +67,8 @@ class Data(harness.TestCase):
         except urllib.error.HTTPError as error:
             return error.code, {**json.load(error), "asks": error.headers.get("WWW-Authenticate")}
 
+
+class Data(ConsoleRequests, harness.TestCase):
     def test_answers(self):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "orders", "--partitions", "2")

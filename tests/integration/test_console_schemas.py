@@ -48,9 +48,7 @@ def record(name, /, **fields):
     return {"type": "record", "name": name, "fields": [{"name": key, "type": kind} for key, kind in fields.items()]}
 
 
-class Case(harness.TestCase):
-    get = test_console.Data.get
-
+class Case(test_console.ConsoleRequests, harness.TestCase):
     def begin(self, users=""):
         self.registry = self.enterContext(Registry(authorization="Basic " + base64.b64encode(b"me:hidden").decode()))
         options = f'url = "{self.registry.url}"; credentials = "me:hidden"; timeout_ms = 600000;'

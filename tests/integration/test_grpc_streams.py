@@ -16,51 +16,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import harness
 import record_batch
 from grpc_client import Client, grpc, pb, status_error
-
-
-class Sender:
-    """The sending side of a produce stream."""
-
-    def __init__(self, client, **kwargs):
-        self.queue = queue.Queue()
-        self.number = 0
-        self.answers = client.api.ProduceStream(iter(self.queue.get, None), timeout=harness.WAIT_S, **kwargs)
-
-    def send(self, rows, answered=0, number=None, acks=pb.ACKS_LEADER):
-        """rows: (topic, partition, batch or list of values)"""
-        self.number = self.number + 1 if number is None else number
-        request = pb.ProduceStreamRequest(id=self.number, acks=acks, answered=answered)
-        for topic, partition, what in rows:
-            part = request.partitions.add(topic=topic, partition=partition)
-            if isinstance(what, bytes):
-                part.batch = what
-            else:
-                part.records.extend(pb.Record(value=value) for value in what)
-        self.queue.put(request)
-        return self.number
-
-    def close(self):
-        self.queue.put(None)
-
-    def results(self, through):
-        """The results of all requests up to an id, by id."""
-        out, seen = {}, 0
-        while seen < through:
-            response = next(self.answers)
-            assert response.through >= seen
-            seen = response.through
-            for result in response.results:
-                assert result.id not in out, "answered twice"
-                out[result.id] = result.partitions
-        assert seen == max(out)
-        return out
-
-
-def fetch_request(offsets, **kwargs):
-    request = pb.FetchRequest(**kwargs)
-    for topic, partition, offset in offsets:
-        request.partitions.add(topic=topic, partition=partition, offset=offset)
-    return request
+from grpc_streams import Sender, fetch_request
 
 
 def code(row):
@@ -423,11 +379,12 @@ class Produce(Streams):
     def test_the_client_dies(self):
         self.client.create("t")
         program = (
-            "import sys; sys.path[:0] = %r; from test_grpc_streams import *; c = Client(sys.argv[1]); s = Sender(c);\n"
+            "import sys, harness; from grpc_client import Client; from grpc_streams import Sender, fetch_request\n"
+            "c = Client(sys.argv[1]); s = Sender(c)\n"
             "f = c.api.FetchStream(fetch_request([('t', 0, 0)]), timeout=harness.WAIT_S)\n"
             "s.send([('t', 0, [b'x' * 1000])] * 50); next(s.answers); next(f); print('up', flush=True)\n"
             "while True: s.send([('t', 0, [b'x' * 1000])] * 50)\n"
-        ) % ([os.path.dirname(os.path.abspath(__file__)), os.path.join(harness.ROOT, "tests", "lib")],)
+        )
         child = subprocess.Popen([sys.executable, "-c", program, self.host.server], stdout=subprocess.PIPE)
         self.assertEqual(child.stdout.readline(), b"up\n")
         child.send_signal(signal.SIGKILL)

@@ -1,4 +1,4 @@
-"""What the tests with Java programs share. The programs are in java/."""
+"""What the tests with Java programs share. The programs are in tests/kafka/java/."""
 
 import base64
 import collections
@@ -15,15 +15,13 @@ import sys
 import tempfile
 import unittest
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path.insert(0, os.path.join(HERE, "..", "lib"))
-
 import certificates
 import cluster
 import compatibility
 import harness
 import kafka_java
 
+KAFKA_TESTS = os.path.join(harness.ROOT, "tests", "kafka")
 PASSWORD = "a-secret-password"
 
 
@@ -43,7 +41,7 @@ def judged(client, what, version=kafka_java.VERSION):
 @functools.cache
 def classes():
     """The folder with the compiled programs."""
-    sources = sorted(glob.glob(os.path.join(HERE, "java", "*.java")))
+    sources = sorted(glob.glob(os.path.join(KAFKA_TESTS, "java", "*.java")))
     folder = os.path.join(
         harness.BUILD, "java-" + hashlib.sha256(b"".join(map(harness.read, sources))).hexdigest()[:12]
     )

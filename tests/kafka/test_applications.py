@@ -53,7 +53,7 @@ class Applications(java_case.Case):
         java = self.java("java", "Application", java_properties)
         streams = self.java("streams", "WordCount", java_properties, self.path("state"))
         python = self.program(
-            "python", [sys.executable, os.path.join(java_case.HERE, "application.py"), python_properties]
+            "python", [sys.executable, os.path.join(java_case.KAFKA_TESTS, "application.py"), python_properties]
         )
         readers = {java: ("classic", "consumer"), python: ("read",)}
 

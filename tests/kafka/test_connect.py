@@ -136,7 +136,7 @@ class Connect(java_case.Case):
         libs = kafka_java.fetched(f"io.debezium:debezium-storage-kafka:{DEBEZIUM}")
         nodes = self.three_nodes()
         program = self.java(
-            "history", os.path.join(java_case.HERE, "java", "debezium", "History.java"), nodes.kafka, libs=libs
+            "history", os.path.join(java_case.KAFKA_TESTS, "java", "debezium", "History.java"), nodes.kafka, libs=libs
         )
         self.assertEqual(program.process.wait(2 * harness.WAIT_S), 0, program.tail())
         self.assertEqual([len(row["replicas"]) for row in nodes.partitions("history")], [3])

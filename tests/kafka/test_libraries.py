@@ -24,7 +24,7 @@ from kafka_wire import Error
 from packages import install
 from record_batch import Record
 
-SOURCES = os.path.join(os.path.dirname(os.path.abspath(__file__)), "clients")
+SOURCES = os.path.join(harness.ROOT, "tests", "kafka", "clients")
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]  # by their numbers
 PARTITIONS = {0, 1, 2, 3}
 VERSIONS = {

@@ -116,7 +116,7 @@ class Moving(mirrors.Case, java_case.Case):
         )
         job = self.java(
             "flink",
-            os.path.join(java_case.HERE, "java", "flink", "Savepoint.java"),
+            os.path.join(java_case.KAFKA_TESTS, "java", "flink", "Savepoint.java"),
             "orders",
             self.path("savepoints"),
             libs=libs,

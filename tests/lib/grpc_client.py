@@ -8,6 +8,7 @@ import sys
 import tempfile
 
 import harness
+import imports
 import record_batch
 
 _HERE = os.path.join(harness.ROOT, "tests", "integration", "proto")
@@ -33,13 +34,16 @@ def _generate():
         ],
         check=True,
     )
-    sys.path.insert(0, out)
 
+    # The stubs of a service import its messages, so those come first.
+    for name in "streamit", "health_pb2", "health_pb2_grpc", "reflection_pb2", "reflection_pb2_grpc":
+        imports.load(out, name)
 
-_generate()
 
 # Programs are started beside gRPC's threads, and only to exec: its own handling of forks stays out of the way.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
+
+_generate()
 
 import grpc
 import health_pb2

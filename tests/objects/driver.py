@@ -1,4 +1,4 @@
-"""An objects plugin in a process of its own (driver.c), with its calls as methods."""
+"""An objects plugin in a process of its own (tests/objects/driver.c), with its calls as methods."""
 
 import collections
 import json

@@ -2,18 +2,20 @@
 """TLS between nodes: who may connect as which node, and how it is switched on under load."""
 
 import concurrent.futures
+import os
 import queue
 import shutil
 import signal
 import struct
 
-from test_tls import Case  # first: it sets the path
+os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # it logs each refused handshake
 
 import certificates
 import cluster
 import cluster_load
 import harness
 from grpc_client import grpc
+from test_tls import Case
 
 SERVICE = "streamit.internal.Peer"
 

@@ -25,7 +25,7 @@ import record_batch
 from cluster import ClusterCase
 from grpc_client import pb
 
-FOLDERS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "folders")
+FOLDERS = os.path.join(harness.ROOT, "tests", "upgrade", "folders")
 # An archive becomes older than any of these times. Producers are forgotten by the time since the start.
 SETS = ["broker.offsets_retention_ms=36500d", "broker.compaction_interval_ms=20ms"]
 # So that an archive has snapshots of the metadata, and one of the producers of a partition.

@@ -2,16 +2,14 @@
 """ctest and tools/skipped.py show what a test has skipped."""
 
 import subprocess
-import sys
 import tempfile
 import unittest
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 
-SCRIPT = f"""
-import sys, unittest
-sys.path.insert(0, "{ROOT}/tests/lib")
+SCRIPT = """
+import unittest
 import harness
 
 class Cases(unittest.TestCase):
@@ -61,7 +59,7 @@ class Skipped(unittest.TestCase):
             return output, subprocess.check_output([ROOT / "tools/skipped.py", folder], text=True)
 
     def test_a_script_is_skipped_if_no_case_has_run(self):
-        script = f"{sys.executable} script.py"
+        script = f"{ROOT}/tests/python script.py"
         output, line = self.ctest(
             all=f"{script} Cases.skips Absent.passes",
             some=f"{script} Cases.passes Absent.passes",

@@ -15,6 +15,8 @@ import grpc
 from google.protobuf import descriptor_pb2
 from grpc_tools import protoc
 
+import imports
+
 PROGRAM, PLUGIN, PROTO = sys.argv[1:4]
 WAIT_S = 120  # a wait that takes this long is a hang
 FILES = [
@@ -45,7 +47,9 @@ def generate(folder):
             ]
         )
         assert code == 0, name
-    sys.path.insert(0, folder)
+
+    for package in "grpcproto", "streamit":
+        imports.load(folder, package)
 
 
 TEMP = tempfile.TemporaryDirectory()
