@@ -91,7 +91,7 @@ def tearDownModule():
     Template.drop()
 
 
-class Case(harness.TestCase):
+class DamagedFolderCase(harness.TestCase):
     def setUp(self):
         super().setUp()
         self.rng = random.Random(harness.seed())
@@ -222,7 +222,7 @@ class Case(harness.TestCase):
         return cases if harness.FULL else self.rng.sample(cases, min(quick, len(cases)))
 
 
-class Log(Case):
+class Log(DamagedFolderCase):
     def test_a_flip_in_the_active_segment_after_a_kill(self):
         """Read at the next start: damage, unless it is in the last batch, which is a tail."""
         for at in self.sample(list(range(0, 12)) + list(range(16, 62)) + [100], 5):
@@ -399,7 +399,7 @@ class Log(Case):
             self.assertEqual(client.fetch("victim", 0, row.next_offset, decode=True).error.code, pb.DATA_LOSS)
 
 
-class Beside(Case):
+class Beside(DamagedFolderCase):
     """What lies beside the log: nothing of it is trusted over the log, and nothing of it can hide a record."""
 
     def test_indexes_and_small_files(self):
@@ -507,7 +507,7 @@ class Beside(Case):
         self.remedy_delete(node)
 
 
-class Folders(Case):
+class Folders(DamagedFolderCase):
     def test_foreign_files_stop_nothing_and_stay(self):
         node = self.fresh("stopped")
         storage = os.path.join(node.data_dir, "storage_mmap")
@@ -531,7 +531,7 @@ class Folders(Case):
         self.is_whole(copy)
 
 
-class NodeFiles(Case):
+class NodeFiles(DamagedFolderCase):
     """The node's own files: it says in one sentence why it does not start, and deletes nothing."""
 
     def tree(self, node):

@@ -40,7 +40,7 @@ def batch(topic, number):
     return record_batch.encode([b"%s %d " % (topic.encode(), number) + b"x" * 700])
 
 
-class Case(harness.TestCase):
+class FailingDiskCase(harness.TestCase):
     """A node over a folder with some data, and the book of what it has acknowledged."""
 
     def setUp(self):
@@ -115,7 +115,7 @@ class Case(harness.TestCase):
 
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
-class NthCall(Case):
+class NthCall(FailingDiskCase):
     """One call fails, at every n, from the start of a node that has to recover over appends, rolls and reads to its
     stop."""
 
@@ -250,7 +250,7 @@ class NthCall(Case):
 
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
-class Poison(Case):
+class Poison(FailingDiskCase):
     """A partition whose write or sync has failed."""
 
     def check(self, call):
@@ -310,7 +310,7 @@ class Poison(Case):
         self.check("write")
 
 
-class Exhaustion(Case):
+class Exhaustion(FailingDiskCase):
     def test_no_descriptors_left(self):
         node = self.node(sets=["plugins.storage_mmap.max_open_files=1024"])
         self.acked, self.numbers = {"other": {}}, {"other": 0}
@@ -461,7 +461,7 @@ class Exhaustion(Case):
         self.verify_all(node)
 
 
-class ReadOnly(Case):
+class ReadOnly(FailingDiskCase):
     """A file system that turns read-only under the node, as ext4 does when its disk fails."""
 
     @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
@@ -535,7 +535,7 @@ class ReadOnly(Case):
 
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
-class SlowDisk(Case):
+class SlowDisk(FailingDiskCase):
     """A disk that takes its time: what waits is bounded, and who does not need it is not held up."""
 
     LIMIT = 2 << 20

@@ -13,7 +13,7 @@ import subprocess
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "security"))
-from test_authorization import PASSWORD, Case  # it sets the path for the next one
+from test_authorization import PASSWORD, SecuredNodeCase  # it sets the path for the next one
 
 import guides
 import harness
@@ -22,7 +22,7 @@ PLUGINS = ("transport_grpc.so", "transport_grpc_core.so")
 GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.8.9"
 
 
-class Go(Case):
+class Go(SecuredNodeCase):
     def output(self, *command, cwd=None, **env):
         run = subprocess.run(
             command, cwd=cwd, env={**os.environ, **env}, capture_output=True, text=True, timeout=600, check=False

@@ -98,7 +98,7 @@ class EntryPoint(unittest.TestCase):
 
 @unittest.skipIf(harness.SANITIZED, "the options of the sanitizers do not reach a container")
 @unittest.skipIf(containers.missing(), f"containers need {containers.missing()}")
-class Case(harness.TestCase):
+class ComposeCase(harness.TestCase):
     def start_project(self, found):
         self.project = containers.Project(self.folder, found)
         self.addCleanup(self.project.close)
@@ -110,7 +110,7 @@ class Case(harness.TestCase):
                 print(f"---- log of {container.name}\n{container.log_text()[-5000:]}", file=sys.stderr)
 
 
-class Single(Case):
+class Single(ComposeCase):
     def docker_run(self, *volumes, **more):
         self.start_project(
             {
@@ -195,7 +195,7 @@ class Single(Case):
         harness.until("it is healthy again", node.is_healthy)
 
 
-class Compose(Case):
+class Compose(ComposeCase):
     def ask(self, *words):
         result = self.cli(None, "--json", *words, status=None)
         return result.json if result.status == 0 else {}

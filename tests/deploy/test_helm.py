@@ -48,7 +48,7 @@ def text_of(path):
 
 
 @needs("helm")
-class Case(harness.TestCase):
+class ChartCase(harness.TestCase):
     chart = CHART
 
     def use_parent(self, *aliases):
@@ -67,7 +67,7 @@ class Case(harness.TestCase):
         return subprocess.run(command, input=json.dumps(values), env=env, capture_output=True, text=True, check=False)
 
 
-class Rendered(Case):
+class Rendered(ChartCase):
     def render(self, **values):
         done = self.helm("template", values=values)
         self.assertEqual(done.returncode, 0, done.stderr)
@@ -282,7 +282,7 @@ class Load(threading.Thread):
 
 @needs("curl", "jq", *kube.PROGRAMS)
 @unittest.skipIf(containers.missing(), f"containers need {containers.missing()}")
-class Installed(Case):
+class Installed(ChartCase):
     def setUp(self):
         super().setUp()
         self.plane = kube.ControlPlane(self.folder)

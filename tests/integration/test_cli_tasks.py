@@ -18,7 +18,7 @@ from grpc_client import pb
 TIME = 1700000000000
 
 
-class Case(ClusterCase):
+class CliTaskCase(ClusterCase):
     def do(self, line, **options):
         return self.cli(self.server, *shlex.split(line), **options)
 
@@ -33,7 +33,7 @@ class Case(ClusterCase):
         return {f"{row['topic']}-{row['partition']}": row["committed"] for row in rows}
 
 
-class OneNode(Case):
+class OneNode(CliTaskCase):
     def setUp(self):
         super().setUp()
         self.server = self.node().start()
@@ -171,7 +171,7 @@ class OneNode(Case):
         self.assertGreater(self.server.metric("streamit_log_lines_suppressed_total"), 0)
 
 
-class ThreeNodes(Case):
+class ThreeNodes(CliTaskCase):
     def follow(self, name, options):
         """Start `consume`. Its output goes to the files NAME and NAME.err."""
         with open(self.path(name), "wb") as out, open(self.path(f"{name}.err"), "wb") as err:

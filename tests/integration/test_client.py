@@ -24,7 +24,7 @@ NOT_LEADER = (pb.NOT_LEADER, {"retriable": True, "refresh": True, "message": "no
 TIMED_OUT = (pb.TIMED_OUT, {"retriable": True, "outcome_unknown": True, "message": "no acks"})
 
 
-class Case(unittest.TestCase):
+class FakeServerCase(unittest.TestCase):
     def server(self, **kwargs):
         server = FakeServer(**kwargs)
         self.addCleanup(server.stop)
@@ -42,7 +42,7 @@ class Case(unittest.TestCase):
         return driver
 
 
-class Producing(Case):
+class Producing(FakeServerCase):
     def test_order_survives_failures(self):
         """Whatever fails, what is stored is in the order of the sends, once, and each record has one true report."""
         rng = random.Random(harness.seed())
@@ -408,7 +408,7 @@ class Producing(Case):
         driver.end()
 
 
-class Idempotence(Case):
+class Idempotence(FakeServerCase):
     """Producers that send again what may be stored."""
 
     def setUp(self):
@@ -633,7 +633,7 @@ class Idempotence(Case):
         driver.end()
 
 
-class Consuming(Case):
+class Consuming(FakeServerCase):
     def setUp(self):
         self.fake = self.server(partitions=3)
         producer = self.producer(self.fake, batch_bytes=400)
@@ -986,7 +986,7 @@ class Real(harness.TestCase):
         driver.end()
 
 
-class Asking(Case):
+class Asking(FakeServerCase):
     def test_cancel_and_timeout_of_a_server_that_does_not_answer(self):
         server = self.server()
         release = threading.Event()

@@ -29,7 +29,7 @@ def refuse(code, **fields):
     return on_fetch
 
 
-class Case(harness.TestCase):
+class ClientRecoveryCase(harness.TestCase):
     def cluster(self, nodes, partitions=1):
         cluster = FakeCluster(nodes, partitions)
         self.addCleanup(cluster.stop)
@@ -54,7 +54,7 @@ class Case(harness.TestCase):
         return {report[3] for report in driver.of("report")[before:]}
 
 
-class Consuming(Case):
+class Consuming(ClientRecoveryCase):
     def reader(self, cluster, member=False, timeout_ms=harness.EXPIRY_MS):
         """A consumer that has read the first record."""
         self.writer = self.producer(cluster.addresses, acks=0)
@@ -216,7 +216,7 @@ class Consuming(Case):
         self.assertEqual(command.wait(harness.WAIT_S), 0)
 
 
-class Wide(Case):
+class Wide(ClientRecoveryCase):
     def test_failing_partitions_are_retried_together(self):
         cluster, calls = self.cluster(1, partitions=100), []
 
@@ -287,7 +287,7 @@ class Wide(Case):
         self.assertEqual([row["committed"] for row in rows if row["partition"] == 699], [1, 1, 1])
 
 
-class Reasons(Case):
+class Reasons(ClientRecoveryCase):
     def test_a_refusal_is_reported_and_not_the_dead_servers(self):
         cluster = self.cluster(1)
         cluster.groups.on_poll = lambda request: (pb.UNAVAILABLE, {"retriable": True, "message": "no quorum"})
@@ -302,7 +302,7 @@ class Reasons(Case):
         driver.end()
 
 
-class Stalled(Case):
+class Stalled(ClientRecoveryCase):
     def test_an_operator_sees_a_member_that_cannot_read(self):
         node = self.node().start()
         self.cli(node, "create-topic", "t", "--partitions", 2)
@@ -330,7 +330,7 @@ class Stalled(Case):
         driver.end()
 
 
-class Topics(Case):
+class Topics(ClientRecoveryCase):
     def test_a_topic_is_created_again_with_fewer_partitions(self):
         node = self.node().start()
         self.cli(node, "create-topic", "t", "--partitions", 8)
@@ -397,7 +397,7 @@ class Topics(Case):
         self.assertEqual(sorted(harness.read(self.path("out")).split()), [b"0", b"3", b"4", b"5"])
 
 
-class Clusters(Case):
+class Clusters(ClientRecoveryCase):
     def test_another_cluster_gets_the_address(self):
         port = harness.fixed_port()
         own, other = self.node("own", sets=[port]), self.node("other", sets=[port])

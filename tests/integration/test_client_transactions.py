@@ -119,7 +119,7 @@ class WireOnGrpcCore(Wire):
     sets = ["plugins.transport_grpc.file=transport_grpc_core.so"]
 
 
-class Case(harness.TestCase):
+class ClientTransactionCase(harness.TestCase):
     def driver(self):
         driver = Driver(self.server, **FAST)
         self.addCleanup(driver.kill)
@@ -139,7 +139,7 @@ class Case(harness.TestCase):
         self.assertEqual((answer[0], remedy and answer[1]), (code, remedy and remedy + ":"), answer)
 
 
-class Library(Case):
+class Library(ClientTransactionCase):
     def setUp(self):
         super().setUp()
         node = self.node().start()
@@ -281,7 +281,7 @@ class Coordinator(FakeServer):
         return pb.EndTransactionResponse(producer_id=7, producer_epoch=request.transaction.epoch + 1)
 
 
-class Faked(Case):
+class Faked(ClientTransactionCase):
     def setUp(self):
         super().setUp()
         self.coordinator = Coordinator(partitions=3)

@@ -12,12 +12,12 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import harness
 from fake_server import FakeServer
 from grpc_client import pb
-from test_client import INDEFINITE, NOT_LEADER, Case
+from test_client import INDEFINITE, NOT_LEADER, FakeServerCase
 
 EXPIRY_S = harness.EXPIRY_MS / 1000
 
 
-class Time(Case):
+class Time(FakeServerCase):
     """The delivery timeout counts from the last progress."""
 
     def test_a_slow_upload_takes_longer_than_the_timeout(self):
@@ -99,7 +99,7 @@ class Time(Case):
         driver.end()
 
 
-class Nobody(Case):
+class Nobody(FakeServerCase):
     """No server was ever reached."""
 
     def said(self, servers, timeout_ms=3600000):

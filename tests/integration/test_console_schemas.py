@@ -48,7 +48,7 @@ def record(name, /, **fields):
     return {"type": "record", "name": name, "fields": [{"name": key, "type": kind} for key, kind in fields.items()]}
 
 
-class Case(test_console.ConsoleRequests, harness.TestCase):
+class ConsoleSchemaCase(test_console.ConsoleRequests, harness.TestCase):
     def begin(self, users=""):
         self.registry = self.enterContext(Registry(authorization="Basic " + base64.b64encode(b"me:hidden").decode()))
         options = f'url = "{self.registry.url}"; credentials = "me:hidden"; timeout_ms = 600000;'
@@ -67,7 +67,7 @@ class Case(test_console.ConsoleRequests, harness.TestCase):
         return self.registry.register(subject, {"schema": json.dumps(schema), "references": listed, **more})
 
 
-class Node(Case):
+class Node(ConsoleSchemaCase):
     def ask(self, schema_id, user=None, topic="t"):
         return self.get(self.host, "schema", user and {"Authorization": f"Bearer {user}"}, topic=topic, id=schema_id)
 
@@ -136,7 +136,7 @@ class Node(Case):
 
 
 @unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
-class Page(InBrowser, Case):
+class Page(InBrowser, ConsoleSchemaCase):
     def show(self, values):
         produce(self.host, "t", 0, *([pb.Record(value=value)] for value in values))
         page = self.page(self.host, "topic=t&start=oldest")

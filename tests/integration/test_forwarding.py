@@ -108,7 +108,7 @@ class Stream:
         return self.end()
 
 
-class Case(harness.TestCase):
+class ForwardingCase(harness.TestCase):
     def client(self, node, metadata=()):
         client = Client(node, metadata)
         self.addCleanup(client.close)
@@ -146,7 +146,7 @@ class Case(harness.TestCase):
         return grpc_client.status_error(caught.exception)
 
 
-class OneNode(Case):
+class OneNode(ForwardingCase):
     def start(self, *sets):
         self.server = self.node(sets=sets).start()
         client = self.client(self.server)
@@ -323,7 +323,7 @@ class OneNode(Case):
         self.assertEqual(list(client.api.Consume(iter([]), timeout=WAIT_S)), [])
 
 
-class ThreeNodes(Case):
+class ThreeNodes(ForwardingCase):
     def test_any_node_answers_any_call(self):
         nodes = self.cluster(third=[CORE]).start()
         nodes.wait_formed()

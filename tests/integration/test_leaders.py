@@ -17,7 +17,7 @@ from fake_server import FakeCluster
 from grpc_client import pb
 
 
-class Case(unittest.TestCase):
+class LeaderChangeCase(unittest.TestCase):
     def setUp(self):
         self.cluster = FakeCluster(partitions=2)
         self.addCleanup(self.cluster.stop)
@@ -72,7 +72,7 @@ class Case(unittest.TestCase):
         return sum(node.describes for node in self.cluster.nodes.values())
 
 
-class Producing(Case):
+class Producing(LeaderChangeCase):
     def test_a_hint_is_followed_at_once(self):
         driver = self.producer(client={"backoff_min_ms": 3600000, "backoff_max_ms": 3600000}, batch_bytes=220)
         looked, start = self.describes(), time.monotonic()
@@ -227,7 +227,7 @@ class Producing(Case):
         self.check(driver)
 
 
-class Anything(Case):
+class Anything(LeaderChangeCase):
     def test_random_elections_pauses_and_deaths(self):
         """Whatever happens, and in whatever order the nodes hear of it, all is stored once and read once."""
         rng = random.Random(harness.seed())
@@ -259,7 +259,7 @@ class Anything(Case):
         reader.kill()
 
 
-class Consuming(Case):
+class Consuming(LeaderChangeCase):
     def consumer(self, **options):
         driver = self.driver()
         driver.ok("consumer", **options)

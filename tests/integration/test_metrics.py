@@ -101,7 +101,7 @@ def tables(found):
     return table(public) + INTERNAL + table(internal)
 
 
-class Case(harness.TestCase):
+class MetricsCase(harness.TestCase):
     def config(self, extra):
         """The standalone configuration with one more group of plugins, or other lines."""
         with open(harness.CONFIG, encoding="utf-8") as file:
@@ -142,7 +142,7 @@ def live_families(case):
     return families(node.get("/metrics")[1])
 
 
-class Doc(Case):
+class Doc(MetricsCase):
     def test_the_list_is_what_a_node_tells(self):
         with open(DOC, encoding="utf-8") as file:
             listed = file.read().partition(BEGIN)[2].partition(END)[0]
@@ -188,7 +188,7 @@ class Doc(Case):
                         self.assertIn(name, listed, path)
 
 
-class Topics(Case):
+class Topics(MetricsCase):
     def test_series_are_bounded(self):
         node = self.node(sets=["broker.metrics_topics_max=3"]).start()
         with grpc_client.Client(node) as client:
@@ -221,7 +221,7 @@ class Topics(Case):
 
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
-class SlowRequests(Case):
+class SlowRequests(MetricsCase):
     STAGES = ("receive_ms", "admit_ms", "queue_ms", "append_ms", "sync_ms", "ack_ms", "answer_ms")
 
     def slow_node(self, limit_ms=200):
@@ -282,7 +282,7 @@ class SlowRequests(Case):
         self.assertEqual(node.metric('streamit_slow_requests_total{call="fetch"}'), 0)
 
 
-class Logs(Case):
+class Logs(MetricsCase):
     def test_levels_of_components_and_their_reload(self):
         path = self.config("")
         node = self.node(config=path, sets=['node.log_levels=["kernel=error"]'])
@@ -379,7 +379,7 @@ class Logs(Case):
                 harness._running.pop(process.pid, None)
 
 
-class Pressure(Case):
+class Pressure(MetricsCase):
     def test_scrapes_beside_each_other_under_load_and_at_the_stop(self):
         node = self.node(
             sets=[
@@ -493,7 +493,7 @@ class Pressure(Case):
 
 
 def write():
-    class Writer(Case):
+    class Writer(MetricsCase):
         def runTest(self):
             with open(DOC, encoding="utf-8") as file:
                 text = file.read()

@@ -52,7 +52,7 @@ def zstd_bomb(size):
     return record_batch.encode([Record(timestamp=NOW_MS)], record_batch.ZSTD, payload=payload)
 
 
-class Case(harness.TestCase):
+class RecordCase(harness.TestCase):
     def setUp(self):
         super().setUp()
         self.host = self.node().start()
@@ -65,7 +65,7 @@ class Case(harness.TestCase):
         ).stdout
 
 
-class Refusals(Case):
+class Refusals(RecordCase):
     """A batch with a right checksum and wrong records."""
 
     def bad_records(self):
@@ -240,7 +240,7 @@ class Refusals(Case):
                 self.assertEqual(self.client.list_offset("t", 0, NOW_MS + 51).offset, -1)
 
 
-class Order(Case):
+class Order(RecordCase):
     """Compressed batches are checked on another thread. Nothing overtakes them."""
 
     def batch(self, i):
@@ -291,7 +291,7 @@ class Order(Case):
         self.check(105)
 
 
-class Times(Case):
+class Times(RecordCase):
     """Seek by time."""
 
     def seek(self, time_ms):

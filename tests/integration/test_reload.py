@@ -51,7 +51,7 @@ def accepts(address):
         return probe.connect_ex((address.split(":")[0], int(address.split(":")[1]))) == 0
 
 
-class Case(harness.TestCase):
+class ReloadCase(harness.TestCase):
     def write(self, broker="", node="", **changes):
         """Write the configuration: BASE with other options of some instances. None removes one."""
         rows = [f"{name}: {{ {text} }};" for name, text in {**BASE, **changes}.items() if text is not None]
@@ -98,7 +98,7 @@ class Case(harness.TestCase):
         return self.it.wait_log("plugin_added", instance=instance)["address"]
 
 
-class Listeners(Case):
+class Listeners(ReloadCase):
     def usage(self):
         self.settle()
         folder = f"/proc/{self.it.process.pid}"
@@ -301,7 +301,7 @@ class Listeners(Case):
         self.assertIn("transport_grpc_core.so does not support", self.reasons["transport_grpc"])
 
 
-class Failures(Case):
+class Failures(ReloadCase):
     def test_a_failed_reload_changes_nothing(self):
         node = self.start(moody=MOODY + 'fails = "reload";')
         kept = {"moody": MOODY + 'fails = "reload";'}
@@ -381,7 +381,7 @@ class Failures(Case):
         self.assertIn("moody has not stopped", node.wait_log("stop_incomplete")["message"])
 
 
-class InUse(Case):
+class InUse(ReloadCase):
     def test_storage_is_removed_only_without_topics(self):
         node = self.start()
         self.assertEqual(
@@ -492,7 +492,7 @@ class InUse(Case):
         harness.until("the default in place of the missing instance", lambda: assigned()[0] == "uniform")
 
 
-class Security(Case):
+class Security(ReloadCase):
     def auth(self, plaintext="true"):
         with open(self.path("password"), "w", encoding="ascii") as file:
             file.write("a long enough password")

@@ -22,7 +22,7 @@ from record_batch import Record
 SOON = ("broker.retention_check_interval_ms=50", "broker.compaction_interval_ms=20", "broker.reopen_min_ms=20")
 
 
-class Case(moves.MoveCase):
+class StorageMoveCase(moves.MoveCase):
     def start(self, *sets, **kwargs):
         self.server = add_disk(self.node(sets=[*SOON, *sets], **kwargs)).start()
         self.client = self.enterContext(grpc_client.Client(self.server))
@@ -44,7 +44,7 @@ class Case(moves.MoveCase):
         return self.error(self.cli(self.server, "alter-topic", *args, status=1), code)
 
 
-class Moves(Case):
+class Moves(StorageMoveCase):
     def test_there_and_back_under_load(self):
         self.start()
         self.create("segment.bytes=16k")
@@ -277,7 +277,7 @@ class Moves(Case):
         stream.check()
 
 
-class Obstacles(Case):
+class Obstacles(StorageMoveCase):
     def test_refusals(self):
         self.start()
         self.create("flush.policy=commit")
@@ -367,7 +367,7 @@ class Obstacles(Case):
         stream.check()
 
 
-class Folder(Case):
+class Folder(StorageMoveCase):
     def setUp(self):
         super().setUp()
         self.disk = self.path("disk")

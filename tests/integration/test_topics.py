@@ -24,7 +24,7 @@ def batch(timestamp, *values):
     return record_batch.encode([record_batch.Record(value=value, timestamp=timestamp) for value in values])
 
 
-class TestCase(harness.TestCase):
+class TopicCase(harness.TestCase):
     def config(self, text):
         """The standalone configuration with some more at its end; the path, and the line where that begins."""
         with open(harness.CONFIG, encoding="utf-8") as file:
@@ -42,7 +42,7 @@ class TestCase(harness.TestCase):
         return sentence
 
 
-class Declared(TestCase):
+class Declared(TopicCase):
     def test_made_when_missing_and_never_altered(self):
         path, _ = self.config(
             'topics: ( { name = "a"; partitions = 6; config = [ "segment.bytes=1048576" ]; }, { name = "b"; } );\n'
@@ -122,7 +122,7 @@ class Declared(TestCase):
         self.assertIn("broker.partitions_max = 2 (2 exist)", node.log_text())
 
 
-class Instances(TestCase):
+class Instances(TopicCase):
     def test_an_instance_that_is_not_there(self):
         path, line = self.config("")
         for option in ("storage", "metadata", "replication", "auth"):
@@ -144,7 +144,7 @@ class Instances(TestCase):
         self.assertFalse(os.path.exists(self.path("data")))
 
 
-class Altered(TestCase):
+class Altered(TopicCase):
     def setUp(self):
         super().setUp()
         self.host = self.node(sets=["broker.retention_check_interval_ms=50"]).start()
@@ -226,7 +226,7 @@ class Altered(TestCase):
         self.cli(None, "dump", "--verify", "--quiet", self.host.data_dir)
 
 
-class Clocks(TestCase):
+class Clocks(TopicCase):
     def test_log_append_time(self):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t", "--config", "message.timestamp.type=LogAppendTime")
@@ -263,7 +263,7 @@ class Clocks(TestCase):
             self.assertEqual(client.produce("t", 0, batch(now, b"x")).base_offset, 0)
 
 
-class OnDemand(TestCase):
+class OnDemand(TopicCase):
     def test_by_the_command_line(self):
         node = self.node(sets=["broker.auto_create_kafka_only=false", "broker.default_partitions=3"]).start()
         self.cli(node, "produce", "--topic", "t", data=b"a\nb\n")
@@ -311,7 +311,7 @@ class OnDemand(TestCase):
         self.assertIn("127.0.0.1", node.wait_log("topic_auto_create")["peer"])
 
 
-class Limits(TestCase):
+class Limits(TopicCase):
     def test_each_by_its_name_and_counted(self):
         node = self.node(
             sets=["broker.topics_max=2", "broker.partitions_max=12", "broker.partitions_per_topic_max=10"]
@@ -356,7 +356,7 @@ class Limits(TestCase):
         self.assertEqual(node.metric("streamit_topics"), 40)
 
 
-class Names(TestCase):
+class Names(TopicCase):
     def test_the_longest_and_the_strangest(self):
         node = self.node().start()
         longest = "n" * 249
@@ -427,7 +427,7 @@ class Names(TestCase):
         self.assertEqual(os.listdir(os.path.join(node.data_dir, "storage_mmap")).count("t-0"), 0)
 
 
-class Storm(TestCase):
+class Storm(TopicCase):
     """Creations, deletions, alterations and topics on demand, of few names by many clients: the limits hold, every
     refusal has its name, what is listed is what lies on disk, and a crash changes none of it."""
 

@@ -24,7 +24,7 @@ JSON = 'file = "validator_json.so";'
 GATE = f'file = "{os.path.join(harness.BUILD, "tests", "plugins", "validator_gate.so")}";'
 
 
-class Case(harness.TestCase):
+class ValidatorCase(harness.TestCase):
     def configure(self, options):
         """Write the node's file, with these options for the instance v, or without that instance."""
         return harness.with_plugins(self.folder, f"v: {{ {options} }};" if options else "")
@@ -89,7 +89,7 @@ class Case(harness.TestCase):
         )
 
 
-class Broker(Case):
+class Broker(ValidatorCase):
     def test_a_refusal_names_the_record(self):
         self.begin(JSON)
         self.refused("t-0: record 2: the value is not JSON", b"1", b"2", b"s3cr3t", codec=ZSTD)
@@ -204,7 +204,7 @@ class Broker(Case):
         self.assertEqual(self.stored(), [line for line in lines if line != b"bad"] * 2)
 
 
-class Json(Case):
+class Json(ValidatorCase):
     def test_values(self):
         self.begin(JSON)
         self.accepted(
@@ -248,7 +248,7 @@ class Json(Case):
         self.assertLess(cost(names), 10 * (cost(names[:1]) + 2))
 
 
-class SchemaIds(Case):
+class SchemaIds(ValidatorCase):
     def with_registry(self, options="", **more):
         self.registry = self.enterContext(Registry(**more))
         self.begin(f'file = "validator_schema_id.so"; url = "{self.registry.url}"; timeout_ms = 600000; {options}')

@@ -100,7 +100,7 @@ class Program:
         self.process.communicate()
 
 
-class Case(cluster.ClusterCase):
+class JavaCase(cluster.ClusterCase):
     tools = None
 
     def write(self, name, text):
@@ -189,7 +189,7 @@ class Case(cluster.ClusterCase):
         return text
 
 
-class ToolCase(Case):
+class ToolCase(JavaCase):
     """Runs Kafka's tools with the properties in the file `self.client`."""
 
     def tool(self, name, line, *more, **options):

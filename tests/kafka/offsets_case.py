@@ -20,7 +20,7 @@ def settled(call, code=lambda answer: answer["error_code"]):
     )[0]
 
 
-class Case(harness.TestCase):
+class OffsetsCase(harness.TestCase):
     credentials = ()
 
     def start(self, *sets, plugins=b"", **topics):

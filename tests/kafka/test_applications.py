@@ -12,7 +12,7 @@ import confluent_kafka
 import harness
 
 
-class Applications(java_case.Case):
+class Applications(java_case.JavaCase):
     def test_plaintext(self):
         self.three_nodes()
         self.judge("plaintext", {}, {})

@@ -14,7 +14,7 @@ import kafka_wire
 from cluster import ClusterCase
 from group_member import Member
 from kafka_wire import Error
-from offsets_case import Case, settled
+from offsets_case import OffsetsCase, settled
 
 LONG_MS = 600000  # no session ends during a test
 NO_DELAY = "broker.group_initial_rebalance_delay_ms=0"
@@ -113,7 +113,7 @@ def describe(wire, group="g", version=5, **fields):
     return settled(lambda: wire.call("DescribeGroups", version, groups=[group], **fields)["groups"][0])
 
 
-class OneNode(Case):
+class OneNode(OffsetsCase):
     def member(self, *args, **kwargs):
         return Classic(self, self.host.kafka, *args, **kwargs)
 
@@ -343,7 +343,7 @@ class OneNode(Case):
             consumers.pop().close()
 
 
-class RollingDeployment(Case):
+class RollingDeployment(OffsetsCase):
     def member(self, *args, **kwargs):
         return Classic(self, self.host.kafka, *args, **kwargs)
 

@@ -38,7 +38,7 @@ def bytes_per_request(client, direction):
     return client[f"bytes_{direction}_per_s"] / client["requests_per_s"]
 
 
-class Case(test_security.Case):
+class ClientListCase(test_security.KafkaSecurityCase):
     def clients(self, *words):
         """By client ID, in the order of the list."""
         return {row["client_id"]: row for row in self.cli(self.host, "--json", "clients", *words).json["clients"]}
@@ -47,7 +47,7 @@ class Case(test_security.Case):
         return next(iter(self.clients("--sort", order)))
 
 
-class OneNode(Case):
+class OneNode(ClientListCase):
     def setUp(self):
         super().setUp()
         self.host = self.node(config=self.path("node.cfg"))
@@ -139,7 +139,7 @@ class OneNode(Case):
         self.assertEqual(self.clients()["kafka"]["connections"], 1)
 
 
-class Logins(Case):
+class Logins(ClientListCase):
     def test_only_failed_logins_are_listed_without_a_user(self):
         self.start()
         self.connect(client_id="good").login("admin", handshake=0)
@@ -162,7 +162,7 @@ class Logins(Case):
         )
 
 
-class Cluster(Case, cluster.ClusterCase):
+class Cluster(ClientListCase, cluster.ClusterCase):
     def test_forwarded_calls_and_a_dead_node(self):
         nodes = self.cluster()
         nodes.start()

@@ -15,7 +15,7 @@ CONVERTER = "org.apache.kafka.connect.json.JsonConverter"
 DEBEZIUM = "3.7.1.Final"
 
 
-class Connect(java_case.Case):
+class Connect(java_case.JavaCase):
     def worker(self, name, settings):
         port = harness.reserve_port()
         properties = self.properties(

@@ -52,7 +52,7 @@ def values_of(response):
     return [record.value for record in kafka_wire.records_of(response["responses"][0]["partitions"][0]["records"])]
 
 
-class Case(harness.TestCase):
+class ConnectionCase(harness.TestCase):
     def start(self, *sets, config=harness.CONFIG, **options):
         self.host = self.node(
             sets=[*sets, *(f"plugins.transport_kafka.{key}={value}" for key, value in options.items())], config=config
@@ -72,7 +72,7 @@ class Case(harness.TestCase):
         self.host.wait_metric('streamit_resource_used{transport_kafka,resource="call_bytes"}', 0)
 
 
-class Frames(Case):
+class Frames(ConnectionCase):
     def test_api_versions_in_every_version(self):
         self.start()
         connection = self.connect(client_id=None)
@@ -169,7 +169,7 @@ class Frames(Case):
         self.assertFalse(connection.is_closed())
 
 
-class Limits(Case):
+class Limits(ConnectionCase):
     def test_stalled_and_idle_connections_close(self):
         self.start(stall_timeout_ms=harness.EXPIRY_MS, connection_idle_ms=harness.EXPIRY_MS + 200)
         silent, partial, idle = self.connect(), self.connect(), self.connect()
@@ -455,7 +455,7 @@ class Limits(Case):
         )
 
 
-class Order(Case):
+class Order(ConnectionCase):
     def setUp(self):
         super().setUp()
         self.start()
@@ -506,7 +506,7 @@ class Order(Case):
         self.assertTrue(staying.is_closed())
 
 
-class Unread(Case):
+class Unread(ConnectionCase):
     def test_unread_records_shrink_only_the_responses_of_their_client(self):
         self.start(unread_bytes_per_client_max="32M", stall_timeout_ms=0)
         self.cli(self.host, "create-topic", "t", "--partitions", 1)
@@ -563,7 +563,7 @@ class Unread(Case):
         )
 
 
-class Secured(Case):
+class Secured(ConnectionCase):
     def setUp(self):
         super().setUp()
         self.ca = certificates.Authority(self.path("ca"))

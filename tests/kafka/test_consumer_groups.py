@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848). Debian's clients are too old for them."""
 
-from offsets_case import Case, harness, kafka_wire, settled
+from offsets_case import OffsetsCase, harness, kafka_wire, settled
 
 import cluster  # offsets_case has set the path
 from kafka_wire import Error
@@ -39,7 +39,7 @@ class Member:
             self.case.assertEqual(self.beat(topic_partitions=self.assigned), Error.NONE)
 
 
-class ConsumerGroups(Case):
+class ConsumerGroups(OffsetsCase):
     def describe(self, group="g", version=1):
         return settled(
             lambda: self.wire.call(
@@ -341,7 +341,7 @@ class ConsumerGroups(Case):
         harness.until("the member is removed", is_removed)
 
 
-class ThreeNodes(Case, cluster.ClusterCase):
+class ThreeNodes(OffsetsCase, cluster.ClusterCase):
     def coordinator(self, node):
         with kafka_wire.Connection(node.kafka) as wire:
             return settled(lambda: wire.call("FindCoordinator", 3, key="g"))

@@ -12,7 +12,7 @@ import kafka_queue
 import kafka_wire
 import record_batch
 from kafka_wire import Error
-from test_security import ALTER_CONFIGS, DENY, GROUP, READ, TOPIC, WRITE, Case, Refused, Wire, rule
+from test_security import ALTER_CONFIGS, DENY, GROUP, READ, TOPIC, WRITE, KafkaSecurityCase, Refused, Wire, rule
 
 EVES_HOST = "127.0.0.77"
 SETTINGS = {
@@ -23,7 +23,7 @@ SETTINGS = {
 }
 
 
-class DeadLetters(Case, cluster.ClusterCase):
+class DeadLetters(KafkaSecurityCase, cluster.ClusterCase):
     def login(self, address, user="admin"):
         source = (EVES_HOST, 0) if user == "eve" else None
 

@@ -11,7 +11,7 @@ import harness
 import kafka_java
 
 
-class ExactlyOnce(java_case.Case):
+class ExactlyOnce(java_case.JavaCase):
     def feed(self, topic, values):
         self.streamit("produce", "--topic", topic, data="".join(f"{value}\n" for value in values).encode())
 

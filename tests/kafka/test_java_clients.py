@@ -22,7 +22,7 @@ CHECKS = {
 }
 
 
-class Clients(java_case.Case):
+class Clients(java_case.JavaCase):
     def test_clients(self):
         java_case.classes()
         nodes = self.three_nodes()

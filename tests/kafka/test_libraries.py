@@ -351,32 +351,32 @@ class Transactional(Library):
         )
 
 
-class Confluent(Transactional, test_security.Case):
+class Confluent(Transactional, test_security.KafkaSecurityCase):
     name, program = "confluent-kafka", staticmethod(python_program)
     modes = ["eager", "cooperative", "static", "KIP-848", "static KIP-848"]
 
 
-class KafkaPython(Transactional, test_security.Case):
+class KafkaPython(Transactional, test_security.KafkaSecurityCase):
     name, program, modes = "kafka-python", staticmethod(python_program), ["eager", "cooperative", "static"]
 
 
-class Aiokafka(Transactional, test_security.Case):
+class Aiokafka(Transactional, test_security.KafkaSecurityCase):
     name, program, modes = "aiokafka", staticmethod(python_program), ["eager", "static"]
 
 
-class KafkaJs(Transactional, test_security.Case):
+class KafkaJs(Transactional, test_security.KafkaSecurityCase):
     name, program, codecs = "KafkaJS", staticmethod(node_program), CODECS[:2]
 
 
-class KafkaGo(Library, test_security.Case):
+class KafkaGo(Library, test_security.KafkaSecurityCase):
     name, program = "kafka-go", staticmethod(go_program)
 
 
-class FranzGo(Transactional, test_security.Case):
+class FranzGo(Transactional, test_security.KafkaSecurityCase):
     name, program, modes = "franz-go", staticmethod(go_program), ["eager", "cooperative", "static"]
 
 
-class Sarama(Library, test_security.Case):
+class Sarama(Library, test_security.KafkaSecurityCase):
     name, program, modes = "sarama", staticmethod(go_program), ["eager", "static"]
 
 

@@ -80,7 +80,7 @@ def built_source():
     return glob.glob(f"{CACHE}/librdkafka-*/")[0].rstrip("/")
 
 
-class Suite(test_security.Case, cluster.ClusterCase):
+class Suite(test_security.KafkaSecurityCase, cluster.ClusterCase):
     def write(self, name, text):
         with open(self.path(name), "w", encoding="utf-8") as file:
             file.write(text)

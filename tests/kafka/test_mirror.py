@@ -28,7 +28,7 @@ from mirrors import commit, committed, create, offset, produce, read
 from record_batch import Record
 
 
-class Case(mirrors.Case):
+class MirrorCommandCase(mirrors.MirrorCase):
     def one_node(self, name, *sets, **options):
         node = self.node(name, [harness.fixed_port(), "broker.offsets_partitions=1", *sets], **options)
         node.kafka_options["port"] = harness.reserve_port()
@@ -55,7 +55,7 @@ class Case(mirrors.Case):
         return {row["name"]: row["value"] for row in answer["results"][0]["configs"]}
 
 
-class Move(Case):
+class Move(MirrorCommandCase):
     def test_records_settings_and_groups(self):
         self.start()
         create(self.old, "t", 2, {"segment.ms": 123456, "local.retention.ms": 5000})
@@ -111,7 +111,7 @@ class Move(Case):
         )
 
 
-class Follow(Case):
+class Follow(MirrorCommandCase):
     def test_new_topics_partitions_and_commits(self):
         self.start()
         create(self.old, "t", 1, {"message.timestamp.type": "LogAppendTime"})
@@ -268,7 +268,7 @@ class Follow(Case):
         )
 
 
-class Stops(Case):
+class Stops(MirrorCommandCase):
     def setUp(self):
         super().setUp()
         self.start()
@@ -352,7 +352,7 @@ class Stops(Case):
             self.assertIn("try: streamit-mirror --help", self.mirror(*args).end(2).err)
 
 
-class Unattended(Case):
+class Unattended(MirrorCommandCase):
     def test_an_error_stops_only_its_topic_until_the_cause_is_gone(self):
         self.start()
         for topic in "t", "t-taken", "t-excluded":
@@ -474,7 +474,7 @@ class Unattended(Case):
             mirror.until("the next record", lambda: offset(target[leaders[1]].kafka, "t", 1) == end)
 
 
-class Checks(Case):
+class Checks(MirrorCommandCase):
     def test_opened_topics_stay_under_watch(self):
         self.start()
         for topic in "t", "t-late", "t-drill":
@@ -562,7 +562,7 @@ class Checks(Case):
         mirror.until("the new copy", lambda: offset(self.new, "t") == 1)
 
 
-class Coordinators(Case):
+class Coordinators(MirrorCommandCase):
     def test_groups_are_copied_after_their_coordinator_has_moved_or_died(self):
         source = self.cluster(["broker.offsets_partitions=1"])
         self.nodes = list(self.nodes)
@@ -590,7 +590,7 @@ class Coordinators(Case):
         is_copied(3)
 
 
-class Connections(Case):
+class Connections(MirrorCommandCase):
     def test_an_unreachable_leader_delays_no_other_partition(self):
         source = self.cluster()
         self.nodes = list(self.nodes)
@@ -632,7 +632,7 @@ class Connections(Case):
         mirror.says("the source ends at offset 1, but the target at 2")
 
 
-class Crashes(Case):
+class Crashes(MirrorCommandCase):
     def test_groups_are_copied_while_a_node_of_the_source_stays_down(self):
         source = self.cluster(["broker.offsets_partitions=1"], patient=False)
         self.nodes = list(self.nodes)

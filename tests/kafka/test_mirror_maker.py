@@ -89,7 +89,7 @@ def consume(servers, group):
     return read
 
 
-class MirrorMaker(java_case.Case):
+class MirrorMaker(java_case.JavaCase):
     def step(self, line):
         script, *args = shlex.split(line)
         return self.main(f"org.apache.kafka.tools.{CLASSES[script]}", *args, status=None)

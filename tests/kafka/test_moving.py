@@ -36,7 +36,7 @@ SETTINGS = {
 }
 
 
-class Moving(mirrors.Case, java_case.Case):
+class Moving(mirrors.MirrorCase, java_case.JavaCase):
     def setUp(self):
         super().setUp()
         self.source = self.enterContext(kafka_java.Kafka(self.folder, SETTINGS))
@@ -144,7 +144,7 @@ class Moving(mirrors.Case, java_case.Case):
         self.assertEqual(numbers(), list(range(30)))
 
 
-class CurrentKafka(mirrors.Case, java_case.Case):
+class CurrentKafka(mirrors.MirrorCase, java_case.JavaCase):
     """What only Kafka itself shows, with the librdkafka of this system and with that of the image."""
 
     def new_librdkafka(self):

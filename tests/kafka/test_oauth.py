@@ -20,7 +20,7 @@ from packages import install
 LOGIN = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLogin"
 
 
-class Clients(test_security.Case):
+class Clients(test_security.KafkaSecurityCase):
     def begin(self, lifetime_s=3600):
         folder = install(
             "oauth", ["npm", "install", "--prefix", ".", "--no-audit", "--ignore-scripts", "oauth2-mock-server@9.3"]

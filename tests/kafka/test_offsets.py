@@ -2,13 +2,13 @@
 """FindCoordinator, OffsetCommit, OffsetFetch and OffsetDelete."""
 
 import confluent_kafka
-from offsets_case import Case, harness, kafka_wire, settled
+from offsets_case import OffsetsCase, harness, kafka_wire, settled
 
 import grpc_client  # offsets_case has set the path
 from kafka_wire import Error
 
 
-class Offsets(Case):
+class Offsets(OffsetsCase):
     def test_every_version(self):
         self.start(t=3)
         port = int(self.host.kafka.rsplit(":", 1)[1])

@@ -38,7 +38,7 @@ def events(worker, kind):
     return [Event(value, *map(int, line.split(","))) for value, lines in worker.printed(kind).items() for line in lines]
 
 
-class Case(java_case.Case):
+class QueueClientCase(java_case.JavaCase):
     def queue(self, name, *settings, partitions=1):
         """A topic and a group of this name, and the dead-letter topic NAME-dead."""
         for topic in name, f"{name}-dead":
@@ -75,7 +75,7 @@ class Case(java_case.Case):
         return sorted(self.read(f"{name}-dead"))
 
 
-class Guide(java_case.Case):
+class Guide(java_case.JavaCase):
     def follow(self, command):
         node = self.node().start()
 
@@ -121,7 +121,7 @@ class Guide(java_case.Case):
         self.follow(lambda source: [*test_libraries.python_program()[:-1], "-c", source("python")])
 
 
-class Java(Case):
+class Java(QueueClientCase):
     def test_share_consumer(self):
         """The checks are in java/Queues.java."""
         self.three_nodes()
@@ -137,7 +137,7 @@ class Java(Case):
                 self.assertEqual(self.drained(check), dead)
 
 
-class Tools(Case, java_case.ToolCase):
+class Tools(QueueClientCase, java_case.ToolCase):
     CONSOLE, GROUPS = "consumer.ConsoleShareConsumer", "consumer.group.ShareGroupCommand"
 
     def take(self, name, count, options=""):
@@ -244,7 +244,7 @@ class Tools(Case, java_case.ToolCase):
         self.judge(self.consumers, self.groups, self.configs, self.rights)
 
 
-class Workers(Case):
+class Workers(QueueClientCase):
     COUNTS = {
         "accept": [1],
         "retry": [1, 2],

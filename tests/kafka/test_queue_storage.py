@@ -1,13 +1,13 @@
 #!/usr/bin/python3
 """Queue groups with logs that are lost, compacted or validated."""
 
-from offsets_case import Case, harness, kafka_wire, settled
+from offsets_case import OffsetsCase, harness, kafka_wire, settled
 
 from kafka_queue import REJECT, RELEASE, Worker, set_settings
 from kafka_wire import Error
 
 
-class Storage(Case):
+class Storage(OffsetsCase):
     def produce(self, values):
         data = [{"name": "t", "partition_data": [{"records": kafka_wire.batch(values)}]}]
         self.assertEqual(

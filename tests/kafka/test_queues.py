@@ -5,7 +5,7 @@ import functools
 import socket
 import time
 
-from offsets_case import Case, harness, kafka_wire, settled
+from offsets_case import OffsetsCase, harness, kafka_wire, settled
 
 import kafka_queue
 from kafka_queue import ACCEPT, GAP, GROUP, REJECT, RELEASE, RENEW, Session, Worker, locks_of, rows_of
@@ -19,7 +19,7 @@ def counted(offsets, count):
     return dict.fromkeys(offsets, count)
 
 
-class QueueCase(Case):
+class QueueCase(OffsetsCase):
     """The group "g" reads the topic "t". `key` is its partition 0."""
 
     def begin(self, *sets, partitions=1):

@@ -16,7 +16,7 @@ import test_libraries
 WHAT = "client.rack: read from a follower, and from the leader when the follower is cut off or killed"
 
 
-class RackClients(java_case.Case):
+class RackClients(java_case.JavaCase):
     def check(self, command):
         """command(server, rack) is a consumer of "t" that prints one line for each record, with the value at its
         end."""

@@ -28,7 +28,7 @@ PAGE = Path(harness.ROOT, "docs", "guides", "recipes.md")
 BLOCK = re.compile(r"(?:`(\S+)`:\n\n)?^```\w+\n(.*?)^```", re.M | re.S)
 
 
-class Recipes(java_case.Case):
+class Recipes(java_case.JavaCase):
     def setUp(self):
         super().setUp()
         self.ports = {port: str(harness.reserve_port()) for port in ("9092", "8083", "5432")}

@@ -36,7 +36,7 @@ def pick(row, *keys):
     return tuple(row[key] for key in keys)
 
 
-class Case(harness.TestCase):
+class KafkaRecordCase(harness.TestCase):
     def begin(self, *sets, partitions=2, settings=KEEP, **options):
         self.server = self.node(sets=sets, **options).start()
         self.connect()
@@ -78,7 +78,7 @@ class Case(harness.TestCase):
         return self.wire.call("ListOffsets", version, replica_id=-1, topics=topics)["topics"][0]["partitions"][0]
 
 
-class OpenFiles(Case):
+class OpenFiles(KafkaRecordCase):
     def test_unread_responses_shrink_the_next_ones_on_grpc(self):
         self.begin("plugins.transport_grpc.unread_bytes_per_client_max=2M")
         for _ in range(20):
@@ -114,7 +114,7 @@ class OpenFiles(Case):
             harness.until("the files are closed", lambda: len(os.listdir(f"/proc/{self.server.process.pid}/fd")) < 80)
 
 
-class Produce(Case):
+class Produce(KafkaRecordCase):
     def test_every_version_of_produce_and_fetch(self):
         self.begin()
         for version in range(3):
@@ -301,7 +301,7 @@ class Produce(Case):
             self.assertEqual([writer.is_closed(), reader.is_closed()], [True, True])
 
 
-class Fetch(Case):
+class Fetch(KafkaRecordCase):
     def test_errors_and_limits(self):
         self.begin()
         for partition in range(2):
@@ -578,7 +578,7 @@ class Fetch(Case):
         )
 
 
-class Offsets(Case):
+class Offsets(KafkaRecordCase):
     def test_rights(self):
         ca = certificates.Authority(self.path("ca"))
         with open(self.path("node.cfg"), "wb") as file:

@@ -64,7 +64,7 @@ class Relay(socketserver.StreamRequestHandler):
                 self.wfile.write(struct.pack(">i", len(response)) + response)
 
 
-class Refusals(java_case.Case):
+class Refusals(java_case.JavaCase):
     def start(self):
         """Start three nodes behind proxies, with two records in "t". Returns the refusals that the proxies collect."""
         self.brokers = self.cluster(sets=["broker.offsets_partitions=1"])
@@ -143,7 +143,7 @@ class Refusals(java_case.Case):
         self.library("sarama", test_libraries.go_program())
 
 
-class Starting(java_case.Case):
+class Starting(java_case.JavaCase):
     def test_a_franz_go_producer_keeps_its_records_while_a_node_is_starting(self):
         first, *others = self.three_nodes().running
         self.streamit("topic", "create", "t")

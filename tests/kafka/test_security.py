@@ -183,7 +183,7 @@ def acl_filter(resource=ANY, name=None, pattern=ANY, principal=None, host=None, 
     }
 
 
-class Case(harness.TestCase):
+class KafkaSecurityCase(harness.TestCase):
     def config(self, base=harness.CONFIG, plaintext="true", options="", plugins=""):
         with open(self.path("password"), "w", encoding="ascii") as file:
             file.write(PASSWORD)
@@ -225,7 +225,7 @@ class Case(harness.TestCase):
         return caught.exception.args
 
 
-class Sasl(Case):
+class Sasl(KafkaSecurityCase):
     def test_every_mechanism_in_every_version(self):
         self.start()
         for mechanism in MECHANISMS:
@@ -393,7 +393,7 @@ class Sasl(Case):
         self.assertIsInstance(consumer.topics(), set)
 
 
-class Credentials(Case):
+class Credentials(KafkaSecurityCase):
     def test_a_change_closes_the_connections_of_the_user(self):
         self.start()
         admin = self.admin()
@@ -537,7 +537,7 @@ class Credentials(Case):
         self.assertTrue(self.connect().login("admin", mechanism=SHA_512).is_served())
 
 
-class Acls(Case):
+class Acls(KafkaSecurityCase):
     RULES = [
         rule(TOPIC, "orders", READ),
         rule(TOPIC, "orders", DESCRIBE_CONFIGS),
@@ -703,7 +703,7 @@ class Acls(Case):
         self.assertNotIn("retention.ms", str(self.cli(self.host, "describe-topic", "t", options=options).json))
 
 
-class KafkasMeaning(Case):
+class KafkasMeaning(KafkaSecurityCase):
     """A rule from CreateAcls allows no more than in Kafka."""
 
     @staticmethod
@@ -925,7 +925,7 @@ class KafkasMeaning(Case):
         )
 
 
-class Cluster(Case, cluster.ClusterCase):
+class Cluster(KafkaSecurityCase, cluster.ClusterCase):
     def test_all_nodes_agree(self):
         def logs_in(node, user):
             try:
@@ -955,7 +955,7 @@ class Cluster(Case, cluster.ClusterCase):
         harness.until("another node closes the connection", lambda: not eve.is_served())
 
 
-class OpenNode(Case):
+class OpenNode(KafkaSecurityCase):
     def setUp(self):
         super().setUp()
         self.host = self.node().start()

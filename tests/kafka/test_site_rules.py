@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """What a Kafka site brings along: rules for hosts, full rules for the cluster, and quotas of a user's client ID."""
 
-from test_security import Case, acl_filter, rule  # first: it sets the path
+from test_security import KafkaSecurityCase, acl_filter, rule  # first: it sets the path
 from test_security import ALL, ALTER, CLUSTER, DENY, DESCRIBE, GROUP, PRODUCE_RATE, READ, TOPIC, WRITE
 from test_security import CLUSTER_ACTION, IDEMPOTENT_WRITE, PREFIXED
 
@@ -26,7 +26,7 @@ def cluster_operations(wire):
     return wire.call("DescribeCluster", 0, include_cluster_authorized_operations=True)["cluster_authorized_operations"]
 
 
-class Site(Case):
+class Site(KafkaSecurityCase):
     def begin(self, *sets, **options):
         self.start(*sets, **options)
         self.root = self.admin()

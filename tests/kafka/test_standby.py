@@ -14,7 +14,7 @@ import queue_states
 from mirrors import commit, committed, create, offset, produce
 
 
-class Case(test_mirror.Case):
+class StandbyCase(test_mirror.MirrorCommandCase):
     def member(self, node, group, topic):
         """A consumer with the default auto.offset.reset, which skips all records if its group has no offset."""
         consumer = confluent_kafka.Consumer(
@@ -36,7 +36,7 @@ class Case(test_mirror.Case):
         )
 
 
-class Guide(Case):
+class Guide(StandbyCase):
     def commands(self, heading):
         """The commands of a section, with the addresses of this test."""
         guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "standby.md")).decode()
@@ -101,7 +101,7 @@ class Guide(Case):
         produce(self.old, "orders", [b"back"])
 
 
-class Groups(Case):
+class Groups(StandbyCase):
     def setUp(self):
         super().setUp()
         self.start()

@@ -11,7 +11,7 @@ import harness
 MINUTE = 60000
 
 
-class Streams(java_case.Case):
+class Streams(java_case.JavaCase):
     @java_case.judged(
         "Kafka Streams", "repartitioning, windows, joins with a table and a stream, state restored from changelogs"
     )

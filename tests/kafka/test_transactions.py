@@ -18,7 +18,7 @@ from kafka_wire import Error
 LATEST = -1
 
 
-class Case(offsets_case.Case):
+class KafkaTransactionCase(offsets_case.OffsetsCase):
     def producer(self, new, name="id", **fields):
         return Producer(self.wire, name, new).start(**fields)
 
@@ -67,7 +67,7 @@ class Case(offsets_case.Case):
         harness.until(f"offset {offset} is committed", lambda: self.pending() == (offset, Error.NONE))
 
 
-class Wire(Case):
+class Wire(KafkaTransactionCase):
     def test_partitions_are_checked_without_a_coordinator(self):
         self.start(t=1)
         topics = [{"name": "t", "partitions": [0, 1]}]
@@ -375,7 +375,7 @@ class Proxy:
         return self.answers.get(timeout=harness.WAIT_S)
 
 
-class Librdkafka(Case):
+class Librdkafka(KafkaTransactionCase):
     def test_a_reused_sequence_fails_one_transaction(self):
         self.start(t=1)
         config = {"bootstrap.servers": self.host.kafka, "log_level": 0}

@@ -182,7 +182,7 @@ class Mirror:
         self.process.wait()
 
 
-class Case(cluster.ClusterCase):
+class MirrorCase(cluster.ClusterCase):
     mirrors = 0
 
     def setUp(self):

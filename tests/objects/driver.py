@@ -87,7 +87,7 @@ class Store:
         return status
 
 
-class TestCase(harness.TestCase):
+class ObjectStoreCase(harness.TestCase):
     def store(self, plugin, options, env=(), starts=True):
         """A plugin that must stop cleanly at the end of the test."""
         store = Store(tempfile.mkdtemp(dir=self.folder), plugin, options, dict(env))

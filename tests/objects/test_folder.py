@@ -10,7 +10,7 @@ import driver
 from driver import harness
 
 
-class Folder(driver.TestCase):
+class Folder(driver.ObjectStoreCase):
     def setUp(self):
         super().setUp()
         self.root = self.path("store")

@@ -13,7 +13,7 @@ from driver import harness
 
 import certificates
 from http_proxy import response
-from test_s3_hostile import CHECKSUMS, SECRET, TOKEN, Base, Scripted, error, key_of, verifying
+from test_s3_hostile import CHECKSUMS, SECRET, TOKEN, ScriptedS3Case, Scripted, error, key_of, verifying
 
 IDENTITY, ROLE = "the-identity+token=", "arn:aws:iam::1:role/a+b"
 ROLES = "/latest/meta-data/iam/security-credentials/"
@@ -21,7 +21,7 @@ FULL_URI, RELATIVE_URI = "AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_CR
 SOURCES = ("web_identity", "container", "instance")
 
 
-class Case(Base):
+class CredentialsCase(ScriptedS3Case):
     """`aws` issues `key` for `lifetime_s`. The S3 server accepts the keys in `valid`."""
 
     def setUp(self):
@@ -101,7 +101,7 @@ class Case(Base):
         return key_of(self.server.seen[-1])
 
 
-class Sources(Case):
+class Sources(CredentialsCase):
     def test_no_endpoint_is_asked_by_default(self):
         self.fails(
             self.using(None, starts=False).started,
@@ -220,7 +220,7 @@ class Sources(Case):
         self.assertEqual(self.aws.seen[0].headers["X-aws-ec2-metadata-token-ttl-seconds"], "60")
 
 
-class Renewal(Case):
+class Renewal(CredentialsCase):
     def test_without_a_call_and_through_an_outage(self):
         self.lifetime_s, self.valid = 2, {"FIRST", "SECOND"}
         stores = [self.using(source) for source in SOURCES]
@@ -278,7 +278,7 @@ class Renewal(Case):
         self.fails(store.call("get", "a", timeout_ms=50), "timed out after 50 ms", "TIMED_OUT")
 
 
-class HostileAnswers(Case):
+class HostileAnswers(CredentialsCase):
     def refused(self, source, text):
         with self.subTest(source=source, text=text):
             store = self.using(source)

@@ -75,7 +75,7 @@ class Scripted(http_proxy.Proxy):
         return keeps_open and bool(data)
 
 
-class Base(driver.TestCase):
+class ScriptedS3Case(driver.ObjectStoreCase):
     def setUp(self):
         super().setUp()
         self.server, self.released = Scripted(), threading.Event()
@@ -107,7 +107,7 @@ class Base(driver.TestCase):
         return b""
 
 
-class Options(Base):
+class Options(ScriptedS3Case):
     def test_bad_options(self):
         for more, text in (
             ({"endpoint": "host:9000"}, "endpoint: expected https://"),
@@ -196,7 +196,7 @@ class Options(Base):
         self.assertNotIn(SECRET, store.log())
 
 
-class Responses(Base):
+class Responses(ScriptedS3Case):
     def refuses(self, store, cases, *call, **more):
         self.server.keeps_open = False
         for data, text in cases:
@@ -338,7 +338,7 @@ class Responses(Base):
         )
 
 
-class Puts(Base):
+class Puts(ScriptedS3Case):
     def test_cheapest_checksum_that_is_verified(self):
         names, data = list(CHECKSUMS), bytes(range(256)) * 3000
         for first, name in enumerate(names):

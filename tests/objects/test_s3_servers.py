@@ -122,7 +122,7 @@ class AnyServer:
         self.assertEqual((proxy.requests["GET"], proxy.bytes_down), (before[0] + 1, before[1] + 1000))
 
 
-class Radosgw(AnyServer, driver.TestCase):
+class Radosgw(AnyServer, driver.ObjectStoreCase):
     SERVER, CHECKSUM = s3.Radosgw, "SHA-256"
 
     def test_wrong_bucket(self):
@@ -184,7 +184,7 @@ class Radosgw(AnyServer, driver.TestCase):
 
 
 @unittest.skipIf(s3.Minio.missing(), "MinIO is not tested: there is no program minio on the PATH")
-class Minio(AnyServer, driver.TestCase):
+class Minio(AnyServer, driver.ObjectStoreCase):
     SERVER, CHECKSUM = s3.Minio, "CRC-32C"
 
     def test_wrong_region(self):
@@ -192,7 +192,7 @@ class Minio(AnyServer, driver.TestCase):
 
 
 @unittest.skipIf(s3.SeaweedFs.missing(), "SeaweedFS is not tested: there is no program weed on the PATH")
-class SeaweedFs(AnyServer, driver.TestCase):
+class SeaweedFs(AnyServer, driver.ObjectStoreCase):
     SERVER, CHECKSUM = s3.SeaweedFs, "MD5"
     OUTAGES = []  # a put creates a missing bucket
 

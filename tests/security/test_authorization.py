@@ -137,7 +137,7 @@ class Caller(grpc_client.Client):
         return self
 
 
-class Case(harness.TestCase):
+class SecuredNodeCase(harness.TestCase):
     transport = ["plugins.transport_grpc.tls=accept"]
 
     def setUp(self):
@@ -213,7 +213,7 @@ class Case(harness.TestCase):
             return error.code, error.read().decode()
 
 
-class Wire(Case):
+class Wire(SecuredNodeCase):
     def test_the_settings_of_a_group_have_their_own_rights(self):
         node, admin, eve = self.populated()
         self.cli(
@@ -355,7 +355,7 @@ class WireOfGrpcCore(Wire):
     transport = ["plugins.transport_grpc.file=transport_grpc_core.so", "plugins.transport_grpc.tls=require"]
 
 
-class Rights(Case):
+class Rights(SecuredNodeCase):
     def test_members_end_with_their_right(self):
         """Also after a restart, and long before their sessions end."""
         node, admin, eve = self.populated()
@@ -662,7 +662,7 @@ class Rights(Case):
         )
 
 
-class Superuser(Case):
+class Superuser(SecuredNodeCase):
     def refused(self, node, text):
         result = self.daemon(*node.args()[1:])
         self.assertEqual(result.status, 2, result)

@@ -20,7 +20,7 @@ PASSWORD = "correct-horse-battery"  # of all users
 EXPIRING = "plugins.auth_acl.token_lifetime_ms=1s"
 
 
-class Case(ClusterCase):
+class LoginCase(ClusterCase):
     """Commands run as the superuser, unless they have --user."""
 
     def setUp(self):
@@ -69,7 +69,7 @@ class Case(ClusterCase):
         return self.error(result, code)
 
 
-class Commands(Case):
+class Commands(LoginCase):
     def test_the_largest_holder_is_named(self):
         node = self.start("broker.partitions_per_client_max=5")
         self.cli(node, "user", "create", "eve", "--new-password-file", self.password_file)
@@ -297,7 +297,7 @@ class Commands(Case):
         self.assertIn("appended at offset 0", done.stdout, done.stderr)
 
 
-class Applications(Case):
+class Applications(LoginCase):
     def producer(self, server, **options):
         driver = self.driver(server, user="writer")
         driver.ok("producer", **options)

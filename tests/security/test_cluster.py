@@ -6,14 +6,14 @@ import os
 import re
 import subprocess
 
-from test_authorization import DENIED, PASSWORD, STRANGER, Case, outcome, pb, rule  # first: it sets the path
+from test_authorization import DENIED, PASSWORD, STRANGER, SecuredNodeCase, outcome, pb, rule  # first: it sets the path
 
 import cluster
 import cluster_load
 import harness
 
 
-class Cluster(Case, cluster.ClusterCase):
+class Cluster(SecuredNodeCase, cluster.ClusterCase):
     def test_all_nodes_agree(self):
         nodes = self.cluster()
         config = self.config(base=nodes[1].config)

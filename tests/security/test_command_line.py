@@ -16,7 +16,7 @@ from test_client import PASSWORD
 NOBODY = "127.0.0.1:1"
 
 
-class Profiles(test_client.Case):
+class Profiles(test_client.LoginCase):
     def run_cli(self, *args, status=0, **variables):
         """Run a command in a home folder of its own. `variables` are named without STREAMIT_."""
         env = {name: value for name, value in os.environ.items() if not name.startswith(("STREAMIT_", "XDG_"))}
@@ -104,7 +104,7 @@ class Profiles(test_client.Case):
             self.error(self.run_cli("list-topics", status=1), "CONFIG")
 
 
-class Repeating(test_client.Case):
+class Repeating(test_client.LoginCase):
     def test_only_the_named_error_is_excused(self):
         node = self.start()
         self.prepare(node)
@@ -154,7 +154,7 @@ class Repeating(test_client.Case):
         self.assertEqual(self.cli(node, "list-topics", "--json").json["topics"], [])
 
 
-class Bundle(test_client.Case):
+class Bundle(test_client.LoginCase):
     def bundle(self, server, *args):
         path = self.path("bundle.json")
         self.cli(server, "doctor", "--bundle", path, *args)
@@ -236,7 +236,7 @@ class Bundle(test_client.Case):
         )
 
 
-class Tasks(test_client.Case):
+class Tasks(test_client.LoginCase):
     def setUp(self):
         super().setUp()
         self.server = self.start()

@@ -10,7 +10,7 @@ import threading
 import unittest
 import urllib.parse
 
-from test_authorization import PASSWORD, Case  # first: it sets the path
+from test_authorization import PASSWORD, SecuredNodeCase  # first: it sets the path
 
 import browser
 import cluster
@@ -50,7 +50,7 @@ def act(node, what, args, headers=None, body=b"", method="POST", tls=None):
         connection.close()
 
 
-class Requests(Case):
+class Requests(SecuredNodeCase):
     def with_topic(self, *sets):
         node = self.node(sets=sets).start()
         self.cli(node, "topic", "create", "t")
@@ -265,7 +265,7 @@ ATTACK = """async urls => {
 
 
 @unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
-class InBrowser(Case, cluster.ClusterCase):
+class InBrowser(SecuredNodeCase, cluster.ClusterCase):
     def start(self, secured=False):
         """Three nodes. Only the first allows actions. All names in .example lead to it."""
         self.all = self.cluster()

@@ -80,7 +80,7 @@ class Gateway:
             return client.ask("SUB out") == "OK" and client.read().startswith("MSG")
 
 
-class Case(ProtocolCase):
+class RuleEffectCase(ProtocolCase):
     def begin(self, options=ANONYMOUS_ALLOWED):
         self.base = self.configure(protocol(options="from_start = true;"), listener())
         tls = self.ca.sets("transport_kafka", "tcp", tls="accept", client_certificate="accept")
@@ -103,7 +103,7 @@ class Case(ProtocolCase):
         return sorted(row["what"] for row in rows if row["name"].startswith(f"{kind}_without_effect"))
 
 
-class Applied(Case):
+class Applied(RuleEffectCase):
     PORTS = Kafka, Grpc, Gateway
     CLIENTS = {"User:eve": {"user": "eve"}, "Cert:app": {"certificate": "app"}, "User:anonymous": {}}
 
@@ -175,7 +175,7 @@ class Applied(Case):
             self.check_quota(entity, login, "producer_byte_rate", 20000, "produce_bytes_per_s")
 
 
-class NotApplied(Case):
+class NotApplied(RuleEffectCase):
     def test_mistakes_in_rules_are_refused(self):
         self.begin('anonymous = "rules";')
         for principal, host, reason in [

@@ -28,7 +28,7 @@ import http2
 import record_batch
 from google.protobuf import descriptor_pb2
 from grpc_client import grpc, pb
-from test_authorization import DENIED, PASSWORD, Caller, Case, rule
+from test_authorization import DENIED, PASSWORD, Caller, SecuredNodeCase, rule
 
 MEASURE = os.environ.get("STREAMIT_FLOOD_MEASURE") == "1"
 ONLY = os.environ.get("STREAMIT_FLOOD_ONLY", "")
@@ -497,7 +497,7 @@ class Target:
         return max(growth, most - self.memory_before), errors, begun
 
 
-class FloodCase(Case):
+class FloodCase(SecuredNodeCase):
     target_class = Target
     sent_bytes_max = math.inf  # a flood that sends more is left out, and named in the table
 

@@ -9,7 +9,7 @@ import statistics
 import threading
 import time
 
-from test_authorization import PASSWORD, Case, rule  # first: it sets the path
+from test_authorization import PASSWORD, SecuredNodeCase, rule  # first: it sets the path
 
 import cluster
 import flood
@@ -113,7 +113,7 @@ class Flood:
             future.result()
 
 
-class Backlog(Case, cluster.ClusterCase):
+class Backlog(SecuredNodeCase, cluster.ClusterCase):
     def users(self, node):
         """Returns callers for eve and shop. Each may use the names that begin with its own."""
         admin = self.caller(node)

@@ -25,7 +25,7 @@ def sasl_plain(wire, user, password):
     return wire.call("SaslAuthenticate", 1, auth_bytes=f"\0{user}\0{password}".encode())["error_code"]
 
 
-class Case(test_oidc.Case):
+class IdentityCase(test_oidc.OidcCase):
     def users(self, **passwords):
         hashes = subprocess.check_output(["openssl", "passwd", "-6", "-salt", "salt", *passwords.values()], text=True)
         return self.write("users", "".join(f"{name}:{text}\n" for name, text in zip(passwords, hashes.split())))
@@ -45,7 +45,7 @@ class Case(test_oidc.Case):
         )
 
 
-class Node(Case):
+class Node(IdentityCase):
     def test_logins_end_with_their_line(self):
         node = self.started()
         for user in "alice", "admin":
@@ -143,7 +143,7 @@ class Node(Case):
             self.assertIn(" 0 failed, 0 skipped", subprocess.run(command, stdout=subprocess.PIPE, text=True).stdout)
 
 
-class Cluster(Case, cluster.ClusterCase):
+class Cluster(IdentityCase, cluster.ClusterCase):
     def test_a_token_is_valid_on_all_nodes_without_any_local_user(self):
         nodes = self.cluster()
         config = self.config(superusers='"Staff:boss"', base=nodes[1].config)

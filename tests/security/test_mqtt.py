@@ -11,7 +11,7 @@ import threading
 import time
 import unittest
 
-from test_authorization import PASSWORD, Case, rule  # first: it sets the path
+from test_authorization import PASSWORD, SecuredNodeCase, rule  # first: it sets the path
 
 import cluster
 import harness
@@ -27,7 +27,7 @@ def instances(host="127.0.0.1", file=MQTT):
     return f'mqtt: {{ file = "{file}"; }}; transport_tcp: {{ protocol = "mqtt"; host = "{host}"; port = 0; }};'
 
 
-class MqttCase(Case):
+class MqttCase(SecuredNodeCase):
     def open(self, node, tls=None):
         client = mqtt_wire.Connection(node.listeners["transport_tcp"], tls)
         self.addCleanup(client.close)

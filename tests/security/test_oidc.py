@@ -39,7 +39,7 @@ class Wire(kafka_wire.Connection):
             return False
 
 
-class Case(test_authorization.Case):
+class OidcCase(test_authorization.SecuredNodeCase):
     def setUp(self):
         super().setUp()
         self.provider = self.enterContext(oidc.Provider(self.ca.node(9)))
@@ -93,7 +93,7 @@ class Case(test_authorization.Case):
 ACCEPTED, REFUSED, RETRY = (0, "OK", 200), (SASL_FAILED, STRANGER, 401), (CLOSED, "UNAVAILABLE", 503)
 
 
-class Tokens(Case):
+class Tokens(OidcCase):
     def test_valid_and_forged(self):
         self.provider.publish(*map(oidc.jwk, ("ec", "rsa", "oct", "short")), oidc.jwk("encrypts", use="enc"))
         self.provider.documents["/evil"] = {"keys": [oidc.jwk("evil", kid="ec")]}
@@ -302,7 +302,7 @@ class Tokens(Case):
         self.assertEqual(self.results(node, token)[1:], REFUSED[1:])
 
 
-class Keys(Case):
+class Keys(OidcCase):
     def test_rotation(self):
         node, old, new = self.started(), self.token(), self.token("next")
         wire = self.wire(node)
@@ -394,11 +394,11 @@ class Keys(Case):
             ("tokens need TLS", {"options": ""}),
         ]:
             self.assertIn(text, self.daemon("--config", self.config(**options), "--check").err)
-        without = test_authorization.Case.config(self, PLAIN, '"Oidc:root"')
+        without = test_authorization.SecuredNodeCase.config(self, PLAIN, '"Oidc:root"')
         self.assertIn("needs the plugin auth_oidc", self.daemon("--config", without, "--check").err)
 
 
-class Cluster(Case, cluster.ClusterCase):
+class Cluster(OidcCase, cluster.ClusterCase):
     def test_a_forwarded_call_has_the_rights_and_the_end_of_its_token(self):
         nodes = self.cluster()
         config = self.config(base=nodes[1].config)

@@ -4,13 +4,22 @@
 import queue
 import signal
 
-from test_authorization import CALLS, FOR_ALL, PASSWORD, Case, outcome, pb, records, rule  # first: it sets the path
+from test_authorization import (
+    CALLS,
+    FOR_ALL,
+    PASSWORD,
+    SecuredNodeCase,
+    outcome,
+    pb,
+    records,
+    rule,
+)  # first: it sets the path
 
 import cluster
 import harness
 
 
-class OpenNode(Case, cluster.ClusterCase):
+class OpenNode(SecuredNodeCase, cluster.ClusterCase):
     def test_it_refuses_clients_while_others_are_secured(self):
         nodes = self.cluster()
         plain = nodes[1].config

@@ -23,7 +23,7 @@ PARTITIONS = 64
 CLIENTS = [(f"127.0.0.{i}", 0) for i in range(2, 6)]
 
 
-class Case(harness.TestCase):
+class PoolCase(harness.TestCase):
     def start(self, total, *sets):
         self.host = self.node(sets=[f"node.memory_bytes_max={total}", "broker.offsets_partitions=1", *sets]).start()
 
@@ -31,7 +31,7 @@ class Case(harness.TestCase):
         return int(re.search(rb"RssAnon:\s+(\d+)", harness.read(f"/proc/{self.host.process.pid}/status"))[1]) << 10
 
 
-class Small(Case):
+class Small(PoolCase):
     def test_default_clients_in_a_container_of_256_mib(self):
         self.start(128 * MB)
         self.cli(self.host, "create-topic", "t", "--partitions", 12)
@@ -114,7 +114,7 @@ class Small(Case):
         self.assertNotIn("127.0.0.2", self.host.get("/ready")[1])
 
 
-class Full(Case):
+class Full(PoolCase):
     """Each method that takes a client makes it hold a little more of one pool."""
 
     def connect(self, client):

@@ -14,7 +14,7 @@ import ssl
 import threading
 import time
 
-from test_authorization import PASSWORD, Case, rule  # first: it sets the path
+from test_authorization import PASSWORD, SecuredNodeCase, rule  # first: it sets the path
 
 import cluster
 import harness
@@ -55,7 +55,7 @@ class Client(contextlib.AbstractContextManager):
         return self.read()
 
 
-class ProtocolCase(Case):
+class ProtocolCase(SecuredNodeCase):
     def connect(self, node, *commands, **options):
         """A client whose commands have succeeded."""
         client = Client(node, **options)

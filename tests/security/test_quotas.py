@@ -29,7 +29,7 @@ RATES = {
 BATCH = kafka_wire.batch([bytes(2000)])
 
 
-class Case(harness.TestCase):
+class QuotaCase(harness.TestCase):
     def config(self, base):
         """`base` with authentication."""
         plugin = (
@@ -60,7 +60,7 @@ class Case(harness.TestCase):
         )
 
 
-class Commands(Case):
+class Commands(QuotaCase):
     def test_set_list_and_remove_without_authentication(self):
         node = self.node().start()
 
@@ -176,7 +176,7 @@ class Commands(Case):
         self.assertEqual(self.cli(node, "quota", "list", "--json").json["quotas"], [])
 
 
-class Slowed(Case):
+class Slowed(QuotaCase):
     def test_commands_outlast_their_timeout(self):
         """Each command has a client ID whose quota is used up for hours. It waits, and finishes when the quota is
         removed."""
@@ -301,7 +301,7 @@ class Kafka:
         return int(row["error_code"] == Error.NONE)
 
 
-class Flood(Case):
+class Flood(QuotaCase):
     """A busy machine can only lower a rate. So these tests assert the upper limit, and print the ratio."""
 
     WINDOW_S = 0.1

@@ -95,7 +95,7 @@ def usage(node):
     ) * resource.getpagesize() / 1e6
 
 
-class Case(harness.TestCase):
+class TlsCase(harness.TestCase):
     instance, sets = "transport_grpc", []
 
     def setUp(self):
@@ -397,7 +397,7 @@ class Grpc(Port):
             self.assertTrue([r.value for r in client.read("t", 0)] == values)
 
 
-class Http2(GnuTls, Revoking, Grpc, Case):
+class Http2(GnuTls, Revoking, Grpc, TlsCase):
     def test_half_open_handshakes(self):
         node = self.start(f"plugins.transport_grpc.stall_timeout_ms={harness.EXPIRY_MS + 1000}")
         self.half_open(node, lambda: self.serves(node, self.ca))
@@ -452,7 +452,7 @@ class Http2(GnuTls, Revoking, Grpc, Case):
         self.assertTrue(self.serves(node, self.ca))
 
 
-class Core(Grpc, Case):
+class Core(Grpc, TlsCase):
     sets = ["plugins.transport_grpc.file=transport_grpc_core.so"]
 
     def node(self, *args, **kwargs):
@@ -474,7 +474,7 @@ class Core(Grpc, Case):
         )
 
 
-class Http(GnuTls, Revoking, Port, Case):
+class Http(GnuTls, Revoking, Port, TlsCase):
     instance = "metrics_prom"
 
     def serves(self, node, ca, pair=None):
@@ -603,7 +603,7 @@ class Http(GnuTls, Revoking, Port, Case):
         self.assertTrue(self.serves(node, self.ca))
 
 
-class Reports(Case):
+class Reports(TlsCase):
     def test_a_failed_handshake(self):
         node = self.start(client_certificate="require")
         http2.Wire(node.server).close()  # a probe of the port does not count
@@ -728,7 +728,7 @@ class Reports(Case):
         )
 
 
-class Script(Case):
+class Script(TlsCase):
     def run_script(self, *args):
         return subprocess.run(
             [certificates.SCRIPT, "--dir", self.path("new"), *args],

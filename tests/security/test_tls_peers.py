@@ -15,7 +15,7 @@ import cluster
 import cluster_load
 import harness
 from grpc_client import grpc
-from test_tls import Case
+from test_tls import TlsCase
 
 SERVICE = "streamit.internal.Peer"
 
@@ -39,7 +39,7 @@ def card(node_id, raft_id):
     return struct.pack(">BQiB1sB3s", 0, raft_id, node_id, 1, b"d", 3, b"a:1")
 
 
-class Peers(Case, cluster_load.LoadCase):
+class Peers(TlsCase, cluster_load.LoadCase):
     instance = "peer_grpc"
 
     def configure(self, nodes, node, *sets, pair=None, tls="require"):

@@ -20,7 +20,7 @@ MEMORY = os.path.join(PLUGINS, "storage_memory.so")
 SEED = ["--seed", os.environ["STREAMIT_SEED"]] if "STREAMIT_SEED" in os.environ else []
 
 
-class Case(unittest.TestCase):
+class ConformToolCase(unittest.TestCase):
     def setUp(self):
         self.dir = tempfile.mkdtemp(prefix="streamit-conform-test-")
         self.addCleanup(shutil.rmtree, self.dir, True)
@@ -34,7 +34,7 @@ class Case(unittest.TestCase):
         return done
 
 
-class Reports(Case):
+class Reports(ConformToolCase):
     def test_lines(self):
         done = self.conform(MMAP, "--seed", "5", "--case", "trim", "--case", "storage.truncate")
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
@@ -138,7 +138,7 @@ class Reports(Case):
         self.assertEqual(os.listdir(self.dir), [])
 
 
-class Refusals(Case):
+class Refusals(ConformToolCase):
     def refused(self, *args):
         done = self.conform(*args)
         self.assertEqual(done.returncode, 2, done.stdout + done.stderr)

@@ -8,7 +8,7 @@ import checks
 import resources
 
 
-class Case(unittest.TestCase):
+class SoakCheckCase(unittest.TestCase):
     def setUp(self):
         self.rules = []
 
@@ -20,7 +20,7 @@ class Case(unittest.TestCase):
         self.rules.clear()
 
 
-class Records(Case):
+class Records(SoakCheckCase):
     def read(self, numbers, cursor=None, aborted=(), keys=None):
         """Four records are acknowledged, and a reader gets `numbers`. Returns the stream."""
         stream, cursor = checks.Stream("t-0", self.report, keys), cursor or checks.Cursor("reader")
@@ -79,7 +79,7 @@ class Records(Case):
         self.assert_reported("accepted twice")
 
 
-class Progress(Case):
+class Progress(SoakCheckCase):
     def test_one_client_stalls(self):
         progress = checks.Progress(self.report)
         progress.made("slow")
@@ -90,7 +90,7 @@ class Progress(Case):
         self.assert_reported("stalled")
 
 
-class Plateau(Case):
+class Plateau(SoakCheckCase):
     def samples(self, resource, value, minutes=45):
         """`value` is a function of the minute."""
         return [(at_s, {(resource, "node"): value(at_s / 60)}) for at_s in range(0, minutes * 60, 7)]
