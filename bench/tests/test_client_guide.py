@@ -1,12 +1,9 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The program of docs/guides/client.md, taken out of the page: it compiles without a warning and does what it says."""
 
 import os
 import re
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "tests", "lib"))
 
 import harness
 

@@ -1,15 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """`streamit bench` against a real node: what it counts, what it refuses, and how it ends when something goes wrong."""
 
 import datetime
 import json
-import os
 import signal
 import subprocess
-import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "tests", "lib"))
 
 import harness
 

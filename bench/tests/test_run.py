@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The benchmark's own test: its arithmetic, its limit programs with small numbers, and, with --round, one quick
 round."""
 
@@ -19,7 +19,6 @@ import zlib
 from unittest import mock
 
 BENCH = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-sys.path.insert(0, BENCH)
 
 import figures
 import loads

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What `make install` gives an application developer: library, headers, pkg-config file and manual page, enough by
 themselves."""
 
@@ -6,9 +6,6 @@ import json
 import os
 import re
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "tests", "lib"))
 
 import guides
 import harness

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The promise of ABI 1.0: the gate finds each kind of break, and plugins from the frozen headers run in this node."""
 
 import os
@@ -12,7 +12,6 @@ from unittest import mock
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.dont_write_bytecode = True
-sys.path[:0] = [str(ROOT / "tests/lib"), str(ROOT / "tools")]
 
 import abi
 import harness

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What `make install` gives a plugin author. Everything is done as an outsider would: the SDK is installed into a
 staging folder, and a plugin for each interface is made, built, checked and loaded into a node that passes a record
 on."""
@@ -9,9 +9,6 @@ import os
 import shutil
 import socket
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "tests", "lib"))
 
 import harness
 

@@ -9,13 +9,9 @@ A death of the process loses nothing that was written, whatever the flush policy
     topics acknowledged as created are there with their settings, topics acknowledged as deleted are not.
 """
 
-import os
 import random
 import struct
-import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client
 import harness

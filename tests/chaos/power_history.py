@@ -5,14 +5,10 @@ power was cut: it never happened. What was answered before must hold afterwards,
 says.
 """
 
-import os
 import random
 import struct
-import sys
 import threading
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client
 import harness

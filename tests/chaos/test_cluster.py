@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Three nodes under load, and faults from a seed; afterwards the history of all clients is checked, and the replicas
 are compared. Beside that load, transactions write to a tiered topic that moves between two storage instances, while the
 nodes reload.
@@ -16,8 +16,6 @@ import random
 import sys
 import time
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import faults
 import harness

@@ -1,12 +1,8 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """`streamit copy` copies each record once and in order, while it and each of three nodes are killed in turn."""
 
-import os
 import signal
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 from cluster import ClusterCase

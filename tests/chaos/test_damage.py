@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Damage to any file of a node, done while it is down: what is named, what is served all the same, and the way back.
 
 A log of several segments is made once, for an orderly end and for a kill. Each case copies it, harms one file, and
@@ -17,11 +17,8 @@ import os
 import random
 import shutil
 import struct
-import sys
 import tempfile
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import faultfs
 import grpc_client

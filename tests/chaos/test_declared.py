@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """kill -9 at each step of a start that makes declared topics: the next start makes what is missing, once, and serves
 all.
 
@@ -8,10 +8,6 @@ the build lists and that such a start comes by; nothing here is random.
 
 import os
 import sys
-
-ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
-sys.path.insert(0, os.path.join(ROOT, "tools"))
 
 import fault_points
 import grpc_client

@@ -1,15 +1,12 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Fault points are in the fault build, all of them, and nowhere in a release."""
 
 import collections
 import os
 import re
 import subprocess
-import sys
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
-sys.path.insert(0, os.path.join(ROOT, "tools"))
 
 import fault_points
 import harness

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A consumer group on three nodes, while its members and the nodes fail as a seed says; then what the group processed
 is compared with what was produced.
 
@@ -14,8 +14,6 @@ import random
 import sys
 import threading
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness
 import kafka_load

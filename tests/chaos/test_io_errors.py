@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Disks and machines that fail under a running node: errors on the n-th call, exhaustion, a file system that turns
 read-only, a disk that is slow.
 
@@ -20,8 +20,6 @@ import sys
 import threading
 import time
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import faultfs
 import grpc_client

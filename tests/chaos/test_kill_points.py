@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """kill -9 at every fault point and at random moments, under load: nothing acknowledged is lost, nothing forgotten.
 
 A cycle is two deaths. A daemon of the fault build is started with one point armed, serves a load that rolls, flushes,
@@ -19,11 +19,6 @@ import subprocess
 import sys
 import threading
 import time
-
-ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
-sys.path.insert(0, os.path.join(ROOT, "tools"))
-sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
 import fault_points
 import grpc_client

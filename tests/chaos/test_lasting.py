@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The table of failures in the cluster guide, judged by librdkafka while each failure lasts.
 
 Nodes and clients have their default timeouts. Only with STREAMIT_TEST_FULL=1 does a failure outlast them, and do the
@@ -10,11 +10,8 @@ import errno
 import itertools
 import logging
 import os
-import sys
 import time
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import confluent_kafka
 

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Idempotent producers whose answers get lost, over connections that break, to a node that is killed.
 
 Producers write through a proxy. It passes requests on, but again and again swallows the answers for a moment and then
@@ -6,14 +6,10 @@ cuts the connection, so that batches are stored without an acknowledgement. Mean
 end every record must be in its partition once, in the order of the sends, at the offset of its report.
 """
 
-import os
 import random
 import socket
-import sys
 import threading
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness
 from client_driver import Driver

@@ -1,14 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A topic moves between two storage instances under load. At each step the node is killed, loses power, or has an I/O
 error. Afterwards each acknowledged record is there once, the move ends, and one copy is left."""
 
-import os
 import random
 import subprocess
 import sys
-
-ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-sys.path[:0] = [os.path.join(ROOT, "tests", "lib"), os.path.join(ROOT, "tools")]
 
 import fault_points
 import grpc_client

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Loss of power, over and over: nothing that was promised is lost, and the node comes back by itself.
 
 A node runs under the fault layer, which notes every change of its folder and every sync. Clients produce, consume,
@@ -23,8 +23,6 @@ import sys
 import time
 import unittest
 import uuid
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import faultfs
 import harness

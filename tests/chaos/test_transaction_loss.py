@@ -1,20 +1,17 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Transactions when the power fails, the disk is full, a topic is in memory, a replica is away, and during an
 upgrade."""
 
 import os
 import random
-import sys
 import time
 import unittest
 import uuid
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-
 import faultfs
 import harness
 import powerloss
-import test_disk_full
+import small_disks
 from cluster import ClusterCase
 from grpc_client import OWN_CONNECTION, Client, grpc, pb, status_error
 
@@ -145,7 +142,7 @@ class Power(harness.TestCase):
             layer.close()
 
 
-class FullDisk(test_disk_full.DiskTest):
+class FullDisk(small_disks.DiskTest):
     def test_an_abort_lets_retention_free_the_disk(self):
         self.make_disk("tmpfs", 64)
         node = self.node_on_disk(

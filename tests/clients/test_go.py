@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """gRPC for Go, which shares no code with gRPC's C core, on both transport plugins: a program of ours, and grpcurl.
 
 The program is built from Debian's packages, with the command of docs/guides/applications.md. Debian has no grpcurl: one
@@ -10,13 +10,10 @@ import os
 import re
 import shutil
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "security"))
-from test_authorization import PASSWORD, SecuredNodeCase  # it sets the path for the next one
 
 import guides
 import harness
+from secured_node import PASSWORD, SecuredNodeCase
 
 PLUGINS = ("transport_grpc.so", "transport_grpc_core.so")
 GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.8.9"

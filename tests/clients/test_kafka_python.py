@@ -1,11 +1,9 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """kafka-python (Debian's python3-kafka), a judge from outside, reads the segments that a node wrote."""
 
 import os
 import sys
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import written

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Kafka's own tool for the files of a partition, DumpLogSegments, judges what a node wrote. An extra: it needs
 Java, and Kafka's libraries, which no Debian package has; what is not there is said, and the set is skipped.
 tests/lib/kafka_java.py says where the libraries come from.
@@ -6,9 +6,6 @@ tests/lib/kafka_java.py says where the libraries come from.
 
 import os
 import re
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import kafka_java

@@ -1,10 +1,7 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The Node.js programs of docs/guides/applications.md, with gRPC for JavaScript from npm."""
 
 import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import guides
 import harness

@@ -1,11 +1,8 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The nodes of a cluster move their replicas to another storage instance, each by itself."""
 
 import os
 import shutil
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import grpc_client
 import harness

@@ -1,11 +1,7 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Replicas of a compacted topic: each compacts its own copy, and none brings a deleted key back."""
 
-import os
-import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import grpc_client
 import harness

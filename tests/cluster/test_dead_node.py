@@ -1,13 +1,9 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The controller replaces the replicas of a dead node. `sim_cluster --repair` has the variants."""
 
 import glob
-import os
 import pathlib
 import shutil
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness
 from cluster import ClusterCase

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The second disk of a node fails, hangs or is missing. The first one keeps working."""
 
 import concurrent.futures
@@ -6,11 +6,8 @@ import errno
 import os
 import shutil
 import subprocess
-import sys
 import time
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import faultfs
 import grpc_client

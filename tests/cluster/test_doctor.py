@@ -1,12 +1,9 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """`streamit doctor`: low limits, a data folder in memory, risky settings, wrong clocks, nodes that are down."""
 
 import glob
 import os
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness
 from cluster import ClusterCase

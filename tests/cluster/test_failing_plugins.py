@@ -1,15 +1,12 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A plugin that crashes or hangs is named, and the steps of docs/guides/operators.md bring its cluster back."""
 
 import contextlib
 import os
 import resource
 import signal
-import sys
 import unittest
 from pathlib import Path
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
 import harness

@@ -1,11 +1,6 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Three nodes under load, while one of them is killed, paused or cut off: no acknowledged record is lost, and how long
 clients wait."""
-
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness
 from cluster_load import LoadCase

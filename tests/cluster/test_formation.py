@@ -1,12 +1,8 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Nodes find each other and form one cluster, in whatever order they start."""
 
 import itertools
-import os
 import random
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness
 from cluster import ClusterCase

@@ -1,12 +1,9 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The transport of the SDK's template on three nodes. Its clients know nothing about leaders."""
 
 import os
 import shutil
 import socket
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness
 from cluster import ClusterCase

@@ -1,15 +1,12 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Histories in which other systems have lost acknowledged records, played with three nodes under load.
 docs/reference/DURABILITY.md lists them."""
 
 import os
 import random
 import shutil
-import sys
 import time
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import faultfs
 import faults

@@ -1,11 +1,6 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What a consumer group loses, and what the application and the operator are told: committed offsets that a log does
 not have any more, and the rows of docs/reference/OPERATIONS.md."""
-
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import grpc_client
 import harness

@@ -1,11 +1,8 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What an operator does to a cluster under load, and the slower failures."""
 
-import os
 import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness
 from client_driver import Driver

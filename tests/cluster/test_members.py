@@ -1,12 +1,9 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Consumer groups of one node: who reads what when members come, go, crash and hang, and what their commits are
 worth."""
 
-import os
 import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import grpc_client
 import harness

@@ -1,14 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Segments that are damaged on one node of three: that node gets back what it has lost, and no more. And replicas that
 differ."""
 
 import os
 import shutil
 import struct
-import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness
 import record_batch

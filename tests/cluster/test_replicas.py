@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Replicas that move to other nodes, or whose files are damaged or gone."""
 
 import os
@@ -6,10 +6,7 @@ import re
 import select
 import shutil
 import subprocess
-import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness
 from cluster_load import LoadCase

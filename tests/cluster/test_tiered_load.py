@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A tiered topic on three nodes under load, while nodes and the object store fail; then a restore into a new cluster.
 
 `Folder`, `FullDisks` and `Memory` use objects_folder. `Radosgw` uses a real S3 server, behind a proxy that delays,
@@ -7,11 +7,8 @@ cuts, changes and refuses requests.
 
 import os
 import subprocess
-import sys
 import tempfile
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import http_proxy

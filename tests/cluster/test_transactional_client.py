@@ -1,10 +1,5 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """libstreamit copies records in transactions, while each of three nodes is killed with a transaction open."""
-
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 from client_driver import Driver

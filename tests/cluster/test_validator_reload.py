@@ -1,15 +1,12 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A validator is added to three running nodes, and then replaced again and again, while producers send good and bad
 records."""
 
 import itertools
 import os
 import shutil
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
 import grpc_client

@@ -1,14 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Failures of a cluster, and where each shows: the rows of docs/reference/OPERATIONS.md."""
 
 import errno
 import glob
 import os
 import shutil
-import sys
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import faultfs
 import harness

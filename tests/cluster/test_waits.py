@@ -1,10 +1,5 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What waits for one node or one member names it."""
-
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import harness
 import kafka_wire

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Alerts and dashboard: promtool's tests of each alert, and a real Prometheus that asks a cluster everything that they
 ask."""
 
@@ -6,10 +6,7 @@ import json
 import os
 import re
 import subprocess
-import sys
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import yaml
 
@@ -19,18 +16,9 @@ import grpc_client
 import harness
 import prometheus
 import queue_states
+from alert_rules import RULES, alerts, load
 
-RULES = os.path.join(harness.ROOT, "deploy", "prometheus", "alerts.yml")
 TESTS = os.path.join(harness.ROOT, "tests", "deploy", "alerts.yml")
-
-
-def load(path):
-    with open(path, encoding="utf-8") as file:
-        return yaml.safe_load(file)
-
-
-def alerts():
-    return [rule for group in load(RULES)["groups"] for rule in group["rules"]]
 
 
 def panels():

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The archive of `make dist` needs only glibc and the C++ runtime, and runs wherever it is unpacked."""
 
 import glob
@@ -11,11 +11,9 @@ import subprocess
 import sys
 import unittest
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-
 import containers
 import harness
-from test_wheel import make_wheel
+from wheels import make_wheel
 
 FROM_SYSTEM = re.compile(r"lib(c|m|dl|pthread|resolv|rt|stdc\+\+|gcc_s)\.so")
 # {node}, {cluster} and {show} are the commands of the archive's README.

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The code compiles for arm64 without a warning. Its unit tests and a round trip pass under qemu-user.
 
 Debian's arm64 libraries are unpacked into BUILD-arm64/sysroot, and are not installed. That folder and the build stay
@@ -11,10 +11,7 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import containers
 import harness

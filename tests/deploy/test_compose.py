@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """docker-compose.yml without an engine: each service runs with its own command, and the steps of docs/guides/deploy.md
 work from outside. A single container too."""
 
@@ -12,8 +12,6 @@ import subprocess
 import sys
 import unittest
 import urllib.parse
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import yaml
 

@@ -1,16 +1,12 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """An ordinary user with the umask 002 runs the two commands of the README on a bare Debian 13, with the files of the
 last commit. Its /tmp is a tmpfs, as after a default installation.
 
 `make run` listens on the ports of etc/standalone.cfg, so they must be free on this machine.
 """
 
-import os
 import shutil
-import sys
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import containers
 import harness

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The Helm chart: what it renders, and the steps of docs/guides/kubernetes.md against a real control plane."""
 
 import concurrent.futures
@@ -10,8 +10,6 @@ import subprocess
 import sys
 import threading
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import confluent_kafka
 import yaml

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The image of the Dockerfile is small, and works with docker-compose.yml, with podman and with Testcontainers.
 
 If $STREAMIT_IMAGE_STORE names a folder, the layers stay there for the next run: this saves minutes."""
@@ -11,8 +11,6 @@ import sys
 import tarfile
 import tempfile
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import containers
 import harness

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Every panel and every alert against a load of known size on three nodes.
 
 The nodes are scraped before and after each situation. Prometheus gets a history in which that change repeats every
@@ -11,11 +11,8 @@ import math
 import os
 import re
 import subprocess
-import sys
 import time
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
 import grpc_client
@@ -23,8 +20,8 @@ import harness
 import prometheus
 import queue_states
 import record_batch
+from alert_rules import alerts
 from group_member import Caller
-from test_alerts import alerts
 
 NOW = 1700000000
 MINUTES = 12  # of history

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The Debian packages on a bare Debian: installed as docs/guides/deploy.md says, run by a real systemd, upgraded,
 removed and purged."""
 
@@ -7,11 +7,8 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 import time
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import containers
 import harness

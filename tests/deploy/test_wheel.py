@@ -1,8 +1,7 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The wheel of `make wheel`, installed by pip: its examples pass, and nothing outlives a test."""
 
 import concurrent.futures
-import glob
 import json
 import os
 import re
@@ -13,10 +12,9 @@ import tempfile
 from pathlib import Path
 from unittest import mock
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-
 import harness
 import imports
+from wheels import make_wheel
 
 # The forked child has all descriptors of pytest, and outlives it until its input ends.
 HANGING_TEST = """import os
@@ -34,12 +32,6 @@ def test_block():
     with Cluster(1):
         assert False
 """
-
-
-def make_wheel(folder):
-    subprocess.run([os.path.join(harness.ROOT, "tools/dist.sh"), "--wheel", harness.BUILD, folder], check=True)
-    (wheel,) = glob.glob(f"{folder}/*.whl")
-    return wheel
 
 
 def processes_using(folder):

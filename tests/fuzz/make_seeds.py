@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Make the seeds of the fuzzers from real files: tests/fuzz/make_seeds.py, with a built tree.
 
 A node writes topics in every codec over several segments, is killed and started, and its files are packed as the
@@ -11,10 +11,8 @@ import json
 import os
 import shutil
 import struct
-import sys
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path.insert(0, os.path.join(HERE, "..", "lib"))
 
 import grpc_client
 import harness
@@ -23,7 +21,7 @@ import kafka_wire
 import mqtt_wire
 import oidc
 import record_batch
-from test_cli_decode import INVALID, VALID
+from decode_examples import INVALID, VALID
 
 pb = grpc_client.pb
 

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The contract of the command line: exit statuses, error texts, JSON, summaries, help."""
 
 import json
@@ -9,9 +9,6 @@ import socket
 import subprocess
 import time
 import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 from fake_server import FakeCluster

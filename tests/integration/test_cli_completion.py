@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Tab completion: the candidates that the program finds, and what bash, zsh and fish make of them on a terminal."""
 
 import os
@@ -7,9 +7,6 @@ import re
 import select
 import socket
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 

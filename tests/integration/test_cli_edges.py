@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The command line at awkward moments: closed streams, readers that leave, interrupts, terminals; its examples
 and its manual."""
 
@@ -13,10 +13,7 @@ import signal
 import socket
 import struct
 import subprocess
-import sys
 import termios
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 from fake_server import FakeServer

@@ -1,10 +1,5 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The grammar of the command line: NOUN VERB, the former names, suggestions, and short options."""
-
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 

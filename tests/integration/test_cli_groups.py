@@ -1,13 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Consumer groups on the command line: what members print, what they commit, and what an operator sees."""
 
 import json
 import os
 import signal
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 from cluster import ClusterCase

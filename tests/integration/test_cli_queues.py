@@ -1,10 +1,5 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What an operator sees of queue groups, and does with them: the command line, and the gRPC calls behind it."""
-
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client
 import harness

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Tiered topics on the command line and in the console: one node, and a folder as the object store."""
 
 import glob
@@ -6,10 +6,7 @@ import json
 import os
 import re
 import shlex
-import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 from fake_server import FakeServer

@@ -1,13 +1,9 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Everyday tasks on the command line: lists, ranges, filters, resets and traces (guides/command-line.md)."""
 
 import json
-import os
 import shlex
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import filters
 import grpc_client

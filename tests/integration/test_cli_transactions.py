@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Transactions on the command line: produce, consume, copy, and what an operator sees."""
 
 import glob
@@ -6,9 +6,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 

@@ -1,45 +1,22 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """libstreamit against a server that fails on purpose: order, retries, timeouts, what is lost and what is not."""
 
-import os
 import random
 import socket
-import sys
 import threading
 import time
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import record_batch
 from client_driver import Driver
 from fake_server import FakeServer
+from fake_server_case import INDEFINITE, NOT_LEADER, FakeServerCase
 from grpc_client import Client, grpc, pb
 
-INDEFINITE = 8
 THROTTLED = (pb.THROTTLED, {"retriable": True, "retry_after_ms": 1, "message": "slow down"})
 DISK_FULL = (pb.DISK_FULL, {"message": "the disk is full"})
-NOT_LEADER = (pb.NOT_LEADER, {"retriable": True, "refresh": True, "message": "not here"})
 TIMED_OUT = (pb.TIMED_OUT, {"retriable": True, "outcome_unknown": True, "message": "no acks"})
-
-
-class FakeServerCase(unittest.TestCase):
-    def server(self, **kwargs):
-        server = FakeServer(**kwargs)
-        self.addCleanup(server.stop)
-        return server
-
-    def driver(self, servers, **options):
-        driver = Driver(servers if isinstance(servers, str) else servers.address, **options)
-        self.addCleanup(driver.kill)
-        return driver
-
-    def producer(self, servers, client=None, **options):
-        driver = self.driver(servers, **(client or {}))
-        driver.ok("producer", **options)
-        driver.ok("topic", "t")
-        return driver
 
 
 class Producing(FakeServerCase):

@@ -1,11 +1,7 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """libstreamit as a member of a group, against an owner that fails on purpose: what is read, committed and given up."""
 
-import os
-import sys
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 from client_driver import Driver

@@ -1,14 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """libstreamit says what it waits for, and goes on when the cause is gone."""
 
-import os
 import subprocess
-import sys
 import threading
 import time
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 from client_driver import Driver

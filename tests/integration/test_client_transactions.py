@@ -1,11 +1,6 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Transactions over gRPC: the calls of both transports, and libstreamit with a real node and with a coordinator that
 fails on purpose."""
-
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client
 import harness

@@ -1,18 +1,14 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """How long libstreamit waits: for a slow server, for one that restarts, and for one that never was there."""
 
-import os
 import socket
-import sys
 import threading
 import time
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-
 import harness
 from fake_server import FakeServer
+from fake_server_case import INDEFINITE, NOT_LEADER, FakeServerCase
 from grpc_client import pb
-from test_client import INDEFINITE, NOT_LEADER, FakeServerCase
 
 EXPIRY_S = harness.EXPIRY_MS / 1000
 

@@ -1,14 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A compacted topic keeps the last record of each key: while it is written, after a kill, and with all that a log
 promises besides."""
 
-import os
 import random
-import sys
 import threading
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client
 import harness

@@ -1,11 +1,8 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Conditional appends with gRPC, libstreamit and Kafka's protocol (decisions/transactions.md#conditional-appends)."""
 
 import os
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
 import confluent_kafka

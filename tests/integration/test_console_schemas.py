@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Records with a schema in the web console: what a node fetches from its registry, and what a browser shows."""
 
 import base64
@@ -6,24 +6,21 @@ import json
 import os
 import random
 import struct
-import sys
 import time
 import unittest
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-
 import browser
+import console_case
 import filters
 import harness
 import random_protobuf
-import test_console
+from console_case import BLOCKS, HOSTILE, RECORDS, InBrowser, produce
 from grpc_client import pb
 from schema_registry import Registry, framed
-from test_console import BLOCKS, HOSTILE, RECORDS, InBrowser, produce
 
 START_MS = int(time.time()) * 1000 - 60_000
 USERS = f"""auth_list: {{
-  file = "{test_console.AUTH}";
+  file = "{console_case.AUTH}";
   users: ( {{ token = "root"; principal = "User:root"; }}, {{ token = "reader"; principal = "User:reader"; }} );
   rights: ( {{ principal = "User:root"; operation = "all"; }},
             {{ principal = "User:reader"; operation = "read"; topic = "t"; }},
@@ -48,7 +45,7 @@ def record(name, /, **fields):
     return {"type": "record", "name": name, "fields": [{"name": key, "type": kind} for key, kind in fields.items()]}
 
 
-class ConsoleSchemaCase(test_console.ConsoleRequests, harness.TestCase):
+class ConsoleSchemaCase(console_case.ConsoleRequests, harness.TestCase):
     def begin(self, users=""):
         self.registry = self.enterContext(Registry(authorization="Basic " + base64.b64encode(b"me:hidden").decode()))
         options = f'url = "{self.registry.url}"; credentials = "me:hidden"; timeout_ms = 600000;'

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The contract of the daemon: options, refusals with exit status 2, signals, the lock of the data folder."""
 
 import glob
@@ -12,8 +12,6 @@ import time
 import unittest
 import os
 import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client
 import harness

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """`streamit dev`: nodes without a configuration file, which end with the command."""
 
 import http.client
@@ -8,10 +8,7 @@ import re
 import signal
 import socket
 import subprocess
-import sys
 from pathlib import Path
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """streamit dump: what a node wrote, told again and judged; what was damaged, named with file and position.
 
 The real folder comes from a node, in every codec, over several segments and a kill -9. The corrupt ones are made by
@@ -12,11 +12,8 @@ import random
 import re
 import shutil
 import struct
-import sys
 import time
 import zlib
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client
 import harness

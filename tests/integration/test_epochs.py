@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Who has read records that a node then loses sees every record that takes their offsets.
 
 A power failure takes what was not synced. Here a node is killed, and the end of the log is cut off as such a failure
@@ -8,10 +8,7 @@ would.
 import os
 import shutil
 import subprocess
-import sys
 import threading
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import client_driver
 import grpc_client

@@ -1,11 +1,7 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """When deleted records leave the disk, and what `topic delete-records` says about that."""
 
-import os
 import pathlib
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 

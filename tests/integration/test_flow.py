@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Who may do what, and how much: an auth plugin from a file of its own, quotas, shares, the audit log."""
 
 import os
@@ -6,11 +6,8 @@ import re
 import select
 import signal
 import struct
-import sys
 import threading
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import http2

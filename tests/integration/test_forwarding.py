@@ -1,14 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Any node answers any call: forwarding, records by key, retries of plain records, and Consume
 (decisions/requests.md#forwarding)."""
 
 import os
 import queue
 import shutil
-import sys
 import threading
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
 import grpc_client

@@ -1,12 +1,8 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The public gRPC API, called by a client that was generated from the .proto, with batches of the oracle."""
 
 import random
 import time
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import record_batch

@@ -1,8 +1,7 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The streams of the public gRPC API, and records that the node encodes and decodes."""
 
 import os
-import queue
 import random
 import re
 import signal
@@ -10,8 +9,6 @@ import subprocess
 import sys
 import threading
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import record_batch

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The examples of the guides, taken out of the pages and run: the Python client, the smallest plugin."""
 
 import os
@@ -6,8 +6,6 @@ import re
 import socket
 import subprocess
 import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 from guides import block, check_capitals, check_producer_and_members

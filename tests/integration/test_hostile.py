@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Clients that behave badly: each costs only itself. Meanwhile a good client goes on, and what they took comes back."""
 
 import contextlib
@@ -9,8 +9,6 @@ import struct
 import sys
 import threading
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import http2

@@ -1,11 +1,7 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What the broker answers to idempotent producers that send batches again: each batch is stored once."""
 
-import os
 import random
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client
 import harness

@@ -1,15 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """libstreamit follows leaders from node to node: no error, no duplicate, and no time lost with a server that is
 gone."""
 
-import os
 import random
-import sys
 import threading
 import time
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 from client_driver import Driver

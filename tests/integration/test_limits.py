@@ -1,12 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Limits and settings: admission by bytes, topic settings, what is not offered yet and says so."""
 
 import threading
 import time
 import os
 import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import record_batch

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A listener on `localhost` has both of its addresses, 127.0.0.1 and ::1, and no other."""
 
 import glob
@@ -6,9 +6,6 @@ import http.client
 import os
 import re
 import socket
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import kafka_wire

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What a node tells of itself: the list of metrics, slow requests, levels of logs, metrics_log, and scrapes under
 pressure.
 
@@ -17,8 +17,6 @@ import subprocess
 import sys
 import threading
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import certificates
 import faultfs

@@ -1,10 +1,5 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """An option or a setting that is accepted has an effect, or says that it has none."""
-
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
 import harness

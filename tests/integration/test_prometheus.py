@@ -1,14 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A real Prometheus scrapes a node and answers what an operator asks; promtool finds nothing to complain about."""
 
 import json
 import os
 import subprocess
-import sys
 import time
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import prometheus

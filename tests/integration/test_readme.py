@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The examples of README.md, run as they are written.
 
 "First five minutes" and its continuation, docs/guides/first_steps.md, run in one shell, in a folder that looks like the
@@ -14,10 +14,7 @@ import socket
 import subprocess
 import sys
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-
 import harness
-
 
 # kafka-python gives up after 2 s if it cannot ask for the broker's version, which a busy machine can cause.
 PATIENT = """import kafka

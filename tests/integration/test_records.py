@@ -1,13 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What a node acknowledges can be decoded by every consumer, and a time leads to the first record at or after it."""
 
-import os
 import subprocess
 import sys
 import threading
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import record_batch

@@ -1,13 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What `streamit cluster init` and `cluster recover` do with the data folders of stopped nodes."""
 
 import errno
 import os
 import shutil
-import sys
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
 import faultfs

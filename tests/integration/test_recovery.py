@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """kill -9 over thousands of partitions that were all written to: the node is ready before they are open, whoever asks
 for one is served at once, and what is wrong with one partition stays its own."""
 
@@ -6,10 +6,7 @@ import concurrent.futures
 import json
 import os
 import random
-import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import record_batch

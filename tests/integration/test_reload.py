@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """`streamit reload`: plugin instances are added, removed and replaced while applications go on. A reload that fails
 changes nothing."""
 
@@ -9,11 +9,8 @@ import shutil
 import signal
 import socket
 import struct
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import kafka_wire

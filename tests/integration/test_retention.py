@@ -1,13 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Records go when their time is over, and not before: idle topics, restarts, wrong timestamps, a clock that jumps."""
 
 import glob
 import os
-import sys
 import time
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import record_batch

@@ -1,12 +1,9 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A record's way from the command line to disk and back: byte for byte, for keys, codecs and partitions."""
 
 import collections
 import random
 import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import record_batch

@@ -1,14 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Metrics and the console are read without a pause while topics are created, moved and deleted. ThreadSanitizer runs
 this too."""
 
 import json
 import os
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 

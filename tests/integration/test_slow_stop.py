@@ -1,11 +1,8 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A stop on a slow disk takes as long as it needs, and does not write to unchanged partitions."""
 
 import os
-import sys
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import faultfs
 import harness

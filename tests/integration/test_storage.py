@@ -1,11 +1,8 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Storage engines as an operator meets them: topics in memory, several instances, and another engine over old data."""
 
 import os
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client
 import harness

@@ -1,13 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Moving a topic to another storage instance on one node, and an instance with a folder of its own."""
 
 import json
 import os
 import shutil
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client
 import harness

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Swapping plugins: `--check` and a reload agree with a start, and each set of plugins that passes gives a working
 node."""
 
@@ -8,9 +8,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import kafka_wire

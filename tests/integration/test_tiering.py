@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Tiered topics on one node, with a folder as the object store: reads, retention, deletion, damage and outages."""
 
 import glob
@@ -8,11 +8,8 @@ import random
 import re
 import shutil
 import subprocess
-import sys
 import threading
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client
 import harness

@@ -1,14 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Topics that a node makes by itself, settings that change while it serves, whose clock counts, and limits."""
 
 import os
 import random
 import signal
-import sys
 import threading
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import record_batch

@@ -1,14 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Validators on one node: settings, reloads, both wires, validator_json and validator_schema_id
 (decisions/plugins.md#validators)."""
 
 import base64
 import os
 import subprocess
-import sys
 from pathlib import Path
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import certificates
 import grpc_client

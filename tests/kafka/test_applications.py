@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A Java application, a Python application and a Streams word count lose nothing while each of three nodes is killed.
 They get only the addresses of the nodes, and their credentials."""
 
@@ -6,7 +6,7 @@ import json
 import os
 import sys
 
-import java_case  # first: it sets the path
+import java_case
 
 import confluent_kafka
 import harness

@@ -1,12 +1,8 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Classic groups: JoinGroup, SyncGroup, Heartbeat, LeaveGroup, DescribeGroups, ListGroups and DeleteGroups."""
 
-import os
 import struct
-import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import confluent_kafka
 import harness

@@ -1,18 +1,14 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """`streamit clients` names the clients of both protocols."""
 
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+import grpc
 
 import client_driver
 import cluster
-import grpc
 import grpc_client
 import harness
+import kafka_security
 import kafka_wire
-import test_security
 from grpc_client import pb
 from kafka_transactions import settled
 
@@ -38,7 +34,7 @@ def bytes_per_request(client, direction):
     return client[f"bytes_{direction}_per_s"] / client["requests_per_s"]
 
 
-class ClientListCase(test_security.KafkaSecurityCase):
+class ClientListCase(kafka_security.KafkaSecurityCase):
     def clients(self, *words):
         """By client ID, in the order of the list."""
         return {row["client_id"]: row for row in self.cli(self.host, "--json", "clients", *words).json["clients"]}
@@ -143,7 +139,7 @@ class Logins(ClientListCase):
     def test_only_failed_logins_are_listed_without_a_user(self):
         self.start()
         self.connect(client_id="good").login("admin", handshake=0)
-        with self.assertRaises(test_security.Refused):
+        with self.assertRaises(kafka_security.Refused):
             self.connect(client_id="wrong").login("admin", "guess")
         self.assertFalse(self.connect(client_id="none").is_served())
         with grpc_client.Client(self.host) as client, self.assertRaises(grpc.RpcError):

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Two workers of Kafka Connect keep their group, settings, offsets and status in three nodes. The connectors are in
 java/Connectors.java."""
 
@@ -6,7 +6,7 @@ import json
 import os
 import urllib.request
 
-import java_case  # first: it sets the path
+import java_case
 
 import harness
 import kafka_java

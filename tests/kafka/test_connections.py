@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Frames, order, limits and TLS of the Kafka listener."""
 
 import contextlib
@@ -8,10 +8,7 @@ import signal
 import socket
 import ssl
 import struct
-import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import certificates
 import harness

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848). Debian's clients are too old for them."""
 
 from offsets_case import OffsetsCase, harness, kafka_wire, settled

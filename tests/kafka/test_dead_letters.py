@@ -1,18 +1,13 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Dead letters that go to another node, with the rights of the principal that has set them up."""
-
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
 import harness
 import kafka_queue
 import kafka_wire
 import record_batch
+from kafka_security import ALTER_CONFIGS, DENY, GROUP, READ, TOPIC, WRITE, KafkaSecurityCase, Refused, Wire, rule
 from kafka_wire import Error
-from test_security import ALTER_CONFIGS, DENY, GROUP, READ, TOPIC, WRITE, KafkaSecurityCase, Refused, Wire, rule
 
 EVES_HOST = "127.0.0.77"
 SETTINGS = {

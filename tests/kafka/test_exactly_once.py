@@ -1,11 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Java applications with transactions process each record once, while they and each of three nodes are killed.
 gRPC writes their input and reads their output."""
 
 import collections
 import sys
 
-import java_case  # first: it sets the path
+import java_case
 
 import harness
 import kafka_java

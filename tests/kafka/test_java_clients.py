@@ -1,7 +1,7 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Kafka's Java clients against three nodes, with both group protocols. The checks are in java/."""
 
-import java_case  # first: it sets the path
+import java_case
 
 import harness
 

@@ -1,95 +1,25 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Current Kafka libraries for Python, JavaScript and Go run the application of clients/README.md.
 
 pip, npm and go fetch them once into the build folder. A library whose tool or registry is missing is skipped.
 """
 
-import functools
-import glob
 import itertools
 import os
-import shutil
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import compatibility
 import grpc_client
 import harness
+import kafka_security
 import kafka_wire
 import record_batch
-import test_security
+from kafka_libraries import VERSIONS, go_program, node_program, python_program
 from kafka_wire import Error
-from packages import install
 from record_batch import Record
 
-SOURCES = os.path.join(harness.ROOT, "tests", "kafka", "clients")
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]  # by their numbers
 PARTITIONS = {0, 1, 2, 3}
-VERSIONS = {
-    "confluent-kafka": "2.16.1",
-    "kafka-python": "3.0.12",
-    "aiokafka": "0.14.0",
-    "KafkaJS": "2.2.4",
-    "kafka-go": "0.4.51",
-    "franz-go": "1.22.4",
-    "sarama": "1.62.0",
-}
-GO_MODULES = [
-    f"github.com/segmentio/kafka-go@v{VERSIONS['kafka-go']}",
-    f"github.com/twmb/franz-go@v{VERSIONS['franz-go']}",
-    "github.com/twmb/franz-go/pkg/kadm@v1.20.1",
-    f"github.com/IBM/sarama@v{VERSIONS['sarama']}",
-]
-
-
-def python_program():
-    packages = [f"{name}=={VERSIONS[name]}" for name in ("confluent-kafka", "kafka-python", "aiokafka")]
-    folder = install(
-        "pypi",
-        [
-            sys.executable,
-            "-m",
-            "pip",
-            "install",
-            "--target",
-            ".",
-            *packages,
-            "cramjam",
-            "lz4",
-            "python-snappy",
-            "zstandard",
-        ],
-    )
-    return [
-        "env",
-        f"PYTHONPATH={folder}",
-        sys.executable,
-        "-S",
-        os.path.join(SOURCES, "application.py"),
-    ]  # -S: not Debian's versions
-
-
-def node_program():
-    folder = install(
-        "npm", ["npm", "install", "--prefix", ".", "--no-audit", "--ignore-scripts", f"kafkajs@{VERSIONS['KafkaJS']}"]
-    )
-    return ["env", f"NODE_PATH={folder}/node_modules", "node", os.path.join(SOURCES, "application.js")]
-
-
-@functools.cache
-def go_program():
-    sources = sorted(glob.glob(os.path.join(SOURCES, "*.go")))
-    folder = install(
-        "go", ["go", "mod", "init", "clients"], ["cp", *sources, "."], ["go", "get", *GO_MODULES], ["go", "mod", "tidy"]
-    )
-    for source in sources:
-        shutil.copy(source, folder)
-    subprocess.run(
-        ["go", "build", "-gcflags=all=-N -l"], cwd=folder, env={**os.environ, "CGO_ENABLED": "0"}, check=True
-    )
-    return [os.path.join(folder, "clients")]
 
 
 def lines(records):
@@ -289,7 +219,7 @@ class Library:
 
     def check_sasl(self):
         self.start()
-        with test_security.Wire(self.host.kafka) as wire:
+        with kafka_security.Wire(self.host.kafka) as wire:
             wire.login("admin").call(
                 "CreateTopics",
                 4,
@@ -297,8 +227,8 @@ class Library:
                 timeout_ms=600000,
             )
         expected = []
-        for offset, mechanism in enumerate(test_security.MECHANISMS):
-            login = {"MECHANISM": mechanism, "PASSWORD": test_security.PASSWORD}
+        for offset, mechanism in enumerate(kafka_security.MECHANISMS):
+            login = {"MECHANISM": mechanism, "PASSWORD": kafka_security.PASSWORD}
             self.call("write", "t", "none", data=f"key {mechanism}\n", **login)
             expected.append(f"0 {offset} key {mechanism}")
             self.assertEqual(self.call("read", "t", len(expected), **login), expected)
@@ -351,32 +281,32 @@ class Transactional(Library):
         )
 
 
-class Confluent(Transactional, test_security.KafkaSecurityCase):
+class Confluent(Transactional, kafka_security.KafkaSecurityCase):
     name, program = "confluent-kafka", staticmethod(python_program)
     modes = ["eager", "cooperative", "static", "KIP-848", "static KIP-848"]
 
 
-class KafkaPython(Transactional, test_security.KafkaSecurityCase):
+class KafkaPython(Transactional, kafka_security.KafkaSecurityCase):
     name, program, modes = "kafka-python", staticmethod(python_program), ["eager", "cooperative", "static"]
 
 
-class Aiokafka(Transactional, test_security.KafkaSecurityCase):
+class Aiokafka(Transactional, kafka_security.KafkaSecurityCase):
     name, program, modes = "aiokafka", staticmethod(python_program), ["eager", "static"]
 
 
-class KafkaJs(Transactional, test_security.KafkaSecurityCase):
+class KafkaJs(Transactional, kafka_security.KafkaSecurityCase):
     name, program, codecs = "KafkaJS", staticmethod(node_program), CODECS[:2]
 
 
-class KafkaGo(Library, test_security.KafkaSecurityCase):
+class KafkaGo(Library, kafka_security.KafkaSecurityCase):
     name, program = "kafka-go", staticmethod(go_program)
 
 
-class FranzGo(Transactional, test_security.KafkaSecurityCase):
+class FranzGo(Transactional, kafka_security.KafkaSecurityCase):
     name, program, modes = "franz-go", staticmethod(go_program), ["eager", "cooperative", "static"]
 
 
-class Sarama(Library, test_security.KafkaSecurityCase):
+class Sarama(Library, kafka_security.KafkaSecurityCase):
     name, program, modes = "sarama", staticmethod(go_program), ["eager", "static"]
 
 

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """librdkafka's own test suite against one node, and its transaction tests against three.
 Debian's source package is fetched and built once, in the build folder."""
 
@@ -11,15 +11,13 @@ import subprocess
 import sys
 import unittest
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-
 import cluster
 import compatibility
 import harness
 import kafka_java
-import test_security
+import kafka_security
+from kafka_security import PASSWORD
 from kafka_wire import Error
-from test_security import PASSWORD
 
 CACHE = os.path.join(harness.BUILD, "extra", "librdkafka-source")
 SETTINGS = ["broker.auto_create_topics=true", "broker.default_partitions=4"]
@@ -80,7 +78,7 @@ def built_source():
     return glob.glob(f"{CACHE}/librdkafka-*/")[0].rstrip("/")
 
 
-class Suite(test_security.KafkaSecurityCase, cluster.ClusterCase):
+class Suite(kafka_security.KafkaSecurityCase, cluster.ClusterCase):
     def write(self, name, text):
         with open(self.path(name), "w", encoding="utf-8") as file:
             file.write(text)
@@ -186,8 +184,8 @@ class Suite(test_security.KafkaSecurityCase, cluster.ClusterCase):
         env, admin = self.scripts(), self.admin()
         self.assertEqual(admin.set_user("eve"), Error.NONE)
         rules = [
-            test_security.rule(kind, "*", test_security.ALL, principal=f"User:{name}")
-            for kind in (test_security.TOPIC, test_security.GROUP)
+            kafka_security.rule(kind, "*", kafka_security.ALL, principal=f"User:{name}")
+            for kind in (kafka_security.TOPIC, kafka_security.GROUP)
             for name in ("eve", "anonymous")
         ]
         self.assertEqual(set(admin.create(*rules)), {0})

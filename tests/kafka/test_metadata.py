@@ -1,14 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Metadata, the other descriptions of the cluster, ElectLeaders and reassignments, on one node and on a cluster."""
 
 import json
-import os
 import ssl
 import struct
 import subprocess
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import certificates
 import harness

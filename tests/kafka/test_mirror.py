@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """streamit-mirror from StreamIt to StreamIt (decisions/kafka.md#the-mirror)."""
 
 import contextlib
@@ -6,16 +6,14 @@ import glob
 import os
 import shutil
 import signal
-import sys
 import threading
 import time
 import urllib.request
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+import confluent_kafka
 
 import balancer
 import certificates
-import confluent_kafka
 import grpc_client
 import harness
 import kafka_queue
@@ -24,35 +22,9 @@ import kafka_wire
 import mirrors
 import queue_states
 import record_batch
+from mirror_case import MirrorCommandCase
 from mirrors import commit, committed, create, offset, produce, read
 from record_batch import Record
-
-
-class MirrorCommandCase(mirrors.MirrorCase):
-    def one_node(self, name, *sets, **options):
-        node = self.node(name, [harness.fixed_port(), "broker.offsets_partitions=1", *sets], **options)
-        node.kafka_options["port"] = harness.reserve_port()
-        return node.start()
-
-    def start(self, *sets):
-        self.source, self.target = self.one_node("source", "broker.retention_ms=400d", *sets), self.one_node(
-            "target", *sets
-        )
-        self.old, self.new = self.source.kafka, self.target.kafka
-
-    def mirror(self, *args):
-        return self.mirror_with(
-            "--from", self.old, "--server", self.target.server, "--topics", "t|t-.*", "--groups", "g.*", *args
-        )
-
-    def settings(self, topic):
-        answer = mirrors.call(
-            self.new,
-            "DescribeConfigs",
-            1,
-            resources=[{"resource_type": 2, "resource_name": topic, "configuration_keys": None}],
-        )
-        return {row["name"]: row["value"] for row in answer["results"][0]["configs"]}
 
 
 class Move(MirrorCommandCase):

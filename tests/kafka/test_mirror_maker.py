@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """MirrorMaker 2 copies a running Kafka into three nodes, and StreamIt back into Kafka."""
 
 import json
@@ -7,7 +7,7 @@ import re
 import shlex
 import signal
 
-import java_case  # first: it sets the path
+import java_case
 
 import harness
 import kafka

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """streamit-mirror from Kafka itself: the steps of docs/guides/moving-from-kafka.md, and a Flink job that moves with its
 savepoint."""
 
@@ -11,7 +11,7 @@ import sys
 import time
 from unittest import mock
 
-import java_case  # first: it sets the path
+import java_case
 
 import certificates
 import confluent_kafka

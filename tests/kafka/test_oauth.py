@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Current Kafka clients log in with OAUTHBEARER. The identity provider is oauth2-mock-server from npm."""
 
 import base64
@@ -8,24 +8,23 @@ import shutil
 import subprocess
 import urllib.request
 
-import test_libraries  # first: it sets the path
-
 import compatibility
 import harness
 import kafka_java
+import kafka_libraries
+import kafka_security
 import oidc
-import test_security
 from packages import install
 
 LOGIN = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLogin"
 
 
-class Clients(test_security.KafkaSecurityCase):
+class Clients(kafka_security.KafkaSecurityCase):
     def begin(self, lifetime_s=3600):
         folder = install(
             "oauth", ["npm", "install", "--prefix", ".", "--no-audit", "--ignore-scripts", "oauth2-mock-server@9.3"]
         )
-        program = shutil.copy(os.path.join(test_libraries.SOURCES, "provider.mjs"), folder)
+        program = shutil.copy(os.path.join(kafka_libraries.SOURCES, "provider.mjs"), folder)
         provider = self.enterContext(harness.spawn(["node", program, str(lifetime_s)], stdout=subprocess.PIPE))
         self.addCleanup(provider.kill)
         issuer = provider.stdout.readline().decode().strip()
@@ -60,16 +59,16 @@ class Clients(test_security.KafkaSecurityCase):
             for words in (["write", "t", "none"], ["read", "t", "1"])
         ]
         self.assertEqual(outputs, ["", "0 0 key value\n"])
-        compatibility.record([(name, test_libraries.VERSIONS[name], "SASL OAUTHBEARER", "passed")])
+        compatibility.record([(name, kafka_libraries.VERSIONS[name], "SASL OAUTHBEARER", "passed")])
 
     def test_confluent_kafka(self):
-        self.check("confluent-kafka", test_libraries.python_program())
+        self.check("confluent-kafka", kafka_libraries.python_program())
 
     def test_aiokafka(self):
-        self.check("aiokafka", test_libraries.python_program())
+        self.check("aiokafka", kafka_libraries.python_program())
 
     def test_franz_go(self):
-        self.check("franz-go", test_libraries.go_program())
+        self.check("franz-go", kafka_libraries.go_program())
 
     def test_java_renews_its_token(self):
         """The producer runs for twice the lifetime of a token."""

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """FindCoordinator, OffsetCommit, OffsetFetch and OffsetDelete."""
 
 import confluent_kafka

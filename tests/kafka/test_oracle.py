@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Kafka as the oracle: the same requests, right and wrong, go to Kafka and to StreamIt in every version of every API.
 
 Each difference between the answers must be in oracle/accepted.py, and each entry there must name a row of
@@ -15,8 +15,6 @@ import signal
 import sys
 import tempfile
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import kafka_java

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Queue groups with unmodified share consumers for Java, Go and Python, with Kafka's tools, and with the programs of
 the guide."""
 
@@ -12,22 +12,22 @@ import subprocess
 import sys
 import time
 
-import java_case  # first: it sets the path
-
 import confluent_kafka
+
 import grpc_client
 import guides
 import harness
+import java_case
 import kafka_java
+import kafka_libraries
 import kafka_wire
 import record_batch
-import test_libraries
 from kafka_load import QUIET
 
 JAVA = "kafka-clients (Java)"
 VERSIONS = {
     JAVA: kafka_java.VERSION,
-    **{name: test_libraries.VERSIONS[name] for name in ("franz-go", "confluent-kafka")},
+    **{name: kafka_libraries.VERSIONS[name] for name in ("franz-go", "confluent-kafka")},
 }
 Event = collections.namedtuple(
     "Event", "value partition count ms"
@@ -118,7 +118,7 @@ class Guide(java_case.JavaCase):
         self.follow(lambda source: kafka_java.command(self.write("Worker.java", source("java"))))
 
     def test_python(self):
-        self.follow(lambda source: [*test_libraries.python_program()[:-1], "-c", source("python")])
+        self.follow(lambda source: [*kafka_libraries.python_program()[:-1], "-c", source("python")])
 
 
 class Java(QueueClientCase):
@@ -254,7 +254,7 @@ class Workers(QueueClientCase):
 
     def setUp(self):
         super().setUp()
-        self.programs = {"franz-go": test_libraries.go_program(), "confluent-kafka": test_libraries.python_program()}
+        self.programs = {"franz-go": kafka_libraries.go_program(), "confluent-kafka": kafka_libraries.python_program()}
         self.three_nodes(sets=["broker.leader_rebalance_interval_ms=1h", "broker.compaction_interval_ms=200"])
         self.producer = confluent_kafka.Producer(
             {

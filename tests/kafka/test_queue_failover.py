@@ -1,14 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Concurrent workers of a queue group on three nodes, each of which is killed in turn."""
 
 import collections
-import os
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
 import harness

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Queue groups with logs that are lost, compacted or validated."""
 
 from offsets_case import OffsetsCase, harness, kafka_wire, settled

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The requests of share groups, and the settings of groups. Debian's clients are too old for them."""
 
 import functools

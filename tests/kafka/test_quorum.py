@@ -1,12 +1,8 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Clients of a node that lacks a quorum of voters or of replicas, or that was removed."""
 
 import itertools
-import os
-import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import confluent_kafka
 import harness

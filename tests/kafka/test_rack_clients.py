@@ -1,17 +1,13 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Current Kafka clients read from the follower in their rack, and return to the leader when that follower fails."""
 
 import itertools
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness
 import java_case
 import kafka_java
+import kafka_libraries
 import racks
-import test_libraries
 
 WHAT = "client.rack: read from a follower, and from the leader when the follower is cut off or killed"
 
@@ -50,7 +46,7 @@ class RackClients(java_case.JavaCase):
             )
 
     def library(self, name, program):
-        with java_case.judged(name, WHAT, test_libraries.VERSIONS[name]):
+        with java_case.judged(name, WHAT, kafka_libraries.VERSIONS[name]):
             self.check(lambda server, rack: ["env", f"RACK={rack}", *program, name, server, "read", "t", "1000000"])
 
     @java_case.judged("kafka-clients (Java)", WHAT)
@@ -72,13 +68,13 @@ class RackClients(java_case.JavaCase):
         )
 
     def test_confluent_kafka(self):
-        self.library("confluent-kafka", test_libraries.python_program())
+        self.library("confluent-kafka", kafka_libraries.python_program())
 
     def test_aiokafka(self):
-        self.library("aiokafka", test_libraries.python_program())
+        self.library("aiokafka", kafka_libraries.python_program())
 
     def test_franz_go(self):
-        self.library("franz-go", test_libraries.go_program())
+        self.library("franz-go", kafka_libraries.go_program())
 
 
 if __name__ == "__main__":

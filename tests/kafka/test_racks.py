@@ -1,10 +1,7 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """librdkafka with client.rack reads from the follower in its rack."""
 
 import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
 import harness

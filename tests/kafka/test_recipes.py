@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The files and commands of docs/guides/recipes.md work against `streamit dev`.
 
 Only the ports are replaced. Maven has Kafka's jars but not its scripts, so the test supplies connect-distributed.sh.
@@ -17,7 +17,7 @@ import subprocess
 import urllib.request
 from pathlib import Path
 
-import java_case  # first: it sets the path
+import java_case
 
 import harness
 import packages

@@ -1,14 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Debian's kcat, confluent_kafka and kafka-python write and read records: with every codec, from compacted topics, and
 while a leader is killed."""
 
 import os
 import shutil
 import subprocess
-import sys
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
 import grpc_client

@@ -1,12 +1,9 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Produce, Fetch, ListOffsets, InitProducerId, OffsetForLeaderEpoch and DeleteRecords on the wire, in every version."""
 
 import itertools
 import os
-import sys
 from time import monotonic, time_ns
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import certificates
 import grpc_client

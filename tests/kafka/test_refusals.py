@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Clients continue after their requests have reached the wrong node, or a node that is starting.
 
 StreamIt's refusals of OffsetFetch and Fetch contain more than Kafka's, because some clients need that
@@ -6,20 +6,16 @@ StreamIt's refusals of OffsetFetch and Fetch contain more than Kafka's, because 
 """
 
 import contextlib
-import os
 import socketserver
 import struct
-import sys
 import threading
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import cluster
 import harness
 import java_case
 import kafka_java
+import kafka_libraries
 import kafka_wire
-import test_libraries
 from kafka_wire import Error
 
 FETCH, OFFSET_FETCH = 1, 9
@@ -119,35 +115,35 @@ class Refusals(java_case.JavaCase):
         self.java_member("consumer")
 
     def test_confluent_kafka(self):
-        self.library("confluent-kafka", test_libraries.python_program())
+        self.library("confluent-kafka", kafka_libraries.python_program())
 
     def test_confluent_kafka_with_the_consumer_protocol(self):
-        self.library("confluent-kafka", test_libraries.python_program(), "KIP-848")
+        self.library("confluent-kafka", kafka_libraries.python_program(), "KIP-848")
 
     def test_kafka_python(self):
-        self.library("kafka-python", test_libraries.python_program())
+        self.library("kafka-python", kafka_libraries.python_program())
 
     def test_aiokafka(self):
-        self.library("aiokafka", test_libraries.python_program())
+        self.library("aiokafka", kafka_libraries.python_program())
 
     def test_kafkajs(self):
-        self.library("KafkaJS", test_libraries.node_program())
+        self.library("KafkaJS", kafka_libraries.node_program())
 
     def test_kafka_go(self):
-        self.library("kafka-go", test_libraries.go_program())
+        self.library("kafka-go", kafka_libraries.go_program())
 
     def test_franz_go(self):
-        self.library("franz-go", test_libraries.go_program())
+        self.library("franz-go", kafka_libraries.go_program())
 
     def test_sarama(self):
-        self.library("sarama", test_libraries.go_program())
+        self.library("sarama", kafka_libraries.go_program())
 
 
 class Starting(java_case.JavaCase):
     def test_a_franz_go_producer_keeps_its_records_while_a_node_is_starting(self):
         first, *others = self.three_nodes().running
         self.streamit("topic", "create", "t")
-        command = [*test_libraries.go_program(), "franz-go", first.kafka, "each", "t", *["value"] * 10000]
+        command = [*kafka_libraries.go_program(), "franz-go", first.kafka, "each", "t", *["value"] * 10000]
         producer = self.program("producer", command)
 
         def results():

@@ -1,14 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Debian's rsyslog writes to a node of etc/standalone.cfg. It gets only the address, and nobody creates its topic."""
 
 import glob
 import os
 import socket
 import subprocess
-import sys
 import unittest
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import compatibility
 import harness

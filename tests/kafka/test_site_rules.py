@@ -1,11 +1,25 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """What a Kafka site brings along: rules for hosts, full rules for the cluster, and quotas of a user's client ID."""
 
-from test_security import KafkaSecurityCase, acl_filter, rule  # first: it sets the path
-from test_security import ALL, ALTER, CLUSTER, DENY, DESCRIBE, GROUP, PRODUCE_RATE, READ, TOPIC, WRITE
-from test_security import CLUSTER_ACTION, IDEMPOTENT_WRITE, PREFIXED
-
 import harness
+from kafka_security import (
+    ALL,
+    ALTER,
+    CLUSTER,
+    CLUSTER_ACTION,
+    DENY,
+    DESCRIBE,
+    GROUP,
+    IDEMPOTENT_WRITE,
+    PREFIXED,
+    PRODUCE_RATE,
+    READ,
+    TOPIC,
+    WRITE,
+    KafkaSecurityCase,
+    acl_filter,
+    rule,
+)
 from kafka_wire import Error
 
 HERE, THERE = "127.0.0.1", "127.0.0.2"

@@ -1,20 +1,20 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The commands of docs/guides/standby.md, and what streamit-mirror does with groups that need care."""
 
 import os
 import re
 import shlex
 
-import test_mirror  # first: it sets the path
-
 import confluent_kafka
+
 import harness
 import kafka_queue
+import mirror_case
 import queue_states
 from mirrors import commit, committed, create, offset, produce
 
 
-class StandbyCase(test_mirror.MirrorCommandCase):
+class StandbyCase(mirror_case.MirrorCommandCase):
     def member(self, node, group, topic):
         """A consumer with the default auto.offset.reset, which skips all records if its group has no offset."""
         consumer = confluent_kafka.Consumer(

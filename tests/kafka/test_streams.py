@@ -1,9 +1,9 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Kafka Streams with repartitioning, windows and joins (java/Windows.java). test_applications.py has the word count."""
 
 import time
 
-import java_case  # first: it sets the path
+import java_case
 
 import confluent_kafka
 import harness

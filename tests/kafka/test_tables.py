@@ -1,14 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The tables of the codec say the same as the definitions in Kafka's own jar, in every version that they have."""
 
 import json
-import os
 import re
-import sys
 import unittest
 import zipfile
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import kafka_java
 import kafka_wire

@@ -1,11 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Kafka's command line tools against three nodes, with TLS and SCRAM."""
 
 import json
 import os
 import re
 
-import java_case  # first: it sets the path
+import java_case
 
 import harness
 

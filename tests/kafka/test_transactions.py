@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Both protocols of transactions on the wire, the requests of tools, and librdkafka."""
 
 import contextlib

@@ -1,14 +1,13 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Current Kafka clients get the refusal of a validator, and continue. The schema registry is a stand-in."""
 
 import os
 import subprocess
 import sys
 
-import test_libraries  # first: it sets the path
-
 import harness
 import kafka_java
+import kafka_libraries
 from packages import install
 from schema_registry import Registry
 
@@ -26,7 +25,7 @@ class Clients(harness.TestCase):
 
     def test_java(self):
         out = kafka_java.run(
-            os.path.join(test_libraries.SOURCES, "..", "java", "Refused.java"),
+            os.path.join(kafka_libraries.SOURCES, "..", "java", "Refused.java"),
             self.begin("validator_json"),
             "1",
             "2,bad,3",
@@ -39,20 +38,29 @@ class Clients(harness.TestCase):
         self.assertEqual(self.stored(), ["1", "4"])
 
     def test_franz_go(self):
-        command = [*test_libraries.go_program(), "franz-go", self.begin("validator_json"), "each", "t", "1", "bad", "2"]
+        command = [
+            *kafka_libraries.go_program(),
+            "franz-go",
+            self.begin("validator_json"),
+            "each",
+            "t",
+            "1",
+            "bad",
+            "2",
+        ]
         self.assertRegex(
             subprocess.check_output(command, text=True, timeout=harness.WAIT_S), r"^<nil>\n.*INVALID_RECORD.*\n<nil>\n$"
         )
         self.assertEqual(self.stored(), ["1", "2"])
 
     def test_librdkafka_with_the_avro_serializer(self):
-        package = f"confluent-kafka[avro]=={test_libraries.VERSIONS['confluent-kafka']}"
+        package = f"confluent-kafka[avro]=={kafka_libraries.VERSIONS['confluent-kafka']}"
         folder = install("avro", [sys.executable, "-m", "pip", "install", "--no-compile", "--target", ".", package])
         registry = self.enterContext(Registry())
         command = [
             sys.executable,
             "-S",
-            os.path.join(test_libraries.SOURCES, "validated.py"),
+            os.path.join(kafka_libraries.SOURCES, "validated.py"),
             self.begin("validator_schema_id", f"plugins.v.url={registry.url}"),
             registry.url,
         ]

@@ -1,11 +1,9 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The variables of Kafka's container images, with the configuration files of our image."""
 
 import os
-import sys
 from unittest import mock
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 import harness
 import kafka_wire
 from kafka_wire import Error

@@ -1,11 +1,7 @@
 #!/usr/bin/python3
 """The checker finds what it is there for: each test spoils a sound history in one way."""
 
-import os
-import sys
 import unittest
-
-sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
 from history import INDEFINITE, History, TransactionHistory
 

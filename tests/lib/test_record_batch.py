@@ -1,11 +1,7 @@
 #!/usr/bin/python3
 """The oracle judged by vectors from outside: bytes that a Kafka client sent, and the check value of CRC-32C."""
 
-import os
-import sys
 import unittest
-
-sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
 import record_batch as rb
 

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """objects_folder with a folder that is missing, hangs, or has other files. The conformance suite tests the rest."""
 
 import fcntl
@@ -6,11 +6,11 @@ import os
 import re
 import time
 
-import driver
-from driver import harness
+import harness
+import object_driver
 
 
-class Folder(driver.ObjectStoreCase):
+class Folder(object_driver.ObjectStoreCase):
     def setUp(self):
         super().setUp()
         self.root = self.path("store")

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The credentials of objects_s3 from the environment, and from a stand-in for STS and for the container and instance
 endpoints."""
 
@@ -9,11 +9,10 @@ import pathlib
 import time
 import urllib.parse
 
-from driver import harness
-
 import certificates
+import harness
 from http_proxy import response
-from test_s3_hostile import CHECKSUMS, SECRET, TOKEN, ScriptedS3Case, Scripted, error, key_of, verifying
+from scripted_s3 import CHECKSUMS, SECRET, TOKEN, Scripted, ScriptedS3Case, error, key_of, verifying
 
 IDENTITY, ROLE = "the-identity+token=", "arn:aws:iam::1:role/a+b"
 ROLES = "/latest/meta-data/iam/security-credentials/"

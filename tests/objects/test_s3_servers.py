@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """objects_s3 with real servers. The arguments name the classes to run: Radosgw, Minio, SeaweedFs."""
 
 import glob
@@ -9,11 +9,10 @@ import subprocess
 import tempfile
 import unittest
 
-import driver
-from driver import harness
-
 import certificates
+import harness
 import http_proxy
+import object_driver
 import s3
 
 DATA = random.Random(1).randbytes(3 << 20)
@@ -55,7 +54,7 @@ class AnyServer:
         done = subprocess.run(
             [
                 os.path.join(harness.BUILD, "bin", "streamit-conform"),
-                driver.plugin_file("objects_s3"),
+                object_driver.plugin_file("objects_s3"),
                 *sets,
                 "--dir",
                 self.folder,
@@ -122,7 +121,7 @@ class AnyServer:
         self.assertEqual((proxy.requests["GET"], proxy.bytes_down), (before[0] + 1, before[1] + 1000))
 
 
-class Radosgw(AnyServer, driver.ObjectStoreCase):
+class Radosgw(AnyServer, object_driver.ObjectStoreCase):
     SERVER, CHECKSUM = s3.Radosgw, "SHA-256"
 
     def test_wrong_bucket(self):
@@ -184,7 +183,7 @@ class Radosgw(AnyServer, driver.ObjectStoreCase):
 
 
 @unittest.skipIf(s3.Minio.missing(), "MinIO is not tested: there is no program minio on the PATH")
-class Minio(AnyServer, driver.ObjectStoreCase):
+class Minio(AnyServer, object_driver.ObjectStoreCase):
     SERVER, CHECKSUM = s3.Minio, "CRC-32C"
 
     def test_wrong_region(self):
@@ -192,7 +191,7 @@ class Minio(AnyServer, driver.ObjectStoreCase):
 
 
 @unittest.skipIf(s3.SeaweedFs.missing(), "SeaweedFS is not tested: there is no program weed on the PATH")
-class SeaweedFs(AnyServer, driver.ObjectStoreCase):
+class SeaweedFs(AnyServer, object_driver.ObjectStoreCase):
     SERVER, CHECKSUM = s3.SeaweedFs, "MD5"
     OUTAGES = []  # a put creates a missing bucket
 

@@ -1,15 +1,13 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """libstreamit and the command line with TLS, and what they say when it fails."""
 
 import os
 import select
 import shutil
 import socket
-import sys
 import time
 from concurrent import futures
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 import certificates
 import harness
 from client_driver import Driver

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Users and rules on three nodes, and the steps of docs/guides/security.md under load."""
 
 import concurrent.futures
@@ -6,11 +6,11 @@ import os
 import re
 import subprocess
 
-from test_authorization import DENIED, PASSWORD, STRANGER, SecuredNodeCase, outcome, pb, rule  # first: it sets the path
-
 import cluster
 import cluster_load
 import harness
+from grpc_client import pb
+from secured_node import DENIED, PASSWORD, STRANGER, SecuredNodeCase, outcome, rule
 
 
 class Cluster(SecuredNodeCase, cluster.ClusterCase):

@@ -1,22 +1,20 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Profiles, --if-exists and --if-not-exists, and `doctor --bundle`, against nodes with TLS and users."""
 
 import json
 import os
 import shlex
-import sys
 from concurrent.futures import ThreadPoolExecutor
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 import harness
+import login_case
 import schema_registry
-import test_client
-from test_client import PASSWORD
+from login_case import PASSWORD
 
 NOBODY = "127.0.0.1:1"
 
 
-class Profiles(test_client.LoginCase):
+class Profiles(login_case.LoginCase):
     def run_cli(self, *args, status=0, **variables):
         """Run a command in a home folder of its own. `variables` are named without STREAMIT_."""
         env = {name: value for name, value in os.environ.items() if not name.startswith(("STREAMIT_", "XDG_"))}
@@ -104,7 +102,7 @@ class Profiles(test_client.LoginCase):
             self.error(self.run_cli("list-topics", status=1), "CONFIG")
 
 
-class Repeating(test_client.LoginCase):
+class Repeating(login_case.LoginCase):
     def test_only_the_named_error_is_excused(self):
         node = self.start()
         self.prepare(node)
@@ -154,7 +152,7 @@ class Repeating(test_client.LoginCase):
         self.assertEqual(self.cli(node, "list-topics", "--json").json["topics"], [])
 
 
-class Bundle(test_client.LoginCase):
+class Bundle(login_case.LoginCase):
     def bundle(self, server, *args):
         path = self.path("bundle.json")
         self.cli(server, "doctor", "--bundle", path, *args)
@@ -236,7 +234,7 @@ class Bundle(test_client.LoginCase):
         )
 
 
-class Tasks(test_client.LoginCase):
+class Tasks(login_case.LoginCase):
     def setUp(self):
         super().setUp()
         self.server = self.start()

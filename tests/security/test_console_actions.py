@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The actions of the web console: their requests, their dialogs, and who cannot cause them."""
 
 import base64
@@ -10,12 +10,11 @@ import threading
 import unittest
 import urllib.parse
 
-from test_authorization import PASSWORD, SecuredNodeCase  # first: it sets the path
-
 import browser
 import cluster
 import harness
 import queue_states
+from secured_node import PASSWORD, SecuredNodeCase
 
 ALLOW = "plugins.metrics_prom.console_actions=true"
 ACTIONS = {

@@ -1,15 +1,14 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A rule or a quota applies to the clients that it names, on each port. Otherwise it is refused, or gets a warning."""
 
 import re
 import subprocess
 
-from test_authorization import DENIED, PASSWORD, rule  # first: it sets the path
-from test_protocol import ProtocolCase, listener, protocol
-
 import harness
 import kafka_wire
 from kafka_wire import Error
+from protocol_case import ProtocolCase, listener, protocol
+from secured_node import DENIED, PASSWORD, rule
 
 VALUE = b"x" * 2000
 TOPIC, WRITE, LITERAL, DENY, ALLOW = 2, 4, 3, 2, 3

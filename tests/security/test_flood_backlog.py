@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """One user keeps many partitions busy with valid writes, while another user writes to one. README.md describes the
 loads."""
 
@@ -9,14 +9,13 @@ import statistics
 import threading
 import time
 
-from test_authorization import PASSWORD, SecuredNodeCase, rule  # first: it sets the path
-
 import cluster
 import flood
 import harness
 import record_batch
+from flood_case import MEASURE, ONLY, Other, OtherUser
 from grpc_client import pb
-from test_flood import MEASURE, ONLY, Other, OtherUser
+from secured_node import PASSWORD, SecuredNodeCase, rule
 
 WIDE = 1000 if MEASURE else 64  # partitions
 SETS = ["plugins.auth_acl.password_iterations=4096", "broker.offsets_partitions=1"]

@@ -1,34 +1,23 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The floods of test_flood.py on the Kafka protocol. The requests and their shapes come from the tables of the
 codec."""
 
 import collections
 import functools
 import itertools
-import os
 import socket
-import sys
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-
+import flood_case
 import harness
 import kafka_flood
 import kafka_queue
 import kafka_transactions
 import kafka_wire
-import test_flood
+from flood_case import LARGE_BATCH, MB, PARTITIONS, SMALL_BATCH, Flood, Plan
 from kafka_wire import Error
-from test_authorization import PASSWORD
-from test_flood import (
-    LARGE_BATCH,
-    MB,
-    PARTITIONS,
-    SMALL_BATCH,
-    Flood,
-    Plan,
-)
+from secured_node import PASSWORD
 
-setUpModule, tearDownModule = test_flood.setUpModule, test_flood.tearDownModule
+setUpModule, tearDownModule = flood_case.setUpModule, flood_case.tearDownModule
 
 INVALID, DENIED = {Error.INVALID_REQUEST}, {
     Error.TOPIC_AUTHORIZATION_FAILED,
@@ -181,7 +170,7 @@ def shapes(api):
         out.append(Shape("many groups", newest, (api.request[0],), values, kafka_flood.ROWS_ENCODED))
     if api.name == "Produce":
         out += [
-            Shape("inflating", newest, values=(("Produce.records", test_flood.inflating_batch()),)),
+            Shape("inflating", newest, values=(("Produce.records", flood_case.inflating_batch()),)),
             Shape("no acks", newest, values=(("acks", 0),)),
         ]
     if api.name == "InitProducerId":
@@ -259,10 +248,10 @@ class OtherUser:
         assert error_codes(answer) == {Error.NONE}, f"ShareAcknowledge: {answer}"
 
 
-class Target(test_flood.Target):
+class Target(flood_case.Target):
     """Only Produce requests overlap on a connection, so a flood needs more connections than on gRPC."""
 
-    connections, rows_max, flood_bytes = 12, ITEMS_MAX, test_flood.FLOOD_BYTES
+    connections, rows_max, flood_bytes = 12, ITEMS_MAX, flood_case.FLOOD_BYTES
 
     def settings(self):
         sets = {key.replace("transport_grpc", "transport_kafka"): value for key, value in super().settings().items()}
@@ -330,7 +319,7 @@ class Target(test_flood.Target):
         size = self.requests(method, shape).largest(shape.path, min(shape.most, self.rows_max), frame_bytes)
         while has_rows and size > SOME and not self.is_legal(user, self.body(method, shape, size)):
             size = size * 2 // 3
-        weight = max(len(self.body(method, shape, size)), size * test_flood.ROW_BYTES * has_rows, test_flood.CALL_BYTES)
+        weight = max(len(self.body(method, shape, size)), size * flood_case.ROW_BYTES * has_rows, flood_case.CALL_BYTES)
         return Plan(user, size, max(self.flood_bytes // weight, self.connections))
 
     def calls(self, method, shape, user, size, count):
@@ -357,7 +346,7 @@ class SmallTarget(Target):
     connections, rows_max, flood_bytes = 3, SOME, 3 * MB
 
 
-class Quick(test_flood.FloodCase):
+class Quick(flood_case.FloodCase):
     target_class = SmallTarget
 
     def test_unread_requests_hurt_nobody(self):
@@ -402,18 +391,18 @@ class Quick(test_flood.FloodCase):
                 worker.acknowledge({key: [(offset, offset, kafka_queue.ACCEPT) for offset in locks[::2]]})
             return at_limit()
 
-        test_flood.OTHER.start(target.job)
+        flood_case.OTHER.start(target.job)
         self.assertTrue(any(map(fragment, range(20))), "the locks have no limit")
         partitions = {(key[0], number): [] for number in range(SOME)}
         self.assertIn(
             Error.SHARE_SESSION_LIMIT_REACHED,
             (session(number).fetch(partitions, max_records=0)["error_code"] for number in range(20)),
         )
-        test_flood.OTHER.wait_rounds(3)
-        self.assertEqual(test_flood.OTHER.stop(), [])
+        flood_case.OTHER.wait_rounds(3)
+        self.assertEqual(flood_case.OTHER.stop(), [])
 
 
-class Complete(test_flood.FloodCase):
+class Complete(flood_case.FloodCase):
     target_class = Target
 
     def test_no_flood_hurts_another_user(self):

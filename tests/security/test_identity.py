@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Identity providers on all ports, with the htpasswd example beside auth_oidc; and SASL with the auth template."""
 
 import json
@@ -6,15 +6,15 @@ import os
 import subprocess
 import types
 
-import test_oidc  # first: it sets the path
-from test_authorization import DENIED, PASSWORD, STRANGER, rule
-from test_oidc import ACCEPTED, PLAIN, REFUSED, SASL_FAILED
+import kafka
 
 import cluster
 import harness
-import kafka
 import kafka_wire
 import oidc
+import oidc_case
+from oidc_case import ACCEPTED, PLAIN, REFUSED, SASL_FAILED
+from secured_node import DENIED, PASSWORD, STRANGER, rule
 
 PLUGINS = os.path.join(harness.BUILD, "tests", "plugins")
 HTPASSWD = os.path.join(PLUGINS, "htpasswd.so")
@@ -25,7 +25,7 @@ def sasl_plain(wire, user, password):
     return wire.call("SaslAuthenticate", 1, auth_bytes=f"\0{user}\0{password}".encode())["error_code"]
 
 
-class IdentityCase(test_oidc.OidcCase):
+class IdentityCase(oidc_case.OidcCase):
     def users(self, **passwords):
         hashes = subprocess.check_output(["openssl", "passwd", "-6", "-salt", "salt", *passwords.values()], text=True)
         return self.write("users", "".join(f"{name}:{text}\n" for name, text in zip(passwords, hashes.split())))

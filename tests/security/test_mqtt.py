@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """sdk/examples/mqtt: its packets on one node, and Mosquitto's clients on three nodes with TLS and users."""
 
 import itertools
@@ -11,12 +11,11 @@ import threading
 import time
 import unittest
 
-from test_authorization import PASSWORD, SecuredNodeCase, rule  # first: it sets the path
-
 import cluster
 import harness
 import mqtt_wire
 from mqtt_wire import ACCEPTED, DISCONNECT, PING, PONG, connect, puback, publish, suback, subscribe, unsubscribe
+from secured_node import PASSWORD, SecuredNodeCase, rule
 
 PLUGINS = os.path.join(harness.BUILD, "tests", "plugins")
 MQTT = os.path.join(PLUGINS, "mqtt.so")

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Logins with JWTs on all ports: forged tokens, the end of a token, and a provider that rotates its keys or fails."""
 
 import glob
@@ -6,91 +6,15 @@ import json
 import os
 import time
 
-import test_authorization  # first: it sets the path
-from test_authorization import DENIED, PASSWORD, STRANGER, outcome, pb, rule
-
 import cluster
 import harness
 import kafka_wire
 import oidc
+import secured_node
+from grpc_client import pb
 from kafka_wire import Error
-
-SASL_FAILED, CLOSED = 58, "closed"
-PLAIN = "allow_plaintext = true;"
-
-
-class Wire(kafka_wire.Connection):
-    answer = None
-
-    def login(self, token, authorization_id=""):
-        """The error code, or CLOSED."""
-        try:
-            assert self.call("SaslHandshake", 1, mechanism="OAUTHBEARER")["error_code"] == Error.NONE
-            self.answer = self.call("SaslAuthenticate", 2, auth_bytes=oidc.sasl_message(token, authorization_id))
-        except kafka_wire.Closed:
-            return CLOSED
-        return self.answer["error_code"]
-
-    def is_served(self):
-        self.send("Metadata", 1, topics=[])
-        try:
-            return bool(self.receive())
-        except kafka_wire.Closed:
-            return False
-
-
-class OidcCase(test_authorization.SecuredNodeCase):
-    def setUp(self):
-        super().setUp()
-        self.provider = self.enterContext(oidc.Provider(self.ca.node(9)))
-        self.token = self.provider.token
-
-    def config(self, options=PLAIN, superusers='"Oidc:root"', base=harness.CONFIG, source=None):
-        source = f'ca_file = "{self.ca.file}";' if source is None else source
-        return oidc.with_plugin(super().config(options, superusers, base), self.provider.issuer, source)
-
-    def started(self, event="oidc_keys_fetched", **options):
-        node = self.node(config=self.config(**options)).start()
-        node.wait_log(event)
-        return node
-
-    def bearer(self, node, token):
-        caller = self.caller(node, tls=False)
-        caller.token = token
-        return caller
-
-    def wire(self, node):
-        return self.enterContext(Wire(node.kafka))
-
-    def results(self, node, token):
-        """What Kafka, gRPC and HTTP answer to a token."""
-        return (
-            self.wire(node).login(token),
-            self.bearer(node, token).code("ListTopics"),
-            self.get(node, "/console/topics", token=token, scheme="http")[0],
-        )
-
-    def metrics(self, node):
-        return self.get(node, "/metrics", token=self.token(sub="root"), scheme="http")[1]
-
-    def command(self, node, token, *words, **options):
-        return self.cli(
-            node, *words, options=["--allow-plaintext", "--token-file", self.write("token", token + "\n")], **options
-        )
-
-    def short_lived(self, begin):
-        """Call begin(token) with a token of the superuser that expires soon. If the machine is too slow for it, the
-        next one lives longer."""
-        lifetime_s = 0.7
-        while True:
-            expires = time.time() + lifetime_s
-            begun = begin(self.token(sub="root", exp=expires))
-            if time.time() < expires - 0.001:
-                return begun
-            lifetime_s *= 2
-
-
-ACCEPTED, REFUSED, RETRY = (0, "OK", 200), (SASL_FAILED, STRANGER, 401), (CLOSED, "UNAVAILABLE", 503)
+from oidc_case import ACCEPTED, PLAIN, REFUSED, RETRY, SASL_FAILED, OidcCase, Wire
+from secured_node import DENIED, PASSWORD, STRANGER, outcome, rule
 
 
 class Tokens(OidcCase):
@@ -268,7 +192,7 @@ class Tokens(OidcCase):
     def test_a_login_ends_with_its_token(self):
         node, lasting = self.started(), self.token(sub="root")
         self.bearer(node, lasting).call("CreateTopic", name="t")
-        self.assertEqual(self.bearer(node, lasting).code("Produce", partitions=test_authorization.records("t")), "OK")
+        self.assertEqual(self.bearer(node, lasting).code("Produce", partitions=secured_node.records("t")), "OK")
 
         def begin(token):
             wires, caller = [self.wire(node) for _ in range(5)], self.bearer(node, token)
@@ -394,7 +318,7 @@ class Keys(OidcCase):
             ("tokens need TLS", {"options": ""}),
         ]:
             self.assertIn(text, self.daemon("--config", self.config(**options), "--check").err)
-        without = test_authorization.SecuredNodeCase.config(self, PLAIN, '"Oidc:root"')
+        without = secured_node.SecuredNodeCase.config(self, PLAIN, '"Oidc:root"')
         self.assertIn("needs the plugin auth_oidc", self.daemon("--config", without, "--check").err)
 
 

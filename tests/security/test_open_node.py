@@ -1,22 +1,13 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A node without an auth plugin, in a cluster whose other nodes have one."""
 
 import queue
 import signal
 
-from test_authorization import (
-    CALLS,
-    FOR_ALL,
-    PASSWORD,
-    SecuredNodeCase,
-    outcome,
-    pb,
-    records,
-    rule,
-)  # first: it sets the path
-
 import cluster
 import harness
+from grpc_client import pb
+from secured_node import CALLS, FOR_ALL, PASSWORD, SecuredNodeCase, outcome, records, rule
 
 
 class OpenNode(SecuredNodeCase, cluster.ClusterCase):

@@ -1,15 +1,11 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """node.memory_bytes_max bounds what clients can make a node hold, and a small node still serves ordinary clients."""
 
 import contextlib
 import itertools
-import os
 import re
 import socket
 import struct
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import confluent_kafka
 import harness

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Kafka's four quotas: how they are set, that they slow down our own client, and that they hold against a flood."""
 
 import concurrent.futures
@@ -8,8 +8,6 @@ import signal
 import subprocess
 import sys
 import time
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc
 import harness

@@ -1,12 +1,10 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Options that are read from files and the environment, and messages that must not show their values."""
 
 import os
 import signal
-import sys
 from unittest import mock
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 import harness
 
 SECRET = "correct-horse-battery"

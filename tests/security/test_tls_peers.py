@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """TLS between nodes: who may connect as which node, and how it is switched on under load."""
 
 import concurrent.futures
@@ -15,7 +15,7 @@ import cluster
 import cluster_load
 import harness
 from grpc_client import grpc
-from test_tls import TlsCase
+from tls_case import TlsCase
 
 SERVICE = "streamit.internal.Peer"
 

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A cluster of the previous release is upgraded node by node under load, and then goes back in the same way.
 
 The previous release is built from the history of this clone in BUILD-previous, which stays for the next run.
@@ -10,9 +10,8 @@ import subprocess
 import unittest
 from unittest import mock
 
-import test_folders  # first: it sets the path
-
 import cluster
+import data_folders
 import harness
 from cluster_load import LoadCase
 
@@ -35,7 +34,7 @@ def build_previous():
     return build
 
 
-class PreviousRelease(test_folders.Folders, LoadCase):
+class PreviousRelease(data_folders.Folders, LoadCase):
     def roll(self, nodes, load, daemon, topics):
         """Restart one node after the other with this daemon. The clients go on with every mix of versions."""
         for node in nodes.nodes.values():
@@ -58,7 +57,7 @@ class PreviousRelease(test_folders.Folders, LoadCase):
         def leader(topic):
             return nodes.leader(topic, 0)
 
-        nodes, load = self.loaded(sets=test_folders.SETS + test_folders.SNAPSHOTS[1])
+        nodes, load = self.loaded(sets=data_folders.SETS + data_folders.SNAPSHOTS[1])
         self.assertEqual(self.versions(nodes), {PREVIOUS_VERSION})
         written = self.write(nodes.servers, leader, 3, restart=lambda: None)
 

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """A rolling upgrade under load: nodes of two versions work together, each can go back, and after finalize-upgrade none
 can.
 
@@ -8,10 +8,7 @@ nodes keep the configuration of the old version.
 """
 
 import os
-import sys
 from unittest import mock
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
 import cluster
 import harness

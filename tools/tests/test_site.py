@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """`make docs` builds a complete site, renders pages as GitHub does, and fails on a broken link."""
 
 import functools
@@ -7,7 +7,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 import tempfile
 import threading
 import unittest
@@ -15,7 +14,6 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 BUILD = Path(os.environ.get("STREAMIT_BUILD", ROOT / "build"))
-sys.path[:0] = [str(ROOT / "tools/site"), str(ROOT / "tests/lib")]
 
 import browser
 import build

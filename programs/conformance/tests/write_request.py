@@ -1,11 +1,9 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """write_request.py kafka|grpc FILE: write the bytes with which a client produces one record, for streamit-conform
 --request."""
 
-import os
 import sys
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "..", "tests", "lib"))
 import http2
 import kafka_wire
 

@@ -7,12 +7,9 @@ threads beside the clients would wait for the interpreter longer than the defaul
 import asyncio
 import contextlib
 import json
-import os
 import signal
 import subprocess
 import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "lib"))
 
 import cluster
 import harness

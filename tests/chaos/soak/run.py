@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The soak test: a cluster with all features runs under load, while one event follows another. See README.md."""
 
 import argparse
@@ -12,8 +12,6 @@ import sys
 import threading
 import time
 import traceback
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "lib"))
 
 import checks
 import harness

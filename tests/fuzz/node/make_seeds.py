@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Write the seeds of the fuzzers that start a node. node.h describes their format. It needs no build.
 
 Each seed is a short session of a client. Its steps must succeed, unless they have other flags.
@@ -6,10 +6,8 @@ Each seed is a short session of a client. Its steps must succeed, unless they ha
 
 import os
 import struct
-import sys
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path.insert(0, os.path.join(HERE, "..", "..", "lib"))
 
 import kafka_wire
 import record_batch

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Runs Apache Kafka's own integration tests against the nodes of STREAMIT_BUILD. See README.md."""
 
 import argparse
@@ -16,7 +16,6 @@ import time
 import unittest
 
 HERE = pathlib.Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parents[1] / "lib"))
 import harness
 import jars
 import jvm

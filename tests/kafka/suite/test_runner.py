@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The runner of Kafka's tests, without Java: its verdict, what it repeats, and its isolation."""
 
 import contextlib
@@ -11,7 +11,6 @@ import tempfile
 import unittest
 from unittest import mock
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "lib"))
 import harness
 import isolation
 import jvm

@@ -1,10 +1,5 @@
 """What the tests of offsets and of KIP-848 share: a node with topics, and calls that wait for the coordinator."""
 
-import os
-import sys
-
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
-
 import certificates
 import harness
 import kafka_wire
