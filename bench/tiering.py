@@ -111,8 +111,8 @@ def bench(node, kind, topic, *words):
     return measure.summary(cli(node, "bench", kind, "--topic", topic, *words))
 
 
-def configure(node, command, topic, settings, *words):
-    cli(node, command, "--name", topic, *words, *(f"--config={setting}" for setting in settings))
+def configure(node, verb, topic, settings, *words):
+    cli(node, "topic", verb, "--name", topic, *words, *(f"--config={setting}" for setting in settings))
 
 
 def describe(node, topic):
@@ -121,7 +121,7 @@ def describe(node, topic):
 
 def fill(node, topic, size, *settings, replication=1):
     """Create a topic with one partition and `size` bytes of values."""
-    configure(node, "create-topic", topic, settings, "--partitions", 1, "--replication", replication)
+    configure(node, "create", topic, settings, "--partitions", 1, "--replication", replication)
     bench(node, "produce", topic, "--size", SIZE, "--count", int(size) // SIZE)
 
 
@@ -129,7 +129,7 @@ def fill_remote(node, topic, size):
     """The same, but the records are only in the store. Returns their number."""
     fill(node, topic, size, TIERED, TRIMMED)
     end = cli(node, "upload", topic)["partitions"][0]["remote_end"]
-    configure(node, "alter-topic", topic, ["local.retention.ms=1"])  # this also closes the last segment
+    configure(node, "alter", topic, ["local.retention.ms=1"])  # this also closes the last segment
     harness.until("the local log is trimmed", lambda: describe(node, topic)["local_start"] == end)
     return end
 
@@ -241,7 +241,7 @@ def upload(stage):
         fill(node, f"t{i}", stage.args.mb * 1e6)
         os.sync()
         before = measure.cpu_s(node.process.pid)
-        configure(node, "alter-topic", f"t{i}", [TIERED])
+        configure(node, "alter", f"t{i}", [TIERED])
         cli(node, "upload", f"t{i}")
         cpu_s = measure.cpu_s(node.process.pid) - before
         limit = bare(store, "put", {f"bare/{n}": size for n, size in enumerate(logs(store, f"t{i}").values())})
@@ -341,7 +341,7 @@ def replica(stage):
     row = nodes.wait_in_sync("t")[0]
     leader, follower = nodes[row["leader"]], next(nodes[i] for i in row["replicas"] if i != row["leader"])
     plain = replace(nodes, follower)
-    configure(leader, "alter-topic", "t", [TIERED])
+    configure(leader, "alter", "t", [TIERED])
     harness.until("the closed segments are uploaded", lambda: leader.metric(UPLOADED) > size - OBJECT_BYTES, LIMIT_S)
     harness.until("the upload is committed", lambda: describe(leader, "t")["remote_bytes"] == leader.metric(UPLOADED))
     for _ in range(stage.args.rounds):
@@ -356,7 +356,7 @@ def idle(stage):
     for node in plain, tiered:
         measure.raw("fill", node.server, topics, args.partitions // topics, "create")
     for i in range(topics):
-        configure(tiered, "alter-topic", f"f{i:05}", [TIERED, "remote.upload.ms=1s"])
+        configure(tiered, "alter", f"f{i:05}", [TIERED, "remote.upload.ms=1s"])
     for i in range(topics):
         cli(tiered, "upload", f"f{i:05}")
     time.sleep(3)  # the node trims its heap after a load

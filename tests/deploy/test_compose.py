@@ -309,7 +309,7 @@ class Compose(ComposeCase):
             "produce --topic inside --size 10 --count 5",
             "consume --topic inside --group g2 --from beginning --count 5 --quiet",
             "describe-group --name g1",
-            "cluster",
+            "cluster describe",
         ):
             status, output = self.project["controller1"].run("streamit", *words.split())
             self.assertEqual(status, 0, output)

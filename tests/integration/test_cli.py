@@ -48,10 +48,10 @@ class WithoutServer(harness.TestCase):
             (["produce", "--topic", "t", "--acks", "all-of-them"], "acks"),
             (["consume", "--topic", "t", "--from", "yesterday"], "from"),
             (["consume", "--topic", "t", "--count", "-1"], "count"),
-            (["cluster", "3"], "3"),
+            (["cluster", "describe", "3"], "3"),
             (["drain"], "id of a node"),
             (["drain", "two"], "NODE: expected a whole number"),
-            (["undrain", "2", "3"], "3"),
+            (["node", "undrain", "2", "3"], "3"),
             (["elect-leaders", "--allow-data-loss"], "--topic"),
             (["produce", "--topci", "t", "--acks", "leader"], "unknown option --topci\nDid you mean --topic?"),
             (["list-topics", "--verbose", "--json"], "unknown option --verbose\n"),
@@ -551,7 +551,7 @@ class Cluster(harness.TestCase):
             with self.subTest(args=args):
                 out = (
                     "^node 2 may lead partitions again\n$"
-                    if args[0] == "undrain"
+                    if args[1] == "undrain"
                     else "^partitions that (would )?[a-z ]+: 7\n$"
                 )
                 self.assertRegex(self.cli(self.server, *args).out, out)

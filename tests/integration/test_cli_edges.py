@@ -317,7 +317,7 @@ class Terminal(Edge):
         name = "g\u009b2J\u202e"
         shutil.copytree(os.path.dirname(node.segments("t", 0)[0]), self.path(name))
 
-        texts = {"reset": self.cli(node, "reset-offsets", "--group", name, "t", "--to", "end").err}
+        texts = {"reset": self.cli(node, "group", "reset", name, "--topic", "t", "--to", "end").err}
         self.cli(node, "doctor", "--bundle", self.path("bundle.json"))
         texts["bundle"] = harness.read(self.path("bundle.json")).decode()
         texts["usage"] = self.cli(node, "group", "describe", "g", name, status=2).err

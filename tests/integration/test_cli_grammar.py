@@ -33,6 +33,25 @@ class Grammar(harness.TestCase):
             self.assertNotIn(f"\n  {former}  ", listing)
             self.assertIn(f"streamit {name}: ", self.run_line(f"{former} --help").out)
 
+        node = self.node().start()
+        self.run_line("create-topic --name orders", node)
+        for former, line in {
+            "describe-topic orders": "topic describe orders",
+            "list-groups": "group list",
+            # The argument of these two is the topic, unlike that of the new name.
+            "reset-offsets orders -g billing --to end --dry-run": "group reset billing -t orders --to end --dry-run",
+            "list-transactions orders": "transaction list --topic orders",
+        }.items():
+            self.assertEqual(self.run_line(f"{former} -j", node).json, self.run_line(f"{line} -j", node).json, former)
+        self.assertEqual(self.cli(None, "__complete", "--server", node.server, "reset-offsets", "").out, "orders\n")
+
+        # A script whose variable for the topic is empty must not reset all topics.
+        self.assertIn("topic", self.refused("reset-offsets --group billing --to end"))
+
+        # This one is a noun too.
+        cluster = self.run_line("cluster describe --json", node).json
+        self.assertEqual(self.run_line("cluster --json", node).json["cluster_id"], cluster["cluster_id"])
+
     def test_a_noun_lists_its_verbs(self):
         verbs = self.run_line("topic --help").out
         self.assertRegex(verbs, r"\n  create +create a topic\n")
@@ -67,15 +86,12 @@ class Grammar(harness.TestCase):
 
         new = self.run_line("group --json reset billing --topic orders --to end --dry-run", node).json
         self.assertEqual((new["group"], new["partitions"][0]["topic"]), ("billing", "orders"))
-        self.assertEqual(self.run_line("reset-offsets orders -g billing --to end --dry-run -j", node).json, new)
         for line in "group reset billing orders --to end", "group reset orders --group billing --to end":
             self.assertIn('unexpected argument "orders"', self.refused(line))
 
-        self.run_line("list-transactions orders", node)
         self.assertIn('unexpected argument "orders"', self.refused("transaction list orders"))
 
-        cluster = self.run_line("cluster --json", node).json
-        self.assertEqual(self.run_line("cluster describe --json", node).json["cluster_id"], cluster["cluster_id"])
+        cluster = self.run_line("cluster describe --json", node).json
         self.assertEqual(self.run_line("node list --json", node).json["nodes"][0].keys(), cluster["nodes"][0].keys())
         self.assertRegex(self.run_line("node list", node).out, r"^NODE +STATE .*\n *1 +up .*\n$")
 

@@ -200,7 +200,7 @@ class Groups(harness.TestCase):
 
     def test_a_time_in_the_future_is_refused(self):
         self.produce(0, 4)
-        for command in "delete-records t --before", "reset-offsets t --group g --to":
+        for command in "delete-records t --before", "group reset g --topic t --to":
             refused = self.cli(self.server, *command.split(), "2172-01-01T00:00:00Z", status=2)
             self.assertRegex(refused.err, f"in the future.*{command.split()[-1]} end")
         self.assertEqual(len(self.read()), 4)
@@ -209,7 +209,7 @@ class Groups(harness.TestCase):
         for command in (
             "delete-records --topic d --name t --before end",
             "delete-records t --before 0 --before end",
-            "reset-offsets t --group g --to end --partition 0 --partition=1",
+            "group reset g --topic t --to end --partition 0 --partition=1",
             "delete-group --group g --name h",
             "alter-topic --topic d --topic t --config retention.ms=1h",
         ):

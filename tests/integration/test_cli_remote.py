@@ -13,7 +13,7 @@ from fake_server import FakeServer
 from grpc_client import grpc, pb
 
 LINES = [f"record {i} " + "x" * 1000 for i in range(200)]
-COMMANDS = ("upload", "list-remote", "verify-remote", "restore-topic")
+VERBS = ("upload", "list-remote", "verify-remote", "restore")
 
 
 class Remote(harness.TestCase):
@@ -98,10 +98,9 @@ class Remote(harness.TestCase):
         self.start("old")
         self.fill("retention.ms=86400000", "retention.bytes=1000000")
         self.run_cli("upload", "orders")
-        for name in COMMANDS:  # the examples of the help
-            self.run_cli(
-                *shlex.split(re.search(r"\nExample:\n  streamit (.*)", self.run_cli(name, "--help").out).group(1))
-            )
+        for verb in VERBS:  # the examples of the help
+            text = self.run_cli("topic", verb, "--help").out
+            self.run_cli(*shlex.split(re.search(r"\nExample:\n  streamit (.*)", text).group(1)))
         self.fails("ALREADY_EXISTS", "restore-topic", "orders")
         self.assertIn("skipped", self.run_cli("restore-topic", "orders", "--if-not-exists").out)
         self.fails("PRECONDITION", "restore-topic", "orders", "--as", "copy", "--take-over")
@@ -179,8 +178,8 @@ class Remote(harness.TestCase):
 
         os.rename(self.path("store"), self.path("away"))
         self.run_cli("produce", "orders", data=b"more")
-        for name in ("upload", "list-remote"):  # they end long before their timeout
-            self.assertIn(self.path("store"), self.fails("UNAVAILABLE", name, "orders", "--timeout-ms", "1h"))
+        for verb in ("upload", "list-remote"):  # they end long before their timeout
+            self.assertIn(self.path("store"), self.fails("UNAVAILABLE", "topic", verb, "orders", "--timeout-ms", "1h"))
         self.assertEqual(self.server.get("/console/records?topic=rest&from=0")[0], 503)
         self.run_cli("alter-topic", "orders", "--config", "remote.upload.ms=0")  # an upload stays due
         advised = [self.path("store"), "docs/guides/tiered-storage.md", "topic verify-remote", "topic upload"]
@@ -195,9 +194,9 @@ class Remote(harness.TestCase):
         [partition] = self.ask("describe-topic", "plain")["partitions"]
         self.assertEqual([partition[key] for key in ("local_start", "remote_end", "remote_bytes")], [0, -1, 0])
         self.assertNotIn("REMOTE-END", self.run_cli("describe-topic", "plain").out)
-        for name in ("upload", "verify-remote"):
-            self.fails("PRECONDITION", name, "plain")
-            self.fails("UNKNOWN_TOPIC", name, "missing")
+        for verb in ("upload", "verify-remote"):
+            self.fails("PRECONDITION", "topic", verb, "plain")
+            self.fails("UNKNOWN_TOPIC", "topic", verb, "missing")
         for args in (
             ["upload"],
             ["verify-remote"],

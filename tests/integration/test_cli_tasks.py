@@ -150,7 +150,6 @@ class OneNode(CliTaskCase):
             self.error(self.do(f"group reset {wrong}", status=1), "NOT_FOUND")
         for wrong in "--to 1", "--to end --partition 0", "--to end --to-group b", "--to-group b --to-group c":
             self.do(f"group reset a {wrong}", status=2)
-        self.do("reset-offsets --group a --to end", status=2)
 
     def test_a_trace_id_finds_a_produce_request(self):
         self.do("produce t", data=b"not traced\n")
