@@ -101,7 +101,7 @@ def live_p99(producer, consumer, job):
 def compare(node, pool, bytes_per_s):
     for topic, partitions in (("history", PARTITIONS), ("live", 1)):
         subprocess.run(
-            [harness.CLI, "--server", node.server, "create-topic", topic, "--partitions", str(partitions)],
+            [harness.CLI, "--server", node.server, "topic", "create", topic, "--partitions", str(partitions)],
             check=True,
             capture_output=True,
         )

@@ -46,8 +46,8 @@ class Failures:
     def __init__(self, folder, rate, proxied=False):
         self.cluster = Cluster(folder, proxied=proxied).start()
         self.cluster.wait_formed()
-        if not self.cluster.ask("create-topic", "--name", TOPIC, "--partitions", PARTITIONS, "--replication", 3):
-            raise measure.Failure("create-topic failed")
+        if not self.cluster.ask("topic", "create", "--name", TOPIC, "--partitions", PARTITIONS, "--replication", 3):
+            raise measure.Failure("topic create failed")
         self.load = self.client("produce", "--topic", TOPIC, "--size", 1000, "--rate", rate)
         time.sleep(1)
 
@@ -61,7 +61,7 @@ class Failures:
         """Preferred replicas lead, all are in sync."""
         self.cluster.wait_formed()
         self.cluster.wait_in_sync(TOPIC)
-        self.cluster.ask("elect-leaders", "--topic", TOPIC)
+        self.cluster.ask("topic", "elect-leaders", "--topic", TOPIC)
         return harness.until(
             "preferred replicas lead",
             lambda: (rows := self.cluster.wait_in_sync(TOPIC))
@@ -167,7 +167,8 @@ def calm(folder, seconds):
     cluster = Cluster(folder, sets=["broker.retention_check_interval_ms=500"]).start()
     cluster.wait_formed()
     cluster.ask(
-        "create-topic",
+        "topic",
+        "create",
         "--name",
         TOPIC,
         "--partitions",

@@ -27,7 +27,7 @@ def start_streamit(stack, folder):
     plugins = f'mqtt: {{ file = "{file}"; }}; transport_tcp: {{ protocol = "mqtt"; port = {port}; }};'
     node = harness.Node(folder, config=harness.with_plugins(folder, plugins)).start()
     stack.callback(node.kill)
-    measure.run([harness.CLI, "--server", node.server, "create-topic", "bench", "--partitions", 1])
+    measure.run([harness.CLI, "--server", node.server, "topic", "create", "bench", "--partitions", 1])
     return node.process.pid, port
 
 

@@ -77,7 +77,9 @@ def in_sync(cluster):
     begin = time.monotonic()
     harness.until(
         "all replicas are in sync",
-        lambda: (cluster.ask("cluster") or {"partitions": {"under_replicated": 1}})["partitions"]["under_replicated"]
+        lambda: (cluster.ask("cluster", "describe") or {"partitions": {"under_replicated": 1}})["partitions"][
+            "under_replicated"
+        ]
         == 0,
         LIMIT_S,
     )
@@ -97,7 +99,7 @@ def play(cluster, args, victim):
     watch.join()
     victim.start()
     row["in sync"] = in_sync(cluster)
-    cluster.ask("elect-leaders")
+    cluster.ask("topic", "elect-leaders")
     return row
 
 

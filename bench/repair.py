@@ -42,9 +42,9 @@ def wait_repaired(server, limit_s):
 
 def fill(cluster, mb):
     """Create both topics. Returns the MB on the node that will die."""
-    assert cluster.ask("create-topic", "live", "--partitions", 1)
+    assert cluster.ask("topic", "create", "live", "--partitions", 1)
     assert DEAD not in cluster.wait_in_sync("live")[0]["replicas"]
-    assert cluster.ask("create-topic", "history", "--partitions", PARTITIONS)
+    assert cluster.ask("topic", "create", "history", "--partitions", PARTITIONS)
 
     producer, value = confluent_kafka.Producer({"bootstrap.servers": cluster.kafka}), os.urandom(SIZE)
     for _ in range(mb * 10**6 // SIZE // PARTITIONS):
@@ -59,9 +59,9 @@ def fill(cluster, mb):
 def compare(cluster, pool, args):
     lost_mb = fill(cluster, args.mb)
     if args.rate:
-        assert cluster.ask("reassign", "--rate", args.rate) is not None
+        assert cluster.ask("topic", "reassign", "--rate", args.rate) is not None
 
-    controller = cluster[cluster.ask("cluster")["controller"]]
+    controller = cluster[cluster.ask("cluster", "describe")["controller"]]
     cluster[DEAD].kill()
     controller.wait_log("node_fenced")
 

@@ -19,7 +19,7 @@ SETTLE_S = 60
 
 
 def create(node, topic, count=1):
-    measure.run([harness.CLI, "--server", node.server, "create-topic", "--name", topic, "--partitions", count])
+    measure.run([harness.CLI, "--server", node.server, "topic", "create", "--name", topic, "--partitions", count])
     return topic
 
 

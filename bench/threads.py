@@ -36,7 +36,7 @@ def measure(nodes):
             stdout=subprocess.DEVNULL,
         )
 
-    cli("create-topic --name t --partitions 96")
+    cli("topic create --name t --partitions 96")
     before = {node: cpu_times(node) for node in nodes.running}
     cli(
         f"bench produce --topic t --clients 64 --producers 64 --size 16000 --batch-bytes 16384 --rate 2000 --count {BATCHES}"

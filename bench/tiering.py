@@ -116,7 +116,7 @@ def configure(node, verb, topic, settings, *words):
 
 
 def describe(node, topic):
-    return cli(node, "describe-topic", "--name", topic)["partitions"][0]
+    return cli(node, "topic", "describe", "--name", topic)["partitions"][0]
 
 
 def fill(node, topic, size, *settings, replication=1):
@@ -128,7 +128,7 @@ def fill(node, topic, size, *settings, replication=1):
 def fill_remote(node, topic, size):
     """The same, but the records are only in the store. Returns their number."""
     fill(node, topic, size, TIERED, TRIMMED)
-    end = cli(node, "upload", topic)["partitions"][0]["remote_end"]
+    end = cli(node, "topic", "upload", topic)["partitions"][0]["remote_end"]
     configure(node, "alter", topic, ["local.retention.ms=1"])  # this also closes the last segment
     harness.until("the local log is trimmed", lambda: describe(node, topic)["local_start"] == end)
     return end
@@ -242,7 +242,7 @@ def upload(stage):
         os.sync()
         before = measure.cpu_s(node.process.pid)
         configure(node, "alter", f"t{i}", [TIERED])
-        cli(node, "upload", f"t{i}")
+        cli(node, "topic", "upload", f"t{i}")
         cpu_s = measure.cpu_s(node.process.pid) - before
         limit = bare(store, "put", {f"bare/{n}": size for n, size in enumerate(logs(store, f"t{i}").values())})
         yield {"cpu": cpu_s / limit["bytes"] * 1e9, "bare": limit["cpu_s"] / limit["bytes"] * 1e9}
@@ -298,11 +298,11 @@ def bucket(stage):
     store = stage.store()
     node = stage.node("node", store)
     fill(node, "t", stage.args.mb * 1e6, TIERED)
-    cli(node, "upload", "t")
+    cli(node, "topic", "upload", "t")
     node.stop()
     values = {"log": log_mb(node), "bucket": sum(store.objects().values()) / 1e6}
     proxy = stage.proxy(store)  # unlike the node's metric, it also counts listings
-    cli(stage.node("new", store, endpoint=proxy.endpoint), "restore-topic", "t")
+    cli(stage.node("new", store, endpoint=proxy.endpoint), "topic", "restore", "t")
     yield {**values, "log_kb": values["log"] * 1000, "restore": proxy.bytes_down / 1000}
 
 
@@ -358,7 +358,7 @@ def idle(stage):
     for i in range(topics):
         configure(tiered, "alter", f"f{i:05}", [TIERED, "remote.upload.ms=1s"])
     for i in range(topics):
-        cli(tiered, "upload", f"f{i:05}")
+        cli(tiered, "topic", "upload", f"f{i:05}")
     time.sleep(3)  # the node trims its heap after a load
     before = tiered.metric(REQUESTS)
     with concurrent.futures.ThreadPoolExecutor() as pool:

@@ -43,7 +43,7 @@ def start_load(cluster):
     quiet = {"stdin": subprocess.DEVNULL, "stdout": subprocess.DEVNULL}
     clients = []
     for topic, partitions, rate, group in TOPICS:
-        assert cluster.ask("create-topic", "--name", topic, "--partitions", partitions), "create-topic failed"
+        assert cluster.ask("topic", "create", "--name", topic, "--partitions", partitions), "topic create failed"
         cluster.wait_in_sync(topic)
         clients.append(
             harness.spawn(
@@ -75,7 +75,7 @@ def use_registry(node, registry, path):
 
 def write_orders(cluster, registry):
     schema_id = registry.register("orders-value", {"schema": json.dumps(ORDER)})
-    assert cluster.ask("create-topic", "--name", "orders", "--partitions", 1), "create-topic failed"
+    assert cluster.ask("topic", "create", "--name", "orders", "--partitions", 1), "topic create failed"
     cluster.wait_in_sync("orders")
 
     request = pb.ProduceRequest(acks=pb.ACKS_LEADER)

@@ -94,7 +94,7 @@ class Demo:
 
     def group(self):
         """committed offset and lag of each partition, as `streamit group describe` shows them"""
-        rows = harness.until("describe-group answers", lambda: self.cluster.ask("describe-group", "--name", GROUP))[
+        rows = harness.until("group describe answers", lambda: self.cluster.ask("group", "describe", "--name", GROUP))[
             "partitions"
         ]
         return [row["committed"] or 0 for row in rows], sum(row["lag"] or 0 for row in rows)
@@ -155,8 +155,8 @@ class Demo:
             f"nodes 3, 1 and 2 have formed cluster {state['cluster_id']}; the controller is node {state['controller']}"
         )
         assert cluster.ask(
-            "create-topic", "--name", TOPIC, "--partitions", PARTITIONS, "--replication", 3
-        ), "create-topic failed"
+            "topic", "create", "--name", TOPIC, "--partitions", PARTITIONS, "--replication", 3
+        ), "topic create failed"
         cluster.wait_in_sync(TOPIC)
         self.say(f"created {TOPIC}: {PARTITIONS} partitions, 3 replicas of each")
         self.show()

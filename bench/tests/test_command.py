@@ -24,13 +24,13 @@ class Bench(harness.TestCase):
     def setUp(self):
         super().setUp()
         self.server = self.node(sets=[harness.fixed_port()]).start()
-        self.cli(self.server, "create-topic", "--name", "t", "--partitions", "4")
+        self.cli(self.server, "topic", "create", "--name", "t", "--partitions", "4")
 
     def bench(self, kind, *args, **kwargs):
         return self.cli(self.server, "bench", kind, "--topic", "t", "--json", *args, **kwargs)
 
     def stored(self):
-        topic = self.cli(self.server, "describe-topic", "--name", "t", options=["--json"]).json
+        topic = self.cli(self.server, "topic", "describe", "--name", "t", options=["--json"]).json
         return sum(p["high_watermark"] for p in topic["partitions"])
 
     def test_producers_and_consumers_count_every_record(self):
@@ -170,7 +170,7 @@ class Bench(harness.TestCase):
             self.assertIn("several share one if the topic has fewer than N", text)
         self.bench("produce", "--producers", "5", "--count", "5")
         self.assertEqual(
-            [p["high_watermark"] for p in self.cli(self.server, "--json", "describe-topic", "t").json["partitions"]],
+            [p["high_watermark"] for p in self.cli(self.server, "--json", "topic", "describe", "t").json["partitions"]],
             [2, 1, 1, 1],
         )
 

@@ -56,7 +56,7 @@ class Install(harness.TestCase):
         run("cc", "-std=c11", *STRICT, "-o", out, self.write("adder.c", program), *self.flags("--cflags", "--libs"))
         node = self.node().start()
         for topic in ("numbers", "failed"):
-            self.cli(node, "create-topic", "--name", topic)
+            self.cli(node, "topic", "create", "--name", topic)
         self.cli(node, "produce", "--topic", "numbers", "--key-separator", ":", data=b"a:3\nb:four\nc:5\n")
         for expected in ("8\n", "0\n"):  # the second one finds everything committed
             adder = harness.spawn(
@@ -122,7 +122,7 @@ class Install(harness.TestCase):
         """Until the group has a member and has committed all three records."""
 
         def committed():
-            out = self.cli(node, "describe-group", "adders", options=["--json"], status=None)
+            out = self.cli(node, "group", "describe", "adders", options=["--json"], status=None)
             return out.status == 0 and out.json["members"] and [p["committed"] for p in out.json["partitions"]] == [3]
 
         harness.until("three records are committed", committed)

@@ -259,7 +259,7 @@ class FrozenHeaders(harness.TestCase):
 
         node = self.node(config=self.path("node.cfg"), ports=False).start()
         for engine in ("storage", "memory"):
-            self.cli(node, "create-topic", "--name", engine, "--config", f"storage={engine}")
+            self.cli(node, "topic", "create", "--name", engine, "--config", f"storage={engine}")
             self.cli(node, "produce", "--topic", engine, data=b"hello\n")
             read = self.cli(node, "consume", "--topic", engine, "--group", engine, "--from", "beginning", "--count", 1)
             self.assertEqual(read.out, "hello\n")

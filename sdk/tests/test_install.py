@@ -193,7 +193,7 @@ class Author(harness.TestCase):
         node = self.node(
             config=self.path("udp/node.cfg"), ports=False, sets=["plugins.transport_grpc.port=0", "plugins.udp.port=0"]
         ).start()
-        self.cli(node, "create-topic", "--name", "orders")
+        self.cli(node, "topic", "create", "--name", "orders")
         host, _, port = node.listeners["udp"].rpartition(":")
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
             client.settimeout(60)

@@ -68,7 +68,7 @@ class Copy(ClusterCase):
         self.brokers = self.cluster().start()
         self.brokers.wait_voters()
         for topic in ("from", "to"):
-            self.cli(self.brokers.servers, "create-topic", topic, "--partitions", PARTITIONS, "--replication", 3)
+            self.cli(self.brokers.servers, "topic", "create", topic, "--partitions", PARTITIONS, "--replication", 3)
         first, second = self.start(*COPY, *NAMED), None
         step = RECORDS // len(VICTIMS)
         for i, victim in enumerate(VICTIMS):
@@ -93,7 +93,7 @@ class Copy(ClusterCase):
             self.end(second, 130, signal.SIGTERM)
         self.end(first, -signal.SIGKILL, signal.SIGKILL)
         self.end(self.start(*COPY, *NAMED, "--until-end"), 0)
-        harness.until("no transaction is left", lambda: self.brokers.ask("list-transactions") == {"transactions": []})
+        harness.until("no transaction is left", lambda: self.brokers.ask("transaction", "list") == {"transactions": []})
 
         source, copies = self.read("from"), self.read("to")
         self.assertTrue(sorted(sum(source, [])) == list(range(RECORDS)), "the source is not complete")

@@ -208,8 +208,8 @@ class DamagedFolderCase(harness.TestCase):
 
     def remedy_delete(self, node):
         """Delete the topic and make it anew."""
-        self.cli(node, "delete-topic", "--name", "victim")
-        self.cli(node, "create-topic", "--name", "victim")
+        self.cli(node, "topic", "delete", "--name", "victim")
+        self.cli(node, "topic", "create", "--name", "victim")
         with grpc_client.Client(node) as client:
             self.assertEqual(client.produce("victim", 0, [b"anew"]).base_offset, 0)
         self.assertNotIn("offline", self.settled(node))
@@ -664,7 +664,7 @@ class NodeFiles(DamagedFolderCase):
                     self.visible(node, "the metadata has lost topics")
                     self.assertIn("Restore the metadata", self.cli(node, "doctor", status=1).out)
                     # The name can be used again; the new topic is empty, and the old records are set aside.
-                    self.cli(node, "create-topic", "--name", "victim")
+                    self.cli(node, "topic", "create", "--name", "victim")
                     with grpc_client.Client(node) as client:
                         self.assertEqual(client.end("victim", 0), 0)
                         self.assertEqual(client.produce("victim", 0, [b"new"]).base_offset, 0)

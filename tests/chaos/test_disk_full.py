@@ -59,7 +59,7 @@ class Rounds(DiskTest):
             resumed.append(time.monotonic() - begun)
             kept += more
             for topic in [*topics, f"r{i}-rest"]:
-                self.cli(node, "delete-topic", "--name", topic, status=None)
+                self.cli(node, "topic", "delete", "--name", topic, status=None)
         self.assertEqual(self.consume(node, "keep"), kept)
         self.assertEqual(node.starts, 1 + count // 2, "writing resumed without a restart")
         print(
@@ -74,10 +74,10 @@ class Rounds(DiskTest):
         begun = time.monotonic()
         if i % 3 == 2:
             for topic in topics:
-                self.cli(node, "alter-topic", "--name", topic, "--config", "retention.ms=1")
+                self.cli(node, "topic", "alter", "--name", topic, "--config", "retention.ms=1")
         else:
             for topic in topics:
-                self.cli(node, "delete-topic", "--name", topic)
+                self.cli(node, "topic", "delete", "--name", topic)
         harness.until("space", lambda: self.total() - self.free() < enough)
         return time.monotonic() - begun
 
@@ -97,12 +97,12 @@ class SmallDisk(DiskTest):
         node = self.node_on_disk().start()
         self.assertLess(self.total() - self.free(), 12 * MIB, "a start takes little")
         self.create(node, "t")
-        self.cli(node, "create-topic", "--name", "many", "--partitions", "8")
+        self.cli(node, "topic", "create", "--name", "many", "--partitions", "8")
         self.assertLess(self.total() - self.free(), 12 * MIB, "topics take little")
         acked = self.fill_up(node, ["t"], path)
         self.assertGreater(acked[0] * LINE, 30 * MIB)
         self.assert_kept(node, ["t"], acked, lines)
-        self.cli(node, "delete-topic", "--name", "t")
+        self.cli(node, "topic", "delete", "--name", "t")
         harness.until("space", lambda: self.level(node) == 0)
         self.create(node, "t")
         self.produce(node, "t", lines[: 1000 * (LINE + 1)])
@@ -131,7 +131,7 @@ class SlowConsumer(DiskTest):
         try:
             first = consumer.stdout.read(LINE + 1)
             consumer.send_signal(signal.SIGSTOP)
-            self.cli(node, "delete-topic", "--name", "t")
+            self.cli(node, "topic", "delete", "--name", "t")
             harness.until("space", lambda: self.level(node) == 0)
             harness.until("space", lambda: self.total() - self.free() < acked[0] * LINE // 2)
             self.create(node, "u")
@@ -204,11 +204,11 @@ class OtherWriters(DiskTest):
             if node.process is None:
                 node.start()
                 self.assertEqual(self.consume(node, topics[15]), data)
-            self.cli(node, "delete-topic", "--name", topic)
+            self.cli(node, "topic", "delete", "--name", topic)
             folder = node.partition_dir(topic, 0)
             self.assertFalse(os.path.exists(folder))
         self.fill("last")
-        self.cli(node, "alter-topic", "--name", topics[12], "--config", "retention.bytes=65536")
+        self.cli(node, "topic", "alter", "--name", topics[12], "--config", "retention.bytes=65536")
         harness.until("retention", lambda: len(node.segments(topics[12], 0)) <= 2)
         for topic in topics[13:]:
             self.assertEqual(self.consume(node, topic), data)
@@ -242,7 +242,7 @@ class Clusters(DiskTest, ClusterCase):
         cluster.start().wait_voters()
 
         for topic in "kept", "first", "second":
-            self.cli(cluster.servers, "create-topic", topic)
+            self.cli(cluster.servers, "topic", "create", topic)
             self.cli(cluster.servers, "produce", topic, data=b"record\n")
             cluster.wait_in_sync(topic)
 
@@ -253,7 +253,7 @@ class Clusters(DiskTest, ClusterCase):
             cluster.start().wait_formed()
             self.assertEqual(self.consume(cluster.servers, "kept"), b"record\n")
 
-            self.cli(cluster.servers, "delete-topic", topic)
+            self.cli(cluster.servers, "topic", "delete", topic)
             folders = [node.partition_dir(topic, 0) for node in self.nodes]
             harness.until("the deletion", lambda: not any(map(os.path.exists, folders)))
 

@@ -141,7 +141,9 @@ class Chaos(ClusterCase):
         self.workers, self.errors, self.produced, self.stopping = [], [], 0, threading.Event()
         cluster = self.cluster(patient=False).start()
         cluster.wait_formed()
-        self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--partitions", PARTITIONS, "--replication", 3))
+        self.assertIsNotNone(
+            cluster.ask("topic", "create", "--name", "t", "--partitions", PARTITIONS, "--replication", 3)
+        )
         cluster.wait_in_sync("t")
         faults = Faults(self, cluster, rng)
         queue = [kafka_queue.Worker(cluster.kafka, "q", ["t"]) for _ in range(QUEUE_WORKERS)]

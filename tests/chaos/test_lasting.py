@@ -251,7 +251,7 @@ class Lasting(ClusterCase):
             node.pause()
         survivor.wait_log("contact_lost", since)
         self.goes_on(readable, "most voters freeze or lose power", writes=False, groups=False)
-        self.assertEqual(self.cli(survivor, "cluster", options=["--json"]).json["controller"], -1)
+        self.assertEqual(self.cli(survivor, "cluster", "describe", options=["--json"]).json["controller"], -1)
 
         for node in lost:
             node.resume()

@@ -40,7 +40,7 @@ class Crashes(moves.MoveCase):
         with grpc_client.Client(self.server) as client:
             for _ in range(20):
                 self.stream.send(client)
-        self.ask("delete-records", "t", f"--before={START}")
+        self.ask("topic", "delete-records", "t", f"--before={START}")
         self.stream.read = START
 
     def start(self, fault=None):
@@ -60,7 +60,8 @@ class Crashes(moves.MoveCase):
         self.storage = "disk2" if self.storage == "storage_mmap" else "storage_mmap"
         self.cli(
             self.server,
-            "alter-topic",
+            "topic",
+            "alter",
             "t",
             f"--config=storage={self.storage}",
             status=None,
@@ -156,14 +157,14 @@ class Crashes(moves.MoveCase):
         self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", "STREAMIT_FEATURE_LEVEL=3"]
         self.server.start()
         self.create()
-        refused = self.cli(self.server, "alter-topic", "t", "--config=storage=disk2", status=1)
+        refused = self.cli(self.server, "topic", "alter", "t", "--config=storage=disk2", status=1)
         self.assertIn("moves to another storage", self.error(refused, "UNSUPPORTED"))
         self.assertEqual(self.server.stop(), 0)
         self.server.prefix = ["env", "STREAMIT_FEATURE_LEVEL=4"]
         self.server.start()
         self.ask("cluster", "finalize-upgrade")
         refused = self.cli(
-            self.server, "alter-topic", "t", "--config=storage=storage_memory", "--allow-data-loss", status=1
+            self.server, "topic", "alter", "t", "--config=storage=storage_memory", "--allow-data-loss", status=1
         )
         self.assertIn("moves to storage that is not durable", self.error(refused, "UNSUPPORTED"))
 

@@ -109,7 +109,7 @@ class Power(harness.TestCase):
         """Returns the changes of the disk, and for each committed transaction its number and when it was answered."""
         os.makedirs(node.data_dir)
         layer, commits = self.start(node, journal=True), []
-        self.cli(node, "create-topic", "--name", "t", "--partitions", 2, "--config", "flush.policy=onroll")
+        self.cli(node, "topic", "create", "--name", "t", "--partitions", 2, "--config", "flush.policy=onroll")
         producer = Producer([node])
         for number in range(1, 21):
             producer.send("t", b"%d" % number, 0)
@@ -171,8 +171,8 @@ class FullDisk(small_disks.DiskTest):
 class Memory(harness.TestCase):
     def test_a_restart_aborts_what_is_open(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
-        self.cli(node, "create-topic", "--name", "m", "--config", "storage=storage_memory")
+        self.cli(node, "topic", "create", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "m", "--config", "storage=storage_memory")
         producer = Producer([node])
         for value, commit in (b"committed", True), (b"aborted", False):
             producer.send("t", value)
@@ -196,7 +196,7 @@ class Nodes(ClusterCase):
         cluster.start().wait_formed()
         self.assertIsNotNone(
             cluster.ask(
-                "create-topic", "--name", "t", "--replication", 3, *[w for s in settings for w in ("--config", s)]
+                "topic", "create", "--name", "t", "--replication", 3, *[w for s in settings for w in ("--config", s)]
             )
         )
         cluster.wait_in_sync("t")
@@ -218,7 +218,9 @@ class Nodes(ClusterCase):
         self.cli(cluster.servers, "cluster", "finalize-upgrade")
         harness.until(
             "every node has the level",
-            lambda: all(cluster.ask("cluster", server=node.server)["feature_level"] >= 3 for node in self.nodes),
+            lambda: all(
+                cluster.ask("cluster", "describe", server=node.server)["feature_level"] >= 3 for node in self.nodes
+            ),
         )
         producer = Producer(self.nodes)
         for node in self.nodes:  # the transaction stays open during the next upgrade
@@ -233,7 +235,7 @@ class Nodes(ClusterCase):
     def test_the_only_replica_loses_its_disk(self):
         cluster = self.cluster()
         self.begin(cluster)
-        self.cli(cluster.servers, "create-topic", "--name", "single", "--replication", 1)
+        self.cli(cluster.servers, "topic", "create", "--name", "single", "--replication", 1)
         early, late = Producer(self.nodes, "early"), Producer(self.nodes, "late")
         for producer in early, late:
             producer.send("t", b"torn")
@@ -245,7 +247,7 @@ class Nodes(ClusterCase):
         node.wipe()
         node.start()
         cluster.wait_formed()
-        self.cli(node, "create-topic", "--name", "barrier")
+        self.cli(node, "topic", "create", "--name", "barrier")
 
         def has_barrier(other):
             return "barrier" in [topic.name for topic in call([other], "ListTopics", pb.ListTopicsRequest()).topics]
@@ -255,7 +257,8 @@ class Nodes(ClusterCase):
             early.end(True)
 
         harness.until(
-            "the loss is accepted", lambda: cluster.ask("elect-leaders", "--topic", "single", "--allow-data-loss")
+            "the loss is accepted",
+            lambda: cluster.ask("topic", "elect-leaders", "--topic", "single", "--allow-data-loss"),
         )
         cluster.leader("single", 0)
         with self.assertRaisesRegex(Refused, "^MUST_ABORT"):

@@ -62,7 +62,7 @@ class Moves(LoadCase, moves.MoveCase):
             moves.add_disk(node)
         cluster.start().wait_voters()
         self.server = cluster.servers
-        self.ask("create-topic", "t", "--replication=2", "--config=unclean.leader.election.enable=true")
+        self.ask("topic", "create", "t", "--replication=2", "--config=unclean.leader.election.enable=true")
         row = cluster.wait_in_sync("t")[0]
         first, second = (cluster[node] for node in sorted(row["replicas"], key=lambda node: node != row["leader"]))
 
@@ -92,7 +92,7 @@ class Moves(LoadCase, moves.MoveCase):
             moves.add_disk(node)
         cluster.start().wait_voters()
         self.server = cluster.servers
-        self.ask("create-topic", "t", "--replication=3", "--config=storage=disk2")
+        self.ask("topic", "create", "t", "--replication=3", "--config=storage=disk2")
         leader = cluster[cluster.wait_in_sync("t")[0]["leader"]]
         others = [node for node in self.nodes if node is not leader]
         disk = os.path.join(leader.data_dir, "disk2")

@@ -18,7 +18,9 @@ class Compacted(ClusterCase):
         cluster = self.cluster(sets=["broker.compaction_interval_ms=50"]).start()
         cluster.wait_formed()
         words = [word for setting in SETTINGS for word in ("--config", setting)]
-        self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--partitions", 1, "--replication", 3, *words))
+        self.assertIsNotNone(
+            cluster.ask("topic", "create", "--name", "t", "--partitions", 1, "--replication", 3, *words)
+        )
         cluster.wait_in_sync("t")
         return cluster
 

@@ -29,7 +29,7 @@ class Owner(ClusterCase):
         self.servers = self.cluster().start()
         self.servers.wait_formed()
         self.assertIsNotNone(
-            self.servers.ask("create-topic", "--name", "t", "--partitions", PARTITIONS, "--replication", 3)
+            self.servers.ask("topic", "create", "--name", "t", "--partitions", PARTITIONS, "--replication", 3)
         )
         self.servers.wait_in_sync("t")
         self.call = Caller(self.servers)
@@ -86,7 +86,7 @@ class Owner(ClusterCase):
             owner.start()
             self.servers.wait_in_sync("__consumer_offsets")
             count = PARTITIONS + 4 * (round_ + 1)
-            self.cli(self.servers.servers, "alter-topic", "t", "--partitions", count)
+            self.cli(self.servers.servers, "topic", "alter", "t", "--partitions", count)
             wait_settled(members, count)  # each member has got an assignment from the new owner
             self.assertEqual([span.key for span in spans if span.end is not None], [], "partitions moved")
             self.assertEqual([member.lost for member in members], [[]] * 4)
@@ -140,7 +140,7 @@ class OffsetsTopic(ClusterCase):
         cluster.start().wait_formed()
 
         def state():
-            found = cluster.ask("describe-topic", "__consumer_offsets")
+            found = cluster.ask("topic", "describe", "__consumer_offsets")
             return found and (
                 found["replication"],
                 *(found["config"][key]["value"] for key in ("min.insync.replicas", "flush.policy")),
@@ -151,12 +151,13 @@ class OffsetsTopic(ClusterCase):
         away.kill()
         harness.until(
             "it is fenced",
-            lambda: "fenced" in [node["state"] for node in (cluster.ask("cluster") or {"nodes": []})["nodes"]],
+            lambda: "fenced"
+            in [node["state"] for node in (cluster.ask("cluster", "describe") or {"nodes": []})["nodes"]],
         )
-        self.assertEqual(cluster.ask("create-topic", "t")["replication"], 2)
-        self.cli(cluster.servers, "reset-offsets", "--group", "g", "--topic", "t", "--to", "end")
+        self.assertEqual(cluster.ask("topic", "create", "t")["replication"], 2)
+        self.cli(cluster.servers, "group", "reset", "--group", "g", "--topic", "t", "--to", "end")
         self.assertEqual(state(), (2, "1", "onroll"))
-        self.cli(cluster.servers, "alter-topic", "--defaults", "--config", "flush.policy=commit")
+        self.cli(cluster.servers, "topic", "alter", "--defaults", "--config", "flush.policy=commit")
         harness.until("commits are synced", lambda: state() == (2, "1", "commit"))
         away.start()
         cluster.add(9).start()
@@ -171,9 +172,9 @@ class Overview(ClusterCase):
         cluster.start().wait_formed()
         harness.until("three nodes vote", lambda: sum(node["voter"] for node in cluster.wait_formed()["nodes"]) == 3)
         group = 'a "quoted" \\ name'
-        self.cli(cluster.servers, "create-topic", "t", "--partitions", 3, "--replication", 3)
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions", 3, "--replication", 3)
         self.cli(cluster.servers, "produce", "t", "--size", 1, "--count", 7)
-        self.cli(cluster.servers, "reset-offsets", "--group", group, "--topic", "t", "--to", "beginning")
+        self.cli(cluster.servers, "group", "reset", "--group", group, "--topic", "t", "--to", "beginning")
         rows = cluster.wait_in_sync("__consumer_offsets")
         index = partition_of(group, len(rows))
 
@@ -210,7 +211,7 @@ class TooFewReplicas(ClusterCase):
         this one."""
         cluster = self.cluster(brokers=5, patient=False).start()  # 4 and 5 are no controllers
         cluster.wait_formed()
-        self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--replication", 3))
+        self.assertIsNotNone(cluster.ask("topic", "create", "--name", "t", "--replication", 3))
         call = Caller(cluster)
         self.addCleanup(call.close)
 
@@ -265,7 +266,7 @@ class Lists(ClusterCase):
     def test_a_list_without_a_quorum_says_that_it_is_incomplete(self):
         cluster = self.cluster(patient=False, sets=["broker.offsets_partitions=3"]).start()
         cluster.wait_formed()
-        self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--replication", 3))
+        self.assertIsNotNone(cluster.ask("topic", "create", "--name", "t", "--replication", 3))
         call = Caller(cluster)
         self.addCleanup(call.close)
 

@@ -37,11 +37,11 @@ class DeadNode(ClusterCase):
         cluster.wait_formed()
 
         records = [str(number) for number in range(100)]
-        self.cli(cluster.servers, "create-topic", "t", "--partitions", 4, "--replication", 3)
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions", 4, "--replication", 3)
         self.cli(cluster.servers, "produce", "t", data="\n".join(records).encode())
         self.cli(cluster.servers, "consume", "t", "--group", "g", "--from", "beginning", "--until-end")
 
-        controller = cluster[cluster.ask("cluster")["controller"]]
+        controller = cluster[cluster.ask("cluster", "describe")["controller"]]
         dead.kill()
         harness.until("doctor says why nothing moves", lambda: "repair_waits:not_due" in self.findings(controller))
         set_repair_after(0)
@@ -75,14 +75,15 @@ class DeadNode(ClusterCase):
         cluster.wait_formed()
 
         for topic, node in ("t", 4), ("u", 5):
-            self.cli(cluster[1], "create-topic", topic, "--partitions", 1, "--replication", 2)
-            self.cli(cluster[1], "reassign", topic, "--replicas", f"1,{node}", "--wait")
-            self.cli(cluster[1], "drain", node)
+            self.cli(cluster[1], "topic", "create", topic, "--partitions", 1, "--replication", 2)
+            self.cli(cluster[1], "topic", "reassign", topic, "--replicas", f"1,{node}", "--wait")
+            self.cli(cluster[1], "node", "drain", node)
 
         for node in dead:
             node.kill()
         harness.until(
-            "both are down", lambda: sum(n["state"] == "fenced" for n in cluster.ask("cluster")["nodes"]) == 2
+            "both are down",
+            lambda: sum(n["state"] == "fenced" for n in cluster.ask("cluster", "describe")["nodes"]) == 2,
         )
 
         # Two of the three nodes with replicas are an outage.

@@ -43,7 +43,8 @@ class Disks(ClusterCase):
     def create(self, topic, partitions, storage):
         self.cli(
             self.brokers.servers,
-            "create-topic",
+            "topic",
+            "create",
             topic,
             "--partitions",
             partitions,
@@ -108,8 +109,8 @@ class Disks(ClusterCase):
         rule = self.layer.rule("open", "read", "write", "sync", error=errno.EIO)
         self.wait_given_up("quiet")
 
-        self.cli(self.victim, "delete-topic", "quiet")
-        self.cli(self.victim, "create-topic", "quiet", "--partitions=2", "--replication=3", "--config=storage=disk2")
+        self.cli(self.victim, "topic", "delete", "quiet")
+        self.cli(self.victim, "topic", "create", "quiet", "--partitions=2", "--replication=3", "--config=storage=disk2")
         self.wait_given_up("quiet")
         self.cli(self.brokers[1], "produce", "quiet", data=b"x\n")
 
@@ -274,7 +275,7 @@ class Standalone(harness.TestCase):
         return node
 
     def fill(self, node, topic, storage):
-        self.cli(node, "create-topic", topic, "--partitions=3", f"--config=storage={storage}")
+        self.cli(node, "topic", "create", topic, "--partitions=3", f"--config=storage={storage}")
         self.cli(node, "produce", topic, "--partition=0", data=b"x\n")
 
     def starts_without_the_disk(self, **fault):

@@ -38,7 +38,7 @@ class Doctor(ClusterCase):
         ) as file:
             file.writelines(line for line in full if "storage_mmap:" not in line)
         node = self.node(config=self.path("memory.cfg"), sets=["broker.storage=storage_memory"]).start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         self.cli(node, "produce", "t", data=b"a\n")
         self.cli(node, "consume", "t", "--group", "g", "--from", "beginning", "--until-end")
         self.assertEqual(node.stop(), 0)
@@ -53,8 +53,8 @@ class Doctor(ClusterCase):
         node = self.node(sets=["plugins.transport_grpc.host=127.0.0.1", "plugins.metrics_prom.host=127.0.0.1"]).start()
         self.assertEqual(set(self.doctor(node)) - HERE, set())
         self.assertEqual([c["node"] for c in self.report["clocks"]], [1])
-        self.cli(node, "create-topic", "orders")
-        self.cli(node, "create-topic", "safe", "--config", "flush.policy=commit")
+        self.cli(node, "topic", "create", "orders")
+        self.cli(node, "topic", "create", "safe", "--config", "flush.policy=commit")
         found = self.doctor(node)
         self.assertEqual(set(found) - HERE, {"not_synced"})
         self.assertEqual(found["not_synced"]["topics"], ["orders"])
@@ -63,7 +63,7 @@ class Doctor(ClusterCase):
 
     def test_the_topic_in_a_remedy_is_never_an_option(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--topic=--help")
+        self.cli(node, "topic", "create", "--topic=--help")
         command = self.doctor(node)["not_synced"]["remedy"].partition(",")[0]
         self.cli(node, *command.split()[1:])
         self.assertNotIn("not_synced", self.doctor(node))
@@ -108,8 +108,8 @@ class Doctor(ClusterCase):
         cluster = self.cluster()
         cluster[3].kafka_options["advertised_host"] = cluster[1].host
         cluster.start().wait_formed()
-        self.cli(cluster.servers, "create-topic", "t", "--partitions", 3)  # one on each node
-        self.cli(cluster.servers, "reset-offsets", "--group", "ledger", "--topic", "t", "--to", "beginning")
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions", 3)  # one on each node
+        self.cli(cluster.servers, "group", "reset", "--group", "ledger", "--topic", "t", "--to", "beginning")
         producer = harness.spawn(
             [
                 harness.CLI,
@@ -131,13 +131,13 @@ class Doctor(ClusterCase):
         producer.stdin.write(b"".join(b"%d:x\n" % key for key in range(30)))
 
         def causes(group):
-            return self.cli(cluster.servers, "describe-group", group, options=["--json"]).json.get("causes", [])
+            return self.cli(cluster.servers, "group", "describe", group, options=["--json"]).json.get("causes", [])
 
         harness.until(
             "the group waits", lambda: [(c["transaction"], c["partitions"]) for c in causes("ledger")] == [("pay", 3)]
         )
         self.assertRegex(
-            self.cli(cluster.servers, "describe-group", "ledger").out,
+            self.cli(cluster.servers, "group", "describe", "ledger").out,
             r"\ngroup ledger waits for the open transaction pay, .* blocks t-0 from offset 0, and 2 more partitions\n$",
         )
         found = self.doctor(cluster.servers)
@@ -178,7 +178,7 @@ class Doctor(ClusterCase):
     def test_too_few_open_segments(self):
         node = self.node(sets=["plugins.storage_mmap.max_open_files=8"])
         node.start()
-        self.cli(node.server, "create-topic", "t", "--partitions", "12")
+        self.cli(node.server, "topic", "create", "t", "--partitions", "12")
         self.assertNotIn("open_segments", self.doctor(node))
         self.cli(node.server, "bench", "produce", "t", "--producers", "12", "--count", "120")
         self.assertIn("plugins.storage_mmap.max_open_files is too low", self.doctor(node)["open_segments"]["what"])
@@ -224,7 +224,7 @@ class Doctor(ClusterCase):
             ("weak", 3, "min.insync.replicas=1"),
             ("stops", 3, "min.insync.replicas=3"),
         ):
-            self.cli(cluster.servers, "create-topic", name, "--replication", replication, "--config", config)
+            self.cli(cluster.servers, "topic", "create", name, "--replication", replication, "--config", config)
             cluster.wait_in_sync(name)
         found = self.doctor(cluster.servers)
         topics = {name: f["topics"] for name, f in found.items() if "topics" in f}
@@ -259,7 +259,7 @@ class Doctor(ClusterCase):
         for node, rack in zip(cluster.nodes.values(), "aab"):
             node.sets.append(f"broker.rack={rack}")
         cluster.start().wait_voters()
-        self.cli(cluster.servers, "create-topic", "t", "--partitions", 2)
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions", 2)
         self.cli(cluster.servers, "produce", "t", data=b"a\n")
         self.cli(cluster.servers, "consume", "t", "--group", "g", "--from", "beginning", "--until-end")
 
@@ -304,7 +304,7 @@ class Doctor(ClusterCase):
         harness.until(
             "all nodes vote", lambda: [node["voter"] for node in cluster.wait_formed()["nodes"]] == [True] * 3
         )
-        self.cli(cluster.servers, "create-topic", "one", "--replication", 1)
+        self.cli(cluster.servers, "topic", "create", "one", "--replication", 1)
         node = cluster[cluster.wait_in_sync("one")[0]["leader"]]
         other = cluster[node.id % 3 + 1].server
 
@@ -313,12 +313,12 @@ class Doctor(ClusterCase):
 
         def warns(text):
             harness.until(
-                f"elect-leaders says {text}", lambda: text in self.cli(other, "elect-leaders", status=None).err
+                f"elect-leaders says {text}", lambda: text in self.cli(other, "topic", "elect-leaders", status=None).err
             )
 
-        self.assertIn("keeps leading 1 partition of topic one:", self.cli(node, "drain", node.id, status=1).err)
+        self.assertIn("keeps leading 1 partition of topic one:", self.cli(node, "node", "drain", node.id, status=1).err)
         self.assertEqual(finding("node_drained")["node"], node.id)
-        self.cli(node, "undrain", node.id)
+        self.cli(node, "node", "undrain", node.id)
         node.kill()
         harness.until(
             "doctor names the topic", lambda: self.doctor(other).get("no_leader", {}).get("topics") == ["one"]

@@ -23,7 +23,7 @@ class Engines(ClusterCase):
                 transport_grpc: {{ port = 0; }}; transport_kafka: {{ port = 0; }}; }};"""
         )
         node = self.node(config=self.path("node.cfg"), ports=False).start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         self.cli(node, "consume", "t", "--group", "g", "--until-end")
         return node
 
@@ -32,12 +32,12 @@ class Engines(ClusterCase):
 
     def test_each_change_of_settings_is_refused(self):
         node = self.start("storage_memory: {};")
-        self.refused(node, "create-topic", "table", *COMPACT)
-        self.refused(node, "alter-topic", "t", "--config", "cleanup.policy=compact,delete")
-        self.refused(node, "alter-topic", "--defaults", *COMPACT)
-        self.cli(node, "create-topic", "table", *COMPACT, "--config", "storage=storage_memory")
-        self.refused(node, "alter-topic", "table", "--config", "storage=plain", "--allow-data-loss")
-        self.assertIn("storage_memory", self.cli(node, "describe-topic", "__consumer_offsets", "--json").out)
+        self.refused(node, "topic", "create", "table", *COMPACT)
+        self.refused(node, "topic", "alter", "t", "--config", "cleanup.policy=compact,delete")
+        self.refused(node, "topic", "alter", "--defaults", *COMPACT)
+        self.cli(node, "topic", "create", "table", *COMPACT, "--config", "storage=storage_memory")
+        self.refused(node, "topic", "alter", "table", "--config", "storage=plain", "--allow-data-loss")
+        self.assertIn("storage_memory", self.cli(node, "topic", "describe", "__consumer_offsets", "--json").out)
 
         with kafka_wire.Connection(node.kafka) as wire:
             topic = {"name": "k", "num_partitions": 1, "replication_factor": 1}
@@ -51,13 +51,14 @@ class Engines(ClusterCase):
         warning = "storage plain cannot compact the topic __consumer_offsets"
         node.wait_log("compaction_unsupported")
         harness.until("the warning", lambda: warning in self.cli(node, "doctor", "--json", status=None).out)
-        self.cli(node, "alter-topic", "--defaults", "--config", "retention.ms=100000")
+        self.cli(node, "topic", "alter", "--defaults", "--config", "retention.ms=100000")
 
     def test_an_engine_that_never_syncs_compacts(self):
         node = self.start(f'unsynced: {{ file = "{UNSYNCED}"; }};')
         self.cli(
             node,
-            "create-topic",
+            "topic",
+            "create",
             "table",
             *COMPACT,
             "--config",
@@ -75,27 +76,27 @@ class Engines(ClusterCase):
         cluster.start()
         cluster.wait_formed()
         node, memory = cluster[1], ("--config", "storage=storage_memory")
-        self.cli(node, "create-topic", "table", "--partitions", 4, "--replication", 3, *memory, *COMPACT)
-        self.cli(node, "create-topic", "t", "--partitions", 4, "--replication", 3, *memory)
+        self.cli(node, "topic", "create", "table", "--partitions", 4, "--replication", 3, *memory, *COMPACT)
+        self.cli(node, "topic", "create", "t", "--partitions", 4, "--replication", 3, *memory)
         cluster.add(4, sets=[f"plugins.storage_memory.file={PLAIN}"])
         cluster.start(4)
         cluster.wait_formed()
 
-        move = "reassign", "table", "--replicas", "1,2,4"
+        move = "topic", "reassign", "table", "--replicas", "1,2,4"
         harness.until("the report of node 4", lambda: self.cli(node, *move, "--dry-run", status=None).status == 1)
         self.refused(node, *move)
-        self.refused(node, "reassign", "table", "--replication", 4)
-        self.refused(node, "create-topic", "other", *memory, *COMPACT, reason="of node 4 cannot compact")
-        self.refused(node, "alter-topic", "t", *COMPACT)
-        self.refused(node, "alter-topic", "table", "--partitions", 5)
-        self.cli(node, "alter-topic", "table", "--config", "segment.ms=100000")
+        self.refused(node, "topic", "reassign", "table", "--replication", 4)
+        self.refused(node, "topic", "create", "other", *memory, *COMPACT, reason="of node 4 cannot compact")
+        self.refused(node, "topic", "alter", "t", *COMPACT)
+        self.refused(node, "topic", "alter", "table", "--partitions", 5)
+        self.cli(node, "topic", "alter", "table", "--config", "segment.ms=100000")
 
         with kafka_wire.Connection(node.kafka) as wire:
             topic = {"name": "table", "partitions": [{"partition_index": 0, "replicas": [1, 2, 4]}]}
             (row,) = wire.call("AlterPartitionReassignments", 0, topics=[topic], timeout_ms=30000)["responses"]
         self.assertIn("cannot compact", row["partitions"][0]["error_message"])
 
-        self.cli(node, "reassign", "--balance")
+        self.cli(node, "topic", "reassign", "--balance")
         harness.until("a move to node 4", lambda: any(4 in p["replicas"] for p in cluster.partitions("t")))
         self.assertFalse(any(4 in p["replicas"] for p in cluster.partitions("table")))
 

@@ -51,7 +51,7 @@ class Crashes(harness.TestCase):
     def begin(self, *prefix):
         node = self.node(config=harness.with_plugins(self.folder, RULES + f'spare: {{ file = "{FILE}"; }};'))
         node.prefix = list(prefix)
-        self.cli(node.start(), "create-topic", "t", "--config", "validator=rules")
+        self.cli(node.start(), "topic", "create", "t", "--config", "validator=rules")
         return node
 
     def crash(self, node, how):
@@ -122,7 +122,7 @@ class Recovery(cluster.ClusterCase):
             node.shipped = node.config
         self.configure(RULES)
         nodes.start().wait_voters()
-        self.cli(nodes.servers, "create-topic", "t", "--replication", 3, "--config", "validator=rules")
+        self.cli(nodes.servers, "topic", "create", "t", "--replication", 3, "--config", "validator=rules")
         self.cli(nodes.servers, "produce", "t", data=b"1")
         nodes.wait_in_sync("t")
 
@@ -158,8 +158,8 @@ class Hangs(harness.TestCase):
         gate = Path(self.path("gate"))
         gate.touch()
         node = self.node(config=starting.config).start()
-        self.cli(node, "create-topic", "t", "--config", "validator=gate", "--config", f"validator.config={gate}")
-        self.cli(node, "create-topic", "other", "--config", "validator=rules")
+        self.cli(node, "topic", "create", "t", "--config", "validator=gate", "--config", f"validator.config={gate}")
+        self.cli(node, "topic", "create", "other", "--config", "validator=rules")
         for _ in range(len(os.sched_getaffinity(0)) + 1):
             send(self.enterContext(kafka_wire.Connection(node.kafka)), b"1")
 

@@ -21,7 +21,7 @@ class Failover(LoadCase):
     def formed(self, replication, *config):
         cluster = self.cluster().start()
         cluster.wait_formed()
-        self.cli(cluster[1], "create-topic", "--name", "t", "--replication", replication, "--partitions", 3, *config)
+        self.cli(cluster[1], "topic", "create", "--name", "t", "--replication", replication, "--partitions", 3, *config)
         return cluster
 
     def test_every_node_takes_every_call(self):
@@ -55,7 +55,9 @@ class Failover(LoadCase):
         self.error(refused, "NOT_ENOUGH_REPLICAS")
         self.visible(cluster.leader("t", 0), "replicas are missing or lag")
         few = [row["partition"] for row in cluster.partitions("t") if len(row["isr"]) < 2]
-        self.assertEqual(cluster.ask("cluster")["partitions"]["below_min_insync"], len(few), cluster.partitions("t"))
+        self.assertEqual(
+            cluster.ask("cluster", "describe")["partitions"]["below_min_insync"], len(few), cluster.partitions("t")
+        )
         read = ["consume", "--topic", "t", "--partition", 0, "--from", "beginning", "--until-end"]
         self.assertEqual(self.cli(servers, *read).out, "before\n")
         follower.start()

@@ -17,7 +17,9 @@ class Formation(ClusterCase):
                 cluster[node_id].start()
             state = cluster.wait_formed()
             for node in cluster.running:
-                self.assertEqual(cluster.ask("cluster", server=node.server)["cluster_id"], state["cluster_id"], order)
+                self.assertEqual(
+                    cluster.ask("cluster", "describe", server=node.server)["cluster_id"], state["cluster_id"], order
+                )
             self.assertEqual([n["id"] for n in state["nodes"]], [1, 2, 3])
             for node in cluster.running:
                 self.assertEqual(node.stop(), 0)
@@ -35,7 +37,7 @@ class Formation(ClusterCase):
         for node_id in (1, 2):
             cluster[node_id].start(wait=False)
         cluster[1].wait_log("cluster_not_formed")
-        self.assertIsNone(cluster.ask("cluster", timeout_ms=500))
+        self.assertIsNone(cluster.ask("cluster", "describe", timeout_ms=500))
         cluster[3].start(wait=False)
         cluster.wait_formed()
 
@@ -45,10 +47,12 @@ class Formation(ClusterCase):
         cluster.add(4, "controller1.cfg").start()
         cluster.add(5).start()
         self.assertEqual(cluster.wait_formed()["cluster_id"], state["cluster_id"])
-        self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--partitions", 10, "--replication", 4))
+        self.assertIsNotNone(cluster.ask("topic", "create", "--name", "t", "--partitions", 10, "--replication", 4))
         replicas = {i for row in cluster.wait_in_sync("t") for i in row["replicas"]}
         self.assertEqual(replicas, {1, 2, 3, 5}, "a controller has no partitions")
-        self.assertIsNone(cluster.ask("create-topic", "--name", "u", "--replication", 5, timeout_ms=harness.EXPIRY_MS))
+        self.assertIsNone(
+            cluster.ask("topic", "create", "--name", "u", "--replication", 5, timeout_ms=harness.EXPIRY_MS)
+        )
 
 
 if __name__ == "__main__":

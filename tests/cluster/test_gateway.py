@@ -37,14 +37,14 @@ class Gateway(ClusterCase):
             self.install(node, TEMPLATE)
         cluster.start().wait_formed()
         cluster.wait_voters()
-        self.cli(cluster.servers, "create-topic", "t", "--partitions", 1, "--replication", 3)
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions", 1, "--replication", 3)
         cluster.wait_in_sync("t")
 
         acknowledged = {}
         for node in self.nodes:
             harness.until("the node has the topic", lambda: os.path.isdir(node.partition_dir("t", 0)))
             acknowledged |= self.publish(node, node.id)
-        self.assertIn('"udp"', self.cli(cluster.servers, "clients", "--json").out)
+        self.assertIn('"udp"', self.cli(cluster.servers, "client", "list", "--json").out)
 
         leader = cluster.leader("t", 0)
         follower = next(node for node in self.nodes if node is not leader)

@@ -15,11 +15,11 @@ from cluster import ClusterCase
 class Gray(ClusterCase):
     def led_by(self, cluster, replicas):
         """Create the topic t on these nodes. The first one leads."""
-        self.cli(cluster.servers, "create-topic", "t", "--partitions", 1, "--replication", 3)
-        self.cli(cluster.servers, "reassign", "t", "--replicas", ",".join(map(str, replicas)))
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions", 1, "--replication", 3)
+        self.cli(cluster.servers, "topic", "reassign", "t", "--replicas", ",".join(map(str, replicas)))
 
         def leads():
-            cluster.ask("elect-leaders")
+            cluster.ask("topic", "elect-leaders")
             return [(row["leader"], sorted(row["isr"])) for row in cluster.partitions("t")] == [
                 (replicas[0], sorted(replicas))
             ]
@@ -31,14 +31,14 @@ class Gray(ClusterCase):
         return self.cli(node, "consume", "t", "--from", "beginning", "--until-end").out.split()
 
     def impairment(self, cluster, asked, node_id):
-        state = cluster.ask("cluster", server=asked.server, timeout_ms=2000) or {"nodes": []}
+        state = cluster.ask("cluster", "describe", server=asked.server, timeout_ms=2000) or {"nodes": []}
         return next((node["impairment"] for node in state["nodes"] if node["id"] == node_id), None)
 
     def named(self, cluster, asked, node_id, impairment, finding, what):
         """`streamit cluster` and `streamit doctor` name the failure of a node when they ask another one."""
         harness.until(f"node {node_id} is {impairment}", lambda: self.impairment(cluster, asked, node_id) == impairment)
         line = rf"node {node_id} (is down|has a problem) \({impairment}\): "
-        harness.until(line, lambda: re.search(line, self.cli(asked, "cluster", status=None).out))
+        harness.until(line, lambda: re.search(line, self.cli(asked, "cluster", "describe", status=None).out))
 
         def reported_once():
             result = self.cli(asked, "doctor", options=["--json"], status=None)
@@ -125,7 +125,7 @@ class Gray(ClusterCase):
         self.led_by(cluster, [3, 1, 2])
         node = cluster[3]
         cluster.cut(3)
-        for words in ["produce", "t", "--size", "10", "--count", "1"], ["drain", "2"]:
+        for words in ["produce", "t", "--size", "10", "--count", "1"], ["node", "drain", "2"]:
             client = subprocess.Popen(
                 [harness.CLI, "--server", node.server, "--timeout-ms", "600000", *words],
                 stdin=subprocess.DEVNULL,

@@ -104,7 +104,7 @@ class Known(LoadCase):
         cluster = self.cluster(patient=False, proxied=True)
         faults.machines(self, cluster)
         cluster.start(1, 2, 3)
-        self.assertTrue(cluster.ask("create-topic", "t", "--replication", 3, "--partitions", 3))
+        self.assertTrue(cluster.ask("topic", "create", "t", "--replication", 3, "--partitions", 3))
         cluster.wait_in_sync("t")
 
         def produce(count):
@@ -166,15 +166,15 @@ class Known(LoadCase):
                 node = cluster[cluster.wait_formed()["controller"]]
                 node.kill()
                 node.start(wait=False)
-            if cluster.ask("create-topic", "--name", name, "--replication", 3):
+            if cluster.ask("topic", "create", "--name", name, "--replication", 3):
                 there.add(name)
-                if number % 2 and cluster.ask("delete-topic", "--name", name):
+                if number % 2 and cluster.ask("topic", "delete", "--name", name):
                     there.remove(name)
                     gone.add(name)
         self.assertGreater(len(there), 3)
         cluster.wait_formed()
         for node in cluster.running:
-            names = {topic["name"] for topic in cluster.ask("list-topics", server=node.server)["topics"]}
+            names = {topic["name"] for topic in cluster.ask("topic", "list", server=node.server)["topics"]}
             self.assertEqual((there - names, gone & names), (set(), set()), f"node {node.id}")
         self.end(cluster, load)
 
@@ -195,7 +195,7 @@ class Known(LoadCase):
             late.kill()
             names = {f"topic{round_}.{i}" for i in range(30)}
             for name in names:
-                self.assertIsNotNone(cluster.ask("create-topic", "--name", name, "--replication", 1))
+                self.assertIsNotNone(cluster.ask("topic", "create", "--name", name, "--replication", 1))
             late.start(wait=False)
             node = cluster[cluster.wait_formed()["controller"]]
             node.kill()
@@ -206,7 +206,7 @@ class Known(LoadCase):
                 lambda: names
                 <= {  # pylint: disable=cell-var-from-loop
                     topic["name"]
-                    for topic in (cluster.ask("list-topics", server=late.server) or {"topics": []})["topics"]
+                    for topic in (cluster.ask("topic", "list", server=late.server) or {"topics": []})["topics"]
                 },
             )
 

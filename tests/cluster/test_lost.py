@@ -13,7 +13,7 @@ from group_member import SESSION_MS, Caller, Member
 class Lost(harness.TestCase):
     def test_a_member_is_removed(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t", "--partitions", 2)
+        self.cli(node, "topic", "create", "--name", "t", "--partitions", 2)
         members = [Member(node, "g", ["t"], session_ms=session_ms) for session_ms in (1000, SESSION_MS)]
         for member in members:
             self.addCleanup(member.crash)
@@ -121,14 +121,14 @@ class Offsets(harness.TestCase):
 
     def test_where_an_operator_has_set_it(self):
         """The owner finds out the epoch of offsets that come from no consumer."""
-        self.cli(self.server, "reset-offsets", "--group", "g", "--topic", "t", "--to", 30)
+        self.cli(self.server, "group", "reset", "--group", "g", "--topic", "t", "--to", 30)
         self.cut(20)
         self.produce(100, 130)
         self.assertEqual(self.come_back(30), ("100", [["20", "30"]]))
 
     def test_another_topic_has_its_name(self):
         self.commit(30)
-        self.cli(self.server, "delete-topic", "--name", "t")
+        self.cli(self.server, "topic", "delete", "--name", "t")
         with grpc_client.Client(self.server) as client:
             client.create("t")
         self.produce(100, 140)

@@ -25,7 +25,7 @@ class Maintenance(LoadCase):
     def test_a_consumer_leaves_its_first_server_when_that_is_cut_off(self):
         cluster = self.cluster(patient=False, proxied=True).start()
         cluster.wait_voters()
-        self.cli(cluster.servers, "create-topic", "t", "--partitions", 1, "--replication", 3)
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions", 1, "--replication", 3)
         self.cli(cluster.servers, "produce", "t", data=b"before\n")
         cluster.wait_in_sync("t")
         leader = cluster.leader("t", 0)
@@ -59,25 +59,25 @@ class Maintenance(LoadCase):
         cluster, load = self.loaded()
         cluster.add(4).start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "remove-broker", 1)
+        self.cli(cluster.servers, "node", "remove", 1)
         harness.until(
             "node 1 has left",
-            lambda: 1 not in [n["id"] for n in cluster.ask("cluster", server=cluster[2].server)["nodes"]],
+            lambda: 1 not in [n["id"] for n in cluster.ask("cluster", "describe", server=cluster[2].server)["nodes"]],
         )
         self.assertEqual({i for row in cluster.wait_in_sync("t") for i in row["replicas"]}, {2, 3, 4})
         self.assertEqual(cluster[1].stop(), 0)
-        self.cli(cluster.servers, "drain", 2)
+        self.cli(cluster.servers, "node", "drain", 2)
         harness.until("node 2 leads nothing", lambda: 2 not in [row["leader"] for row in cluster.partitions("t")])
-        self.cli(cluster.servers, "undrain", 2)
+        self.cli(cluster.servers, "node", "undrain", 2)
         self.settle(cluster, load)
         self.assertEqual((load.history.refused, load.history.unknown), ({}, {}))
 
     def test_deleted_records_stay_deleted_on_a_new_leader(self):
         cluster = self.cluster().start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "create-topic", "d", "--replication", 3)
+        self.cli(cluster.servers, "topic", "create", "d", "--replication", 3)
         self.cli(cluster.servers, "produce", "d", "--size", 10, "--count", 100)
-        self.cli(cluster.servers, "delete-records", "d", "--before", 40)
+        self.cli(cluster.servers, "topic", "delete-records", "d", "--before", 40)
         cluster.leader("d", 0).kill()
         read = self.cli(
             cluster.servers, "consume", "d", "--from", "beginning", "--until-end", "--format", "%o"
@@ -88,12 +88,12 @@ class Maintenance(LoadCase):
         """Records were deleted up to there."""
         cluster = self.cluster().start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "create-topic", "d", "--replication", 1)
+        self.cli(cluster.servers, "topic", "create", "d", "--replication", 1)
         self.cli(cluster.servers, "produce", "d", data=b"x\n" * 100)
-        self.cli(cluster.servers, "delete-records", "d", "--before", 40)
+        self.cli(cluster.servers, "topic", "delete-records", "d", "--before", 40)
         old = cluster.leader("d", 0).id
         new = old % 3 + 1
-        self.cli(cluster.servers, "reassign", "--topic", "d", "--replicas", new)
+        self.cli(cluster.servers, "topic", "reassign", "--topic", "d", "--replicas", new)
         harness.until("the replica has moved", lambda: [row["replicas"] for row in cluster.partitions("d")] == [[new]])
         read = self.cli(
             cluster.servers, "consume", "d", "--from", "beginning", "--until-end", "--format", "%o"

@@ -118,7 +118,7 @@ class Metadata(LoadCase):
         has of the partitions."""
         cluster, load = self.loaded(sets=("plugins.metadata_raft.snapshot_log_entries=16",))
         for i in range(20):
-            self.assertIsNotNone(cluster.ask("create-topic", "--name", f"other{i}", "--replication", 3))
+            self.assertIsNotNone(cluster.ask("topic", "create", "--name", f"other{i}", "--replication", 3))
         node = cluster.leader("t", 0)
         folder = os.path.join(node.data_dir, "metadata_raft")
         time.sleep(3)
@@ -131,7 +131,7 @@ class Metadata(LoadCase):
         fetched = node.metric("streamit_replication_fetched_bytes_total")
         ends = sum(os.path.getsize(path) for partition in range(3) for path in node.segments("t", partition))
         self.assertLess(fetched, ends - stored / 2, "what the node has was not copied again")
-        self.assertEqual(len(cluster.ask("list-topics")["topics"]), 21)
+        self.assertEqual(len(cluster.ask("topic", "list")["topics"]), 21)
         self.settle(cluster, load)
 
     def test_damaged_log(self):

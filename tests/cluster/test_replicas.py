@@ -16,7 +16,7 @@ from grpc_client import Client, pb
 class Replicas(LoadCase):
     def move(self, cluster, *nodes):
         """All partitions go to these nodes. Others have no files of them afterwards."""
-        self.assertIsNotNone(cluster.ask("reassign", "--topic", "t", "--replicas", ",".join(map(str, nodes))))
+        self.assertIsNotNone(cluster.ask("topic", "reassign", "--topic", "t", "--replicas", ",".join(map(str, nodes))))
         harness.until(
             f"partitions are on {nodes}",
             lambda: all(
@@ -46,18 +46,18 @@ class Replicas(LoadCase):
         too."""
         cluster = self.cluster().start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "create-topic", "--name", "old", "--replication", 1)
+        self.cli(cluster.servers, "topic", "create", "--name", "old", "--replication", 1)
         self.cli(cluster.servers, "produce", "--topic", "old", "--size", 1000, "--count", 30000)
-        self.cli(cluster[2].server, "alter-topic", "--defaults", "--config", "max.message.bytes=1500000")
+        self.cli(cluster[2].server, "topic", "alter", "--defaults", "--config", "max.message.bytes=1500000")
         self.assertEqual(
-            cluster.ask("describe-topic", "--name", "old")["config"]["max.message.bytes"],
+            cluster.ask("topic", "describe", "--name", "old")["config"]["max.message.bytes"],
             {"value": "1500000", "source": "cluster"},
         )
         target = cluster.leader("old", 0).id % 3 + 1
-        self.cli(cluster.servers, "reassign", "--topic", "old", "--replicas", target, "--rate", 1000)
+        self.cli(cluster.servers, "topic", "reassign", "--topic", "old", "--replicas", target, "--rate", 1000)
         time.sleep(3)
         self.assertEqual(len(cluster.partitions("old")[0]["replicas"]), 2)
-        self.cli(cluster.servers, "reassign", "--rate", 0)
+        self.cli(cluster.servers, "topic", "reassign", "--rate", 0)
         harness.until(
             "the replica has moved", lambda: [row["replicas"] for row in cluster.partitions("old")] == [[target]]
         )
@@ -65,8 +65,8 @@ class Replicas(LoadCase):
     def test_the_rate_of_moves_does_not_slow_a_restart(self):
         cluster = self.cluster().start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "create-topic", "old", "--replication", 3)
-        self.cli(cluster.servers, "reassign", "--rate", 1)
+        self.cli(cluster.servers, "topic", "create", "old", "--replication", 3)
+        self.cli(cluster.servers, "topic", "reassign", "--rate", 1)
         follower = cluster[cluster.leader("old", 0).id % 3 + 1]
         follower.kill()
         self.cli(cluster.servers, "produce", "old", "--size", 1000, "--count", 5000, "--batch-bytes", 50000)
@@ -78,9 +78,9 @@ class Replicas(LoadCase):
         cluster = self.cluster().start()
         cluster.wait_formed()
         cluster.wait_voters()
-        self.cli(cluster.servers, "create-topic", "old", "--replication", 3)
+        self.cli(cluster.servers, "topic", "create", "old", "--replication", 3)
         self.cli(cluster.servers, "produce", "old", "--size", 1000, "--count", 30000)
-        self.cli(cluster.servers, "reassign", "--rate", 1000)
+        self.cli(cluster.servers, "topic", "reassign", "--rate", 1000)
 
         follower = cluster[cluster.leader("old", 0).id % 3 + 1]
         follower.kill()
@@ -93,7 +93,7 @@ class Replicas(LoadCase):
 
     def test_the_rate_of_moves_limits_a_replaced_node(self):
         cluster, _ = self.limited_replacement()
-        self.cli(cluster.servers, "reassign", "--rate", 0)
+        self.cli(cluster.servers, "topic", "reassign", "--rate", 0)
         cluster.wait_in_sync("old")
 
     def test_the_rate_of_moves_does_not_prolong_an_outage(self):
@@ -106,30 +106,32 @@ class Replicas(LoadCase):
     def test_a_move_shows_its_progress_and_pauses(self):
         cluster = self.cluster().start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "create-topic", "old", "--replication", 1)
+        self.cli(cluster.servers, "topic", "create", "old", "--replication", 1)
         self.cli(cluster.servers, "produce", "old", "--size", 1000, "--count", 30000)
         target = cluster[cluster.leader("old", 0).id % 3 + 1]
-        move = ["reassign", "old", "--replicas", target.id]
+        move = ["topic", "reassign", "old", "--replicas", target.id]
         self.assertRegex(self.cli(cluster.servers, *move, "--dry-run").out, rf"(?m)^ *{target.id} +0\.0 +30\.\d ")
 
         self.cli(cluster.servers, *move, "--rate", 100000)
         harness.until(
             "the status has the time left",
-            lambda: re.search(r"of 30.. MB copied, [\d:]+ left", self.cli(cluster.servers, "reassign", "--status").out),
+            lambda: re.search(
+                r"of 30.. MB copied, [\d:]+ left", self.cli(cluster.servers, "topic", "reassign", "--status").out
+            ),
         )
 
         # With these options, every disk is low.
         target.kill()
         target.sets += ["broker.disk_throttle_percent=100", f"broker.disk_throttle_bytes={1 << 60}"]
         target.start()
-        self.cli(cluster.servers, "reassign", "--rate", 0)
+        self.cli(cluster.servers, "topic", "reassign", "--rate", 0)
         self.visible(target, "a replica moves to a disk that is nearly full")
 
         leader, follower = harness.terminal()
         self.addCleanup(os.close, leader)
         self.addCleanup(os.close, follower)
         waiting = harness.spawn(
-            [harness.CLI, "--server", cluster.leader("old", 0).server, "reassign", "--wait"],
+            [harness.CLI, "--server", cluster.leader("old", 0).server, "topic", "reassign", "--wait"],
             stdout=subprocess.DEVNULL,
             stderr=follower,
         )
@@ -146,7 +148,9 @@ class Replicas(LoadCase):
         target.kill()
         down = f"Copies to node {target.id} wait, because it is down"
         harness.until("--wait names the node", lambda: shows_pause() and down.encode() in shown)
-        harness.until("--status names it", lambda: down in self.cli(cluster.servers, "reassign", "--status").out)
+        harness.until(
+            "--status names it", lambda: down in self.cli(cluster.servers, "topic", "reassign", "--status").out
+        )
 
         del target.sets[-2:]
         target.start()
@@ -156,7 +160,7 @@ class Replicas(LoadCase):
     def test_in_sync_waits_for_a_restarted_node(self):
         cluster = self.cluster().start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "create-topic", "old", "--replication", 3)
+        self.cli(cluster.servers, "topic", "create", "old", "--replication", 3)
         follower = cluster[cluster.leader("old", 0).id % 3 + 1]
         follower.kill()
         self.cli(cluster.servers, "produce", "old", "--size", 1000, "--count", 3000, "--batch-bytes", 50000)
@@ -170,7 +174,9 @@ class Replicas(LoadCase):
         follower.sets.pop()
         follower.start()
         harness.until("the node is in sync", lambda: follower.get("/in-sync")[0] == 200)
-        self.assertEqual(len(cluster.ask("describe-topic", "old", server=follower.server)["partitions"][0]["isr"]), 3)
+        self.assertEqual(
+            len(cluster.ask("topic", "describe", "old", server=follower.server)["partitions"][0]["isr"]), 3
+        )
 
     def test_batches_that_cannot_be_replicated_are_refused(self):
         """The smallest message_bytes_max counts. Smaller batches reach that node in smaller responses."""
@@ -178,13 +184,13 @@ class Replicas(LoadCase):
         cluster[3].sets.append("plugins.peer_grpc.message_bytes_max=256k")
         cluster.start()
         cluster.wait_formed()
-        refused = self.cli(cluster.servers, "create-topic", "big", "--config", "max.message.bytes=48M", status=1)
+        refused = self.cli(cluster.servers, "topic", "create", "big", "--config", "max.message.bytes=48M", status=1)
         self.assertIn("message_bytes_max", self.error(refused, "INVALID_ARGUMENT"))
-        self.cli(cluster.servers, "create-topic", "big", "--replication", 1)
-        self.cli(cluster.servers, "reassign", "big", "--replicas", 1)
+        self.cli(cluster.servers, "topic", "create", "big", "--replication", 1)
+        self.cli(cluster.servers, "topic", "reassign", "big", "--replicas", 1)
         harness.until("the replica has moved", lambda: cluster.partitions("big")[0]["replicas"] == [1])
         self.cli(cluster.servers, "produce", "big", "--size", 1000, "--count", 1000, "--batch-bytes", 50000)
-        self.cli(cluster.servers, "reassign", "big", "--replicas", "1,3")
+        self.cli(cluster.servers, "topic", "reassign", "big", "--replicas", "1,3")
         harness.until("node 3 has the records", lambda: len(cluster.partitions("big")[0]["isr"]) == 2)
         refused = self.cli(cluster.servers, "produce", "big", "--whole-file", data=os.urandom(300000), status=1)
         self.assertIn("message_bytes_max", refused.err)
@@ -196,7 +202,7 @@ class Replicas(LoadCase):
             node.sets.append("node.memory_bytes_max=32M")
         cluster.start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "create-topic", "big", "--partitions", 1, "--config", "max.message.bytes=8M")
+        self.cli(cluster.servers, "topic", "create", "big", "--partitions", 1, "--config", "max.message.bytes=8M")
         self.cli(cluster.servers, "produce", "big", data=b"first\n")
 
         def is_free():
@@ -215,8 +221,8 @@ class Replicas(LoadCase):
         cluster = self.cluster()
         cluster.start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "create-topic", "big", "--replication", 1)
-        self.cli(cluster.servers, "reassign", "big", "--replicas", 1)
+        self.cli(cluster.servers, "topic", "create", "big", "--replication", 1)
+        self.cli(cluster.servers, "topic", "reassign", "big", "--replicas", 1)
         harness.until("the replica has moved", lambda: cluster.partitions("big")[0]["replicas"] == [1])
         records = [b"first", os.urandom(500000).hex().encode(), os.urandom(200000).hex().encode(), b"last"]
         for record in records:
@@ -225,7 +231,7 @@ class Replicas(LoadCase):
         cluster[3].sets.append("plugins.peer_grpc.message_bytes_max=256k")
         cluster[3].start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "reassign", "big", "--replicas", 3)
+        self.cli(cluster.servers, "topic", "reassign", "big", "--replicas", 3)
         harness.until("only node 3 has the records", lambda: cluster.partitions("big")[0]["replicas"] == [3])
         found = self.cli(cluster.servers, "consume", "big", "--from", "beginning", "--until-end").out_bytes
         self.assertTrue(found.splitlines() == records)

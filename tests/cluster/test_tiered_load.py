@@ -80,7 +80,8 @@ class Tiered(LoadCase):
     def check_swept(self):
         def state():
             objects = sum(
-                row["objects"] for row in self.cli(self.all.servers, "--json", "verify-remote", "t").json["partitions"]
+                row["objects"]
+                for row in self.cli(self.all.servers, "--json", "topic", "verify-remote", "t").json["partitions"]
             )
             keys = self.keys()
             return [sum(key.startswith(folder) for key in keys) for folder in ("manifests/", "logs/")], [3, 2 * objects]
@@ -93,20 +94,20 @@ class Tiered(LoadCase):
         """Check the history and the store. Then lose all data folders, and restore the topic."""
         self.all.wait_in_sync("t")
         self.assertEqual(self.running.finish(), [])
-        self.cli(self.all.servers, "upload", "t")
+        self.cli(self.all.servers, "topic", "upload", "t")
         self.check_swept()
-        self.cli(self.all.servers, "verify-remote", "t", "--records")
+        self.cli(self.all.servers, "topic", "verify-remote", "t", "--records")
         records = self.read()
         self.assertEqual([node.events("remote_damage") for node in self.nodes], [[], [], []])
         for node in self.nodes:
             self.assertEqual(node.stop(), 0)
             node.wipe()
         self.all.start().wait_voters()
-        self.cli(self.all.servers, "restore-topic", "t", "--take-over")
+        self.cli(self.all.servers, "topic", "restore", "t", "--take-over")
         self.cli(self.all.servers, "produce", "t", "--partition", 2, data=b"new")
         self.assertEqual(self.read(), [*records, (2, records[-1][1] + 1, "new")])
         self.all.wait_in_sync("t")
-        self.cli(self.all.servers, "delete-topic", "t")
+        self.cli(self.all.servers, "topic", "delete", "t")
         harness.until(
             "the store is empty", lambda: not [key for key in self.keys() if key.startswith(("manifests/", "logs/"))]
         )
@@ -138,23 +139,29 @@ class Folder(InFolder):
 
         self.start("broker.retention_check_interval_ms=100")
         run(
-            "create-topic", "t", "--replication", 3, "--config=remote.storage.enable=true", "--config=segment.bytes=16k"
+            "topic",
+            "create",
+            "t",
+            "--replication",
+            3,
+            "--config=remote.storage.enable=true",
+            "--config=segment.bytes=16k",
         )
         for _ in range(2):
             run("produce", "t", data=b"x" * 10000)
-        run("upload", "t")
+        run("topic", "upload", "t")
         os.rename(os.path.join(self.path("store"), "manifests"), self.path("away"))
         run("produce", "t", data=b"x" * 10000)
-        run("upload", "t")
+        run("topic", "upload", "t")
         self.all.leader("t", 0).wait_log("remote_log_rebuilt")
         records = self.read()
-        run("alter-topic", "t", "--config=local.retention.bytes=1")
+        run("topic", "alter", "t", "--config=local.retention.bytes=1")
         harness.until(
             "each replica trims below its new base", lambda: all(len(node.segments("t", 0)) == 1 for node in self.nodes)
         )
         self.all.leader("t", 0).kill()
         run("produce", "t", data=b"new")
-        run("upload", "t")
+        run("topic", "upload", "t")
         self.assertEqual(self.read(), [*records, (0, 3, "new")])
 
     def test_an_outage_and_a_new_disk(self):
@@ -175,7 +182,7 @@ class FullDisks(InFolder):
             subprocess.run(["mount", "-t", "tmpfs", "-o", "size=40m", "streamit-test", node.data_dir], check=True)
             self.addCleanup(subprocess.run, ["umount", "--lazy", node.data_dir], check=True)
         self.all.start().wait_voters()
-        self.cli(self.all.servers, "create-topic", "t", "--replication", 3, "--config=remote.storage.enable=true")
+        self.cli(self.all.servers, "topic", "create", "t", "--replication", 3, "--config=remote.storage.enable=true")
         self.all.wait_in_sync("t")
         self.store_down()
         producer, errors = idempotent_producer(self.all), []
@@ -211,7 +218,7 @@ class FullDisks(InFolder):
             subprocess.run(["mount", "-t", "tmpfs", "-o", "size=200m", "streamit-test", node.data_dir], check=True)
             self.addCleanup(subprocess.run, ["umount", "--lazy", node.data_dir], check=True)
         self.all.start().wait_voters()
-        self.cli(self.all.servers, "create-topic", "t", "--replication", 3, "--config=remote.storage.enable=true")
+        self.cli(self.all.servers, "topic", "create", "t", "--replication", 3, "--config=remote.storage.enable=true")
         self.all.wait_in_sync("t")
         leader = self.all.leader("t", 0)
         followers = [node for node in self.nodes if node is not leader]
@@ -279,7 +286,7 @@ class Radosgw(Tiered):
             node.start()
             harness.until(
                 f"node 1 leads, and dies after the step {step}",
-                lambda node=node: self.all.ask("elect-leaders", timeout_ms=1000)
+                lambda node=node: self.all.ask("topic", "elect-leaders", timeout_ms=1000)
                 and False
                 or node.process.poll() is not None,
             )
@@ -311,7 +318,8 @@ class Radosgw(Tiered):
         self.start()
         self.cli(
             self.all.servers,
-            "create-topic",
+            "topic",
+            "create",
             "t",
             "--replication",
             2,
@@ -326,7 +334,7 @@ class Radosgw(Tiered):
         self.cli(self.all.servers, "produce", "t", data=b"both")
         follower.stop()
         self.cli(self.all.servers, "produce", "t", data=b"uploaded")
-        self.cli(self.all.servers, "upload", "t")
+        self.cli(self.all.servers, "topic", "upload", "t")
         self.cli(self.all.servers, "produce", "t", data=b"lost")
         leader.kill()
         follower.start()

@@ -13,7 +13,7 @@ class Failover(ClusterCase):
         """Every node is once the coordinator of the id, of the group, or the leader of a partition."""
         cluster = self.cluster().start()
         cluster.wait_voters()
-        self.cli(cluster.servers, "create-topic", "--name", "t", "--partitions", 3, "--replication", 3)
+        self.cli(cluster.servers, "topic", "create", "--name", "t", "--partitions", 3, "--replication", 3)
         a = Driver(cluster.servers)
         self.addCleanup(a.kill)
         a.ok("producer", acks=0, id="a", timeout_ms=HOUR_MS, delivery_timeout_ms=HOUR_MS)

@@ -48,7 +48,7 @@ class Reload(cluster.ClusterCase):
         for node in self.nodes:
             self.install(node, 0)
         self.cli(
-            nodes.servers, "create-topic", "t", "--partitions", 3, "--replication", 3, "--config", "validator=rules"
+            nodes.servers, "topic", "create", "t", "--partitions", 3, "--replication", 3, "--config", "validator=rules"
         )
         for partition in range(3):
             self.cli(nodes.servers, "produce", "t", "--partition", partition, data=b"0")
@@ -111,7 +111,7 @@ class Setting(cluster.ClusterCase):
             ][0]["error_code"]
 
         def is_fenced():
-            state = nodes.ask("cluster", server=nodes[1].server, timeout_ms=2000)
+            state = nodes.ask("cluster", "describe", server=nodes[1].server, timeout_ms=2000)
             return state and any(node["id"] == 3 and node["state"] != "up" for node in state["nodes"])
 
         def names_the_leader():

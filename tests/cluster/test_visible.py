@@ -79,7 +79,7 @@ class Visible(ClusterCase):
         cluster = self.formed()
         cluster.add(4).start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "remove-broker", 3)
+        self.cli(cluster.servers, "node", "remove", 3)
         self.visible(cluster[3], "this node was removed")
 
     @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
@@ -93,7 +93,7 @@ class Visible(ClusterCase):
         cluster.start()
         cluster.wait_formed()
         rule = layer.rule("write", "sync", path="metadata_raft/*", error=errno.EIO)
-        self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--replication", 3))
+        self.assertIsNotNone(cluster.ask("topic", "create", "--name", "t", "--replication", 3))
         self.visible(node, "a node cannot write the cluster's metadata")
         self.assertEqual(node.process.wait(harness.WAIT_S), 1)
         node._ended()
@@ -132,10 +132,10 @@ class Visible(ClusterCase):
         shutil.copytree(folder, self.path("copy"))
         restored.resume()
         behind.kill()
-        self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--replication", 1))
+        self.assertIsNotNone(cluster.ask("topic", "create", "--name", "t", "--replication", 1))
         harness.until(
             "the complete node has committed the topic",
-            lambda: cluster.ask("describe-topic", "t", server=complete.server),
+            lambda: cluster.ask("topic", "describe", "t", server=complete.server),
         )
         complete.pause()
         restored.kill()
@@ -150,7 +150,7 @@ class Visible(ClusterCase):
         complete.resume()
         restored.wait_log("metadata_caught_up")
         self.back(cluster, restored)
-        self.assertIsNotNone(cluster.ask("describe-topic", "--name", "t"))
+        self.assertIsNotNone(cluster.ask("topic", "describe", "--name", "t"))
 
     def test_the_metadata_has_diverged(self):
         _, complete, restored = self.forget_a_topic("metadata_raft")

@@ -16,7 +16,7 @@ class Waits(LoadCase):
     def test_a_slow_follower(self):
         cluster = self.cluster(proxied=True).start()
         load = self.load(cluster, rate=100)
-        self.cli(cluster.servers, "drain", 3)
+        self.cli(cluster.servers, "node", "drain", 3)
         cluster.network.delays[3] = 0.3
 
         series = 'streamit_replication_follower_slow{follower="3"}'
@@ -37,11 +37,11 @@ class Waits(LoadCase):
         sets = ["broker.session_timeout_ms=60s", "broker.slow_request_ms=500", "broker.opening_wait_max_ms=200"]
         cluster = self.cluster(sets=sets).start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "create-topic", "t", "--partitions", 1, "--replication", 3)
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions", 1, "--replication", 3)
         cluster.wait_in_sync("t")
         self.cli(cluster.servers, "produce", "t", data=b"a\nb\n")
         leader = cluster.leader("t", 0)
-        follower = min({1, 2, 3} - {leader.id, cluster.ask("cluster")["controller"]})
+        follower = min({1, 2, 3} - {leader.id, cluster.ask("cluster", "describe")["controller"]})
         named = rf"\(waiting for .*node {follower}"
         cluster[follower].pause()
 
@@ -54,12 +54,12 @@ class Waits(LoadCase):
 
         def deletion_error():
             return self.cli(
-                leader, "delete-records", "t", "--before", 1, options=["--timeout-ms", "5000"], status=1
+                leader, "topic", "delete-records", "t", "--before", 1, options=["--timeout-ms", "5000"], status=1
             ).err
 
         self.assertRegex(deletion_error(), named)
 
-        self.cli(leader, "alter-topic", "t", "--config", "min.insync.replicas=3")
+        self.cli(leader, "topic", "alter", "t", "--config", "min.insync.replicas=3")
         cluster[follower].kill()
         leader.wait_log("isr_shrunk", topic="t")
         self.assertIn(f"(waiting for node {follower} to be in sync)", deletion_error())
@@ -67,7 +67,7 @@ class Waits(LoadCase):
     def test_an_incomplete_handover_names_the_controller(self):
         cluster = self.cluster(sets=["broker.session_timeout_ms=60s", "node.drain_timeout_ms=2s"]).start()
         cluster.wait_formed()
-        controller = cluster.ask("cluster")["controller"]
+        controller = cluster.ask("cluster", "describe")["controller"]
         stopping, other = (cluster[i] for i in {1, 2, 3} - {controller})
         other.pause()
         cluster[controller].pause()
@@ -94,7 +94,7 @@ class Waits(LoadCase):
 
             named = r'group g cannot finish its rebalance: client "busy" at .* has not rejoined'
             self.assertRegex(found[0]["what"], named)
-            self.assertRegex(self.cli(node, "describe-group", "g").out, named)
+            self.assertRegex(self.cli(node, "group", "describe", "g").out, named)
 
 
 if __name__ == "__main__":

@@ -109,7 +109,7 @@ class Live(cluster.ClusterCase):
         )
         self.addCleanup(self.server.close)
         harness.until("all nodes are scraped", lambda: len(self.server.query("up == 1")) == 3)
-        self.cli(self.brokers.servers, "create-topic", "--name", "orders", "--partitions", "6", "--replication", "3")
+        self.cli(self.brokers.servers, "topic", "create", "--name", "orders", "--partitions", "6", "--replication", "3")
         queue_states.half_done(
             self, self.brokers.servers, self.brokers.kafka, "q", "orders", f"{queue_states.DEAD_LETTER_TOPIC}=absent"
         )
@@ -128,7 +128,7 @@ class Live(cluster.ClusterCase):
             "--until-end",
             "--quiet",
         )
-        self.cli(self.brokers.servers, "describe-topic", "--name", "absent", status=1)
+        self.cli(self.brokers.servers, "topic", "describe", "--name", "absent", status=1)
         with grpc_client.Client(self.brokers[1]) as client:
             client.produce("absent", 0, [b"x"])
             client.fetch("absent", 0, 0)

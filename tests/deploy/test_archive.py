@@ -26,13 +26,13 @@ for program in bin/streamit bin/streamit-mirror bin/streamit-conform; do $progra
 for plugin in "$PWD"/lib/streamit/*.so; do bin/streamit plugin check "$plugin"; done
 
 {node} 2> node.log &
-retry bin/streamit create-topic --name single
+retry bin/streamit topic create --name single
 kill $!; wait $!
 
 {cluster} > cluster.log &
 retry test -s cluster.log
 export STREAMIT_SERVER=localhost:8080,localhost:8180,localhost:8280
-retry bin/streamit create-topic --name t --partitions 3 --replication 3
+retry bin/streamit topic create --name t --partitions 3 --replication 3
 {show}
 seq 1 5000 | bin/streamit produce --topic t --acks quorum
 pid=$(head -n 4 cluster.log | tail -n 1); kill -9 ${{pid##* }}
@@ -108,7 +108,7 @@ class Unpacked(harness.TestCase):
 
         node = self.node(config=f"{top}/etc/standalone.cfg")
         node.daemon = f"{top}/bin/streamitd"
-        containers.sh(f"{top}/bin/streamit", "--server", node.start().server, "create-topic", "--name", "t")
+        containers.sh(f"{top}/bin/streamit", "--server", node.start().server, "topic", "create", "--name", "t")
         self.assertEqual(node.stop(), 0)
 
         dev = [f"{top}/bin/streamit", "dev", "--nodes=3", "--kafka-port=0", "--interactive"]

@@ -115,7 +115,7 @@ class Arm64(harness.TestCase):
                 [*QEMU, f"{BUILD}/bin/streamit", "--server", node.server, *args], input=data, timeout=harness.WAIT_S
             )
 
-        emulated("create-topic", "--name", "t")
+        emulated("topic", "create", "--name", "t")
         emulated("produce", "--topic", "t", data=text)
         node.kill()
         node.start()

@@ -148,7 +148,7 @@ class Single(ComposeCase):
 
     def test_a_volume_of_streamit_cfg_needs_no_argument(self):
         node = self.docker_run(command=["--config", "/etc/streamit/streamit.cfg"])
-        self.cli("localhost:8080", "create-topic", "--name", "t")
+        self.cli("localhost:8080", "topic", "create", "--name", "t")
         self.cli("localhost:8080", "produce", "--topic", "t", data=b"hello\n")
         self.assertEqual(self.replace_and_read(node), "hello\n")
 
@@ -215,14 +215,14 @@ class Compose(ComposeCase):
         return json.loads(harness.read(self.path(name)).splitlines()[-1])
 
     def lag(self):
-        rows = self.ask("describe-group", "--name", "g1").get("partitions", [])
+        rows = self.ask("group", "describe", "--name", "g1").get("partitions", [])
         return sum(row["lag"] for row in rows) if len(rows) == 6 and None not in [row["lag"] for row in rows] else None
 
     def wait_produced(self):
         """Wait until each partition has 1,000 more records."""
 
         def ends():
-            found = [row["high_watermark"] for row in self.ask("describe-topic", "orders").get("partitions", [])]
+            found = [row["high_watermark"] for row in self.ask("topic", "describe", "orders").get("partitions", [])]
             return found if min(found, default=-1) >= 0 else []
 
         before = harness.until("each partition has a leader", ends)
@@ -245,7 +245,7 @@ class Compose(ComposeCase):
         first = self.project[order[0]].start()
         harness.until(f"{first.name} is healthy alone", first.is_healthy)
         creation = self.start_client(
-            "create", "create-topic", "--name", "orders", "--partitions", "6", "--replication", "3"
+            "create", "topic", "create", "--name", "orders", "--partitions", "6", "--replication", "3"
         )
         for name in order[1:]:
             self.project[name].start()
@@ -255,7 +255,7 @@ class Compose(ComposeCase):
         container.start()
         harness.until(
             f"{container.name} is in sync",
-            lambda: self.ask("cluster").get("partitions", {}).get("under_replicated") == 0,
+            lambda: self.ask("cluster", "describe").get("partitions", {}).get("under_replicated") == 0,
         )
 
     def panel(self, title):
@@ -288,7 +288,7 @@ class Compose(ComposeCase):
         without = {name: value for name, value in os.environ.items() if name != "STREAMIT_SERVER"}
         self.assertIn(
             "\nhint: localhost:8080 is the default server. In a cluster, name several nodes, so that one can be down: export STREAMIT_SERVER=",
-            self.cli(None, "describe-group", "--name", "g1", env=without, status=1).err,
+            self.cli(None, "group", "describe", "--name", "g1", env=without, status=1).err,
         )
         if self.project["prometheus"].process:
             harness.until(
@@ -305,10 +305,10 @@ class Compose(ComposeCase):
         """The commands of the guide work in the controller's container, and the console works from the host. Broker 1
         is dead."""
         for words in (
-            "create-topic --name inside --replication 2",
+            "topic create --name inside --replication 2",
             "produce --topic inside --size 10 --count 5",
             "consume --topic inside --group g2 --from beginning --count 5 --quiet",
-            "describe-group --name g1",
+            "group describe --name g1",
             "cluster describe",
         ):
             status, output = self.project["controller1"].run("streamit", *words.split())
@@ -372,7 +372,7 @@ class Compose(ComposeCase):
         for name in ("broker2", "broker3", "controller1"):
             self.project[name].signal(signal.SIGKILL)
             self.project[name].wait()
-            self.cli(None, "create-topic", "--name", f"without-{name}", "--replication", "2")
+            self.cli(None, "topic", "create", "--name", f"without-{name}", "--replication", "2")
             self.cli(None, "produce", "--topic", "orders", "--size", "100", "--count", "1000")
             self.come_back(self.project[name])
         if self.project["prometheus"].process:

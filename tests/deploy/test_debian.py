@@ -25,7 +25,7 @@ until grep -q 'The node is ready' run.log; do
     kill -0 $! || { tail -n 50 run.log; false; }
     sleep 1
 done 2> /dev/null
-build/bin/streamit create-topic --name t
+build/bin/streamit topic create --name t
 kill $!; wait $! || true
 test ! -s build/left-out.txt
 make test

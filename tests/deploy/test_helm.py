@@ -361,7 +361,7 @@ class Installed(ChartCase):
         """Wait until the cluster has that many nodes, and all replicas are in place. Returns the nodes."""
 
         def nodes():
-            cluster = json.loads(self.streamit("--json", "cluster", check=False) or "null")
+            cluster = json.loads(self.streamit("--json", "cluster", "describe", check=False) or "null")
             if not cluster or any(cluster["partitions"][key] for key in ("offline", "under_replicated", "moving")):
                 return None
             return len(cluster["nodes"]) == count and cluster["nodes"]
@@ -393,8 +393,8 @@ class Installed(ChartCase):
         self.upgrade(image="streamit:next", config={"broker": {"default_partitions": 7}})
         self.assertFalse(before.items() & self.pods().items())
 
-        self.streamit("create-topic", "other")
-        self.assertEqual(len(json.loads(self.streamit("--json", "describe-topic", "other"))["partitions"]), 7)
+        self.streamit("topic", "create", "other")
+        self.assertEqual(len(json.loads(self.streamit("--json", "topic", "describe", "other"))["partitions"]), 7)
 
     def roll_out_with_a_pod_down(self):
         before = self.pods()
@@ -431,14 +431,14 @@ class Installed(ChartCase):
         self.wait_endpoints(PODS[4:], "streamit-4-external")
 
         self.settled(5)
-        self.streamit("reassign", "--balance")
+        self.streamit("topic", "reassign", "--balance")
         harness.until("each node has replicas", lambda: all(node["replicas"] for node in self.settled(5)))
 
     def scale_in(self):
         self.assertIn("streamit node remove", self.helm("upgrade", values={**self.values, "replicas": 3}).stderr)
 
         for node in (5, 4):
-            self.streamit("remove-broker", node)
+            self.streamit("node", "remove", node)
             self.settled(node - 1)
         self.wait_endpoints(PODS[:3])
         self.upgrade(replicas=3)
@@ -462,15 +462,15 @@ class Installed(ChartCase):
     def test_a_default_cluster_is_secured_in_two_upgrades(self):
         self.values = {"minReadySeconds": 1}
         self.upgrade()
-        self.streamit("create-topic", "orders")
+        self.streamit("topic", "create", "orders")
 
         anonymous = {"plugins": {"auth_acl": {"anonymous": "allow"}}}
         self.upgrade(tls={**SECURE["tls"], "mode": "accept"}, auth=SECURE["auth"], config=anonymous)
-        self.assertEqual(self.project[PODS[0]].run("streamit", "list-topics")[0], 0)
+        self.assertEqual(self.project[PODS[0]].run("streamit", "topic", "list")[0], 0)
 
         self.upgrade(tls=SECURE["tls"], config={})
-        self.assertIn("TLS", self.project[PODS[0]].run("streamit", "list-topics")[1])
-        self.assertIn("orders", self.streamit("list-topics"))
+        self.assertIn("TLS", self.project[PODS[0]].run("streamit", "topic", "list")[1])
+        self.assertIn("orders", self.streamit("topic", "list"))
 
     def test_a_dependency_keeps_the_name_under_which_it_runs(self):
         sets = "/apis/apps/v1/namespaces/shop/statefulsets"
@@ -494,14 +494,14 @@ class Installed(ChartCase):
 
     def test_the_recovery_of_the_guide(self):
         self.upgrade()
-        self.streamit("create-topic", "orders", "--partitions", PARTITIONS)
+        self.streamit("topic", "create", "orders", "--partitions", PARTITIONS)
         load = Load(self.ca)
         load.start()
         self.addCleanup(load.ended.set)
         load.wait_progress()
         load.ended.set()
         load.join()
-        old_id = json.loads(self.streamit("--json", "cluster"))["cluster_id"]
+        old_id = json.loads(self.streamit("--json", "cluster", "describe"))["cluster_id"]
 
         self.kubelet.down = set(PODS[1:])
         self.upgrade(manualStart=True)
@@ -516,19 +516,19 @@ class Installed(ChartCase):
             status, output = self.execute(pod, *command.split())
             self.assertEqual(status, 0, output)
             if command.startswith("touch"):
-                harness.until(f"{pod} responds", lambda: self.execute(pod, "streamit", "cluster")[0] == 0)
+                harness.until(f"{pod} responds", lambda: self.execute(pod, "streamit", "cluster", "describe")[0] == 0)
         self.wait_endpoints(PODS[:3])
 
         self.upgrade(manualStart=False)
         self.settled(3)
-        self.assertNotEqual(json.loads(self.streamit("--json", "cluster"))["cluster_id"], old_id)
+        self.assertNotEqual(json.loads(self.streamit("--json", "cluster", "describe"))["cluster_id"], old_id)
         self.assertEqual(sorted(sum(load.read(), [])), list(range(load.sent)))
 
     def test_no_record_is_lost(self):
         self.upgrade()
         self.assertEqual(sorted(node["rack"] for node in self.settled(3)), ["a", "b", "c"])
         self.assertIn("User:prometheus", self.streamit("acl", "list"))
-        self.streamit("create-topic", "orders", "--partitions", PARTITIONS)
+        self.streamit("topic", "create", "orders", "--partitions", PARTITIONS)
 
         load = Load(self.ca)
         load.start()

@@ -120,7 +120,15 @@ class KnownLoad(cluster.ClusterCase):
 
     def create(self, topic, partitions, replicas, *options):
         self.cli(
-            self.brokers.servers, "create-topic", topic, "--partitions", partitions, "--replication", replicas, *options
+            self.brokers.servers,
+            "topic",
+            "create",
+            topic,
+            "--partitions",
+            partitions,
+            "--replication",
+            replicas,
+            *options,
         )
         self.brokers.wait_in_sync(topic)
 
@@ -154,8 +162,8 @@ class KnownLoad(cluster.ClusterCase):
                 client.produce("absent", 0, [b"x"])
                 client.fetch("absent", 0, 0)
 
-        self.cli(self.brokers.servers, "describe-topic", "absent", status=1)
-        self.cli(self.brokers.servers, "alter-topic", "orders", "--config=remote.upload.ms=0")
+        self.cli(self.brokers.servers, "topic", "describe", "absent", status=1)
+        self.cli(self.brokers.servers, "topic", "alter", "orders", "--config=remote.upload.ms=0")
         return before, self.scrape_healthy(
             remote_uploaded_bytes=lambda found: found >= self.bytes,
             remote_upload_lag_seconds=0,
@@ -333,7 +341,7 @@ class Watch(cluster.ClusterCase):
         brokers = self.cluster()
         brokers.start()
         brokers.wait_voters()
-        self.cli(brokers.servers, "create-topic", "t", "--partitions", 1, "--replication", 1)
+        self.cli(brokers.servers, "topic", "create", "t", "--partitions", 1, "--replication", 1)
         self.cli(brokers.servers, "produce", "t", "--size", 100, "--count", 1000)
         leader = brokers.leader("t", 0)
         other = next(node for node in brokers.running if node is not leader)

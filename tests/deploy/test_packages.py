@@ -19,7 +19,7 @@ BOOT_S = 600
 STEPS = """set -ex
 ! systemctl is-enabled streamit
 systemctl start streamit
-streamit create-topic --name t
+streamit topic create --name t
 echo hello | streamit produce --topic t
 systemctl reload streamit
 

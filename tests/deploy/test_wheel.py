@@ -159,7 +159,7 @@ class Installed(WheelTest):
         with concurrent.futures.ThreadPoolExecutor() as pool:
             cluster = pool.submit(self.cluster, 3).result()
         patient = ("--timeout-ms", str(harness.WAIT_S * 1000))
-        cluster.cli(*patient, "create-topic", "--name", "t", "--replication", "3")
+        cluster.cli(*patient, "topic", "create", "--name", "t", "--replication", "3")
         cluster.cli(*patient, "produce", "--topic", "t", "--acks", "quorum", input="kept\n")
 
         cluster.nodes[0].stop()

@@ -560,14 +560,14 @@ class Seeds(harness.TestCase):
         """The first byte is that of fuzz_tiering.c: the kind, and 8 to correct the checksums."""
         node = self.node(config=harness.with_store(self.folder))
         node.daemon, node.prefix = harness.FAULT_DAEMON, ["env", "STREAMIT_FAULT=tiering.small_pages:EIO"]
-        self.cli(node.start(), "create-topic", "t", "--config=remote.storage.enable=true")
+        self.cli(node.start(), "topic", "create", "t", "--config=remote.storage.enable=true")
         with kafka_wire.Connection(node.kafka) as wire:
             producer = kafka_transactions.Producer(wire, "a", new=True).start()
             for i in range(5):
                 producer.write("t", 0, b"value")
                 producer.end(commit=i > 0)
                 producer.wait_ended()
-                self.cli(node, "upload", "t")
+                self.cli(node, "topic", "upload", "t")
         manifests = sorted(glob.glob(self.path("store/manifests/*/0/*")))
         page, index, log = (min(glob.glob(self.path(f"store/logs/*/0/*.{kind}"))) for kind in ("page", "index", "log"))
         for name, kind, path in (

@@ -36,33 +36,33 @@ class WithoutServer(harness.TestCase):
         cases = [
             ([], "streamit"),
             (["no-such-command"], "no-such-command"),
-            (["create-topic"], "name"),
-            (["create-topic", "--name"], "name"),
-            (["create-topic", "--name", "t", "--colour", "red"], "colour"),
-            (["create-topic", "--colour", "red"], "unknown option --colour"),
-            (["describe-group", "g", "--colour", "red"], "unknown option --colour"),
-            (["create-topic", "--name", "t", "--partitions", "many"], "partitions"),
-            (["create-topic", "--name", "t", "--config", "novalue"], "config"),
+            (["topic", "create"], "name"),
+            (["topic", "create", "--name"], "name"),
+            (["topic", "create", "--name", "t", "--colour", "red"], "colour"),
+            (["topic", "create", "--colour", "red"], "unknown option --colour"),
+            (["group", "describe", "g", "--colour", "red"], "unknown option --colour"),
+            (["topic", "create", "--name", "t", "--partitions", "many"], "partitions"),
+            (["topic", "create", "--name", "t", "--config", "novalue"], "config"),
             (["produce"], "topic"),
             (["produce", "--topic", "t", "--compression", "rar"], "compression"),
             (["produce", "--topic", "t", "--acks", "all-of-them"], "acks"),
             (["consume", "--topic", "t", "--from", "yesterday"], "from"),
             (["consume", "--topic", "t", "--count", "-1"], "count"),
             (["cluster", "describe", "3"], "3"),
-            (["drain"], "id of a node"),
-            (["drain", "two"], "NODE: expected a whole number"),
+            (["node", "drain"], "id of a node"),
+            (["node", "drain", "two"], "NODE: expected a whole number"),
             (["node", "undrain", "2", "3"], "3"),
-            (["elect-leaders", "--allow-data-loss"], "--topic"),
+            (["topic", "elect-leaders", "--allow-data-loss"], "--topic"),
             (["produce", "--topci", "t", "--acks", "leader"], "unknown option --topci\nDid you mean --topic?"),
-            (["list-topics", "--verbose", "--json"], "unknown option --verbose\n"),
+            (["topic", "list", "--verbose", "--json"], "unknown option --verbose\n"),
             (["consume", "t", "--from-beginning"], "unknown option --from-beginning\nDid you mean --from beginning?"),
-            (["--bootstrap-server", "a:1", "list-topics"], "Did you mean --server HOST:PORT?"),
+            (["--bootstrap-server", "a:1", "topic", "list"], "Did you mean --server HOST:PORT?"),
             (["consume", "--par", "1"], "Did you mean --partition or --parallel?"),
             (["produce", "t", "--key-sep", ":"], "unknown option --key-sep\nDid you mean --key-separator?"),
             (["produce", "t", "--key-sep=:"], "unknown option --key-sep\n"),
             (["produce", "t", "--key-sep"], "unknown option --key-sep\n"),
-            (["alter-topic", "t", "--partition", "9"], "Did you mean --partitions?"),
-            (["elect-leaders", "t", "--allow-data"], "Did you mean --allow-data-loss?"),
+            (["topic", "alter", "t", "--partition", "9"], "Did you mean --partitions?"),
+            (["topic", "elect-leaders", "t", "--allow-data"], "Did you mean --allow-data-loss?"),
             (["consume", "--quiet=1", "t"], "--quiet takes no value"),
             (["consume", "--topic", "--from", "end"], "--topic needs a value, found the option --from"),
             (["consume", "-x", "t"], "unknown option -x"),
@@ -72,13 +72,13 @@ class WithoutServer(harness.TestCase):
             (["consume", "t", "--from", "-1w"], "2026-12-18T10:00:00Z"),
             (["consum", "t"], "Did you mean `streamit consume`?"),
             (["produce", "t", "--linger-ms", "1M"], "500ms, 30s"),
-            (["delete-group", "--group", "g", "t"], 'unexpected argument "t"'),
-            (["delete-records", "t"], "--before"),
-            (["reassign"], "--balance"),
-            (["reassign", "--balance", "--cancel"], "one of"),
-            (["reassign", "--replication", "3"], "--topic"),
-            (["reassign", "--topic", "t", "--replicas", "1,,3"], "replicas"),
-            (["reassign", "--topic", "t", "--replication", "3", "--partition", "1"], "--replicas"),
+            (["group", "delete", "--group", "g", "t"], 'unexpected argument "t"'),
+            (["topic", "delete-records", "t"], "--before"),
+            (["topic", "reassign"], "--balance"),
+            (["topic", "reassign", "--balance", "--cancel"], "one of"),
+            (["topic", "reassign", "--replication", "3"], "--topic"),
+            (["topic", "reassign", "--topic", "t", "--replicas", "1,,3"], "replicas"),
+            (["topic", "reassign", "--topic", "t", "--replication", "3", "--partition", "1"], "--replicas"),
         ]
         for args, word in cases:
             with self.subTest(args=args):
@@ -101,7 +101,7 @@ class WithoutServer(harness.TestCase):
         self.addCleanup(mute.close)
         for args in (
             ["dump", "--verify", self.path("t-0")],
-            ["--server", "127.0.0.1:%d" % mute.getsockname()[1], "list-topics"],
+            ["--server", "127.0.0.1:%d" % mute.getsockname()[1], "topic", "list"],
         ):
             process = harness.spawn([harness.CLI, *args], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
             with process.stderr:
@@ -125,7 +125,7 @@ class WithoutServer(harness.TestCase):
 
     def test_a_trace_id_that_no_header_can_bear_is_usage(self):
         for bad in ("a\nb", "\u00fc"):
-            result = self.cli("localhost:1", "--trace-id", bad, "list-topics", status=2)
+            result = self.cli("localhost:1", "--trace-id", bad, "topic", "list", status=2)
             self.assertIn("--trace-id", result.err)
 
     def test_a_pipe_is_no_plugin(self):
@@ -138,12 +138,12 @@ class WithoutServer(harness.TestCase):
             probe.bind(("127.0.0.1", 0))
             address = "127.0.0.1:%d" % probe.getsockname()[1]
             for command in (
-                ["list-topics"],
+                ["topic", "list"],
                 ["produce", "--topic", "t"],
                 ["consume", "--topic", "t"],
                 ["consume", "--topic", "t", "--group", "g"],
-                ["describe-group", "--name", "g"],
-                ["cluster"],
+                ["group", "describe", "--name", "g"],
+                ["cluster", "describe"],
                 ["bench", "produce", "--topic", "t", "--size", "10", "--count", "1"],
             ):
                 out = self.cli(address, *command, options=["--timeout-ms", "1h"], status=1)
@@ -151,7 +151,7 @@ class WithoutServer(harness.TestCase):
                 self.assertNotIn("STREAMIT_SERVER", out.err, "that hint is for the default server")
             probe.listen()
             err = self.cli(
-                address, "list-topics", options=["--timeout-ms", str(harness.EXPIRY_MS)], status=1
+                address, "topic", "list", options=["--timeout-ms", str(harness.EXPIRY_MS)], status=1
             ).err.splitlines()
             self.assertEqual(
                 err[0],
@@ -162,13 +162,13 @@ class WithoutServer(harness.TestCase):
     def test_a_silent_server_does_not_blame_the_next_one(self):
         node = self.node().start()
         with socket.create_server(("127.0.0.1", 0)) as silent:
-            err = self.cli(f"127.0.0.1:{silent.getsockname()[1]},{node.server}", "list-topics").err
+            err = self.cli(f"127.0.0.1:{silent.getsockname()[1]},{node.server}", "topic", "list").err
 
         self.assertIn(f"{node.server}: not tried yet", err)
 
     def test_missing_file_is_named(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         out = self.cli(node, "produce", "--topic", "t", "--file", self.path("absent.txt"), status=None)
         self.assertIn(out.status, (1, 2))
         self.assertIn("absent.txt", out.err)
@@ -180,33 +180,35 @@ class WithServer(harness.TestCase):
         self.host = self.node().start()
 
     def test_topics_from_creation_to_deletion(self):
-        self.cli(self.host, "create-topic", "--name", "b", "--partitions", "3")
-        self.cli(self.host, "create-topic", "--name", "a", "--replication", "1")
-        self.assertEqual(re.findall(r"^([ab])\b", self.cli(self.host, "list-topics").out, re.M), ["a", "b"])
-        listing = self.cli(self.host, "list-topics", options=["--json"]).json
+        self.cli(self.host, "topic", "create", "--name", "b", "--partitions", "3")
+        self.cli(self.host, "topic", "create", "--name", "a", "--replication", "1")
+        self.assertEqual(re.findall(r"^([ab])\b", self.cli(self.host, "topic", "list").out, re.M), ["a", "b"])
+        listing = self.cli(self.host, "topic", "list", options=["--json"]).json
         text = json.dumps(listing)
         self.assertIn('"a"', text)
         self.assertIn('"b"', text)
-        described = self.cli(self.host, "describe-topic", "--name", "b", options=["--json"]).json
+        described = self.cli(self.host, "topic", "describe", "--name", "b", options=["--json"]).json
         self.assertIn("partitions", json.dumps(described))
         self.assertEqual(len(find(described, "partitions")), 3)
         self.assertEqual(find(described, "partitions")[2]["partition"], 2)
-        self.cli(self.host, "describe-topic", "--name", "b")
-        self.error(self.cli(self.host, "create-topic", "--name", "a", status=1), "ALREADY_EXISTS")
-        self.cli(self.host, "delete-topic", "--name", "a")
-        self.assertIn("a", self.error(self.cli(self.host, "describe-topic", "--name", "a", status=1), "UNKNOWN_TOPIC"))
-        self.error(self.cli(self.host, "delete-topic", "--name", "a", status=1), "UNKNOWN_TOPIC")
+        self.cli(self.host, "topic", "describe", "--name", "b")
+        self.error(self.cli(self.host, "topic", "create", "--name", "a", status=1), "ALREADY_EXISTS")
+        self.cli(self.host, "topic", "delete", "--name", "a")
+        self.assertIn(
+            "a", self.error(self.cli(self.host, "topic", "describe", "--name", "a", status=1), "UNKNOWN_TOPIC")
+        )
+        self.error(self.cli(self.host, "topic", "delete", "--name", "a", status=1), "UNKNOWN_TOPIC")
         self.host.kill()
         self.host.start()
-        self.assertEqual(re.findall(r"^([ab])\b", self.cli(self.host, "list-topics").out, re.M), ["b"])
+        self.assertEqual(re.findall(r"^([ab])\b", self.cli(self.host, "topic", "list").out, re.M), ["b"])
 
     def test_a_topic_created_again_is_empty(self):
-        self.cli(self.host, "create-topic", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
         self.cli(self.host, "produce", "--topic", "t", data=b"old\n")
-        first = self.cli(self.host, "describe-topic", "--name", "t", options=["--json"]).json
-        self.cli(self.host, "delete-topic", "--name", "t")
-        self.cli(self.host, "create-topic", "--name", "t")
-        second = self.cli(self.host, "describe-topic", "--name", "t", options=["--json"]).json
+        first = self.cli(self.host, "topic", "describe", "--name", "t", options=["--json"]).json
+        self.cli(self.host, "topic", "delete", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
+        second = self.cli(self.host, "topic", "describe", "--name", "t", options=["--json"]).json
         self.assertNotEqual(find(first, "topic_id"), find(second, "topic_id"), "another topic, another UUID")
         self.assertEqual(self.cli(self.host, "consume", "--topic", "t", "--from", "beginning", "--until-end").out, "")
         self.cli(self.host, "produce", "--topic", "t", data=b"new\n")
@@ -219,14 +221,14 @@ class WithServer(harness.TestCase):
     def test_names_are_checked(self):
         for name in ("", "a b", "ä", "x" * 250, ".", "..", "a/b"):
             with self.subTest(name=name):
-                out = self.cli(self.host, "create-topic", "--name", name, status=None)
+                out = self.cli(self.host, "topic", "create", "--name", name, status=None)
                 self.assertIn(out.status, (1, 2))
                 if out.status == 1:
                     self.error(out, "INVALID_ARGUMENT")
-        self.cli(self.host, "create-topic", "--name", "x" * 249)
+        self.cli(self.host, "topic", "create", "--name", "x" * 249)
 
     def test_unknown_topic_and_partition(self):
-        self.cli(self.host, "create-topic", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
         self.error(self.cli(self.host, "produce", "--topic", "nope", data=b"x\n", status=1), "UNKNOWN_TOPIC")
         self.error(self.cli(self.host, "consume", "--topic", "nope", "--until-end", status=1), "UNKNOWN_TOPIC")
         self.error(
@@ -235,12 +237,12 @@ class WithServer(harness.TestCase):
         )
 
     def test_a_record_that_is_too_large_ends_with_its_code(self):
-        self.cli(self.host, "create-topic", "--name", "t", "--config", "max.message.bytes=10000")
+        self.cli(self.host, "topic", "create", "--name", "t", "--config", "max.message.bytes=10000")
         out = self.cli(self.host, "produce", "--topic", "t", data=b"small\n" + b"x" * 20000 + b"\n", status=1)
         self.error(out, "MESSAGE_TOO_LARGE")
 
     def test_summaries(self):
-        self.cli(self.host, "create-topic", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
         for options in ([], ["--json"]):
             done = self.cli(self.host, "produce", "--topic", "t", "--size", "100", "--count", "5000", options=options)
             summary = done.json_lines[-1] if options else done.summary()
@@ -256,7 +258,7 @@ class WithServer(harness.TestCase):
         self.assertEqual(done.summary()["bytes"], 1000000)
 
     def test_rate_and_duration(self):
-        self.cli(self.host, "create-topic", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
         summary = self.cli(
             self.host, "produce", "--topic", "t", "--size", "10", "--rate", "500", "--duration-s", "1"
         ).summary()
@@ -264,7 +266,7 @@ class WithServer(harness.TestCase):
         self.assertGreater(summary["records"], 350 if harness.FULL else 0)
 
     def test_count_from_and_formats(self):
-        self.cli(self.host, "create-topic", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
         self.cli(
             self.host,
             "produce",
@@ -291,20 +293,20 @@ class WithServer(harness.TestCase):
         )
 
     def test_the_topic_is_an_option_with_two_names_or_the_first_argument(self):
-        self.cli(self.host, "create-topic", "a", "--partitions", "2")
-        self.cli(self.host, "create-topic", "--topic", "b")
+        self.cli(self.host, "topic", "create", "a", "--partitions", "2")
+        self.cli(self.host, "topic", "create", "--topic", "b")
         self.cli(self.host, "produce", "a", "--partition", "1", data=b"x\n")
         for args in (["a"], ["--topic", "a"], ["--name=a"], ["--partition", "1", "a"]):
             self.assertEqual(
                 self.cli(self.host, "consume", "--from", "beginning", "--until-end", *args).out, "x\n", args
             )
-        self.cli(self.host, "alter-topic", "--topic", "a", "--config", "retention.ms=2h")
-        self.assertIn("7200000 (2h)", self.cli(self.host, "describe-topic", "a").out)
-        self.assertIn('unexpected argument "c"', self.cli(self.host, "describe-topic", "a", "c", status=2).err)
-        self.cli(self.host, "delete-topic", "b")
+        self.cli(self.host, "topic", "alter", "--topic", "a", "--config", "retention.ms=2h")
+        self.assertIn("7200000 (2h)", self.cli(self.host, "topic", "describe", "a").out)
+        self.assertIn('unexpected argument "c"', self.cli(self.host, "topic", "describe", "a", "c", status=2).err)
+        self.cli(self.host, "topic", "delete", "b")
 
     def test_the_last_records_and_delimiters(self):
-        self.cli(self.host, "create-topic", "t", "--partitions", "2")
+        self.cli(self.host, "topic", "create", "t", "--partitions", "2")
         for partition in (0, 1):
             self.cli(
                 self.host,
@@ -325,34 +327,38 @@ class WithServer(harness.TestCase):
         self.assertEqual(read("--from", "2100-01-01T00:00:00+01:00"), "")
 
     def test_delete_records(self):
-        self.cli(self.host, "create-topic", "t", "--partitions", "2")
+        self.cli(self.host, "topic", "create", "t", "--partitions", "2")
         begin = int(time.time() * 1000)
         for i in range(4):
             self.cli(self.host, "produce", "t", "--partition", "0", data=b"%d\n" % i)
         read = lambda: self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end").out
-        out = self.cli(self.host, "delete-records", "t", "--partition", "0", "--before", "2", options=["--json"]).json
+        out = self.cli(
+            self.host, "topic", "delete-records", "t", "--partition", "0", "--before", "2", options=["--json"]
+        ).json
         self.assertEqual(out, {"topic": "t", "partitions": [{"partition": 0, "log_start": 2}]})
         self.assertEqual(read(), "2\n3\n")
         self.error(
-            self.cli(self.host, "delete-records", "t", "--partition", "0", "--before", "5", status=1),
+            self.cli(self.host, "topic", "delete-records", "t", "--partition", "0", "--before", "5", status=1),
             "OFFSET_OUT_OF_RANGE",
         )
-        refused = self.cli(self.host, "delete-records", "t", "--before", "3", status=1)
+        refused = self.cli(self.host, "topic", "delete-records", "t", "--before", "3", status=1)
         self.error(refused, "OFFSET_OUT_OF_RANGE")
         self.assertEqual(read(), "2\n3\n", "partition 1 is too short, so partition 0 keeps its records")
-        self.cli(self.host, "delete-records", "--topic", "t", "--before", f"@{begin}")
-        self.cli(self.host, "delete-records", "--topic", "t", "--before", "beginning")
+        self.cli(self.host, "topic", "delete-records", "--topic", "t", "--before", f"@{begin}")
+        self.cli(self.host, "topic", "delete-records", "--topic", "t", "--before", "beginning")
         self.assertEqual(read(), "2\n3\n", "nothing is older than the first record")
         self.host.kill()
         self.host.start()
         self.assertEqual(read(), "2\n3\n")
-        self.assertIn("t-0 begins at offset 4", self.cli(self.host, "delete-records", "t", "--before", "end").out)
+        self.assertIn(
+            "t-0 begins at offset 4", self.cli(self.host, "topic", "delete-records", "t", "--before", "end").out
+        )
         self.assertEqual(read(), "")
         self.cli(self.host, "produce", "t", "--partition", "0", data=b"new\n")
         self.assertEqual(read(), "new\n")
 
     def test_consume_waits_for_new_records_and_an_interrupt_is_130(self):
-        self.cli(self.host, "create-topic", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
         reader = harness.spawn(
             [harness.CLI, "--server", self.host.server, "consume", "--topic", "t", "--from", "beginning"],
             stdout=subprocess.PIPE,
@@ -366,14 +372,14 @@ class WithServer(harness.TestCase):
         self.assertEqual(reader.returncode, 130, err)
 
     def test_server_from_the_environment_and_a_list_of_servers(self):
-        self.cli(self.host, "create-topic", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
         env = dict(os.environ, STREAMIT_SERVER=self.host.server)
-        self.assertIn("t", self.cli(None, "list-topics", env=env).out)
-        self.assertIn("t", self.cli(f"127.0.0.1:1,{self.host.server}", "list-topics").out)
+        self.assertIn("t", self.cli(None, "topic", "list", env=env).out)
+        self.assertIn("t", self.cli(f"127.0.0.1:1,{self.host.server}", "topic", "list").out)
 
     def test_watch_tells_rates_and_the_busiest_first(self):
-        self.cli(self.host, "create-topic", "--name", "a-idle", "--partitions", "2")
-        self.cli(self.host, "create-topic", "--name", "busy")
+        self.cli(self.host, "topic", "create", "--name", "a-idle", "--partitions", "2")
+        self.cli(self.host, "topic", "create", "--name", "busy")
         producer = harness.spawn(
             [
                 harness.CLI,
@@ -419,7 +425,7 @@ class WithServer(harness.TestCase):
         self.error(self.cli(self.host, "watch", "--topic", "nope", "--count", "1", status=1), "UNKNOWN_TOPIC")
 
     def test_watch_on_a_terminal_replaces_its_table_and_ends_at_an_interrupt(self):
-        self.cli(self.host, "create-topic", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
         leader, follower = harness.terminal()
         watch = harness.spawn(
             [harness.CLI, "--server", self.host.server, "watch", "--interval-ms", "50"],
@@ -438,13 +444,14 @@ class WithServer(harness.TestCase):
         self.assertIn(b"1 topic ", seen)
 
     def test_find_leader(self):
-        self.cli(self.host, "create-topic", "--name", "t")
-        out = self.cli(self.host, "find-leader", "--topic", "t", "--partition", "0", status=None)
+        self.cli(self.host, "topic", "create", "--name", "t")
+        out = self.cli(self.host, "topic", "find-leader", "--topic", "t", "--partition", "0", status=None)
         if out.status == 2:
             self.skipTest("find-leader is not offered yet")
         self.assertIn(self.host.server.rpartition(":")[2], out.out)
         self.error(
-            self.cli(self.host, "find-leader", "--topic", "t", "--partition", "9", status=1), "UNKNOWN_PARTITION"
+            self.cli(self.host, "topic", "find-leader", "--topic", "t", "--partition", "9", status=1),
+            "UNKNOWN_PARTITION",
         )
 
 
@@ -497,12 +504,12 @@ class Cluster(harness.TestCase):
         self.cli(self.server, "produce", "t", "--partition", "0", data=b"1\n2\n3\n")
         for node in self.fake.nodes.values():
             node.on_time, node.changes = search, changes
-        self.cli(self.server, "delete-records", "t", "--partition", "0", "--before", "-1h")
-        self.cli(self.server, "delete-records", "t", "--partition", "0", "--before", "end")
+        self.cli(self.server, "topic", "delete-records", "t", "--partition", "0", "--before", "-1h")
+        self.cli(self.server, "topic", "delete-records", "t", "--partition", "0", "--before", "end")
         self.assertEqual([request.partitions[0].before_offset for request in changes], [3, 4])
 
     def test_cluster(self):
-        document = self.cli(self.server, "cluster", options=["--json"]).json
+        document = self.cli(self.server, "cluster", "describe", options=["--json"]).json
         self.assertEqual((document["cluster_id"], document["controller"]), ("c1", 1))
         self.assertEqual([node["state"] for node in document["nodes"]], ["up", "fenced", "draining"])
         node = {key: document["nodes"][1][key] for key in ("id", "address", "rack", "version")}
@@ -511,7 +518,7 @@ class Cluster(harness.TestCase):
             document["partitions"],
             {"total": 3, "offline": 0, "under_replicated": 1, "below_min_insync": 0, "moving": 1},
         )
-        text = self.cli(self.server, "cluster").out
+        text = self.cli(self.server, "cluster", "describe").out
         self.assertRegex(text, rf"(?m)^ +2 +down +{self.server} ")
         self.assertIn("3 partitions: 0 offline, 1 under-replicated", text)
         self.assertEqual(
@@ -524,28 +531,28 @@ class Cluster(harness.TestCase):
         """What each command asks for."""
         ask = pb.ChangeClusterRequest
         cases = [
-            (["drain", "2"], ask(operation=pb.CLUSTER_DRAIN, node_id=2)),
-            (["undrain", "2"], ask(operation=pb.CLUSTER_UNDRAIN, node_id=2)),
-            (["remove-broker", "3", "--dry-run"], ask(operation=pb.CLUSTER_REMOVE, node_id=3, validate_only=True)),
-            (["elect-leaders"], ask(operation=pb.CLUSTER_ELECT)),
+            (["node", "drain", "2"], ask(operation=pb.CLUSTER_DRAIN, node_id=2)),
+            (["node", "undrain", "2"], ask(operation=pb.CLUSTER_UNDRAIN, node_id=2)),
+            (["node", "remove", "3", "--dry-run"], ask(operation=pb.CLUSTER_REMOVE, node_id=3, validate_only=True)),
+            (["topic", "elect-leaders"], ask(operation=pb.CLUSTER_ELECT)),
             (
-                ["elect-leaders", "--topic", "t", "--allow-data-loss"],
+                ["topic", "elect-leaders", "--topic", "t", "--allow-data-loss"],
                 ask(operation=pb.CLUSTER_ELECT, topic="t", accept_loss=True),
             ),
             (
-                ["reassign", "--topic", "t", "--replication", "3"],
+                ["topic", "reassign", "--topic", "t", "--replication", "3"],
                 ask(operation=pb.CLUSTER_MOVE, topic="t", replication=3),
             ),
             (
-                ["reassign", "--topic", "t", "--replicas", "3,1"],
+                ["topic", "reassign", "--topic", "t", "--replicas", "3,1"],
                 ask(operation=pb.CLUSTER_MOVE, topic="t", replicas=[3, 1]),
             ),
             (
-                ["reassign", "--topic", "t", "--replicas", "3", "--partition", "0"],
+                ["topic", "reassign", "--topic", "t", "--replicas", "3", "--partition", "0"],
                 ask(operation=pb.CLUSTER_MOVE, topic="t", replicas=[3], partition=0),
             ),
-            (["reassign", "--balance", "--dry-run"], ask(operation=pb.CLUSTER_MOVE, validate_only=True)),
-            (["reassign", "--cancel", "--topic", "t"], ask(operation=pb.CLUSTER_CANCEL, topic="t")),
+            (["topic", "reassign", "--balance", "--dry-run"], ask(operation=pb.CLUSTER_MOVE, validate_only=True)),
+            (["topic", "reassign", "--cancel", "--topic", "t"], ask(operation=pb.CLUSTER_CANCEL, topic="t")),
         ]
         for args, expected in cases:
             with self.subTest(args=args):
@@ -564,22 +571,23 @@ class Cluster(harness.TestCase):
         self.assertEqual(self.fake.nodes[2].changes.pop().operation, pb.CLUSTER_FINALIZE)
         unknown = self.cli("127.0.0.1:1", "cluster", "finalize-upgrade", options=["--timeout-ms=100"], status=1)
         self.assertIn("may still rise", unknown.err)
-        out = self.cli(self.server, "drain", "2", "--dry-run", options=["--json"]).json
+        out = self.cli(self.server, "node", "drain", "2", "--dry-run", options=["--json"]).json
         self.assertEqual(out, {"changed": 7, "dry_run": True})
         rows = [{"topic": "t", "partition": 1, "replicas": [1, 2, 3], "target": [1, 3], "isr": [1, 2, 3], "bytes": 0}]
         self.assertEqual(
-            self.cli(self.server, "reassign", "--status", options=["--json"]).json, {"moving": 1, "partitions": rows}
+            self.cli(self.server, "topic", "reassign", "--status", options=["--json"]).json,
+            {"moving": 1, "partitions": rows},
         )
-        self.assertRegex(self.cli(self.server, "reassign", "--status").out, r"(?m)^t +1 +1,3 +1,2,3 +0 +-$")
+        self.assertRegex(self.cli(self.server, "topic", "reassign", "--status").out, r"(?m)^t +1 +1,3 +1,2,3 +0 +-$")
 
     def test_any_server_describes_all_partitions(self):
         for partition in (0, 1, 2):
             self.fake.elect(partition + 1, partition)
             self.cli(self.server, "produce", "--topic", "t", "--partition", partition, data=b"x\n" * (partition + 1))
-        rows = self.cli(self.server, "describe-topic", "--name", "t", options=["--json"]).json["partitions"]
+        rows = self.cli(self.server, "topic", "describe", "--name", "t", options=["--json"]).json["partitions"]
         self.assertEqual([(row["leader"], row["high_watermark"]) for row in rows], [(1, 1), (2, 2), (3, 3)])
         self.fake.nodes[3].stop()
-        rows = self.cli(self.server, "describe-topic", "--name", "t", options=["--json"]).json["partitions"]
+        rows = self.cli(self.server, "topic", "describe", "--name", "t", options=["--json"]).json["partitions"]
         self.assertEqual([(row["leader"], row["high_watermark"]) for row in rows], [(1, 1), (2, 2), (3, -1)])
 
 

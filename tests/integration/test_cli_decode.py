@@ -67,7 +67,7 @@ class Decode(harness.TestCase):
     def setUp(self):
         super().setUp()
         self.host = self.node().start()
-        self.cli(self.host, "create-topic", "t")
+        self.cli(self.host, "topic", "create", "t")
         self.registry = self.enterContext(Registry())
 
     def frame(self, document, data):

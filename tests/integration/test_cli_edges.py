@@ -81,12 +81,12 @@ class Edge(harness.TestCase):
 class Streams(Edge):
     def test_closed_streams_are_errors_and_never_files_of_somebody_else(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         self.assertIn(
             "error: IO: standard input: Bad file descriptor",
             self.shell("streamit produce --topic t <&-", node.server, 1)[1],
         )
-        self.assertIn("error: IO: standard output", self.shell("streamit list-topics >&-", node.server, 1)[1])
+        self.assertIn("error: IO: standard output", self.shell("streamit topic list >&-", node.server, 1)[1])
         self.cli(node, "produce", "--topic", "t", data=b"a\n")
         read = "consume --topic t --from beginning --until-end"
         self.assertIn("error: IO: standard output: Bad file", self.shell(f"streamit {read} >&-", node.server, 1)[1])
@@ -115,17 +115,17 @@ class Streams(Edge):
 
     def test_a_reader_that_has_enough_is_no_error(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         self.shell("seq 1 200000 | streamit produce --topic t", node.server)
         for line in (
             "consume --topic t --from beginning --until-end | head -1",
             "--json consume --topic t --from beginning | head -1",
-            "list-topics | true",
+            "topic list | true",
             "--json watch --interval-ms 10 | head -1",
         ):
             _, err = self.shell(f"set -o pipefail; streamit {line}", node.server)
             self.assertNotIn("error", err.replace('"errors":0', ""), line)
-        self.cli(node, "create-topic", "--name", "few")
+        self.cli(node, "topic", "create", "--name", "few")
         self.cli(node, "produce", "--topic", "few", data=b"a\nb\n")
         self.assertEqual(self.shell("streamit consume --topic few --from beginning | head -1", node.server)[0], "a\n")
 
@@ -133,7 +133,7 @@ class Streams(Edge):
 class Moments(Edge):
     def test_a_record_without_answer_ends_the_command_though_no_line_follows(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         producer = self.start(
             node.server, "--timeout-ms", harness.EXPIRY_MS, "produce", "--topic", "t", stdin=subprocess.PIPE
         )
@@ -180,7 +180,7 @@ class Moments(Edge):
 
     def test_an_interrupt_waits_for_what_is_under_way(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         producer = self.start(node.server, "--json", "produce", "--topic", "t", "--size", "1000")
         self.wait_records(node, 1)
         status, out, err = self.end(producer, signal.SIGINT)
@@ -212,7 +212,7 @@ class Moments(Edge):
 
     def test_no_record_is_due_at_the_end_of_the_duration(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         done = self.cli(node, "produce", "--topic", "t", "--size", "10", "--rate", "2", "--duration-s", "1")
         self.assertIn(
             done.summary()["records"], [2] if harness.FULL else [1, 2]
@@ -222,7 +222,7 @@ class Moments(Edge):
 class Bytes(Edge):
     def test_any_bytes_and_keys_with_long_separators(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         lines = [
             b"k1=>v=>1",
             b"=>no key but an empty one",
@@ -250,7 +250,7 @@ class Bytes(Edge):
 
     def test_no_record_at_all(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         for data, count in ((b"", 0), (b"\n", 1), (b"\n\n", 2)):
             self.assertEqual(
                 self.cli(node, "produce", "--topic", "t", "--no-idempotence", data=data).summary()["records"], count
@@ -260,7 +260,7 @@ class Bytes(Edge):
 class Terminal(Edge):
     def test_progress_of_produce_is_one_line_and_gone_at_the_end(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         seen = self.on_terminal(
             "--server",
             node.server,
@@ -283,7 +283,7 @@ class Terminal(Edge):
 
     def test_summaries_for_people(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         seen = self.on_terminal("--server", node.server, "produce", "t", "--size", "5", "--count", "1").decode()
         self.assertEqual(seen.rpartition("\033[K")[2], "1 record sent (5 bytes)\r\n")
         seen = self.on_terminal(
@@ -297,7 +297,7 @@ class Terminal(Edge):
 
     def test_text_of_others_is_escaped(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         value = "a\033]0;x\a\u009b\u202e\tb"
         self.cli(node, "produce", "t", data=value.encode() + b"\n")
         read = ["consume", "t", "--from", "beginning", "--until-end"]
@@ -308,11 +308,11 @@ class Terminal(Edge):
             self.assertIn(
                 r"\u0007\u009b\u202e", self.cli(node, "dump", "--records", node.segments("t", 0)[0], *args).out
             )
-        self.assertIn(r"\u001b]0;x\u0007\u009b", self.cli(node, "create-topic", value, status=1).err)
+        self.assertIn(r"\u001b]0;x\u0007\u009b", self.cli(node, "topic", "create", value, status=1).err)
 
     def test_names_are_escaped_in_messages_and_in_the_bundle(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         self.cli(node, "produce", "t", data=b"a\n")
         name = "g\u009b2J\u202e"
         shutil.copytree(os.path.dirname(node.segments("t", 0)[0]), self.path(name))
@@ -322,7 +322,7 @@ class Terminal(Edge):
         texts["bundle"] = harness.read(self.path("bundle.json")).decode()
         texts["usage"] = self.cli(node, "group", "describe", "g", name, status=2).err
         texts["dump"] = self.cli(node, "dump", self.path(name)).out
-        texts["delete"] = self.cli(node, "delete-group", name).out
+        texts["delete"] = self.cli(node, "group", "delete", name).out
         for place, text in texts.items():
             with self.subTest(place):
                 self.assertNotIn(name, text)
@@ -330,7 +330,7 @@ class Terminal(Edge):
 
     def test_the_rate_is_shown_below_the_records(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         self.cli(node, "produce", "t", data=b"one\n")
         read = ["--server", node.server, "consume", "t", "--from", "beginning"]
         seen = self.on_terminal(
@@ -342,7 +342,7 @@ class Terminal(Edge):
 
     def test_a_command_that_waits_says_so(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         seen = self.on_terminal("--server", node.server, "consume", "t", enough=lambda seen: b"\n" in seen)
         self.assertIn(b"Waiting for new records. --from beginning reads the existing ones too.\r\n", seen)
 
@@ -356,31 +356,31 @@ class Terminal(Edge):
             + ["short"]
         )
         for name in names:
-            self.cli(node, "create-topic", name)
+            self.cli(node, "topic", "create", name)
         self.cli(node, "consume", names[0], "--group", "g" * 100, "--from", "beginning", "--until-end")
         for columns in (80, 50):
             for args in (
-                ["list-topics"],
-                ["describe-topic", "short"],
-                ["list-groups"],
-                ["describe-group", "g" * 100],
-                ["cluster"],
+                ["topic", "list"],
+                ["topic", "describe", "short"],
+                ["group", "list"],
+                ["group", "describe", "g" * 100],
+                ["cluster", "describe"],
             ):
                 rows = self.on_terminal("--server", node.server, *args, columns=columns).decode().splitlines()
                 wide = [row for row in rows if len(row) > columns and not row.startswith(("group ", "cluster "))]
                 self.assertEqual(wide, [], args)
-                if args == ["list-topics"]:
+                if args == ["topic", "list"]:
                     self.assertEqual(
                         len({row.split()[0] for row in rows}), len(names) + 2, rows
                     )  # the heading and __consumer_offsets
-        listed = self.cli(node, "list-topics").out
+        listed = self.cli(node, "topic", "list").out
         for name in names:
             self.assertIn(f"{name} ", listed, "nothing is cut in a pipe")
 
     def test_watch_keeps_to_the_terminal(self):
         node = self.node().start()
         for i in range(10):
-            self.cli(node, "create-topic", "--name", "topic-with-quite-a-long-name-%d" % i)
+            self.cli(node, "topic", "create", "--name", "topic-with-quite-a-long-name-%d" % i)
         for columns, rows in ((80, 24), (20, 7), (40, 3)):
             seen = self.on_terminal(
                 "--server",
@@ -399,7 +399,7 @@ class Terminal(Edge):
 
     def test_watch_lives_through_a_restart_and_a_topic_created_again(self):
         node = self.node(sets=[harness.fixed_port()]).start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         self.cli(node, "produce", "--topic", "t", "--size", "10", "--count", "1000")
         watch = self.start(
             node.server, "--json", "--timeout-ms", harness.EXPIRY_MS, "watch", "--topic", "t", "--interval-ms", "50"
@@ -411,10 +411,10 @@ class Terminal(Edge):
             node.start()
             while json.loads(watch.stdout.readline())["total"]["records"] != 1000:
                 pass
-            self.cli(node, "delete-topic", "--name", "t")
+            self.cli(node, "topic", "delete", "--name", "t")
             while b"UNKNOWN_TOPIC" not in watch.stderr.readline():
                 pass
-            self.cli(node, "create-topic", "--name", "t")
+            self.cli(node, "topic", "create", "--name", "t")
             self.cli(node, "produce", "--topic", "t", "--size", "10", "--count", "7")
             while (row := json.loads(watch.stdout.readline())["total"])["records"] != 7:
                 self.assertLess(row["records_per_s"], 1000, "the old topic does not count against the new one")
@@ -440,7 +440,7 @@ class Manual(Edge):
         with open(self.path("orders.txt"), "w", encoding="utf-8") as file:
             file.write("berlin:18.5\nparis:21\n")
         os.symlink(harness.BUILD, self.path("build"))
-        self.cli(node, "create-topic", "--name", "t", "--partitions", "4")  # the topic of the examples of bench
+        self.cli(node, "topic", "create", "--name", "t", "--partitions", "4")  # the topic of the examples of bench
         last = {}
         # These need other nodes, or a stopped one; `doctor` may find something wrong with this machine.
         alone = (
@@ -478,7 +478,7 @@ class Manual(Edge):
                         node, "consume", "--topic", "orders", "--group", "billing", "--from", "beginning", "--until-end"
                     )
                 if name == "copy":
-                    self.cli(node, "create-topic", "archive")
+                    self.cli(node, "topic", "create", "archive")
                 if name == "transaction describe":  # it stays open until the example of `transaction abort`
                     payer = harness.spawn(
                         [
@@ -498,7 +498,7 @@ class Manual(Edge):
                         ],
                         stderr=subprocess.DEVNULL,
                     )
-                    harness.until("it is open", lambda: "payments-1" in self.cli(node, "list-transactions").out)
+                    harness.until("it is open", lambda: "payments-1" in self.cli(node, "transaction", "list").out)
                 if name == "transaction abort":
                     self.shell(line, node.server)
                     payer.kill()

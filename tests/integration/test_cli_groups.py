@@ -18,7 +18,7 @@ class Groups(harness.TestCase):
     def setUp(self):
         super().setUp()
         self.server = self.node(sets=["broker.retention_check_interval_ms=100"]).start()
-        self.cli(self.server, "create-topic", "--name", "t", "--partitions", 4)
+        self.cli(self.server, "topic", "create", "--name", "t", "--partitions", 4)
 
     def produce(self, first, behind):
         for part in range(4):  # sticky batches would fill one partition
@@ -33,7 +33,7 @@ class Groups(harness.TestCase):
         return sorted(int(line) for line in self.consume("--until-end", "--from", "beginning", *args).out.split())
 
     def describe(self):
-        return self.cli(self.server, "describe-group", "--name", "g", options=["--json"]).json
+        return self.cli(self.server, "group", "describe", "--name", "g", options=["--json"]).json
 
     def start(self, *args):
         """A member that reads on."""
@@ -71,8 +71,8 @@ class Groups(harness.TestCase):
         member, out = self.start("--from", "beginning")
         harness.until("all is read", lambda: len(harness.read(out).split()) == 8)
         member.send_signal(signal.SIGSTOP)
-        self.cli(self.server, "delete-topic", "t")
-        self.cli(self.server, "create-topic", "t", "--partitions", 4)
+        self.cli(self.server, "topic", "delete", "t")
+        self.cli(self.server, "topic", "create", "t", "--partitions", 4)
         self.produce(8, 16)
         member.send_signal(signal.SIGCONT)
         harness.until(
@@ -97,11 +97,11 @@ class Groups(harness.TestCase):
         state = harness.until("both members have their share", shared)
         self.assertEqual(sorted(p["partition"] for m in state["members"] for p in m["partitions"]), [0, 1, 2, 3])
         self.assertEqual({p["member"] for p in state["partitions"]}, {m["id"] for m in state["members"]})
-        groups = self.cli(self.server, "list-groups", options=["--json"]).json
+        groups = self.cli(self.server, "group", "list", options=["--json"]).json
         self.assertEqual(groups, {"groups": [{"group": "g", "state": "stable", "members": 2, "lag": 0, "lag_s": 0}]})
         for command in (
-            ["reset-offsets", "--group", "g", "--topic", "t", "--to", "end"],
-            ["delete-group", "--name", "g"],
+            ["group", "reset", "--group", "g", "--topic", "t", "--to", "end"],
+            ["group", "delete", "--name", "g"],
         ):
             self.error(self.cli(self.server, *command, status=1), "PRECONDITION")
         member.send_signal(signal.SIGTERM)
@@ -145,7 +145,7 @@ class Groups(harness.TestCase):
         )
         self.addCleanup(member.kill)
         first = member.stdout.read(1)
-        self.cli(self.server, "alter-topic", "t", "--partitions", 6)
+        self.cli(self.server, "topic", "alter", "t", "--partitions", 6)
         self.cli(self.server, "produce", "--topic", "t", "--partition", 5, data=b"5\n")
         harness.until(
             "the member has the new partitions",
@@ -164,7 +164,7 @@ class Groups(harness.TestCase):
     def test_offsets_are_reset(self):
         self.produce(0, 40)
         self.read()
-        reset = ["reset-offsets", "--group", "g", "--topic", "t"]
+        reset = ["group", "reset", "--group", "g", "--topic", "t"]
         dry = self.cli(self.server, *reset, "--to", 3, "--dry-run", options=["--json"]).json
         self.assertEqual(
             dry,
@@ -188,42 +188,42 @@ class Groups(harness.TestCase):
             self.assertEqual(len(self.read()), count, to)
         self.assertIn("--to: expected", self.cli(self.server, *reset, "--to", "yesterday", status=2).err)
         self.error(
-            self.cli(self.server, "reset-offsets", "--group", "g", "--topic", "no", "--to", "end", status=1),
+            self.cli(self.server, "group", "reset", "--group", "g", "--topic", "no", "--to", "end", status=1),
             "UNKNOWN_TOPIC",
         )
         self.assertEqual(self.cli(self.server, *reset, "--to", "end").err, "")
-        misspelt = self.cli(self.server, "reset-offsets", "--group", "gg", "--topic", "t", "--to", "end", "--dry-run")
+        misspelt = self.cli(self.server, "group", "reset", "--group", "gg", "--topic", "t", "--to", "end", "--dry-run")
         self.assertIn("warning: group gg did not exist", misspelt.err)
-        self.cli(self.server, "delete-group", "g")
-        self.error(self.cli(self.server, "describe-group", "g", status=1), "NOT_FOUND")
+        self.cli(self.server, "group", "delete", "g")
+        self.error(self.cli(self.server, "group", "describe", "g", status=1), "NOT_FOUND")
         self.assertEqual(len(self.read()), 40, "a deleted group begins anew")
 
     def test_a_time_in_the_future_is_refused(self):
         self.produce(0, 4)
-        for command in "delete-records t --before", "group reset g --topic t --to":
+        for command in "topic delete-records t --before", "group reset g --topic t --to":
             refused = self.cli(self.server, *command.split(), "2172-01-01T00:00:00Z", status=2)
             self.assertRegex(refused.err, f"in the future.*{command.split()[-1]} end")
         self.assertEqual(len(self.read()), 4)
 
     def test_a_change_with_two_targets_is_refused(self):
         for command in (
-            "delete-records --topic d --name t --before end",
-            "delete-records t --before 0 --before end",
+            "topic delete-records --topic d --name t --before end",
+            "topic delete-records t --before 0 --before end",
             "group reset g --topic t --to end --partition 0 --partition=1",
-            "delete-group --group g --name h",
-            "alter-topic --topic d --topic t --config retention.ms=1h",
+            "group delete --group g --name h",
+            "topic alter --topic d --topic t --config retention.ms=1h",
         ):
             self.assertIn("takes one value", self.cli(self.server, *command.split(), status=2).err)
-        self.cli(self.server, "alter-topic", "t", "--config", "retention.ms=1h", "--config", "segment.ms=1h")
+        self.cli(self.server, "topic", "alter", "t", "--config", "retention.ms=1h", "--config", "segment.ms=1h")
 
     def test_an_invalid_name_deletes_no_topic(self):
         for name in "\N{EN DASH}help", "", "..", "x" * 250:
-            self.error(self.cli(self.server, "delete-topic", "t", name, status=1), "INVALID_ARGUMENT")
-            self.cli(self.server, "describe-topic", "t")
+            self.error(self.cli(self.server, "topic", "delete", "t", name, status=1), "INVALID_ARGUMENT")
+            self.cli(self.server, "topic", "describe", "t")
 
     def test_a_reset_beyond_the_end_of_one_partition_changes_none(self):
         self.produce(0, 11)  # the last partition ends at 2, the others at 3
-        reset = ["reset-offsets", "--group", "g", "--topic", "t", "--to"]
+        reset = ["group", "reset", "--group", "g", "--topic", "t", "--to"]
         first = self.cli(self.server, *reset, 1, "--json").json["partitions"]
 
         for args in [3], [3, "--dry-run"], [1790000000000, "--partition", 3]:
@@ -238,7 +238,8 @@ class Groups(harness.TestCase):
     def test_records_that_were_deleted_before_they_were_read(self):
         self.cli(
             self.server,
-            "create-topic",
+            "topic",
+            "create",
             "--name",
             "short",
             "--config",
@@ -253,9 +254,9 @@ class Groups(harness.TestCase):
             self.cli(self.server, "produce", "--topic", "short", "--compression", "none", data=b"x" * 1000 + b"\n")
         harness.until(
             "retention has deleted something",
-            lambda: self.cli(self.server, "describe-topic", "--name", "short", options=["--json"]).json["partitions"][
-                0
-            ]["log_start"]
+            lambda: self.cli(self.server, "topic", "describe", "--name", "short", options=["--json"]).json[
+                "partitions"
+            ][0]["log_start"]
             > 1,
         )
         out = self.cli(self.server, *read)
@@ -266,16 +267,16 @@ class Groups(harness.TestCase):
         self.assertEqual(self.cli(self.server, *read).out, "")
 
     def test_lag_of_deleted_records_and_of_a_topic_that_was_left(self):
-        self.cli(self.server, "reset-offsets", "--group", "g", "--topic", "t", "--to", "end")
+        self.cli(self.server, "group", "reset", "--group", "g", "--topic", "t", "--to", "end")
         self.cli(self.server, "produce", "--topic", "t", "--partition", 0, data=b"x\n" * 50)
         end = self.describe()["partitions"][0]["end"]
-        self.cli(self.server, "delete-records", "t", "--partition", 0, "--before", end - 20)
+        self.cli(self.server, "topic", "delete-records", "t", "--partition", 0, "--before", end - 20)
         self.assertEqual([p["lag"] for p in self.describe()["partitions"]], [20, 0, 0, 0])
-        self.cli(self.server, "create-topic", "other")
-        self.cli(self.server, "reset-offsets", "--group", "g", "--topic", "other", "--to", "end")
-        self.cli(self.server, "delete-group", "g", "--topic", "t")
+        self.cli(self.server, "topic", "create", "other")
+        self.cli(self.server, "group", "reset", "--group", "g", "--topic", "other", "--to", "end")
+        self.cli(self.server, "group", "delete", "g", "--topic", "t")
         self.assertEqual([p["topic"] for p in self.describe()["partitions"]], ["other"])
-        self.error(self.cli(self.server, "delete-group", "g", "--topic", "t", status=1), "NOT_FOUND")
+        self.error(self.cli(self.server, "group", "delete", "g", "--topic", "t", status=1), "NOT_FOUND")
 
     def test_tombstones(self):
         self.cli(
@@ -306,7 +307,7 @@ class KilledOwner(ClusterCase):
         twice."""
         cluster = self.cluster().start()
         cluster.wait_formed()
-        self.cli(cluster[1], "create-topic", "--name", "t", "--partitions", 6, "--replication", 3)
+        self.cli(cluster[1], "topic", "create", "--name", "t", "--partitions", 6, "--replication", 3)
         with open(self.path("out"), "w+b") as out:
             members = harness.spawn(
                 [
@@ -340,7 +341,7 @@ class KilledOwner(ClusterCase):
                 owner.kill()
                 lines = numbers(10000 + round_ * 100, 10100 + round_ * 100)
                 self.cli(cluster.servers, "produce", "--topic", "t", data=lines.encode())
-                harness.until("a new owner answers", lambda: cluster.ask("describe-group", "g"))
+                harness.until("a new owner answers", lambda: cluster.ask("group", "describe", "g"))
                 owner.start()
                 cluster.wait_in_sync("__consumer_offsets")
         members.send_signal(signal.SIGTERM)

@@ -15,7 +15,7 @@ class Produce(harness.TestCase):
     def setUp(self):
         super().setUp()
         self.host = self.node(sets=[harness.fixed_port()]).start()
-        self.cli(self.host, "create-topic", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
 
     def read(self, topic="t", *args):
         return self.cli(self.host, "consume", "--topic", topic, "--from", "beginning", "--until-end", *args)
@@ -45,7 +45,7 @@ class Copies(Produce):
             b" ",
         ]
         for topic in ("from", "kept", "spread"):
-            self.cli(self.host, "create-topic", "--name", topic, "--partitions", "4")
+            self.cli(self.host, "topic", "create", "--name", topic, "--partitions", "4")
         with Client(self.host) as client:
             for i, value in enumerate(texts):
                 headers = [(b"h", value), (b"h", None), (b"", b"")]
@@ -138,7 +138,7 @@ class Copies(Produce):
             self.assertEqual((row["key"], row["value"]), ("k", f"v{separator.decode()}w\r"))
 
     def test_a_long_line_that_compresses_well(self):
-        self.cli(self.host, "create-topic", "--name", "small", "--config", "max.message.bytes=100000")
+        self.cli(self.host, "topic", "create", "--name", "small", "--config", "max.message.bytes=100000")
         self.cli(self.host, "produce", "--topic", "small", "--compression", "zstd", data=b"x" * 3000000)
         result = self.cli(
             self.host, "produce", "--topic", "small", "--file", "-", data=b"v\n" + b"x" * 3000000, status=1
@@ -162,7 +162,7 @@ class Limits(harness.TestCase):
     def test_a_record_that_the_topic_takes_and_the_listener_does_not(self):
         """It is known not to be stored, with idempotence and without."""
         node = self.node(sets=["plugins.transport_grpc.max_message_bytes=65536"]).start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         for options in ([], ["--no-idempotence"]):
             result = self.cli(node, "produce", "--topic", "t", *options, data=b"x" * 200000, status=1)
             self.assertIn("max_message_bytes", self.error(result, "MESSAGE_TOO_LARGE"))

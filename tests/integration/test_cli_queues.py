@@ -16,7 +16,7 @@ class OneNode(harness.TestCase):
     def setUp(self):
         super().setUp()
         self.server = self.node(sets=["broker.offsets_partitions=1"]).start()
-        self.cli(self.server, "create-topic", "t")
+        self.cli(self.server, "topic", "create", "t")
 
     def ask(self, *words):
         return self.cli(self.server, *words, "--json").json
@@ -30,75 +30,75 @@ class OneNode(harness.TestCase):
         }
 
     def test_settings_before_the_group_exists(self):
-        self.assertEqual(self.ask("alter-group", "--name", "q", "--config", f"{LOCK}=2m"), {"name": "q"})
+        self.assertEqual(self.ask("group", "alter", "--name", "q", "--config", f"{LOCK}=2m"), {"name": "q"})
         for wrong in "colour=red", "share.delivery.count.limit=0", "share.isolation.level=read_uncommitted":
             self.assertIn(
                 wrong.split("=")[0],
-                self.refused("INVALID_ARGUMENT", "alter-group", "q", "--config", f"{LOCK}=1s", "--config", wrong),
+                self.refused("INVALID_ARGUMENT", "group", "alter", "q", "--config", f"{LOCK}=1s", "--config", wrong),
             )
         for words in ["q"], ["q", "--config", LOCK], ["--config", f"{LOCK}=1s"]:
-            self.cli(self.server, "alter-group", *words, status=2)
-        group = self.ask("describe-group", "q")
+            self.cli(self.server, "group", "alter", *words, status=2)
+        group = self.ask("group", "describe", "q")
         self.assertEqual((group["type"], group["state"], group["partitions"]), ("queue", "empty", []))
         self.assertEqual(
             [group["config"][key] for key in (LOCK, "share.delivery.count.limit")],
             [{"value": "120000", "source": "group"}, {"value": "5", "source": "default"}],
         )
         self.assertRegex(
-            self.cli(self.server, "describe-group", "q").out, rf"(?s)has only settings.*{LOCK} +120000 \(2m\) +group"
+            self.cli(self.server, "group", "describe", "q").out, rf"(?s)has only settings.*{LOCK} +120000 \(2m\) +group"
         )
-        self.ask("alter-group", "q", "--config", f"{LOCK}=")
-        self.refused("NOT_FOUND", "describe-group", "q")
+        self.ask("group", "alter", "q", "--config", f"{LOCK}=")
+        self.refused("NOT_FOUND", "group", "describe", "q")
 
     def test_a_reset_creates_a_queue_group_if_the_name_has_settings(self):
         self.cli(self.server, "produce", "t", data=b"a\nb\n")
-        self.ask("alter-group", "q", "--config", f"{LOCK}=2m")
-        self.ask("reset-offsets", "--group", "q", "--topic", "t", "--to", 1)
+        self.ask("group", "alter", "q", "--config", f"{LOCK}=2m")
+        self.ask("group", "reset", "--group", "q", "--topic", "t", "--to", 1)
         with kafka_queue.Worker(self.server.kafka, "q", ["t"]) as worker:
             self.assertEqual(worker.take(1)[0].value, b"b")
 
     def test_the_settings_of_consumers_make_no_queue_group(self):
-        self.ask("alter-group", "c", "--config", "consumer.session.timeout.ms=1m")
-        before = self.ask("describe-group", "c")
-        self.ask("reset-offsets", "--group", "c", "--topic", "t", "--to", "end")
+        self.ask("group", "alter", "c", "--config", "consumer.session.timeout.ms=1m")
+        before = self.ask("group", "describe", "c")
+        self.ask("group", "reset", "--group", "c", "--topic", "t", "--to", "end")
 
-        for group in before, self.ask("describe-group", "c"):
+        for group in before, self.ask("group", "describe", "c"):
             self.assertNotIn("type", group)
             self.assertEqual(group["config"], {"consumer.session.timeout.ms": {"value": "60000", "source": "group"}})
-        self.assertRegex(self.cli(self.server, "describe-group", "c").out, r"consumer.session.timeout.ms +60000")
+        self.assertRegex(self.cli(self.server, "group", "describe", "c").out, r"consumer.session.timeout.ms +60000")
 
-        self.ask("alter-group", "c", "--config", "consumer.session.timeout.ms=")
-        self.assertNotIn("config", self.ask("describe-group", "c"))
+        self.ask("group", "alter", "c", "--config", "consumer.session.timeout.ms=")
+        self.assertNotIn("config", self.ask("group", "describe", "c"))
 
     def test_describe_reset_and_delete(self):
         half_done(self, self.server, self.server.kafka, "q", "t")
         wait_for(self, self.server, "q", committed=1, end=10, unfinished=2, dead=1, lag=6)
         self.assertRegex(
-            self.cli(self.server, "describe-group", "q").out, r"UNFINISHED +DEAD\nt +0 +1 +10 +6 +\S+ +2 +1\n"
+            self.cli(self.server, "group", "describe", "q").out, r"UNFINISHED +DEAD\nt +0 +1 +10 +6 +\S+ +2 +1\n"
         )
-        (listed,) = self.ask("list-groups")["groups"]
+        (listed,) = self.ask("group", "list")["groups"]
         self.assertGreaterEqual(listed.pop("lag_s"), 0)
         self.assertEqual(listed, {"group": "q", "state": "empty", "members": 0, "type": "queue", "lag": 6})
         self.assertIn(
             "queue group q has no dead-letter topic, and has given up 1 record", self.findings()["records_dropped"]
         )
-        reset = "reset-offsets", "--group", "q", "--topic", "t", "--to", 3
+        reset = "group", "reset", "--group", "q", "--topic", "t", "--to", 3
         self.ask(*reset)
         wait_for(self, self.server, "q", committed=3, unfinished=0, lag=7)
         with kafka_queue.Worker(self.server.kafka, "q", ["t"]) as worker:
             self.assertEqual([(got.offset, got.count) for got in worker.take(2)], [(3, 1), (4, 1)])
-            self.assertEqual(len(self.ask("describe-group", "q")["members"]), 1)
+            self.assertEqual(len(self.ask("group", "describe", "q")["members"]), 1)
             self.refused("PRECONDITION", *reset)
-            self.assertRegex(self.refused("PRECONDITION", "delete-group", "q"), "has 1 worker: .*killed")
-        self.ask("delete-group", "q", "--topic", "t")
-        self.assertEqual(self.ask("describe-group", "q")["partitions"], [])
+            self.assertRegex(self.refused("PRECONDITION", "group", "delete", "q"), "has 1 worker: .*killed")
+        self.ask("group", "delete", "q", "--topic", "t")
+        self.assertEqual(self.ask("group", "describe", "q")["partitions"], [])
         self.ask(*reset)
-        self.ask("delete-group", "q")
-        self.assertEqual(self.ask("list-groups")["groups"], [])
+        self.ask("group", "delete", "q")
+        self.assertEqual(self.ask("group", "list")["groups"], [])
 
     def test_consumers_are_refused_and_change_nothing(self):
         half_done(self, self.server, self.server.kafka, "q", "t")
-        self.cli(self.server, "create-topic", "other")
+        self.cli(self.server, "topic", "create", "other")
         for words in (
             ["consume", "t"],
             ["consume", "other", "--until-end"],
@@ -108,7 +108,7 @@ class OneNode(harness.TestCase):
         wait_for(self, self.server, "q", committed=1, unfinished=2, lag=6)
 
     def test_the_log_says_why_a_worker_cannot_join_a_consumer_group(self):
-        self.ask("reset-offsets", "--group", "c", "--topic", "t", "--to", "end")
+        self.ask("group", "reset", "--group", "c", "--topic", "t", "--to", "end")
         with kafka_wire.Connection(self.server.kafka) as wire:
             answer = wire.call(
                 "ShareGroupHeartbeat", 1, group_id="c", member_id="w", member_epoch=0, subscribed_topic_names=["t"]
@@ -118,7 +118,7 @@ class OneNode(harness.TestCase):
 
     def test_alter_group_warns_of_likely_mistakes(self):
         half_done(self, self.server, self.server.kafka, "q", "t")
-        self.ask("reset-offsets", "--group", "c", "--topic", "t", "--to", "end")
+        self.ask("group", "reset", "--group", "c", "--topic", "t", "--to", "end")
         for group, setting, warning in [
             ("c", f"{LOCK}=1s", "is a consumer group"),
             ("c", f"{LOCK}=", "^$"),
@@ -130,14 +130,14 @@ class OneNode(harness.TestCase):
             ("new", "share.auto.offset.reset=earliest", "^$"),
             ("new", f"{DEAD_LETTER_TOPIC}=t", "^$"),
         ]:
-            self.assertRegex(self.cli(self.server, "alter-group", group, "--config", setting).err, warning)
+            self.assertRegex(self.cli(self.server, "group", "alter", group, "--config", setting).err, warning)
 
     def test_doctor_reports_records_that_were_deleted_while_no_worker_ran(self):
         half_done(self, self.server, self.server.kafka, "q", "t")
         wait_for(self, self.server, "q", committed=1, dead=1)
-        self.ask("delete-records", "t", "--before", 1)
+        self.ask("topic", "delete-records", "t", "--before", 1)
         self.assertNotIn("records_deleted", self.findings())
-        self.ask("delete-records", "t", "--before", 10)
+        self.ask("topic", "delete-records", "t", "--before", 10)
         self.assertIn("offset 1 of t-0, which now starts at 10", self.findings()["records_deleted"])
 
     def test_a_new_coordinator_says_why_it_refuses(self):
@@ -145,15 +145,15 @@ class OneNode(harness.TestCase):
         kafka_queue.Worker(self.server.kafka, "q", ["t"]).crash()
         self.server.restart()
         wait_for(self, self.server, "q", committed=1)
-        result = self.cli(self.server, "delete-group", "q", "--timeout-ms", 3000, status=1)
+        result = self.cli(self.server, "group", "delete", "q", "--timeout-ms", 3000, status=1)
         self.assertRegex(result.err, r"warning: .*coordinator.*\nerror: UNAVAILABLE: .*coordinator")
 
     def test_doctor_says_why_dead_letters_fail(self):
         half_done(self, self.server, self.server.kafka, "q", "t", f"{DEAD_LETTER_TOPIC}=graveyard")
         self.assertIn("graveyard", harness.until("doctor has the finding", lambda: self.findings().get("dead_letters")))
         wait_for(self, self.server, "q", unfinished=3, dead_waiting=1, dead=0)
-        self.assertIn("1 dead letter is not written yet", self.cli(self.server, "describe-group", "q").out)
-        self.cli(self.server, "create-topic", "graveyard")
+        self.assertIn("1 dead letter is not written yet", self.cli(self.server, "group", "describe", "q").out)
+        self.cli(self.server, "topic", "create", "graveyard")
         wait_for(self, self.server, "q", unfinished=2, dead_waiting=0, dead=1)
         harness.until("doctor has no finding", lambda: not {"dead_letters", "records_dropped"} & set(self.findings()))
 
@@ -163,7 +163,7 @@ class Cluster(ClusterCase):
         nodes = self.cluster(sets=["broker.offsets_partitions=1"])
         nodes[2].sets.append("plugins.transport_grpc.file=transport_grpc_core.so")
         nodes.start().wait_formed()
-        self.cli(nodes.servers, "create-topic", "t")
+        self.cli(nodes.servers, "topic", "create", "t")
         half_done(self, nodes.servers, nodes.kafka, "q", "t")
         wait_for(self, nodes.servers, "q", dead=1, lag=6)
         for number, node in nodes.nodes.items():

@@ -32,7 +32,8 @@ class Remote(harness.TestCase):
     def fill(self, *settings):
         """The tiered topic `orders`, with LINES in the first of its two partitions."""
         self.run_cli(
-            "create-topic",
+            "topic",
+            "create",
             "orders",
             "--partitions",
             2,
@@ -48,44 +49,44 @@ class Remote(harness.TestCase):
 
     def test_upload_describe_list_and_read(self):
         self.start()
-        self.assertEqual(self.ask("list-remote"), {"topics": []})
+        self.assertEqual(self.ask("topic", "list-remote"), {"topics": []})
         self.fill("segment.bytes=64k", "local.retention.bytes=1")
         began_ms = time.time() * 1000
         self.assertEqual(
-            self.ask("upload", "orders"),
+            self.ask("topic", "upload", "orders"),
             {"topic": "orders", "partitions": [{"partition": 0, "remote_end": 200}, {"partition": 1, "remote_end": 0}]},
         )
         self.assertEqual(
-            self.run_cli("upload", "--topic", "orders").out,
+            self.run_cli("topic", "upload", "--topic", "orders").out,
             "orders-0 is uploaded up to offset 200\norders-1 is uploaded up to offset 0\n",
         )
 
         harness.until(
             "local records are trimmed",
-            lambda: self.ask("describe-topic", "orders")["partitions"][0]["local_start"] > 0,
+            lambda: self.ask("topic", "describe", "orders")["partitions"][0]["local_start"] > 0,
         )
-        topic = self.ask("describe-topic", "orders")
+        topic = self.ask("topic", "describe", "orders")
         size = sum(map(os.path.getsize, self.objects()))
         self.assertEqual(
             [(p["log_start"], p["remote_end"], p["remote_bytes"]) for p in topic["partitions"]],
             [(0, 200, size), (0, 0, 0)],
         )
         self.assertRegex(
-            self.run_cli("describe-topic", "orders").out,
+            self.run_cli("topic", "describe", "orders").out,
             rf"LOCAL-START +REMOTE-END +REMOTE-BYTES\n *0 +[1-9]\d* +200 +{size}\n",
         )
 
-        [log] = self.ask("list-remote", "--topic", "orders")["topics"]
+        [log] = self.ask("topic", "list-remote", "--topic", "orders")["topics"]
         self.assertEqual(
             [log[key] for key in ("name", "id", "partitions", "bytes", "state")],
             ["orders", topic["topic_id"], 2, size, "in_use"],
         )
         self.assertAlmostEqual(log["last_upload_ms"], began_ms, delta=harness.WAIT_S * 1000)
         self.assertEqual(
-            self.run_cli("list-remote").out.splitlines()[1].split(),
+            self.run_cli("topic", "list-remote").out.splitlines()[1].split(),
             ["orders", log["id"], "2", str(size), log["last_upload"], "in_use"],
         )
-        self.assertEqual(self.ask("list-remote", "order"), {"topics": []})
+        self.assertEqual(self.ask("topic", "list-remote", "order"), {"topics": []})
 
         self.assertEqual(
             json.loads(self.server.get("/console/topic?name=orders")[1])["partitions"][0]["tiers"][1:], [200, size]
@@ -97,21 +98,21 @@ class Remote(harness.TestCase):
     def test_restore_on_a_new_cluster(self):
         self.start("old")
         self.fill("retention.ms=86400000", "retention.bytes=1000000")
-        self.run_cli("upload", "orders")
+        self.run_cli("topic", "upload", "orders")
         for verb in VERBS:  # the examples of the help
             text = self.run_cli("topic", verb, "--help").out
             self.run_cli(*shlex.split(re.search(r"\nExample:\n  streamit (.*)", text).group(1)))
-        self.fails("ALREADY_EXISTS", "restore-topic", "orders")
-        self.assertIn("skipped", self.run_cli("restore-topic", "orders", "--if-not-exists").out)
-        self.fails("PRECONDITION", "restore-topic", "orders", "--as", "copy", "--take-over")
+        self.fails("ALREADY_EXISTS", "topic", "restore", "orders")
+        self.assertIn("skipped", self.run_cli("topic", "restore", "orders", "--if-not-exists").out)
+        self.fails("PRECONDITION", "topic", "restore", "orders", "--as", "copy", "--take-over")
         self.assertEqual(self.server.stop(), 0)
 
         self.start("new")
-        [log] = self.ask("list-remote")["topics"]
+        [log] = self.ask("topic", "list-remote")["topics"]
         self.assertEqual(log["state"], "unknown")
-        self.fails("NOT_FOUND", "restore-topic", "missing")
-        self.fails("NOT_FOUND", "restore-topic", "orders", "--id", "1" * 32)
-        planned = self.ask("restore-topic", "orders", "--id", log["id"], "--dry-run")
+        self.fails("NOT_FOUND", "topic", "restore", "missing")
+        self.fails("NOT_FOUND", "topic", "restore", "orders", "--id", "1" * 32)
+        planned = self.ask("topic", "restore", "orders", "--id", log["id"], "--dry-run")
         self.assertEqual(
             [planned["topic_id"], planned["source"]["id"], planned["old_settings"]["retention.ms"]],
             [None, log["id"], "86400000"],
@@ -120,31 +121,31 @@ class Remote(harness.TestCase):
             [(p["log_start"], p["remote_end"], p["status"]) for p in planned["partitions"]],
             [(0, 200, "OK"), (0, 0, "OK")],
         )
-        self.assertEqual(self.ask("list-topics"), {"topics": []})
+        self.assertEqual(self.ask("topic", "list"), {"topics": []})
 
-        out = self.run_cli("restore-topic", "--name", "orders", "--as", "back", "--replication", 1).out
+        out = self.run_cli("topic", "restore", "--name", "orders", "--as", "back", "--replication", 1).out
         self.assertRegex(
             out, r"(?s)^restored topic back .*\n *0 +0 +200 .*\n  retention.ms=86400000\n.*Retention is switched off"
         )
         self.assertEqual(self.read("back"), LINES)
-        self.assertEqual(self.ask("describe-topic", "back")["config"]["retention.ms"]["value"], "-1")
+        self.assertEqual(self.ask("topic", "describe", "back")["config"]["retention.ms"]["value"], "-1")
         self.run_cli(*shlex.split(out.splitlines()[-1])[1:])
-        config = self.ask("describe-topic", "back")["config"]
+        config = self.ask("topic", "describe", "back")["config"]
         self.assertEqual([config["retention.ms"]["value"], config["retention.bytes"]["value"]], ["86400000", "1000000"])
-        self.fails("PRECONDITION", "restore-topic", "orders", "--take-over")  # the copy reads these objects
-        self.run_cli("delete-topic", "back")
+        self.fails("PRECONDITION", "topic", "restore", "orders", "--take-over")  # the copy reads these objects
+        self.run_cli("topic", "delete", "back")
         self.assertEqual(
-            self.ask("restore-topic", "orders", "--take-over")["topic_id"],
-            self.ask("describe-topic", "orders")["topic_id"],
+            self.ask("topic", "restore", "orders", "--take-over")["topic_id"],
+            self.ask("topic", "describe", "orders")["topic_id"],
         )
 
     def test_damage_and_a_store_that_is_down(self):
         self.start()
         self.fill()
-        self.run_cli("upload", "orders")
+        self.run_cli("topic", "upload", "orders")
         [path] = self.objects()
         self.assertEqual(
-            self.ask("verify-remote", "orders", "--partition", 0, "--records"),
+            self.ask("topic", "verify-remote", "orders", "--partition", 0, "--records"),
             {
                 "topic": "orders",
                 "partitions": [
@@ -162,17 +163,18 @@ class Remote(harness.TestCase):
         with open(path, "r+b") as file:
             file.seek(500)
             file.write(b"damage")
-        self.run_cli("verify-remote", "orders")
+        self.run_cli("topic", "verify-remote", "orders")
         self.assertRegex(
-            self.fails("DATA_LOSS", "verify-remote", "orders", "--records"), r"orders-0.*\b0\b.*\b(199|200)\b"
+            self.fails("DATA_LOSS", "topic", "verify-remote", "orders", "--records"), r"orders-0.*\b0\b.*\b(199|200)\b"
         )
         os.remove(path)
         self.assertEqual(
-            [p["status"] for p in self.ask("verify-remote", "orders", status=1)["partitions"]], ["DATA_LOSS", "OK"]
+            [p["status"] for p in self.ask("topic", "verify-remote", "orders", status=1)["partitions"]],
+            ["DATA_LOSS", "OK"],
         )
-        self.fails("DATA_LOSS", "restore-topic", "orders", "--as", "rest", "--dry-run")
+        self.fails("DATA_LOSS", "topic", "restore", "orders", "--as", "rest", "--dry-run")
         self.assertRegex(
-            self.run_cli("restore-topic", "orders", "--as", "rest").err, r"warning: DATA_LOSS: .*\b(199|200)\b"
+            self.run_cli("topic", "restore", "orders", "--as", "rest").err, r"warning: DATA_LOSS: .*\b(199|200)\b"
         )
         self.fails("DATA_LOSS", "consume", "rest", "--from", "beginning", "--until-end")
 
@@ -181,7 +183,7 @@ class Remote(harness.TestCase):
         for verb in ("upload", "list-remote"):  # they end long before their timeout
             self.assertIn(self.path("store"), self.fails("UNAVAILABLE", "topic", verb, "orders", "--timeout-ms", "1h"))
         self.assertEqual(self.server.get("/console/records?topic=rest&from=0")[0], 503)
-        self.run_cli("alter-topic", "orders", "--config", "remote.upload.ms=0")  # an upload stays due
+        self.run_cli("topic", "alter", "orders", "--config", "remote.upload.ms=0")  # an upload stays due
         advised = [self.path("store"), "docs/guides/tiered-storage.md", "topic verify-remote", "topic upload"]
         harness.until(
             "doctor has advice",
@@ -190,23 +192,23 @@ class Remote(harness.TestCase):
 
     def test_wrong_use(self):
         self.start()
-        self.run_cli("create-topic", "plain")
-        [partition] = self.ask("describe-topic", "plain")["partitions"]
+        self.run_cli("topic", "create", "plain")
+        [partition] = self.ask("topic", "describe", "plain")["partitions"]
         self.assertEqual([partition[key] for key in ("local_start", "remote_end", "remote_bytes")], [0, -1, 0])
-        self.assertNotIn("REMOTE-END", self.run_cli("describe-topic", "plain").out)
+        self.assertNotIn("REMOTE-END", self.run_cli("topic", "describe", "plain").out)
         for verb in ("upload", "verify-remote"):
             self.fails("PRECONDITION", "topic", verb, "plain")
             self.fails("UNKNOWN_TOPIC", "topic", verb, "missing")
         for args in (
-            ["upload"],
-            ["verify-remote"],
-            ["restore-topic"],
-            ["restore-topic", "t", "--as="],
-            *(["restore-topic", "t", "--id", text] for text in ("1" * 31, "1" * 33, "g" * 32)),
+            ["topic", "upload"],
+            ["topic", "verify-remote"],
+            ["topic", "restore"],
+            ["topic", "restore", "t", "--as="],
+            *(["topic", "restore", "t", "--id", text] for text in ("1" * 31, "1" * 33, "g" * 32)),
         ):
             self.run_cli(*args, status=2)
         self.server = self.node("without").start()
-        self.assertIn("objects", self.fails("UNSUPPORTED", "list-remote"))
+        self.assertIn("objects", self.fails("UNSUPPORTED", "topic", "list-remote"))
 
 
 class SlowServer(FakeServer):
@@ -240,11 +242,11 @@ class Waits(harness.TestCase):
         self.addCleanup(self.server.stop)
 
     def test_an_upload_goes_on_after_a_timeout(self):
-        self.assertEqual(len(self.cli(self.server.address, "upload", "t").out.splitlines()), 3)
+        self.assertEqual(len(self.cli(self.server.address, "topic", "upload", "t").out.splitlines()), 3)
         self.assertEqual(self.server.changes, [[0, 1, 2], [1], [1]])
 
     def test_an_upload_ends_at_a_given_timeout(self):
-        result = self.cli(self.server.address, "upload", "t", "--timeout-ms", "1h", "--json", status=1)
+        result = self.cli(self.server.address, "topic", "upload", "t", "--timeout-ms", "1h", "--json", status=1)
         self.error(result, "TIMED_OUT")
         self.assertEqual([row["partition"] for row in result.json["partitions"]], [0, 2])
 
@@ -253,14 +255,14 @@ class Waits(harness.TestCase):
             f"{self.server.address},localhost:{self.server.port}"  # with several, first attempts are usually short
         )
         for options in ([], ["--timeout-ms", "1h"]):
-            rows = self.cli(servers, "verify-remote", "t", "--json", *options).json["partitions"]
+            rows = self.cli(servers, "topic", "verify-remote", "t", "--json", *options).json["partitions"]
             self.assertEqual([row["partition"] for row in rows], [0, 1])
         unlimited, given = self.server.changes
         self.assertGreater(unlimited or 1e9, 86400)
         self.assertAlmostEqual(given, 3600, delta=harness.WAIT_S)
 
     def test_a_restore_is_not_repeated(self):
-        self.assertIn("may have been restored", self.cli(self.server.address, "restore-topic", "t", status=1).err)
+        self.assertIn("may have been restored", self.cli(self.server.address, "topic", "restore", "t", status=1).err)
         self.assertEqual(self.server.changes, ["t"])
 
 

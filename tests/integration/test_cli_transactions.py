@@ -15,7 +15,7 @@ COPY = ["copy", "--topic", "t", "--to-topic", "u", "--group", "g", "--until-end"
 class Transactions(harness.TestCase):
     def start(self, node, partitions=1):
         self.server = node.start()
-        self.cli(node, "create-topic", "t", "--partitions", partitions)
+        self.cli(node, "topic", "create", "t", "--partitions", partitions)
 
     def ask(self, *args):
         return self.cli(self.server, *args, options=["--json"]).json
@@ -37,7 +37,7 @@ class Transactions(harness.TestCase):
         """A producer whose transaction stays open, with one record in partition 0."""
 
         def end():
-            return self.ask("describe-topic", "t")["partitions"][0]["high_watermark"]
+            return self.ask("topic", "describe", "t")["partitions"][0]["high_watermark"]
 
         before = end()
         producer = harness.spawn(
@@ -89,19 +89,19 @@ class Transactions(harness.TestCase):
             (self.read(), self.read("--isolation", "uncommitted")), (["a", "b"], ["a", "b", "open", "later"])
         )
         self.assertEqual(
-            (self.ask("describe-topic", "t")["partitions"][0]["last_stable"], self.read("--from", 4)), (3, [])
+            (self.ask("topic", "describe", "t")["partitions"][0]["last_stable"], self.read("--from", 4)), (3, [])
         )
         self.assertIn(
             "t-0: --until-end stops before an open transaction", self.cli(node, "consume", "t", "--until-end").err
         )
-        found = self.ask("describe-transaction", "--id", "pay")
+        found = self.ask("transaction", "describe", "--id", "pay")
         self.assertEqual(list(found), ["id", "state", "producer_id", "epoch", "age_s", "timeout_s", "partitions"])
         self.assertEqual(
             (found["state"], found["timeout_s"], found["partitions"]),
             ("open", 3600, [{"topic": "t", "partition": 0, "first_offset": 3}]),
         )
-        self.assertRegex(self.cli(node, "list-transactions", "--topic", "t").out, r"\npay +open ")
-        self.assertEqual(self.ask("list-transactions", "--older-than", "1h"), {"transactions": []})
+        self.assertRegex(self.cli(node, "transaction", "list", "--topic", "t").out, r"\npay +open ")
+        self.assertEqual(self.ask("transaction", "list", "--older-than", "1h"), {"transactions": []})
         self.assertEqual(
             (self.in_console(node), self.in_console(node, "text=open"), self.in_console(node, "offset=3", "record")),
             ([0, 1], [], []),
@@ -115,7 +115,7 @@ class Transactions(harness.TestCase):
             self.assertGreaterEqual(node.metric("streamit_transactions_oldest_seconds"), 600)
             self.assertIn("transaction of pay", {f["name"]: f["what"] for f in report["findings"]}["old_transaction"])
 
-        self.cli(node, "abort-transaction", "--id", "pay")
+        self.cli(node, "transaction", "abort", "--id", "pay")
         self.assertEqual(self.read(), ["a", "b", "later"])
         self.assertNotIn("warning", self.cli(node, "consume", "t", "--until-end").err)
         self.assertEqual(
@@ -125,10 +125,11 @@ class Transactions(harness.TestCase):
         self.assertIn(b"error: MUST_ABORT", producer.communicate(timeout=harness.WAIT_S)[1])
         self.assertEqual(producer.returncode, 1)
         self.assertEqual(
-            [(t["state"], t["age_s"]) for t in self.ask("list-transactions", "--all")["transactions"]], [("idle", None)]
+            [(t["state"], t["age_s"]) for t in self.ask("transaction", "list", "--all")["transactions"]],
+            [("idle", None)],
         )
-        self.error(self.cli(node, "abort-transaction", "pay", status=1), "NO_TRANSACTION")
-        self.error(self.cli(node, "describe-transaction", "nobody", status=1), "NOT_FOUND")
+        self.error(self.cli(node, "transaction", "abort", "pay", status=1), "NO_TRANSACTION")
+        self.error(self.cli(node, "transaction", "describe", "nobody", status=1), "NOT_FOUND")
         self.assertEqual(
             [node.metric(f'streamit_transactions_total{{outcome="{word}"}}') for word in ("commit", "abort")], [1, 1]
         )
@@ -157,12 +158,12 @@ class Transactions(harness.TestCase):
             rows = [json.loads(line) for line in self.read("--format", "json", topic=topic)]
             return [{**row, "topic": 0, "offset": 0} for row in sorted(rows, key=lambda row: row["partition"])]
 
-        self.cli(self.server, "create-topic", "u")
+        self.cli(self.server, "topic", "create", "u")
         self.error(self.cli(self.server, *COPY, status=1), "UNKNOWN_PARTITION")
-        self.cli(self.server, "alter-topic", "u", "--partitions", 2)
+        self.cli(self.server, "topic", "alter", "u", "--partitions", 2)
         self.assertEqual([self.ask(*COPY)["records"] for _ in range(2)], [3, 0])
 
-        self.cli(self.server, "alter-topic", "u", "--config", "max.message.bytes=1k")
+        self.cli(self.server, "topic", "alter", "u", "--config", "max.message.bytes=1k")
         self.cli(self.server, "produce", "t", "--partition", 0, data=b"small\n" + b"x" * 2000)
         self.error(self.cli(self.server, *COPY, status=1), "MESSAGE_TOO_LARGE")
         self.cli(self.server, *COPY, "--compression", "lz4")

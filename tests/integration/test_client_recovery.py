@@ -249,7 +249,7 @@ class Wide(ClientRecoveryCase):
 
     def test_more_partitions_than_a_node_allows_in_a_call(self):
         node = self.node(sets=["plugins.transport_grpc.partitions_per_call_max=3"]).start()
-        self.cli(node, "create-topic", "t", "--partitions", 11)
+        self.cli(node, "topic", "create", "t", "--partitions", 11)
         producer = self.producer(node.server)
         for partition in range(11):
             self.send(producer, 1, partition)
@@ -269,7 +269,8 @@ class Wide(ClientRecoveryCase):
         for name in ("t", "t2", "t3"):
             self.cli(
                 node,
-                "create-topic",
+                "topic",
+                "create",
                 name,
                 "--partitions",
                 700,
@@ -279,7 +280,7 @@ class Wide(ClientRecoveryCase):
             )
             self.cli(node, "produce", name, "--partition", 699, data=b"v\n")
         self.cli(node, "consume", "t*", "--group", "g", "--from", "beginning", "--count", 3)
-        rows = self.cli(node, "--json", "describe-group", "g").json["partitions"]
+        rows = self.cli(node, "--json", "group", "describe", "g").json["partitions"]
         self.assertEqual([row["committed"] for row in rows if row["partition"] == 699], [1, 1, 1])
 
 
@@ -301,7 +302,7 @@ class Reasons(ClientRecoveryCase):
 class Stalled(ClientRecoveryCase):
     def test_an_operator_sees_a_member_that_cannot_read(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "t", "--partitions", 2)
+        self.cli(node, "topic", "create", "t", "--partitions", 2)
         self.cli(node, "produce", "t", "--partition", 1, "--compression", "gzip", data=b"x" * 10000)
         driver = self.driver(node.server)
         driver.ok("consumer", batch_bytes_max=100)
@@ -309,7 +310,7 @@ class Stalled(ClientRecoveryCase):
 
         def shows(state, errors):
             driver("poll", 50)
-            out = self.cli(node, "--json", "describe-group", "g", status=None)
+            out = self.cli(node, "--json", "group", "describe", "g", status=None)
             return out.status == 0 and (out.json["state"], [p.get("error") for p in out.json["partitions"]]) == (
                 state,
                 errors,
@@ -319,9 +320,9 @@ class Stalled(ClientRecoveryCase):
         harness.until(
             "the text says why",
             lambda: shows("stalled", [None, "DATA_LOSS"])
-            and "the member cannot read t-1: DATA_LOSS" in self.cli(node, "describe-group", "g").out,
+            and "the member cannot read t-1: DATA_LOSS" in self.cli(node, "group", "describe", "g").out,
         )
-        self.cli(node, "delete-records", "t", "--partition", 1, "--before", "end")
+        self.cli(node, "topic", "delete-records", "t", "--partition", 1, "--before", "end")
         harness.until("the group is stable", lambda: shows("stable", [None, None]))
         driver.end()
 
@@ -329,11 +330,11 @@ class Stalled(ClientRecoveryCase):
 class Topics(ClientRecoveryCase):
     def test_a_topic_is_created_again_with_fewer_partitions(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "t", "--partitions", 8)
+        self.cli(node, "topic", "create", "t", "--partitions", 8)
         driver = self.producer(node.server, acks=0)
         self.assertEqual(self.send(driver, 5), {"OK"})
-        self.cli(node, "delete-topic", "t")
-        self.cli(node, "create-topic", "t", "--partitions", 2)
+        self.cli(node, "topic", "delete", "t")
+        self.cli(node, "topic", "create", "t", "--partitions", 2)
         self.assertEqual(self.send(driver), {"UNKNOWN_TOPIC"})
         harness.until("the new topic is used", lambda: self.send(driver) == {"OK"})
         self.assertEqual(driver("send", 1, 2, "v"), "UNKNOWN_PARTITION")
@@ -346,7 +347,7 @@ class Topics(ClientRecoveryCase):
         node = self.node(sets=["broker.auto_create_kafka_only=false"]).start()
         driver = self.producer(node.server, acks=0)
         self.assertEqual(self.send(driver), {"OK"})
-        self.cli(node, "delete-topic", "t")
+        self.cli(node, "topic", "delete", "t")
         harness.until("a record is stored", lambda: self.send(driver) == {"OK"})
         driver.end()
 
@@ -363,7 +364,7 @@ class Topics(ClientRecoveryCase):
 
     def test_the_command_reads_partitions_that_are_added(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "t", "--partitions", 3)
+        self.cli(node, "topic", "create", "t", "--partitions", 3)
         self.cli(node, "produce", "t", "--partition", 0, data=b"v\n")
         with open(self.path("out"), "wb") as out:
             command = harness.spawn(
@@ -386,7 +387,7 @@ class Topics(ClientRecoveryCase):
                 stderr=subprocess.DEVNULL,
             )
         harness.until("the first record", lambda: harness.read(self.path("out")))
-        self.cli(node, "alter-topic", "t", "--partitions", 6)
+        self.cli(node, "topic", "alter", "t", "--partitions", 6)
         for partition in (3, 4, 5):
             self.cli(node, "produce", "t", "--partition", partition, data=b"v\n")
         self.assertEqual(command.wait(harness.WAIT_S), 0)
@@ -397,11 +398,11 @@ class Clusters(ClientRecoveryCase):
     def test_another_cluster_gets_the_address(self):
         port = harness.fixed_port()
         own, other = self.node("own", sets=[port]), self.node("other", sets=[port])
-        self.cli(own.start(), "create-topic", "t")
+        self.cli(own.start(), "topic", "create", "t")
         driver = self.producer(own.server, delivery_timeout_ms=harness.EXPIRY_MS)
         self.assertEqual(self.send(driver), {"OK"})
         own.stop()
-        self.cli(other.start(), "create-topic", "t")
+        self.cli(other.start(), "topic", "create", "t")
         self.assertEqual(self.send(driver), {"UNAVAILABLE"})
         self.assertIn("belongs to another cluster", " ".join(driver.of("report")[-1]))
         self.assertEqual(self.cli(other, "consume", "t", "--from", "beginning", "--until-end").out, "")
@@ -422,7 +423,7 @@ class Clusters(ClientRecoveryCase):
             sets = [f"port={port}", f"host={address}", "advertised_host=pod.test"]
             node = self.node(sets=[f"plugins.transport_grpc.{item}" for item in sets]).start()
             if driver is None:
-                self.cli(f"pod.test:{port}", "create-topic", "t")
+                self.cli(f"pod.test:{port}", "topic", "create", "t")
                 driver = self.producer(
                     f"pod.test:{port}", acks=0, delivery_timeout_ms=25000
                 )  # gRPC would wait for 30 s
@@ -435,7 +436,7 @@ class Recovered(ClusterCase):
     def test_a_client_follows_its_cluster_to_a_new_id(self):
         nodes = self.cluster().start()
         nodes.wait_formed()
-        self.cli(nodes[1], "create-topic", "t", "--replication", "3")
+        self.cli(nodes[1], "topic", "create", "t", "--replication", "3")
         nodes.wait_in_sync("t")
         drivers = [Driver(nodes.servers, timeout_ms=600000) for _ in range(2)]
         for driver in drivers:
@@ -449,7 +450,7 @@ class Recovered(ClusterCase):
         self.cli(None, "cluster", "recover", "--config", file.name)
         nodes[1].start()
         drivers[0].ok("describe", "t")
-        self.cli(nodes[1], "create-topic", "new", "--replication", "1")
+        self.cli(nodes[1], "topic", "create", "new", "--replication", "1")
         drivers[1].ok("topic", "new")
         for driver in drivers:
             driver.end()

@@ -24,17 +24,17 @@ def append(client, **fields):
 class Conditional(cluster.ClusterCase):
     def start(self):
         node = self.node(sets=[harness.fixed_port()]).start()
-        self.cli(node, "create-topic", "t", "--config", "append.mode=conditional")
+        self.cli(node, "topic", "create", "t", "--config", "append.mode=conditional")
         return node
 
     def test_any_node_forwards_the_condition(self):
         nodes = self.cluster().start()
         nodes.wait_formed()
-        self.cli(nodes.servers, "create-topic", "t", "--replication", 3, "--config", "append.mode=conditional")
+        self.cli(nodes.servers, "topic", "create", "t", "--replication", 3, "--config", "append.mode=conditional")
         for offset, node in enumerate(nodes.running):
             harness.until(
                 "the node knows the topic",
-                lambda node=node: nodes.ask("describe-topic", "--name", "t", server=node.server),
+                lambda node=node: nodes.ask("topic", "describe", "--name", "t", server=node.server),
             )
             with grpc_client.Client(node) as client:
                 row = append(client, expected_offset=offset)

@@ -36,7 +36,7 @@ EVENTS = "Array.from(document.querySelectorAll('#events summary > :last-child'),
 class Data(ConsoleRequests, harness.TestCase):
     def test_answers(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "orders", "--partitions", "2")
+        self.cli(node, "topic", "create", "--name", "orders", "--partitions", "2")
         self.cli(
             node,
             "produce",
@@ -122,7 +122,7 @@ class Data(ConsoleRequests, harness.TestCase):
 
     def test_records_are_shown_on_this_machine_only(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         self.cli(node, "produce", "--topic", "t", data=b"secret\n")
         self.assertEqual(self.get(node, "records", topic="t")[0], 200)
         for headers in (
@@ -140,7 +140,7 @@ class Data(ConsoleRequests, harness.TestCase):
 
     def test_remote_records_need_a_name_of_the_node(self):
         node = self.node(sets=["plugins.metrics_prom.host=0.0.0.0", "plugins.metrics_prom.remote_records=true"]).start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         for host, status in ("localhost:9090", 200), ("192.0.2.1", 200), ("page.example", 403), ("page.local", 403):
             self.assertEqual(
                 self.get(node, "records", {"Host": host, "X-Forwarded-For": "192.0.2.2"}, topic="t")[0], status, host
@@ -207,7 +207,7 @@ class Data(ConsoleRequests, harness.TestCase):
 
     def test_filters(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         records = [
             pb.Record(key=b"k%d" % i, value=b"\xff value %d." % i, timestamp_ms=10**12 + i) for i in range(300)
         ]
@@ -233,7 +233,7 @@ class Data(ConsoleRequests, harness.TestCase):
 
     def test_a_step_is_bounded(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         produce(node, "t", 0, *[[pb.Record(value=b"x" * (1 << 20))]] * 10, [pb.Record(value=b"x" * 1000 + b"needle")])
         steps = self.search(node, text="needle")
         self.assertLessEqual(max(step["next"] - step["from"] for step in steps), 8)
@@ -243,7 +243,7 @@ class Data(ConsoleRequests, harness.TestCase):
 
     def test_a_huge_compressed_batch_is_not_decompressed(self):
         node = self.node(sets=["broker.max_message_bytes=20M", "plugins.transport_grpc.max_message_bytes=20M"]).start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         produce(
             node,
             "t",
@@ -317,10 +317,10 @@ class Data(ConsoleRequests, harness.TestCase):
 class Page(InBrowser, harness.TestCase):
     def test_a_tiered_topic(self):
         node = self.node(config=harness.with_store(self.folder)).start()
-        self.cli(node, "create-topic", "old", "--config", "remote.storage.enable=true")
+        self.cli(node, "topic", "create", "old", "--config", "remote.storage.enable=true")
         self.cli(node, "produce", "old", data=b"one\ntwo\n")
-        self.cli(node, "upload", "old")
-        self.cli(node, "restore-topic", "old", "--as", "t")  # its records are only in the store
+        self.cli(node, "topic", "upload", "old")
+        self.cli(node, "topic", "restore", "old", "--as", "t")  # its records are only in the store
         page = self.page(node, "topic=t&tab=partitions")
         page.wait(
             f"{rows('#tiers')}[0].slice(0, 3).join() === '0,2,2' && $('tiers').offsetParent && $('page').innerText.includes('in the object store')"
@@ -330,7 +330,7 @@ class Page(InBrowser, harness.TestCase):
 
     def test_a_queue_group(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         queue_states.half_done(self, node, node.kafka, "q", "t")
         page = self.page(node)
         page.wait(f"{rows('#groups')}[0][0] === 'q queue'")
@@ -345,7 +345,7 @@ class Page(InBrowser, harness.TestCase):
         node = self.node().start()
         names = ["constructor", "__proto__", "..."]
         for name in names:
-            self.cli(node, "create-topic", "--name", name)
+            self.cli(node, "topic", "create", "--name", name)
         self.cli(
             node, "produce", "--topic", "__proto__", "--key-separator", "|", data=f"{HOSTILE}|{HOSTILE}\n".encode()
         )
@@ -409,7 +409,7 @@ class Page(InBrowser, harness.TestCase):
         self.assertEqual(page.run("location.hash"), "#topics=1&sort=-topic&page=2")
 
         # One more topic does not fit into a response, but a search finds it.
-        self.cli(node, "create-topic", "z")
+        self.cli(node, "topic", "create", "z")
         page.wait("$('page').innerText.includes('Search to find the other 1.')")
         listed = {row[0] for row in page.run("ask('topics', {internal: 0})")["topics"]}
         (missing,) = {"z", *(f"topic-{i:04}" for i in range(1000))} - listed
@@ -419,10 +419,10 @@ class Page(InBrowser, harness.TestCase):
 
     def test_by_keyboard(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "orders")
+        self.cli(node, "topic", "create", "--name", "orders")
         self.cli(node, "produce", "--topic", "orders", data=b"hello\n")
-        self.cli(node, "create-topic", "order-state", "--config", "cleanup.policy=compact")
-        self.cli(node, "create-topic", "other")
+        self.cli(node, "topic", "create", "order-state", "--config", "cleanup.policy=compact")
+        self.cli(node, "topic", "create", "other")
         page = self.page(node)
 
         self.tab_to(page, "Topics")
@@ -457,7 +457,7 @@ class Page(InBrowser, harness.TestCase):
 
     def test_a_lag_that_lacks_partitions_says_so(self):
         node = self.node(sets=["broker.group_initial_rebalance_delay_ms=0"]).start()
-        self.cli(node, "create-topic", "t", "--partitions", 3)
+        self.cli(node, "topic", "create", "t", "--partitions", 3)
         for partition in 0, 1:
             produce(node, "t", partition, [pb.Record(value=b"x")] * 5)
         for group, partition in ("slow", 0), ("stopped", 0), ("whole", 0), ("whole", 1):
@@ -492,7 +492,7 @@ class Page(InBrowser, harness.TestCase):
 
     def test_groups_and_clients(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         for group in "slow", "-fast":
             self.cli(node, "produce", "t", data=b"x\n", options=["--client-id", "<b>shop"])
             self.cli(node, "consume", "t", "--group", group, "--from", "beginning", "--until-end")
@@ -519,7 +519,7 @@ class Page(InBrowser, harness.TestCase):
 
     def test_records(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t", "--partitions", "4")
+        self.cli(node, "topic", "create", "--name", "t", "--partitions", "4")
         for partition, numbers in enumerate((range(0, 400, 2), range(1, 100, 2), range(101, 400, 2))):
             produce(
                 node,
@@ -565,7 +565,7 @@ class Page(InBrowser, harness.TestCase):
     def test_whole_values_settings_and_commands(self):
         node = self.node().start()
         for topic in "a", "t":
-            self.cli(node, "create-topic", "--name", topic)
+            self.cli(node, "topic", "create", "--name", topic)
         long = "\u20ac" * 100_000 + "end"
         records = [
             pb.Record(key=b"\xff\x00", value=b'{"id":12345678901234567890,"tags":["a,b",{}]}'),
@@ -625,7 +625,7 @@ class Page(InBrowser, harness.TestCase):
 
         run("user", "create", "eve", "--new-password-file", password)
         run("acl", "add", "--principal", "eve", "--allow", "describe", "--group", "g")
-        run("create-topic", "t")
+        run("topic", "create", "t")
         run("produce", "t")
         producer = harness.spawn(
             [
@@ -660,9 +660,9 @@ class Page(InBrowser, harness.TestCase):
         page.wait(f"{rows('#plugins')}.some(row => row[0] === 'transport_kafka' && row[3] === '{node.kafka}')")
         self.assertEqual(page.complaints(), [])
 
-        self.assertNotIn("transaction", run("describe-group", "g", user="eve"), "she may not describe the topic")
+        self.assertNotIn("transaction", run("group", "describe", "g", user="eve"), "she may not describe the topic")
         run("acl", "add", "--principal", "eve", "--allow", "describe", "--topic", "t")
-        self.assertIn("waits for an open transaction, which", run("describe-group", "g", user="eve"))
+        self.assertIn("waits for an open transaction, which", run("group", "describe", "g", user="eve"))
         page = self.page(node, "group=g", eve)
         page.wait("$('causes').innerText.includes('waits for an open transaction, which')")
         self.assertEqual(page.run("ask('transactions')"), {"found": 0, "rows": []})
@@ -674,8 +674,8 @@ class Page(InBrowser, harness.TestCase):
         node, password = self.secured()
         for words in (
             ["user", "create", "eve", "--new-password-file", password],
-            ["create-topic", "own"],
-            ["create-topic", "secret"],
+            ["topic", "create", "own"],
+            ["topic", "create", "secret"],
             ["produce", "own"],
             ["acl", "add", "--principal", "eve", "--allow", "read", "--topic", "own"],
         ):
@@ -707,10 +707,10 @@ class OfACluster(InBrowser, ClusterCase):
     def test_a_move(self):
         cluster = self.cluster().start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "create-topic", "t", "--replication", "1")
+        self.cli(cluster.servers, "topic", "create", "t", "--replication", "1")
         self.cli(cluster.servers, "produce", "t", "--size", "100000", "--count", "200")
         target = cluster.partitions("t")[0]["leader"] % 3 + 1
-        self.cli(cluster.servers, "reassign", "t", "--replicas", target, "--rate", "10k")
+        self.cli(cluster.servers, "topic", "reassign", "t", "--replicas", target, "--rate", "10k")
 
         page = self.page(cluster[1], "nodes", width=390)
         page.wait(f"{rows('#moves')}.some(row => row[0] === 't-0' && row[1] === 'Node {target}' && row[3] === '20 MB')")
@@ -726,8 +726,8 @@ class OfACluster(InBrowser, ClusterCase):
     def test_a_node_dies(self):
         cluster = self.cluster().start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "create-topic", "--name", "orders", "--partitions", "6", "--replication", "3")
-        self.cli(cluster.servers, "create-topic", "--name", "single", "--partitions", "6", "--replication", "1")
+        self.cli(cluster.servers, "topic", "create", "--name", "orders", "--partitions", "6", "--replication", "3")
+        self.cli(cluster.servers, "topic", "create", "--name", "single", "--partitions", "6", "--replication", "1")
         for partition in range(6):
             self.cli(
                 cluster.servers, "produce", "--topic", "orders", "--partition", partition, data=b"p%d\n" % partition

@@ -349,7 +349,7 @@ class Page(InBrowser, ConsoleSchemaCase):
 
     def test_integer_keys_and_no_registry(self):
         self.host = self.node().start()
-        self.cli(self.host, "create-topic", "t")
+        self.cli(self.host, "topic", "create", "t")
         keys = struct.pack(">i", -2), struct.pack(">q", (1 << 53) + 1), struct.pack(">q", -2), b"abc"
         produce(self.host, "t", 0, [pb.Record(key=key, value=framed(1)) for key in keys])
 

@@ -78,7 +78,7 @@ class Options(harness.TestCase):
         node = self.node().start()
         out = self.daemon(*node.args()[1:], "--check")
         self.assertEqual(out.status, 0, repr(out))
-        self.cli(node, "list-topics")
+        self.cli(node, "topic", "list")
 
     def test_list_plugins(self):
         text = self.daemon("--config", harness.CONFIG, "--list-plugins")
@@ -206,14 +206,14 @@ class Running(harness.TestCase):
 
     def test_every_log_line_is_an_object_with_the_fixed_fields(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         node.stop()
         for line in node.logs():
             self.assertLessEqual({"time", "level", "component", "event", "message"}, set(line), line)
 
     def test_term_and_int_end_with_0_and_leave_a_clean_log(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         for how in (signal.SIGTERM, signal.SIGINT):
             self.cli(node, "produce", "--topic", "t", data=b"x\n")
             self.assertEqual(node.stop(how=how), 0, node.log_text())
@@ -239,7 +239,7 @@ class Running(harness.TestCase):
 
     def test_term_with_a_waiting_consumer_is_quick(self):
         node = self.node(sets=["node.drain_timeout_ms=1h"]).start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         import subprocess
 
         reader = harness.spawn(
@@ -258,7 +258,7 @@ class Running(harness.TestCase):
         pid = node.process.pid
         node.process.send_signal(signal.SIGHUP)
         node.wait_log("reloaded")
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         self.assertEqual(node.process.pid, pid)
         self.assertEqual(node.stop(), 0)
 
@@ -273,7 +273,7 @@ class Running(harness.TestCase):
             file.write("node: {\n")
         node.process.send_signal(signal.SIGHUP)
         self.assertEqual(node.wait_log("reload_failed")["level"], "error")
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
 
     def test_port_in_use(self):
         with socket.socket() as taken:
@@ -350,7 +350,7 @@ class Running(harness.TestCase):
         self.assertNotEqual(second.process.wait(harness.WAIT_S), 0)
         second._ended()
         self.assertIn(node.data_dir, second.log_text())
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
 
     def test_the_data_folder_remembers_who_it_is(self):
         node = self.node(sets=["node.node_id=7"]).start()
@@ -374,7 +374,7 @@ class Running(harness.TestCase):
         self.assertNotIn("ready", [line["event"] for line in node.logs()])
         os.rmdir(os.path.join(node.data_dir, "identity.tmp"))
         node.start()
-        self.cli(node, "list-topics")
+        self.cli(node, "topic", "list")
 
     def test_a_start_tells_its_stages(self):
         node = self.node(sets=["node.log_level=debug"]).start()
@@ -398,7 +398,7 @@ class Running(harness.TestCase):
                 text + '\ntopics: ( { name = "declared"; partitions = 2; config = [ "segment.bytes=2097152" ]; } );\n'
             )
         node = self.node(config=path).start()
-        described = self.cli(node, "describe-topic", "--name", "declared", options=["--json"]).out
+        described = self.cli(node, "topic", "describe", "--name", "declared", options=["--json"]).out
         self.assertIn("2097152", described)
         self.cli(node, "produce", "--topic", "declared", "--partition", "1", data=b"x\n")
         node.restart()
@@ -424,7 +424,7 @@ class Running(harness.TestCase):
                 break
         process.stderr.close()
         server = "127.0.0.1:" + listeners["transport_grpc"].rpartition(":")[2]
-        self.cli(server, "create-topic", "--name", "t")
+        self.cli(server, "topic", "create", "--name", "t")
         self.cli(server, "produce", "--topic", "t", data=b"x\n")
         process.terminate()
         self.assertEqual(process.wait(harness.WAIT_S), 0)

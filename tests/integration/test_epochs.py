@@ -33,7 +33,7 @@ class Epochs(harness.TestCase):
                 self.assertFalse(row.HasField("error"), row)
 
     def epoch(self, topic="t"):
-        described = self.cli(self.server, "describe-topic", "--name", topic, options=["--json"]).json
+        described = self.cli(self.server, "topic", "describe", "--name", topic, options=["--json"]).json
         return described["partitions"][0]["leader_epoch"]
 
     def wait_epoch(self, epoch):
@@ -343,7 +343,7 @@ class Recreated(Epochs):
             client.create("t")
 
     def recreate(self):
-        self.cli(self.server, "delete-topic", "--name", "t")
+        self.cli(self.server, "topic", "delete", "--name", "t")
         self.create()
         self.produce([b"new %d" % i for i in range(8)])
 

@@ -156,7 +156,7 @@ class Quotas(Flow):
         rows = 'quotas: ( { principal = "*"; produce_bytes_per_s = 200000; fetch_bytes_per_s = 400000; } ); quota_window_ms = 100;'
         node = self.node(config=self.config(rows))
         node.start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         data = b"".join(b"%06d %s\n" % (i, b"x" * 90) for i in range(2000))  # 196 KB
         began = time.monotonic()
         self.cli(node, "produce", "--topic", "t", "--batch-bytes", "16384", data=data)
@@ -166,9 +166,9 @@ class Quotas(Flow):
 
     def test_a_group_and_its_settings_are_described_in_one_request(self):
         node = self.node(config=self.config('quotas: ( { client_id = "slow"; requests_per_s = 1; } );')).start()
-        self.cli(node, "alter-group", "q", "--config", "share.retry.backoff.ms=1s")
+        self.cli(node, "group", "alter", "q", "--config", "share.retry.backoff.ms=1s")
         for _ in range(2):  # the second one has no burst left
-            self.assertIn("config", self.cli(node, "describe-group", "q", "--json", "--client-id", "slow").json)
+            self.assertIn("config", self.cli(node, "group", "describe", "q", "--json", "--client-id", "slow").json)
 
     def test_calls(self):
         node = self.node(config=self.config('quotas: ( { client_id = "*"; requests_per_s = 1; } );'))

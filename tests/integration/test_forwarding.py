@@ -124,7 +124,7 @@ class ForwardingCase(harness.TestCase):
         for node in nodes.running:
             harness.until(
                 "every node knows the topic",
-                lambda node=node: nodes.ask("describe-topic", "--name", topic, server=node.server),
+                lambda node=node: nodes.ask("topic", "describe", "--name", topic, server=node.server),
             )
         led = {row["leader"]: row["partition"] for row in nodes.partitions(topic)}
         self.assertEqual(sorted(led), [1, 2, 3])
@@ -604,7 +604,7 @@ class ThreeNodes(ForwardingCase):
         nodes = self.cluster("plugins.transport_grpc.advertised_port=1").start()
         harness.until("the nodes are up", lambda: all(node.events("node_joined") for node in nodes.running))
         server, lines = nodes[1].server, [b"%d:%d" % (i, i) for i in range(300)]
-        self.cli(server, "create-topic", "--name", "t", "--partitions", 3, "--replication", 1)
+        self.cli(server, "topic", "create", "--name", "t", "--partitions", 3, "--replication", 1)
         produced = self.cli(server, "produce", "--topic", "t", "--key-separator", ":", data=b"\n".join(lines))
         self.assertEqual(produced.err.count("forwards its calls"), 1, produced)
         read = self.cli(
@@ -623,10 +623,12 @@ class ThreeNodes(ForwardingCase):
         )
         self.assertEqual(sorted(read.out.encode().split()), sorted(lines))
         self.assertEqual(
-            sum(row["high_watermark"] for row in self.cli(server, "describe-topic", "t", "--json").json["partitions"]),
+            sum(
+                row["high_watermark"] for row in self.cli(server, "topic", "describe", "t", "--json").json["partitions"]
+            ),
             300,
         )
-        self.assertEqual(self.cli(server, "list-groups").out.count("\ng "), 1)
+        self.assertEqual(self.cli(server, "group", "list").out.count("\ng "), 1)
 
 
 if __name__ == "__main__":

@@ -106,7 +106,7 @@ class Guides(harness.TestCase):
         port = harness.reserve_port()
         instances = f'lines: {{ file = "{so}"; }}; transport_tcp: {{ protocol = "lines"; port = {port}; }};'
         node = self.node(config=harness.with_plugins(self.folder, instances)).start()
-        self.cli(node, "create-topic", "logs", "--config", "max.message.bytes=100000")
+        self.cli(node, "topic", "create", "logs", "--config", "max.message.bytes=100000")
 
         # The client closes at once, long before the node has read everything.
         lines = "".join(f"line {number}\n" for number in range(50000))

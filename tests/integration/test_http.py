@@ -60,7 +60,7 @@ class Http(harness.TestCase):
 
     def test_produce_and_consume_are_counted(self):
         before = self.host.metrics()
-        self.cli(self.host, "create-topic", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
         self.cli(self.host, "produce", "--topic", "t", "--size", "100", "--count", "1234")
         self.cli(self.host, "consume", "--topic", "t", "--from", "beginning", "--until-end", "--quiet")
         after = self.host.metrics()

@@ -59,12 +59,12 @@ class Large(harness.TestCase):
         node = self.node().start()
         for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
             with self.subTest(codec=codec):
-                self.cli(node, "create-topic", "--name", codec)
+                self.cli(node, "topic", "create", "--name", codec)
                 self.cli(node, "produce", "--topic", codec, "--file", self.file, "--compression", codec, timeout=900)
                 node.kill()
                 node.start()
                 self.assertEqual(self.consumed(node, codec), (self.digest, self.size))
-                self.cli(node, "delete-topic", "--name", codec)
+                self.cli(node, "topic", "delete", "--name", codec)
 
 
 if __name__ == "__main__":

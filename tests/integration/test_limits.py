@@ -103,7 +103,7 @@ class Settings(harness.TestCase):
 
     def test_replication_above_one_is_not_offered_yet(self):
         self.assertIn("replication", self.refused("UNSUPPORTED", self.client.create, "t", replication=2))
-        out = self.cli(self.host, "create-topic", "--name", "t", "--replication", "3", status=1)
+        out = self.cli(self.host, "topic", "create", "--name", "t", "--replication", "3", status=1)
         self.error(out, "UNSUPPORTED")
 
     def test_what_is_not_offered_yet_is_refused_by_name(self):
@@ -175,7 +175,7 @@ class Admission(harness.TestCase):
 
     def test_the_command_line_waits_and_loses_nothing(self):
         node = self.node(sets=[f"{self.OPTION}=1048576"]).start()
-        self.cli(node, "create-topic", "--name", "t", "--partitions", "4")
+        self.cli(node, "topic", "create", "--name", "t", "--partitions", "4")
         done = self.cli(node, "produce", "--topic", "t", "--size", "10000", "--count", "5000").summary()
         self.assertEqual((done["records"], done["errors"]), (5000, 0))
         read = self.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end", "--quiet").summary()

@@ -131,7 +131,7 @@ def live_families(case):
         ],
         config=harness.with_store(case.folder, config),
     ).start()
-    case.cli(node, "create-topic", "--name", "t")
+    case.cli(node, "topic", "create", "--name", "t")
     case.cli(node, "produce", "--topic", "t", data=b"x\n")
     case.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end")
     commit(node)
@@ -156,7 +156,7 @@ class Doc(MetricsCase):
         self.assertEqual([series for series in node.metrics() if "method=" in series], [])
         self.assertLess(len(node.metrics()), 2000)
 
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         node.wait_metric('streamit_grpc_request_duration_seconds_count{method="CreateTopic"}', 1)
 
     def test_names_follow_the_conventions(self):
@@ -211,7 +211,7 @@ class Topics(MetricsCase):
 
     def test_a_full_registry_is_told_and_stops_nothing(self):
         node = self.node(sets=["node.metrics_max=100"]).start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         self.cli(node, "produce", "--topic", "t", data=b"x\n")
         self.assertGreater(node.metric("streamit_metrics_refused_total"), 0)
         self.assertEqual(node.metric("streamit_metrics_values"), 100)
@@ -232,7 +232,7 @@ class SlowRequests(MetricsCase):
 
     def test_a_slow_sync_is_found_by_the_trace_id(self):
         node = self.slow_node()
-        self.cli(node, "create-topic", "--name", "t", "--config", "flush.policy=commit")
+        self.cli(node, "topic", "create", "--name", "t", "--config", "flush.policy=commit")
         self.cli(node, "produce", "--topic", "t", data=b"quick\n")
         rule = self.layer.rule("sync", path="storage_mmap/t-0/*.log", delay_us=400000)
         self.cli(node, "produce", "--topic", "t", data=b"slow\n", options=["--trace-id", "req-4711"])
@@ -252,7 +252,7 @@ class SlowRequests(MetricsCase):
 
     def test_a_slow_read(self):
         node = self.slow_node()
-        self.cli(node, "create-topic", "--name", "t", "--config", "segment.bytes=16384")
+        self.cli(node, "topic", "create", "--name", "t", "--config", "segment.bytes=16384")
         self.cli(node, "produce", "--topic", "t", "--size", "1000", "--count", "100", "--batch-bytes", "4096")
         node.restart()
         rule = self.layer.rule("read", "open", path="storage_mmap/t-0/*.log", delay_us=400000, times=2)
@@ -318,7 +318,7 @@ class Logs(MetricsCase):
             config=self.config('  metrics_log: { interval_ms = 100; match = [ "streamit_produce_*" ]; };\n')
         )
         node.start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         self.cli(node, "produce", "--topic", "t", "--size", "10", "--count", "100")
         self.cli(node, "produce", "--topic", "t", "--size", "10", "--count", "23")
         self.assertEqual(node.stop(), 0)
@@ -388,7 +388,7 @@ class Pressure(MetricsCase):
             ]
         )  # 100 pages exceed the default share
         node.start()
-        self.cli(node, "create-topic", "--name", "t", "--partitions", "8")
+        self.cli(node, "topic", "create", "--name", "t", "--partitions", "8")
         loader = harness.spawn(
             [
                 harness.CLI,

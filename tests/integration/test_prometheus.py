@@ -31,7 +31,7 @@ class Prometheus(harness.TestCase):
         self.prometheus = prometheus.Prometheus(self.folder, [self.host.http])
         self.addCleanup(self.prometheus.close)
         self.wait_query("up", lambda v: v == 1)
-        self.cli(self.host, "create-topic", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
         for round_ in (1, 2, 3):  # rates need several samples
             self.cli(self.host, "produce", "--topic", "t", "--size", "100", "--count", "1000")
             self.wait_query("sum(streamit_produce_records_total)", lambda v, count=1000 * round_: v == count)
@@ -71,7 +71,7 @@ class Prometheus(harness.TestCase):
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
     def test_promtool_finds_nothing(self):
-        self.cli(self.host, "create-topic", "--name", "t", "--partitions", "3")
+        self.cli(self.host, "topic", "create", "--name", "t", "--partitions", "3")
         self.cli(self.host, "produce", "--topic", "t", data=b"x\n")
         metrics = self.host.get("/metrics")[1]
         done = subprocess.run(

@@ -70,7 +70,7 @@ class Examples(harness.TestCase):
         text = harness.read(harness.CONFIG).decode()
         self.assertIn(old, text)
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
+        self.cli(node, "topic", "create", "--name", "t")
         self.cli(node, "produce", "--topic", "t", data=b"kept\n")
         self.assertEqual(node.stop(), 0)
         node.config = self.path("swapped.cfg")

@@ -36,7 +36,7 @@ class Recover(cluster.ClusterCase):
 
     def test_a_standalone_node_becomes_a_cluster(self):
         alone = self.node().start()
-        self.cli(alone, "create-topic", "--name", "t", "--partitions", "2")
+        self.cli(alone, "topic", "create", "--name", "t", "--partitions", "2")
         self.cli(alone, "produce", "--topic", "t", data=b"a\nb\nc\n")
         self.assertIn("in use by process", self.offline(alone, "init", "--from-standalone", status=1))
         self.assertEqual(alone.stop(), 0)
@@ -47,7 +47,7 @@ class Recover(cluster.ClusterCase):
         nodes.start()
         nodes.wait_formed()
         self.assertEqual(self.consume(nodes, "t"), ["a", "b", "c"])
-        self.cli(nodes[2], "create-topic", "--name", "new", "--replication", "3")
+        self.cli(nodes[2], "topic", "create", "--name", "new", "--replication", "3")
         nodes.wait_in_sync("new")
 
     @unittest.skipUnless(faultfs.available(), "this build has no fault layer")
@@ -87,7 +87,7 @@ class Recover(cluster.ClusterCase):
     def test_a_lost_majority(self):
         nodes = self.cluster().start()
         nodes.wait_formed()
-        self.cli(nodes[1], "create-topic", "--name", "t", "--partitions", "3", "--replication", "3")
+        self.cli(nodes[1], "topic", "create", "--name", "t", "--partitions", "3", "--replication", "3")
         nodes.wait_in_sync("t")
         self.cli(nodes[1], "produce", "--topic", "t", "--acks", "quorum", data=b"a\nb\nc\nd\n")
         for node in list(nodes.running):
@@ -109,7 +109,7 @@ class Recover(cluster.ClusterCase):
     def keeps_the_longest_log(self, *accept_loss):
         nodes = self.cluster().start()
         nodes.wait_formed()
-        self.cli(nodes[1], "create-topic", "--name", "t", "--partitions", "3", "--replication", "3")
+        self.cli(nodes[1], "topic", "create", "--name", "t", "--partitions", "3", "--replication", "3")
         self.assertEqual({row["replicas"][0] for row in nodes.wait_in_sync("t")}, {1, 2, 3})
         for partition in range(3):
             self.cli(
@@ -137,15 +137,17 @@ class Recover(cluster.ClusterCase):
         self.assertEqual(self.consume(nodes, "t"), ["0", "1", "2"])
 
     def test_an_accepted_loss_keeps_the_longest_log(self):
-        self.keeps_the_longest_log("elect-leaders", "--topic", "t", "--allow-data-loss")
+        self.keeps_the_longest_log("topic", "elect-leaders", "--topic", "t", "--allow-data-loss")
 
     def test_an_unclean_election_keeps_the_longest_log(self):
-        self.keeps_the_longest_log("alter-topic", "t", "--config", "unclean.leader.election.enable=true")
+        self.keeps_the_longest_log("topic", "alter", "t", "--config", "unclean.leader.election.enable=true")
 
     def test_a_replica_names_the_records_that_an_unclean_election_has_lost(self):
         nodes = self.cluster(sets=["broker.retention_check_interval_ms=100"]).start()
         harness.until("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
-        self.cli(nodes[1], "create-topic", "t", "--replication", "2", "--config", "unclean.leader.election.enable=true")
+        self.cli(
+            nodes[1], "topic", "create", "t", "--replication", "2", "--config", "unclean.leader.election.enable=true"
+        )
         ahead, behind = (nodes[i] for i in nodes.wait_in_sync("t")[0]["replicas"])
         self.cli(ahead, "produce", "t", data=b"a\n")
         self.assertEqual(behind.stop(), 0)
@@ -164,7 +166,7 @@ class Recover(cluster.ClusterCase):
     def with_a_record(self):
         nodes = self.cluster().start()
         harness.until("all nodes vote", lambda: [node["voter"] for node in nodes.wait_formed()["nodes"]] == [True] * 3)
-        self.cli(nodes[1], "create-topic", "t", "--partitions", "3", "--replication", "3")
+        self.cli(nodes[1], "topic", "create", "t", "--partitions", "3", "--replication", "3")
         nodes.wait_in_sync("t")
         self.produce(nodes, "a")
         return nodes
@@ -201,8 +203,8 @@ class Recover(cluster.ClusterCase):
             return [row["leader"] for row in nodes.partitions(topic)]
 
         for topic in topics:
-            self.cli(nodes[1], "create-topic", topic, "--replication", "2")
-            self.cli(nodes[1], "reassign", topic, "--replicas", "3,2")
+            self.cli(nodes[1], "topic", "create", topic, "--replication", "2")
+            self.cli(nodes[1], "topic", "reassign", topic, "--replicas", "3,2")
             harness.until(
                 "the replicas have moved",
                 lambda topic=topic: [(row["replicas"], len(row["isr"])) for row in nodes.partitions(topic)]
@@ -234,7 +236,7 @@ class Recover(cluster.ClusterCase):
             nodes.wait_in_sync(topic)
             self.assertEqual(self.consume(nodes, topic), ["a", "b"], topic)
         self.assertEqual(leader("alone"), [-1])
-        self.cli(nodes[2], "elect-leaders", "--topic", "alone", "--allow-data-loss")
+        self.cli(nodes[2], "topic", "elect-leaders", "--topic", "alone", "--allow-data-loss")
         nodes.wait_in_sync("alone")
         self.assertEqual(self.consume(nodes, "alone"), ["a", "b"])
 
@@ -242,7 +244,7 @@ class Recover(cluster.ClusterCase):
         """The only in-sync replica cannot notice its loss, because its stored high watermarks are gone too."""
         nodes = self.cluster().start()
         harness.until("all nodes vote", lambda: [node["voter"] for node in nodes.wait_formed()["nodes"]] == [True] * 3)
-        self.cli(nodes[1], "create-topic", "t", "--replication", "2")
+        self.cli(nodes[1], "topic", "create", "t", "--replication", "2")
         last, first = (nodes[i] for i in nodes.wait_in_sync("t")[0]["replicas"])
         self.cli(nodes.servers, "produce", "t", data=b"a\n")
         self.assertEqual(last.stop(), 0)
@@ -295,8 +297,8 @@ class Recover(cluster.ClusterCase):
         self.produce(nodes, "b")
         for node in nodes.running:
             if node.id == 3:
-                self.cli(node, "delete-records", "t", "--before", 1)
-                self.cli(node, "delete-records", "t", "--partition", 0, "--before", "end")
+                self.cli(node, "topic", "delete-records", "t", "--before", 1)
+                self.cli(node, "topic", "delete-records", "t", "--partition", 0, "--before", "end")
             node.stop()
             node.back_up()
             node.start()
@@ -315,7 +317,7 @@ class Recover(cluster.ClusterCase):
     def test_a_backup_of_the_metadata(self):
         nodes = self.cluster().start()
         harness.until("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
-        self.cli(nodes[1], "create-topic", "--name", "t", "--replication", "3")
+        self.cli(nodes[1], "topic", "create", "--name", "t", "--replication", "3")
         nodes.wait_in_sync("t")
         self.cli(nodes[1], "produce", "--topic", "t", "--acks", "quorum", data=b"a\n")
         self.assertEqual(nodes[1].stop(), 0)
@@ -332,7 +334,7 @@ class Recover(cluster.ClusterCase):
         for node_id in (2, 3):
             self.offline(nodes[node_id], "recover", "--join", nodes[1].server)
         self.rejoin(nodes, 2, 3)
-        self.cli(nodes[1], "elect-leaders", "--topic", "t", "--allow-data-loss")
+        self.cli(nodes[1], "topic", "elect-leaders", "--topic", "t", "--allow-data-loss")
         self.assertGreater(nodes.wait_in_sync("t")[0]["leader_epoch"], 100000)
         self.assertEqual(self.consume(nodes, "t"), ["a", "b"])
 

@@ -116,7 +116,7 @@ class Listeners(ReloadCase):
 
     def test_applications_do_not_notice_replacements(self):
         node = self.start()
-        self.ask("create-topic", "t", "--partitions", "2")
+        self.ask("topic", "create", "t", "--partitions", "2")
         applications = Applications(self, node, "t", [node])
         rounds, warm = (200, 20) if harness.FULL else (10, 5)  # at first, each arena of malloc grows to its peak
         for number in range(rounds):
@@ -179,7 +179,7 @@ class Listeners(ReloadCase):
 
     def test_a_producer_connects_again_without_a_backoff(self):
         node = self.start()
-        self.ask("create-topic", "t")
+        self.ask("topic", "create", "t")
         driver = Driver(node.server, backoff_min_ms=3600000, backoff_max_ms=3600000)
         self.addCleanup(driver.kill)
         driver.ok("producer", delivery_timeout_ms=36000000)
@@ -194,9 +194,9 @@ class Listeners(ReloadCase):
 
     def test_a_waiting_member_gets_no_error(self):
         node = self.start()
-        self.ask("create-topic", "t")
+        self.ask("topic", "create", "t")
         with Client(node) as client:
-            self.ask("reset-offsets", "--group", "g", "--topic", "t", "--to", "end")  # then the coordinator is ready
+            self.ask("group", "reset", "--group", "g", "--topic", "t", "--to", "end")  # then the coordinator is ready
             request = pb.PollAssignmentRequest(group="g", topics=["t"], session_timeout_ms=300000)
             joined = client.api.PollAssignment(request)
             request.MergeFrom(
@@ -385,7 +385,7 @@ class InUse(ReloadCase):
             self.reload(storage_memory="", broker='storage = "storage_memory";'),
             {"storage_memory": "added", "broker": "reloaded"},
         )
-        self.ask("create-topic", "t")
+        self.ask("topic", "create", "t")
         self.cli(node, "produce", "t", data=b"record")
         self.assertGreater(node.metric('streamit_disk_total_bytes{storage="storage_memory"}'), 0)
         self.assertFalse(os.path.exists(node.partition_dir("t", 0)))
@@ -395,15 +395,15 @@ class InUse(ReloadCase):
             {"storage_memory": "restart", "broker": "reloaded"},
         )
         self.assertEqual(self.cli(node, "consume", "t", "--from", "beginning", "--until-end").out, "record\n")
-        self.ask("delete-topic", "t")
+        self.ask("topic", "delete", "t")
         self.write()
         harness.until("it is removed", lambda: self.ask("reload", status=None).status == 0)
         self.assertIn(
             "storage_memory",
-            self.error(self.ask("create-topic", "t", "--config", "storage=storage_memory", status=1), "NOT_FOUND"),
+            self.error(self.ask("topic", "create", "t", "--config", "storage=storage_memory", status=1), "NOT_FOUND"),
         )
         self.assertEqual(self.reload(storage_memory=""), {"storage_memory": "added"})
-        self.ask("create-topic", "t", "--config", "storage=storage_memory")
+        self.ask("topic", "create", "t", "--config", "storage=storage_memory")
         self.assertEqual(node.stop(), 0)
 
     def test_an_object_store_is_removed_only_without_tiered_topics(self):
@@ -416,17 +416,17 @@ class InUse(ReloadCase):
             ({"objects_folder": store}, "added"),
         ):
             self.assertEqual(self.reload(**changes), {"objects_folder": action})
-        self.ask("create-topic", "t", "--config", "remote.storage.enable=true")
+        self.ask("topic", "create", "t", "--config", "remote.storage.enable=true")
         self.cli(node, "produce", "t", data=b"record")
-        self.ask("upload", "t")
+        self.ask("topic", "upload", "t")
         self.refused("in use by the topic t")
         self.refused("in use by the topic t", other='file = "objects_folder.so";' + store)
-        self.ask("verify-remote", "t")
+        self.ask("topic", "verify-remote", "t")
         self.assertEqual(node.stop(), 0)
 
     def test_groups_use_a_new_assignment_plugin(self):
         node = self.start(coordinator_sticky=None)
-        self.ask("create-topic", "t")
+        self.ask("topic", "create", "t")
         read = "consume", "t", "--group", "g", "--from", "beginning", "--until-end"
         self.error(self.cli(node, *read, status=1), "UNSUPPORTED")
         self.assertEqual(self.reload(), {"coordinator_sticky": "added"})
@@ -456,8 +456,8 @@ class InUse(ReloadCase):
     def test_members_ask_for_an_instance_by_its_name(self):
         default = 'assignment = "coordinator_sticky";'
         node = self.start(mine='file = "coordinator_range.so";', broker=default)
-        self.ask("create-topic", "t")
-        self.ask("create-topic", "u")
+        self.ask("topic", "create", "t")
+        self.ask("topic", "create", "u")
         self.cli(node, "consume", "t", "--group", "g", "--until-end")
 
         def join(member, **more):
@@ -535,7 +535,7 @@ class InCluster(ClusterCase):
         for node in cluster.nodes.values():
             self.edit(node, "plugins", "plugins")
         cluster.start().wait_formed()
-        self.cli(cluster.servers, "create-topic", "t", "--partitions", "3", "--replication", "3")
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions", "3", "--replication", "3")
         applications = Applications(self, cluster, "t", cluster.running)
         outside = 'plugins: {{ outside: {{ file = "transport_kafka.so"; host = "{}"; port = 19999; }};'
         for node in cluster.running:

@@ -22,7 +22,7 @@ class Roundtrip(harness.TestCase):
         self.host = self.node().start()
 
     def create(self, topic, *more):
-        self.cli(self.host, "create-topic", "--name", topic, *more)
+        self.cli(self.host, "topic", "create", "--name", topic, *more)
 
     def consume(self, topic, *more):
         return self.cli(self.host, "consume", "--topic", topic, "--from", "beginning", "--until-end", *more).out_bytes

@@ -38,12 +38,12 @@ class Scrapes(harness.TestCase):
             try:
                 for _ in range(ROUNDS):
                     self.cli(
-                        node, "create-topic", "t", "--partitions", PARTITIONS, "--config", "storage=storage_memory"
+                        node, "topic", "create", "t", "--partitions", PARTITIONS, "--config", "storage=storage_memory"
                     )
                     self.cli(node, "produce", "t", data=b"record")
-                    self.cli(node, "alter-topic", "t", "--config", "storage=storage_mmap")
+                    self.cli(node, "topic", "alter", "t", "--config", "storage=storage_mmap")
                     harness.until("the move is under way", lambda: os.path.isdir(node.partition_dir("t", 1)))
-                    self.cli(node, "delete-topic", "--name", "t")
+                    self.cli(node, "topic", "delete", "--name", "t")
                     harness.until("the files are gone", lambda: not os.path.isdir(node.partition_dir("t", 1)))
             finally:
                 ended.set()

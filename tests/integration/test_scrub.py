@@ -96,7 +96,7 @@ class Scrub(harness.TestCase):
     def test_compacted_segments_have_their_indexes(self):
         node = self.node("compacting", sets=[*self.host.sets, "broker.compaction_interval_ms=50"])
         self.host = node.start()
-        self.cli(node, "create-topic", "c", "--config", "cleanup.policy=compact", "--config", "segment.bytes=16384")
+        self.cli(node, "topic", "create", "c", "--config", "cleanup.policy=compact", "--config", "segment.bytes=16384")
         for _ in range(3):
             lines = b"".join(b"%d:%s\n" % (key, b"." * 500) for key in [*range(20), *range(20)])
             self.cli(node, "produce", "c", "--key-separator", ":", "--compression", "none", data=lines)

@@ -22,7 +22,7 @@ class SlowStop(harness.TestCase):
         node.prefix = layer.prefix()
         node.start()
 
-        self.cli(node, "create-topic", "--name", "t", "--partitions", PARTITIONS)
+        self.cli(node, "topic", "create", "--name", "t", "--partitions", PARTITIONS)
         with Client(node) as client:
             rows = [
                 pb.ProducePartition(topic="t", partition=i, records=[pb.Record(value=b"x")]) for i in range(PARTITIONS)

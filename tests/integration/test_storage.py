@@ -36,7 +36,7 @@ class Memory(harness.TestCase):
 
     def create(self, *args, status=0):
         return self.cli(
-            self.server, "create-topic", "--name", "m", "--config", "storage=storage_memory", *args, status=status
+            self.server, "topic", "create", "--name", "m", "--config", "storage=storage_memory", *args, status=status
         )
 
     def test_policies_that_promise_more_are_refused_by_name(self):
@@ -46,13 +46,13 @@ class Memory(harness.TestCase):
             self.assertIn("storage_memory", sentence)
         self.create()
         for policy in ("commit", "interval"):
-            out = self.cli(self.server, "alter-topic", "--name", "m", "--config", f"flush.policy={policy}", status=1)
+            out = self.cli(self.server, "topic", "alter", "--name", "m", "--config", f"flush.policy={policy}", status=1)
             self.assertIn(f"flush.policy={policy}", self.error(out, "UNSUPPORTED"))
         with grpc_client.Client(self.server) as client:
             self.assertEqual(client.produce("m", 0, [b"x"]).base_offset, 0, "it serves as before")
 
     def test_an_unknown_instance_is_refused_by_name(self):
-        out = self.cli(self.server, "create-topic", "--name", "m", "--config", "storage=tape", status=1)
+        out = self.cli(self.server, "topic", "create", "--name", "m", "--config", "storage=tape", status=1)
         sentence = self.error(out, "NOT_FOUND")
         self.assertIn('"tape"', sentence)
         self.assertIn("storage_memory", sentence)
@@ -78,13 +78,13 @@ class Memory(harness.TestCase):
             client.create("d")
             self.assertEqual(client.produce("d", 0, [b"x" * 100000]).base_offset, 0, "other storage goes on")
             # The way out that needs no restart: room comes back with a topic that is deleted.
-            self.cli(self.server, "delete-topic", "--name", "m")
+            self.cli(self.server, "topic", "delete", "--name", "m")
             self.create()
             self.assertEqual(client.produce("m", 0, [b"x" * 100000]).base_offset, 0)
 
     def test_after_a_restart_it_is_empty_and_the_epoch_is_raised(self):
         self.create("--partitions", "2")
-        self.cli(self.server, "create-topic", "--name", "d")
+        self.cli(self.server, "topic", "create", "--name", "d")
         epoch = kills = 0
         for how in ("kill", "stop", "kill"):
             with grpc_client.Client(self.server) as client:
@@ -100,7 +100,7 @@ class Memory(harness.TestCase):
             harness.until(
                 "the epochs are raised", lambda epoch=epoch: len(self.server.events("epochs_raised")) == epoch
             )
-            described = self.cli(self.server, "describe-topic", "--name", "m", options=["--json"]).json
+            described = self.cli(self.server, "topic", "describe", "--name", "m", options=["--json"]).json
             self.assertEqual([p["leader_epoch"] for p in described["partitions"]], [epoch, epoch])
             raised = [line["topics"] for line in self.server.logs() if line["event"] == "epochs_raised"]
             self.assertEqual(raised, [2, 1, 2][:epoch], "all after a kill, else those in memory")
@@ -162,7 +162,7 @@ class Memory(harness.TestCase):
 
     def test_an_empty_topic_and_a_deleted_one(self):
         self.create()
-        self.cli(self.server, "delete-topic", "--name", "m")
+        self.cli(self.server, "topic", "delete", "--name", "m")
         self.restart("kill")
         self.assertFalse([line for line in self.server.logs() if line.get("event") == "epochs_raised"])
         self.create()
@@ -334,10 +334,10 @@ class Engine(harness.TestCase):
         both = self.MMAP + self.METADATA + '  other: { file = "storage_mmap.so"; };\n'
         self.first.config = config(self, "both.cfg", both)
         self.first.start()
-        self.cli(self.first, "create-topic", "--name", "t2", "--config", "storage=other")
+        self.cli(self.first, "topic", "create", "--name", "t2", "--config", "storage=other")
         copy = self.cli(self.first, "consume", "--topic", "t", "--from", "beginning", "--until-end")
         self.cli(self.first, "produce", "--topic", "t2", data=copy.out_bytes)
-        self.cli(self.first, "delete-topic", "--name", "t")
+        self.cli(self.first, "topic", "delete", "--name", "t")
         self.assertEqual(self.first.stop(), 0)
         self.first.config = config(
             self, "last.cfg", self.METADATA + '  other: { file = "storage_mmap.so"; };\n', broker='storage = "other";'

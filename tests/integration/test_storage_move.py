@@ -35,10 +35,10 @@ class StorageMoveCase(moves.MoveCase):
         return stream
 
     def row(self):
-        return self.ask("describe-topic", "t")["partitions"][0]
+        return self.ask("topic", "describe", "t")["partitions"][0]
 
     def refused(self, code, *args):
-        return self.error(self.cli(self.server, "alter-topic", *args, status=1), code)
+        return self.error(self.cli(self.server, "topic", "alter", *args, status=1), code)
 
 
 class Moves(StorageMoveCase):
@@ -101,23 +101,24 @@ class Moves(StorageMoveCase):
             lambda: self.replicas() == [{"node": 1, "storage": "storage_mmap", "bytes_to_move": left}],
         )
         self.assertRegex(
-            self.cli(self.server, "describe-topic", "t").out, r"STILL-IN-STORAGE +BYTES-TO-MOVE\n *0 +1 +storage_mmap "
+            self.cli(self.server, "topic", "describe", "t").out,
+            r"STILL-IN-STORAGE +BYTES-TO-MOVE\n *0 +1 +storage_mmap ",
         )
         self.assertEqual(copies(self.server), {"storage_mmap", "disk2"})
         self.move("storage_mmap")
         self.wait_moved("storage_mmap")
-        self.assertNotIn("BYTES-TO-MOVE", self.cli(self.server, "describe-topic", "t").out)
+        self.assertNotIn("BYTES-TO-MOVE", self.cli(self.server, "topic", "describe", "t").out)
         stream.check()
 
     def test_all_partitions_move_although_the_node_restarts(self):
         """The first one has a row in the note then, and the others must be searched for."""
         self.start()
-        self.ask("create-topic", "t", "--partitions=3")
+        self.ask("topic", "create", "t", "--partitions=3")
         stream = self.fill()
         for partition in (1, 1, 2, 2):
             self.client.produce("t", partition, [b"more"])
         self.begin_slowly(self.server, "disk2")
-        self.ask("alter-topic", "t", "--partitions=4")
+        self.ask("topic", "alter", "t", "--partitions=4")
         self.restart()
         stream.check()
         self.assertEqual([replica["storage"] for replica in self.replicas()], ["storage_mmap"] * 3 + ["disk2"])
@@ -132,12 +133,12 @@ class Moves(StorageMoveCase):
         stream = self.fill()
         for storage, start in (("disk2", 3), ("storage_mmap", 12 * BATCH + 5)):  # in the copied batch, and behind it
             self.begin_slowly(self.server, storage)
-            self.ask("delete-records", "t", f"--before={start}")
+            self.ask("topic", "delete-records", "t", f"--before={start}")
             self.rate("")
             self.wait_moved(storage)
             self.restart()
             stream.check(start)
-        self.ask("delete-records", "t", "--before=end")
+        self.ask("topic", "delete-records", "t", "--before=end")
         self.move("disk2")
         self.wait_moved("disk2")
         self.restart()
@@ -148,7 +149,7 @@ class Moves(StorageMoveCase):
         self.create()
         self.fill()
         self.begin_slowly(self.server, "disk2")
-        self.ask("delete-topic", "t")
+        self.ask("topic", "delete", "t")
         self.assertEqual(copies(self.server), set())
         self.create("storage=disk2")
         self.fill().check()
@@ -162,7 +163,7 @@ class Moves(StorageMoveCase):
             "min.cleanable.dirty.ratio=0",
             "min.compaction.lag.ms=1d",
         )
-        self.ask("create-topic", "other", "--config=cleanup.policy=compact", "--config=segment.bytes=16k")
+        self.ask("topic", "create", "other", "--config=cleanup.policy=compact", "--config=segment.bytes=16k")
 
         def bury(topic):
             for _ in range(4):
@@ -175,7 +176,7 @@ class Moves(StorageMoveCase):
         self.client.produce("t", 0, [Record(None, key=b"gone")])
         bury("t")
         self.begin_slowly(self.server, "disk2")  # the copy has the old value
-        self.ask("alter-topic", "t", "--config=min.compaction.lag.ms=0")
+        self.ask("topic", "alter", "t", "--config=min.compaction.lag.ms=0")
         bury("other")
         self.server.wait_log("compacted", topic="other")
         self.assertEqual(self.server.events("compacted", topic="t"), [])
@@ -288,7 +289,7 @@ class Obstacles(StorageMoveCase):
         )
         self.assertIn("name an instance", self.refused("UNSUPPORTED", "t", "--config=storage="))
         self.assertIn("name an instance", self.refused("UNSUPPORTED", "--defaults", "--config=storage=disk2"))
-        self.assertEqual(self.ask("describe-topic", "t")["config"]["storage"]["value"], "storage_mmap")
+        self.assertEqual(self.ask("topic", "describe", "t")["config"]["storage"]["value"], "storage_mmap")
 
     def test_the_new_storage_is_too_small(self):
         self.start("plugins.storage_memory.bytes_max=1M")
@@ -302,7 +303,7 @@ class Obstacles(StorageMoveCase):
         )
         self.assertIn("move_blocked", self.cli(self.server, "doctor", options=["--json"], status=1).out)
         self.assertEqual(self.client.produce("t", 0, [b"more"]).base_offset, 8)
-        self.ask("delete-records", "t", "--before=8")
+        self.ask("topic", "delete-records", "t", "--before=8")
         self.wait_moved("storage_memory")
         harness.until("the condition ends", lambda: json.loads(self.server.get("/ready")[1])["conditions"] == [])
         self.assertEqual([record.value for record in self.client.read("t", 0, 8)], [b"more"])
@@ -338,7 +339,7 @@ class Obstacles(StorageMoveCase):
         self.create("storage=storage_memory")
         self.fill()
         self.begin_slowly(self.server, "disk2")
-        self.ask("alter-topic", "t", "--config=flush.policy=commit")
+        self.ask("topic", "alter", "t", "--config=flush.policy=commit")
         self.assertEqual(self.client.produce("t", 0, [b"early"]).replicas_synced, 0)
         self.rate("")
         self.wait_moved("disk2")

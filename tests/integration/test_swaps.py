@@ -73,7 +73,7 @@ class Swaps(harness.TestCase):
 class Check(Swaps):
     def test_it_refuses_what_a_start_refuses(self):
         node = self.node(config=self.write(STANDALONE)).start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         self.assertEqual(self.check(node).status, 0, "it runs beside the node")
         self.assertEqual(node.stop(), 0)
         port = harness.reserve_port()
@@ -157,14 +157,14 @@ class Check(Swaps):
         )
 
     def use_grpc(self, node, tiered):
-        self.cli(node, "create-topic", "t", f"--config=remote.storage.enable={str(tiered).lower()}")
+        self.cli(node, "topic", "create", "t", f"--config=remote.storage.enable={str(tiered).lower()}")
         self.cli(node, "produce", "t", data=b"record")
         for expected in "record\n", "":
             self.assertEqual(
                 self.cli(node, "consume", "t", "--group", "g", "--from", "beginning", "--until-end").out, expected
             )
         if tiered:
-            self.cli(node, "upload", "t")
+            self.cli(node, "topic", "upload", "t")
 
     def test_each_pair_of_plugins_works_or_is_refused(self):
         os.mkdir(self.path("store"))
@@ -218,7 +218,7 @@ class Reload(Swaps):
 
     def test_it_refuses_what_a_start_would_refuse(self):
         node = self.node(config=self.write(STANDALONE)).start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         for old, new, words in [
             ("plugins: {", "plugins: { metrics_log: { typo = 1; };", "typo"),
             ("plugins: {", "plugins: { no_such_plugin: { };", "no_such_plugin.so"),

@@ -61,10 +61,10 @@ class Tiered(harness.TestCase):
         return self.error(self.cli(self.server, *args, status=1), code)
 
     def create(self, *settings):
-        self.ask("create-topic", "t", *(f"--config={each}" for each in ("remote.storage.enable=true", *settings)))
+        self.ask("topic", "create", "t", *(f"--config={each}" for each in ("remote.storage.enable=true", *settings)))
 
     def alter(self, *settings):
-        self.ask("alter-topic", "t", *(f"--config={each}" for each in settings))
+        self.ask("topic", "alter", "t", *(f"--config={each}" for each in settings))
 
     def produce(self, count, size=1000):
         """Each record has its offset as value, and a timestamp that follows from it."""
@@ -75,13 +75,13 @@ class Tiered(harness.TestCase):
         self.end += count
 
     def row(self, topic="t"):
-        return self.ask("describe-topic", topic)["partitions"][0]
+        return self.ask("topic", "describe", topic)["partitions"][0]
 
     def wait_row(self, what, condition):
         harness.until(lambda: f"{what}: {self.row()}\n{self.server.log_text()}", lambda: condition(self.row()))
 
     def upload(self, trimmed_above=None):
-        self.ask("upload", "t")
+        self.ask("topic", "upload", "t")
         if trimmed_above is not None:
             self.wait_row("local records are deleted", lambda row: row["local_start"] > trimmed_above)
 
@@ -109,7 +109,7 @@ class Tiered(harness.TestCase):
         """Until the store has only what the newest manifest names."""
 
         def state():
-            [row] = self.ask("verify-remote", "t")["partitions"]
+            [row] = self.ask("topic", "verify-remote", "t")["partitions"]
             return [len(self.files("*", "manifests")), len(self.files()), len(self.files("*.index"))], [
                 1,
                 row["objects"],
@@ -287,12 +287,12 @@ class Deletion(Tiered):
         self.upload()
         self.produce(100)
         for before, remote_end in ((35, 100), (155, 160)):  # the second one splits a batch that is not uploaded
-            self.ask("delete-records", "t", "--before", before)
+            self.ask("topic", "delete-records", "t", "--before", before)
             self.assertEqual([self.row()[key] for key in ("log_start", "remote_end")], [before, remote_end])
             self.check_records(before)
         self.upload()
         self.wait_swept()
-        self.ask("restore-topic", "t", "--as", "copy")
+        self.ask("topic", "restore", "t", "--as", "copy")
         self.check_records(155, "copy")
 
     def test_a_topic_that_is_deleted_during_an_outage_leaves_nothing(self):
@@ -304,7 +304,7 @@ class Deletion(Tiered):
         os.makedirs(os.path.dirname(foreign))
         shutil.copy(self.files()[0], foreign)
         os.rename(self.store, self.path("away"))
-        self.ask("delete-topic", "t")
+        self.ask("topic", "delete", "t")
         self.restart(lambda: os.rename(self.path("away"), self.store))
         self.server.wait_log("remote_objects_removed")
         self.server.wait_metric("streamit_remote_topics_deleting", 0)
@@ -316,19 +316,20 @@ class Deletion(Tiered):
             "compact",
             self.fails(
                 "INVALID_ARGUMENT",
-                "create-topic",
+                "topic",
+                "create",
                 "t",
                 "--config=remote.storage.enable=true",
                 "--config=cleanup.policy=compact",
             ),
         )
         self.create(*SMALL)
-        self.fails("INVALID_ARGUMENT", "alter-topic", "t", "--config=cleanup.policy=compact")
+        self.fails("INVALID_ARGUMENT", "topic", "alter", "t", "--config=cleanup.policy=compact")
         self.produce(200)
         self.upload(150)
         self.assertIn(
             "remote.log.delete.on.disable",
-            self.fails("INVALID_ARGUMENT", "alter-topic", "t", "--config=remote.storage.enable=false"),
+            self.fails("INVALID_ARGUMENT", "topic", "alter", "t", "--config=remote.storage.enable=false"),
         )
         start, old = self.row()["local_start"], self.files()
         self.alter("remote.storage.enable=false", "remote.log.delete.on.disable=true")
@@ -346,17 +347,17 @@ class Restore(Tiered):
         self.create()
         self.produce(50)
         self.upload()
-        self.ask("restore-topic", "t", "--as", "copy")
-        self.ask("create-topic", "witness", "--config=remote.storage.enable=true")
+        self.ask("topic", "restore", "t", "--as", "copy")
+        self.ask("topic", "create", "witness", "--config=remote.storage.enable=true")
         self.cli(self.server, "produce", "witness", data=b"1")
-        self.ask("upload", "witness")
+        self.ask("topic", "upload", "witness")
         for name in "t", "witness":  # they are removed in this order
-            self.ask("delete-topic", name)
+            self.ask("topic", "delete", name)
         self.server.wait_log("remote_objects_removed")
         self.server.wait_metric("streamit_remote_topics_deleting", 1)
         self.check_records(topic="copy")
-        self.fails("PRECONDITION", "restore-topic", "t", "--take-over")
-        self.ask("delete-topic", "copy")
+        self.fails("PRECONDITION", "topic", "restore", "t", "--take-over")
+        self.ask("topic", "delete", "copy")
         harness.until("the store is empty", lambda: not self.files("*") + self.files("*", "manifests"))
 
     def test_an_upload_includes_new_settings_and_partitions(self):
@@ -364,17 +365,17 @@ class Restore(Tiered):
         self.create()
         self.produce(50)
         self.upload()
-        self.ask("alter-topic", "t", "--partitions", 3, "--config=retention.ms=86400000")
+        self.ask("topic", "alter", "t", "--partitions", 3, "--config=retention.ms=86400000")
         self.upload()
         self.server.kill()
         self.start()
-        restored = self.ask("restore-topic", "t")
+        restored = self.ask("topic", "restore", "t")
         self.assertEqual((len(restored["partitions"]), restored["old_settings"]["retention.ms"]), (3, "86400000"))
 
     def test_a_damaged_manifest_is_reported_and_not_taken_over(self):
         self.start("broker.remote_delete_delay_ms=1h")
         self.create()
-        self.ask("alter-topic", "t", "--partitions", 2)
+        self.ask("topic", "alter", "t", "--partitions", 2)
         self.cli(self.server, "produce", "t", "--partition", 1, data=b"1")
         for _ in range(2):
             self.produce(50)
@@ -384,8 +385,8 @@ class Restore(Tiered):
             file.write(b"damage")
         shutil.rmtree(glob.glob(self.path("store", "manifests", "*", "1"))[0])
         self.start()
-        self.assertIn("t-0 ends at offset 50", self.fails("DATA_LOSS", "restore-topic", "t", "--take-over"))
-        warnings = self.cli(self.server, "restore-topic", "t").err
+        self.assertIn("t-0 ends at offset 50", self.fails("DATA_LOSS", "topic", "restore", "t", "--take-over"))
+        warnings = self.cli(self.server, "topic", "restore", "t").err
         self.assertIn("t-0 ends at offset 50", warnings)
         self.assertIn("t-1 has objects, but no manifest", warnings)
         self.end = 50
@@ -411,7 +412,7 @@ class Memory(Tiered):
             os.mkdir(folder)
             os.truncate(shutil.copy(path, folder), 40 << 20)
         before = peak_mib()
-        self.assertEqual([topic["bytes"] for topic in self.ask("list-remote")["topics"]], [0])
+        self.assertEqual([topic["bytes"] for topic in self.ask("topic", "list-remote")["topics"]], [0])
         if not harness.SANITIZED:
             self.assertLess(peak_mib() - before, 100)
         self.assertEqual(self.server.stop(), 0)
@@ -427,7 +428,7 @@ class OnlyCopy(Tiered):
 
     def check_kept(self, start=0):
         self.server.wait_log("remote_objects_kept")
-        self.ask("restore-topic", "t", "--as", "copy")
+        self.ask("topic", "restore", "t", "--as", "copy")
         self.check_records(start, "copy")
 
     def test_a_backup_sets_later_uploads_aside_and_uploads_again(self):
@@ -439,7 +440,7 @@ class OnlyCopy(Tiered):
         self.back_up()
         self.produce(200)
         self.upload()
-        self.ask("delete-records", "t", "--before", 100)
+        self.ask("topic", "delete-records", "t", "--before", 100)
         self.wait_swept()
         self.go_back()
         self.end = 200
@@ -449,9 +450,9 @@ class OnlyCopy(Tiered):
         self.check_records(100)
         self.end = 400
         self.check_kept(100)
-        self.ask("delete-topic", "t")
+        self.ask("topic", "delete", "t")
         self.check_records(100, "copy")
-        self.ask("delete-topic", "copy")
+        self.ask("topic", "delete", "copy")
         harness.until("the store is empty", lambda: not self.files("*") + self.files("*", "manifests"))
 
     def test_an_old_cluster_state_keeps_the_versions_that_the_newest_manifest_keeps(self):
@@ -470,7 +471,7 @@ class OnlyCopy(Tiered):
         self.produce(10)
         self.upload()
         [newest] = set(self.files()) - set(before)
-        self.ask("delete-records", "t", "--before", 20)
+        self.ask("topic", "delete-records", "t", "--before", 20)
         harness.until("the store is swept", lambda: not os.path.exists(newest))
         self.assertLessEqual({manifest, *objects}, set(self.files("*", "manifests") + self.files()))
 
@@ -480,10 +481,10 @@ class OnlyCopy(Tiered):
         self.produce(10)
         self.upload()
         self.back_up()
-        self.ask("restore-topic", "t", "--as", "keep")
+        self.ask("topic", "restore", "t", "--as", "keep")
         self.go_back()
-        self.ask("restore-topic", "keep")
-        self.ask("delete-records", "t", "--before", 10)
+        self.ask("topic", "restore", "keep")
+        self.ask("topic", "delete-records", "t", "--before", 10)
         harness.until("the store is swept", lambda: self.server.events("remote_objects_kept") or not self.files())
         self.check_records(topic="keep")
 
@@ -517,7 +518,7 @@ class OnlyCopy(Tiered):
         self.go_back("metadata_local")
         self.wait_row("the remote log begins again", lambda row: row["remote_end"] == 210 and row["log_start"] >= start)
         self.check_records(self.row()["log_start"])
-        self.ask("restore-topic", "t", "--as", "copy")
+        self.ask("topic", "restore", "t", "--as", "copy")
         self.end = 10
         self.check_records(topic="copy")
 
@@ -545,8 +546,8 @@ class OnlyCopy(Tiered):
         self.create()
         self.produce(50)
         self.upload()
-        self.ask("restore-topic", "t", "--as", "copy")
-        self.ask("delete-records", "t", "--before", 50)
+        self.ask("topic", "restore", "t", "--as", "copy")
+        self.ask("topic", "delete-records", "t", "--before", 50)
         harness.until("the store is swept", lambda: self.server.events("remote_objects_kept") or not self.files())
         self.check_records(topic="copy")
 
@@ -560,7 +561,7 @@ class OnlyCopy(Tiered):
         objects, late = self.files(), self.files("*", "manifests")[1]
         os.rename(late, self.path("away"))
         self.start()
-        self.ask("restore-topic", "t", "--take-over")
+        self.ask("topic", "restore", "t", "--take-over")
         os.renames(self.path("away"), late)  # a sweep may have removed the empty folder
         harness.until(
             "the store is swept", lambda: self.server.events("remote_objects_kept") or self.files() != objects
@@ -589,12 +590,12 @@ class OnlyCopy(Tiered):
         self.create()
         self.produce(50)
         self.upload()
-        [old] = self.ask("list-remote")["topics"]
+        [old] = self.ask("topic", "list-remote")["topics"]
         self.server.kill()
         self.start("broker.remote_delete_delay_ms=1h")
-        self.ask("restore-topic", "t", "--take-over")
-        self.ask("restore-topic", "t", "--as", "copy", "--id", old["id"])
-        self.ask("delete-records", "t", "--before", 50)
+        self.ask("topic", "restore", "t", "--take-over")
+        self.ask("topic", "restore", "t", "--as", "copy", "--id", old["id"])
+        self.ask("topic", "delete-records", "t", "--before", 50)
         self.server.sets.remove("broker.remote_delete_delay_ms=1h")
         self.restart()
         harness.until("the store is swept", lambda: self.server.events("remote_objects_kept") or not self.files())
@@ -608,12 +609,12 @@ class OnlyCopy(Tiered):
         self.server.kill()
         before = self.files("*", "manifests")
         self.start("broker.remote_delete_delay_ms=1h")
-        self.ask("restore-topic", "t", "--take-over")
+        self.ask("topic", "restore", "t", "--take-over")
         self.produce(10)
         self.upload()
         self.server.sets.remove("broker.remote_delete_delay_ms=1h")
         self.restart(lambda: [os.remove(path) for path in set(self.files("*", "manifests")) - set(before)])
-        self.ask("delete-records", "t", "--before", 60)
+        self.ask("topic", "delete-records", "t", "--before", 60)
         harness.until("the store is swept", lambda: self.server.events("remote_objects_kept"))
         self.assertLessEqual(set(before), set(self.files("*", "manifests")))
 
@@ -633,8 +634,8 @@ class OnlyCopy(Tiered):
         self.end = 20
         self.produce(10)
         self.upload()
-        self.assertEqual(len(self.ask("list-remote")["topics"]), 2)
-        self.ask("delete-topic", "t")
+        self.assertEqual(len(self.ask("topic", "list-remote")["topics"]), 2)
+        self.ask("topic", "delete", "t")
         harness.until("the store is empty", lambda: not self.files("*") + self.files("*", "manifests"))
 
     def test_what_an_older_leader_would_ignore_needs_the_feature_level(self):
@@ -643,16 +644,17 @@ class OnlyCopy(Tiered):
         self.produce(10)
         self.upload()
         self.assertIn(
-            "finalize-upgrade", self.fails("UNSUPPORTED", "alter-topic", "t", "--config=remote.log.copy.disable=true")
+            "finalize-upgrade",
+            self.fails("UNSUPPORTED", "topic", "alter", "t", "--config=remote.log.copy.disable=true"),
         )
         self.alter("remote.log.copy.disable=false")
         self.server.prefix = []
         self.restart(lambda: self.stray_manifest(5))
         self.produce(10)
-        self.assertIn("finalize-upgrade", self.fails("PRECONDITION", "upload", "t"))
+        self.assertIn("finalize-upgrade", self.fails("PRECONDITION", "topic", "upload", "t"))
         self.cli(self.server, "cluster", "finalize-upgrade")
         harness.until(
-            "the old error has expired", lambda: self.cli(self.server, "upload", "t", status=None).status == 0
+            "the old error has expired", lambda: self.cli(self.server, "topic", "upload", "t", status=None).status == 0
         )
         self.server.wait_log("remote_log_set_aside")
 
@@ -663,7 +665,7 @@ class OnlyCopy(Tiered):
         self.upload(150)
         self.alter("remote.log.copy.disable=true")
         self.produce(200)
-        self.assertIn("remote.log.copy.disable", self.fails("PRECONDITION", "upload", "t"))
+        self.assertIn("remote.log.copy.disable", self.fails("PRECONDITION", "topic", "upload", "t"))
         self.check_records()
         self.assertEqual(self.row()["remote_end"], 200)
         self.alter("retention.bytes=100000")
@@ -724,7 +726,7 @@ class Faults(Tiered):
             self.assertEqual(code, "DATA_LOSS")
             self.assertIn(f"t-0: offsets {start} to {end - 1} ", message)
         self.visible(self.server, "an object in the store is missing or corrupted")
-        self.ask("delete-records", "t", "--before", starts[4])
+        self.ask("topic", "delete-records", "t", "--before", starts[4])
         self.check_records(starts[4])
 
     def test_pages_are_restored_and_a_lost_one_stops_no_upload(self):
@@ -734,16 +736,16 @@ class Faults(Tiered):
             self.produce(10)
             self.upload()
         self.wait_swept()
-        self.ask("restore-topic", "t", "--as", "copy")
+        self.ask("topic", "restore", "t", "--as", "copy")
         self.check_records(topic="copy")
         pages = self.files("*.page")
         self.assertEqual([int(os.path.basename(path).split("-")[0]) for path in pages], [20, 40])
         os.remove(pages[0])
-        self.ask("delete-records", "t", "--before", 20)
+        self.ask("topic", "delete-records", "t", "--before", 20)
         self.produce(10)
         self.upload()
         self.assertIn("offsets 20 to 39", self.fetch_error(20)[1])
-        self.ask("delete-records", "t", "--before", 40)
+        self.ask("topic", "delete-records", "t", "--before", 40)
         self.check_records(40)
 
     def test_a_missing_manifest_is_reported_until_it_is_back(self):
@@ -766,7 +768,7 @@ class Faults(Tiered):
         with open(self.server.segments("t", 0)[0], "r+b") as file:
             file.seek(55000)
             file.write(b"damage")
-        self.assertIn("offset 50", self.fails("DATA_LOSS", "upload", "t"))
+        self.assertIn("offset 50", self.fails("DATA_LOSS", "topic", "upload", "t"))
         self.server.wait_log("log_damaged")
         self.assertEqual(self.files(), [])
 
@@ -814,12 +816,14 @@ class Faults(Tiered):
         objects = self.files("*")
         os.remove(*self.files("*", "manifests"))
         self.produce(10)
-        self.assertIn("manifest", self.fails("DATA_LOSS", "upload", "t"))
+        self.assertIn("manifest", self.fails("DATA_LOSS", "topic", "upload", "t"))
         harness.until(
             "the deletion is accepted",
-            lambda: self.cli(self.server, "delete-records", "t", "--before", 60, status=None).status == 0,
+            lambda: self.cli(self.server, "topic", "delete-records", "t", "--before", 60, status=None).status == 0,
         )
-        harness.until("the upload works", lambda: self.cli(self.server, "upload", "t", status=None).status == 0)
+        harness.until(
+            "the upload works", lambda: self.cli(self.server, "topic", "upload", "t", status=None).status == 0
+        )
         self.server.wait_log("remote_objects_kept")
         self.assertLess(set(objects), set(self.files("*")))
         self.check_records(60)
@@ -830,7 +834,7 @@ class Faults(Tiered):
         self.create("segment.bytes=16k")
         self.produce(700)
         self.upload()
-        self.ask("delete-records", "t", "--before", 15)
+        self.ask("topic", "delete-records", "t", "--before", 15)
         self.wait_swept()
         objects = self.files("*")
 
@@ -846,7 +850,7 @@ class Faults(Tiered):
         self.server.wait_log("remote_objects_kept")
         self.assertLess(set(objects), set(self.files("*")))
         self.assertEqual((self.server.events("remote_log_set_aside"), self.conditions()), ([], {}))
-        self.ask("restore-topic", "t", "--as", "copy")
+        self.ask("topic", "restore", "t", "--as", "copy")
         self.check_records(15, "copy")
 
     def test_manifests_with_any_content_do_no_harm(self):
@@ -865,13 +869,13 @@ class Faults(Tiered):
             body[rng.randrange(len(body))] = rng.choice([0, 1, 127, rng.randrange(256)])
             with open(path, "wb") as file:
                 file.write(intact[:2] + record_batch.crc32c(bytes(body)).to_bytes(4, "big") + body)
-            self.ask("list-remote")
-            restored = self.cli(self.server, "restore-topic", "t", "--as", f"copy{i}", status=None)
+            self.ask("topic", "list-remote")
+            restored = self.cli(self.server, "topic", "restore", "t", "--as", f"copy{i}", status=None)
             codes.add(restored.status)
             if restored.status == 0:
                 self.client.fetch(f"copy{i}", 0, 100, max_wait_ms=100)
                 self.assertIn(
-                    self.cli(self.server, "verify-remote", f"copy{i}", "--records", status=None).status, (0, 1)
+                    self.cli(self.server, "topic", "verify-remote", f"copy{i}", "--records", status=None).status, (0, 1)
                 )
         self.assertEqual(codes, {Error.NONE, Error.OFFSET_OUT_OF_RANGE})
         self.assertEqual(self.server.stop(), 0)

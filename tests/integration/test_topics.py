@@ -63,13 +63,13 @@ class Declared(TopicCase):
         with Client(node) as client:
             self.assertEqual(len(client.api.DescribeTopic(pb.DescribeTopicRequest(name="a")).topic.partitions), 6)
             self.assertEqual(len(client.read("a", 5)), 1)
-        self.cli(node, "alter-topic", "--name", "a", "--partitions", "8", "--config", "segment.bytes=2097152")
+        self.cli(node, "topic", "alter", "--name", "a", "--partitions", "8", "--config", "segment.bytes=2097152")
         before = sum(line["event"] == "topic_differs" for line in node.logs())
         node.restart()
         self.assertEqual(sum(line["event"] == "topic_differs" for line in node.logs()), before)
-        self.cli(node, "delete-topic", "--name", "a")
+        self.cli(node, "topic", "delete", "--name", "a")
         node.restart()  # a declaration is a wish for every start
-        self.assertIn("a", self.cli(node, "list-topics").out)
+        self.assertIn("a", self.cli(node, "topic", "list").out)
 
     def test_a_reload_waits_for_a_restart(self):
         path, _ = self.config('topics: ( { name = "a"; } );\n')
@@ -81,7 +81,7 @@ class Declared(TopicCase):
         self.config('topics: ( { name = "a"; }, { name = "b"; } );\n')
         node.process.send_signal(signal.SIGHUP)
         self.assertEqual(node.wait_log("reload_waits")["option"], "topics")
-        self.assertNotIn("b", self.cli(node, "list-topics").out.split())
+        self.assertNotIn("b", self.cli(node, "topic", "list").out.split())
 
     def test_refused_with_file_and_line(self):
         for group, *words in (
@@ -110,7 +110,7 @@ class Declared(TopicCase):
 
     def test_a_limit_that_the_node_has_reached_already(self):
         node = self.node(sets=["broker.partitions_max=2"]).start()
-        self.cli(node, "create-topic", "--name", "t", "--partitions", "2")
+        self.cli(node, "topic", "create", "--name", "t", "--partitions", "2")
         node.stop()
         node.config, _ = self.config('topics: ( { name = "a"; } );\n')
         node.start(wait=False)
@@ -226,7 +226,7 @@ class Altered(TopicCase):
 class Clocks(TopicCase):
     def test_log_append_time(self):
         node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t", "--config", "message.timestamp.type=LogAppendTime")
+        self.cli(node, "topic", "create", "--name", "t", "--config", "message.timestamp.type=LogAppendTime")
         with Client(node) as client:
             before = int(time.time() * 1000)
             row = client.produce("t", 0, batch(1000, b"a", b"b"))
@@ -267,9 +267,9 @@ class OnDemand(TopicCase):
         self.assertIn("a\nb\n", self.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end").out)
         with Client(node) as client:
             self.assertEqual(len(client.api.DescribeTopic(pb.DescribeTopicRequest(name="t")).topic.partitions), 3)
-        self.error(self.cli(node, "describe-topic", "--name", "u", status=1), "UNKNOWN_TOPIC")
+        self.error(self.cli(node, "topic", "describe", "--name", "u", status=1), "UNKNOWN_TOPIC")
         self.error(self.cli(node, "produce", "--topic", "__transaction_state", data=b"a\n", status=1), "UNKNOWN_TOPIC")
-        self.assertEqual(self.cli(node, "list-topics").out.count("t"), 1)
+        self.assertEqual(self.cli(node, "topic", "list").out.count("t"), 1)
 
     def test_the_shipped_file_reports_a_mistyped_name(self):
         node = self.node().start()
@@ -277,7 +277,7 @@ class OnDemand(TopicCase):
             ["produce"],
             ["consume"],
             ["consume", "--group", "g", "--until-end"],
-            ["find-leader", "--partition", 0],
+            ["topic", "find-leader", "--partition", 0],
         ):
             self.error(self.cli(node, *command, "--topic", "t", data=b"a\n", status=1), "UNKNOWN_TOPIC")
 

@@ -28,7 +28,7 @@ class ValidatorCase(harness.TestCase):
 
     def begin(self, options, config=""):
         self.host = self.node(config=self.configure(options)).start()
-        self.cli(self.host, "create-topic", "t", "--config", "validator=v", "--config", f"validator.config={config}")
+        self.cli(self.host, "topic", "create", "t", "--config", "validator=v", "--config", f"validator.config={config}")
         self.connect()
 
     def connect(self):
@@ -38,7 +38,8 @@ class ValidatorCase(harness.TestCase):
     def alter(self, *settings, status=0):
         return self.cli(
             self.host,
-            "alter-topic",
+            "topic",
+            "alter",
             "t",
             *(word for setting in settings for word in ("--config", setting)),
             status=status,
@@ -115,13 +116,13 @@ class Broker(ValidatorCase):
             self.error(self.alter(f"validator.config={text}", status=1), "INVALID_ARGUMENT")
         self.assertIn(
             "needs the setting validator",
-            self.cli(self.host, "create-topic", "u", "--config", "validator.config=a", status=1).err,
+            self.cli(self.host, "topic", "create", "u", "--config", "validator.config=a", status=1).err,
         )
         self.assertIn(
             "for a single topic",
-            self.cli(self.host, "alter-topic", "--defaults", "--config", "validator=v", status=1).err,
+            self.cli(self.host, "topic", "alter", "--defaults", "--config", "validator=v", status=1).err,
         )
-        self.assertIn("fields=id", self.cli(self.host, "describe-topic", "t").out)
+        self.assertIn("fields=id", self.cli(self.host, "topic", "describe", "t").out)
         self.refused("no field", b"{}")
         self.alter("validator=")
         self.accepted(b"anything")
@@ -167,9 +168,9 @@ class Broker(ValidatorCase):
         for self.wire in wires:
             self.send(b"1", codec=ZSTD)
         self.host.wait_log("gate_closed")
-        self.cli(self.host, "create-topic", "plain")
+        self.cli(self.host, "topic", "create", "plain")
         self.cli(self.host, "produce", "plain", "--compression", "zstd", data=b"a" * 1000)
-        self.cli(self.host, "create-topic", "checked", "--config", "validator=json")
+        self.cli(self.host, "topic", "create", "checked", "--config", "validator=json")
         self.cli(self.host, "produce", "checked", data=b"1")
         gate.unlink()
         for self.wire in wires:

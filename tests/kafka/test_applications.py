@@ -49,7 +49,7 @@ class Applications(java_case.JavaCase):
     def trial(self, java_properties, python_properties):
         topics = ("java", "python", "counts")
         for topic in topics:
-            self.streamit("create-topic", topic, "--partitions", 3, "--replication", 3)
+            self.streamit("topic", "create", topic, "--partitions", 3, "--replication", 3)
         java = self.java("java", "Application", java_properties)
         streams = self.java("streams", "WordCount", java_properties, self.path("state"))
         python = self.program(

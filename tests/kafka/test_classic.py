@@ -250,7 +250,7 @@ class OneNode(OffsetsCase):
                 (assignment(0), Error.FENCED_INSTANCE_ID, Error.FENCED_INSTANCE_ID, Error.NONE),
             )
             a = again
-        shown = self.cli(self.host, "--json", "describe-group", "g").out
+        shown = self.cli(self.host, "--json", "group", "describe", "g").out
         self.assertEqual((shown.count(a.id) >= 2, shown.count(b.id) >= 2), (True, True), shown)
         a.id = ""
         self.assertEqual((a.leave(), b.heartbeat()), (Error.NONE, Error.REBALANCE_IN_PROGRESS))
@@ -302,7 +302,7 @@ class OneNode(OffsetsCase):
         self.start_secured(("read", "group", "g"), t=2)
         member = self.member()
         member.lead()
-        delete = ["delete-group", "g", "--topic", "t"]
+        delete = ["group", "delete", "g", "--topic", "t"]
         self.assertIn("NOT_FOUND", self.cli(self.host, *delete, options=self.credentials, status=1).err)
         self.allow(("read", "topic", "t"))
         member.lead()
@@ -404,7 +404,7 @@ class RollingDeployment(OffsetsCase):
         self.assertEqual(self.beat("new"), Error.NONE)
         self.assertEqual(old.join(protocols=offer("tu*"))["error_code"], Error.NONE)
         self.assertEqual(old.sync()["assignment"], assignment(1))
-        delete = ["delete-group", "g", "--topic", "u"]
+        delete = ["group", "delete", "g", "--topic", "u"]
         self.assertIn("NOT_FOUND", self.cli(self.host, *delete, options=self.credentials, status=1).err)
 
     def test_a_group_that_needs_its_own_assignor_stays_classic(self):

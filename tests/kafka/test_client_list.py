@@ -37,7 +37,9 @@ def bytes_per_request(client, direction):
 class ClientListCase(kafka_security.KafkaSecurityCase):
     def clients(self, *words):
         """By client ID, in the order of the list."""
-        return {row["client_id"]: row for row in self.cli(self.host, "--json", "clients", *words).json["clients"]}
+        return {
+            row["client_id"]: row for row in self.cli(self.host, "--json", "client", "list", *words).json["clients"]
+        }
 
     def first(self, order):
         return next(iter(self.clients("--sort", order)))
@@ -49,7 +51,7 @@ class OneNode(ClientListCase):
         self.host = self.node(config=self.path("node.cfg"))
         self.configure("")
         self.host.start()
-        self.cli(self.host, "create-topic", "t")
+        self.cli(self.host, "topic", "create", "t")
 
     def configure(self, option):
         text = harness.read(harness.CONFIG).decode()
@@ -119,7 +121,7 @@ class OneNode(ClientListCase):
         found = self.clients()
         self.assertEqual(found["first"]["connections"], 0)
         self.assertEqual(found["?[2J???".ljust(255, "x")]["connections"], 1)
-        self.assertRegex(self.cli(self.host, "clients").out, r"^[ -~\n]*$")
+        self.assertRegex(self.cli(self.host, "client", "list").out, r"^[ -~\n]*$")
 
     def test_a_reload_keeps_the_clients(self):
         produce(self.connect(client_id="kafka"), 10)
@@ -145,7 +147,7 @@ class Logins(ClientListCase):
         with grpc_client.Client(self.host) as client, self.assertRaises(grpc.RpcError):
             client.api.Login(pb.LoginRequest(user="admin", password="guess"), metadata=named("grpc"))
 
-        rows = self.own("clients", "--json", "--client-id", "operator").json["clients"]
+        rows = self.own("client", "list", "--json", "--client-id", "operator").json["clients"]
         self.assertCountEqual(
             [(row["user"], row["client_id"], row["last_refusal"]) for row in rows],
             [
@@ -163,7 +165,7 @@ class Cluster(ClientListCase, cluster.ClusterCase):
         nodes = self.cluster()
         nodes.start()
         nodes.wait_formed()
-        nodes.ask("create-topic", "t", "--replication", "1")
+        nodes.ask("topic", "create", "t", "--replication", "1")
         nodes.wait_in_sync("t")
         leader = nodes.leader("t", 0)
         self.host, front = [nodes[i] for i in (1, 2, 3) if nodes[i] is not leader]
@@ -174,7 +176,7 @@ class Cluster(ClientListCase, cluster.ClusterCase):
         grpc_produce(client, "forwarded", TOO_LARGE)
 
         def complete():
-            found = self.cli(self.host, "--json", "clients").json
+            found = self.cli(self.host, "--json", "client", "list").json
             return not found["missing_nodes"] and {row["client_id"]: row for row in found["clients"]}
 
         found = harness.until("all nodes respond", complete)
@@ -190,7 +192,7 @@ class Cluster(ClientListCase, cluster.ClusterCase):
         self.assertEqual(driver("producers", "t"), "ok")
 
         front.kill()
-        result = self.cli(self.host, "clients")
+        result = self.cli(self.host, "client", "list")
         self.assertIn("everywhere", result.out)
         self.assertIn(f"incomplete: node {front.id} did not respond", result.err)
 

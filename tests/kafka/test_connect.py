@@ -102,7 +102,7 @@ class Connect(java_case.JavaCase):
         nodes = self.three_nodes()
         workers = [self.worker("first", settings), self.worker("second", settings)]
         workers[0].until(
-            "both have joined", lambda: len((nodes.ask("describe-group", "connect") or {}).get("members", [])) == 2
+            "both have joined", lambda: len((nodes.ask("group", "describe", "connect") or {}).get("members", [])) == 2
         )
         self.rest(
             workers[0],

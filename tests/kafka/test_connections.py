@@ -231,7 +231,7 @@ class Limits(ConnectionCase):
 
     def test_a_batch_may_exceed_the_memory_of_its_listener(self):
         self.start("node.memory_bytes_max=64M", "broker.max_message_bytes=50M", stall_timeout_ms=0)
-        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.cli(self.host, "topic", "create", "t", "--partitions", 1)
         value, consumer = bytes(12 * MB), self.connect()
         consumer.send("Fetch", 12, **fetch())
         self.host.wait_metric("streamit_kafka_requests_in_flight", 1)  # so the pool is not empty
@@ -245,7 +245,7 @@ class Limits(ConnectionCase):
 
     def test_oversized_requests_arrive_one_at_a_time(self):
         self.start("node.memory_bytes_max=128M", "broker.max_message_bytes=50M", stall_timeout_ms=0, poller_threads=1)
-        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.cli(self.host, "topic", "create", "t", "--partitions", 1)
         used = 'streamit_resource_used{transport_kafka,resource="call_bytes"}'
         holder, waiter, other = (self.connect(source_address=(f"127.0.0.{i}", 0)) for i in (1, 2, 3))
         holder.socket.sendall(struct.pack(">i", 25 * MB))
@@ -263,7 +263,7 @@ class Limits(ConnectionCase):
 
     def test_a_slow_oversized_request_yields_only_to_another(self):
         self.start("node.memory_bytes_max=128M", "broker.max_message_bytes=50M", stall_timeout_ms=harness.EXPIRY_MS)
-        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.cli(self.host, "topic", "create", "t", "--partitions", 1)
         request = produce([bytes(6 * MB)])
         holder = self.connect()
         holder.socket.sendall(holder.frame("ApiVersions", 0) + struct.pack(">i", 25 * MB))
@@ -290,7 +290,7 @@ class Limits(ConnectionCase):
 
     def test_a_batch_beyond_the_memory_is_refused_alone(self):
         self.start("node.memory_bytes_max=32M", "broker.max_message_bytes=50M")
-        self.cli(self.host, "create-topic", "t", "--partitions", 3)
+        self.cli(self.host, "topic", "create", "t", "--partitions", 3)
         request, connection = produce([b"before"]), self.connect()
         request["topic_data"][0]["partition_data"] += [
             {"index": 1, "records": kafka_wire.batch([bytes(7 * MB)])},
@@ -310,7 +310,7 @@ class Limits(ConnectionCase):
 
     def test_a_batch_beyond_max_message_bytes_is_refused(self):
         self.start(max_message_bytes=MB, stall_timeout_ms=0)
-        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.cli(self.host, "topic", "create", "t", "--partitions", 1)
 
         for garbage in b"GET ", struct.pack(">i", 2 * MB) + header(18, 0):
             connection = self.connect()
@@ -333,7 +333,7 @@ class Limits(ConnectionCase):
                 )
             )
         self.start("broker.quota_window_ms=100", config=self.path("node.cfg"))
-        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.cli(self.host, "topic", "create", "t", "--partitions", 1)
         calls = [
             ("Produce", 9, produce([b"x"])),
             ("Fetch", 12, fetch(wait_ms=0)),
@@ -356,7 +356,7 @@ class Limits(ConnectionCase):
                 )
             )
         self.start("broker.quota_window_ms=100", config=self.path("node.cfg"))
-        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.cli(self.host, "topic", "create", "t", "--partitions", 1)
         connections = [self.connect() for _ in range(160)]
         for connection in connections:
             connection.send("Produce", 9, **{**produce([b"x"]), "acks": 0})
@@ -375,7 +375,7 @@ class Limits(ConnectionCase):
 
     def test_the_node_limits_the_wait_of_a_fetch(self):
         self.start("broker.fetch_wait_max_ms=1")
-        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.cli(self.host, "topic", "create", "t", "--partitions", 1)
         self.assertEqual(values_of(self.connect().call("Fetch", 12, **fetch(wait_ms=2**31 - 1))), [])
 
     def test_a_long_response_needs_room_in_the_share(self):
@@ -456,7 +456,7 @@ class Order(ConnectionCase):
     def setUp(self):
         super().setUp()
         self.start()
-        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.cli(self.host, "topic", "create", "t", "--partitions", 1)
 
     def test_overlapping_requests_keep_their_order(self):
         connection = self.connect()
@@ -506,7 +506,7 @@ class Order(ConnectionCase):
 class Unread(ConnectionCase):
     def test_unread_records_shrink_only_the_responses_of_their_client(self):
         self.start(unread_bytes_per_client_max="32M", stall_timeout_ms=0)
-        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.cli(self.host, "topic", "create", "t", "--partitions", 1)
         self.cli(
             self.host, "produce", "t", "--size", 500000, "--count", 48, "--batch-bytes", 600000
         )  # a batch begins at each offset
@@ -530,9 +530,9 @@ class Unread(ConnectionCase):
 
     def test_an_unread_response_keeps_few_files_open(self):
         self.start(unread_bytes_per_client_max="64M", stall_timeout_ms=0)
-        self.cli(self.host, "create-topic", "t", "--partitions", 1)
+        self.cli(self.host, "topic", "create", "t", "--partitions", 1)
         self.cli(self.host, "produce", "t", "--size", 500000, "--count", 24)
-        self.cli(self.host, "create-topic", "small", "--partitions", 260)
+        self.cli(self.host, "topic", "create", "small", "--partitions", 260)
         deaf, reader = self.connect(), self.connect()
         rows = [{"index": i, "records": kafka_wire.batch([b"x"])} for i in range(260)]
         reader.call("Produce", 9, acks=-1, timeout_ms=3600000, topic_data=[{"name": "small", "partition_data": rows}])

@@ -225,7 +225,7 @@ class ConsumerGroups(OffsetsCase):
         m = Member(self, "m")
         self.assertEqual(m.join("t"), Error.NONE)
         m.wait(1)
-        self.cli_admin("delete-topic", "t")
+        self.cli_admin("topic", "delete", "t")
         self.create("t", 2)
         harness.until("the new topic", lambda: self.owners()["m"] == {"t": [0, 1]})
         if restart:
@@ -250,7 +250,7 @@ class ConsumerGroups(OffsetsCase):
         self.assertEqual(m.join("t"), Error.NONE)
         m.wait(1)
         self.assertEqual(self.commit(("t", 0, 7), version=8, member="m", epoch=m.epoch), [Error.UNSUPPORTED_VERSION])
-        self.cli_admin("delete-topic", "t")
+        self.cli_admin("topic", "delete", "t")
         m.wait(0, acknowledge=False)
         self.assertEqual(m.beat(), Error.NONE)
         self.create("t", 1)
@@ -297,7 +297,7 @@ class ConsumerGroups(OffsetsCase):
     def test_the_session_timeout_of_a_group_is_shown_with_its_sources(self):
         key = "consumer.session.timeout.ms"
         self.start()
-        self.cli_admin("alter-group", "g", "--config", f"{key}=700000")
+        self.cli_admin("group", "alter", "g", "--config", f"{key}=700000")
 
         group = {"resource_type": 32, "resource_name": "g", "configuration_keys": [key]}
         (result,) = self.wire.call("DescribeConfigs", 4, resources=[group], include_synonyms=True)["results"]
@@ -325,7 +325,7 @@ class ConsumerGroups(OffsetsCase):
             (self.describe()["authorized_operations"], self.describe("theirs")["error_code"]),
             (1288, Error.GROUP_AUTHORIZATION_FAILED),
         )
-        self.assertNotIn("secret", self.cli_admin("describe-group", "g").out)
+        self.assertNotIn("secret", self.cli_admin("group", "describe", "g").out)
         self.allow(("describe", "topic", "secret"))
         self.assertEqual(m.beat(subscribed_topic_names=["secret", "t"]), Error.NONE)
         self.cli_admin("acl", "add", "--principal", "User:anonymous", "--deny", "describe", "--topic", "secret")
@@ -350,7 +350,7 @@ class ThreeNodes(OffsetsCase, cluster.ClusterCase):
         nodes = self.cluster(sets=["broker.offsets_partitions=1"])
         nodes.start()
         nodes.wait_voters()
-        self.cli(nodes.servers, "create-topic", "t", "--partitions", 2)
+        self.cli(nodes.servers, "topic", "create", "t", "--partitions", 2)
         found = self.coordinator(nodes[1])
         self.host = nodes[found["node_id"]]
         other = nodes[found["node_id"] % 3 + 1]

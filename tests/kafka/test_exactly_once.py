@@ -31,7 +31,7 @@ class ExactlyOnce(java_case.JavaCase):
             self.brokers.wait_in_sync(topic)
 
     def is_done(self, group):
-        rows = (self.brokers.ask("describe-group", group) or {}).get("partitions")
+        rows = (self.brokers.ask("group", "describe", group) or {}).get("partitions")
         return rows and all(row["lag"] == 0 for row in rows)
 
     @java_case.judged(
@@ -42,7 +42,7 @@ class ExactlyOnce(java_case.JavaCase):
         total, words, portion = 1000000, 1000, 125000
         self.three_nodes()
         for topic in ("words", "counts"):
-            self.streamit("create-topic", topic, "--partitions", 3, "--replication", 3)
+            self.streamit("topic", "create", topic, "--partitions", 3, "--replication", 3)
         # Without a cache each record has its own output. A static member need not wait for the session of the killed
         # one.
         properties = self.properties(
@@ -89,7 +89,7 @@ class ExactlyOnce(java_case.JavaCase):
         values = [str(i) for i in range(20000)]
         self.three_nodes()
         for topic, partitions in (("in", 1), ("out", 3)):
-            self.streamit("create-topic", topic, "--partitions", partitions, "--replication", 3)
+            self.streamit("topic", "create", topic, "--partitions", partitions, "--replication", 3)
         self.feed("in", values)
 
         def start(*options):

@@ -277,7 +277,7 @@ class Transactional(Library):
         self.assertEqual(read("uncommitted"), sorted(2 * kept))
         harness.until(
             "the group has no lag",
-            lambda: self.cli(self.host, "--json", "describe-group", "t").json["partitions"][0]["lag"] == 0,
+            lambda: self.cli(self.host, "--json", "group", "describe", "t").json["partitions"][0]["lag"] == 0,
         )
 
 

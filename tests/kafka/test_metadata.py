@@ -93,7 +93,7 @@ class OneNode(harness.TestCase):
 
     def test_every_version(self):
         self.start(NO_CREATION)
-        self.cli(self.host, "create-topic", "--name", "t", "--partitions", 2)
+        self.cli(self.host, "topic", "create", "--name", "t", "--partitions", 2)
         self.cli(self.host, "produce", "--topic", "t", "--partition", 1, data=b"one\n")
         wire = self.connect()
         newest = wire.call("Metadata", 13, topics=[{"name": "t"}], include_topic_authorized_operations=True)
@@ -190,7 +190,7 @@ class OneNode(harness.TestCase):
         wire = self.connect()
         self.assertEqual(pages(wire), [{}])
         for name, count in ("b", 3), ("a", 2), ("c", 1):
-            self.cli(self.host, "create-topic", name, "--partitions", count)
+            self.cli(self.host, "topic", "create", name, "--partitions", count)
         self.assertEqual(pages(wire, limit=2), [{"a": [0, 1]}, {"b": [0, 1]}, {"b": [2], "c": [0]}])
         self.assertEqual(
             pages(wire, "c", "missing", "a", "c", "a b", limit=-1),
@@ -210,7 +210,7 @@ class OneNode(harness.TestCase):
 
     def test_small_admin_requests(self):
         self.start()
-        self.cli(self.host, "create-topic", "t")
+        self.cli(self.host, "topic", "create", "t")
         wire = self.connect()
         self.assertEqual([quorum(wire, version) for version in range(3)], [(1, [1], [])] * 3)
         self.assertEqual(
@@ -316,7 +316,7 @@ class OneNode(harness.TestCase):
     def test_large_requests(self):
         """Two of them exceed the share of their client, so one waits. A repeated name is answered once."""
         self.start(NO_CREATION, "node.client_share_percent=1", "plugins.transport_kafka.memory_bytes_max=400M")
-        self.cli(self.host, "create-topic", "--name", "t", "--partitions", 8)
+        self.cli(self.host, "topic", "create", "--name", "t", "--partitions", 8)
         wires = [self.connect() for _ in range(2)]
         for wire in wires:
             wire.send("Metadata", 1, topics=[{"name": "t" if i % 2 else f"t{i}"} for i in range(3000)])
@@ -348,7 +348,7 @@ class OneNode(harness.TestCase):
         pair = ca.client("root")
         options = ["--tls-ca", ca.file, "--tls-certificate", pair.certificate, "--tls-key", pair.key]
         for name in ("open", "secret"):
-            self.cli(self.host, "create-topic", "--name", name, options=options)
+            self.cli(self.host, "topic", "create", "--name", name, options=options)
         self.cli(
             self.host, "acl", "add", "--principal", "Cert:app", "--allow", "read", "--topic", "open*", options=options
         )
@@ -401,7 +401,7 @@ class OneNode(harness.TestCase):
         )
 
         # With a nearly full share, waiting for memory would reveal a hidden topic.
-        self.cli(self.host, "create-topic", "--name", "wide", "--partitions", 200, options=options)
+        self.cli(self.host, "topic", "create", "--name", "wide", "--partitions", 200, options=options)
         self.connect(tls=ca.context(ca.client("app"))).socket.sendall(struct.pack(">i", (4 << 20) - 30000))
         app.call("ApiVersions", 0)  # gives the node time to charge that frame
         self.assertEqual(errors(topics(app, "wide")), [Error.TOPIC_AUTHORIZATION_FAILED])
@@ -481,7 +481,7 @@ class Cluster(ClusterCase):
         cluster.start().wait_formed()
         for node in cluster.running:
             self.wait_brokers(node, [one, two])
-        self.cli(cluster.servers, "create-topic", "--name", "t", "--partitions", 1, "--replication", 1)
+        self.cli(cluster.servers, "topic", "create", "--name", "t", "--partitions", 1, "--replication", 1)
         self.wait_partition(one, error_code=Error.NONE)
         self.change(
             one,
@@ -563,7 +563,7 @@ class Cluster(ClusterCase):
         for node in cluster.running:
             harness.until(
                 f"{node.name} has all members",
-                lambda: self.ask(node, quorum) == (cluster.ask("cluster")["controller"], [1, 2, 3], [4]),
+                lambda: self.ask(node, quorum) == (cluster.ask("cluster", "describe")["controller"], [1, 2, 3], [4]),
             )
         answer = self.call(cluster[4], "DescribeQuorum", 2, topics=QUORUM)
         self.assertEqual(["{host}:{port}".format(**row["listeners"][0]) for row in answer["nodes"]], cluster.listed)
@@ -577,7 +577,8 @@ class Cluster(ClusterCase):
 
         voters = {cluster[i].kafka for i in (1, 2, 3)}
         harness.until(
-            "the voters are listed", lambda: controllers() == (2, cluster.ask("cluster")["controller"], voters)
+            "the voters are listed",
+            lambda: controllers() == (2, cluster.ask("cluster", "describe")["controller"], voters),
         )
 
     def check_resets(self, node, tls=None):

@@ -48,7 +48,7 @@ class Move(MirrorCommandCase):
         self.assertLessEqual(
             {"retention.ms": str(400 * 86400000), "segment.ms": "123456"}.items(), self.settings("t").items()
         )
-        self.assertNotIn("other-t", self.cli(self.target, "list-topics").out)
+        self.assertNotIn("other-t", self.cli(self.target, "topic", "list").out)
         self.assertIn(
             "--finish", self.error(self.cli(self.target, "produce", "t", data=b"early", status=1), "INVALID_ARGUMENT")
         )
@@ -77,7 +77,7 @@ class Move(MirrorCommandCase):
         self.assertNotIn(
             "not copied", self.mirror("--finish", "--idle-ms", 1, "--exclude-groups", "g-(source|target)").end().err
         )
-        self.assertNotIn("g-source", self.cli(self.target, "list-groups").out)
+        self.assertNotIn("g-source", self.cli(self.target, "group", "list").out)
         self.assertEqual(
             len(queue_states.wait_for(self, self.target, "g-target", topic="jobs", lag=6)["partitions"]), 1
         )
@@ -92,7 +92,7 @@ class Follow(MirrorCommandCase):
             commit(self.old, group, "t", 1)
         mirror = self.mirror()
         mirror.shows(records=3, lag=0)
-        self.cli(self.source, "alter-topic", "t", "--partitions", 2, "--config", "retention.ms=-1")
+        self.cli(self.source, "topic", "alter", "t", "--partitions", 2, "--config", "retention.ms=-1")
         create(self.old, "t-new")
         produce(self.old, "t", [b"d"], 1)
         produce(self.old, "t-new", [bytes(5 << 20)], codec=4)
@@ -144,7 +144,7 @@ class Follow(MirrorCommandCase):
                     for at in range(0, start, 2**31)
                 ]
                 client.api.Produce(grpc_client.pb.ProduceRequest(partitions=gaps))
-                self.cli(self.source, "alter-topic", topic, "--config", "append.mode=any")
+                self.cli(self.source, "topic", "alter", topic, "--config", "append.mode=any")
         mirrors.delete_records(self.old, "t", start)
         produce(self.old, "t", [b"high"])
 
@@ -232,7 +232,7 @@ class Follow(MirrorCommandCase):
         sets = ["broker.auth=auth_acl", *ca.sets("transport_grpc", "transport_kafka")]
         source, self.target = (self.one_node(name, *sets, config=config) for name in ("source", "target"))
         self.old, login = source.kafka, ["--tls-ca", ca.file, "--user", "admin", "--password-file", password]
-        self.cli(source, "create-topic", "t", options=login)
+        self.cli(source, "topic", "create", "t", options=login)
         self.cli(source, "produce", "t", data=b"secret", options=login)
         self.mirror("--until-end", "--from-config", properties, *login).end()
         self.assertEqual(
@@ -253,7 +253,7 @@ class Stops(MirrorCommandCase):
 
     def test_a_source_that_was_created_again(self):
         self.mirror("--until-end").end()
-        self.cli(self.source, "delete-topic", "t")
+        self.cli(self.source, "topic", "delete", "t")
         create(self.old, "t")
         produce(self.old, "t", self.records[:2])
         self.stops("DATA_LOSS", "t-0: the source ends at offset 2, but the target at 3")
@@ -263,7 +263,7 @@ class Stops(MirrorCommandCase):
 
     def test_finish_refuses_a_copy_whose_older_records_are_from_another_topic(self):
         self.mirror("--until-end").end()
-        self.cli(self.source, "delete-topic", "t")
+        self.cli(self.source, "topic", "delete", "t")
         create(self.old, "t")
         produce(self.old, "t", [b"x", b"y", self.records[2]])
         self.stops("DATA_LOSS", "t-0: the records differ at offset 0", "--finish", "--idle-ms", 1)
@@ -285,11 +285,11 @@ class Stops(MirrorCommandCase):
     def test_topics_that_are_deleted_while_it_runs(self):
         mirror = self.mirror()
         mirror.shows(records=3)
-        self.cli(self.target, "delete-topic", "t")
+        self.cli(self.target, "topic", "delete", "t")
         produce(self.old, "t", [b"d"])
         mirror.shows(records=7)
         self.assert_same(self.old, self.new, "t")
-        self.cli(self.source, "delete-topic", "t")
+        self.cli(self.source, "topic", "delete", "t")
         mirror.shows(partitions=0)
         create(self.old, "t")
         produce(self.old, "t", [b"x"] * 5)
@@ -353,7 +353,7 @@ class Unattended(MirrorCommandCase):
             "only the stopped topic ages", lambda: metric("lag_seconds", "t-taken") > metric("lag_seconds", "t") + 1
         )
 
-        self.cli(self.target, "delete-topic", "t-taken")
+        self.cli(self.target, "topic", "delete", "t-taken")
         mirror.shows(records=2, stopped=0, lag=0)
 
     def test_a_group_that_is_not_copied_shows_in_the_metrics(self):
@@ -372,7 +372,7 @@ class Unattended(MirrorCommandCase):
         mirror = self.mirror("--metrics", f"0.0.0.0:{port}")
         mirror.says("group g is not copied")
         mirror.until("the group is counted", lambda: has_count(1))
-        self.cli(self.source, "delete-group", "g")
+        self.cli(self.source, "group", "delete", "g")
         mirror.until("no group is counted", lambda: has_count(0))
 
     def test_an_opened_topic_is_reported_when_its_source_gets_records(self):
@@ -390,8 +390,8 @@ class Unattended(MirrorCommandCase):
             mirror.says(f"topic {topic} is stopped")
         mirror.shows(stopped=2)
 
-        self.cli(self.target, "alter-topic", "t", "--config", "append.mode=mirror")
-        self.cli(self.target, "delete-topic", "t-longer")
+        self.cli(self.target, "topic", "alter", "t", "--config", "append.mode=mirror")
+        self.cli(self.target, "topic", "delete", "t-longer")
         mirror.shows(records=3, stopped=0, lag=0)
         for topic in "t", "t-longer":
             self.assert_same(self.old, self.new, topic)
@@ -457,7 +457,7 @@ class Checks(MirrorCommandCase):
         mirror.until("all topics are skipped", lambda: mirror.result().err.count(": skipped") == 3)
 
         produce(self.old, "t-late", [b"only in the source"])
-        self.cli(self.target, "delete-topic", "t-drill")
+        self.cli(self.target, "topic", "delete", "t-drill")
         mirror.shows(records=1, stopped=1, partitions=2)
         mirror.says("topic t-late is stopped")
         self.assert_same(self.old, self.new, "t-drill")
@@ -474,14 +474,14 @@ class Checks(MirrorCommandCase):
         mirror.process.send_signal(signal.SIGSTOP)
         time.sleep(0.3)  # a fetch that still waits would reveal the deletion; the test passes either way
         for topic, count in ("t-equal", 2), ("t-longer", 3):
-            self.cli(self.source, "delete-topic", topic)
+            self.cli(self.source, "topic", "delete", topic)
             create(self.old, topic, 2)
             produce(self.old, topic, [b"new"] * count)
         mirror.process.send_signal(signal.SIGCONT)
         mirror.shows(stopped=2)
 
         for topic in "t-equal", "t-longer":
-            self.cli(self.target, "delete-topic", topic)
+            self.cli(self.target, "topic", "delete", topic)
         mirror.shows(stopped=0, lag=0, waiting=0, partitions=6)
         for topic in "t", "t-equal", "t-longer":
             self.assert_same(self.old, self.new, topic)
@@ -524,12 +524,12 @@ class Checks(MirrorCommandCase):
         create(self.old, "t", 2)
         mirror = self.mirror()
         mirror.shows(partitions=2, waiting=0)
-        self.cli(self.source, "delete-topic", "t")
+        self.cli(self.source, "topic", "delete", "t")
         create(self.old, "t")
         produce(self.old, "t", [b"new"])
         mirror.says("2 partitions in the target, but only 1 in the source")
 
-        self.cli(self.target, "delete-topic", "t")
+        self.cli(self.target, "topic", "delete", "t")
         mirror.shows(stopped=0, lag=0, waiting=0, partitions=1)
         mirror.until("the new copy", lambda: offset(self.new, "t") == 1)
 
@@ -554,7 +554,7 @@ class Coordinators(MirrorCommandCase):
 
         is_copied(1)
         first = coordinator()
-        self.cli(source.servers, "drain", first.id)
+        self.cli(source.servers, "node", "drain", first.id)
         harness.until("another coordinator", lambda: coordinator() is not first)
         is_copied(2)
 

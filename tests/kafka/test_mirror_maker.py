@@ -139,7 +139,7 @@ class MirrorMaker(java_case.JavaCase):
 
         properties = self.write("mm2.properties", PROPERTIES.format(old=old, new=new))
         mirror = self.java("mirror", "org.apache.kafka.connect.mirror.MirrorMaker", properties, libs=libs)
-        mirror.until("the topics exist", lambda: all(self.brokers.ask("describe-topic", topic) for topic in TOPICS))
+        mirror.until("the topics exist", lambda: all(self.brokers.ask("topic", "describe", topic) for topic in TOPICS))
         described = self.step(describe)
         for topic, settings in TOPICS.items():
             (line,) = re.findall(rf"^Topic: {topic}\s.*PartitionCount: 2\s+ReplicationFactor: 3.*", described, re.M)

@@ -77,7 +77,7 @@ class Moving(mirrors.MirrorCase, java_case.JavaCase):
         self.mirror_with(*self.finish).end()
         self.assert_same(self.old, self.new, "orders", 2)
         self.assert_same(self.old, self.new, "orders-state")
-        self.assertIn(str(9600 * 3600000), self.streamit("describe-topic", "orders", "--json").out)
+        self.assertIn(str(9600 * 3600000), self.streamit("topic", "describe", "orders", "--json").out)
         produce(self.new, "orders", [b"new"])
         printed = self.main(
             "org.apache.kafka.tools.consumer.ConsoleConsumer",

@@ -31,7 +31,7 @@ class Clients(kafka_security.KafkaSecurityCase):
         self.token_url = f"{issuer}/token"
         self.host = self.node(config=oidc.with_plugin(self.config(), issuer)).start()
         self.host.wait_log("oidc_keys_fetched")
-        self.own("create-topic", "t")
+        self.own("topic", "create", "t")
         self.own("acl", "add", "--principal", "Oidc:app", "--allow", "read,write", "--topic", "t", "--group", "*")
 
     def token(self):

@@ -113,18 +113,18 @@ class Offsets(OffsetsCase):
             [Error.NONE, Error.NONE, Error.UNKNOWN_TOPIC_OR_PARTITION, Error.UNKNOWN_TOPIC_OR_PARTITION],
         )
         self.assertEqual(self.delete("missing", t=[0]), Error.GROUP_ID_NOT_FOUND)
-        self.cli_admin("delete-topic", "u")
+        self.cli_admin("topic", "delete", "u")
         self.create("u", 1)
         self.assertEqual(self.offsets({"u": [0]}), {("u", 0): -1})
         self.restart()
         self.assertEqual(self.offsets(), {("t", 0): 5, ("t", 1): 6})
         self.assertEqual(self.offsets(field="metadata"), {("t", 0): text, ("t", 1): "x" * 4096})
         self.assertEqual(self.commit(("t", 0, 5, b"\xff\xfe")), [Error.NONE])
-        self.cli_admin("describe-group", "g")
+        self.cli_admin("group", "describe", "g")
 
     def test_repeated_metadata_cannot_fill_the_memory_of_a_listener(self):
         self.start("plugins.transport_kafka.memory_bytes_max=64M", "plugins.transport_grpc.memory_bytes_max=64M", t=1)
-        self.cli_admin("create-topic", "wide", "--partitions", "800", "--config", "storage=storage_memory")
+        self.cli_admin("topic", "create", "wide", "--partitions", "800", "--config", "storage=storage_memory")
         self.assertEqual(self.commit(("t", 0, 1, "x" * 4096), group="a"), [Error.NONE])
         self.wire.send("OffsetFetch", 8, groups=[{"group_id": "a", "topics": None}] * 2000)  # fits until it is encoded
         self.assertTrue(self.wire.is_closed())

@@ -42,7 +42,7 @@ class QueueClientCase(java_case.JavaCase):
     def queue(self, name, *settings, partitions=1):
         """A topic and a group of this name, and the dead-letter topic NAME-dead."""
         for topic in name, f"{name}-dead":
-            self.streamit("create-topic", topic, "--partitions", partitions, "--replication", 3)
+            self.streamit("topic", "create", topic, "--partitions", partitions, "--replication", 3)
         settings = [
             "share.auto.offset.reset=earliest",
             f"errors.deadletterqueue.topic.name={name}-dead",
@@ -52,7 +52,8 @@ class QueueClientCase(java_case.JavaCase):
         for node in self.nodes:  # each answers when it has the settings
             self.cli(
                 node,
-                "alter-group",
+                "group",
+                "alter",
                 name,
                 *(word for setting in settings for word in ("--config", setting)),
                 options=self.brokers.options,
@@ -69,7 +70,7 @@ class QueueClientCase(java_case.JavaCase):
         """Waits until every record is finished, and returns the dead letters."""
 
         def rows():
-            return (self.brokers.ask("describe-group", name) or {}).get("partitions", [])
+            return (self.brokers.ask("group", "describe", name) or {}).get("partitions", [])
 
         harness.until(lambda: f"{name} is drained: {rows()}", lambda: {row["lag"] for row in rows()} == {0})
         return sorted(self.read(f"{name}-dead"))
@@ -107,7 +108,7 @@ class Guide(java_case.JavaCase):
             self.assertIn(f'"__dlq.errors.{header}"', letter)
         worker.until(
             "there is no lag",
-            lambda: {row["lag"] for row in self.cli(node, "--json", "describe-group", "workers").json["partitions"]}
+            lambda: {row["lag"] for row in self.cli(node, "--json", "group", "describe", "workers").json["partitions"]}
             == {0},
         )
         self.assertEqual(sorted(map(int, harness.read(worker.out).split())), [6, 10])
@@ -302,7 +303,7 @@ class Workers(QueueClientCase):
             os.write(worker.process.stdin.fileno(), b"\n")
             self.assertEqual(worker.process.wait(harness.WAIT_S), 0, worker.tail())
         harness.until(
-            "the workers have left", lambda: self.streamit("--json", "describe-group", topic).json["members"] == []
+            "the workers have left", lambda: self.streamit("--json", "group", "describe", topic).json["members"] == []
         )
 
     def test_each_client_alone(self):
@@ -330,7 +331,8 @@ class Workers(QueueClientCase):
                 topic = f"jobs{number}"
                 self.queue(topic)
                 self.streamit(
-                    "alter-topic",
+                    "topic",
+                    "alter",
                     topic,
                     "--config",
                     "cleanup.policy=compact",
@@ -375,7 +377,8 @@ class Workers(QueueClientCase):
                 )
 
         harness.until(
-            "the preferred replicas lead", lambda: self.brokers.ask("elect-leaders") and all(map(knows, self.nodes))
+            "the preferred replicas lead",
+            lambda: self.brokers.ask("topic", "elect-leaders") and all(map(knows, self.nodes)),
         )
 
     def late_deliveries(self, worker, accepts):

@@ -134,7 +134,7 @@ class Failover(cluster.ClusterCase):
         brokers.start()
         brokers.wait_voters()
         for topic in "t", "u":
-            self.cli(brokers.servers, "create-topic", topic, "--partitions", 3, "--replication", 3)
+            self.cli(brokers.servers, "topic", "create", topic, "--partitions", 3, "--replication", 3)
             brokers.wait_in_sync(topic)
         self.assertEqual(
             kafka_queue.set_settings(
@@ -171,7 +171,7 @@ class Failover(cluster.ClusterCase):
         brokers.start()
         brokers.wait_voters()
         for topic, partitions in ("t", PARTITIONS), ("dead", 1):
-            self.cli(brokers.servers, "create-topic", topic, "--partitions", partitions, "--replication", 3)
+            self.cli(brokers.servers, "topic", "create", topic, "--partitions", partitions, "--replication", 3)
             brokers.wait_in_sync(topic)
         self.assertEqual(
             kafka_queue.set_settings(brokers.kafka, "g", {**DEAD_LETTERS, "share.delivery.count.limit": 100}),
@@ -200,7 +200,7 @@ class Failover(cluster.ClusterCase):
         self.jobs[0].result()
         self.wait(
             "the queue is empty",
-            lambda: sum(row["committed"] for row in (brokers.ask("describe-group", "g") or {}).get("partitions", []))
+            lambda: sum(row["committed"] for row in (brokers.ask("group", "describe", "g") or {}).get("partitions", []))
             == self.sent,
         )
         self.drained.set()

@@ -31,9 +31,9 @@ class Storage(OffsetsCase):
 
     def test_a_topic_in_memory_is_delivered_from_its_beginning_after_a_restart(self):
         self.start()
-        self.cli_admin("create-topic", "t", "--config", "storage=storage_memory")
+        self.cli_admin("topic", "create", "t", "--config", "storage=storage_memory")
         self.produce([b"old"] * 5)
-        self.cli_admin("delete-records", "t", "--before", 2)
+        self.cli_admin("topic", "delete-records", "t", "--before", 2)
         for group in ("earliest", "latest"):
             self.assertEqual(set_settings(self.host.kafka, group, {"share.auto.offset.reset": group}), Error.NONE)
             self.worker(group).close()
@@ -53,7 +53,7 @@ class Storage(OffsetsCase):
             self.produce([b"v"] * 20)
             for delivery in worker.take(20):
                 self.assertTrue(worker.acknowledge([delivery], *([RELEASE] if delivery.offset in (3, 11) else [])))
-        self.cli_admin("alter-topic", "--defaults", "--config", "max.compaction.lag.ms=50")
+        self.cli_admin("topic", "alter", "--defaults", "--config", "max.compaction.lag.ms=50")
         self.host.wait_log("compacted", topic="__consumer_offsets")
         answer = self.wire.call(
             "Fetch", 12, topics=[{"topic": "__consumer_offsets", "partitions": [{"partition_max_bytes": 1 << 20}]}]
@@ -71,7 +71,7 @@ class Storage(OffsetsCase):
             return self.cli_admin("consume", "dead", "--from", "beginning", "--until-end").out.split()
 
         self.start(plugins=b'v: { file = "validator_json.so"; };', t=1)
-        self.cli_admin("create-topic", "dead", "--config", "validator=v")
+        self.cli_admin("topic", "create", "dead", "--config", "validator=v")
         settings = {"errors.deadletterqueue.topic.name": "dead", "errors.deadletterqueue.copy.record.enable": "true"}
         self.assertEqual(set_settings(self.host.kafka, "g", settings), Error.NONE)
         with self.worker() as worker:
@@ -81,7 +81,7 @@ class Storage(OffsetsCase):
             self.assertTrue(worker.acknowledge(worker.take(1), REJECT))
             self.assertRegex(str(self.host.wait_log("queue_dead_letters_failed")), "not JSON.*without a validator")
         self.assertEqual(self.take(1), [2])
-        self.cli_admin("alter-topic", "dead", "--config", "validator=")
+        self.cli_admin("topic", "alter", "dead", "--config", "validator=")
         harness.until("the other dead letter", lambda: letters() == ["1", "bad"])
 
 

@@ -256,7 +256,7 @@ class Sessions(QueueCase):
             {self.key: (Error.NONE, {0: 1}), other: (Error.NONE, {})},
         )
         session.send("ShareFetch", max_wait_ms=LONG_MS)
-        self.cli_admin("delete-topic", "t")
+        self.cli_admin("topic", "delete", "t")
         self.assertIn(rows_of(session.receive())[self.key]["error_code"], kafka_queue.FETCH_AGAIN)
 
     def test_a_reload_of_the_listener_ends_waits_and_locks(self):
@@ -284,7 +284,7 @@ class Sessions(QueueCase):
 class Limits(QueueCase):
     def test_records_beyond_the_unread_bytes_do_not_count_as_delivered(self):
         self.begin("plugins.transport_kafka.unread_bytes_per_client_max=1M")
-        self.cli_admin("alter-topic", "t", "--config", "max.message.bytes=8M")
+        self.cli_admin("topic", "alter", "t", "--config", "max.message.bytes=8M")
         stalled, session = self.session(), self.session()
         stalled.wire.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         self.produce(1, bytes(7 << 20))

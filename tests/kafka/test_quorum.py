@@ -63,8 +63,8 @@ class Quorum(ClusterCase):
     def test_the_last_of_three_nodes_serves_what_needs_no_election(self):
         cluster = self.cluster(patient=False, sets=[PATIENT_VOTERS]).start()
         cluster.wait_voters()
-        self.cli(cluster.servers, "create-topic", "replicated", "--partitions=1", "--replication=3")
-        self.cli(cluster.servers, "create-topic", "single", "--partitions=3", "--replication=1")
+        self.cli(cluster.servers, "topic", "create", "replicated", "--partitions=1", "--replication=3")
+        self.cli(cluster.servers, "topic", "create", "single", "--partitions=3", "--replication=1")
         self.cli(cluster.servers, "produce", "replicated", "--no-idempotence", data=b"before\n")
         self.connect(cluster[1]).call("FindCoordinator", 3, key="g")
         cluster.wait_in_sync(OFFSETS_TOPIC)
@@ -147,7 +147,7 @@ class Quorum(ClusterCase):
     def test_clients_leave_a_node_that_is_cut_off_during_their_request(self):
         cluster = self.cluster(patient=False, proxied=True).start()
         cluster.wait_voters()
-        self.cli(cluster.servers, "create-topic", "t", "--partitions=1")
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions=1")
 
         wire = self.connect(cluster[1])
         wire.call("FindCoordinator", 3, key="id", key_type=TRANSACTION)
@@ -164,7 +164,7 @@ class Quorum(ClusterCase):
         cluster.cut(node.id)
         waiter.send("InitProducerId", 1, transactional_id="id", transaction_timeout_ms=60000)
 
-        self.cli(f"{node.server},{cluster.servers}", "delete-topic", "t", "--if-exists")
+        self.cli(f"{node.server},{cluster.servers}", "topic", "delete", "t", "--if-exists")
         self.assertNotEqual(waiter.receive()["error_code"], Error.NONE)
 
         harness.until("the node has lost contact", lambda: init_producer(asker) != Error.COORDINATOR_LOAD_IN_PROGRESS)
@@ -173,8 +173,8 @@ class Quorum(ClusterCase):
     def test_a_consumer_subscribes_after_its_node_was_removed(self):
         cluster = self.cluster().start()
         cluster.wait_voters()
-        self.cli(cluster.servers, "create-topic", "t", "--partitions=1")
-        self.cli(cluster.servers, "create-topic", "other", "--partitions=1")
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions=1")
+        self.cli(cluster.servers, "topic", "create", "other", "--partitions=1")
         self.cli(cluster.servers, "produce", "t", data=b"record\n")
         self.connect(cluster[1]).call("FindCoordinator", 3, key="g")
         cluster.wait_in_sync(OFFSETS_TOPIC)
@@ -184,8 +184,10 @@ class Quorum(ClusterCase):
         consumer = self.consumer(node)
         consumer.list_topics("other", harness.WAIT_S)
 
-        self.cli(cluster[1], "remove-broker", node.id)
-        harness.until("node 4 has left", lambda: len(cluster.ask("cluster", server=cluster[1].server)["nodes"]) == 3)
+        self.cli(cluster[1], "node", "remove", node.id)
+        harness.until(
+            "node 4 has left", lambda: len(cluster.ask("cluster", "describe", server=cluster[1].server)["nodes"]) == 3
+        )
 
         consumer.subscribe(["t"])
         self.assert_reads(consumer, b"record")
@@ -193,7 +195,7 @@ class Quorum(ClusterCase):
     def test_a_new_leader_with_too_few_replicas_returns_acknowledged_records(self):
         cluster = self.cluster().start()
         cluster.wait_voters()
-        self.cli(cluster.servers, "create-topic", "t", "--partitions=1", "--config=min.insync.replicas=3")
+        self.cli(cluster.servers, "topic", "create", "t", "--partitions=1", "--config=min.insync.replicas=3")
         self.cli(cluster.servers, "produce", "t", data=b"acknowledged\n")
         leader = cluster.leader("t", 0)
         successor, lost = (node for node in cluster.running if node is not leader)
@@ -203,7 +205,7 @@ class Quorum(ClusterCase):
         # The successor cannot learn whether this record was below the high watermark.
         self.cli(leader, "produce", "t", "--acks=leader", "--no-idempotence", data=b"doubtful\n")
         harness.until("it is copied", lambda: b"doubtful" in harness.read(successor.segments("t", 0)[0]))
-        self.cli(leader, "drain", leader.id)
+        self.cli(leader, "node", "drain", leader.id)
 
         wire = self.connect(successor)
         records = harness.until("the successor returns records", lambda: fetch(wire, "t", 0)["records"])

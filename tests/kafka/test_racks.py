@@ -62,7 +62,7 @@ class Racks(cluster.ClusterCase):
 
         first = self.consumer(brokers, drained)
         harness.until("the follower serves", lambda: serves(drained, first))
-        self.cli(brokers.servers, "drain", drained.id)
+        self.cli(brokers.servers, "node", "drain", drained.id)
         drained.wait_metric('streamit_cluster_nodes{state="draining"}', 1)
         self.relay(producer, first)  # ends a fetch from before the drain
         with self.subTest("drain"):

@@ -220,7 +220,7 @@ class Failover(cluster.ClusterCase):
         nodes = self.cluster()
         nodes.start()
         nodes.wait_voters()
-        self.cli(nodes.servers, "create-topic", "--name", "t", "--partitions", 1, "--replication", 3)
+        self.cli(nodes.servers, "topic", "create", "--name", "t", "--partitions", 1, "--replication", 3)
         nodes.wait_in_sync("t")
         leader = nodes.leader("t", 0)
         self.check_hints(nodes, leader)

@@ -107,7 +107,7 @@ class OpenFiles(KafkaRecordCase):
                 lambda: 2 * 40 * len(batch([b"x"])) <= self.server.metric("streamit_grpc_unread_bytes") < 64 << 10,
             )
             self.assertEqual([row.next_offset for row in self.grpc.api.Fetch(request).partitions], [1] * 40)
-            self.cli(self.server, "delete-topic", "t")
+            self.cli(self.server, "topic", "delete", "t")
             harness.until("the files are closed", lambda: len(os.listdir(f"/proc/{self.server.process.pid}/fd")) < 80)
 
 
@@ -587,7 +587,7 @@ class Offsets(KafkaRecordCase):
         sets = ["broker.auth=auth_acl", *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept")]
         node, root = self.node(sets=sets, config=self.path("node.cfg")).start(), ca.client("root")
         options = ["--tls-ca", ca.file, "--tls-certificate", root.certificate, "--tls-key", root.key]
-        self.cli(node, "create-topic", "--name", "t", options=options)
+        self.cli(node, "topic", "create", "--name", "t", options=options)
         with kafka_wire.Connection(node.kafka, tls=ca.context(root)) as wire:
             self.topic_id = wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"][0]["topic_id"]
         self.wire = self.enterContext(kafka_wire.Connection(node.kafka, tls=ca.context(ca.client("app"))))

@@ -133,13 +133,13 @@ class Sasl(KafkaSecurityCase):
         for anonymous in ("rules", "allow"):
             reload(["inner"], anonymous)
             self.assertEqual(admitted(), [True, False, 401])
-            self.assertIn("UNAUTHENTICATED", self.cli(self.host, "cluster", status=1).err)
+            self.assertIn("UNAUTHENTICATED", self.cli(self.host, "cluster", "describe", status=1).err)
         self.assertRegex(reload(["missing"], status=1).err, "anonymous_listeners: .*missing.* is not a listener")
         inner = self.enterContext(Wire(f"127.0.0.1:{port}"))
         self.assertTrue(inner.is_served() and self.admin().is_served())
         reload(["transport_grpc", "metrics_prom"])
         self.assertEqual([inner.is_served(), *admitted()], [False, False, False, 200])
-        self.cli(self.host, "cluster")
+        self.cli(self.host, "cluster", "describe")
         reload(["inner"], "refuse")
         self.assertEqual(admitted(), [False, False, 401])
 
@@ -525,10 +525,10 @@ class Acls(KafkaSecurityCase):
         admin = self.admin()
         self.assertEqual(admin.create(rule(TOPIC, "t", ALL)) + [admin.set_user("eve")], [Error.NONE, Error.NONE])
         options = ["--allow-plaintext", "--user", "eve", "--password-file", self.path("password"), "--json"]
-        self.cli(self.host, "create-topic", "t", options=options)
-        self.assertIn("retention.ms", str(self.cli(self.host, "describe-topic", "t", options=options).json))
+        self.cli(self.host, "topic", "create", "t", options=options)
+        self.assertIn("retention.ms", str(self.cli(self.host, "topic", "describe", "t", options=options).json))
         self.assertEqual(admin.create(rule(TOPIC, "t", DESCRIBE_CONFIGS, permission=DENY)), [Error.NONE])
-        self.assertNotIn("retention.ms", str(self.cli(self.host, "describe-topic", "t", options=options).json))
+        self.assertNotIn("retention.ms", str(self.cli(self.host, "topic", "describe", "t", options=options).json))
 
 
 class KafkasMeaning(KafkaSecurityCase):
@@ -695,7 +695,7 @@ class KafkasMeaning(KafkaSecurityCase):
                 http = error.close()
             return [
                 self.connect(tls=ca.context(pair)).rules() != Error.CLUSTER_AUTHORIZATION_FAILED,
-                self.cli(self.host, "cluster", options=options, status=None).status == 0,
+                self.cli(self.host, "cluster", "describe", options=options, status=None).status == 0,
                 bool(http),
             ]
 
@@ -831,7 +831,7 @@ class OpenNode(KafkaSecurityCase):
 
     def test_quotas_are_stored_and_applied(self):
         wire = self.connect()
-        self.cli(self.host, "create-topic", "--name", "t")
+        self.cli(self.host, "topic", "create", "--name", "t")
         for version, entity in enumerate([{"user": "eve"}, {"user": None}]):
             self.assertEqual(
                 wire.set_quota(entity, version, producer_byte_rate=2.0**63, consumer_byte_rate=1e9), Error.NONE

@@ -253,7 +253,7 @@ class Site(KafkaSecurityCase):
         )
         self.assertIn("finalize-upgrade", self.own(*widen, status=1).err)
 
-        limit = "alter-topic --name t --config max.decompressed.message.bytes=500".split()
+        limit = "topic alter --name t --config max.decompressed.message.bytes=500".split()
         self.assertIn("finalize-upgrade", self.own(*limit, status=1).err)
 
         self.own("cluster", "finalize-upgrade")

@@ -32,7 +32,7 @@ class StandbyCase(mirror_case.MirrorCommandCase):
 
     def wait_empty(self, node, group):
         harness.until(
-            f"{group} has no members", lambda: not self.cli(node, "describe-group", group, "--json").json["members"]
+            f"{group} has no members", lambda: not self.cli(node, "group", "describe", group, "--json").json["members"]
         )
 
 
@@ -71,7 +71,7 @@ class Guide(StandbyCase):
             create(self.old, topic)
             produce(self.old, topic, [b"0", b"1", b"2"])
         commit(self.old, "shop", "orders", 0)
-        self.cli(self.source, "alter-group", "workers", "--config", "share.auto.offset.reset=earliest")
+        self.cli(self.source, "group", "alter", "workers", "--config", "share.auto.offset.reset=earliest")
         self.applications(self.source, 0, [0])
         prepare, copy = self.commands("Set up")
         self.run_all([prepare])

@@ -18,7 +18,7 @@ class Streams(java_case.JavaCase):
     def test_windows_and_joins(self):
         nodes = self.three_nodes()
         for topic in ("regions", "clicks", "orders"):
-            self.streamit("create-topic", topic, "--partitions", 2, "--replication", 3)
+            self.streamit("topic", "create", topic, "--partitions", 2, "--replication", 3)
         producer = confluent_kafka.Producer(
             {"bootstrap.servers": nodes.kafka, "partitioner": "murmur2", "enable.idempotence": True}
         )
@@ -54,7 +54,7 @@ class Streams(java_case.JavaCase):
                 "all is committed",
                 lambda: all(
                     row["committed"] == row["end"] or row["end"] == 0
-                    for row in nodes.ask("describe-group", "windows")["partitions"]
+                    for row in nodes.ask("group", "describe", "windows")["partitions"]
                 ),
             )
             app.kill()
@@ -78,11 +78,13 @@ class Streams(java_case.JavaCase):
                 "clicks",
                 "--force",
             )
-            harness.until("the internal topics are deleted", lambda: "windows-" not in self.streamit("list-topics").out)
+            harness.until(
+                "the internal topics are deleted", lambda: "windows-" not in self.streamit("topic", "list").out
+            )
             self.assertEqual(
                 [
                     row["committed"]
-                    for row in nodes.ask("describe-group", "windows")["partitions"]
+                    for row in nodes.ask("group", "describe", "windows")["partitions"]
                     if row["topic"] == "clicks"
                 ],
                 [0, 0],

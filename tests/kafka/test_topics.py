@@ -356,7 +356,7 @@ class OneNode(harness.TestCase):
         )
 
     def without_effect(self, name):
-        config = self.cli(self.host, "describe-topic", name, options=["--json"]).json["config"]
+        config = self.cli(self.host, "topic", "describe", name, options=["--json"]).json["config"]
         return {key for key, row in config.items() if "no_effect" in row}
 
     def doctor(self):
@@ -401,7 +401,8 @@ class OneNode(harness.TestCase):
             (self.without_effect("t"), self.without_effect("tuned"), self.doctor()), (set(), set(REPORTED), {"tuned"})
         )
         self.assertIn(
-            "\npreallocate: the value that was set has no effect. ", self.cli(self.host, "describe-topic", "tuned").out
+            "\npreallocate: the value that was set has no effect. ",
+            self.cli(self.host, "topic", "describe", "tuned").out,
         )
 
     def test_the_settings_of_a_production_cluster_work(self):
@@ -419,11 +420,13 @@ class OneNode(harness.TestCase):
 
         for name in topics:
             self.cli(self.host, "produce", name, data=b"two\n")
-            described = self.cli(self.host, "describe-topic", name, options=["--json"]).json
+            described = self.cli(self.host, "topic", "describe", name, options=["--json"]).json
             self.assertEqual(described["partitions"][0]["high_watermark"], 2)
             self.assertEqual(described["config"]["min.insync.replicas"]["value"], "1")
             self.assertEqual(self.without_effect(name), {"min.insync.replicas"})
-        self.assertEqual(self.cli(self.host, "cluster", options=["--json"]).json["partitions"]["below_min_insync"], 0)
+        self.assertEqual(
+            self.cli(self.host, "cluster", "describe", options=["--json"]).json["partitions"]["below_min_insync"], 0
+        )
 
     def test_a_value_that_another_overrides_is_reported(self):
         wire = self.wire

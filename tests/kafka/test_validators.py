@@ -17,7 +17,7 @@ class Clients(harness.TestCase):
         self.host = self.node(
             sets=sets, config=harness.with_plugins(self.folder, f'v: {{ file = "{plugin}.so"; }};')
         ).start()
-        self.cli(self.host, "create-topic", "t", "--config", "validator=v")
+        self.cli(self.host, "topic", "create", "t", "--config", "validator=v")
         return self.host.kafka
 
     def stored(self):

@@ -92,7 +92,7 @@ class Variables(harness.TestCase):
 
     def test_the_deletion_of_topics_can_be_disabled(self):
         node = self.start(LISTENERS="PLAINTEXT://127.0.0.1:0", DELETE_TOPIC_ENABLE="false")
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         wire = self.enterContext(kafka_wire.Connection(node.kafka))
         (topic,) = wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"]
 
@@ -103,8 +103,8 @@ class Variables(harness.TestCase):
             (6, {"topics": [{"name": None, "topic_id": topic["topic_id"]}]}, Error.TOPIC_DELETION_DISABLED),
         ]:
             self.assertEqual(wire.call("DeleteTopics", version, **fields)["responses"][0]["error_code"], code, fields)
-        self.assertIn("broker.delete_topics", self.cli(node, "delete-topic", "t", status=1).err)
-        self.cli(node, "describe-topic", "t")
+        self.assertIn("broker.delete_topics", self.cli(node, "topic", "delete", "t", status=1).err)
+        self.cli(node, "topic", "describe", "t")
 
         broker = {"resource_type": 4, "resource_name": "1", "configuration_keys": ["delete.topic.enable"]}
         (shown,) = wire.call("DescribeConfigs", 4, resources=[broker])["results"][0]["configs"]
@@ -161,7 +161,7 @@ class Variables(harness.TestCase):
             {row["name"]: row["value"] for row in result["configs"]},
             {"retention.ms": "120000", "max.message.bytes": "7777"},
         )
-        self.assertEqual(len(self.cli(node, "--json", "describe-topic", "t").json["partitions"]), 3)
+        self.assertEqual(len(self.cli(node, "--json", "topic", "describe", "t").json["partitions"]), 3)
         self.assertEqual(
             [(line["variable"], line["use"]) for line in node.events("variable_ignored")],
             [("KAFKA_CFG_NODE_ID", "node.node_id")],

@@ -353,7 +353,7 @@ class Cluster:
         ids = {node.id for node in self.running}
 
         def formed():
-            state = self.ask("cluster", timeout_ms=2000)
+            state = self.ask("cluster", "describe", timeout_ms=2000)
             return (
                 state
                 and state["controller"] > 0
@@ -373,7 +373,7 @@ class Cluster:
     def partitions(self, topic):
         """Rows of describe-topic; waits until a node answers."""
         return harness.until(
-            f"a node describes {topic}", lambda: self.ask("describe-topic", "--name", topic, timeout_ms=2000)
+            f"a node describes {topic}", lambda: self.ask("topic", "describe", "--name", topic, timeout_ms=2000)
         )["partitions"]
 
     def leader(self, topic, partition):

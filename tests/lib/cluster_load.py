@@ -218,7 +218,9 @@ class LoadCase(ClusterCase):
     def load(self, cluster, *config, **options):
         """Load on a new topic of three partitions and three replicas."""
         cluster.wait_formed()
-        self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--partitions", 3, "--replication", 3, *config))
+        self.assertIsNotNone(
+            cluster.ask("topic", "create", "--name", "t", "--partitions", 3, "--replication", 3, *config)
+        )
         cluster.wait_in_sync("t")
         load = self.load_class(cluster, "t", 3, **options).start()
         self.addCleanup(load.close)

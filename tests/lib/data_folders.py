@@ -54,7 +54,7 @@ class Folders(ClusterCase):
         return {key: value for key, value in values.items() if value is not None}
 
     def settings(self, servers, topic):
-        out = self.cli(servers, "describe-topic", topic, options=["--json"]).json
+        out = self.cli(servers, "topic", "describe", topic, options=["--json"]).json
         return {
             "partitions": len(out["partitions"]),
             "log_start": [row["log_start"] for row in out["partitions"]],
@@ -62,7 +62,7 @@ class Folders(ClusterCase):
         }
 
     def queue(self, servers):
-        out = self.cli(servers, "describe-group", "workers", options=["--json"]).json
+        out = self.cli(servers, "group", "describe", "workers", options=["--json"]).json
         return {
             "partitions": [
                 {name: row[name] for name in ("topic", "committed", "unfinished", "dead")} for row in out["partitions"]
@@ -83,11 +83,20 @@ class Folders(ClusterCase):
 
         def create(topic, partitions, *args):
             self.cli(
-                servers, "create-topic", topic, "--partitions", partitions, "--replication", replication, *SMALL, *args
+                servers,
+                "topic",
+                "create",
+                topic,
+                "--partitions",
+                partitions,
+                "--replication",
+                replication,
+                *SMALL,
+                *args,
             )
 
         self.cli(
-            servers, "alter-group", "workers", "--config", "share.delivery.count.limit=7"
+            servers, "group", "alter", "workers", "--config", "share.delivery.count.limit=7"
         )  # early, so that a snapshot has it
         create("mixed", 2)
         for number, codec in enumerate(CODECS):
@@ -110,7 +119,7 @@ class Folders(ClusterCase):
                 "--compression",
                 codec,
             )
-        self.cli(servers, "delete-records", "mixed", "--partition", 1, "--before", 5)
+        self.cli(servers, "topic", "delete-records", "mixed", "--partition", 1, "--before", 5)
         create("stamped", 1, "--config", "message.timestamp.type=LogAppendTime")
         self.cli(servers, "produce", "stamped", data=b"a\nb\nc\n")
         self.cli(servers, "consume", "stamped", "--group", "readers", "--from", "beginning", "--count", 2)
@@ -235,4 +244,4 @@ class Folders(ClusterCase):
             written["records"][topic] = after
         self.lines(servers, "compacted", [{"key": "k1", "value": "new"}])
         written["last_values"]["k1"] = "new"
-        self.cli(servers, "create-topic", "later")
+        self.cli(servers, "topic", "create", "later")

@@ -29,7 +29,7 @@ class Faults:
         """(id, state, has a vote) of every node, as the cluster sees them."""
         return [
             (node["id"], node["state"], node["voter"])
-            for node in (self.cluster.ask("cluster") or {"nodes": []})["nodes"]
+            for node in (self.cluster.ask("cluster", "describe") or {"nodes": []})["nodes"]
         ]
 
     def whole(self):
@@ -252,7 +252,7 @@ class Faults:
         old = self._any()
         new.start()
         harness.until(f"node {new.id} is up", lambda: (new.id, "up") in [row[:2] for row in self._nodes()])
-        harness.until(f"node {old.id} is being removed", lambda: self.cluster.ask("remove-broker", old.id))
+        harness.until(f"node {old.id} is being removed", lambda: self.cluster.ask("node", "remove", old.id))
         if self.rng.random() < 0.5:
             self._wait(1)
             self._kill(self._any())

@@ -18,7 +18,7 @@ def check_capitals(test, node, command, **options):
     """A program of transactions.md copies each word once, also if an instance has committed before it."""
     words = []
     for topic in ("words", "capitals"):
-        test.cli(node, "create-topic", "--name", topic, "--partitions", 2)
+        test.cli(node, "topic", "create", "--name", topic, "--partitions", 2)
 
     def copies():
         return sorted(
@@ -56,7 +56,7 @@ def check_producer_and_members(test, producer, member, faults=("kill",), **optio
     nodes.start().wait_voters()
     balancer = Balancer([nodes[1].server, nodes[2].server])
     test.addCleanup(balancer.close)
-    test.cli(nodes.servers, "create-topic", "--name", "t", "--partitions", 6, "--replication", 3)
+    test.cli(nodes.servers, "topic", "create", "--name", "t", "--partitions", 6, "--replication", 3)
     nodes.wait_in_sync("t")
     members = []
     for name in "ab":

@@ -40,7 +40,7 @@ class LoginCase(ClusterCase):
 
     def prepare(self, server, *topic_options):
         """The topic t, with a writer and a reader who have no other rights."""
-        self.cli(server, "create-topic", "t", *topic_options)
+        self.cli(server, "topic", "create", "t", *topic_options)
         for user, *rule in ("writer", "write"), ("reader", "read", "--group", "g*"):
             self.cli(server, "user", "create", user, "--new-password-file", self.password_file)
             self.cli(server, "acl", "add", "--principal", user, "--topic", "t", "--allow", *rule)

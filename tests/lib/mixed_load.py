@@ -56,7 +56,7 @@ class MixedLoad:
 
     def start(self):
         assert self.cluster.ask(
-            "create-topic", TOPIC, "--partitions", self.load.partitions, "--replication", 3, *self.settings
+            "topic", "create", TOPIC, "--partitions", self.load.partitions, "--replication", 3, *self.settings
         )
         self.cluster.wait_in_sync(TOPIC)
         self.reader = self._reader()
@@ -152,7 +152,7 @@ class MixedLoad:
     # ---- moves and reloads
 
     def _move(self, storage, timeout_ms):
-        return self.cluster.ask("alter-topic", TOPIC, f"--config=storage={storage}", timeout_ms=timeout_ms)
+        return self.cluster.ask("topic", "alter", TOPIC, f"--config=storage={storage}", timeout_ms=timeout_ms)
 
     def _reload(self, node, timeout_ms):
         change_listener(node)
@@ -203,11 +203,11 @@ class MixedLoad:
                 lambda: self._reload(self.cluster.running[0], 60000) and self._count("plugin_replaced"),
             )
         self._commit_one()
-        harness.until(f"{TOPIC} is uploaded", lambda: self.cluster.ask("upload", TOPIC))
+        harness.until(f"{TOPIC} is uploaded", lambda: self.cluster.ask("topic", "upload", TOPIC))
         wrong = self.history.check(
             {"the reader": self._read_to_end(self.reader), "a later reader": self._read_to_end(self._reader())}
         )
-        if self.cluster.ask("verify-remote", TOPIC, "--records") is None or self._count("remote_damage"):
+        if self.cluster.ask("topic", "verify-remote", TOPIC, "--records") is None or self._count("remote_damage"):
             wrong.append("the object store has lost objects")
         self.close()
         return wrong

@@ -127,18 +127,18 @@ class MoveCase(harness.TestCase):
         return self.cli(self.server, *args, options=["--json"]).json
 
     def create(self, *settings):
-        self.ask("create-topic", "t", *(f"--config={each}" for each in settings))
+        self.ask("topic", "create", "t", *(f"--config={each}" for each in settings))
 
     def move(self, storage, *options, topic="t"):
-        self.ask("alter-topic", topic, f"--config=storage={storage}", *options)
+        self.ask("topic", "alter", topic, f"--config=storage={storage}", *options)
 
     def rate(self, value):
         """1 lets a move copy one batch; "" removes the limit."""
-        self.ask("alter-topic", "--defaults", f"--config={RATE}={value}")
+        self.ask("topic", "alter", "--defaults", f"--config={RATE}={value}")
 
     def replicas(self, topic="t"):
         return [
-            replica for row in self.ask("describe-topic", topic)["partitions"] for replica in row["replica_storage"]
+            replica for row in self.ask("topic", "describe", topic)["partitions"] for replica in row["replica_storage"]
         ]
 
     def wait_moved(self, storage, nodes=None, topic="t"):

@@ -60,7 +60,7 @@ class OffsetsCase(harness.TestCase):
         return self.cli(self.host, *args, options=self.credentials)
 
     def create(self, name, partitions):
-        self.cli_admin("create-topic", name, "--partitions", partitions)
+        self.cli_admin("topic", "create", name, "--partitions", partitions)
 
     def allow(self, *rules):
         for operation, resource, name in rules:

@@ -12,7 +12,8 @@ def half_done(case, server, kafka, group, topic, *settings):
     The worker then leaves. @param server  as for case.cli  @param settings  KEY=VALUE"""
     case.cli(
         server,
-        "alter-group",
+        "group",
+        "alter",
         group,
         *(f"--config={setting}" for setting in ("share.auto.offset.reset=earliest", *settings)),
     )
@@ -28,7 +29,7 @@ def wait_for(case, server, group, **expected):
     seen = {}
 
     def described():
-        seen.update(case.cli(server, "describe-group", group, "--json").json)
+        seen.update(case.cli(server, "group", "describe", group, "--json").json)
         return expected.items() <= seen["partitions"][0].items()
 
     harness.until(lambda: f"{seen.get('partitions')} has {expected}", described)

@@ -21,10 +21,10 @@ class Commands(LoginCase):
         node = self.start("broker.partitions_per_client_max=5")
         self.cli(node, "user", "create", "eve", "--new-password-file", self.password_file)
         self.cli(node, "acl", "add", "--principal", "eve", "--topic", "t*", "--allow", "create")
-        self.cli(node, "--user", "eve", "create-topic", "t1", "--partitions", "4")
+        self.cli(node, "--user", "eve", "topic", "create", "t1", "--partitions", "4")
         self.assertIn(
             "User:eve would exceed its share of partitions",
-            self.refused("RESOURCE_EXHAUSTED", node, "--user", "eve", "create-topic", "t2", "--partitions", "2"),
+            self.refused("RESOURCE_EXHAUSTED", node, "--user", "eve", "topic", "create", "t2", "--partitions", "2"),
         )
         report = self.cli(node, "doctor", "--json", status=None).json
         self.assertIn(
@@ -43,14 +43,14 @@ class Commands(LoginCase):
 
     def test_a_secret_is_never_an_argument(self):
         for args in (
-            ["--password", PASSWORD, "list-topics"],
-            ["list-topics", f"--password={PASSWORD}"],
+            ["--password", PASSWORD, "topic", "list"],
+            ["topic", "list", f"--password={PASSWORD}"],
             ["produce", "--pass", PASSWORD],
-            ["list-topics", "--token", PASSWORD],
+            ["topic", "list", "--token", PASSWORD],
             ["user", "create", "alice", "--new-password", PASSWORD],
             ["user", "create", "alice", PASSWORD],
             ["login", PASSWORD],
-            ["list-topics", "--user", f"--password={PASSWORD}"],
+            ["topic", "list", "--user", f"--password={PASSWORD}"],
         ):
             self.assertNotIn(PASSWORD, self.cli("127.0.0.1:1", *args, status=2).err)
 
@@ -66,7 +66,7 @@ class Commands(LoginCase):
             ({"STREAMIT_TLS": "maybe"}, [], "$STREAMIT_TLS"),
         ]:
             self.assertIn(
-                why, self.refused("INVALID_ARGUMENT", "127.0.0.1:1", "list-topics", *args, env={**os.environ, **env})
+                why, self.refused("INVALID_ARGUMENT", "127.0.0.1:1", "topic", "list", *args, env={**os.environ, **env})
             )
 
     def test_a_certificate_option_overrides_the_environment(self):
@@ -107,11 +107,11 @@ class Commands(LoginCase):
         )
         self.assertEqual(self.cli(node, "login", "--user", "alice", "--json").json["principal"], "User:alice")
         token = ["--token-file", self.file("token", self.cli(node, "login", "--user", "alice").out)]
-        self.cli(node, "list-topics", *token)
+        self.cli(node, "topic", "list", *token)
         self.refused("PERMISSION_DENIED", node, "user", "list", *token)
         self.cli(node, *create, "--replace", data=b"another password\n")
         for identity in token, ["--user", "alice"], ["--user", "nobody"], ["--user", ""]:
-            for command in ["list-groups"], ["produce", "t"], ["consume", "t", "--group", "g"]:
+            for command in ["group", "list"], ["produce", "t"], ["consume", "t", "--group", "g"]:
                 self.refused("UNAUTHENTICATED", node, *command, *identity)
         self.cli(node, "login", "--user", "alice", "--password-file", "-", data=b"another password")
         self.cli(node, "user", "delete", "alice")
@@ -167,7 +167,7 @@ class Commands(LoginCase):
     def test_the_rights_of_a_copy(self):
         node = self.start()
         self.prepare(node)
-        self.cli(node, "create-topic", "u")
+        self.cli(node, "topic", "create", "u")
         self.cli(node, "produce", "t", data=b"x\n")
         copy = "--user reader copy t --to-topic u --group g --until-end".split()
         self.cli(node, "acl", "add", "--principal", "reader", "--allow", "write", "--topic", "u")
@@ -192,7 +192,7 @@ class Commands(LoginCase):
 
     def test_commands_with_several_clients_read_the_password_once(self):
         node, piped = self.start(), ["--password-file", "-"]
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         self.cli(
             node,
             "bench",
@@ -223,7 +223,7 @@ class Commands(LoginCase):
         )
         guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "applications.md")).decode()
         self.file("app.py", re.search(r"## TLS and login.*?```python\n(.*?)```", guide, re.S)[1])
-        script += f"""streamit create-topic greetings
+        script += f"""streamit topic create greetings
             {sys.executable} -m grpc_tools.protoc -I "$PROTO" --python_out=. --grpc_python_out=. streamit/v1/streamit.proto
             {sys.executable} app.py {node.server}"""
         env = dict(
@@ -300,11 +300,13 @@ class Applications(LoginCase):
             1600,
         ).summary()
         self.assertEqual((sent["records"], sent["errors"]), (1600, 0))
-        self.assertEqual(self.cli(node, "describe-topic", "t", "--json").json["partitions"][0]["high_watermark"], 1600)
+        self.assertEqual(
+            self.cli(node, "topic", "describe", "t", "--json").json["partitions"][0]["high_watermark"], 1600
+        )
 
     def test_a_fixed_token_ends_when_it_expires(self):
         node = self.start(EXPIRING)
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         for command in ["produce", "--size", 10, "--rate", 100], ["consume"]:
             self.refused(
                 "UNAUTHENTICATED",
@@ -363,11 +365,11 @@ class Applications(LoginCase):
         for node in cluster.running:
             harness.until(
                 "the last rule is known",
-                lambda node=node: cluster.ask("describe-topic", "t", "--user", "reader", server=node.server),
+                lambda node=node: cluster.ask("topic", "describe", "t", "--user", "reader", server=node.server),
             )
         groups = ["g", *(f"g{i}" for i in range(6))]
         for group in *groups[1:], "hidden":
-            self.cli(cluster.servers, "reset-offsets", "--group", group, "--topic", "t", "--to", "end")
+            self.cli(cluster.servers, "group", "reset", "--group", group, "--topic", "t", "--to", "end")
         first = cluster.leader("t", 0)
         producer, member = self.producer(first.server, acks=0, idempotence=1), self.member(first.server)  # 0: quorum
         for count, prefix in (1, "a"), (2, "b"):
@@ -376,16 +378,16 @@ class Applications(LoginCase):
             member.ok("commit")
             for node in cluster.running:
                 self.assertEqual(
-                    [g["group"] for g in self.cli(node, "list-groups", "--user", "reader", "--json").json["groups"]],
+                    [g["group"] for g in self.cli(node, "group", "list", "--user", "reader", "--json").json["groups"]],
                     groups,
                 )
             if first.process:
                 first.kill()
         self.assertEqual(member.values(), [f"{prefix}{i}" for prefix in "ab" for i in range(100)])
         for command in (
-            ["list-topics"],
-            ["describe-topic", "t"],
-            ["describe-group", "g"],
+            ["topic", "list"],
+            ["topic", "describe", "t"],
+            ["group", "describe", "g"],
             ["watch", "--interval-ms", 20, "--count", 1],
         ):
             self.assertRegex(self.cli(cluster.servers, *command, "--user", "reader").out, r"\bt\b")

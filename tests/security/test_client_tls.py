@@ -29,7 +29,7 @@ class Tls(harness.TestCase):
 
     def fails(self, server, *options, code="UNAVAILABLE"):
         """The error, which must come long before the timeout and without lines of gRPC."""
-        result = self.cli(server, "list-topics", "--timeout-ms", "10m", *options, status=1)
+        result = self.cli(server, "topic", "list", "--timeout-ms", "10m", *options, status=1)
         self.assertRegex(result.err, r"\A(warning: .*\n)?error: .*\n\Z")
         return self.error(result, code)
 
@@ -42,7 +42,7 @@ class Tls(harness.TestCase):
             STREAMIT_TLS_KEY=alice.key,
         )
         data = b"".join(b"%01000d\n" % i for i in range(3000))
-        self.cli(node, *self.trust, "create-topic", "t", *presenting(alice))
+        self.cli(node, *self.trust, "topic", "create", "t", *presenting(alice))
         self.cli(node, "produce", "t", data=data, env=env)
         self.assertEqual(self.cli(node, "consume", "t", "--from", "beginning", "--until-end", env=env).out_bytes, data)
 
@@ -60,7 +60,7 @@ class Tls(harness.TestCase):
         self.enterContext(futures.ThreadPoolExecutor(1)).submit(relay)
         self.addCleanup(listener.shutdown, socket.SHUT_RDWR)
         self.assertEqual(
-            self.cli(f"127.0.0.1:{listener.getsockname()[1]}", "list-topics", *self.trust, status=None).status, 0
+            self.cli(f"127.0.0.1:{listener.getsockname()[1]}", "topic", "list", *self.trust, status=None).status, 0
         )
 
     def test_only_trusted_cas_count(self):
@@ -68,8 +68,8 @@ class Tls(harness.TestCase):
         self.assertIn("not signed by a trusted CA", self.fails(node, "--tls-ca", other.file))
         self.assertIn("not signed by a trusted CA", self.fails(node, "--tls"))
         system = dict(os.environ, STREAMIT_TLS="1", GRPC_DEFAULT_SSL_ROOTS_FILE_PATH=self.ca.file)
-        self.cli(node, "list-topics", env=system)
-        self.cli(node, "list-topics", "--tls-ca", other.file, env=system, status=1)
+        self.cli(node, "topic", "list", env=system)
+        self.cli(node, "topic", "list", "--tls-ca", other.file, env=system, status=1)
 
     def test_the_host_name_is_verified(self):
         node = self.start(pair=self.ca.node(hosts="broker.example.com"))

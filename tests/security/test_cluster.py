@@ -124,7 +124,7 @@ class Cluster(SecuredNodeCase, cluster.ClusterCase):
         return result.stdout
 
     def load(self, nodes, topic, **credentials):
-        self.assertIsNotNone(nodes.ask("create-topic", topic, "--partitions", 3, "--replication", 3))
+        self.assertIsNotNone(nodes.ask("topic", "create", topic, "--partitions", 3, "--replication", 3))
         nodes.wait_in_sync(topic)
         load = cluster_load.Load(nodes, topic, 3, rate=1000, credentials=credentials).start()
         self.addCleanup(load.close)
@@ -171,8 +171,8 @@ class Cluster(SecuredNodeCase, cluster.ClusterCase):
         self.roll(nodes, load)
         for node in nodes.running:
             self.assertIn("requires TLS", node.get("/ready")[1])
-            self.assertIn("requires TLS", self.error(self.cli(node, "list-topics", status=1), STRANGER))
-            self.error(self.cli(node, "list-topics", options=["--tls-ca", ca], status=1), STRANGER)
+            self.assertIn("requires TLS", self.error(self.cli(node, "topic", "list", status=1), STRANGER))
+            self.error(self.cli(node, "topic", "list", options=["--tls-ca", ca], status=1), STRANGER)
 
 
 if __name__ == "__main__":

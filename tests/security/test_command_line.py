@@ -99,7 +99,7 @@ class Profiles(login_case.LoginCase):
 
         for text in "{", "[]", '{"current":"p","profiles":{"p":{"server":"a:1","tsl":true}}}':
             self.file(path, text)
-            self.error(self.run_cli("list-topics", status=1), "CONFIG")
+            self.error(self.run_cli("topic", "list", status=1), "CONFIG")
 
 
 class Repeating(login_case.LoginCase):
@@ -108,12 +108,12 @@ class Repeating(login_case.LoginCase):
         self.prepare(node)
 
         for option, *command in [
-            ("--if-not-exists", "create-topic", "t"),
+            ("--if-not-exists", "topic", "create", "t"),
             ("--if-not-exists", "user", "create", "--new-password-file", self.password_file, "writer"),
-            ("--if-exists", "delete-topic", "no"),
-            ("--if-exists", "delete-records", "--before", "end", "no"),
-            ("--if-exists", "delete-records", "--before", "end", "--partition", "0", "no"),
-            ("--if-exists", "delete-group", "no"),
+            ("--if-exists", "topic", "delete", "no"),
+            ("--if-exists", "topic", "delete-records", "--before", "end", "no"),
+            ("--if-exists", "topic", "delete-records", "--before", "end", "--partition", "0", "no"),
+            ("--if-exists", "group", "delete", "no"),
             ("--if-exists", "user", "delete", "no"),
         ]:
             with self.subTest(command=command):
@@ -137,19 +137,19 @@ class Repeating(login_case.LoginCase):
         cluster.start()
         cluster.wait_formed()
 
-        self.assertIn("error: NOT_FOUND", self.cli(cluster.servers, "remove-broker", "9", status=1).err)
-        self.assertIn("skipped", self.cli(cluster.servers, "remove-broker", "9", "--if-exists").out)
+        self.assertIn("error: NOT_FOUND", self.cli(cluster.servers, "node", "remove", "9", status=1).err)
+        self.assertIn("skipped", self.cli(cluster.servers, "node", "remove", "9", "--if-exists").out)
 
     def test_several_topics_in_one_deletion(self):
         node = self.start()
         for name in "abcde":
-            self.cli(node, "create-topic", name, "--if-not-exists")
+            self.cli(node, "topic", "create", name, "--if-not-exists")
 
-        result = self.cli(node, "delete-topic", "a", "no", "b", "--json", status=1).json
+        result = self.cli(node, "topic", "delete", "a", "no", "b", "--json", status=1).json
         self.assertEqual(result, {"topics": [{"name": "a"}, {"name": "no", "error": "UNKNOWN_TOPIC"}, {"name": "b"}]})
-        self.cli(node, "delete-topic", "--name", "c", "--topic", "d", "a", "--if-exists")
-        self.assertEqual(self.cli(node, "delete-topic", "--name", "e", "--json").json, {"name": "e"})
-        self.assertEqual(self.cli(node, "list-topics", "--json").json["topics"], [])
+        self.cli(node, "topic", "delete", "--name", "c", "--topic", "d", "a", "--if-exists")
+        self.assertEqual(self.cli(node, "topic", "delete", "--name", "e", "--json").json, {"name": "e"})
+        self.assertEqual(self.cli(node, "topic", "list", "--json").json["topics"], [])
 
 
 class Bundle(login_case.LoginCase):
@@ -191,8 +191,10 @@ class Bundle(login_case.LoginCase):
         cluster = self.cluster()
         cluster.start()
         cluster.wait_formed()
-        harness.until("node 1 knows all", lambda: len(self.cli(cluster[1], "cluster", "--json").json["nodes"]) == 3)
-        self.cli(cluster[1], "create-topic", "t", "--partitions", "3", "--replication", "1")
+        harness.until(
+            "node 1 knows all", lambda: len(self.cli(cluster[1], "cluster", "describe", "--json").json["nodes"]) == 3
+        )
+        self.cli(cluster[1], "topic", "create", "t", "--partitions", "3", "--replication", "1")
         cluster[2].kill()
         cluster[3].kill()
 

@@ -96,7 +96,7 @@ class Node(IdentityCase):
         node = self.secured(*self.ca.sets("transport_kafka", tls="accept"), options="").start()
         self.assertEqual(sasl_plain(self.wire(node), "boss", PASSWORD), SASL_FAILED)
         login = ["--tls-ca", self.ca.file, "--user", "boss", "--password-file", self.password_file]
-        self.cli(node, "create-topic", "t", options=login)
+        self.cli(node, "topic", "create", "t", options=login)
 
         kcat = ["kcat", "-P", "-b", node.kafka, "-t", "t", "-m", str(int(harness.WAIT_S))]
         kcat += ["-Xsecurity.protocol=sasl_ssl", f"-Xssl.ca.location={self.ca.file}", "-Xsasl.mechanism=PLAIN"]
@@ -128,7 +128,7 @@ class Node(IdentityCase):
             sasl_oauth_token_provider=types.SimpleNamespace(token=lambda: "the-token"),
         )
         self.addCleanup(consumer.close)
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         self.assertEqual(consumer.topics(), {"t"})
 
     def test_conformance(self):

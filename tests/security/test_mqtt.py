@@ -41,7 +41,7 @@ class Packets(MqttCase):
     def setUp(self):
         super().setUp()
         self.broker = self.node(config=harness.with_plugins(self.folder, instances())).start()
-        self.cli(self.broker, "create-topic", "t", "--partitions", 1)
+        self.cli(self.broker, "topic", "create", "t", "--partitions", 1)
 
     def client(self, request=b"", response=b""):
         return self.expect(self.open(self.broker), connect() + request, ACCEPTED + response)
@@ -87,7 +87,7 @@ class Packets(MqttCase):
         self.expect(client, unsubscribe("t/a", "unknown") + subscribe("t/14"), b"\xb0\2\0\1" + suback(0))
         self.expect(client, publish("t/a") + publish("t/14"), publish("t/14"))
 
-        self.cli(self.broker, "create-topic", "later")
+        self.cli(self.broker, "topic", "create", "later")
         self.expect(client, publish("later"), publish("later"))
 
     def test_refusals(self):

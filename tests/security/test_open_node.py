@@ -22,7 +22,7 @@ class OpenNode(SecuredNodeCase, cluster.ClusterCase):
             node.https = self.ca.context()
         nodes[1].config = nodes[2].config = self.config('anonymous = "allow";', base=plain)
         nodes.start().wait_voters()
-        self.cli(nodes[1], "create-topic", "secret", "--partitions", 3, "--replication", 3)
+        self.cli(nodes[1], "topic", "create", "secret", "--partitions", 3, "--replication", 3)
         nodes.wait_in_sync("secret")
         led = harness.until("node 3 leads", lambda: [row for row in nodes.partitions("secret") if row["leader"] == 3])[
             0

@@ -30,7 +30,7 @@ class PoolCase(harness.TestCase):
 class Small(PoolCase):
     def test_default_clients_in_a_container_of_256_mib(self):
         self.start(128 * MB)
-        self.cli(self.host, "create-topic", "t", "--partitions", 12)
+        self.cli(self.host, "topic", "create", "t", "--partitions", 12)
         self.cli(self.host, "produce", "t", "--size", 20000, "--count", 3000)
         settings, errors = {"bootstrap.servers": self.host.kafka}, []
         producer = confluent_kafka.Producer(settings)
@@ -61,7 +61,7 @@ class Small(PoolCase):
 
     def test_the_memory_limits_a_decompressed_batch(self):
         self.start(128 * MB)
-        self.cli(self.host, "create-topic", "t")
+        self.cli(self.host, "topic", "create", "t")
         self.assertEqual(
             [self.produce_zeros(size * MB, codec=ZSTD) for size in (25, 26)], [Error.NONE, Error.MESSAGE_TOO_LARGE]
         )
@@ -69,7 +69,7 @@ class Small(PoolCase):
 
     def test_a_stored_batch_beyond_the_memory_is_readable_but_not_compacted(self):
         self.start(1024 * MB)
-        self.cli(self.host, "create-topic", "t", "--config", "segment.bytes=1M")
+        self.cli(self.host, "topic", "create", "t", "--config", "segment.bytes=1M")
         self.assertEqual(
             [self.produce_zeros(17 * MB, codec=ZSTD), self.produce_zeros(600000), self.produce_zeros(600000)],
             [Error.NONE] * 3,
@@ -77,7 +77,7 @@ class Small(PoolCase):
         self.host.stop()
 
         self.start(32 * MB, "broker.compaction_interval_ms=50")
-        self.cli(self.host, "alter-topic", "t", "--config", "cleanup.policy=compact")
+        self.cli(self.host, "topic", "alter", "t", "--config", "cleanup.policy=compact")
         harness.until(
             "a compaction ends", lambda: self.host.events("compaction_failed") or self.host.events("compacted")
         )
@@ -92,7 +92,7 @@ class Small(PoolCase):
         for _ in range(600):
             self.enterContext(kafka_wire.Connection(self.host.kafka, source_address=CLIENTS[0]))
         self.assertIn("node.memory_bytes_max", self.host.wait_log("limit_reached", client="127.0.0.2")["option"])
-        self.cli(self.host, "create-topic", "t")
+        self.cli(self.host, "topic", "create", "t")
         harness.until(
             "512 connections, and a reserve", lambda: self.host.metric("streamit_client_connections") <= 512 + 32
         )
@@ -191,7 +191,7 @@ class Full(PoolCase):
     def test_all_pools_full_at_once(self):
         total = 64 * MB
         self.start(total, "plugins.transport_kafka.stall_timeout_ms=0", "plugins.transport_grpc.stall_timeout_ms=0")
-        self.cli(self.host, "create-topic", "t", "--partitions", PARTITIONS)
+        self.cli(self.host, "topic", "create", "t", "--partitions", PARTITIONS)
         self.serial, self.wires = itertools.count(), {client: self.connect(client) for client in CLIENTS}
         for kind in 0, 1:
             harness.until(

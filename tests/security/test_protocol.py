@@ -31,7 +31,7 @@ class Node(ProtocolCase):
 
     def test_a_session(self):
         node = self.node(config=self.configure()).start()
-        self.cli(node, "create-topic", "t", "--partitions", 1)
+        self.cli(node, "topic", "create", "t", "--partitions", 1)
         reader, writer = self.connect(node, "LOGIN", "SUB t"), self.connect(node)
         values = ["one", "x" * 300000, ""]
         writer.send("LOGIN", "PUB b@d x", *(f"PUB t {value}" for value in values))
@@ -66,7 +66,7 @@ class Node(ProtocolCase):
         self.allow_files(1024)
         node = self.node(config=self.configure())
         node.prefix = ["prlimit", "--nofile=512"]  # 384 connections, of which each listener may always have 24
-        self.cli(node.start(), "create-topic", "t")
+        self.cli(node.start(), "topic", "create", "t")
         for _ in range(380):
             self.connect(node, "LOGIN", "SUB t")
 
@@ -101,7 +101,7 @@ class Node(ProtocolCase):
     def test_a_protocol_changes_with_its_listeners(self):
         listeners, other = listener() + listener("second"), protocol("other") + listener("third", of="other")
         node = self.node(config=self.configure(protocol(), listeners, other)).start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         old, bystander = self.connect(node, "LOGIN"), self.connect(node, "LOGIN", instance="third")
         self.assertRegex(old.ask("PUB t early"), "^ACK")
 
@@ -124,7 +124,7 @@ class Node(ProtocolCase):
         shipped = os.path.join(harness.BUILD, "lib", "streamit", "transport_tcp.so")
         file = shutil.copy(shipped, self.folder)
         node = self.node(config=self.configure(protocol(), listener(file=file))).start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         client = self.connect(node, "LOGIN")
         changed = protocol(options="from_start = true;") + listener(file=file)
 
@@ -162,7 +162,7 @@ class Memory(ProtocolCase):
 
         self.allow_files(8192)
         node = self.node(config=self.configure(), sets=["node.memory_bytes_max=1G"]).start()
-        self.cli(node, "create-topic", "t", "--partitions", 1)
+        self.cli(node, "topic", "create", "t", "--partitions", 1)
         before = resident()
         for _ in range(5000):
             self.assertRegex(self.connect(node, "LOGIN").ask("PUB t x"), "^ACK")
@@ -271,7 +271,7 @@ class Cluster(ProtocolCase, cluster.ClusterCase):
             self.install(node)
         nodes.start().wait_formed()
         self.cli(
-            nodes.servers, "create-topic", "t", "--partitions", 1, "--replication", 3, "--config", "segment.bytes=1M"
+            nodes.servers, "topic", "create", "t", "--partitions", 1, "--replication", 3, "--config", "segment.bytes=1M"
         )
         nodes.wait_in_sync("t")
         leader = nodes.leader("t", 0)

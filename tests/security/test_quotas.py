@@ -143,7 +143,7 @@ class Commands(QuotaCase):
 
     def test_no_quota_locks_a_superuser_out(self):
         self.start(harness.CONFIG)
-        self.admin("create-topic", "t")
+        self.admin("topic", "create", "t")
         every = ["--principal", "*"], ["--for-client-id", "*"], ["--principal", "*", "--for-client-id", "*"]
         for names in every:
             self.admin("quota", "set", *names, *(f"{key}={1 if 'byte' in key else 1e-9}" for key in RATES))
@@ -179,7 +179,7 @@ class Slowed(QuotaCase):
         """Each command has a client ID whose quota is used up for hours. It waits, and finishes when the quota is
         removed."""
         node = self.node(sets=["broker.quota_window_ms=1"]).start()
-        self.cli(node, "create-topic", "t")
+        self.cli(node, "topic", "create", "t")
         self.cli(node, "produce", "t", "--transactional-id", "first", data=bytes(10000))
         self.cli(node, "consume", "t", "--group", "first", "--from", "beginning", "--count", 1)
         self.cli(
@@ -198,7 +198,7 @@ class Slowed(QuotaCase):
             "transaction": (write, write + " --transactional-id x"),
             "consume": (read, read),
             "group": (write, read + " --group g"),
-            "admin": ("create-topic a", "create-topic b"),
+            "admin": ("topic create a", "topic create b"),
             "interrupted": (write, write),
         }
         running = {}
@@ -323,7 +323,7 @@ class Flood(QuotaCase):
 
     def check(self, key, rate, call):
         self.start(harness.CONFIG, f"broker.quota_window_ms={int(self.WINDOW_S * 1000)}")
-        self.admin("create-topic", "t")
+        self.admin("topic", "create", "t")
         Kafka(self, "bob").produce(BATCH)
         users = {wire.__name__: (wire(self, "eve"), wire(self, "bob")) for wire in (Kafka, Grpc)}
         self.admin("quota", "set", "--principal", "eve", f"{key}={rate}")

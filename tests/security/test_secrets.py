@@ -31,7 +31,7 @@ class Secrets(harness.TestCase):
             node = self.node(
                 sets=["node.data_dir=env:DATA"], config=self.config(f'topics = ( {{ name = "file:{name}"; }} );')
             ).start()
-        self.cli(node, "describe-topic", "orders")
+        self.cli(node, "topic", "describe", "orders")
         self.assertTrue(os.path.exists(self.path(SECRET, "identity")))
         self.assertEqual(node.stop(), 0)
         self.assertIn("(env:DATA)", node.log_text())
@@ -54,7 +54,7 @@ class Secrets(harness.TestCase):
             for option in "node.node_id", "node.log_level", "broker.auto_create_topics":
                 self.assertIn(f"{option} (env:VALUE): expected", self.refused(f"{option}=env:VALUE"))
             self.assertIn("(env:COUNT): 3 is out of range", self.refused("node.metrics_max=env:COUNT"))
-        self.assertEqual(len(self.cli(node, "--json", "describe-topic", "t").json["partitions"]), 3)
+        self.assertEqual(len(self.cli(node, "--json", "topic", "describe", "t").json["partitions"]), 3)
         self.assertEqual((node.http, node.get("/console/topics")[0]), (f"127.0.0.1:{port}", 404))
         node.wait_log("start_stages")
 

@@ -43,7 +43,7 @@ class Open(Folders):
         """Node 1 was killed, so another replica may have newer records: it does not lead those partitions by itself."""
         rows = nodes.partitions(topic)
         if any(row["leader"] <= 0 for row in rows):
-            self.cli(nodes.servers, "elect-leaders", "--topic", topic, "--allow-data-loss")
+            self.cli(nodes.servers, "topic", "elect-leaders", "--topic", topic, "--allow-data-loss")
         return rows and all(row["leader"] == 1 for row in rows)
 
     def folder_of_a_node(self, path):

@@ -68,7 +68,7 @@ class Upgrade(LoadCase):
                 self.assertIn(f"not every node supports feature level {self.new}: upgrade or remove {old} first", error)
 
     def level(self, node):
-        return self.cli(node, "cluster", options=["--json"]).json["feature_level"]
+        return self.cli(node, "cluster", "describe", options=["--json"]).json["feature_level"]
 
     def not_finalized(self, node):
         return "not_finalized" in [
@@ -82,7 +82,7 @@ class Upgrade(LoadCase):
         self.assertIn(
             "finalize-upgrade",
             self.error(
-                self.cli(node, "alter-group", "q", "--config", "share.retry.backoff.ms=1", status=1), "UNSUPPORTED"
+                self.cli(node, "group", "alter", "q", "--config", "share.retry.backoff.ms=1", status=1), "UNSUPPORTED"
             ),
         )
         change = {
@@ -104,7 +104,7 @@ class Upgrade(LoadCase):
             self.assertIn("finalize-upgrade", answer["error_message"])
 
     def queues_work(self, node):
-        self.cli(node, "create-topic", "jobs")
+        self.cli(node, "topic", "create", "jobs")
         queue_states.half_done(self, node, node.kafka, "q", "jobs")
         queue_states.wait_for(self, node, "q", unfinished=2, dead=1, lag=6)
 
@@ -134,7 +134,7 @@ class Upgrade(LoadCase):
         old = self.level(node)
         for level in (old + 1, None, old + 1):
             self.install(node, level).start()
-            self.cli(node, "create-topic", f"t{node.starts}")
+            self.cli(node, "topic", "create", f"t{node.starts}")
             if level:
                 self.queues_refused(node)
         self.assertTrue(self.not_finalized(node))
@@ -143,7 +143,7 @@ class Upgrade(LoadCase):
         self.too_old(node, old)
         self.install(node, old + 1).start()
         self.assertEqual(
-            [topic["name"] for topic in self.cli(node, "list-topics", options=["--json"]).json["topics"]],
+            [topic["name"] for topic in self.cli(node, "topic", "list", options=["--json"]).json["topics"]],
             ["t2", "t3", "t4"],
         )
         self.queues_work(node)
@@ -151,28 +151,28 @@ class Upgrade(LoadCase):
     def test_rolling(self):
         self.servers, load = self.loaded()
         one, two, three = self.servers.nodes.values()
-        old = self.servers.ask("cluster")["feature_level"]
+        old = self.servers.ask("cluster", "describe")["feature_level"]
         self.new = old + 1
         self.replace(one, self.new)
         self.refused("node 2, node 3")
         self.replace(two, self.new)
         self.refused("node 3")
-        self.cli(self.servers.servers, "create-topic", "mixed", "--partitions", 3, "--replication", 3)
+        self.cli(self.servers.servers, "topic", "create", "mixed", "--partitions", 3, "--replication", 3)
         self.servers.wait_in_sync("mixed")
         self.queues_refused(one)
         self.replace(one, None)
         self.refused("node 1, node 3")
         self.replace(one, self.new)
         self.replace(three, self.new)
-        self.assertIn(f"Every node supports feature level {self.new}:", self.cli(one, "cluster").out)
-        self.assertEqual(self.servers.ask("cluster")["feature_level"], old)
+        self.assertIn(f"Every node supports feature level {self.new}:", self.cli(one, "cluster", "describe").out)
+        self.assertEqual(self.servers.ask("cluster", "describe")["feature_level"], old)
         self.queues_refused(three)
         self.finalize(one)
         self.finalize(two)  # again: as it is
         harness.until(
             "every node has the new level",
             lambda: all(
-                self.servers.ask("cluster", server=node.server)["feature_level"] == self.new
+                self.servers.ask("cluster", "describe", server=node.server)["feature_level"] == self.new
                 for node in self.servers.running
             ),
         )

@@ -215,8 +215,8 @@ class Clients:
 
     def start(self):
         for topic, settings in {**TOPICS, SHARED_TOPIC: []}.items():
-            self.deployment.cli("create-topic", topic, "--partitions", len(PARTITIONS), "--replication=3", *settings)
-        self.deployment.cli("alter-group", QUEUE_GROUP, "--config=share.auto.offset.reset=earliest")
+            self.deployment.cli("topic", "create", topic, "--partitions", len(PARTITIONS), "--replication=3", *settings)
+        self.deployment.cli("group", "alter", QUEUE_GROUP, "--config=share.auto.offset.reset=earliest")
         self.deployment.start_mirror(TOPICS, [KAFKA_GROUP, DRIVER_GROUP])
 
         for topic, producer in itertools.product(TOPICS, PRODUCERS):
@@ -390,7 +390,7 @@ class Clients:
 
     def wait_groups_mirrored(self):
         def committed(group, server=None):
-            description = self.deployment.cluster.ask("describe-group", group, server=server) or {"partitions": []}
+            description = self.deployment.cluster.ask("group", "describe", group, server=server) or {"partitions": []}
             return sum(partition["committed"] or 0 for partition in description["partitions"])
 
         def newly_committed(group):
@@ -418,12 +418,12 @@ class Clients:
             self.progress.made(client)
 
             try:
-                cli("create-topic", name, "--partitions=2", "--replication=3", "--if-not-exists", *settings)
+                cli("topic", "create", name, "--partitions=2", "--replication=3", "--if-not-exists", *settings)
                 self.progress.made(client)
                 for step in visit(name):
                     logging.info("%s: %s", name, step)
                     self.progress.made(client)
-                cli("delete-topic", name, "--if-exists")
+                cli("topic", "delete", name, "--if-exists")
                 self.progress.made(client)
                 self.churned += 1
             except (AssertionError, KafkaException):
@@ -496,7 +496,7 @@ class Clients:
         for cursor, stream, end in due:
             cursor.expect(stream, end)
 
-        if left := re.findall(r"\S+-churn-\d+", self.deployment.cli("list-topics")):
+        if left := re.findall(r"\S+-churn-\d+", self.deployment.cli("topic", "list")):
             self.report("not deleted", "short-lived topics", " ".join(left))
 
     def close(self):

@@ -129,7 +129,7 @@ class Deployment:
 
         everything = ["--topic=*", "--group=*", "--transactional-id=*"]
         for server in self.cluster.servers, self.standby.server:
-            harness.until("the superuser can log in", lambda: self.cluster.ask("cluster", server=server))
+            harness.until("the superuser can log in", lambda: self.cluster.ask("cluster", "describe", server=server))
             self.cli("user", "create", USER, "--new-password-file", self.password_file, server=server)
             self.cli("acl", "add", "--principal", USER, "--allow=all", *everything, server=server)
 
@@ -141,7 +141,7 @@ class Deployment:
         self.mirror = mirrors.Mirror(os.path.join(self.folder, "mirror"), [*source, *target, *selection])
 
         for topic in topics:
-            self.mirror.until(topic, lambda: self.cluster.ask("describe-topic", topic, server=self.standby.server))
+            self.mirror.until(topic, lambda: self.cluster.ask("topic", "describe", topic, server=self.standby.server))
 
     def wait_healthy(self):
         """Wait until the cluster can lose any zone."""
@@ -150,7 +150,7 @@ class Deployment:
         def healthy():
             nonlocal state
             time.sleep(0.5)  # each command costs a login
-            if not (state := self.cluster.ask("cluster", timeout_ms=5000)):
+            if not (state := self.cluster.ask("cluster", "describe", timeout_ms=5000)):
                 return False
 
             all_up = {node["id"]: node["state"] for node in state["nodes"]} == dict.fromkeys(self.cluster.nodes, "up")
@@ -260,10 +260,10 @@ class Deployment:
     def _remove(self, old):
         def removed():
             time.sleep(0.5)
-            state = self.cluster.ask("cluster")
+            state = self.cluster.ask("cluster", "describe")
             return state and old.id not in [node["id"] for node in state["nodes"]]
 
-        self.cli("remove-broker", old.id)
+        self.cli("node", "remove", old.id)
         harness.until(f"{old.name} has left", removed)
         if old.process:
             old.stop()
@@ -284,7 +284,7 @@ class Deployment:
 
         def repaired():
             time.sleep(0.5)
-            state = self.cluster.ask("cluster")
+            state = self.cluster.ask("cluster", "describe")
             return state and not any(node["replicas"] for node in state["nodes"] if node["id"] == old.id)
 
         harness.until(f"the replicas of {old.name} are replaced", repaired)
