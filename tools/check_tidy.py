@@ -6,7 +6,8 @@
 
 Rules: no banned call; no note for later without an issue number; a comment at the top of each file and for each
 public function; unit tests that assert something; the fixed headings in the README.md of a folder of source;
-one exported symbol a plugin; no path of somebody's machine; a limit on the words of all Markdown.
+one exported symbol a plugin; no path of somebody's machine; a limit on the words of all Markdown; one import path for
+the Python tests, no import of a test, and no test class called Case.
 """
 
 import os
@@ -22,6 +23,16 @@ BANNED_BELOW = re.compile(r"(?<![\w.>])(time|rand|random|srand)\s*\(")
 PUBLIC_FUNCTION = re.compile(r"^(?!typedef)(?:template.*\n)?\w(?:[\w *]|\(\d, \d\))*[ *\n](sti_\w+)\(", re.M)
 LATER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b(?!\s*\(#\d+\))")
 MACHINE = re.compile(r"(?<![\w.])/(home|work|root|Users)/[a-z]")
+IMPORT_OF_TEST = re.compile(r"^ *(?:from|import) +(?:[\w.]+, *)*(?:\w+\.)*(test_\w+)(?= import | as |,| *#| *$)", re.M)
+# What a Python file in a folder of tests must not contain, and what to do instead.
+NOT_IN_TESTS = [
+    (re.compile(r"\bsys\.path\b|\baddsitedir\b"), "a test leaves sys.path alone: tests/python sets the import path"),
+    (re.compile(r"^class Case\b", re.M), "name the class after what it tests"),
+    (
+        re.compile(r"\A#!(?!/usr/bin/env tests/python\n).*^(import|from) harness\b", re.M | re.S),
+        "a script that uses tests/lib begins with #!/usr/bin/env tests/python",
+    ),
+]
 HEADINGS = [
     "Purpose",
     "Not here",
@@ -92,6 +103,17 @@ def check_text(path, text):
     return errors
 
 
+def check_python(path, text):
+    errors = []
+    for match in IMPORT_OF_TEST.finditer(text):
+        errors.append(f"{path}:{line_of(text, match.start())}: {match.group(1)} is a test: move fixtures to tests/lib")
+
+    if "tests" in path.split("/"):
+        for pattern, advice in NOT_IN_TESTS:
+            errors += [f"{path}:{line_of(text, match.start())}: {advice}" for match in pattern.finditer(text)]
+    return errors
+
+
 def check_readme(folder, text):
     errors = []
     found = [h.strip() for h in re.findall(r"^##+ (.+)$", text, re.M)]
@@ -152,6 +174,8 @@ def check(root, build):
         errors += check_text(path, text)
         if path.endswith(SOURCE):
             errors += check_c(path, text)
+        if path.endswith(".py"):
+            errors += check_python(path, text)
         if path.endswith(".md"):
             documents.append(text)
 
@@ -175,6 +199,12 @@ def self_test():
         (check_c("sdk/include/a.h", story + "int sti_a(void);\nint sti_b(void);\n"), "sti_b has no comment"),
         (check_text("a.c", "/* TODO later */\n"), "without an issue number"),
         (check_text("a.md", "see /home/joe\n"), "machine"),
+        (check_python("tests/a/test_a.py", "sys.path.insert(0, lib)\n"), "leaves sys.path alone"),
+        (check_python("sdk/tests/a.py", "sys.path[:0] = [lib]\n"), "leaves sys.path alone"),
+        (check_python("tests/a/test_a.py", "import os, test_b\n"), "test_b is a test"),
+        (check_python("bench/a.py", "def f():\n    from test_b import c\n"), "test_b is a test"),
+        (check_python("tests/a/test_a.py", "class Case(harness.TestCase):\n"), "name the class"),
+        (check_python("tests/a/test_a.py", "#!/usr/bin/python3\nimport harness\n"), "begins with"),
         (check_readme("x", "# x\n## How to test\n"), "no heading 'Purpose'"),
         (check_readme("x", "## How to test\n## Purpose\n"), "out of order"),
         (check_words(["a " * (MARKDOWN_WORDS_LIMIT - 1), "b"]), "to stay below"),
@@ -183,6 +213,8 @@ def self_test():
         "broker/a.c", story + 'int f(void) { return my_time(1) + s->time(2); } /* atoi( */ char *s = "gets(";\n'
     )
     clean += check_text("a.c", "TODO(#7)\n") + check_readme("x", "## Purpose\n## How to test\n")
+    clean += check_python("tests/a/test_a.py", "#!/usr/bin/env tests/python\nimport harness\nclass CaseFolding:\n")
+    clean += check_python("bench/a.py", "#!/usr/bin/python3\nsys.path.insert(0, lib)\nimport harness\n")
     clean += check_words(["a " * (MARKDOWN_WORDS_LIMIT - 1)])
     bad = [want for got, want in cases if not any(want in line for line in got)]
     if bad or clean:

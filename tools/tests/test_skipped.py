@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """ctest and tools/skipped.py show what a test has skipped."""
 
 import subprocess
