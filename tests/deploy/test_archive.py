@@ -43,7 +43,7 @@ WHEEL_STEPS = """python -m pip install --no-index --target /tmp/site /streamit-*
 PYTHONPATH=/tmp/site python -c '
 import streamit
 with streamit.Cluster(3) as cluster:
-    cluster.cli("create-topic", "--name", "t")
+    cluster.cli("topic", "create", "--name", "t")
     cluster.cli("produce", "--topic", "t", "--acks", "quorum", input="kept")
     cluster.leader("t").kill()
     assert cluster.cli("consume", "--topic", "t", "--from", "beginning", "--count", "1").strip() == "kept"

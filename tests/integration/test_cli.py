@@ -48,7 +48,7 @@ class WithoutServer(harness.TestCase):
             (["produce", "--topic", "t", "--acks", "all-of-them"], "acks"),
             (["consume", "--topic", "t", "--from", "yesterday"], "from"),
             (["consume", "--topic", "t", "--count", "-1"], "count"),
-            (["cluster", "describe", "3"], "3"),
+            (["cluster", "3"], "3"),
             (["node", "drain"], "id of a node"),
             (["node", "drain", "two"], "NODE: expected a whole number"),
             (["node", "undrain", "2", "3"], "3"),

@@ -1,7 +1,5 @@
 #!/usr/bin/env tests/python
-"""`streamit clients` names the clients of both protocols."""
-
-import grpc
+"""`streamit client list` names the clients of both protocols."""
 
 import client_driver
 import cluster
@@ -9,7 +7,7 @@ import grpc_client
 import harness
 import kafka_security
 import kafka_wire
-from grpc_client import pb
+from grpc_client import grpc, pb
 from kafka_transactions import settled
 
 TOO_LARGE = 2_200_000

@@ -371,7 +371,7 @@ class Cluster:
         harness.until("all nodes vote", lambda: all(node["voter"] for node in self.wait_formed()["nodes"]))
 
     def partitions(self, topic):
-        """Rows of describe-topic; waits until a node answers."""
+        """Rows of `topic describe`; waits until a node answers."""
         return harness.until(
             f"a node describes {topic}", lambda: self.ask("topic", "describe", "--name", topic, timeout_ms=2000)
         )["partitions"]

@@ -4,7 +4,7 @@
         def test_it(self):
             node = self.node()
             node.start()
-            self.cli(node, "create-topic", "--name", "t")
+            self.cli(node, "topic", "create", "t")
             harness.until("the topic is counted", lambda: node.metric("streamit_topics") == 1)
             node.kill()
 

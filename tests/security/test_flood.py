@@ -22,11 +22,11 @@ import record_batch
 from flood_case import MB, MEASURE, PARTITIONS, SETTINGS, STORED_BATCH, Flood, FloodCase, Shape, Target, inflating_batch
 from grpc_client import pb
 
+setUpModule, tearDownModule = flood_case.setUpModule, flood_case.tearDownModule
+
 PRODUCERS = 32  # new producer IDs in one request
 
 Method = collections.namedtuple("Method", "name path input output client_streaming")
-
-setUpModule, tearDownModule = flood_case.setUpModule, flood_case.tearDownModule
 
 
 def methods():

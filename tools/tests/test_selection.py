@@ -102,7 +102,7 @@ class Selection(unittest.TestCase):
                 if script in words
                 for word in words[words.index(script) + 1 :]
             }
-            self.assertEqual(named, set(re.findall(r"^class (\w+)\(.*Case\):", read(script), re.M)) - {"Case"}, name)
+            self.assertEqual(named, set(re.findall(r"^class (\w+)\(.*Case\):", read(script), re.M)), name)
 
     @unittest.skipIf(read(BUILD, "left-out.txt"), "this build lacks the tests of the plugins that it has left out")
     def test_the_table_of_times_names_only_tests(self):

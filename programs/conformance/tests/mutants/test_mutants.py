@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Every planted bug is caught, by a case that is about it; the control without a bug passes.
 
 Each mutant meets the cases named here. A bug of bugs.h that is not listed here fails the test.
