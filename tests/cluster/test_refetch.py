@@ -37,7 +37,7 @@ def cut(path):
     os.truncate(path, os.path.getsize(path) // 2)
 
 
-class Repair(LoadCase):
+class Refetch(LoadCase):
     def closed(self, cluster, node):
         """A closed segment of each partition of a node, below the high watermark, with others before and behind it."""
 
