@@ -7,7 +7,7 @@ rule. Tests of a folder may use what the folder may, and the stand-in host of te
 inside a layer. Two rules keep the fields of the broker's structs in one folder: a header named internal.h is for its
 folder and the subfolders only, and FIELD_OWNERS covers the structs that are embedded in another one. A rule that
 matches nothing is an error too, because it would hide that a rename has turned it off. And ARCHITECTURE.md must name
-each folder of the product, and each interface of the SDK.
+each folder of the product, each plugin, and each interface of the SDK.
 
     tools/check_layers.py             check the tree
     tools/check_layers.py --self-test prove that the check finds what it looks for
@@ -179,6 +179,7 @@ INCLUDE = re.compile(r'^\s*#\s*include\s*([<"])([^>"]+)[>"]')
 # FIELD_OWNERS says `part` for every pointer to a partition.
 PARTITION_POINTER = re.compile(r"struct broker_partition \*(?:const |_Atomic )?(\w+)")
 INTERFACE = re.compile(r'^#define STI_\w+_ID +"streamit\.', re.M)
+PLUGIN = re.compile(r"^ *streamit_plugin\((\w+)", re.M)
 ARCHITECTURE = "docs/internals/ARCHITECTURE.md"
 # Where compile commands let a quoted include start, besides the including file's own folder.
 SEARCH = ["", "sdk/include", "tests/lib", "client/include", "client"]
@@ -346,6 +347,11 @@ def check_architecture(root):
     page = Path(root, ARCHITECTURE).read_text(encoding="utf-8")
     wanted = {name: path for path in sources(root) for name in names_for_the_page(root, path)}
 
+    # One folder can build several plugins.
+    for path in glob.glob("plugins/**/CMakeLists.txt", root_dir=root, recursive=True):
+        if "/tests/" not in path:
+            wanted |= {f"`{name}`": path for name in PLUGIN.findall(Path(root, path).read_text(encoding="utf-8"))}
+
     # The end of a longer name does not count: lib/limits/ is not the broker's limits/.
     return [
         f"{ARCHITECTURE}:1: add {name} to this page; see {path}"
@@ -375,13 +381,14 @@ def architecture_self_test():
         "sdk/include/streamit/command_log.h": interface,
         "sdk/include/streamit/log.h": interface,
         "sdk/include/streamit/helper.h": "",
+        "plugins/peer_grpc/sub/CMakeLists.txt": "streamit_plugin(peer_grpc a.c)\nstreamit_plugin(peer_other a.c)\n",
         ARCHITECTURE: "sdk/ plugins/ broker/ groups/ (lag/) lib/limits/ `peer_grpc` command_log.h",
     }
     with tempfile.TemporaryDirectory() as root:
         write_tree(root, files)
         found = {line.split()[2] for line in check_architecture(root)}
 
-    return compare_findings(found, {*lacking.values(), "log.h"})
+    return compare_findings(found, {*lacking.values(), "log.h", "`peer_other`"})
 
 
 def compare_findings(found, wanted):
