@@ -7,7 +7,7 @@
 Rules: no banned call; no note for later without an issue number; a comment at the top of each file and for each
 public function; unit tests that assert something; the fixed headings in the README.md of a folder of source;
 one exported symbol a plugin; no path of somebody's machine; a limit on the words of all Markdown; one import path for
-the Python tests, no import of a test, and no test class called Case.
+the Python tests, which can be started by hand; no import of a test; no test class called Case.
 """
 
 import os
@@ -24,13 +24,15 @@ PUBLIC_FUNCTION = re.compile(r"^(?!typedef)(?:template.*\n)?\w(?:[\w *]|\(\d, \d
 LATER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b(?!\s*\(#\d+\))")
 MACHINE = re.compile(r"(?<![\w.])/(home|work|root|Users)/[a-z]")
 IMPORT_OF_TEST = re.compile(r"^ *(?:from|import) +(?:[\w.]+, *)*(?:\w+\.)*(test_\w+)(?= import | as |,| *#| *$)", re.M)
+TEST_SCRIPT = re.compile(r"(?:^|/)tests/(?:.*/)?test_\w+\.py$")
+TEST_SHEBANG = "#!/usr/bin/env tests/python"
 # What a Python file in a folder of tests must not contain, and what to do instead.
 NOT_IN_TESTS = [
     (re.compile(r"\bsys\.path\b|\baddsitedir\b"), "a test leaves sys.path alone: tests/python sets the import path"),
     (re.compile(r"^class Case\b", re.M), "name the class after what it tests"),
     (
-        re.compile(r"\A#!(?!/usr/bin/env tests/python\n).*^(import|from) harness\b", re.M | re.S),
-        "a script that uses tests/lib begins with #!/usr/bin/env tests/python",
+        re.compile(rf"\A(?!{TEST_SHEBANG}\n)#!.*^(import|from) harness\b", re.M | re.S),
+        f"a script that uses tests/lib begins with {TEST_SHEBANG}",
     ),
 ]
 HEADINGS = [
@@ -114,6 +116,13 @@ def check_python(path, text):
     return errors
 
 
+def check_test_script(path, text, executable):
+    """ctest needs neither the first line nor the mode, so only a run by hand would notice."""
+    if executable and text.startswith(TEST_SHEBANG + "\n"):
+        return []
+    return [f"{path}:1: a test is executable (chmod +x) and begins with {TEST_SHEBANG}"]
+
+
 def check_readme(folder, text):
     errors = []
     found = [h.strip() for h in re.findall(r"^##+ (.+)$", text, re.M)]
@@ -176,6 +185,8 @@ def check(root, build):
             errors += check_c(path, text)
         if path.endswith(".py"):
             errors += check_python(path, text)
+        if TEST_SCRIPT.search(path):
+            errors += check_test_script(path, text, os.access(os.path.join(root, path), os.X_OK))
         if path.endswith(".md"):
             documents.append(text)
 
@@ -205,6 +216,8 @@ def self_test():
         (check_python("bench/a.py", "def f():\n    from test_b import c\n"), "test_b is a test"),
         (check_python("tests/a/test_a.py", "class Case(harness.TestCase):\n"), "name the class"),
         (check_python("tests/a/test_a.py", "#!/usr/bin/python3\nimport harness\n"), "begins with"),
+        (check_test_script("tests/a/test_a.py", TEST_SHEBANG + "\n", executable=False), "chmod +x"),
+        (check_test_script("tests/a/test_a.py", "import cluster\n", executable=True), "begins with"),
         (check_readme("x", "# x\n## How to test\n"), "no heading 'Purpose'"),
         (check_readme("x", "## How to test\n## Purpose\n"), "out of order"),
         (check_words(["a " * (MARKDOWN_WORDS_LIMIT - 1), "b"]), "to stay below"),
@@ -215,6 +228,7 @@ def self_test():
     clean += check_text("a.c", "TODO(#7)\n") + check_readme("x", "## Purpose\n## How to test\n")
     clean += check_python("tests/a/test_a.py", "#!/usr/bin/env tests/python\nimport harness\nclass CaseFolding:\n")
     clean += check_python("bench/a.py", "#!/usr/bin/python3\nsys.path.insert(0, lib)\nimport harness\n")
+    clean += check_test_script("tests/a/test_a.py", TEST_SHEBANG + "\n", executable=True)
     clean += check_words(["a " * (MARKDOWN_WORDS_LIMIT - 1)])
     bad = [want for got, want in cases if not any(want in line for line in got)]
     if bad or clean:

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The documents name only what exists: tests, options, metrics, commands, files and headings."""
 
 import ast

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The checker finds what it is there for: each test spoils a sound history in one way."""
 
 import unittest

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The oracle judged by vectors from outside: bytes that a Kafka client sent, and the check value of CRC-32C."""
 
 import unittest

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """sim_cluster --replication FILE.so: a replication plugin from a file takes the place of the linked one."""
 
 import os

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """tools/full_suite.py with the real ctest, in a small repository whose tests only record that they ran."""
 
 import os

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The programs, libraries and plugins of a build are hardened, and load no library from the working directory."""
 
 import glob

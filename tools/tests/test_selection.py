@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The labels select the tests that they name, and listing the tests builds nothing.
 
 ctest runs in a folder of its own, so that it leaves the logs of the ctest that runs this test alone.

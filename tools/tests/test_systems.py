@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """The build on other systems: with libraries that are missing or old, and with the umask of an ordinary user."""
 
 import glob

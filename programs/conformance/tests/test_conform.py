@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """streamit-conform as a program: what it prints, how it ends, and what it refuses."""
 
 import glob

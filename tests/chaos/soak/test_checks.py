@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env tests/python
 """Each check of the soak test accepts a sound history, and names what is wrong with another."""
 
 import unittest

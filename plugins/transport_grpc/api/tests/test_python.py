@@ -1,3 +1,4 @@
+#!/usr/bin/env tests/python
 """A transport seen by gRPC's own Python library, with stubs generated from the .proto files.
 
 usage: test_python.py SERVED PLUGIN PROTO_FOLDER
