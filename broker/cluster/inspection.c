@@ -3,7 +3,7 @@
  * A leader sends batches without checking their CRCs. So the follower finds the corruption first,
  * and could never get past it. It names the offset with the peer method "inspect". The leader then
  * has storage check that segment. Only what storage finds has an effect: the replica goes offline
- * and is repaired as after any scrub, and an intact one leads.
+ * and refetches the segment as after any scrub, and an intact one leads.
  *
  * The fault may be in the memory of the follower, and last. So a node checks one segment at a time,
  * for at most a tenth of its time, and the pause of a partition doubles with each check. A request

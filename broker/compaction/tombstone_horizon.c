@@ -1,7 +1,7 @@
 /* tombstone_horizon.c -- finds the offset up to which all replicas of a partition are compacted.
  *
  * Below that offset no replica has an older record for the key of a tombstone. So the tombstone can
- * be removed, and replication or refetch cannot bring the key back.
+ * be removed, and neither replication nor a refetch can bring the key back.
  *
  * A response counts only if it has the same partition epoch as this node. Otherwise a new replica
  * may have copied old records from an uncompacted one. If a response is missing, the horizon is 0

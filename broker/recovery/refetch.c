@@ -14,8 +14,8 @@
  *
  * recovery.c starts a refetch, retries a failed one, and reopens the partition afterwards.
  *
- * The metric and the log events of a refetch have "repair" in their names. Everywhere else, that
- * word means that the controller replaces a replica (cluster/repair.c).
+ * The metric and the log events of a refetch have "repair" in their names. Elsewhere in the broker,
+ * that word means that the controller replaces a replica (cluster/repair.c).
  */
 #include <stdlib.h>
 #include <string.h>

@@ -445,7 +445,7 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
         return STI_E_IO;
     }
 
-    /* A replacement is also how a corrupted range is refetched. */
+    /* The replaced range may have been corrupted. It is intact now. */
     pthread_mutex_lock(&part->mu);
     bool was_corrupt = part->corrupt;
     seglog_corruption_drop(part, from, to);

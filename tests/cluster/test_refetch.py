@@ -56,11 +56,11 @@ class Refetch(LoadCase):
         sizes = [os.path.getsize(path) for path in paths]
         for path in paths:
             spoil(path)
-        harness.until("the corrupt segments are repaired", lambda: len(node.events("segments_repaired")) >= 3)
+        harness.until("the corrupt segments are refetched", lambda: len(node.events("segments_repaired")) >= 3)
         self.visible(node, "a replica was damaged, and others are in sync")
         self.settle(cluster, load)
-        repaired = sorted((line["partition"], line["bytes"]) for line in node.events("segments_repaired"))
-        self.assertEqual(repaired, list(enumerate(sizes)), "no more than the corrupt segments was fetched")
+        refetched = sorted((line["partition"], line["bytes"]) for line in node.events("segments_repaired"))
+        self.assertEqual(refetched, list(enumerate(sizes)), "no more than the corrupt segments was fetched")
         for other in cluster.nodes.values():
             for event in ("log_cut_at_damage", "replica_replaced", "replica_stopped", "replica_differs"):
                 self.assertEqual(other.events(event), [])
