@@ -117,8 +117,8 @@ struct sti_gateway_callbacks {
 
     /* The result of a record, in the order of `publish` over all topics. After an error, `offset`
      * is -1. Statuses: STI_OK, UNKNOWN_TOPIC, UNKNOWN_PARTITION, PERMISSION_DENIED,
-     * INVALID_ARGUMENT (for example from a validator), MESSAGE_TOO_LARGE, DISK_FULL, TIMED_OUT (the
-     * record may be stored), and other errors of an append. */
+     * INVALID_ARGUMENT (for example from a validator), MESSAGE_TOO_LARGE, DISK_FULL, TIMED_OUT, and
+     * other errors of an append. After TIMED_OUT or UNAVAILABLE, the record may be stored. */
     void (*published)(void *user, uint64_t tag, int status, int32_t partition, int64_t offset,
                       const struct sti_err *err);
     /* `publish` has returned STI_E_WOULD_BLOCK, and should be tried again now. */
