@@ -613,7 +613,8 @@ static const char *modes_conflict(void)
     }
     if (gateway && (transactions || backups || reassign || scenario == sim_faults_lasting ||
                     scenario == sim_faults_repair)) {
-        return "--gateway needs the plain clients, and excludes --lasting and --repair";
+        return "--gateway excludes --transactions, --queues, --backups, --reassign, --lasting and "
+               "--repair";
     }
     if (heartbeats && (classic || transactions || backups)) {
         return "--consumer-protocol excludes --classic, --transactions and --backups";
