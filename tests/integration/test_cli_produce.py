@@ -110,7 +110,10 @@ class Copies(Produce):
     def test_words_that_kafka_has(self):
         self.cli(self.host, "produce", "--topic", "t", "--acks", "all", data=b"v\n")
         self.assertEqual(self.cli(self.host, "consume", "--topic", "t", "--from", "earliest", "--until-end").out, "v\n")
-        self.assertEqual(self.cli(self.host, "consume", "--topic", "t", "--from", "latest", "--until-end").out, "")
+
+        # "latest" is the end, so this range is empty.
+        refused = self.cli(self.host, "consume", "--topic", "t", "--from", "latest", "--until-end", status=2)
+        self.assertIn("the read would stop where it starts", refused.err)
 
     def test_the_key_goes_to_every_record(self):
         for key, options, values in (
