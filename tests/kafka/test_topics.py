@@ -44,6 +44,15 @@ APPLIED = {
     "segment.ms": ["1"],
     "unclean.leader.election.enable": ["true"],
 }
+# These apply only with compaction or with tiering. Alone, they are reported.
+DEPENDENT = {
+    "delete.retention.ms",
+    "local.retention.bytes",
+    "local.retention.ms",
+    "max.compaction.lag.ms",
+    "min.cleanable.dirty.ratio",
+    "min.compaction.lag.ms",
+}
 REPORTED = {
     "compression.gzip.level": ["9"],
     "compression.lz4.level": ["1"],
@@ -388,12 +397,14 @@ class OneNode(harness.TestCase):
                         row = wire.describe("t", include_documentation=True)[key]
                         shown = {row["value"], *(c["value"] for c in created["configs"] if c["name"] == key)}
                         self.assertEqual(
-                            (shown, row["documentation"].startswith("No effect")), ({value}, table is REPORTED)
+                            (shown, row["documentation"].startswith("No effect")),
+                            ({value}, table is REPORTED or key in DEPENDENT),
                         )
-        self.assertEqual(
-            wire.replace("t", {key: values[0] for key, values in APPLIED.items() if key != "min.compaction.lag.ms"}),
-            Error.NONE,
-        )
+
+        # A topic that is compacted and also deletes can use all of them, except those for tiering.
+        excluded = "min.compaction.lag.ms", "local.retention.bytes", "local.retention.ms"
+        together = {key: values[0] for key, values in APPLIED.items() if key not in excluded}
+        self.assertEqual(wire.replace("t", together | {"cleanup.policy": "compact,delete"}), Error.NONE)
         self.assertEqual(
             wire.create("tuned", {key: values[0] for key, values in REPORTED.items()})["error_code"], Error.NONE
         )
@@ -432,7 +443,7 @@ class OneNode(harness.TestCase):
         wire = self.wire
         for name, settings in {
             "policy": {"flush.policy": "onroll", "flush.messages": "1"},
-            "lag": {"max.compaction.lag.ms": "5"},
+            "lag": {"cleanup.policy": "compact", "max.compaction.lag.ms": "5"},
             "plain": {},
             "interval": {"flush.policy": "interval", "flush.interval.ms": "9", "flush.ms": "5"},
         }.items():
