@@ -568,8 +568,8 @@ MUTANTS = [
     # A repair waits for broker.repair_after_ms, also after an operator's cancellation.
     (160, TIMERS, "timer->failed_us >= after_us", "timer->failed_us >= after_us || MUTANT(160)"),
     (161, REPAIR, "samples[i].time_us >= after_us", "samples[i].time_us >= after_us || MUTANT(161)"),
-    # The controller reviews its moves even if nothing is away any more.
-    (162, REPAIR, "needs_relief || seen->moving;", "needs_relief || (seen->moving && !MUTANT(162));"),
+    # An outage pauses the timers.
+    (162, TIMERS, "elapsed_us = paused ?", "elapsed_us = paused && !MUTANT(162) ?"),
     # A repair leaves room for producers.
     (163, PLAN, "return producers_wait ?", "return producers_wait || MUTANT(163) ?"),
     # A replica that is only slow is not replaced.
