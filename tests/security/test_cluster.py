@@ -73,9 +73,10 @@ class Cluster(SecuredNodeCase, cluster.ClusterCase):
         admin = self.caller(nodes.start()[1])
         harness.until("the superuser can log in", lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
         admin.login("admin").call("CreateUser", name="eve", password=PASSWORD)
-        admin.call(
-            "AddAcls", acls=[rule("User:eve\t127.0.0.1", "read", *what) for what in (("topic", "t"), ("group", "g"))]
-        )
+
+        # A rule for a host needs the feature level that a new cluster enables once all nodes have joined.
+        rules = [rule("User:eve\t127.0.0.1", "read", *what) for what in (("topic", "t"), ("group", "g"))]
+        harness.until("the rules are added", lambda: admin.code("AddAcls", acls=rules) == "OK")
         harness.until(
             "three nodes are up", lambda: sum(node.state == 0 for node in admin.call("DescribeCluster").nodes) == 3
         )
