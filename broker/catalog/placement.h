@@ -201,7 +201,7 @@ struct catalog_repair_plan {
     } waiting[CATALOG_REASONS];
     /* What the other nodes must free in total, so that the repairs that wait for room fit. */
     uint64_t missing_bytes;
-    bool outage; /* so many nodes fail or lag that nothing moves; the timers must pause */
+    bool outage; /* many nodes fail or lag: nothing moves, and the timers must pause */
 };
 
 /* Plan the next automatic moves (decisions/metadata.md#repair-and-relief). The replicas of a node that is

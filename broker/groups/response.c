@@ -99,7 +99,7 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
         for (int32_t i = 0; authorized && i < topic->count; i++) {
             const struct group_partition *p = &topic->partitions[i];
             if (p->assignee == member && p->revoke_epoch == 0) {
-                /* With an epoch, the first fetch detects a loss, whoever has committed. */
+                /* With an epoch, the first fetch detects a loss for a commit of any client. */
                 int32_t last_epoch = p->last_epoch >= 0
                                          ? p->last_epoch
                                          : group_epoch_to_check(shard->broker, topic, i);
