@@ -163,6 +163,7 @@ void copy_stop(struct partition *part)
     if (part->running) {
         (void)rd_kafka_consume_stop(part->topic->handle, part->index);
         part->running = false;
+        part->resume_due_ms = 0;
     }
 }
 
@@ -184,9 +185,14 @@ static void comparison_repeat(struct mirror *m, struct partition *part)
     /* Only copy_start chooses the oldest record, and decides about deleted ones. */
     bool can_repeat = part->running && part->first.offset < 0 && part->source_start <= part->end;
 
+    /* A fetch that works delivers a record or the end of the partition. Further failures do not
+     * extend the time for that, and a partition that has not begun to copy may be just slow. */
+    int64_t due_ms = partition_is_copying(part) ? now_ms() + RESUME_MS : part->resume_due_ms;
+
     copy_stop(part);
     if (can_repeat) {
         struct sti_err err;
+        part->resume_due_ms = due_ms;
         stop_on_error(m, part, comparison_start(m, part, &err), &err);
     }
 }
@@ -389,6 +395,9 @@ static void on_message(struct mirror *m, rd_kafka_message_t *message)
             : partition_find(m, rd_kafka_topic_name(message->rkt), message->partition);
     m->current = part;
     source_consumed(m, message);
+    if (part != NULL) {
+        part->resume_due_ms = 0;
+    }
 
     if (part == NULL) { /* an error that names no partition */
         m->source.has_failed = true;

@@ -28,7 +28,10 @@
 #include "programs/cli/cli.h"
 #include "streamit/appender.h"
 
-enum { BATCH_RECORDS_MAX = 4096 };
+enum {
+    BATCH_RECORDS_MAX = 4096,
+    RESUME_MS = 5000 /* librdkafka needs up to 3 s to find a new leader and to connect */
+};
 
 struct options {
     const char *from, *from_config, *server;
@@ -74,6 +77,8 @@ struct partition {
     int64_t start, acked; /* its log start, and its acknowledged end */
     int64_t failed_at;    /* `acked` when the topic was stopped */
     bool target_offline;  /* it had no leader at the latest sync */
+    /* After a failed connection has interrupted the copy: when a message is due. 0: none is. */
+    int64_t resume_due_ms;
     /* The copy has all that the source had at `complete_ms`. At `goal_ms`, the source ended at
      * `goal`. */
     int64_t complete_ms, goal_ms, goal;

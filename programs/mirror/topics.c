@@ -161,9 +161,10 @@ static void handles_close(struct topic *topic)
     topic->handle = topic->verifier_handle = NULL;
 }
 
-/* librdkafka keeps every topic that it has read, and requests the metadata of a deleted one each
- * second. Only new clients end that. The partitions then start as after an error. */
-static void deleted_topics_forget(struct mirror *m, const rd_kafka_metadata_t *metadata)
+/* Replace the clients that fetch records. The partitions then start as after an error.
+ * @param purpose  completes "reconnecting to the source, to" */
+static void clients_replace(struct mirror *m, const rd_kafka_metadata_t *metadata,
+                            const char *purpose)
 {
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         partitions_stop(topic);
@@ -182,9 +183,9 @@ static void deleted_topics_forget(struct mirror *m, const rd_kafka_metadata_t *m
 
     struct sti_err err;
     if (source_replace(&m->source, metadata, &err) == STI_OK) {
-        report_line("reconnecting to the source, to forget %zu deleted topics", m->deleted_topics);
+        report_line("reconnecting to the source, to %s", purpose);
     } else {
-        report_line("warning: cannot forget deleted topics: %s", err.msg);
+        report_line("warning: cannot %s: %s", purpose, err.msg);
     }
     m->deleted_topics = 0;
 
@@ -193,9 +194,35 @@ static void deleted_topics_forget(struct mirror *m, const rd_kafka_metadata_t *m
     }
 }
 
+/* Find a partition that has not resumed after a failed connection, although its leader responds.
+ * librdkafka stays with a dead broker that it takes for a preferred replica, whatever the metadata
+ * says. That happens with client.rack, and if the leader changes and at once changes back.
+ * @param has_offsets  the leaders have responded in this round */
+static const struct partition *stuck_partition_find(struct mirror *m, bool has_offsets)
+{
+    const struct partition *stuck = NULL;
+
+    HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            struct partition *part = topic->partitions[i];
+            if (part->resume_due_ms == 0) {
+                continue;
+            }
+
+            if (!has_offsets || part->leader < 0) { /* a new client could not fetch it either */
+                part->resume_due_ms = now_ms() + RESUME_MS;
+            } else if (now_ms() >= part->resume_due_ms) {
+                stuck = part;
+            }
+        }
+    }
+    return stuck;
+}
+
 int topics_discover(struct mirror *m, struct sti_err *err)
 {
     const rd_kafka_metadata_t *metadata = NULL;
+    char purpose[128];
     state_unlock();
 
     rd_kafka_resp_err_t code =
@@ -204,11 +231,15 @@ int topics_discover(struct mirror *m, struct sti_err *err)
 
     state_lock();
     if (code != RD_KAFKA_RESP_ERR_NO_ERROR) {
+        (void)stuck_partition_find(m, false);
         return source_error(code, m->options.from, err);
     }
 
+    /* librdkafka keeps every topic that it has read, and requests the metadata of a deleted one
+     * each second. Only new clients end that. */
     if (m->deleted_topics >= DELETED_MIN && m->deleted_topics >= m->topics.count) {
-        deleted_topics_forget(m, metadata);
+        (void)snprintf(purpose, sizeof purpose, "forget %zu deleted topics", m->deleted_topics);
+        clients_replace(m, metadata, purpose);
     }
 
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
@@ -225,8 +256,16 @@ int topics_discover(struct mirror *m, struct sti_err *err)
         }
     }
 
+    int rc = source_offsets_update(m, err);
+    const struct partition *stuck = stuck_partition_find(m, rc == STI_OK);
+    if (stuck != NULL) {
+        (void)snprintf(purpose, sizeof purpose, "resume %.80s-%d", stuck->topic->name,
+                       stuck->index);
+        clients_replace(m, metadata, purpose);
+    }
+
     rd_kafka_metadata_destroy(metadata);
-    return source_offsets_update(m, err);
+    return rc;
 }
 
 static int topic_sync(struct mirror *m, struct topic *topic, struct sti_err *err)

@@ -21,6 +21,7 @@ import kafka_transactions
 import kafka_wire
 import mirrors
 import queue_states
+import racks
 import record_batch
 from mirror_case import MirrorCommandCase
 from mirrors import commit, committed, create, offset, produce, read
@@ -585,6 +586,27 @@ class Connections(MirrorCommandCase):
         produce(self.old, "t", [b"c"], healthy)
         mirror.until("the next record", lambda: offset(self.target.kafka, "t", healthy) == 3)
         self.assertEqual(read(self.target.kafka, "t", healthy), read(self.old, "t", healthy))
+
+    def test_a_partition_that_librdkafka_keeps_on_a_dead_follower(self):
+        # Two quick changes of the leader can leave librdkafka in the same state, but only by chance.
+        source = self.cluster(patient=False)
+        self.nodes = list(self.nodes)
+        leader, follower, _ = racks.start(source)
+        self.old, self.target = leader.kafka, self.one_node("target")
+        with open(self.path("properties"), "w") as file:
+            file.write(f"client.rack={racks.rack(follower)}\n")
+        mirror = self.mirror("--replication", 1, "--from-config", file.name)
+        mirror.shows(partitions=1, waiting=0)
+
+        def copy_a_record():
+            produce(self.old, "t", [b"a"])
+            end = offset(self.old, "t")
+            mirror.until("the next record", lambda: offset(self.target.kafka, "t") == end)
+
+        mirror.until("the follower serves", lambda: copy_a_record() or follower.metric(racks.FOLLOWER_BYTES))
+        follower.kill()
+        copy_a_record()
+        self.assert_same(self.old, self.target.kafka, "t")
 
     def test_a_source_that_comes_back_without_its_last_record(self):
         self.start()
