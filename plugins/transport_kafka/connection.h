@@ -57,7 +57,8 @@ struct kafka_conn {
     struct produce_window window; /* of the running requests */
     bool finished;                /* the last response is in the output */
 
-    _Atomic uint64_t redirect_until_us; /* any thread: see redirect_if_refused_before in fetch.c */
+    /* A partition that a Fetch was refused, and when. Any thread: see client_is_stuck in fetch.c. */
+    _Atomic uint64_t refused_hash, refused_us;
 };
 
 extern const struct net_protocol kafka_protocol;

@@ -93,6 +93,21 @@ class Racks(cluster.ClusterCase):
         # This client knows of a later election than the follower does.
         self.assertEqual([fetch(epoch=100), fetch(epoch=100)], [-1, -1])
 
+    def test_the_first_refusal_of_each_partition_is_a_plain_error(self):
+        """A client that is redirected at once never learns the leader, and can then stay with a dead node."""
+        brokers = self.cluster()
+        node, *_ = racks.start(brokers, partitions=3)
+        followed = [index for index in range(3) if brokers.leader("t", index) is not node]
+        wire = self.enterContext(kafka_wire.Connection(node.kafka))
+
+        def fetch(index):
+            partition = {"partition": index, "current_leader_epoch": -1, "partition_max_bytes": 1024}
+            response = wire.call("Fetch", 11, replica_id=-1, topics=[{"topic": "t", "partitions": [partition]}])
+            (result,) = response["responses"][0]["partitions"]
+            return result["error_code"], result["preferred_read_replica"]
+
+        self.assertEqual([fetch(index) for index in followed], [(Error.NOT_LEADER_OR_FOLLOWER, -1)] * 2)
+
     def test_a_plugin_for_1_0_never_redirects(self):
         brokers = self.cluster(
             sets=[f"plugins.replication_isr.file={os.path.abspath(harness.BUILD)}/tests/plugins/replication_1_0.so"]

@@ -13,6 +13,7 @@
 
 #include "../connection.h"
 #include "fetch_session.h"
+#include "lib/base/hash.h"
 #include "unread.h"
 
 enum {
@@ -21,7 +22,8 @@ enum {
     EMPTY_END_VERSION = 5,
     HINT_VERSION = 12,
     ENDPOINTS_VERSION = 16,
-    REPEATED_REFUSAL_MS = 5000,  /* librdkafka fetches again after 500 ms */
+    STUCK_MS = 2000, /* librdkafka refreshes its metadata after each refusal, every 500 ms */
+    REFUSAL_KEPT_MS = 5000,
     ERROR_PAUSE_MS = 20,         /* short, because new records of other partitions wait too */
     BROKER_PARTITION_BYTES = 128 /* about what the broker allocates for a partition */
 };
@@ -151,25 +153,61 @@ static bool can_redirect(const struct sti_fetch_row *row)
     return row->status == STI_E_NOT_LEADER && row->leader_hint >= 0 && same_epoch;
 }
 
-/* Name the leader as the preferred read replica if the client comes back after a refusal.
+/* Identify a partition in one leader epoch. */
+static uint64_t refusal_hash(const struct sti_fetch_row *row)
+{
+    uint64_t hash = hash64_text(HASH64_INIT, row->topic == NULL ? "" : row->topic);
+    hash = hash64_bytes(hash, row->topic_id, sizeof row->topic_id);
+    hash = hash64_step(hash, (uint32_t)row->partition);
+    return hash64_step(hash, (uint32_t)row->current_leader_epoch);
+}
+
+/* True if the client still fetches a partition that was first refused STUCK_MS ago. The connection
+ * remembers one refused partition, and takes another one if that has not come back. */
+static bool client_is_stuck(struct kafka_request *request)
+{
+    const struct fetch *fetch = request->state;
+    struct kafka_conn *conn = request->conn;
+    uint64_t now_us = sti_now_us(request->listener->host);
+    uint64_t first_us = atomic_load(&conn->refused_us);
+    uint64_t age_ms = (now_us - first_us) / 1000;
+    bool remembers = first_us != 0 && age_ms < REFUSAL_KEPT_MS;
+
+    for (uint32_t i = 0; i < fetch->call.row_count; i++) {
+        const struct sti_fetch_row *row = &fetch->partitions[i].base;
+        if (!can_redirect(row)) {
+            continue;
+        }
+
+        if (!remembers) {
+            atomic_store(&conn->refused_hash, refusal_hash(row));
+            atomic_store(&conn->refused_us, now_us);
+            return false;
+        }
+        if (age_ms >= STUCK_MS && refusal_hash(row) == atomic_load(&conn->refused_hash)) {
+            atomic_store(&conn->refused_us, 0);
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Name the leader as the preferred read replica if refusals do not move the client.
  *
  * When a leader changes and at once changes back, librdkafka can end up at a follower. It then
  * stays there until the next election, whatever the metadata says (librdkafka#3399). Kafka's
- * follower would serve it. A preferred read replica moves the client, but keeps it from refreshing
- * its metadata, so a plain refusal always comes first. */
-static void redirect_if_refused_before(struct kafka_request *request)
+ * follower would serve it. A preferred read replica moves the client.
+ *
+ * That is the last resort, because the client then does not refresh its metadata. If it still takes
+ * this node for the leader, and this node leads again after the other one has died, it sees no
+ * change and stays with the dead node for five minutes. */
+static void redirect_if_stuck(struct kafka_request *request)
 {
     const struct fetch *fetch = request->state;
-    uint64_t now_us = sti_now_us(request->listener->host);
-    uint64_t until_us = atomic_load(&request->conn->redirect_until_us);
-
-    if (now_us >= until_us) {
-        until_us = now_us + REPEATED_REFUSAL_MS * UINT64_C(1000);
-        atomic_store(&request->conn->redirect_until_us, until_us);
+    if (!client_is_stuck(request)) {
         return;
     }
 
-    atomic_store(&request->conn->redirect_until_us, 0);
     for (uint32_t i = 0; i < fetch->call.row_count; i++) {
         const struct fetch_partition *partition = &fetch->partitions[i];
         if (can_redirect(&partition->base)) {
@@ -211,7 +249,7 @@ static void respond(struct kafka_request *request)
     }
 
     if (refused) {
-        redirect_if_refused_before(request);
+        redirect_if_stuck(request);
     }
     if (leaders.count > 0) {
         add_endpoints(request, &leaders);
