@@ -74,7 +74,7 @@ extern "C" {
 
 #define STI_PLUGIN_MAGIC 0x49545331u /* identifies a plugin and its byte order */
 #define STI_ABI_MAJOR    1           /* grows when a layout or a meaning changes */
-#define STI_ABI_MINOR    3           /* grows when something is appended */
+#define STI_ABI_MINOR    4           /* grows when something is appended */
 
 #define STI_PLUGIN_RESIDENT 0x1u /* stays mapped until the process ends                */
 #define STI_PLUGIN_OPTIONAL 0x2u /* may fail to load or start without stopping the node */
@@ -508,7 +508,8 @@ struct sti_host {
 
     /* Report one condition of this instance ("disk", "offline_partitions"). DEGRADED is listed by
      * /ready with status 200, NOT_READY gives status 503, OK removes it. `detail` is one sentence
-     * and is copied. Any thread. */
+     * and is copied. `streamit doctor` and the console show every condition with its detail, also
+     * ADVICE, so say there what is wrong and what to do. Any thread. */
     void (*health)(void *ctx, const char *condition, int level, const char *detail);
     /* The state of the node: enum sti_node_state. Any thread. */
     int (*node_state)(void *ctx);
