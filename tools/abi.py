@@ -32,7 +32,7 @@ UNSTABLE = (
     "option_row.h",
     "stateless.h",
 )
-NOT_VALUES = ("STI_API", "STI_PLUGIN_EXPORT", "STI_PROTOCOL_IFACE")
+NOT_VALUES = ("STI_API", "STI_PLUGIN_EXPORT", "STI_PROTOCOL_IFACE", "STI_HTTP_IFACE")
 MAY_GROW = re.compile(r"STI_\w+_MINOR|STI_PLUGIN_FLAGS")
 STRUCT = re.compile(r"(/\*(?:(?!\*/).)*\*/\n)?^struct (sti_\w+) \{\n(.*?)^\};", re.S | re.M)
 

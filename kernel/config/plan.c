@@ -11,6 +11,7 @@
 #include "kernel/plugin/interfaces.h"
 #include "lib/base/reload.h"
 #include "streamit/auth.h"
+#include "streamit/http.h"
 #include "streamit/metrics.h"
 #include "streamit/protocol.h"
 #include "streamit/transport.h"
@@ -31,10 +32,19 @@ static void needs_restart(struct kernel_plan *plan, struct kernel_change *change
 
 /* ---- what can change while the node runs ---------------------------------------------------- */
 
+/* True for the interfaces that a listener serves on its port. An HTTP handler counts as a protocol. */
+static bool is_protocol(const char *iface)
+{
+    return strcmp(iface, STI_PROTOCOL_ID) == 0 || strcmp(iface, STI_HTTP_ID) == 0;
+}
+
 /* The name of the protocol that a running instance is the listener of, or NULL. */
 static const char *protocol_of(const struct kernel_instance *item)
 {
     const struct sti_option *opt = kernel_registry_chooser(item, STI_PROTOCOL_ID);
+    if (opt == NULL) {
+        opt = kernel_registry_chooser(item, STI_HTTP_ID);
+    }
     if (opt == NULL || kernel_registry_provides(item, STI_TRANSPORT_ID) == NULL) {
         return NULL;
     }
@@ -55,7 +65,7 @@ static const struct kernel_instance *user_of(const struct kernel_registry *regis
         }
 
         /* replace_listeners takes care of the others. */
-        if (strcmp(iface, STI_PROTOCOL_ID) != 0 || protocol_of(item) == NULL) {
+        if (!is_protocol(iface) || protocol_of(item) == NULL) {
             return item;
         }
     }
@@ -185,7 +195,7 @@ static void postpone_listeners(struct kernel_plan *plan)
         struct kernel_change *change = &plan->changes[i];
         bool swaps = change->action == KERNEL_ADDED || kernel_change_drops(change);
         bool serves = provides(change, STI_TRANSPORT_ID) || provides(change, STI_PROTOCOL_ID) ||
-                      provides(change, STI_METRICS_ID);
+                      provides(change, STI_HTTP_ID) || provides(change, STI_METRICS_ID);
         if (swaps && serves) {
             needs_restart(plan, change, change->section,
                           "listeners do not change while authentication waits for a restart");

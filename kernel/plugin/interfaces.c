@@ -7,6 +7,7 @@
 #include "streamit/auth.h"
 #include "streamit/broker.h"
 #include "streamit/gateway.h"
+#include "streamit/http.h"
 #include "streamit/identity.h"
 #include "streamit/metadata.h"
 #include "streamit/metrics.h"
@@ -97,6 +98,7 @@ static const struct kernel_slot objects_slots[] = {
 static const struct kernel_slot transport_slots[] = {SLOT(sti_transport, endpoint),
                                                      SLOT(sti_transport, offers)};
 static const struct kernel_slot protocol_slots[] = {SLOT(sti_protocol, receive)};
+static const struct kernel_slot http_slots[] = {SLOT(sti_http, request)};
 static const struct kernel_slot metrics_slots[] = {SLOT(sti_metrics, export_now)};
 static const struct kernel_slot assignment_slots[] = {SLOT(sti_assignment, assign)};
 static const struct kernel_slot validator_slots[] = {SLOT(sti_validator, check)};
@@ -134,6 +136,7 @@ static const struct kernel_interface interfaces[] = {
     INTERFACE(PEER, peer, 0, info, MANY, NEVER), /* one may wrap another */
     INTERFACE(TRANSPORT, transport, 0, offers, MANY, ALL),
     INTERFACE(PROTOCOL, protocol, 0, unsubscribed, ONE, ALL),
+    INTERFACE(HTTP, http, 0, unsubscribed, ONE, ALL),
     INTERFACE(METRICS, metrics, 0, export_now, MANY, ALL),
     INTERFACE(ASSIGNMENT, assignment, 0, assign, ONE, ALL),
     INTERFACE(AUTH, auth, STI_AUTH_MINOR_MIN, exchange, MANY, NEVER),

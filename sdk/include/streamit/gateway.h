@@ -330,6 +330,51 @@ static inline const struct sti_gateway *sti_gateway_of(const struct sti_binding 
     return (const struct sti_gateway *)(const void *)binding->vtable;
 }
 
+/* The descriptor behind STI_PROTOCOL_PLUGIN and STI_HTTP_PLUGIN. Use those. */
+#define STI_PLUGIN_OF_OPTIONS_(its_name, its_version, its_license, its_summary, its_vtable,        \
+                               its_options, its_conf_size, its_abi_minor)                          \
+    static int sti_create_(const struct sti_host *host, const void *conf, void **self,             \
+                           struct sti_err *err)                                                    \
+    {                                                                                              \
+        (void)host, (void)err;                                                                     \
+        *self = (void *)(uintptr_t)conf;                                                           \
+        return STI_OK;                                                                             \
+    }                                                                                              \
+    static int sti_start_(void *self, struct sti_err *err)                                         \
+    {                                                                                              \
+        (void)self, (void)err;                                                                     \
+        return STI_OK;                                                                             \
+    }                                                                                              \
+    static int sti_stop_(void *self, uint32_t deadline_ms, struct sti_err *err)                    \
+    {                                                                                              \
+        (void)self, (void)deadline_ms, (void)err;                                                  \
+        return STI_OK;                                                                             \
+    }                                                                                              \
+    static void sti_destroy_(void *self)                                                           \
+    {                                                                                              \
+        (void)self;                                                                                \
+    }                                                                                              \
+    static const struct sti_lifecycle sti_life_ = {.struct_size = sizeof(struct sti_lifecycle),    \
+                                                   .create = sti_create_,                          \
+                                                   .start = sti_start_,                            \
+                                                   .stop = sti_stop_,                              \
+                                                   .destroy = sti_destroy_};                       \
+    static const struct sti_iface *const sti_provides_[] = {&(its_vtable).iface, NULL};            \
+    STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {.magic = STI_PLUGIN_MAGIC,             \
+                                                            .struct_size =                         \
+                                                                sizeof(struct sti_plugin),         \
+                                                            .abi_major = STI_ABI_MAJOR,            \
+                                                            .abi_minor = (its_abi_minor),          \
+                                                            .flags = STI_PLUGIN_LIVE,              \
+                                                            .name = (its_name),                    \
+                                                            .version = (its_version),              \
+                                                            .license = (its_license),              \
+                                                            .summary = (its_summary),              \
+                                                            .options = (its_options),              \
+                                                            .conf_size = (its_conf_size),          \
+                                                            .provides = sti_provides_,             \
+                                                            .life = &sti_life_}
+
 #ifdef __cplusplus
 }
 #endif
