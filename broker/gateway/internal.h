@@ -80,9 +80,33 @@ struct gateway_subscription {
     bool is_confirmed; /* `subscribed` has run */
     bool is_removed;   /* it is freed when no callback uses it */
     int32_t position_count;
-    int32_t unknown_count; /* positions whose offset is STI_FROM_END */
-    uint8_t topic_id[16];  /* of the positions */
+    int32_t unknown_count;           /* positions whose offset is STI_FROM_END */
+    uint8_t topic_id[16];            /* of the positions, unless it has a pattern */
+    struct gateway_pattern *pattern; /* NULL unless `topic` is an expression */
     char topic[];
+};
+
+/* A topic that a subscription by pattern reads. */
+struct gateway_match {
+    struct list_node node;
+    struct hash_node by_id;
+    int32_t position_count;
+    uint8_t id[16];
+    char name[];
+};
+
+/* The topics of a subscription by pattern, and the search for more. */
+struct gateway_pattern {
+    struct list matches;
+    struct hash_table by_id;
+    uint64_t change_count; /* of `matches` */
+    uint64_t check_us;     /* the client's, when the matches were last checked */
+    uint64_t known_index;  /* a topic that was created after this metadata index is new */
+    uint64_t rules;        /* their version in the last search */
+    bool has_begun, is_searching;
+    /* The search began at one metadata index, and visits the topics created after the other. */
+    uint64_t began_index, since_index;
+    struct catalog_cursor cursor;
 };
 
 /* How far a subscription has read one partition. */
@@ -91,6 +115,8 @@ struct gateway_position {
     struct list_node in_tail; /* @locks tails_mu */
     struct sti_gateway_client *client;
     struct gateway_subscription *subscription;
+    const char *topic; /* this and the id are borrowed from the subscription, or from a match */
+    const uint8_t *topic_id;
     struct gateway_tail *tail;
     struct gateway_read *read; /* in progress, or NULL */
     int32_t partition;
@@ -170,6 +196,30 @@ void gateway_subscriptions_poll(struct sti_gateway_client *client, bool checks);
 void gateway_subscription_fail(struct sti_gateway_client *client,
                                struct gateway_subscription *subscription,
                                const struct sti_err *err);
+
+/* Charge memory that stays for long. Records leave a part of the pool free for that.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
+int gateway_charge(struct sti_gateway_client *client, uint64_t bytes, struct sti_err *err);
+/* Begin to read a partition. @param from  an offset, or STI_FROM_*
+ * @return NULL if the client has no memory left; `err` then has STI_E_RESOURCE_EXHAUSTED */
+struct gateway_position *gateway_position_new(struct sti_gateway_client *client,
+                                              struct gateway_subscription *subscription,
+                                              const char *topic, const uint8_t topic_id[16],
+                                              int32_t partition, int64_t from, struct sti_err *err);
+/* Stop reading it. No callback may be running for one of its records. */
+void gateway_position_free(struct gateway_position *position);
+
+/* ---- pattern.c ------------------------------------------------------------------------------ */
+
+/* Check an expression, and create the state for its subscription.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
+int gateway_pattern_new(const char *expression, struct gateway_pattern **out, struct sti_err *err);
+/* Call it after the positions are freed. NULL is ignored. */
+void gateway_pattern_free(struct sti_gateway_client *client, struct gateway_pattern *pattern);
+/* Make the matches and their positions follow the rules and the cluster state. Only in a poll.
+ * @return STI_OK; STI_E_THROTTLED (call again), STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
+int gateway_pattern_refresh(struct sti_gateway_client *client,
+                            struct gateway_subscription *subscription, struct sti_err *err);
 
 /* ---- read.c --------------------------------------------------------------------------------- */
 

@@ -212,7 +212,7 @@ static uint64_t record_deliver(struct gateway_read *read)
         position->last_epoch = read->records.header.leader_epoch;
         sti_usage_add(client->usage, STI_USAGE_BYTES_OUT, len);
         if (client->callbacks.record != NULL) {
-            client->callbacks.record(client->user, subscription->tag, subscription->topic,
+            client->callbacks.record(client->user, subscription->tag, position->topic,
                                      position->partition, &record);
         }
     }
@@ -260,11 +260,16 @@ static void read_end(struct gateway_read *read)
     struct forward_result *result = &read->forward.result;
 
     int rc = position_update(position, &read->forward);
+    if (rc == STI_E_PERMISSION_DENIED && position->subscription->pattern != NULL) {
+        /* The next check drops this topic, and the others go on. */
+        gateway_back_off(read->client, &position->backoff, GATEWAY_CHECK_US / 1000);
+        return;
+    }
     if (rc != STI_OK && !forward_may_retry(rc)) {
         struct sti_err err;
         (void)sti_err_set(&err, rc == STI_E_CORRUPT_BATCH ? STI_E_DATA_LOSS : rc,
-                          "cannot read %.60s-%d: %s", position->subscription->topic,
-                          position->partition, result->err.msg);
+                          "cannot read %.60s-%d: %s", position->topic, position->partition,
+                          result->err.msg);
         gateway_subscription_fail(read->client, position->subscription, &err);
         return;
     }
@@ -354,7 +359,7 @@ static void read_start(struct sti_gateway_client *client, struct gateway_positio
     forward->offset = position->offset;
     forward->last_epoch = position->last_epoch;
     forward->done = on_read;
-    memcpy(forward->topic_id, position->subscription->topic_id, sizeof forward->topic_id);
+    memcpy(forward->topic_id, position->topic_id, sizeof forward->topic_id);
 
     forward_find_leader(forward);
     read_lend(read);

@@ -8,25 +8,70 @@
 #include "broker/topics/topics.h"
 #include "lib/base/xalloc.h"
 
-enum {
-    SUBSCRIPTIONS_MAX = 256, /* of one client */
-    SUBSCRIPTION_COST = sizeof(struct gateway_subscription) + STI_TOPIC_NAME_MAX
-};
+enum { SUBSCRIPTIONS_MAX = 256 }; /* of one client */
+
+static uint64_t subscription_cost(const struct gateway_subscription *subscription)
+{
+    size_t pattern_size = subscription->pattern != NULL ? sizeof *subscription->pattern : 0;
+    return sizeof *subscription + pattern_size +
+           MAX(strlen(subscription->topic), STI_TOPIC_NAME_MAX);
+}
+
+int gateway_charge(struct sti_gateway_client *client, uint64_t bytes, struct sti_err *err)
+{
+    enum pool_verdict verdict = pool_take(client->account, bytes);
+    return verdict == POOL_OK
+               ? STI_OK
+               : pool_refusal(client->account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
+}
+
+struct gateway_position *gateway_position_new(struct sti_gateway_client *client,
+                                              struct gateway_subscription *subscription,
+                                              const char *topic, const uint8_t topic_id[16],
+                                              int32_t partition, int64_t from, struct sti_err *err)
+{
+    if (gateway_charge(client, sizeof(struct gateway_position), err) != STI_OK) {
+        return NULL;
+    }
+
+    /* If the log starts later than 0, the first read reports where. */
+    struct gateway_position *position = xmalloc(sizeof *position);
+    *position = (struct gateway_position){.client = client,
+                                          .subscription = subscription,
+                                          .topic = topic,
+                                          .topic_id = topic_id,
+                                          .partition = partition,
+                                          .last_epoch = -1,
+                                          .offset = from == STI_FROM_START ? 0 : from,
+                                          .is_chosen = from > 0,
+                                          .must_read = true};
+    list_push_back(&client->positions, &position->node);
+    gateway_tail_join(position);
+    subscription->position_count++;
+    subscription->unknown_count += from == STI_FROM_END;
+    return position;
+}
+
+void gateway_position_free(struct gateway_position *position)
+{
+    position->subscription->position_count--;
+    position->subscription->unknown_count -= position->offset == STI_FROM_END;
+
+    gateway_read_abandon(position);
+    gateway_tail_leave(position);
+    list_remove(&position->node);
+    pool_give(position->client->account, sizeof *position);
+    free(position);
+}
 
 static void positions_free(struct sti_gateway_client *client,
                            struct gateway_subscription *subscription)
 {
     LIST_FOR_EACH_SAFE (position, &client->positions, struct gateway_position, node) {
         if (position->subscription == subscription) {
-            gateway_read_abandon(position);
-            gateway_tail_leave(position);
-            list_remove(&position->node);
-            pool_give(client->account, sizeof *position);
-            free(position);
+            gateway_position_free(position);
         }
     }
-    subscription->position_count = 0;
-    subscription->unknown_count = 0;
 }
 
 /* Free the removed subscriptions, or all if the client has gone. No callback may be running. */
@@ -39,8 +84,9 @@ static void subscriptions_sweep(struct sti_gateway_client *client)
 
         positions_free(client, subscription);
         if (subscription->is_admitted) {
-            pool_give(client->account, SUBSCRIPTION_COST);
+            pool_give(client->account, subscription_cost(subscription));
         }
+        gateway_pattern_free(client, subscription->pattern);
         list_remove(&subscription->node);
         free(subscription);
     }
@@ -55,7 +101,7 @@ static int subscription_check(const struct sti_gateway_client *client,
                            "a subscription needs struct_size and a topic");
     }
     if (from->partition < STI_PARTITION_ALL || from->from < STI_FROM_START ||
-        from->flags > STI_SUBSCRIBE_AWAIT_TOPIC) {
+        from->flags > (STI_SUBSCRIBE_AWAIT_TOPIC | STI_SUBSCRIBE_PATTERN)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a subscription has a negative partition or offset, or an unknown flag");
     }
@@ -71,7 +117,15 @@ static int subscription_check(const struct sti_gateway_client *client,
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "a client may have at most %d subscriptions", SUBSCRIPTIONS_MAX);
     }
-    return broker_topic_name_check(from->topic, err);
+
+    if ((from->flags & STI_SUBSCRIBE_PATTERN) == 0) {
+        return broker_topic_name_check(from->topic, err);
+    }
+    if (from->partition != STI_PARTITION_ALL || from->from >= 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a subscription by pattern cannot name a partition or an offset");
+    }
+    return STI_OK;
 }
 
 int gateway_subscribe(struct sti_gateway_client *client,
@@ -81,6 +135,11 @@ int gateway_subscribe(struct sti_gateway_client *client,
     int rc = gateway_check_alive(client, err);
     if (rc == STI_OK) {
         rc = subscription_check(client, from, tag, err);
+    }
+
+    struct gateway_pattern *pattern = NULL;
+    if (rc == STI_OK && (from->flags & STI_SUBSCRIBE_PATTERN) != 0) {
+        rc = gateway_pattern_new(from->topic, &pattern, err);
     }
     if (rc != STI_OK) {
         return rc;
@@ -93,6 +152,7 @@ int gateway_subscribe(struct sti_gateway_client *client,
         .created_us = sti_now_us(client->broker->host),
         .from = from->from,
         .partition = from->partition,
+        .pattern = pattern,
         .awaits_topic = (from->flags & STI_SUBSCRIBE_AWAIT_TOPIC) != 0};
     memcpy(subscription->topic, from->topic, topic_size);
 
@@ -125,23 +185,12 @@ void gateway_subscription_fail(struct sti_gateway_client *client,
     }
 }
 
-/* Charge memory that stays for long. Records leave a part of the pool free for that.
- * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
-static int charge(struct sti_gateway_client *client, uint64_t bytes, struct sti_err *err)
-{
-    enum pool_verdict verdict = pool_take(client->account, bytes);
-    return verdict == POOL_OK
-               ? STI_OK
-               : pool_refusal(client->account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
-}
-
 /* Add a position for each partition that the subscription lacks. */
 static int positions_add(struct sti_gateway_client *client,
                          struct gateway_subscription *subscription,
                          const struct catalog_topic *topic, struct sti_err *err)
 {
     bool wants_all = subscription->partition == STI_PARTITION_ALL;
-    int64_t from = subscription->from;
 
     if (subscription->partition >= topic->partition_count) {
         return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "topic %.200s has no partition %d",
@@ -150,25 +199,11 @@ static int positions_add(struct sti_gateway_client *client,
 
     memcpy(subscription->topic_id, topic->id, sizeof topic->id);
     while (subscription->position_count < (wants_all ? topic->partition_count : 1)) {
-        int rc = charge(client, sizeof(struct gateway_position), err);
-        if (rc != STI_OK) {
-            return rc;
+        int32_t partition = wants_all ? subscription->position_count : subscription->partition;
+        if (gateway_position_new(client, subscription, subscription->topic, subscription->topic_id,
+                                 partition, subscription->from, err) == NULL) {
+            return err->code;
         }
-
-        /* If the log starts later than 0, the first read reports where. */
-        struct gateway_position *position = xmalloc(sizeof *position);
-        *position = (struct gateway_position){.client = client,
-                                              .subscription = subscription,
-                                              .partition = wants_all ? subscription->position_count
-                                                                     : subscription->partition,
-                                              .last_epoch = -1,
-                                              .offset = from == STI_FROM_START ? 0 : from,
-                                              .is_chosen = from > 0,
-                                              .must_read = true};
-        list_push_back(&client->positions, &position->node);
-        gateway_tail_join(position);
-        subscription->position_count++;
-        subscription->unknown_count += from == STI_FROM_END;
     }
     return STI_OK;
 }
@@ -176,14 +211,18 @@ static int positions_add(struct sti_gateway_client *client,
 static int subscription_authorize(struct sti_gateway_client *client,
                                   struct gateway_subscription *subscription, struct sti_err *err)
 {
+    bool has_name = subscription->pattern == NULL; /* pattern.c checks the rights of the others */
     if (subscription->is_admitted) {
-        return gateway_authorize(client, STI_OP_READ, subscription->topic, err);
+        return has_name ? gateway_authorize(client, STI_OP_READ, subscription->topic, err) : STI_OK;
     }
 
-    int rc =
-        broker_authorize(client->broker, &client->request, STI_OP_READ, subscription->topic, err);
+    int rc = STI_OK;
+    if (has_name) {
+        rc = broker_authorize(client->broker, &client->request, STI_OP_READ, subscription->topic,
+                              err);
+    }
     if (rc == STI_OK) {
-        rc = charge(client, SUBSCRIPTION_COST, err);
+        rc = gateway_charge(client, subscription_cost(subscription), err);
     }
     subscription->is_admitted = rc == STI_OK;
     return rc;
@@ -199,6 +238,10 @@ static int subscription_refresh(struct sti_gateway_client *client,
     }
     if (rc != STI_OK) {
         return rc;
+    }
+
+    if (subscription->pattern != NULL) {
+        return gateway_pattern_refresh(client, subscription, err);
     }
 
     const struct catalog_image *image = catalog_get(client->broker->catalog);
@@ -260,7 +303,8 @@ void gateway_subscriptions_poll(struct sti_gateway_client *client, bool checks)
     /* A callback may append subscriptions. They wait for the next poll, so that this one ends. */
     const struct list_node *last = list_last(&client->subscriptions);
     LIST_FOR_EACH (subscription, &client->subscriptions, struct gateway_subscription, node) {
-        if (!subscription->is_removed && (checks || !subscription->is_confirmed)) {
+        bool is_searching = subscription->pattern != NULL && subscription->pattern->is_searching;
+        if (!subscription->is_removed && (checks || is_searching || !subscription->is_confirmed)) {
             subscription_poll(client, subscription);
         }
         if (&subscription->node == last) {

@@ -112,7 +112,7 @@ void gateway_tail_join(struct gateway_position *position)
 {
     struct broker *broker = position->client->broker;
     struct broker_gateway *gateway = broker->gateway;
-    const uint8_t *id = position->subscription->topic_id;
+    const uint8_t *id = position->topic_id;
     uint64_t hash = siphash_slot((uint64_t)position->partition, id, 16);
 
     pthread_mutex_lock(&gateway->tails_mu);

@@ -7,6 +7,7 @@
 #include "broker/cluster/cluster.h"
 #include "broker/gateway/forward.h"
 #include "broker/requests/requests.h"
+#include "broker/users/users.h"
 #include "gateway_fixture.h"
 #include "group_fixture.h"
 #include "lib/base/buffer.h"
@@ -1068,6 +1069,101 @@ static void test_rights_and_logins_are_revoked(void **state)
     assert_int_equal(fake_storage_check_dense(((struct fixture *)*state)->fs, "t", 0), 1);
 }
 
+/* ---- patterns ------------------------------------------------------------------------------- */
+
+#define SUBSCRIBE_PATTERN(device, tag, pattern, from)                                              \
+    SUBSCRIBE(device, tag, pattern, STI_PARTITION_ALL, from, STI_SUBSCRIBE_PATTERN)
+
+static void create_with_record(struct fixture *fix, const char *topic)
+{
+    assert_int_equal(fix_create(fix, topic, 1, NULL, NULL), STI_OK);
+    fix_produce(fix, topic, 0, 1);
+}
+
+static void test_a_pattern_follows_the_topics(void **state)
+{
+    struct fixture *fix = *state;
+
+    fix_produce(fix, "t", 0, 1);
+    create_with_record(fix, "tt");
+    SUBSCRIBE_PATTERN(a, 1, "t|s\\..*", STI_FROM_END);
+    assert_events(a, 1, "+1 ");
+    fix_produce(fix, "t", 0, 1);
+    fix_produce(fix, "tt", 0, 1);
+    assert_events(a, 1, "t0@1 ");
+
+    create_with_record(fix, "s.a");
+    create_with_record(fix, "sxa");
+    assert_events(a, CHECK_MS, "s.a0@0 ");
+    assert_int_equal(fix_alter(fix, "t", 3, NULL, NULL), STI_OK);
+    fix_produce(fix, "t", 2, 1);
+    assert_events(a, CHECK_MS, "t2@0 ");
+
+    assert_int_equal(fix_delete(fix, "s.a"), STI_OK);
+    create_with_record(fix, "s.a");
+    assert_events(a, CHECK_MS, "s.a0@0 ");
+}
+
+static void test_a_pattern_matches_no_internal_topic(void **state)
+{
+    assert_int_equal(commit(*state, NULL, 0, 0), STI_OK);
+    fix_produce(*state, "t", 1, 1);
+    SUBSCRIBE_PATTERN(a, 1, ".*", STI_FROM_START);
+    assert_events(a, CHECK_MS, "+1 t1@0 ");
+}
+
+static void test_a_pattern_is_checked(void **state)
+{
+    const uint64_t flag = STI_SUBSCRIBE_PATTERN;
+    (void)state;
+
+    assert_int_equal(device_subscribe(a, 1, "(", STI_PARTITION_ALL, STI_FROM_END, flag),
+                     STI_E_INVALID_ARGUMENT);
+    assert_int_equal(device_subscribe(a, 1, "t", 0, STI_FROM_END, flag), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(device_subscribe(a, 1, "t", STI_PARTITION_ALL, 0, flag),
+                     STI_E_INVALID_ARGUMENT);
+    SUBSCRIBE_PATTERN(a, 1, "none", STI_FROM_END);
+    assert_events(a, 1, "+1 ");
+}
+
+static unsigned audit_count;
+
+static int count_audit(void *ctx, const struct sti_audit *event)
+{
+    (void)ctx;
+    (void)event;
+    audit_count++;
+    return STI_OK;
+}
+
+static void test_a_pattern_leaves_out_forbidden_topics_in_silence(void **state)
+{
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+
+    secure(fix);
+    guard.denied = STI_OP_READ;
+    fix_produce(fix, "t", 0, 1);
+    fix->host.audit = count_audit;
+    audit_count = 0;
+    SUBSCRIBE_PATTERN(a, 1, "t", STI_FROM_END);
+    assert_events(a, 3 * CHECK_MS, "User:eve +1 ");
+    assert_int_equal(audit_count, 0);
+
+    /* A new rule opens the topic from its end. */
+    guard.denied = 0;
+    atomic_fetch_add(&broker->users->loaded, 1);
+    assert_events(a, CHECK_MS, "");
+    fix_produce(fix, "t", 0, 1);
+    assert_events(a, 1, "t0@1 ");
+
+    guard.denied = STI_OP_READ;
+    fix_produce(fix, "t", 0, 1);
+    assert_events(a, 3 * CHECK_MS, "");
+    assert_events(a, 5 * CHECK_MS, "");
+    assert_int_equal(broker->gateway->tails.count, 0);
+}
+
 #define HERE(test) cmocka_unit_test_setup_teardown(test, setup_here, close_all)
 #define THERE(test)                                                                                \
     {                                                                                              \
@@ -1121,6 +1217,10 @@ int main(void)
         HERE(test_a_secret_has_a_limit),
         HERE(test_a_login_is_encrypted_only_if_its_transport_says_so),
         BOTH(test_rights_and_logins_are_revoked),
+        BOTH(test_a_pattern_follows_the_topics),
+        HERE(test_a_pattern_matches_no_internal_topic),
+        HERE(test_a_pattern_is_checked),
+        BOTH(test_a_pattern_leaves_out_forbidden_topics_in_silence),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
