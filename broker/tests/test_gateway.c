@@ -1142,12 +1142,13 @@ static void test_a_pattern_leaves_out_forbidden_topics_in_silence(void **state)
     struct broker *broker = fix->self;
 
     secure(fix);
+    assert_events(a, 10, "User:eve ");
     guard.denied = STI_OP_READ;
     fix_produce(fix, "t", 0, 1);
     fix->host.audit = count_audit;
     audit_count = 0;
     SUBSCRIBE_PATTERN(a, 1, "t", STI_FROM_END);
-    assert_events(a, 3 * CHECK_MS, "User:eve +1 ");
+    assert_events(a, 3 * CHECK_MS, "+1 ");
     assert_int_equal(audit_count, 0);
 
     /* A new rule opens the topic from its end. */
