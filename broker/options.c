@@ -43,7 +43,8 @@ static const struct sti_option *const own_options[] = {
                    "whose address, network and user name have the most failed and waiting ones "
                    "gets THROTTLED. Logins in a longer queue would time out."),
     STI_OPTION_BOOL(CONF, "auto_create_kafka_only", topics.auto_create_kafka_only, "false",
-                    "Apply auto_create_topics only to Kafka clients. The streamit command and "
+                    "Apply auto_create_topics only to Kafka clients and those of the gateway, such "
+                    "as MQTT and HTTP. The streamit command and "
                     "other gRPC clients then get UNKNOWN_TOPIC for a missing topic."),
     STI_OPTION_INT(CONF, "auto_create_parallel", topics.auto_create_parallel, "64", 1, 10000, NULL,
                    "Limit on the topics that are created on first use at the same time. A client "

@@ -177,4 +177,8 @@ int coordinator_check_serving(struct coordinator_shard *shard, int32_t *leader,
 /* Unload the shard now, and load it again after a delay. */
 void coordinator_reload(struct coordinator_shard *shard, uint64_t delay_us);
 
+/* The storage for a topic that holds state: the default instance, unless another one is durable or
+ * compacts and the default does not. */
+const char *state_topic_choose_storage(struct broker *broker);
+
 #endif /* STREAMIT_BROKER_COORDINATOR_COORDINATOR_H */

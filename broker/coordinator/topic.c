@@ -8,6 +8,7 @@
 #include "broker/catalog/placement.h"
 #include "broker/cluster/cluster.h"
 #include "broker/cluster/space.h"
+#include "broker/coordinator/coordinator.h"
 #include "broker/coordinator/state_topic.h"
 #include "broker/limits/limits.h"
 #include "broker/topics/admin.h"
@@ -48,8 +49,7 @@ static int storage_rank(const struct broker_disk *disk)
     return (is_durable(disk) ? 2 : 0) + (compacts ? 1 : 0);
 }
 
-/* The default storage instance, unless another one has a higher rank. */
-static const char *choose_storage(struct broker *broker)
+const char *state_topic_choose_storage(struct broker *broker)
 {
     const char *name = broker->defaults->storage;
     const struct broker_disks *disks = broker->limits->disks;
@@ -116,7 +116,7 @@ static void created(struct sti_topic_change *call)
 static uint32_t creation_settings(struct creation *creation, const struct catalog_image *image,
                                   int32_t replication)
 {
-    const char *storage = choose_storage(creation->state_topic->broker);
+    const char *storage = state_topic_choose_storage(creation->state_topic->broker);
     struct catalog_setting all[SETTINGS] = {
         {.key = "storage", .value = storage},
         {.key = "retention.ms", .value = "-1"},
@@ -327,7 +327,7 @@ static void report_storage(const struct state_topic *state_topic, const struct c
     char detail[64];
     const struct broker_disk *disk = broker_disk_find(broker, own_value(topic, "storage"));
     bool in_memory = disk != NULL && !is_durable(disk) &&
-                     is_durable(broker_disk_find(broker, choose_storage(broker)));
+                     is_durable(broker_disk_find(broker, state_topic_choose_storage(broker)));
 
     (void)snprintf(detail, sizeof detail, "the topic %s is in memory", state_topic->name);
     broker->host->health(broker->host->ctx, state_topic->condition,

@@ -64,6 +64,16 @@ int gateway_check_alive(const struct sti_gateway_client *client, struct sti_err 
     return client->end.code;
 }
 
+bool gateway_note_quota(struct sti_gateway_client *client, const struct forward_result *result)
+{
+    if (result->status == STI_OK || (result->err.traits & STI_TRAIT_OVER_QUOTA) == 0) {
+        return false;
+    }
+
+    client->quota_until_us = client->now_us + (uint64_t)MAX(result->retry_after_ms, 1) * 1000;
+    return true;
+}
+
 /* ---- the alarm ------------------------------------------------------------------------------ */
 
 static void on_alarm(struct broker_timeout *alarm)
@@ -132,11 +142,13 @@ static void client_run(struct sti_gateway_client *client)
 
     struct quota_timer timer;
     quota_timer_start(&timer, &broker->limits->quota, &client->request);
+    gateway_ensures_poll(client);
     gateway_publish_poll(client);
     gateway_subscriptions_poll(client, checks);
     quota_timer_stop(&timer);
 
-    bool needs_checks = broker->limits->has_auth || !list_is_empty(&client->subscriptions);
+    bool can_be_revoked = broker->limits->has_auth && client->scope == NULL;
+    bool needs_checks = can_be_revoked || !list_is_empty(&client->subscriptions);
     if (needs_checks && client->end.code == STI_OK) {
         client->next_us = MIN(client->next_us, client->check_us);
     }
@@ -169,7 +181,8 @@ static void client_poll(struct sti_gateway_client *client)
 
     /* A finished client stays in its poll, so that a late wake does nothing. */
     if (client->is_closed && list_is_empty(&client->records) &&
-        list_is_empty(&client->subscriptions) && list_is_empty(&client->reads)) {
+        list_is_empty(&client->subscriptions) && list_is_empty(&client->reads) &&
+        list_is_empty(&client->ensures)) {
         client_finish(client);
         return;
     }
@@ -191,12 +204,11 @@ static void closed_run(struct sti_task *task)
 
 /* ---- the interface -------------------------------------------------------------------------- */
 
-static int client_open(void *self, const struct sti_gateway_login *login,
-                       const struct sti_gateway_callbacks *callbacks, void *user,
-                       struct sti_gateway_client **out, struct sti_err *err)
+/* @param scope  NULL, or that of a plugin; the client owns it after STI_OK */
+static int client_new(struct broker *broker, const struct sti_gateway_login *login,
+                      struct gateway_scope *scope, const struct sti_gateway_callbacks *callbacks,
+                      void *user, struct sti_gateway_client **out, struct sti_err *err)
 {
-    struct broker *broker = self;
-
     *out = NULL;
     if (login->struct_size < sizeof *login || login->listener == NULL ||
         !STI_HAS(callbacks, wake)) {
@@ -213,16 +225,19 @@ static int client_open(void *self, const struct sti_gateway_login *login,
 
     uint64_t timeout_ms = login->timeout_ms != 0 ? login->timeout_ms : TIMEOUT_DEFAULT_MS;
     struct sti_gateway_client *client = xmalloc(sizeof *client + gateway_login_len(login));
-    *client = (struct sti_gateway_client){.broker = broker,
-                                          .user = user,
-                                          .refs = 1,
-                                          .task.run = closed_run,
-                                          .alarm.expire = on_alarm,
-                                          .alarm_us = BROKER_NEVER,
-                                          .check_us = sti_now_us(broker->host) + GATEWAY_CHECK_US,
-                                          .timeout_us = timeout_ms * 1000,
-                                          .writable_us = BROKER_NEVER,
-                                          .paused_us = BROKER_NEVER};
+    *client =
+        (struct sti_gateway_client){.broker = broker,
+                                    .user = user,
+                                    .refs = 1,
+                                    .task.run = closed_run,
+                                    .alarm.expire = on_alarm,
+                                    .alarm_us = BROKER_NEVER,
+                                    .check_us = sti_now_us(broker->host) + GATEWAY_CHECK_US,
+                                    .timeout_us = timeout_ms * 1000,
+                                    .quota_fails = (login->flags & STI_GATEWAY_QUOTA_FAILS) != 0,
+                                    .scope = scope,
+                                    .writable_us = BROKER_NEVER,
+                                    .paused_us = BROKER_NEVER};
     memcpy(&client->callbacks, callbacks, MIN(callbacks->struct_size, sizeof *callbacks));
     pthread_mutex_init(&client->mu, NULL);
     sti_work_begin(broker->gateway->pending);
@@ -231,6 +246,37 @@ static int client_open(void *self, const struct sti_gateway_login *login,
     gateway_login_begin(client, login);
     gateway_wake(client);
     return STI_OK;
+}
+
+static int client_open(void *self, const struct sti_gateway_login *login,
+                       const struct sti_gateway_callbacks *callbacks, void *user,
+                       struct sti_gateway_client **out, struct sti_err *err)
+{
+    return client_new(self, login, NULL, callbacks, user, out, err);
+}
+
+static int client_open_plugin(void *self, const struct sti_gateway_plugin *plugin,
+                              const struct sti_gateway_callbacks *callbacks, void *user,
+                              struct sti_gateway_client **out, struct sti_err *err)
+{
+    struct gateway_scope *scope = NULL;
+
+    *out = NULL;
+    int rc = gateway_scope_new(plugin, &scope, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    const struct sti_gateway_login login = {.struct_size = sizeof login,
+                                            .listener = plugin->instance,
+                                            .client_id = plugin->instance,
+                                            .software = "plugin",
+                                            .timeout_ms = plugin->timeout_ms};
+    rc = client_new(self, &login, scope, callbacks, user, out, err);
+    if (rc != STI_OK) {
+        gateway_scope_free(scope);
+    }
+    return rc;
 }
 
 static void client_close(struct sti_gateway_client *client)
@@ -268,6 +314,12 @@ static void client_resume(struct sti_gateway_client *client)
     }
 }
 
+static uint32_t client_retry_after_ms(struct sti_gateway_client *client)
+{
+    uint64_t now_us = sti_now_us(client->broker->host);
+    return (uint32_t)howmany(client->quota_until_us - MIN(client->quota_until_us, now_us), 1000);
+}
+
 const struct sti_gateway broker_gateway_vtable = {
     .iface = {.struct_size = sizeof(struct sti_gateway),
               .major = STI_GATEWAY_MAJOR,
@@ -281,6 +333,13 @@ const struct sti_gateway broker_gateway_vtable = {
     .unsubscribe = gateway_unsubscribe,
     .pause = client_pause,
     .resume = client_resume,
+    .open_plugin = client_open_plugin,
+    .ensure_topic = gateway_ensure_topic,
+    .sync = gateway_sync,
+    .position = gateway_position,
+    .retry_after_ms = client_retry_after_ms,
+    .authorize = gateway_access_authorize,
+    .audit_change = gateway_access_audit,
 };
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */

@@ -243,6 +243,7 @@ static int find_end_here(struct forward *forward, struct sti_err *err)
 static int run_here(struct forward *forward, struct sti_err *err)
 {
     forward->request.received_us = sti_now_us(forward->broker->host);
+    forward->request.retry_after_ms = &forward->result.retry_after_ms;
     if (is_append(forward)) {
         return append_here(forward, err);
     }
@@ -308,6 +309,10 @@ static int response_decode(struct forward *forward, struct cursor in, struct sti
     if (status != STI_OK) {
         (void)sti_err_set(err, status, "%s", message);
         err->traits |= is_over_quota ? STI_TRAIT_OVER_QUOTA : 0;
+
+        /* A leader that is replaced while it waits for its followers may have stored the batch. The
+         * response does not tell that from a node that has never led. */
+        err->traits |= status == STI_E_NOT_LEADER ? STI_TRAIT_INDEFINITE : 0;
         return status;
     }
 
@@ -482,7 +487,7 @@ static void served_respond(struct forward *forward)
     if (served->is_old_format) {
         peer->respond(served->incoming, forward->result.status, &forward->result.err, NULL, 0);
     } else if (head.failed) {
-        peer->respond(served->incoming, STI_E_NO_MEMORY, NULL, NULL, 0);
+        peer->respond(served->incoming, STI_E_INTERNAL, NULL, NULL, 0); /* it may have had effect */
     } else {
         struct sti_slice slices[1 + STI_FETCH_SLICES_MAX] = {sti_slice_borrow(head.data, head.len)};
         memcpy(slices + 1, forward->read.slices, forward->read.slice_count * sizeof slices[0]);

@@ -7,9 +7,13 @@
 #include "lib/limits/resource_pool.h"
 #include "streamit/gateway.h"
 
+enum { GATEWAY_TURNS = 64 };
+
 struct broker_gateway {
     struct resource_pool pool; /* the bytes of waiting records, and of subscriptions */
     struct sti_work *pending;  /* clients, tails, and calls of other nodes */
+    /* For STI_PARTITION_SPREAD. Each topic uses the counter that its random ID selects. */
+    _Atomic uint32_t turns[GATEWAY_TURNS];
     pthread_mutex_t tails_mu;
     struct hash_table tails; /* see tail.c. @locks tails_mu */
 };

@@ -24,6 +24,15 @@ struct gateway_backoff {
     uint64_t until_us, pause_us;
 };
 
+/* What a plugin has declared that it does in its own name. */
+struct gateway_scope {
+    uint32_t rights;              /* STI_RIGHT_* */
+    struct broker_regex *pattern; /* or NULL */
+    char *group;                  /* or NULL */
+    size_t topic_count;
+    char *topics[];
+};
+
 struct sti_gateway_client {
     struct broker *broker;
     struct sti_gateway_callbacks callbacks; /* only `wake` is left after the end or the close */
@@ -38,11 +47,14 @@ struct sti_gateway_client {
     uint64_t now_us, next_us;  /* the beginning of this poll, and when the next one is needed */
     uint64_t check_us;         /* the next check */
     uint64_t timeout_us;
+    bool quota_fails;        /* STI_GATEWAY_QUOTA_FAILS */
+    uint64_t quota_until_us; /* when the quota that has last refused it has room again */
 
     /* login.c */
     struct sti_request request;
     struct sti_credentials credentials; /* it owns the secret */
     struct gateway_login *login;        /* while a password is being checked */
+    struct gateway_scope *scope;        /* NULL unless the client is a plugin */
     const char *software;
     char principal[STI_PRINCIPAL_MAX + 1];
     struct sti_err end;           /* why the client has ended; the code is STI_OK until then */
@@ -67,7 +79,29 @@ struct sti_gateway_client {
     uint32_t read_count;
     uint64_t paused_us; /* since when; BROKER_NEVER: it is not paused */
 
+    /* ensure.c */
+    struct list ensures;
+    uint32_t ensure_count;
+
     char texts[]; /* of `request`, `credentials` and `software` */
+};
+
+/* The syncs of a subscription. Their numbers start at 1. */
+struct gateway_syncs {
+    struct list waiting; /* the oldest is first */
+    uint32_t count;
+    uint64_t newest;
+    uint64_t refreshed; /* the subscription has all partitions that existed at this sync */
+};
+
+/* How far a position must read for syncs. */
+struct gateway_sync_target {
+    uint64_t asked;  /* the newest sync when the last request began */
+    uint64_t number; /* `end` suffices for the syncs up to this one */
+    uint64_t served; /* those up to this one need nothing more */
+    int64_t end;
+    bool is_ahead; /* the position is beyond `end`, and only a read can tell whether it is valid */
+    int status;    /* of the last request, for the message of a timeout */
 };
 
 struct gateway_subscription {
@@ -83,6 +117,7 @@ struct gateway_subscription {
     int32_t unknown_count;           /* positions whose offset is STI_FROM_END */
     uint8_t topic_id[16];            /* of the positions, unless it has a pattern */
     struct gateway_pattern *pattern; /* NULL unless `topic` is an expression */
+    struct gateway_syncs syncs;
     char topic[];
 };
 
@@ -125,6 +160,7 @@ struct gateway_position {
     bool is_chosen;     /* the client has named the offset, and no read has confirmed it */
     bool must_read;     /* even if the tail shows nothing new */
     struct gateway_backoff backoff;
+    struct gateway_sync_target target;
 };
 
 /* Wait about twice as long as the last time, and at least `least_ms`. Only in a poll. */
@@ -160,17 +196,36 @@ void gateway_work_begin(struct sti_gateway_client *client);
 void gateway_work_end(struct sti_gateway_client *client);
 /* @return STI_OK, or the status with which the client has ended */
 int gateway_check_alive(const struct sti_gateway_client *client, struct sti_err *err);
+/* If a quota has refused a request, note until when. Only in a poll. @return true if so */
+bool gateway_note_quota(struct sti_gateway_client *client, const struct forward_result *result);
 
 /* ---- login.c -------------------------------------------------------------------------------- */
 
 /* The bytes that client->texts needs. */
 size_t gateway_login_len(const struct sti_gateway_login *from);
-/* Copy the login, and check it or begin to. A refusal sets client->end. */
+/* Copy the login, and check it or begin to. A refusal sets client->end. A client with a scope is
+ * the plugin from->listener, and needs no check. */
 void gateway_login_begin(struct sti_gateway_client *client, const struct sti_gateway_login *from);
 /* Take the result of a password's check. With `checks`, check an existing login again. */
 void gateway_login_poll(struct sti_gateway_client *client, bool checks);
 void gateway_login_fini(struct sti_gateway_client *client);
-/* Check a right. Only a refusal is audited, because the leader audits each request.
+
+/* ---- rights.c ------------------------------------------------------------------------------- */
+
+/* @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
+int gateway_scope_new(const struct sti_gateway_plugin *plugin, struct gateway_scope **out,
+                      struct sti_err *err);
+/* NULL is allowed. */
+void gateway_scope_free(struct gateway_scope *scope);
+/* Check that a plugin has declared an operation on a topic. Other clients pass. Nothing is audited.
+ * @return STI_OK, STI_E_PERMISSION_DENIED */
+int gateway_scope_check(const struct sti_gateway_client *client, int operation, const char *topic,
+                        struct sti_err *err);
+/* These implement sti_gateway.authorize and sti_gateway.audit_change. */
+int gateway_access_authorize(void *self, const struct sti_gateway_access *access,
+                             struct sti_err *err);
+void gateway_access_audit(void *self, const struct sti_gateway_access *access);
+/* Check the scope and the rules. Only a refusal is audited, because the leader audits each request.
  * @return as broker_authorize */
 int gateway_authorize(struct sti_gateway_client *client, int operation, const char *topic,
                       struct sti_err *err);
@@ -227,6 +282,41 @@ int gateway_pattern_refresh(struct sti_gateway_client *client,
 void gateway_reads_poll(struct sti_gateway_client *client);
 /* Let the read of a position, if any, end without it. */
 void gateway_read_abandon(struct gateway_position *position);
+
+/* ---- sync.c --------------------------------------------------------------------------------- */
+
+/* These implement the slots of sti_gateway. */
+int gateway_sync(struct sti_gateway_client *client, uint64_t tag, uint64_t sync_tag,
+                 struct sti_err *err);
+int64_t gateway_position(struct sti_gateway_client *client, uint64_t tag, int32_t partition);
+/* True if a sync is newer than the last comparison of its subscription with the cluster state. */
+static inline bool gateway_syncs_need_refresh(const struct gateway_subscription *subscription)
+{
+    return subscription->syncs.count > 0 &&
+           subscription->syncs.refreshed < subscription->syncs.newest;
+}
+/* Note that such a comparison has just succeeded. */
+void gateway_syncs_note_refresh(struct sti_gateway_client *client,
+                                struct gateway_subscription *subscription);
+/* True if the next request of a position must be FORWARD_FIND_END, for a sync. */
+bool gateway_sync_needs_end(struct gateway_position *position);
+/* Take the result of a request, after it has moved the position. */
+void gateway_sync_note_result(struct gateway_position *position, const struct forward *forward,
+                              int status);
+/* Report the syncs that are served or have timed out. */
+void gateway_syncs_poll(struct sti_gateway_client *client,
+                        struct gateway_subscription *subscription);
+/* Remove all syncs of a subscription that has ended, and report `err` unless it is NULL. */
+void gateway_syncs_end(struct sti_gateway_client *client, struct gateway_subscription *subscription,
+                       const struct sti_err *err);
+
+/* ---- ensure.c ------------------------------------------------------------------------------- */
+
+/* Implements sti_gateway.ensure_topic. */
+int gateway_ensure_topic(struct sti_gateway_client *client, const struct sti_gateway_topic *topic,
+                         uint64_t tag, struct sti_err *err);
+/* Look for the topics, create them, and report results. */
+void gateway_ensures_poll(struct sti_gateway_client *client);
 
 /* ---- tail.c --------------------------------------------------------------------------------- */
 

@@ -9,6 +9,7 @@
 #include "broker/limits/identities.h"
 #include "broker/requests/requests.h"
 #include "broker/users/users.h"
+#include "lib/base/principal.h"
 #include "lib/base/xalloc.h"
 
 struct gateway_login {
@@ -191,6 +192,13 @@ void gateway_login_begin(struct sti_gateway_client *client, const struct sti_gat
     struct sti_credentials *credentials = &client->credentials;
 
     login_copy(client, from);
+    if (client->scope != NULL) {
+        (void)snprintf(client->principal, sizeof client->principal, PRINCIPAL_PLUGIN "%s",
+                       from->listener);
+        client_admit(client);
+        return;
+    }
+
     if (strcmp(credentials->identity, identity_of(from)) != 0) {
         /* The beginning of the name could be that of somebody else. */
         client_end(client, STI_E_UNAUTHENTICATED,
@@ -232,7 +240,7 @@ void gateway_login_poll(struct sti_gateway_client *client, bool checks)
     struct gateway_login *login = client->login;
 
     if (login == NULL) {
-        if (checks && client->end.code == STI_OK) {
+        if (checks && client->end.code == STI_OK && client->scope == NULL) {
             authenticate(client);
         }
         return;
@@ -267,16 +275,7 @@ void gateway_login_fini(struct sti_gateway_client *client)
         (void)__atomic_fetch_sub(&client->usage->connections, 1, __ATOMIC_RELAXED);
         broker_client_usage_close(client->broker, client->usage);
     }
+    gateway_scope_free(client->scope);
     pool_close(client->account);
     pool_close(client->read_account);
-}
-
-int gateway_authorize(struct sti_gateway_client *client, int operation, const char *topic,
-                      struct sti_err *err)
-{
-    if (broker_is_authorized(client->broker, &client->request, operation, STI_RESOURCE_TOPIC,
-                             topic)) {
-        return STI_OK;
-    }
-    return broker_authorize(client->broker, &client->request, operation, topic, err);
 }

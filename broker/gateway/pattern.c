@@ -71,7 +71,8 @@ void gateway_pattern_free(struct sti_gateway_client *client, struct gateway_patt
 
 static bool may_read(struct sti_gateway_client *client, const char *topic)
 {
-    return broker_is_authorized(client->broker, &client->request, STI_OP_READ, STI_RESOURCE_TOPIC,
+    return gateway_scope_check(client, STI_OP_READ, topic, NULL) == STI_OK &&
+           broker_is_authorized(client->broker, &client->request, STI_OP_READ, STI_RESOURCE_TOPIC,
                                 topic);
 }
 

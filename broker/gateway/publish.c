@@ -5,10 +5,11 @@
  * that may succeed later leaves its records waiting, so a retry cannot change their order.
  *
  * A leader refuses a whole batch for one record. Its records are then sent in smaller and smaller
- * batches, so that only the records at fault fail.
+ * batches, so that only the records at fault fail. A record with an expected offset is always alone.
  */
 #include "broker/clients/clients.h"
 #include "broker/gateway/internal.h"
+#include "broker/partition/batch.h"
 #include "broker/topics/topics.h"
 #include "lib/base/message_copy.h"
 #include "lib/base/murmur2.h"
@@ -29,6 +30,8 @@ struct record {
     uint64_t cost;      /* in the pool: itself, its part of a batch, and its error */
     uint32_t batch_max; /* the most records of a batch that begins with it */
     bool is_done;
+    bool is_conditional; /* it has STI_GATEWAY_OFFSET_HEADER */
+    bool may_be_stored;  /* an attempt had an unknown outcome */
     int64_t offset;
     struct sti_err *err;                /* NULL unless it has failed */
     struct sti_gateway_message message; /* it points into the memory after `headers` */
@@ -41,6 +44,7 @@ struct batch {
     struct sti_gateway_client *client;
     struct sti_batch_builder *builder;
     struct record *first, *last;
+    bool is_full;
 };
 
 /* ---- accepting ------------------------------------------------------------------------------ */
@@ -49,6 +53,18 @@ static bool has_room(const struct sti_gateway_client *client)
 {
     return client->account != NULL && client->record_count < WINDOW_RECORDS &&
            client->record_bytes < WINDOW_BYTES;
+}
+
+static bool has_condition(const struct sti_gateway_message *message)
+{
+    for (size_t i = 0; i < message->header_count; i++) {
+        const struct sti_record_header *header = &message->headers[i];
+        if (header->name_len == strlen(STI_GATEWAY_OFFSET_HEADER) &&
+            memcmp(header->name, STI_GATEWAY_OFFSET_HEADER, header->name_len) == 0) {
+            return true;
+        }
+    }
+    return false;
 }
 
 int gateway_publish(struct sti_gateway_client *client, const struct sti_gateway_message *message,
@@ -90,6 +106,7 @@ int gateway_publish(struct sti_gateway_client *client, const struct sti_gateway_
     *record = (struct record){
         .tag = tag, .accepted_us = now_us, .cost = cost, .batch_max = WINDOW_RECORDS, .offset = -1};
     record->message = message_copy(record->headers, message);
+    record->is_conditional = has_condition(&record->message);
     if (message->timestamp_ms == 0) {
         record->message.timestamp_ms = sti_now_ms(host);
     }
@@ -115,6 +132,10 @@ static void record_fail(struct record *record, int status, const struct sti_err 
     record->is_done = true;
     record->err = xmalloc(sizeof *record->err);
     (void)sti_err_set(record->err, status, "%s", err->msg);
+
+    /* The last attempt does not decide this: a refusal cannot undo an earlier append. */
+    record->err->traits &= ~STI_TRAIT_INDEFINITE;
+    record->err->traits |= record->may_be_stored ? STI_TRAIT_INDEFINITE : 0;
 }
 
 /* Leave a record for a later round, unless its time is over. */
@@ -129,28 +150,44 @@ static void record_retry(struct sti_gateway_client *client, struct record *recor
     }
 }
 
+/* True if a record was refused because the log does not end at its expected offset. For a condition
+ * in a header, leaders of all versions give the status of any invalid record. Only the message
+ * differs. */
+static bool is_conflict(const struct batch *batch)
+{
+    const struct forward_result *result = &batch->forward.result;
+
+    return result->status == STI_E_INVALID_ARGUMENT && batch->first != NULL &&
+           batch->first->is_conditional && strstr(result->err.msg, BROKER_CONFLICT_TEXT) != NULL;
+}
+
 static void batch_end(struct sti_gateway_client *client, struct batch *batch)
 {
     const struct forward_result *result = &batch->forward.result;
     uint32_t count = sti_batch_builder_count(batch->builder);
     int64_t offset = result->base_offset;
-    int status = result->status;
+    int status = is_conflict(batch) ? STI_E_PRECONDITION : result->status;
+    bool is_unknown =
+        ((result->err.traits | sti_status_traits(status)) & STI_TRAIT_INDEFINITE) != 0;
+    bool retries = forward_may_retry(status);
 
-    /* A quota slows a client, and fails none of its records. */
-    if ((result->err.traits & STI_TRAIT_OVER_QUOTA) != 0) {
+    /* A quota slows a client, and fails its records only if it has asked for that. */
+    if (gateway_note_quota(client, result)) {
         client->throttled_us = client->now_us;
+        retries = !client->quota_fails;
     }
 
     bool splits =
         count > 1 && (status == STI_E_INVALID_ARGUMENT || status == STI_E_MESSAGE_TOO_LARGE ||
                       status == STI_E_INVALID_TIMESTAMP);
     for (struct record *record = batch->first; record != NULL; record = record->next) {
+        record->may_be_stored = record->may_be_stored || is_unknown;
         if (status == STI_OK) {
             record->is_done = true;
             record->offset = offset++;
         } else if (splits) {
             record->batch_max = count / 2;
-        } else if (forward_may_retry(status)) {
+        } else if (retries) {
             record_retry(client, record, &result->err, result->retry_after_ms);
         } else {
             record_fail(record, status, &result->err);
@@ -252,7 +289,26 @@ static int topic_find(struct sti_gateway_client *client, struct round *round)
     }
 
     (void)sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", round->name);
-    return broker_auto_create(client->broker, &client->request, round->name, err);
+    if (client->scope != NULL || sti_topic_is_internal(round->name)) {
+        return STI_E_UNKNOWN_TOPIC;
+    }
+    return broker_auto_create_asked(client->broker, &client->request, round->name, err);
+}
+
+/* Choose the next partition that has a leader. All clients of the node share the turns, so that
+ * clients with one record each are spread too. */
+static int32_t partition_in_turn(struct broker *broker, const struct catalog_topic *topic)
+{
+    _Atomic uint32_t *turn = &broker->gateway->turns[topic->id[15] % GATEWAY_TURNS];
+    int32_t partition = 0;
+
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        partition = (int32_t)(atomic_fetch_add(turn, 1) % (uint32_t)topic->partition_count);
+        if (topic->partitions[partition].leader >= 0) {
+            break;
+        }
+    }
+    return partition;
 }
 
 /* Find the topic of a record, and choose its partition. An error is in round->err. */
@@ -270,7 +326,10 @@ static int record_route(struct sti_gateway_client *client, struct round *round,
     }
 
     int32_t count = round->topic->partition_count;
-    if (message->partition == STI_PARTITION_ANY) {
+    if (message->partition == STI_PARTITION_SPREAD && message->key == NULL) {
+        message->partition = partition_in_turn(client->broker, round->topic);
+    } else if (message->partition == STI_PARTITION_ANY ||
+               message->partition == STI_PARTITION_SPREAD) {
         message->partition = message->key != NULL
                                  ? murmur2_partition(message->key, message->key_len, count)
                                  : (int32_t)(client->request.connection % (uint64_t)count);
@@ -356,9 +415,13 @@ static void batch_add(struct batch *batch, struct record *record)
     const struct sti_gateway_message *m = &record->message;
     struct sti_err err;
 
-    if (batch->first != NULL &&
-        (sti_batch_builder_count(batch->builder) >= batch->first->batch_max ||
-         sti_batch_builder_len(batch->builder) >= BATCH_BYTES)) {
+    /* Once a record is left out, so are all later ones. */
+    if (batch->first != NULL && !batch->is_full) {
+        batch->is_full = record->is_conditional || batch->first->is_conditional ||
+                         sti_batch_builder_count(batch->builder) >= batch->first->batch_max ||
+                         sti_batch_builder_len(batch->builder) >= BATCH_BYTES;
+    }
+    if (batch->is_full) {
         return;
     }
 

@@ -238,6 +238,12 @@ static int position_update(struct gateway_position *position, const struct forwa
         return result->status;
     }
 
+    /* The question of a sync does not move the position, and does not confirm it. */
+    if (forward->operation == FORWARD_FIND_END && position->offset != STI_FROM_END) {
+        position->must_read = position->offset != result->end;
+        return STI_OK;
+    }
+
     if (forward->operation == FORWARD_FIND_END) {
         position->offset = MAX(result->end, STI_FROM_END);
         if (position->offset >= 0 && --position->subscription->unknown_count == 0) {
@@ -260,12 +266,15 @@ static void read_end(struct gateway_read *read)
     struct forward_result *result = &read->forward.result;
 
     int rc = position_update(position, &read->forward);
+    gateway_sync_note_result(position, &read->forward, rc);
     if (rc == STI_E_PERMISSION_DENIED && position->subscription->pattern != NULL) {
         /* The next check drops this topic, and the others go on. */
         gateway_back_off(read->client, &position->backoff, GATEWAY_CHECK_US / 1000);
         return;
     }
-    if (rc != STI_OK && !forward_may_retry(rc)) {
+
+    bool is_over_quota = gateway_note_quota(read->client, result);
+    if (rc != STI_OK && (!forward_may_retry(rc) || (is_over_quota && read->client->quota_fails))) {
         struct sti_err err;
         (void)sti_err_set(&err, rc == STI_E_CORRUPT_BATCH ? STI_E_DATA_LOSS : rc,
                           "cannot read %.60s-%d: %s", position->topic, position->partition,
@@ -276,7 +285,9 @@ static void read_end(struct gateway_read *read)
 
     /* A new leader may have less to show than the tail has seen. */
     bool expects_more = position->must_read || position->offset < read->expected_end;
-    if (position->offset == read->forward.offset && expects_more) {
+    bool has_found_end =
+        read->forward.operation == FORWARD_FIND_END && rc == STI_OK && result->end >= 0;
+    if (position->offset == read->forward.offset && expects_more && !has_found_end) {
         gateway_back_off(read->client, &position->backoff, result->retry_after_ms);
     } else {
         position->backoff = (struct gateway_backoff){0};
@@ -324,8 +335,12 @@ static void on_read(struct forward *forward)
     read_return(read);
 }
 
-static bool position_is_due(struct sti_gateway_client *client,
-                            const struct gateway_position *position)
+static bool needs_end(struct gateway_position *position)
+{
+    return position->offset == STI_FROM_END || gateway_sync_needs_end(position);
+}
+
+static bool position_is_due(struct sti_gateway_client *client, struct gateway_position *position)
 {
     const struct gateway_subscription *subscription = position->subscription;
     if (position->read != NULL || subscription->is_removed) {
@@ -334,7 +349,7 @@ static bool position_is_due(struct sti_gateway_client *client,
 
     bool may_deliver = subscription->is_confirmed && client->paused_us == BROKER_NEVER;
     bool has_more = position->must_read || position->offset < gateway_tail_end(position->tail);
-    return (position->offset == STI_FROM_END || (may_deliver && has_more)) &&
+    return (needs_end(position) || (may_deliver && has_more)) &&
            gateway_is_due(client, position->backoff.until_us);
 }
 
@@ -352,9 +367,10 @@ static void read_start(struct sti_gateway_client *client, struct gateway_positio
     client->read_count++;
     position->read = read;
     position->must_read = true; /* until the read has succeeded */
+    position->target.asked = position->subscription->syncs.newest;
 
     forward_init(forward, client->broker, &client->request);
-    forward->operation = position->offset == STI_FROM_END ? FORWARD_FIND_END : FORWARD_READ;
+    forward->operation = needs_end(position) ? FORWARD_FIND_END : FORWARD_READ;
     forward->partition = position->partition;
     forward->offset = position->offset;
     forward->last_epoch = position->last_epoch;

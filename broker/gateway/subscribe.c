@@ -82,6 +82,7 @@ static void subscriptions_sweep(struct sti_gateway_client *client)
             continue;
         }
 
+        gateway_syncs_end(client, subscription, NULL);
         positions_free(client, subscription);
         if (subscription->is_admitted) {
             pool_give(client->account, subscription_cost(subscription));
@@ -180,6 +181,7 @@ void gateway_subscription_fail(struct sti_gateway_client *client,
     subscription->is_removed = true;
     broker_client_usage_refused(client->broker, client->usage, "Subscribe",
                                 sti_status_name(err->code));
+    gateway_syncs_end(client, subscription, err);
     if (client->callbacks.unsubscribed != NULL) {
         client->callbacks.unsubscribed(client->user, subscription->tag, err->code, err);
     }
@@ -216,8 +218,8 @@ static int subscription_authorize(struct sti_gateway_client *client,
         return has_name ? gateway_authorize(client, STI_OP_READ, subscription->topic, err) : STI_OK;
     }
 
-    int rc = STI_OK;
-    if (has_name) {
+    int rc = has_name ? gateway_scope_check(client, STI_OP_READ, subscription->topic, err) : STI_OK;
+    if (rc == STI_OK && has_name) {
         rc = broker_authorize(client->broker, &client->request, STI_OP_READ, subscription->topic,
                               err);
     }
@@ -275,6 +277,8 @@ static void subscription_poll(struct sti_gateway_client *client,
 
     int rc = subscription_refresh(client, subscription, &err);
     if (rc == STI_OK) {
+        gateway_syncs_note_refresh(client, subscription);
+
         bool confirms = !subscription->is_confirmed && subscription->unknown_count == 0;
         subscription->is_confirmed = subscription->is_confirmed || confirms;
         if (confirms && client->callbacks.subscribed != NULL) {
@@ -304,7 +308,9 @@ void gateway_subscriptions_poll(struct sti_gateway_client *client, bool checks)
     const struct list_node *last = list_last(&client->subscriptions);
     LIST_FOR_EACH (subscription, &client->subscriptions, struct gateway_subscription, node) {
         bool is_searching = subscription->pattern != NULL && subscription->pattern->is_searching;
-        if (!subscription->is_removed && (checks || is_searching || !subscription->is_confirmed)) {
+        bool is_due = checks || is_searching || !subscription->is_confirmed ||
+                      gateway_syncs_need_refresh(subscription);
+        if (!subscription->is_removed && is_due) {
             subscription_poll(client, subscription);
         }
         if (&subscription->node == last) {
@@ -321,4 +327,8 @@ void gateway_subscriptions_poll(struct sti_gateway_client *client, bool checks)
         }
     }
     gateway_reads_poll(client);
+
+    LIST_FOR_EACH (subscription, &client->subscriptions, struct gateway_subscription, node) {
+        gateway_syncs_poll(client, subscription);
+    }
 }

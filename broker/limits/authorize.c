@@ -11,6 +11,7 @@
 #include "broker/catalog/image.h"
 #include "broker/limits/identities.h"
 #include "broker/limits/limits.h"
+#include "lib/base/principal.h"
 
 #define REQUEST_OF(who)                                                                            \
     {                                                                                              \
@@ -68,6 +69,15 @@ void broker_set_secured_node(struct broker *broker, int32_t secured_node)
     }
 }
 
+int broker_check_not_plugin(const char *principal, struct sti_err *err)
+{
+    return principal_is_plugin(principal)
+               ? sti_err_set(err, STI_E_UNAUTHENTICATED,
+                             "no client may log in as %.60s: the type is reserved for plugins",
+                             principal)
+               : STI_OK;
+}
+
 int broker_authenticate(void *self, const struct sti_credentials *credentials, char *principal,
                         size_t principal_max, struct sti_err *err)
 {
@@ -115,6 +125,9 @@ int broker_authenticate(void *self, const struct sti_credentials *credentials, c
         may_retry = rc == STI_E_UNAVAILABLE;
     }
 
+    if (rc == STI_OK) {
+        rc = broker_check_not_plugin(principal, err);
+    }
     if (rc == STI_OK && principal[0] != '\0') {
         return STI_OK;
     }
@@ -151,6 +164,19 @@ static const struct sti_request *request_to_check(const struct broker *broker,
     return request == NULL ? &anonymous_request : request;
 }
 
+/* True for what a plugin can declare. The gateway of its node checks what it has declared. */
+static bool is_for_plugins(int operation, int resource, const char *name)
+{
+    bool reads = operation == STI_OP_READ || operation == STI_OP_DESCRIBE;
+
+    if (resource != STI_RESOURCE_TOPIC) {
+        return reads && (resource == STI_RESOURCE_GROUP || resource == STI_RESOURCE_TOPIC_PREFIX);
+    }
+    return !sti_topic_is_internal(name) &&
+           (reads || operation == STI_OP_WRITE || operation == STI_OP_CREATE ||
+            operation == STI_OP_DESCRIBE_CONFIGS);
+}
+
 static bool decide(struct broker *broker, const struct sti_request *request, int operation,
                    int resource, const char *name, struct sti_err *cause)
 {
@@ -171,6 +197,16 @@ static bool decide(struct broker *broker, const struct sti_request *request, int
     sti_err_clear(cause);
     if (!broker->limits->has_auth) {
         return false; /* the node needs an auth plugin: see request_to_check */
+    }
+
+    if (principal_is_plugin(request->principal)) {
+        if (!is_for_plugins(operation, resource, name)) {
+            (void)sti_err_set(cause, STI_E_PERMISSION_DENIED, "no plugin may do this");
+            return false;
+        }
+        if ((auth->vtable->caps & STI_AUTH_PLUGINS) == 0) {
+            return true;
+        }
     }
 
     int rc = sti_auth_of(auth)->authorize(auth->self, request, operation, resource, name, cause);
@@ -202,7 +238,8 @@ bool broker_is_superuser(const struct broker_limits *limits, const char *princip
     const struct sti_binding *auth = &limits->auth;
 
     /* A plugin without users may allow everything to every client that it knows. */
-    if (!limits->has_auth || (auth->vtable->caps & STI_AUTH_MANAGED) == 0 || principal[0] == '\0') {
+    if (!limits->has_auth || (auth->vtable->caps & STI_AUTH_MANAGED) == 0 || principal[0] == '\0' ||
+        principal_is_plugin(principal)) {
         return false;
     }
 

@@ -116,6 +116,8 @@ bool broker_is_authorized(struct broker *broker, const struct sti_request *reque
                           int resource, const char *name);
 /* True if the auth plugin has users, and lets this principal change them. Nothing is audited. */
 bool broker_is_superuser(const struct broker_limits *limits, const char *principal);
+/* Check the principal that an auth plugin gives to a client. @return STI_OK, STI_E_UNAUTHENTICATED */
+int broker_check_not_plugin(const char *principal, struct sti_err *err);
 /* True if this node has an auth plugin that refuses anonymous clients on some listener, or forbids
  * them to alter the cluster or to read all topics. */
 bool broker_is_secured(struct broker *broker);

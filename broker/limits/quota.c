@@ -190,12 +190,16 @@ static bool rates_for(const struct quota_rules *rules, enum quota_by by, const c
                       const char *principal, double rate[QUOTA_KINDS])
 {
     const struct quota_rule *rule = rule_for(&rules->rows, by, name);
-    bool found = rule != NULL;
+    bool is_default = rule == NULL || strcmp(rule_name(rule, by), ANY) == 0;
+
+    /* A plugin works for all clients, so a rate that is meant for each of them would starve it. */
+    bool takes_defaults = !principal_is_plugin(principal);
+    bool found = rule != NULL && (takes_defaults || !is_default);
     for (int k = 0; k < QUOTA_KINDS; k++) {
         rate[k] = found ? (double)rule->rate[k] : 0;
     }
 
-    if (rule == NULL || strcmp(rule_name(rule, by), ANY) == 0) {
+    if (is_default && takes_defaults) {
         found |= name_apply(rules, by, ANY, principal, rate);
     }
     return name_apply(rules, by, name, principal, rate) || found;
@@ -209,6 +213,9 @@ static uint32_t pairs_apply(const struct quota_rules *rules, const char *princip
     const struct quota_rule *rule = rule_for(&rules->rows, QUOTA_PRINCIPAL, principal);
     bool is_configured = rule != NULL && strcmp(rule->principal, ANY) != 0;
     uint32_t own = is_configured ? ~0u : kinds_of(stored_find(rules, QUOTA_PRINCIPAL, principal));
+    if (principal_is_plugin(principal)) {
+        own = ~0u; /* see rates_for */
+    }
 
     uint32_t kinds = stored_apply(pair_find(rules, ANY, ANY), own, rate);
     kinds |= stored_apply(pair_find(rules, ANY, client_id), own, rate);

@@ -86,6 +86,8 @@ void broker_batch_set_payload(struct broker_batch *batch, const struct sti_slice
  * @param record  the index of the record at fault, or -1 */
 STI_PRINTF(3, 4)
 void broker_batch_refuse(struct broker_batch *batch, int32_t record, const char *reason, ...);
+/* Part of the message of a conflict. The gateway of other nodes looks for it, so it cannot change. */
+#define BROKER_CONFLICT_TEXT ", but the log ends at "
 /* False for a request from a transport that was built for broker interface 0.20. */
 static inline bool broker_produce_has_conditions(const struct sti_produce_row *data)
 {

@@ -95,7 +95,7 @@ int broker_conflict_error(const struct broker_batch *batch, struct sti_err *err)
     }
 
     return sti_err_set(err, by_header ? STI_E_INVALID_ARGUMENT : STI_E_PRECONDITION,
-                       "%.80s-%d: expected offset %lld, but the log ends at %lld",
+                       "%.80s-%d: expected offset %lld" BROKER_CONFLICT_TEXT "%lld",
                        batch->part->topic, batch->part->index, (long long)batch->expected_offset,
                        (long long)end);
 }

@@ -18,6 +18,7 @@ struct device {
     unsigned wakes, stored, records;
     void (*then)(struct device *device); /* runs at the end of each callback; may be NULL */
     char events[400];                    /* those that fit, each with a blank after it */
+    struct sti_err err;                  /* of the last `published`, `synced` or `ensured` */
     char last[100];                      /* the key, value and first header of the last record */
 };
 
@@ -69,6 +70,7 @@ static inline void device_ended(void *user, int status, const struct sti_err *er
 static inline void device_published(void *user, uint64_t tag, int status, int32_t partition,
                                     int64_t offset, const struct sti_err *err)
 {
+    ((struct device *)user)->err = *err;
     if (status == STI_OK) {
         ((struct device *)user)->stored++;
         device_note(user, "%d=%d@%d ", (int)tag, partition, (int)offset);
@@ -117,6 +119,29 @@ static inline void device_unsubscribed(void *user, uint64_t tag, int status,
     device_note(user, "-%d:%s ", (int)tag, sti_status_name(status));
 }
 
+/* This notes the position in partition 0 as well. */
+static inline void device_synced(void *user, uint64_t tag, uint64_t sync_tag, int status,
+                                 const struct sti_err *err)
+{
+    struct device *device = user;
+
+    assert_int_equal(err->code, status);
+    device->err = *err;
+    if (status == STI_OK) {
+        device_note(device, "sync%d@%d ", (int)sync_tag,
+                    (int)gateway->position(device->client, tag, 0));
+    } else {
+        device_note(device, "sync%d:%s ", (int)sync_tag, sti_status_name(status));
+    }
+}
+
+static inline void device_ensured(void *user, uint64_t tag, int status, const struct sti_err *err)
+{
+    assert_int_equal(err->code, status);
+    ((struct device *)user)->err = *err;
+    device_note(user, "topic%d:%s ", (int)tag, sti_status_name(status));
+}
+
 /* Let time pass on the test's host `vh`, and compare the callbacks since the last comparison. */
 #define assert_events(device, ms, text)                                                            \
     do {                                                                                           \
@@ -125,26 +150,29 @@ static inline void device_unsubscribed(void *user, uint64_t tag, int status,
         (device)->events[0] = '\0';                                                                \
     } while (0)
 
+static const struct sti_gateway_callbacks device_callbacks = {.struct_size =
+                                                                  sizeof device_callbacks,
+                                                              .wake = device_wake,
+                                                              .opened = device_opened,
+                                                              .ended = device_ended,
+                                                              .published = device_published,
+                                                              .writable = device_writable,
+                                                              .subscribed = device_subscribed,
+                                                              .record = device_record,
+                                                              .unsubscribed = device_unsubscribed,
+                                                              .synced = device_synced,
+                                                              .ensured = device_ensured};
+
 static inline void device_login(struct fixture *fix, struct device *device,
                                 struct sti_gateway_login login)
 {
-    static const struct sti_gateway_callbacks callbacks = {.struct_size = sizeof callbacks,
-                                                           .wake = device_wake,
-                                                           .opened = device_opened,
-                                                           .ended = device_ended,
-                                                           .published = device_published,
-                                                           .writable = device_writable,
-                                                           .subscribed = device_subscribed,
-                                                           .record = device_record,
-                                                           .unsubscribed = device_unsubscribed};
-
     login.struct_size = sizeof login;
     login.listener = "devices";
     login.peer = "127.0.0.1:1";
     login.secret_len = login.secret == NULL ? 0 : (uint32_t)strlen(login.secret);
     *device = (struct device){.host = &fix->host, .task.run = device_poll};
-    assert_int_equal(gateway->open(fix->self, &login, &callbacks, device, &device->client, NULL),
-                     STI_OK);
+    assert_int_equal(
+        gateway->open(fix->self, &login, &device_callbacks, device, &device->client, NULL), STI_OK);
 }
 
 static inline void device_close(struct device *device)

@@ -3,6 +3,8 @@
  * Most tests run twice. The second time, each request is encoded for another node, and comes back
  * to this one as a peer call.
  */
+#include <limits.h>
+
 #include "broker/clients/clients.h"
 #include "broker/cluster/cluster.h"
 #include "broker/gateway/forward.h"
@@ -164,6 +166,7 @@ static struct guard {
     bool is_revoked;
     int denied;         /* an operation */
     bool saw_encrypted; /* in the last credentials */
+    bool gives_plugin;  /* each client becomes "Plugin:store" */
 } guard;
 
 static bool has_secret(const struct sti_credentials *credentials, const char *secret)
@@ -184,7 +187,7 @@ static int guard_authenticate(void *self, const struct sti_credentials *credenti
         return STI_OK;
     }
 
-    (void)snprintf(principal, size, "User:eve");
+    (void)snprintf(principal, size, guard.gives_plugin ? "Plugin:store" : "User:eve");
     return has_secret(credentials, "token") && !guard.is_revoked
                ? STI_OK
                : sti_err_set(err, STI_E_UNAUTHENTICATED, "no");
@@ -195,6 +198,9 @@ static int guard_login(void *self, const struct sti_credentials *credentials, st
 {
     (void)self;
     *out = (struct sti_token){.principal = "User:eve", .text = "token"};
+    if (guard.gives_plugin) {
+        (void)snprintf(out->principal, sizeof out->principal, "Plugin:store");
+    }
     return has_secret(credentials, "right") ? STI_OK
                                             : sti_err_set(err, STI_E_UNAUTHENTICATED, "no");
 }
@@ -206,6 +212,9 @@ static int guard_authorize(void *self, const struct sti_request *request, int op
     (void)resource;
     (void)name;
 
+    if (strcmp(request->principal, "Plugin:store") == 0 && operation == guard.denied) {
+        return sti_err_set(err, STI_E_PERMISSION_DENIED, "a rule denies it");
+    }
     if (strcmp(request->listener, "devices") != 0) {
         return STI_OK;
     }
@@ -218,7 +227,7 @@ static int guard_authorize(void *self, const struct sti_request *request, int op
 static void secure(struct fixture *fix)
 {
     static const struct sti_auth auth = {
-        .iface = {.struct_size = sizeof auth, .caps = STI_AUTH_MANAGED},
+        .iface = {.struct_size = sizeof auth, .caps = STI_AUTH_MANAGED | STI_AUTH_PLUGINS},
         .authenticate = guard_authenticate,
         .authorize = guard_authorize,
         .login = guard_login};
@@ -386,7 +395,7 @@ static void test_results_keep_their_order_and_records_share_batches(void **state
     PUBLISH(a, 4, "t", 2, NULL, 1);
     PUBLISH(a, 5, "", 0, NULL, 1);
     PUBLISH(a, 6, "t", 0, NULL, 1);
-    PUBLISH(a, 7, "t", -2, NULL, 1);
+    PUBLISH(a, 7, "t", -3, NULL, 1);
     assert_events(a, 1, "");
     fake_storage_release_append(fix->fs, "t", 1);
     assert_events(a, 1, "");
@@ -527,7 +536,7 @@ static void test_a_missing_topic_is_created(void **state)
     struct fixture *fix = *state;
 
     fix->conf.topics.auto_create_topics = true;
-    fix->conf.topics.auto_create_kafka_only = false;
+    fix->conf.topics.auto_create_kafka_only = true;
     PUBLISH(a, 1, "new", 0, NULL, 1);
     PUBLISH(a, 2, "t", 0, NULL, 1);
     PUBLISH(a, 3, "new", 0, NULL, 1);
@@ -1165,6 +1174,458 @@ static void test_a_pattern_leaves_out_forbidden_topics_in_silence(void **state)
     assert_int_equal(broker->gateway->tails.count, 0);
 }
 
+/* ---- outcomes, quotas and conditions -------------------------------------------------------- */
+
+static bool is_unknown(const struct device *device)
+{
+    return (device->err.traits & STI_TRAIT_INDEFINITE) != 0;
+}
+
+static void test_a_refusal_after_a_lost_response_is_an_unknown_outcome(void **state)
+{
+    secure(*state);
+    assert_events(a, 10, "User:eve ");
+    wire.losses = 1;
+    PUBLISH(a, 1, "t", 0, NULL, 1);
+    assert_events(a, 1, "");
+    guard.denied = STI_OP_WRITE;
+    assert_events(a, 100, "1=PERMISSION_DENIED ");
+    assert_true(is_unknown(a));
+
+    PUBLISH(a, 2, "t", 0, NULL, 1);
+    assert_events(a, 1, "2=PERMISSION_DENIED ");
+    assert_false(is_unknown(a));
+}
+
+static void test_a_timeout_is_a_refusal_if_nothing_was_sent(void **state)
+{
+    (void)state;
+    wire.refusals[BROKER_LANE_APPENDS] = STI_E_UNAVAILABLE;
+    PUBLISH(a, 1, "t", 0, NULL, 1);
+    assert_events(a, 31000, "1=TIMED_OUT ");
+    assert_false(is_unknown(a));
+
+    wire.refusals[BROKER_LANE_APPENDS] = STI_OK;
+    wire.forgery = &(struct forgery){.status = STI_E_NOT_LEADER};
+    PUBLISH(a, 2, "t", 0, NULL, 1);
+    assert_events(a, 31000, "2=TIMED_OUT ");
+    assert_true(is_unknown(a));
+    wire.forgery = NULL;
+}
+
+static void quota_configure(struct fixture *fix, struct quota_rule rule)
+{
+    static struct quota_rule kept;
+    static const void *const rules[] = {&kept};
+
+    kept = rule;
+    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
+    assert_int_equal(sti_broker_plugin.life->reload(fix->self, &fix->conf, NULL), STI_OK);
+}
+
+static void test_a_client_can_ask_that_a_quota_refuses_it(void **state)
+{
+    quota_configure(*state, (struct quota_rule){.principal = "*", .rate = {1000, 1000}});
+    device_login(*state, b, (struct sti_gateway_login){.flags = STI_GATEWAY_QUOTA_FAILS});
+    PUBLISH(b, 1, "t", 0, NULL, 60000);
+    assert_events(b, 1, "User:anonymous 1=0@0 ");
+    SUBSCRIBE(b, 1, "t", 0, STI_FROM_START, 0);
+    assert_events(b, 1, "+1 t0@0 ");
+    assert_int_equal(gateway->retry_after_ms(b->client), 0);
+
+    PUBLISH(b, 2, "t", 0, NULL, 1);
+    assert_events(b, 1, "2=THROTTLED ");
+    assert_false(is_unknown(b));
+    assert_in_range(gateway->retry_after_ms(b->client), 1000, 61000);
+
+    gateway->unsubscribe(b->client, 1);
+    SUBSCRIBE(b, 2, "t", 0, STI_FROM_START, 0);
+    assert_events(b, 62000, "+2 -2:THROTTLED ");
+    assert_int_equal(gateway->retry_after_ms(b->client), 0);
+}
+
+static void publish_at(struct device *device, uint64_t tag, const char *topic, const char *offset)
+{
+    const struct sti_record_header header = {.name = STI_GATEWAY_OFFSET_HEADER,
+                                             .name_len = strlen(STI_GATEWAY_OFFSET_HEADER),
+                                             .value = offset,
+                                             .value_len = (uint32_t)strlen(offset)};
+    const struct sti_gateway_message message = {
+        .struct_size = sizeof message, .topic = topic, .headers = &header, .header_count = 1};
+    assert_int_equal(gateway->publish(device->client, &message, tag, NULL), STI_OK);
+}
+
+static void test_a_conditional_record_is_alone_and_its_conflict_is_named(void **state)
+{
+    assert_int_equal(fix_create(*state, "c", 1, "append.mode", "conditional"), STI_OK);
+    publish_at(a, 1, "c", "0");
+    publish_at(a, 2, "c", "0");
+    publish_at(a, 3, "c", "1");
+    publish_at(a, 4, "c", "x");
+    assert_events(a, 1, "1=0@0 2=PRECONDITION 3=0@1 4=INVALID_ARGUMENT ");
+    assert_int_equal(wire.calls[BROKER_LANE_APPENDS], wire.is_used ? 4 : 0);
+
+    /* The retry conflicts with the first attempt. */
+    wire.losses = 1;
+    publish_at(a, 5, "c", "2");
+    assert_events(a, 100, wire.is_used ? "5=PRECONDITION " : "5=0@2 ");
+    assert_int_equal(is_unknown(a), wire.is_used);
+}
+
+static void test_records_are_spread_unless_they_have_a_key(void **state)
+{
+    char expected[100];
+    (void)state;
+
+    for (int i = 0; i < 4; i++) {
+        PUBLISH(a, 1, "t", STI_PARTITION_SPREAD, NULL, 1);
+    }
+    assert_events(a, 1, "1=0@0 1=1@0 1=0@1 1=1@1 ");
+
+    int32_t partition = murmur2_partition("k", 1, 2);
+    (void)snprintf(expected, sizeof expected, "2=%d@2 2=%d@3 ", partition, partition);
+    PUBLISH(a, 2, "t", STI_PARTITION_SPREAD, "k", 1);
+    PUBLISH(a, 2, "t", STI_PARTITION_SPREAD, "k", 1);
+    assert_events(a, 1, expected);
+}
+
+/* ---- syncs ---------------------------------------------------------------------------------- */
+
+#define SYNC(device, tag, sync_tag)                                                                \
+    assert_int_equal(gateway->sync((device)->client, tag, sync_tag, NULL), STI_OK)
+
+static void test_a_sync_follows_all_earlier_records(void **state)
+{
+    wire.refusals[BROKER_LANE_WAITS] = STI_E_THROTTLED;
+    fix_produce(*state, "t", 0, 2);
+    SUBSCRIBE(a, 1, "t", STI_PARTITION_ALL, STI_FROM_START, 0);
+    assert_int_equal(gateway->position(a->client, 1, 0), -1);
+    SYNC(a, 1, 1);
+    assert_events(a, 1, "+1 t0@0 t0@1 sync1@2 ");
+
+    fix_produce(*state, "t", 1, 1);
+    SYNC(a, 1, 2);
+    assert_events(a, 1, "t1@0 sync2@2 ");
+    assert_int_equal(gateway->position(a->client, 1, 1), 1);
+    assert_int_equal(gateway->position(a->client, 1, 2), -1);
+    assert_int_equal(gateway->sync(a->client, 2, 0, NULL), STI_E_NOT_FOUND);
+}
+
+static void test_syncs_share_one_request_and_have_a_limit(void **state)
+{
+    (void)state;
+    SUBSCRIBE(a, 1, "t", 0, STI_FROM_END, 0);
+    assert_events(a, 1, "+1 ");
+
+    unsigned before = wire.calls[BROKER_LANE_READS];
+    SYNC(a, 1, 1);
+    SYNC(a, 1, 2);
+    SYNC(a, 1, 3);
+    assert_events(a, 1, "sync1@0 sync2@0 sync3@0 ");
+    assert_int_equal(wire.calls[BROKER_LANE_READS], before + 1);
+
+    for (int i = 0; i < 4096; i++) {
+        SYNC(a, 1, 1);
+    }
+    assert_int_equal(gateway->sync(a->client, 1, 0, NULL), STI_E_RESOURCE_EXHAUSTED);
+    gateway->unsubscribe(a->client, 1);
+    assert_events(a, 1, "");
+}
+
+static void test_a_sync_does_not_use_an_older_answer(void **state)
+{
+    fix_produce(*state, "t", 0, 1);
+    SUBSCRIBE(a, 1, "t", 0, STI_FROM_START, 0);
+    gateway->pause(a->client);
+    SYNC(a, 1, 1);
+    assert_events(a, 1, "+1 ");
+
+    /* The record is so large that the first read cannot have the next one. */
+    PUBLISH(a, 1, "t", 0, NULL, 200000);
+    assert_events(a, 1, "1=0@1 ");
+    SYNC(a, 1, 2);
+    gateway->resume(a->client);
+    assert_events(a, 1, "t0@0 sync1@1 t0@1 sync2@2 ");
+}
+
+static void test_a_sync_passes_markers_and_does_not_wait_for_a_transaction(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "p", 0);
+
+    SEND(&p, 0);
+    SUBSCRIBE(a, 1, "t", 0, STI_FROM_START, 0);
+    SYNC(a, 1, 1);
+    assert_events(a, 1, "+1 sync1@0 ");
+
+    assert_int_equal(end(fix, &p, false), STI_OK);
+    virtual_host_run(vh, 1000);
+    SYNC(a, 1, 2);
+    assert_events(a, 1, "sync2@2 ");
+}
+
+static void test_a_sync_without_a_leader_times_out_and_the_next_one_works(void **state)
+{
+    SUBSCRIBE(a, 1, "t", 0, STI_FROM_START, 0);
+    assert_events(a, 1, "+1 ");
+    fix_role(*state, "t", 0, 2, 2);
+    SYNC(a, 1, 1);
+    assert_events(a, 29999, "");
+    SYNC(a, 1, 2);
+    assert_events(a, 5, "sync1:TIMED_OUT ");
+    assert_non_null(strstr(a->err.msg, "t-0"));
+
+    fix_role(*state, "t", 0, 1, 1);
+    assert_events(a, 300, "sync2@0 ");
+}
+
+static void test_a_sync_finds_a_new_topic_and_fails_with_its_subscription(void **state)
+{
+    SUBSCRIBE(a, 1, "new", 0, STI_FROM_START, STI_SUBSCRIBE_AWAIT_TOPIC);
+    SYNC(a, 1, 1);
+    assert_events(a, 1, "+1 sync1@-1 ");
+
+    assert_int_equal(fix_create(*state, "new", 1, NULL, NULL), STI_OK);
+    fix_produce(*state, "new", 0, 1);
+    SYNC(a, 1, 2);
+    assert_events(a, 1, "new0@0 sync2@1 ");
+
+    SUBSCRIBE(a, 2, "t", 0, 5, 0);
+    SYNC(a, 2, 3);
+    assert_events(a, 1, "+2 sync3:OFFSET_OUT_OF_RANGE -2:OFFSET_OUT_OF_RANGE ");
+}
+
+static void test_a_sync_of_a_pattern_includes_new_topics_and_partitions(void **state)
+{
+    SUBSCRIBE_PATTERN(a, 1, "t|u", STI_FROM_END);
+    assert_events(a, 1, "+1 ");
+    create_with_record(*state, "u");
+    SYNC(a, 1, 1);
+    assert_events(a, 1, "u0@0 sync1@-1 ");
+
+    assert_int_equal(fix_alter(*state, "t", 3, NULL, NULL), STI_OK);
+    fix_produce(*state, "t", 2, 1);
+    SYNC(a, 1, 2);
+    assert_events(a, 1, "t2@0 sync2@-1 ");
+}
+
+/* ---- plugins -------------------------------------------------------------------------------- */
+
+enum { ALL_RIGHTS = STI_RIGHT_READ | STI_RIGHT_WRITE | STI_RIGHT_CREATE };
+
+#define TEXTS(...) ((const char *const[]){__VA_ARGS__, NULL})
+
+static int plugin_open(struct fixture *fix, struct device *device, uint32_t rights,
+                       const char *topic, const char *pattern)
+{
+    const struct sti_gateway_plugin plugin = {.struct_size = sizeof plugin,
+                                              .rights = rights,
+                                              .instance = "store",
+                                              .topics = TEXTS(topic),
+                                              .pattern = pattern};
+
+    *device = (struct device){.host = &fix->host, .task.run = device_poll};
+    int rc =
+        gateway->open_plugin(fix->self, &plugin, &device_callbacks, device, &device->client, NULL);
+    if (rc == STI_OK) {
+        assert_events(device, 1, "Plugin:store ");
+    }
+    return rc;
+}
+
+static int ensure(struct device *device, uint64_t tag, const char *name, int32_t partitions,
+                  const char *const *settings)
+{
+    const struct sti_gateway_topic topic = {sizeof topic, partitions, name, settings};
+    return gateway->ensure_topic(device->client, &topic, tag, NULL);
+}
+
+static void test_a_plugin_may_do_only_what_it_declares(void **state)
+{
+    struct fixture *fix = *state;
+
+    fix->conf.topics.auto_create_topics = true;
+    assert_int_equal(plugin_open(fix, b, ALL_RIGHTS, "__consumer_offsets", NULL),
+                     STI_E_INVALID_ARGUMENT);
+    assert_int_equal(plugin_open(fix, b, ALL_RIGHTS, NULL, "("), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(plugin_open(fix, b, 8, "t", NULL), STI_E_INVALID_ARGUMENT);
+
+    assert_int_equal(plugin_open(fix, b, STI_RIGHT_WRITE, "t", "x.|_.*"), STI_OK);
+    PUBLISH(b, 1, "t", 0, NULL, 1);
+    PUBLISH(b, 2, "x1", 0, NULL, 1);
+    PUBLISH(b, 3, "x12", 0, NULL, 1);
+    PUBLISH(b, 4, "__consumer_offsets", 0, NULL, 1);
+    assert_events(b, 100, "1=0@0 2=UNKNOWN_TOPIC 3=PERMISSION_DENIED 4=PERMISSION_DENIED ");
+
+    SUBSCRIBE(b, 1, "t", 0, 0, 0);
+    assert_int_equal(ensure(b, 2, "x1", 1, NULL), STI_OK);
+    assert_events(b, 1, "topic2:PERMISSION_DENIED -1:PERMISSION_DENIED ");
+    SUBSCRIBE_PATTERN(b, 1, ".*", STI_FROM_START);
+    assert_events(b, 1, "+1 ");
+}
+
+static void test_a_deny_rule_stops_a_plugin_and_an_idle_one_sleeps(void **state)
+{
+    secure(*state);
+    assert_int_equal(plugin_open(*state, b, ALL_RIGHTS, "t", NULL), STI_OK);
+    unsigned wakes = b->wakes;
+    assert_events(b, 3 * CHECK_MS, "");
+    assert_int_equal(b->wakes, wakes);
+
+    PUBLISH(b, 1, "t", 0, NULL, 1);
+    assert_events(b, 1, "1=0@0 ");
+    guard.denied = STI_OP_WRITE;
+    PUBLISH(b, 2, "t", 0, NULL, 1);
+    assert_events(b, 1, "2=PERMISSION_DENIED ");
+
+    /* An auth plugin that does not know plugins would refuse them everything. */
+    struct broker *broker = ((struct fixture *)*state)->self;
+    const struct sti_iface *known = broker->limits->auth.vtable;
+    struct sti_auth older = *sti_auth_of(&broker->limits->auth);
+    older.iface.caps &= ~(uint64_t)STI_AUTH_PLUGINS;
+    broker->limits->auth.vtable = &older.iface;
+    PUBLISH(b, 3, "t", 0, NULL, 1);
+    assert_events(b, 1, "3=0@1 ");
+    broker->limits->auth.vtable = known;
+}
+
+static void on_logged_in(struct sti_login *call)
+{
+    (void)call;
+}
+
+static void test_no_client_becomes_a_plugin(void **state)
+{
+    struct fixture *fix = *state;
+    const struct sti_credentials credentials = {.struct_size = sizeof credentials,
+                                                .mechanism = "plain",
+                                                .identity = "eve",
+                                                .secret = "right",
+                                                .secret_len = 5,
+                                                .peer = "",
+                                                .listener = ""};
+    struct sti_login call = {.struct_size = sizeof call,
+                             .request = &broker_internal_request,
+                             .credentials = &credentials,
+                             .done = on_logged_in};
+
+    secure(fix);
+    guard.gives_plugin = true;
+    device_login(fix, b, (struct sti_gateway_login){.secret = "token"});
+    assert_events(b, 10, "ended:UNAUTHENTICATED ");
+
+    assert_int_equal(broker_login(fix->self, &call, NULL), STI_OK);
+    virtual_host_run(vh, 2000000);
+    assert_int_equal(call.status, STI_E_UNAUTHENTICATED);
+    assert_string_equal(call.token.principal, "");
+}
+
+static void test_only_a_quota_that_names_a_plugin_limits_it(void **state)
+{
+    const struct quota_rule defaults[] = {{.principal = "*", .rate = {1000}},
+                                          {.client_id = "*", .rate = {1000}}};
+
+    assert_int_equal(plugin_open(*state, b, ALL_RIGHTS, "t", NULL), STI_OK);
+    for (size_t i = 0; i < 4; i++) {
+        quota_configure(*state, defaults[i / 2]);
+        PUBLISH(b, 1, "t", 0, NULL, 60000);
+        virtual_host_run(vh, 1000);
+        assert_int_equal(b->stored, i + 1);
+    }
+
+    b->events[0] = '\0';
+    quota_configure(*state, (struct quota_rule){.principal = "Plugin:store", .rate = {1000}});
+    PUBLISH(b, 1, "t", 0, NULL, 60000);
+    assert_events(b, 1, "1=0@4 ");
+    PUBLISH(b, 2, "t", 0, NULL, 1);
+    assert_events(b, 1000, "");
+    assert_true(gateway->retry_after_ms(b->client) > 0);
+    assert_events(b, 62000, "2=0@5 ");
+}
+
+static void test_a_topic_is_created_once_and_then_compared(void **state)
+{
+    const char *const *settings = TEXTS("append.mode=conditional", "retention.ms=5000");
+
+    assert_int_equal(plugin_open(*state, b, ALL_RIGHTS, NULL, ".*"), STI_OK);
+    assert_int_equal(ensure(a, 1, "state", 1, settings), STI_OK);
+    assert_int_equal(ensure(b, 1, "state", 1, settings), STI_OK);
+    assert_events(a, 100, "topic1:OK ");
+    assert_events(b, 0, "topic1:OK ");
+    publish_at(b, 1, "state", "1");
+    assert_events(b, 1, "1=PRECONDITION ");
+
+    assert_int_equal(ensure(b, 2, "t", 0, TEXTS("append.mode=any")), STI_OK);
+    assert_int_equal(ensure(b, 3, "t", 1, TEXTS("append.mode=conditional")), STI_OK);
+    assert_events(b, 1, "topic2:OK topic3:PRECONDITION ");
+    assert_string_equal(
+        b->err.msg,
+        "topic t has partitions=2 instead of 1, append.mode=any instead of conditional");
+
+    assert_int_equal(ensure(b, 4, "large", INT32_MAX, NULL), STI_OK);
+    virtual_host_run(vh, 1000);
+    assert_true(b->err.code != STI_OK && strstr(b->err.msg, "partitions") != NULL);
+}
+
+static void test_ensure_topic_has_limits_and_a_timeout(void **state)
+{
+    (void)state;
+    assert_int_equal(ensure(a, 1, "a b", 1, NULL), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(ensure(a, 1, "n", 1, TEXTS("retention.ms")), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(ensure(a, 1, "n", 1, TEXTS("no.such=1")), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(ensure(a, 1, "n", 1, TEXTS("retention.ms=x")), STI_E_INVALID_ARGUMENT);
+
+    early_checks = UINT_MAX;
+    assert_int_equal(ensure(a, 1, "n", 1, NULL), STI_OK);
+    assert_events(a, 29999, "");
+    assert_events(a, 5, "topic1:TIMED_OUT ");
+    assert_non_null(strstr(a->err.msg, "the node is starting"));
+    early_checks = 0;
+
+    /* The client is closed while these are in progress. */
+    for (int i = 0; i < 16; i++) {
+        assert_int_equal(ensure(a, 1, "n", 1, NULL), STI_OK);
+    }
+    assert_int_equal(ensure(a, 1, "n", 1, NULL), STI_E_RESOURCE_EXHAUSTED);
+    gateway->poll(a->client);
+}
+
+static void test_a_plugin_asks_for_the_rights_of_a_client(void **state)
+{
+    struct fixture *fix = *state;
+    struct sti_gateway_access access = {.struct_size = sizeof access,
+                                        .operation = STI_GATEWAY_DELETE,
+                                        .principal = "User:eve",
+                                        .peer = "127.0.0.1:1",
+                                        .listener = "devices",
+                                        .topic = ""};
+    struct sti_err err;
+
+    assert_int_equal(gateway->authorize(fix->self, &access, NULL), STI_OK);
+    secure(fix);
+    guard.denied = STI_OP_DELETE;
+    for (access.flags = 0; access.flags <= STI_GATEWAY_QUIET; access.flags++) {
+        access.topic = "";
+        assert_int_equal(gateway->authorize(fix->self, &access, &err), STI_E_PERMISSION_DENIED);
+        assert_string_equal(err.msg, "User:eve may not delete topic ");
+        access.topic = NULL;
+        assert_int_equal(gateway->authorize(fix->self, &access, &err), STI_E_PERMISSION_DENIED);
+        assert_string_equal(err.msg, "User:eve may not delete the cluster");
+    }
+    assert_int_equal(gateway->authorize(fix->self, &access, NULL), STI_E_INVALID_ARGUMENT);
+
+    access.flags = 0;
+    access.operation = STI_GATEWAY_ALTER;
+    assert_int_equal(gateway->authorize(fix->self, &access, NULL), STI_OK);
+    early_checks = 1;
+    assert_int_equal(gateway->authorize(fix->self, &access, NULL), STI_E_UNAVAILABLE);
+
+    /* The auth plugin would allow this. */
+    access.principal = "Plugin:store";
+    access.listener = "store";
+    assert_int_equal(gateway->authorize(fix->self, &access, NULL), STI_E_PERMISSION_DENIED);
+}
+
 #define HERE(test) cmocka_unit_test_setup_teardown(test, setup_here, close_all)
 #define THERE(test)                                                                                \
     {                                                                                              \
@@ -1222,6 +1683,25 @@ int main(void)
         HERE(test_a_pattern_matches_no_internal_topic),
         HERE(test_a_pattern_is_checked),
         BOTH(test_a_pattern_leaves_out_forbidden_topics_in_silence),
+        THERE(test_a_refusal_after_a_lost_response_is_an_unknown_outcome),
+        THERE(test_a_timeout_is_a_refusal_if_nothing_was_sent),
+        BOTH(test_a_client_can_ask_that_a_quota_refuses_it),
+        BOTH(test_a_conditional_record_is_alone_and_its_conflict_is_named),
+        HERE(test_records_are_spread_unless_they_have_a_key),
+        BOTH(test_a_sync_follows_all_earlier_records),
+        THERE(test_syncs_share_one_request_and_have_a_limit),
+        BOTH(test_a_sync_does_not_use_an_older_answer),
+        BOTH(test_a_sync_passes_markers_and_does_not_wait_for_a_transaction),
+        BOTH(test_a_sync_without_a_leader_times_out_and_the_next_one_works),
+        BOTH(test_a_sync_finds_a_new_topic_and_fails_with_its_subscription),
+        HERE(test_a_sync_of_a_pattern_includes_new_topics_and_partitions),
+        BOTH(test_a_plugin_may_do_only_what_it_declares),
+        BOTH(test_a_deny_rule_stops_a_plugin_and_an_idle_one_sleeps),
+        HERE(test_no_client_becomes_a_plugin),
+        BOTH(test_only_a_quota_that_names_a_plugin_limits_it),
+        HERE(test_a_topic_is_created_once_and_then_compared),
+        HERE(test_ensure_topic_has_limits_and_a_timeout),
+        HERE(test_a_plugin_asks_for_the_rights_of_a_client),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -219,6 +219,13 @@ static struct sti_login **find_worst(struct broker_logins *logins)
 static void complete(struct broker *broker, struct sti_login *call, int status)
 {
     const struct sti_exchange *exchange = call->exchange;
+
+    /* Some transports use the principal of a login without `authenticate`. */
+    if (status == STI_OK && broker_check_not_plugin(call->token.principal, &call->err) != STI_OK) {
+        status = STI_E_UNAUTHENTICATED;
+        call->token = (struct sti_token){0};
+    }
+
     bool ok = status == STI_OK;
     if (ok && exchange != NULL && !exchange->complete) { /* nothing is decided yet */
         call->status = STI_OK;

@@ -70,6 +70,10 @@ static struct no_effect principal_effect(struct broker *broker, const char *prin
                                   true};
     }
 
+    if (principal_is_plugin(principal)) {
+        return (struct no_effect){0};
+    }
+
     /* Only a plugin with STI_AUTH_IDENTITIES tells which principals exist. */
     const struct sti_auth *auth = broker_managed_auth(broker);
     bool knows_users = auth != NULL && (auth->iface.caps & STI_AUTH_IDENTITIES) != 0;

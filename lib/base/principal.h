@@ -55,6 +55,15 @@ static inline bool principal_equals(const char *qualified, const char *principal
     return strncmp(qualified, principal, len) == 0 && principal[len] == '\0';
 }
 
+/* The type of a plugin that acts in its own name (streamit/gateway.h). No client can have it. */
+#define PRINCIPAL_PLUGIN "Plugin:"
+
+static inline bool principal_is_plugin(const char *principal)
+{
+    return principal[0] == PRINCIPAL_PLUGIN[0] &&
+           strncmp(principal, PRINCIPAL_PLUGIN, sizeof PRINCIPAL_PLUGIN - 1) == 0;
+}
+
 /* Kafka's name for STI_PRINCIPAL_ANONYMOUS. A user with a password can have it too. */
 #define PRINCIPAL_KAFKA_ANONYMOUS "User:ANONYMOUS"
 

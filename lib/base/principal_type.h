@@ -4,6 +4,7 @@
 
 #include <stdio.h>
 
+#include "lib/base/principal.h"
 #include "streamit/identity.h"
 
 enum { PRINCIPAL_TYPE_MAX = 64, PRINCIPAL_PREFIX_SIZE = PRINCIPAL_TYPE_MAX + sizeof ":" };
@@ -27,7 +28,7 @@ static inline bool principal_prefix_of(const struct sti_binding *provider,
     }
 
     bool is_reserved = strcmp(prefix, "User:") == 0 || strcmp(prefix, "Cert:") == 0 ||
-                       strcmp(prefix, "Node:") == 0;
+                       strcmp(prefix, "Node:") == 0 || principal_is_plugin(prefix);
     return !is_reserved && principal_prefix_len(prefix) == (size_t)len;
 }
 

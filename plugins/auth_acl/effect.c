@@ -94,6 +94,10 @@ static struct no_effect principal_effect(const struct acl_job *job, const struct
     if (acl_is(principal, ACL_CERT) && strncmp(name, "CN=", strlen("CN=")) == 0) {
         return mistake("write Cert:app for a common name, or User:CN=app for a subject");
     }
+    if (principal_is_plugin(principal)) {
+        return rule->acl.deny ? (struct no_effect){0}
+                              : warning("a plugin has the rights that it declares, and no others");
+    }
     if (acl_is_provided(principal) && !acl_has_provider(job->acl, principal)) {
         return warning("no identity provider of this node has such users");
     }

@@ -218,7 +218,7 @@ static const struct sti_auth auth = {.iface = {.struct_size = sizeof auth,
                                                .id = STI_AUTH_ID,
                                                .caps = STI_AUTH_MANAGED | STI_AUTH_SCRAM |
                                                        STI_AUTH_CONFIGS | STI_AUTH_PRODUCER_IDS |
-                                                       STI_AUTH_IDENTITIES},
+                                                       STI_AUTH_IDENTITIES | STI_AUTH_PLUGINS},
                                      .authenticate = acl_authenticate,
                                      .authorize = acl_authorize,
                                      .load = load,

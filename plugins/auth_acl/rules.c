@@ -466,6 +466,11 @@ static struct verdict verdict_of(const struct acl_state *state, const struct cli
         bool is_topic = resource == STI_RESOURCE_TOPIC && !is_internal(resource, name);
         verdict.allowed |= is_topic ? ~BIT(CREATE) : ~0u;
     }
+
+    /* The broker limits a plugin to what it has declared, so only deny rules matter. */
+    if (principal_is_plugin(client->principal)) {
+        verdict.allowed = ~0u;
+    }
     return verdict;
 }
 

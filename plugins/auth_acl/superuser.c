@@ -161,6 +161,10 @@ static int names_check(const struct acl *acl, const struct acl_conf *conf, struc
                                             : acl_user_check(principal, err)) != STI_OK) {
             return sti_err_wrap(err, STI_E_CONFIG, "superusers[%zu]", i);
         }
+        if (principal_is_plugin(principal)) {
+            return sti_err_set(err, STI_E_CONFIG, "superusers[%zu]: a plugin cannot be a superuser",
+                               i);
+        }
         if (acl_type_check(acl, principal, err) != STI_OK) {
             return sti_err_wrap(err, STI_E_CONFIG, "superusers[%zu]", i);
         }

@@ -380,7 +380,7 @@ bool acl_has_provider(const struct acl *acl, const char *principal)
 int acl_type_check(const struct acl *acl, const char *principal, struct sti_err *err)
 {
     if (!acl_is_provided(principal) || acl_is(principal, ACL_OIDC) ||
-        acl_has_provider(acl, principal)) {
+        principal_is_plugin(principal) || acl_has_provider(acl, principal)) {
         return STI_OK;
     }
 

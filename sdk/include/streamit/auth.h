@@ -94,6 +94,9 @@ extern "C" {
 /* With STI_AUTH_MANAGED, since 0.7. Has `login_policy` and `has_user`, and its rules can name the
  * users of identity providers (identity.h). */
 #define STI_AUTH_IDENTITIES 0x20u
+/* `authorize` knows the principals "Plugin:NAME" of gateway.h, and allows them whatever no rule
+ * denies. Other auth plugins are not asked about them. No plugin may give that type to a client. */
+#define STI_AUTH_PLUGINS 0x40u
 
 #define STI_PRINCIPAL_MAX       255u /* characters of a principal */
 #define STI_PRINCIPAL_ANONYMOUS "User:anonymous"

@@ -292,7 +292,7 @@ struct sti_gateway {
                        struct sti_gateway_client **out, struct sti_err *err);
 
     /* Create a topic unless it exists, and compare it with the description; `ensured` follows.
-     * Several nodes may do that at once. A new topic gets as many replicas as the node's internal
+     * Several nodes may do that at once. A new topic gets as many replicas, and the same storage, as the node's internal
      * topics, so it waits for a cluster that is still forming. The client needs CREATE to create
      * the topic, and DESCRIBE_CONFIGS, which a plugin has for all of its topics.
      * @return STI_OK; STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED (16 calls have no result
@@ -305,8 +305,7 @@ struct sti_gateway {
      * back the records after its first one, and the sync does not wait for it. A topic that is
      * awaited and does not exist counts as empty. `unsubscribe` drops the syncs without a callback.
      *
-     * Calls that wait together share one small request to the leader of each partition. With
-     * STI_PARTITION_ALL or a missing topic, they also ask the controller for new partitions. A
+     * Calls that wait together share one small request to the leader of each partition. A
      * leader that is cut off can give an old answer for some seconds, until it is replaced.
      * @return STI_OK; STI_E_NOT_FOUND (the tag), STI_E_RESOURCE_EXHAUSTED (4,096 syncs of the
      * subscription wait), or the status of `ended` */
@@ -315,7 +314,7 @@ struct sti_gateway {
     /* The offset from which a subscription continues in a partition: all before it is delivered,
      * including the record of a running `record`. It passes transaction markers, aborted records
      * and gaps, so in `synced` it is the end of the log at the call of `sync`, or a later one.
-     * @return -1 if the subscription has no such partition, or has no offset there yet */
+     * @return -1 if the subscription has a pattern, has no such partition, or has no offset there yet */
     int64_t (*position)(struct sti_gateway_client *client, uint64_t tag, int32_t partition);
 
     /* The milliseconds until the quota that has last refused this client has room again; 0 if no

@@ -70,7 +70,7 @@ struct sti_identity {
     struct sti_iface iface; /* id STI_IDENTITY_ID, with at least one capability */
     /* The type of its principals; NULL: the instance's name with a capital first letter. It is a
      * capital and up to 63 letters, digits, _ and -. A node does not start if two instances have
-     * the same type, or if it is User, Cert or Node. */
+     * the same type, or if it is User, Cert, Node or Plugin. */
     const char *type;
 
     /* Verify a password, and call call->done once: before returning, or later. The function may
