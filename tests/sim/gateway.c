@@ -27,6 +27,8 @@ enum {
     CLOSE_ODDS = 80,
     PAUSE_ODDS = 400,
     PAUSE_US_MAX = 2000000, /* long enough for the gateway to drop a read */
+    SYNC_ODDS = 3,
+    SYNCS_MAX = 8, /* that wait, of one connection */
     TIMEOUT_MS_MIN = 300,
     TIMEOUT_MS_MAX = 30000,
     RECONNECT_US_MAX = 100000,
@@ -65,6 +67,12 @@ struct client {
     bool is_served;                /* a record that it published after `finish` is acknowledged */
 };
 
+/* A call of `sync`. Its tag is its index in the connection. */
+struct sync {
+    uint64_t called_us; /* 0: it is unused */
+    int64_t ends[LOGS]; /* what it must reach: the high watermarks at the call */
+};
+
 /* It is never freed. */
 struct connection {
     struct sti_task poll;
@@ -81,6 +89,7 @@ struct connection {
     uint64_t subscribed_us[LOGS]; /* 0: not yet */
     uint32_t oldest, newest;      /* of the records without a result; `oldest` is 0 without any */
     int64_t acknowledged_ends[LOGS];
+    struct sync syncs[SYNCS_MAX];
     uint32_t stored[LOGS]; /* in the final check: the highest number so far */
 };
 
@@ -267,6 +276,10 @@ static void on_published(void *user, uint64_t tag, int status, int32_t partition
         records[number].copies_max = status == STI_OK ? 1 : 0;
     }
 
+    if (status != STI_OK && (err->traits & STI_TRAIT_INDEFINITE) == 0) {
+        records[number].copies_max = 0;
+    }
+
     if (status == STI_OK) {
         acknowledge(number, partition, offset);
         return;
@@ -385,6 +398,65 @@ static void on_unsubscribed(void *user, uint64_t tag, int status, const struct s
     connection_close(connection);
 }
 
+/* ---- syncs ---------------------------------------------------------------------------------- */
+
+/* Sync one of the subscriptions, unless the chosen slot is in use. */
+static void sync_call(struct connection *connection)
+{
+    uint64_t slot = sim_random(sim, SYNCS_MAX), tag = UINT64_C(1) << sim_random(sim, LOGS);
+    struct sync *sync = &connection->syncs[slot];
+    struct sti_err err;
+
+    if (sync->called_us != 0) {
+        return;
+    }
+    if (connection->client->start != START_WHERE_LEFT) {
+        tag = ((UINT64_C(1) << PARTITIONS) - 1) << sim_random(sim, TOPICS) * PARTITIONS;
+    }
+
+    sync->called_us = now_us();
+    for (int log = 0; log < LOGS; log++) {
+        /* A leader that does not know yet that it was replaced reports an old end. */
+        bool may_ask_deposed =
+            sim_node_topic_epoch(connection->client->node, LOG_NAME(log)) < histories[log].epoch;
+        sync->ends[log] = may_ask_deposed ? 0 : histories[log].watermark;
+    }
+    if (gateway->sync(connection->handle, tag, slot, &err) != STI_OK) {
+        sim_fail(sim, "the gateway does not accept a sync: %s", err.msg);
+    }
+}
+
+static void on_synced(void *user, uint64_t tag, uint64_t sync_tag, int status,
+                      const struct sti_err *err)
+{
+    struct connection *connection = user;
+    struct sync *sync = &connection->syncs[sync_tag];
+    bool is_late = now_us() >= sync->called_us + connection->timeout_ms * UINT64_C(1000);
+
+    /* on_unsubscribed checks the last of these statuses. */
+    if (sync->called_us == 0 || (status != STI_OK && !(status == STI_E_TIMED_OUT && is_late) &&
+                                 status != STI_E_OFFSET_OUT_OF_RANGE)) {
+        sim_fail(sim, "a sync ends twice, or fails without a reason: %s %s",
+                 sti_status_name(status), err->msg);
+    }
+    sync->called_us = 0;
+
+    for (uint64_t logs = tag; status == STI_OK && logs != 0; logs &= logs - 1) {
+        int log = __builtin_ctzll(logs);
+        int64_t position = gateway->position(connection->handle, tag, log % PARTITIONS);
+        int64_t next = connection->client->offsets[log];
+
+        if (position < sync->ends[log] || (next != STI_FROM_END && next != position)) {
+            sim_fail(sim,
+                     "a sync of %s-%d ends at %lld, with %lld as the next record, but %lld were "
+                     "committed before it",
+                     LOG_NAME(log), (long long)position, (long long)next,
+                     (long long)sync->ends[log]);
+        }
+        sim->reached[SIM_GATEWAY_SYNCS]++;
+    }
+}
+
 /* ---- the transport -------------------------------------------------------------------------- */
 
 /* A real thread can be preempted in a poll, but a simulated task runs until it blocks. So block it
@@ -442,7 +514,8 @@ static void connection_open(struct connection *connection)
                                                            .writable = on_writable,
                                                            .subscribed = on_subscribed,
                                                            .record = on_record,
-                                                           .unsubscribed = on_unsubscribed};
+                                                           .unsubscribed = on_unsubscribed,
+                                                           .synced = on_synced};
     const struct sim_node *node = connection->client->node;
     const struct sti_gateway_login login = {.struct_size = sizeof login,
                                             .listener = "sim",
@@ -485,6 +558,9 @@ static void connection_act(struct connection *connection)
         publish(connection);
     }
 
+    if (sim_chance(sim, SYNC_ODDS)) {
+        sync_call(connection);
+    }
     if (!finishes && sim_chance(sim, CLOSE_ODDS)) {
         connection_close(connection);
     }

@@ -375,6 +375,7 @@ static const char *const reached_names[SIM_REACHED] = {[SIM_COMMITS] = "manifest
                                                        "delivered",
                                                        "full windows",
                                                        "starts during a poll",
+                                                       "syncs",
                                                        [SIM_DELIVERIES] = "deliveries",
                                                        "gaps",
                                                        "accepts",

@@ -621,6 +621,20 @@ MUTANTS = [
         "&& subscription->unknown_count == 0;",
         "&& (subscription->unknown_count == 0 || MUTANT(177));",
     ),
+    # A sync needs an end that was asked for after its call.
+    (
+        178,
+        "broker/gateway/sync.c",
+        "target->served = target->number;",
+        "target->served = MUTANT(178) ? position->subscription->syncs.newest : target->number;",
+    ),
+    # A record that fails is reported as refused only if no attempt can have stored it.
+    (
+        179,
+        GATEWAY_PUBLISH,
+        "record->may_be_stored = record->may_be_stored || is_unknown;",
+        "record->may_be_stored = (record->may_be_stored && !MUTANT(179)) || is_unknown;",
+    ),
 ]
 
 

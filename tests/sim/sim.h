@@ -73,6 +73,7 @@ enum sim_reached {
     SIM_GATEWAY_DELIVERED,
     SIM_GATEWAY_WAITS,
     SIM_GATEWAY_STARTS,
+    SIM_GATEWAY_SYNCS,
     /* --queues */
     SIM_DELIVERIES,
     SIM_GAPS, /* this and the next four are in the order of enum sti_queue_ack_type */
