@@ -1,7 +1,8 @@
 /* gateway.c -- the gateway that a transport meets in the suite.
  *
  * Each record becomes one produce call of the scripted broker, so the same cases test transports of
- * both kinds. Every login succeeds, and every subscription is refused.
+ * both kinds. Every login succeeds, and has every right. Subscriptions and the creation of topics
+ * are refused.
  */
 #include "transport_suite.h"
 
@@ -237,6 +238,62 @@ static void on_unsubscribe(struct sti_gateway_client *client, uint64_t tag)
     check_open(client);
 }
 
+static int on_open_plugin(void *self, const struct sti_gateway_plugin *plugin,
+                          const struct sti_gateway_callbacks *callbacks, void *user,
+                          struct sti_gateway_client **out, struct sti_err *err)
+{
+    CONFORM_CHECK(plugin->struct_size >= sizeof *plugin);
+
+    const struct sti_gateway_login login = {.struct_size = sizeof login,
+                                            .listener = plugin->instance};
+    return on_open(self, &login, callbacks, user, out, err);
+}
+
+static int refuse_topic(struct sti_gateway_client *client, const struct sti_gateway_topic *topic,
+                        uint64_t tag, struct sti_err *err)
+{
+    (void)tag;
+    check_open(client);
+    CONFORM_CHECK(topic->struct_size >= sizeof *topic && topic->name != NULL);
+    return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "the gateway of the suite creates no topics");
+}
+
+static int refuse_sync(struct sti_gateway_client *client, uint64_t tag, uint64_t sync_tag,
+                       struct sti_err *err)
+{
+    (void)tag;
+    (void)sync_tag;
+    check_open(client);
+    return sti_err_set(err, STI_E_NOT_FOUND, "no subscription has this tag");
+}
+
+static int64_t on_position(struct sti_gateway_client *client, uint64_t tag, int32_t partition)
+{
+    (void)tag;
+    (void)partition;
+    check_open(client);
+    return -1;
+}
+
+static uint32_t on_retry_after_ms(struct sti_gateway_client *client)
+{
+    check_open(client);
+    return 0;
+}
+
+static void check_access(void *self, const struct sti_gateway_access *access)
+{
+    (void)self;
+    CONFORM_CHECK(access->struct_size >= sizeof *access && access->principal != NULL);
+}
+
+static int on_authorize(void *self, const struct sti_gateway_access *access, struct sti_err *err)
+{
+    (void)err;
+    check_access(self, access);
+    return STI_OK;
+}
+
 const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof transport_gateway,
                                                         .major = STI_GATEWAY_MAJOR,
                                                         .minor = STI_GATEWAY_MINOR,
@@ -248,4 +305,11 @@ const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof tr
                                               .subscribe = refuse_subscribe,
                                               .unsubscribe = on_unsubscribe,
                                               .pause = check_open,
-                                              .resume = check_open};
+                                              .resume = check_open,
+                                              .open_plugin = on_open_plugin,
+                                              .ensure_topic = refuse_topic,
+                                              .sync = refuse_sync,
+                                              .position = on_position,
+                                              .retry_after_ms = on_retry_after_ms,
+                                              .authorize = on_authorize,
+                                              .audit_change = check_access};
