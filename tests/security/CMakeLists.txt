@@ -10,6 +10,7 @@ streamit_test(security_pools LABELS integration security kafka COMMAND test_pool
 streamit_test(security_pools_full LABELS integration security kafka release COMMAND test_pools.py Full)
 streamit_test(security_protocol LABELS integration security threads COMMAND test_protocol.py Node)
 streamit_test(security_protocol_cluster LABELS integration security cluster COMMAND test_protocol.py Cluster)
+streamit_scripts(security plugin_login LABELS integration security cluster threads)
 streamit_test(security_protocol_hang LABELS integration security release COMMAND test_protocol.py Hang)
 streamit_test(security_protocol_memory LABELS integration security release COMMAND test_protocol.py Memory)
 # Most of these cases wait for a timeout or for the check of a file, so the listeners are tested side by side.
