@@ -64,6 +64,10 @@ LAYERS = {
     },
 }
 
+# Plugins that anybody could have written: they include only the SDK, their own folder and libraries of the system.
+# sdk/tests/test_install.py builds them outside the tree.
+SDK_ONLY = ("forwarder_kafka", "http_records", "mqtt", "schema_registry")
+
 # The order of the folders inside a layer. A folder may include itself and the folders before it. Files that lie
 # directly in the layer come last.
 FOLDER_ORDER = {
@@ -120,6 +124,7 @@ TEST_HOST = ("tests/lib/", "kernel/services/executor.h")
 EXCEPTIONS = {
     "bench/planner.c": {"broker"},  # it measures the planner alone
     "bench/storage.c": {"tests"},  # it measures an engine alone, on the host of the tests
+    "tests/fuzz/fuzz_http_records.c": {"plugins/*"},  # it also calls the JSON scanner directly
     "tests/fuzz/fuzz_mqtt.c": {"programs/conformance"},  # for its listener in memory
 }
 
@@ -131,7 +136,7 @@ LIBRARIES = [
         ("lib/base", "lib/limits", "lib", "kernel", "plugins/*", "client", "programs/cli", "programs/daemon", "tests"),
     ),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
-    (re.compile(r"^microhttpd\.h"), ("plugins/*", "programs/mirror")),
+    (re.compile(r"^microhttpd\.h"), ("plugins/*", "programs/mirror", "bench")),
     (re.compile(r"^avro\.h"), ("programs/cli",)),
     (re.compile(r"^cjose/"), ("plugins/*",)),
     (re.compile(r"^curl/"), ("lib", "plugins/*", "bench")),
@@ -260,6 +265,8 @@ def check_include(root, path, kind, name):
         return None
     if their_layer in EXCEPTIONS.get(path, ()):
         return None
+    if plugin in SDK_ONLY and not in_tests and their_layer not in ("sdk/include", "plugins/*"):
+        return f"plugin {plugin} may not include {target}: it must build from the installed SDK alone"
     if their_layer not in LAYERS[layer]:
         return f"{layer} may not include {target}: only {', '.join(sorted(LAYERS[layer]))}"
     if layer == their_layer and layer in FOLDER_ORDER and not in_tests and folder_rank(target) > folder_rank(path):
@@ -412,6 +419,7 @@ def self_test():
         "plugins/one/one.h": "",
         "plugins/two/two.c": '#include "../one/one.h"\n',
         "plugins/two/kern.c": '#include "kernel/k.h"\n',
+        "plugins/http_records/lib.c": '#include "lib/http2/h.h"\n',
         "lib/net/n.c": '#include "plugins/one/one.h"\n',
         "lib/net/up.c": '#include "lib/http2/h.h"\n',
         "lib/http2/h.h": "",

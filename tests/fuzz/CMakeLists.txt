@@ -63,6 +63,7 @@ streamit_fuzzer(properties SOURCES "${PROJECT_SOURCE_DIR}/programs/mirror/proper
 streamit_fuzzer(offset_header SOURCES "${PROJECT_SOURCE_DIR}/broker/requests/offset_header.c" LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(mqtt SOURCES "${PROJECT_SOURCE_DIR}/sdk/examples/mqtt/mqtt.c"
   "${PROJECT_SOURCE_DIR}/programs/conformance/protocol/memory_listener.c" INCLUDE "${PROJECT_SOURCE_DIR}")
+streamit_fuzzer(http_records LINK http_records_linked PkgConfig::JANSSON INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(wire LINK grpc_services)
 streamit_fuzzer(http2 LINK lib_http2)
 target_link_options(fuzz_http2 PRIVATE -Wl,--wrap=connect)
