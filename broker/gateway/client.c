@@ -235,6 +235,7 @@ static int client_new(struct broker *broker, const struct sti_gateway_login *log
                                     .check_us = sti_now_us(broker->host) + GATEWAY_CHECK_US,
                                     .timeout_us = timeout_ms * 1000,
                                     .quota_fails = (login->flags & STI_GATEWAY_QUOTA_FAILS) != 0,
+                                    .is_unordered = (login->flags & STI_GATEWAY_UNORDERED) != 0,
                                     .scope = scope,
                                     .writable_us = BROKER_NEVER,
                                     .paused_us = BROKER_NEVER};

@@ -66,8 +66,11 @@ struct sti_gateway_client {
     struct list records; /* whose results are not reported yet, in the order of `publish` */
     uint32_t record_count;
     uint64_t record_bytes;
-    struct list batches;           /* of the current round */
-    _Atomic uint32_t batches_left; /* those without a result */
+    struct list batches;           /* of the rounds that have not ended */
+    _Atomic uint32_t batches_left; /* those without a result; only of an ordered client */
+    bool is_unordered;             /* STI_GATEWAY_UNORDERED */
+    bool has_unsent;               /* a record may be neither in a batch nor behind one */
+    bool has_unrouted; /* one waits for `backoff`, because its partition was not found */
     struct gateway_backoff backoff;
     uint64_t throttled_us; /* the end of the last wait for a quota */
     uint64_t writable_us;  /* the earliest time for `writable`; BROKER_NEVER: it is not owed */

@@ -4,6 +4,9 @@
  * waits for all results. Records that arrive meanwhile share the batches of the next round. A batch
  * that may succeed later leaves its records waiting, so a retry cannot change their order.
  *
+ * The rounds of an unordered client overlap: each batch ends by itself. A partition still has one
+ * batch at a time, and its further records wait behind that one, also during the pause of a retry.
+ *
  * A leader refuses a whole batch for one record. Its records are then sent in smaller and smaller
  * batches, so that only the records at fault fail. A record with an expected offset is always alone.
  */
@@ -18,6 +21,9 @@
 enum {
     WINDOW_RECORDS = 1024, /* a client with this many records or bytes must wait */
     WINDOW_BYTES = 1 << 20,
+    /* After this time, the records of a stuck partition must leave room for those of others. */
+    STUCK_US = 250000,
+    STUCK_WINDOWS = 16,
     BATCH_BYTES = 256 << 10, /* a batch of this size gets no further record */
     ROUND_BATCHES = 64,
     POOL_RETRY_US = 50000
@@ -25,11 +31,12 @@ enum {
 
 struct record {
     struct list_node node;
-    struct record *next; /* in its batch */
+    struct record *next; /* in its batch, or behind it */
     uint64_t tag, accepted_us;
     uint64_t cost;      /* in the pool: itself, its part of a batch, and its error */
     uint32_t batch_max; /* the most records of a batch that begins with it */
     bool is_done;
+    bool has_batch;      /* it is in a batch, or behind one */
     bool is_conditional; /* it has STI_GATEWAY_OFFSET_HEADER */
     bool may_be_stored;  /* an attempt had an unknown outcome */
     int64_t offset;
@@ -44,15 +51,30 @@ struct batch {
     struct sti_gateway_client *client;
     struct sti_batch_builder *builder;
     struct record *first, *last;
-    bool is_full;
+    struct record *behind; /* the records that need a later batch, in no order */
+    bool is_full, is_sent;
+
+    /* Only for an unordered client. */
+    _Atomic bool is_answered;
+    bool has_ended; /* its records have their results, or are behind it */
+    uint64_t pause_until_us;
 };
 
 /* ---- accepting ------------------------------------------------------------------------------ */
 
+/* When the window of a client grows, unless its oldest record ends before. */
+static uint64_t stuck_us(const struct sti_gateway_client *client)
+{
+    const struct record *oldest = LIST_OBJECT(list_first(&client->records), struct record, node);
+    return client->is_unordered && oldest != NULL ? oldest->accepted_us + STUCK_US : BROKER_NEVER;
+}
+
 static bool has_room(const struct sti_gateway_client *client)
 {
-    return client->account != NULL && client->record_count < WINDOW_RECORDS &&
-           client->record_bytes < WINDOW_BYTES;
+    uint64_t windows = client->now_us >= stuck_us(client) ? STUCK_WINDOWS : 1;
+
+    return client->account != NULL && client->record_count < windows * WINDOW_RECORDS &&
+           client->record_bytes < windows * WINDOW_BYTES;
 }
 
 static bool has_condition(const struct sti_gateway_message *message)
@@ -113,13 +135,14 @@ int gateway_publish(struct sti_gateway_client *client, const struct sti_gateway_
 
     pool_force(client->account, cost);
     list_push_back(&client->records, &record->node);
+    client->has_unsent = true;
     client->record_count++;
     client->record_bytes += cost;
     sti_usage_add(client->usage, STI_USAGE_REQUESTS, 1);
     sti_usage_add(client->usage, STI_USAGE_BYTES_IN, len);
 
     /* The end of a round wakes the client anyway. */
-    if (list_is_empty(&client->batches)) {
+    if (client->is_unordered || list_is_empty(&client->batches)) {
         gateway_wake(client);
     }
     return STI_OK;
@@ -161,6 +184,14 @@ static bool is_conflict(const struct batch *batch)
            batch->first->is_conditional && strstr(result->err.msg, BROKER_CONFLICT_TEXT) != NULL;
 }
 
+static void put_behind(struct batch *batch, struct record *record)
+{
+    record->has_batch = true;
+    record->next = batch->behind;
+    batch->behind = record;
+}
+
+/* Give the records of a batch their results. Those that need another attempt move behind it. */
 static void batch_end(struct sti_gateway_client *client, struct batch *batch)
 {
     const struct forward_result *result = &batch->forward.result;
@@ -180,7 +211,8 @@ static void batch_end(struct sti_gateway_client *client, struct batch *batch)
     bool splits =
         count > 1 && (status == STI_E_INVALID_ARGUMENT || status == STI_E_MESSAGE_TOO_LARGE ||
                       status == STI_E_INVALID_TIMESTAMP);
-    for (struct record *record = batch->first; record != NULL; record = record->next) {
+    for (struct record *record = batch->first, *next; record != NULL; record = next) {
+        next = record->next;
         record->may_be_stored = record->may_be_stored || is_unknown;
         if (status == STI_OK) {
             record->is_done = true;
@@ -192,6 +224,20 @@ static void batch_end(struct sti_gateway_client *client, struct batch *batch)
         } else {
             record_fail(record, status, &result->err);
         }
+
+        if (!record->is_done) {
+            put_behind(batch, record);
+            batch->pause_until_us = splits ? 0 : client->backoff.until_us;
+        }
+    }
+    batch->has_ended = true;
+}
+
+static void batch_free(struct sti_gateway_client *client, struct batch *batch)
+{
+    for (struct record *record = batch->behind; record != NULL; record = record->next) {
+        record->has_batch = false;
+        client->has_unsent = true;
     }
 
     list_remove(&batch->node);
@@ -200,24 +246,46 @@ static void batch_end(struct sti_gateway_client *client, struct batch *batch)
     free(batch);
 }
 
+/* End each batch that has a result, and free it after its pause. */
+static void unordered_batches_end(struct sti_gateway_client *client)
+{
+    LIST_FOR_EACH_SAFE (batch, &client->batches, struct batch, node) {
+        if (!batch->has_ended && atomic_load(&batch->is_answered)) {
+            batch_end(client, batch);
+        }
+        if (batch->has_ended && gateway_is_due(client, batch->pause_until_us)) {
+            batch_free(client, batch);
+        }
+    }
+}
+
 /* End the round if all its batches have a result. */
 static void round_end(struct sti_gateway_client *client)
 {
+    if (client->is_unordered) {
+        unordered_batches_end(client);
+        return;
+    }
+
     if (atomic_load(&client->batches_left) > 0) {
         return;
     }
 
     LIST_FOR_EACH_SAFE (batch, &client->batches, struct batch, node) {
         batch_end(client, batch);
+        batch_free(client, batch);
     }
 }
 
-/* Report and free the records up to the first one that has no result. */
+/* Report and free the records that have a result. An ordered client stops at the first other one. */
 static void results_report(struct sti_gateway_client *client)
 {
     static const struct sti_err no_error;
 
     LIST_FOR_EACH_SAFE (record, &client->records, struct record, node) {
+        if (client->is_unordered && !record->is_done) {
+            continue;
+        }
         if (!record->is_done) {
             break;
         }
@@ -360,6 +428,7 @@ static void record_refuse(struct sti_gateway_client *client, struct round *round
 
     if (retries) {
         record_retry(client, record, &round->err, 0);
+        client->has_unrouted = true;
     } else {
         record_fail(record, status, &round->err);
     }
@@ -367,8 +436,13 @@ static void record_refuse(struct sti_gateway_client *client, struct round *round
 
 static void on_appended(struct forward *forward)
 {
-    struct sti_gateway_client *client = STI_CONTAINER_OF(forward, struct batch, forward)->client;
-    if (atomic_fetch_sub(&client->batches_left, 1) == 1) {
+    struct batch *batch = STI_CONTAINER_OF(forward, struct batch, forward);
+    struct sti_gateway_client *client = batch->client;
+
+    if (client->is_unordered) {
+        atomic_store(&batch->is_answered, true); /* a poll may free it now */
+        gateway_work_end(client);
+    } else if (atomic_fetch_sub(&client->batches_left, 1) == 1) {
         gateway_work_end(client);
     }
 }
@@ -386,6 +460,7 @@ static struct batch *batch_of(struct sti_gateway_client *client, struct round *r
         }
     }
     if (round->is_full) {
+        client->has_unsent = true;
         return NULL;
     }
 
@@ -409,7 +484,7 @@ static struct batch *batch_of(struct sti_gateway_client *client, struct round *r
     return batch;
 }
 
-/* Add a record, unless the batch is full. */
+/* Add a record, or put it behind the batch if that is full. */
 static void batch_add(struct batch *batch, struct record *record)
 {
     const struct sti_gateway_message *m = &record->message;
@@ -422,6 +497,7 @@ static void batch_add(struct batch *batch, struct record *record)
                          sti_batch_builder_len(batch->builder) >= BATCH_BYTES;
     }
     if (batch->is_full) {
+        put_behind(batch, record);
         return;
     }
 
@@ -432,6 +508,7 @@ static void batch_add(struct batch *batch, struct record *record)
         return;
     }
 
+    record->has_batch = true;
     record->next = NULL;
     *(batch->first == NULL ? &batch->first : &batch->last->next) = record;
     batch->last = record;
@@ -441,8 +518,9 @@ static void round_build(struct sti_gateway_client *client)
 {
     struct round round = {0};
 
+    client->has_unsent = client->has_unrouted = false;
     LIST_FOR_EACH (record, &client->records, struct record, node) {
-        if (record->is_done) {
+        if (record->is_done || record->has_batch) {
             continue;
         }
 
@@ -461,6 +539,29 @@ static void round_build(struct sti_gateway_client *client)
     catalog_unref(round.image);
 }
 
+static void batch_send(struct sti_gateway_client *client, struct batch *batch)
+{
+    struct forward *forward = &batch->forward;
+    const uint8_t *data;
+    size_t len;
+
+    batch->is_sent = batch->is_full = true;
+    forward->result.status =
+        sti_batch_builder_finish(batch->builder, &data, &len, &forward->result.err);
+    if (forward->result.status != STI_OK) {
+        atomic_store(&batch->is_answered, true);
+        return;
+    }
+
+    if (client->is_unordered) {
+        gateway_work_begin(client);
+    } else {
+        atomic_fetch_add(&client->batches_left, 1);
+    }
+    forward->batch = sti_slice_borrow(data, len);
+    forward_send(forward);
+}
+
 static void round_send(struct sti_gateway_client *client)
 {
     /* One count is this function's, so a round that ends at once needs no wake. */
@@ -468,16 +569,8 @@ static void round_send(struct sti_gateway_client *client)
     atomic_store(&client->batches_left, 1);
 
     LIST_FOR_EACH (batch, &client->batches, struct batch, node) {
-        struct forward *forward = &batch->forward;
-        const uint8_t *data;
-        size_t len;
-
-        forward->result.status =
-            sti_batch_builder_finish(batch->builder, &data, &len, &forward->result.err);
-        if (forward->result.status == STI_OK) {
-            forward->batch = sti_slice_borrow(data, len);
-            atomic_fetch_add(&client->batches_left, 1);
-            forward_send(forward);
+        if (!batch->is_sent) {
+            batch_send(client, batch);
         }
     }
 
@@ -488,6 +581,10 @@ static void round_send(struct sti_gateway_client *client)
 
 static bool round_is_due(struct sti_gateway_client *client)
 {
+    if (client->is_unordered) {
+        return client->has_unsent ||
+               (client->has_unrouted && gateway_is_due(client, client->backoff.until_us));
+    }
     return !list_is_empty(&client->records) && list_is_empty(&client->batches) &&
            gateway_is_due(client, client->backoff.until_us);
 }
@@ -504,7 +601,9 @@ void gateway_publish_poll(struct sti_gateway_client *client)
         results_report(client);
     }
 
-    if (has_room(client) && gateway_is_due(client, client->writable_us)) {
+    if (!has_room(client)) {
+        (void)gateway_is_due(client, stuck_us(client));
+    } else if (gateway_is_due(client, client->writable_us)) {
         client->writable_us = BROKER_NEVER;
         if (client->callbacks.writable != NULL) {
             client->callbacks.writable(client->user);

@@ -1244,6 +1244,79 @@ static void test_a_client_can_ask_that_a_quota_refuses_it(void **state)
     assert_int_equal(gateway->retry_after_ms(b->client), 0);
 }
 
+static void unordered_open(struct fixture *fix, struct device *device)
+{
+    device_login(fix, device, (struct sti_gateway_login){.flags = STI_GATEWAY_UNORDERED});
+    assert_events(device, 1, "User:anonymous ");
+}
+
+static void test_a_stuck_partition_delays_no_other_of_an_unordered_client(void **state)
+{
+    unordered_open(*state, b);
+    fix_role(*state, "t", 0, 2, 2);
+    PUBLISH(b, 1, "t", 0, NULL, 1);
+    assert_events(b, 20000, "");
+    assert_in_range(b->wakes, 1, 400);
+
+    PUBLISH(b, 2, "t", 0, NULL, 1);
+    PUBLISH(b, 3, "t", 1, NULL, 1);
+    assert_events(b, 1, "3=1@0 ");
+    assert_events(b, 11000, "1=TIMED_OUT ");
+
+    /* A new record does not overtake one that pauses before its retry. */
+    fix_role(*state, "t", 0, 1, 1);
+    PUBLISH(b, 4, "t", 0, NULL, 1);
+    assert_events(b, 300, "2=0@0 4=0@1 ");
+}
+
+static void test_an_unordered_client_has_one_batch_for_each_partition(void **state)
+{
+    struct fixture *fix = *state;
+
+    unordered_open(fix, b);
+    fix->fr->hold = true;
+    PUBLISH(b, 1, "t", 0, NULL, 1);
+    assert_events(b, 1, "");
+    PUBLISH(b, 2, "t", 0, NULL, 1);
+    PUBLISH(b, 3, "t", 1, NULL, 1);
+    PUBLISH(b, 4, "t", 2, NULL, 1);
+    assert_events(b, 1, "4=UNKNOWN_PARTITION ");
+    assert_int_equal(fix_partition(fix, "t", 0).log_end, 1);
+    assert_int_equal(fix_partition(fix, "t", 1).log_end, 1);
+
+    /* The records of a closed client are still stored. */
+    device_close(b);
+    fix->fr->hold = false;
+    fake_replication_release(fix->fr);
+    virtual_host_run(vh, 1000);
+    assert_int_equal(fix_partition(fix, "t", 0).log_end, 2);
+}
+
+static void test_the_records_of_a_stuck_partition_leave_room_for_others(void **state)
+{
+    unordered_open(*state, b);
+    fix_role(*state, "t", 0, 2, 2);
+    assert_int_equal(fill(b, 1), 1024);
+    assert_events(b, 300, "writable ");
+    PUBLISH(b, 1, "t", 1, NULL, 1);
+    assert_events(b, 1, "1=1@0 ");
+
+    fix_role(*state, "t", 0, 1, 1);
+    virtual_host_run(vh, 300000);
+    assert_int_equal(b->stored, 1025);
+    assert_int_equal(fill(b, 1), 1024);
+}
+
+static void test_an_unordered_client_keeps_its_order_while_the_node_starts(void **state)
+{
+    unordered_open(*state, b);
+    early_checks = 2;
+    PUBLISH(b, 1, "t", 0, NULL, 1);
+    assert_events(b, 1, "");
+    PUBLISH(b, 2, "t", 0, NULL, 1);
+    assert_events(b, 100, "1=0@0 2=0@1 ");
+}
+
 static void publish_at(struct device *device, uint64_t tag, const char *topic, const char *offset)
 {
     const struct sti_record_header header = {.name = STI_GATEWAY_OFFSET_HEADER,
@@ -1686,6 +1759,10 @@ int main(void)
         THERE(test_a_refusal_after_a_lost_response_is_an_unknown_outcome),
         THERE(test_a_timeout_is_a_refusal_if_nothing_was_sent),
         BOTH(test_a_client_can_ask_that_a_quota_refuses_it),
+        BOTH(test_a_stuck_partition_delays_no_other_of_an_unordered_client),
+        BOTH(test_an_unordered_client_has_one_batch_for_each_partition),
+        BOTH(test_the_records_of_a_stuck_partition_leave_room_for_others),
+        BOTH(test_an_unordered_client_keeps_its_order_while_the_node_starts),
         BOTH(test_a_conditional_record_is_alone_and_its_conflict_is_named),
         HERE(test_records_are_spread_unless_they_have_a_key),
         BOTH(test_a_sync_follows_all_earlier_records),

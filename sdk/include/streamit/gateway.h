@@ -53,7 +53,7 @@ struct sti_gateway_client;
  * `software`, each byte that is not printable ASCII becomes '?'. */
 struct sti_gateway_login {
     uint32_t struct_size;
-    uint32_t flags;          /* STI_GATEWAY_ENCRYPTED, STI_GATEWAY_QUOTA_FAILS */
+    uint32_t flags;          /* STI_GATEWAY_ENCRYPTED and the flags below it */
     const char *listener;    /* the transport's host->instance */
     const char *peer;        /* the client's address: "127.0.0.1:60838", "[::1]:60838" */
     const char *client_id;   /* the name that it gives itself, for quotas; cut at 255 bytes */
@@ -70,6 +70,10 @@ struct sti_gateway_login {
 /* Since 1.1. A quota does not slow this client. It fails its records and ends its subscriptions with
  * STI_E_THROTTLED instead, and `retry_after_ms` says for how long. This suits HTTP's status 429. */
 #define STI_GATEWAY_QUOTA_FAILS 0x2u
+/* Since 1.1. `published` reports each result as soon as it is known, so a partition that is stuck
+ * delays no other. Records still reach a partition in their order. This suits a client that carries
+ * the records of many requests. */
+#define STI_GATEWAY_UNORDERED 0x4u
 
 /* Since 1.1. What a plugin does in its own name. `open_plugin` copies everything. Take it from
  * constants and options, never from what a client has sent.
