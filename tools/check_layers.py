@@ -233,8 +233,11 @@ def resolve(root, path, name):
     here = os.path.normpath(os.path.join(os.path.dirname(path), name))
     if not here.startswith("..") and os.path.exists(os.path.join(root, here)):
         return here
-    if name.endswith(".pb-c.h") or name.endswith(".pb.h"):
-        return "proto/" + name
+    if name.endswith((".pb-c.h", ".pb.h")) and not name.startswith("google/"):
+        # A plugin may have a .proto file of its own, beside the includer or one folder above it.
+        source = name.rsplit(".", 2)[0] + ".proto"
+        nearby = (os.path.normpath(os.path.join(path, up, source)) for up in ("..", "../.."))
+        return next((own for own in nearby if os.path.exists(os.path.join(root, own))), "proto/" + name)
     for start in SEARCH + ["/".join(path.split("/")[:n]) for n in range(1, path.count("/") + 1)]:
         candidate = os.path.normpath(os.path.join(start, name))
         if os.path.exists(os.path.join(root, candidate)):

@@ -48,7 +48,7 @@ HEADINGS = [
 NEEDED = ["Purpose", "How to test"]
 MARKDOWN_WORDS_LIMIT = 185_000
 SOURCE = (".c", ".h")
-TEXT = (".c", ".h", ".py", ".sh", ".md", ".txt", ".cmake", ".yml", ".cfg", ".proto")
+TEXT = (".c", ".cc", ".h", ".py", ".sh", ".md", ".txt", ".cmake", ".yml", ".cfg", ".proto")
 
 
 def tracked(root):

@@ -38,7 +38,7 @@ files()
 
 format()
 {
-    files '*.c' '*.h' | xargs clang-format --dry-run -Werror
+    files '*.c' '*.cc' '*.h' | xargs clang-format --dry-run -Werror
 }
 
 # A line "SOURCE FILE" for each file of the project that a source of the build reads, including itself.
@@ -110,7 +110,7 @@ python_names()
 
 spelling()
 {
-    files '*.md' '*.c' '*.h' '*.py' '*.sh' '*.proto' '*.cfg' '*.yml' Makefile '*.cmake' '*CMakeLists.txt' |
+    files '*.md' '*.c' '*.cc' '*.h' '*.py' '*.sh' '*.proto' '*.cfg' '*.yml' Makefile '*.cmake' '*CMakeLists.txt' |
         xargs codespell -I tools/codespell-words.txt
 }
 

@@ -11,6 +11,7 @@ target_compile_definitions(test_schema_verdicts PRIVATE
 
 
 # ---- Protobuf: schema_registry_protobuf
+add_subdirectory(protobuf)
 
 
 # ---- the registry

@@ -20,6 +20,7 @@ import kafka_transactions
 import kafka_wire
 import mqtt_wire
 import oidc
+import protobuf_child
 import record_batch
 from decode_examples import INVALID, VALID
 
@@ -542,6 +543,18 @@ def mqtt():
         seed("mqtt", name, bytes([how, 4, len(key)]) + key + data)
 
 
+def schema_protobuf():
+    texts = [
+        "package p; message M { required int32 a = 1; repeated M b = 2; oneof o { string c = 3; bool d = 4; } }",
+        "package p; message M { oneof o { int32 a = 1; bytes c = 3; } map<int32, M> b = 2; message N {} }",
+        "import 'google/protobuf/any.proto'; message M { optional google.protobuf.Any a = 1; optional group G = 2 {} }",
+        "message",
+    ]
+    replies = [protobuf_child.run(text) for text in texts]
+    for i, j in (0, 1), (1, 0), (2, 2), (0, 3):
+        seed("schema_protobuf", f"{i}-{j}", struct.pack(">H", len(replies[i])) + replies[i] + replies[j])
+
+
 def s3_xml():
     entry = b"<Contents><Key>a%2Fb&amp;c</Key><Size>12</Size><Owner><ID>1</ID></Owner></Contents>"
     more = b"<IsTruncated>true</IsTruncated><NextContinuationToken>%s</NextContinuationToken>"
@@ -626,6 +639,7 @@ class Seeds(harness.TestCase):
         kafka()
         mqtt()
         s3_xml()
+        schema_protobuf()
 
 
 if __name__ == "__main__":

@@ -18,9 +18,14 @@
 
 #include "../format.h"
 
+/* Protobuf has a test program of its own, which is slower: each schema starts a process. */
+#ifdef VERDICTS_OF_PROTOBUF
+static const struct sr_format *const formats[] = {&sr_protobuf};
+#else
 static const struct sr_format *const formats[] = {
     &sr_avro,
 };
+#endif
 
 static const char *file_name = VERDICTS_FILE;
 

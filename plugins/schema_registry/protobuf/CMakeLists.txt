@@ -1,0 +1,45 @@
+set(proto "${CMAKE_CURRENT_SOURCE_DIR}/child.proto")
+
+add_custom_command(OUTPUT child.pb-c.c child.pb-c.h
+  COMMAND ${PROTOC} --plugin=${PROTOC_GEN_C} -I "${CMAKE_CURRENT_SOURCE_DIR}" --c_out=. "${proto}" DEPENDS "${proto}" VERBATIM)
+add_library(schema_registry_protobuf STATIC compare.c protobuf.c spawn.c child.pb-c.c)
+set_source_files_properties(child.pb-c.c child.pb.cc PROPERTIES COMPILE_OPTIONS -w)
+target_include_directories(schema_registry_protobuf SYSTEM PUBLIC "${CMAKE_CURRENT_BINARY_DIR}")
+target_link_libraries(schema_registry_protobuf PUBLIC streamit_flags streamit_sdk PkgConfig::PROTOBUF_C ${CMAKE_DL_LIBS})
+
+if(schema_registry_child IN_LIST STREAMIT_LEFT_OUT)
+  return()
+endif()
+
+# The child program: lib/streamit/schema_registry_protobuf, beside the plugin.
+enable_language(CXX)
+set(CMAKE_CXX_FLAGS_RELWITHDEBINFO "-O1 -g1")
+add_custom_command(OUTPUT child.pb.cc child.pb.h
+  COMMAND ${PROTOC} -I "${CMAKE_CURRENT_SOURCE_DIR}" --cpp_out=. "${proto}" DEPENDS "${proto}" VERBATIM)
+add_executable(schema_registry_child child/builtin.cc child/link.cc child/main.cc child/model.cc child/print.cc
+  child/read.cc child.pb.cc)
+target_compile_features(schema_registry_child PRIVATE cxx_std_17)
+target_compile_options(schema_registry_child PRIVATE -Wall -Wextra -Wshadow -Wconversion)
+target_include_directories(schema_registry_child SYSTEM PRIVATE "${CMAKE_CURRENT_BINARY_DIR}")
+target_link_libraries(schema_registry_child PRIVATE PkgConfig::PROTOBUF)
+target_link_options(schema_registry_child PRIVATE -Wl,--as-needed)
+set_target_properties(schema_registry_child PROPERTIES OUTPUT_NAME schema_registry_protobuf
+  RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_PLUGIN_DIR}" INSTALL_RPATH "$ORIGIN/..")
+add_custom_command(TARGET schema_registry_child POST_BUILD COMMAND chmod go-w "$<TARGET_FILE:schema_registry_child>" VERBATIM)
+add_dependencies(schema_registry_protobuf schema_registry_child)
+set_property(GLOBAL APPEND PROPERTY STREAMIT_PLUGINS schema_registry_child) # the target `node` builds it
+install(TARGETS schema_registry_child RUNTIME DESTINATION "${CMAKE_INSTALL_LIBDIR}/streamit")
+
+# A sanitizer needs terabytes of address space, and coverage writes files. The child's limits allow neither.
+foreach(property COMPILE_OPTIONS LINK_OPTIONS)
+  get_target_property(options schema_registry_child ${property})
+  list(FILTER options EXCLUDE REGEX "sanitize|coverage|profile")
+  set_property(TARGET schema_registry_child PROPERTY ${property} ${options})
+endforeach()
+
+streamit_unit_test(test_schema_protobuf ../tests/test_protobuf.c LINK schema_registry_protobuf LABELS unit slow)
+streamit_unit_test(test_schema_verdicts_protobuf ../tests/test_verdicts.c
+  LINK schema_registry_protobuf PkgConfig::JANSSON PkgConfig::ZLIB LABELS unit slow one_thread)
+target_compile_definitions(test_schema_verdicts_protobuf PRIVATE VERDICTS_OF_PROTOBUF
+  "VERDICTS_FILE=\"${CMAKE_CURRENT_SOURCE_DIR}/../tests/verdicts.jsonl.gz\"")
+streamit_test(schema_protoc LABELS integration release COMMAND ../tests/test_protoc.py)

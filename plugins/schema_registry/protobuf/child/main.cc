@@ -1,0 +1,256 @@
+/* main.cc -- the child program of the schema registry: it converts one Protobuf schema.
+ *
+ * It reads a request from its input, writes a reply to its output (child.proto), and exits. Hostile
+ * input can make libprotobuf crash, or use any amount of memory and time. So the program first
+ * gives up all that it does not need, and the node survives whatever happens afterwards.
+ *
+ * A descriptor is printed as text, and that text is parsed like any other. So both forms get their
+ * identity in the same way, and the text that the registry serves is known to be valid.
+ */
+#include <fcntl.h>
+#include <google/protobuf/stubs/strutil.h>
+#include <linux/audit.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
+#include <sys/prctl.h>
+#include <sys/resource.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <cerrno>
+#include <csignal>
+#include <cstddef>
+#include <cstdio>
+
+#include "../child_limits.h"
+#include "child.h"
+
+namespace
+{
+
+/* ---- limits --------------------------------------------------------------------------------- */
+
+/* Lower a limit. One that is already lower stays. */
+void limit_set(int resource, rlim_t soft, rlim_t hard)
+{
+    rlimit limit = {};
+    (void)getrlimit(resource, &limit);
+
+    limit = {std::min(soft, limit.rlim_max), std::min(hard, limit.rlim_max)};
+    if (setrlimit(resource, &limit) != 0) {
+        _exit(EXIT_FAILURE);
+    }
+}
+
+/* Let all system calls fail, except those for memory and for the open socket. This is a second
+ * defense, so the program also runs where seccomp is not available, as in an emulator. */
+void system_calls_restrict()
+{
+#if defined(__x86_64__) || defined(__aarch64__)
+#ifdef __x86_64__
+    const uint32_t architecture = AUDIT_ARCH_X86_64;
+#else
+    const uint32_t architecture = AUDIT_ARCH_AARCH64;
+#endif
+    std::vector<sock_filter> filter = {
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(seccomp_data, arch)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, architecture, 1, 0),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_KILL_PROCESS),
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(seccomp_data, nr))};
+
+    for (int call : {SYS_read, SYS_write, SYS_brk, SYS_mmap, SYS_mremap, SYS_munmap, SYS_futex,
+                     SYS_exit_group}) {
+        filter.push_back(BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, static_cast<uint32_t>(call), 0, 1));
+        filter.push_back(BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW));
+    }
+    filter.push_back(BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | EPERM));
+
+    sock_fprog program = {static_cast<unsigned short>(filter.size()), filter.data()};
+    (void)prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
+    (void)prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program);
+#endif
+}
+
+void confine()
+{
+    /* If the node has died before this call, the input ends, and so does the program. */
+    (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
+
+    /* If the machine or the container runs out of memory, the kernel shall not choose the node. */
+    int fd = open("/proc/self/oom_score_adj", O_WRONLY);
+    if (fd >= 0) {
+        [[maybe_unused]] ssize_t written = write(fd, "1000", 4);
+        (void)close(fd);
+    }
+
+    /* A client must not be able to fill the disk with core dumps. */
+    (void)prctl(PR_SET_DUMPABLE, 0);
+
+    const rlim_t memory_bytes = rlim_t{SR_PB_MEMORY_MIB_MAX} << 20;
+    limit_set(RLIMIT_AS, memory_bytes, memory_bytes);
+    limit_set(RLIMIT_CPU, SR_PB_CPU_S_MAX, SR_PB_CPU_S_MAX + 1);
+    limit_set(RLIMIT_NOFILE, 0, 0);
+    (void)alarm(SR_PB_WALL_S_MAX);
+    std::set_new_handler([] { _exit(SR_PB_EXIT_NO_MEMORY); });
+
+    system_calls_restrict();
+}
+
+/* ---- conversion ----------------------------------------------------------------------------- */
+
+std::string base64_of(const File &file)
+{
+    std::string text;
+    pb::Base64Escape(file.SerializeAsString(), &text);
+    return text;
+}
+
+/* An import needs a reference. Many schemas import files only for options such as
+ * (validate.rules), and never register those. No reader needs them, so that is allowed. */
+void imports_check(const sr::pb::Request &request, const Linked &linked, bool has_unknown_options)
+{
+    if (!linked.missing.empty() && !has_unknown_options && !request.stored()) {
+        throw Refusal{"the import \"" + linked.missing[0] +
+                      "\" has no reference. Register that file, and add a reference with its name"};
+    }
+}
+
+/* Set all members of `schema` from a text. The text is printed again, without its comments. */
+void text_convert(const sr::pb::Request &request, const std::string &text, sr::pb::Schema *schema)
+{
+    File source;
+    Positions positions;
+    text_read(text, &source, &positions);
+    schema->set_text(text_print(source, Maps::always));
+    if (schema->text().empty()) {
+        throw Refusal{"the schema is empty"};
+    }
+
+    Linked linked(request, &source, &positions);
+    imports_check(request, linked, !linked.dropped.empty());
+    model_fill(linked.root, schema);
+
+    File descriptor = linked.descriptor();
+    schema->set_serialized(base64_of(descriptor));
+    schema->set_from_descriptor(false);
+
+    bool unknown = false;
+    File spelled = linked.spelled(std::move(descriptor), &unknown);
+    schema->set_identity(identity_of(spelled));
+    schema->set_unconverted("");
+    if (!linked.dropped.empty() || !linked.missing.empty()) {
+        linked.restore(&spelled);
+        schema->set_unconverted(identity_of(std::move(spelled)));
+    }
+}
+
+std::string text_normalize(const sr::pb::Request &request)
+{
+    File source;
+    Positions positions;
+    text_read(request.source(), &source, &positions);
+    Linked linked(request, &source, &positions);
+
+    bool unknown = false;
+    File spelled = linked.spelled(linked.descriptor(), &unknown);
+    linked.restore(&spelled);
+    normalize(&spelled);
+    return text_print(spelled, Maps::always);
+}
+
+/* Check a descriptor. The result has only `text`, `serialized` and `unconverted`. */
+sr::pb::Schema descriptor_print(const sr::pb::Request &request, File *source)
+{
+    sr::pb::Schema schema;
+    schema.set_serialized(base64_of(*source));
+
+    Linked linked(request, source, nullptr);
+    File descriptor = linked.descriptor();
+
+    /* Nothing has checked an option that is still uninterpreted, so it could inject any text. */
+    File checked = descriptor;
+    bool unknown = written_options_remove(&checked) || !linked.dropped.empty();
+    schema.set_text(text_print(linked.spelled(checked, &unknown), Maps::if_indexes_stay));
+    imports_check(request, linked, unknown);
+
+    linked.restore(&descriptor);
+    schema.set_unconverted(unknown ? identity_of(descriptor) : "");
+    return schema;
+}
+
+void descriptor_normalize(const sr::pb::Request &request, File *file)
+{
+    const std::string name = file->name();
+    Linked linked(request, file, nullptr);
+
+    *file = linked.descriptor();
+    file->set_name(name);
+    linked.restore(file);
+    normalize(file);
+}
+
+void descriptor_convert(sr::pb::Request request, File *source, sr::pb::Schema *schema)
+{
+    if (request.normalize()) {
+        descriptor_normalize(request, source);
+    }
+    const sr::pb::Schema printed = descriptor_print(request, source);
+
+    try {
+        request.set_stored(true); /* the imports are checked already */
+        text_convert(request, printed.text(), schema);
+    } catch (const Refusal &refusal) {
+        throw Refusal{"the descriptor cannot be written as .proto text: " + refusal.reason};
+    }
+
+    schema->set_from_descriptor(true);
+    schema->set_serialized(printed.serialized());
+    schema->mutable_unconverted()->append(printed.unconverted());
+}
+
+void convert(const sr::pb::Request &request, sr::pb::Schema *schema)
+{
+    File source;
+
+    if (descriptor_read(request.source(), &source)) {
+        descriptor_convert(request, &source, schema);
+    } else if (request.normalize()) {
+        text_convert(request, text_normalize(request), schema);
+    } else {
+        text_convert(request, request.source(), schema);
+    }
+}
+
+} // namespace
+
+int main(int argc, char **)
+{
+    /* The node passes no argument. `--version` shows that an installation is complete. */
+    if (argc > 1) {
+        std::printf(SR_PB_PROGRAM ", a part of StreamIt's schema registry, with libprotobuf %s\n",
+                    pb::internal::VersionString(GOOGLE_PROTOBUF_VERSION).c_str());
+        return EXIT_SUCCESS;
+    }
+
+    confine();
+    pb::SetLogHandler(nullptr);
+
+    sr::pb::Request request;
+    sr::pb::Reply reply;
+    if (!request.ParseFromFileDescriptor(STDIN_FILENO)) {
+        return EXIT_FAILURE;
+    }
+
+    try {
+        convert(request, reply.mutable_schema());
+    } catch (const Refusal &refusal) {
+        /* The reason can quote any bytes of a descriptor. */
+        bool is_utf8 = pb::internal::IsStructurallyValidUTF8(refusal.reason);
+        reply.clear_schema();
+        reply.set_refusal(is_utf8 ? refusal.reason : pb::CEscape(refusal.reason));
+    }
+
+    /* Freeing a large schema would only take time. */
+    _exit(reply.SerializeToFileDescriptor(STDOUT_FILENO) ? EXIT_SUCCESS : EXIT_FAILURE);
+}
