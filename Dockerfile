@@ -18,10 +18,9 @@ RUN cmake -S . -B build -G Ninja && ninja -C build programs \
 
 FROM debian:trixie-slim
 COPY tools/install-deps.sh tools/packages.txt /tmp/
-# gRPC's package brings 12 MB that no program loads: a second build without TLS, and the code generator.
+# gRPC's package brings 9 MB that no program loads: a second build without TLS, and the code generator.
 RUN /tmp/install-deps.sh image \
- && rm -f /usr/lib/*/libgrpc_unsecure.so.* /usr/lib/*/libgrpc_plugin_support.so.* \
-          /usr/lib/*/libprotobuf.so.* /usr/lib/*/libprotoc.so.* \
+ && rm -f /usr/lib/*/libgrpc_unsecure.so.* /usr/lib/*/libgrpc_plugin_support.so.* /usr/lib/*/libprotoc.so.* \
  && rm -rf /tmp/* /var/lib/apt/lists/* /var/cache/apt/* /var/cache/debconf/*-old /var/log/* \
  && groupadd --gid 10001 streamit \
  && useradd --uid 10001 --gid streamit --no-create-home --home-dir /var/lib/streamit --shell /usr/sbin/nologin streamit \
@@ -43,7 +42,8 @@ RUN chmod 755 /usr/share/streamit/kafka-start.sh \
 # A number, so that Kubernetes can check that it is not root.
 USER 10001:10001
 # The build leaves out a plugin whose library is missing. The image must not lack one that it needs.
-RUN streamitd --config /etc/streamit/dev.cfg --check && streamitd --config /etc/streamit/streamit.cfg --check && streamit-mirror --version
+RUN streamitd --config /etc/streamit/dev.cfg --check && streamitd --config /etc/streamit/streamit.cfg --check && streamit-mirror --version \
+ && /usr/lib/streamit/schema_registry_protobuf --version
 VOLUME /var/lib/streamit
 EXPOSE 8080 8081 8082 9090 9092 9094 29092
 # From when its listeners accept, a working node touches this file every 2 s. That does not depend on ports, TLS or

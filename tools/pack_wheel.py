@@ -26,6 +26,8 @@ PLUGINS = """auth_acl coordinator_range coordinator_sticky metadata_local metada
     peer_grpc replication_isr replication_none storage_memory storage_mmap transport_grpc transport_kafka
     transport_tcp validator_json""".split()
 
+PROTOBUF_PARSER = "lib/streamit/schema_registry_protobuf"
+
 METADATA = """\
 Metadata-Version: 2.1
 Name: streamit
@@ -60,7 +62,7 @@ def readelf(top, option, names):
 def find_binaries(top):
     """The programs, the plugins, and the libraries of the archive that they need, by the names that they use."""
     found = set()
-    new = {"bin/streamit", "bin/streamitd", *(f"lib/streamit/{name}.so" for name in PLUGINS)}
+    new = {"bin/streamit", "bin/streamitd", PROTOBUF_PARSER, *(f"lib/streamit/{name}.so" for name in PLUGINS)}
     while new:
         found |= new
         needed = re.findall(r"\(NEEDED\).*\[(.*)\]", readelf(top, "--dynamic", new))
@@ -95,7 +97,8 @@ def write_wheel(path, files, record_name):
     with zipfile.ZipFile(path, "w") as wheel:
         for name, content in {**files, record_name: record}.items():
             entry = zipfile.ZipInfo(name)
-            mode = 0o755 if Path(name).parent.name in ("bin", "scripts") else 0o644
+            is_program = Path(name).parent.name in ("bin", "scripts") or name.endswith(PROTOBUF_PARSER)
+            mode = 0o755 if is_program else 0o644
             entry.external_attr = (stat.S_IFREG | mode) << 16
             wheel.writestr(entry, content, zipfile.ZIP_DEFLATED)
 

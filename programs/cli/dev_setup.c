@@ -258,9 +258,15 @@ static int copy_plugins(struct dev *dev, const char *from, struct sti_err *err)
     int rc = STI_OK;
     const struct dirent *entry;
     while (rc == STI_OK && (entry = readdir(dir)) != NULL) {
+        const char *file = dev_format(dev, "%s/%s", from, entry->d_name);
+        const char *copy = dev_format(dev, "%s/%s", to, entry->d_name);
+
         if (strstr(entry->d_name, ".so") != NULL) {
-            rc = copy_file(dev_format(dev, "%s/%s", from, entry->d_name),
-                           dev_format(dev, "%s/%s", to, entry->d_name), err);
+            rc = copy_file(file, copy, err);
+        } else if (entry->d_name[0] != '.') {
+            /* A program that a plugin starts finds its libraries only from its real folder. */
+            (void)unlink(copy);
+            rc = symlink(file, copy) == 0 ? STI_OK : file_error("create", copy, err);
         }
     }
 

@@ -24,6 +24,7 @@ retry() {{ for _ in $(seq 100); do "$@" && return; sleep 0.2; done; false; }}
 
 for program in bin/streamit bin/streamit-mirror bin/streamit-conform; do $program --help > /dev/null; done
 for plugin in "$PWD"/lib/streamit/*.so; do bin/streamit plugin check "$plugin"; done
+lib/streamit/schema_registry_protobuf --version
 
 {node} 2> node.log &
 retry bin/streamit topic create --name single
@@ -80,7 +81,7 @@ class Unpacked(harness.TestCase):
         top = self.path("any folder")
         os.mkdir(top)
         containers.sh("tar", "-C", top, "--strip-components=1", "-xf", make_archive(self.folder))
-        plugins = glob.glob(f"{top}/lib/streamit/*.so")
+        plugins = glob.glob(f"{top}/lib/streamit/*")
         self.assertCountEqual(map(os.path.basename, plugins), os.listdir(f"{harness.BUILD}/lib/streamit"))
 
         modules = plugins + glob.glob(f"{top}/lib/streamit-*.so")

@@ -48,6 +48,7 @@ ls /usr/share/bash-completion/completions/streamit /usr/share/zsh/vendor-complet
 ls /usr/share/fish/vendor_completions.d/streamit.fish
 
 : the plugin for S3
+/usr/lib/streamit/schema_registry_protobuf --version
 streamit plugin check /usr/lib/streamit/objects_s3.so
 streamit plugin check /usr/lib/streamit/auth_oidc.so
 streamit plugin check /usr/lib/streamit/validator_schema_id.so
@@ -182,7 +183,7 @@ class SystemCalls(harness.TestCase):
             allowed = set().union(
                 *map(calls, re.search(r"^SystemCallFilter=(.*)", file.read(), re.M)[1].split()), calls("@default")
             )
-        programs = [f"{harness.BUILD}/bin/streamitd", *glob.glob(f"{harness.BUILD}/lib/streamit/*.so")]
+        programs = [f"{harness.BUILD}/bin/streamitd", *glob.glob(f"{harness.BUILD}/lib/streamit/*")]
         imported = subprocess.check_output(
             ["nm", "--dynamic", "--undefined-only", "--format=just-symbols", *programs], text=True
         )

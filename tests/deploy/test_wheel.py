@@ -103,6 +103,11 @@ class Installed(WheelTest):
         output = subprocess.check_output(command, stdin=subprocess.DEVNULL, env={"PYTHONPATH": self.site})
         self.assertIn(b"is ready", output)
 
+    def test_the_protobuf_parser_runs_beside_the_copies_of_the_plugins(self):
+        self.cluster(1)
+        (parser,) = Path(self.tmp).rglob("plugin-copies/schema_registry_protobuf")
+        self.assertIn(b"libprotobuf", subprocess.check_output([parser, "--version"], env={}))
+
     def test_a_failed_test_shows_the_log(self):
         Path(self.path("test_fails.py")).write_text(FAILING_TESTS)
         done = subprocess.run(
@@ -131,7 +136,7 @@ class Installed(WheelTest):
 
     def test_the_tag_and_the_sbom_describe_the_files(self):
         package = Path(self.site, "streamit")
-        binaries = [*package.glob("bin/*"), *package.glob("lib/**/*.so*")]
+        binaries = [*package.glob("bin/*"), *package.glob("lib/*.so*"), *package.glob("lib/streamit/*")]
         versions = subprocess.check_output(["readelf", "--version-info", *binaries], text=True)
         minor = max(map(int, re.findall(r"GLIBC_2\.(\d+)", versions)))
         self.assertIn(f"-manylinux_2_{minor}_", self.wheel)
