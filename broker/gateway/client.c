@@ -204,10 +204,12 @@ static void closed_run(struct sti_task *task)
 
 /* ---- the interface -------------------------------------------------------------------------- */
 
-/* @param scope  NULL, or that of a plugin; the client owns it after STI_OK */
+/* @param scope  NULL, or that of a plugin; the client owns it after STI_OK
+ * @param sibling  NULL, or the client whose credentials replace those of `login` */
 static int client_new(struct broker *broker, const struct sti_gateway_login *login,
-                      struct gateway_scope *scope, const struct sti_gateway_callbacks *callbacks,
-                      void *user, struct sti_gateway_client **out, struct sti_err *err)
+                      struct gateway_scope *scope, const struct sti_gateway_client *sibling,
+                      const struct sti_gateway_callbacks *callbacks, void *user,
+                      struct sti_gateway_client **out, struct sti_err *err)
 {
     *out = NULL;
     if (login->struct_size < sizeof *login || login->listener == NULL ||
@@ -244,7 +246,11 @@ static int client_new(struct broker *broker, const struct sti_gateway_login *log
     sti_work_begin(broker->gateway->pending);
 
     *out = client;
-    gateway_login_begin(client, login);
+    if (sibling != NULL) {
+        gateway_login_share(client, login, sibling);
+    } else {
+        gateway_login_begin(client, login);
+    }
     gateway_wake(client);
     return STI_OK;
 }
@@ -253,7 +259,7 @@ static int client_open(void *self, const struct sti_gateway_login *login,
                        const struct sti_gateway_callbacks *callbacks, void *user,
                        struct sti_gateway_client **out, struct sti_err *err)
 {
-    return client_new(self, login, NULL, callbacks, user, out, err);
+    return client_new(self, login, NULL, NULL, callbacks, user, out, err);
 }
 
 static int client_open_plugin(void *self, const struct sti_gateway_plugin *plugin,
@@ -273,11 +279,39 @@ static int client_open_plugin(void *self, const struct sti_gateway_plugin *plugi
                                             .client_id = plugin->instance,
                                             .software = "plugin",
                                             .timeout_ms = plugin->timeout_ms};
-    rc = client_new(self, &login, scope, callbacks, user, out, err);
+    rc = client_new(self, &login, scope, NULL, callbacks, user, out, err);
     if (rc != STI_OK) {
         gateway_scope_free(scope);
     }
     return rc;
+}
+
+static int client_open_sibling(struct sti_gateway_client *other,
+                               const struct sti_gateway_callbacks *callbacks, void *user,
+                               struct sti_gateway_client **out, struct sti_err *err)
+{
+    *out = NULL;
+    int rc = gateway_check_alive(other, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (other->account == NULL || other->scope != NULL) {
+        return sti_err_set(
+            err, STI_E_PRECONDITION,
+            "only a client that has logged in, and is no plugin, can have a sibling");
+    }
+
+    const struct sti_gateway_login login = {
+        .struct_size = sizeof login,
+        .flags = (other->credentials.encrypted ? STI_GATEWAY_ENCRYPTED : 0) |
+                 (other->quota_fails ? STI_GATEWAY_QUOTA_FAILS : 0),
+        .listener = other->request.listener,
+        .peer = other->request.peer,
+        .client_id = other->request.client_id,
+        .software = other->software,
+        .certificate = other->credentials.identity,
+        .timeout_ms = (uint32_t)(other->timeout_us / 1000)};
+    return client_new(other->broker, &login, NULL, other, callbacks, user, out, err);
 }
 
 static void client_close(struct sti_gateway_client *client)
@@ -341,6 +375,7 @@ const struct sti_gateway broker_gateway_vtable = {
     .retry_after_ms = client_retry_after_ms,
     .authorize = gateway_access_authorize,
     .audit_change = gateway_access_audit,
+    .open_sibling = client_open_sibling,
 };
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */

@@ -209,6 +209,9 @@ size_t gateway_login_len(const struct sti_gateway_login *from);
 /* Copy the login, and check it or begin to. A refusal sets client->end. A client with a scope is
  * the plugin from->listener, and needs no check. */
 void gateway_login_begin(struct sti_gateway_client *client, const struct sti_gateway_login *from);
+/* The same, but with the credentials with which `other` has logged in. */
+void gateway_login_share(struct sti_gateway_client *client, const struct sti_gateway_login *from,
+                         const struct sti_gateway_client *other);
 /* Take the result of a password's check. With `checks`, check an existing login again. */
 void gateway_login_poll(struct sti_gateway_client *client, bool checks);
 void gateway_login_fini(struct sti_gateway_client *client);

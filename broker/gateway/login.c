@@ -228,6 +228,16 @@ void gateway_login_begin(struct sti_gateway_client *client, const struct sti_gat
     }
 }
 
+void gateway_login_share(struct sti_gateway_client *client, const struct sti_gateway_login *from,
+                         const struct sti_gateway_client *other)
+{
+    const struct sti_credentials *checked = &other->credentials;
+
+    login_copy(client, from);
+    credentials_set(&client->credentials, checked->mechanism, checked->secret, checked->secret_len);
+    authenticate(client);
+}
+
 static void login_free(struct sti_gateway_client *client)
 {
     explicit_bzero(&client->login->call.token, sizeof client->login->call.token);
