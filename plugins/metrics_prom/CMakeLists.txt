@@ -8,9 +8,9 @@ set_source_files_properties(pages.c PROPERTIES COMPILE_DEFINITIONS "PROM_CONSOLE
 ${console_dir}/cluster.js;${console_dir}/lists.js;${console_dir}/decode.js;${console_dir}/record.js;\
 ${console_dir}/protobuf.js;${console_dir}/matches.js;${console_dir}/records.js;${console_dir}/pages.js;\
 ${console_dir}/actions.js")
-streamit_plugin(metrics_prom plugin.c server.c acceptor.c console_http.c connections.c host_names.c renderer.c
+streamit_plugin(metrics_prom plugin.c server.c console_http.c renderer.c
   pages.c exposition.c process.c text.c
-  LINK PkgConfig::MICROHTTPD lib_console lib_tls m)
+  LINK lib_httpd lib_console m)
 
 foreach(name pages server console actions)
   streamit_unit_test(test_metrics_prom_${name} tests/test_${name}.c tests/fake_host.c tests/promtext.c

@@ -9,24 +9,23 @@
 #include <string.h>
 #include <strings.h>
 
-#include "connections.h"
-#include "host_names.h"
 #include "lib/base/xalloc.h"
+#include "lib/httpd/httpd.h"
 #include "pages.h"
 
 struct prom_query {
     struct console_query console; /* first */
     struct MHD_Connection *connection;
-    const struct prom_connection *client;
+    const struct httpd_connection *client;
     char *user, *password; /* allocated by libmicrohttpd */
-    char peer[PROM_PEER_SIZE];
+    char peer[HTTPD_PEER_SIZE];
 };
 
 /* ---- credentials --------------------------------------------------------------------------- */
 
 bool prom_is_local(const struct sockaddr *from, const char *host, bool forwarded)
 {
-    if (!prom_is_loopback(from) || host == NULL || forwarded) {
+    if (!httpd_is_loopback(from) || host == NULL || forwarded) {
         return false;
     }
 
@@ -45,15 +44,10 @@ bool prom_is_local(const struct sockaddr *from, const char *host, bool forwarded
     return inet_pton(AF_INET, name, &in) == 1 && ntohl(in.s_addr) >> 24 == IN_LOOPBACKNET;
 }
 
-const char *prom_header(struct MHD_Connection *connection, const char *name)
-{
-    return MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
-}
-
 static void credentials_fill(struct prom_query *q, const char *url)
 {
     static const char scheme[] = "Bearer ";
-    const char *header = prom_header(q->connection, MHD_HTTP_HEADER_AUTHORIZATION);
+    const char *header = httpd_header(q->connection, MHD_HTTP_HEADER_AUTHORIZATION);
     struct sti_credentials *from = &q->console.from;
 
     /* An Authorization header that is not understood must not pass as an anonymous request. */
@@ -63,7 +57,7 @@ static void credentials_fill(struct prom_query *q, const char *url)
                                      .peer = q->peer,
                                      .target = url};
 
-    const struct tls_session *tls = prom_connection_tls(q->client);
+    const struct tls_session *tls = httpd_connection_tls(q->client);
     from->encrypted = tls != NULL;
 
     q->user = MHD_basic_auth_get_username_password(q->connection, &q->password);
@@ -101,7 +95,7 @@ static enum MHD_Result on_argument(void *arg, enum MHD_ValueKind kind, const cha
 
 static bool is_gone(const struct console_query *console)
 {
-    return prom_connection_is_gone(((const struct prom_query *)(const void *)console)->client);
+    return httpd_connection_is_gone(((const struct prom_query *)(const void *)console)->client);
 }
 
 static void on_done(struct console_query *console)
@@ -116,12 +110,11 @@ struct prom_query *prom_query_start(struct console *console, struct MHD_Connecti
 
     const struct sockaddr *from =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
-    bool forwarded = prom_header(connection, "X-Forwarded-For") != NULL ||
-                     prom_header(connection, "Forwarded") != NULL;
+    bool forwarded = httpd_header(connection, "X-Forwarded-For") != NULL ||
+                     httpd_header(connection, "Forwarded") != NULL;
     q->connection = connection;
-    q->client =
-        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context;
-    prom_peer_format(from, q->peer);
+    q->client = httpd_connection_of(connection);
+    httpd_peer_format(from, q->peer);
     credentials_fill(q, url);
 
     /* For a private page, the console only checks the permission. */
@@ -129,7 +122,7 @@ struct prom_query *prom_query_start(struct console *console, struct MHD_Connecti
     q->console.args = json_object();
     q->console.local =
         caller->as_local ||
-        prom_is_local(from, prom_header(connection, MHD_HTTP_HEADER_HOST), forwarded);
+        prom_is_local(from, httpd_header(connection, MHD_HTTP_HEADER_HOST), forwarded);
     q->console.foreign = caller->foreign;
     q->console.may_act = caller->may_act;
     q->console.data = caller->body;

@@ -40,9 +40,6 @@ struct MHD_Response *prom_query_response(struct prom_query *query, unsigned *sta
 /* Free a query whose HTTP request is complete. */
 void prom_query_free(struct prom_query *query);
 
-/* A header of the current request, or NULL. */
-const char *prom_header(struct MHD_Connection *connection, const char *name);
-
 /* True if a request comes from this machine. It does not count as local if a proxy forwarded it, or
  * if its Host header names another host, as in a DNS rebinding attack. */
 bool prom_is_local(const struct sockaddr *from, const char *host, bool forwarded);

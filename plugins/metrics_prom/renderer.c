@@ -53,7 +53,7 @@ static void drop_gone(struct prom_renderer *renderer, uint32_t keep)
         if (renderer->count <= keep) {
             return;
         }
-        if (prom_connection_is_gone(scrape->client)) {
+        if (httpd_connection_is_gone(scrape->client)) {
             finish(renderer, scrape, NULL);
         }
     }

@@ -13,7 +13,7 @@
 
 #include <microhttpd.h>
 
-#include "connections.h"
+#include "lib/httpd/connections.h"
 #include "pages.h"
 
 struct prom_renderer;
@@ -27,7 +27,7 @@ struct prom_shared_page {
 /* A request for /metrics, in the caller's memory. */
 struct prom_scrape {
     struct MHD_Connection *connection;
-    const struct prom_connection *client;
+    const struct httpd_connection *client;
     struct prom_shared_page *result; /* NULL: the client has gone */
     /* used by the renderer */
     struct list_node node;

@@ -1,60 +1,31 @@
-/* server.c -- opens the listener, and serves requests with libmicrohttpd. */
+/* server.c -- decides what each request of the console's port gets. */
 #include "server.h"
 
-#include <arpa/inet.h>
-#include <microhttpd.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
 #include <sys/param.h>
-#include <sys/socket.h>
-#include <unistd.h>
 
-#include "acceptor.h"
-#include "connections.h"
 #include "console_http.h"
-#include "host_names.h"
-#include "lib/base/address.h"
 #include "lib/base/buffer.h"
-#include "lib/base/listen.h"
 #include "lib/base/xalloc.h"
+#include "lib/httpd/httpd.h"
 #include "pages.h"
 #include "renderer.h"
 
-enum {
-    MEMORY_PER_CONNECTION = 16 * 1024, /* request line, headers and the head of the response */
-    UNSENT_BYTES = 64 * 1024, /* in the kernel; they are charged to nobody, and outlast a cut */
-    STACK_BYTES = 256 * 1024,
-    CLOSING = 64,            /* connections that were cut and are not closed yet */
-    IDLE_HANDOVER_MS = 1000, /* how long a replaced server waits for a request on its connections */
-    SMALL_BODY_BYTES = 64 * 1024, /* the limit on connections bounds these bodies */
-    ADDRESS_LEN = 80
-};
+enum { SMALL_BODY_BYTES = 64 * 1024 }; /* the limit on connections bounds these bodies */
 
 #define ACTION_HEADER "StreamIt-Action"
 
 struct prom_server {
-    struct sti_collector collector; /* first */
-    struct sti_metric *connections;
     const struct sti_host *host;
     struct console *console;
     unsigned flags; /* PROM_* for clients that were not authorized */
     bool remote_records, actions;
-    struct prom_names names;
-    struct MHD_Daemon *daemon;
-    struct prom_acceptor *acceptor; /* of ::1, if the host is localhost; else NULL */
-    struct tls *tls;                /* NULL: without TLS */
-    struct prom_connections all;
+    struct httpd http;
     struct prom_renderer *renderer;
     struct resource_pool responses; /* bytes that clients have not read yet */
     struct sti_metric *requests, *errors;
-    uint16_t port;
-    _Atomic unsigned active;  /* requests whose response is not sent completely */
-    atomic_bool handing_over; /* the next accepted connection is the last one */
-    _Atomic unsigned open;    /* connections */
-    _Atomic int released;     /* the listener, once the daemon has given it back; else -1 */
 };
 
 /* Bytes of the pool `responses` that a request holds. */
@@ -73,73 +44,6 @@ struct request {
     struct buffer body;
 };
 
-/* Format the address that a socket is bound to: "0.0.0.0:9090" or "[::1]:9090".
- * @return true if it is a loopback address */
-static bool address_show(int fd, const char *configured, char out[ADDRESS_LEN], uint16_t *port)
-{
-    union listen_address bound;
-    socklen_t len = sizeof bound;
-
-    memset(&bound, 0, sizeof bound);
-    (void)getsockname(fd, &bound.any, &len);
-    *port = ntohs(bound.v4.sin_port); /* at the same place in both families */
-
-    /* As on the other ports, a wildcard is shown as it was configured. */
-    if (address_is_wildcard(configured)) {
-        address_format(out, ADDRESS_LEN, configured, *port);
-    } else {
-        prom_peer_format(&bound.any, out);
-    }
-
-    return prom_is_loopback(&bound.any);
-}
-
-/* ---- connections --------------------------------------------------------------------------- */
-
-static void on_connection(void *arg, struct MHD_Connection *connection, void **context,
-                          enum MHD_ConnectionNotificationCode what)
-{
-    struct prom_server *server = arg;
-
-    if (what != MHD_CONNECTION_NOTIFY_STARTED) {
-        prom_connection_close(&server->all, *context);
-        server->open--;
-        return;
-    }
-
-    server->open++;
-
-    /* On any other thread, this call races with the daemon's own use of the listener. */
-    if (server->handing_over && server->released < 0) {
-        server->released = MHD_quiesce_daemon(server->daemon);
-    }
-
-    int fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
-    const struct sockaddr *from =
-        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
-    *context = prom_connection_open(&server->all, fd, from);
-
-    if (*context != NULL && server->tls != NULL) {
-        void *session =
-            MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)->tls_session;
-        prom_connection_encrypt(*context, server->tls, session);
-    }
-}
-
-static struct prom_connection *client_of(struct MHD_Connection *connection)
-{
-    return MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context;
-}
-
-/* Report a new request to the TLS session. @return false if it must not be served */
-static bool session_admits(struct MHD_Connection *connection)
-{
-    struct tls_session *session = prom_connection_tls(client_of(connection));
-    const union MHD_ConnectionInfo *info =
-        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_REQUEST_HEADER_SIZE);
-    return session != NULL && info != NULL && tls_delivered(session, info->header_size);
-}
-
 static void charge_release(const struct charge *charge)
 {
     if (charge->bytes > 0) {
@@ -151,11 +55,9 @@ static void charge_release(const struct charge *charge)
 static void on_completed(void *arg, struct MHD_Connection *connection, void **context,
                          enum MHD_RequestTerminationCode how)
 {
-    struct prom_server *server = arg;
     struct request *request = *context;
-    (void)how;
+    (void)arg, (void)connection, (void)how;
 
-    prom_connection_progress(&server->all, client_of(connection));
     if (request == NULL) {
         return;
     }
@@ -167,7 +69,6 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
     prom_query_free(request->query);
     free(request);
     *context = NULL;
-    server->active--;
 }
 
 /* ---- requests ------------------------------------------------------------------------------ */
@@ -181,7 +82,6 @@ static const char policy[] =
 static enum MHD_Result send_response(struct prom_server *server, struct MHD_Connection *connection,
                                      unsigned status, struct MHD_Response *response)
 {
-    prom_connection_progress(&server->all, client_of(connection));
     sti_metric_add(server->requests, 1);
 
     /* 503 is also the regular response of /ready on a node that is not ready. */
@@ -192,23 +92,14 @@ static enum MHD_Result send_response(struct prom_server *server, struct MHD_Conn
         return MHD_NO;
     }
 
-    /* The client's next request must reach the server that replaces this one. */
-    if (server->handing_over) {
-        (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONNECTION, "close");
-    }
-
-    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CACHE_CONTROL, "no-store");
     (void)MHD_add_response_header(response, "Content-Security-Policy", policy);
-    (void)MHD_add_response_header(response, "X-Content-Type-Options", "nosniff");
     (void)MHD_add_response_header(response, "Cross-Origin-Resource-Policy", "same-origin");
 
     /* A page that has opened the console must not steer it to further searches. */
     (void)MHD_add_response_header(response, "Cross-Origin-Opener-Policy", "same-origin");
     (void)MHD_add_response_header(response, "Referrer-Policy", "no-referrer");
 
-    enum MHD_Result result = MHD_queue_response(connection, status, response);
-    MHD_destroy_response(response);
-    return result;
+    return httpd_send(&server->http, connection, status, response);
 }
 
 static enum MHD_Result send_page(struct prom_server *server, struct MHD_Connection *connection,
@@ -267,7 +158,7 @@ static int charge(struct prom_server *server, struct MHD_Connection *connection,
         prom_query_client(request->query, client_key);
     } else {
         (void)snprintf(client_key, sizeof client_key, "%s",
-                       prom_connection_address(client_of(connection)));
+                       httpd_connection_address(httpd_connection_of(connection)));
     }
     return charge_take(server, &request->response, client_key, len, err);
 }
@@ -280,7 +171,8 @@ static enum MHD_Result serve_metrics(struct prom_server *server, struct MHD_Conn
     struct sti_err err = {0};
 
     if (scrape->connection == NULL) {
-        *scrape = (struct prom_scrape){.connection = connection, .client = client_of(connection)};
+        *scrape = (struct prom_scrape){.connection = connection,
+                                       .client = httpd_connection_of(connection)};
         return prom_renderer_add(server->renderer, scrape) ? MHD_YES : MHD_NO;
     }
 
@@ -387,12 +279,12 @@ static bool is_foreign(const struct prom_server *server, struct MHD_Connection *
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
 
     (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, &sender);
-    if (server->tls != NULL) {
+    if (server->http.conf.tls != NULL) {
         return false;
     }
 
-    bool remote_program = !sender.browser && !prom_is_loopback(from);
-    return !prom_names_accept(&server->names, sender.host, remote_program);
+    bool remote_program = !sender.browser && !httpd_is_loopback(from);
+    return !httpd_names_accept(&server->http.names, sender.host, remote_program);
 }
 
 /* True if the option remote_records applies to a request. Records need one of the names that a port
@@ -400,10 +292,10 @@ static bool is_foreign(const struct prom_server *server, struct MHD_Connection *
 static bool counts_as_local(const struct prom_server *server, struct MHD_Connection *connection)
 {
     struct sender sender = {0};
-    struct prom_names strict = server->names;
+    struct httpd_names strict = server->http.names;
     strict.loopback = true;
     (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, &sender);
-    return server->remote_records && prom_names_accept(&strict, sender.host, false);
+    return server->remote_records && httpd_names_accept(&strict, sender.host, false);
 }
 
 /* True if a page of another origin makes the browser ask for data. That page cannot read the
@@ -411,8 +303,8 @@ static bool counts_as_local(const struct prom_server *server, struct MHD_Connect
  * too. A link may lead to everything but a query. */
 static bool is_cross_site(struct MHD_Connection *connection, const char *url)
 {
-    const char *site = prom_header(connection, "Sec-Fetch-Site");
-    const char *mode = prom_header(connection, "Sec-Fetch-Mode");
+    const char *site = httpd_header(connection, "Sec-Fetch-Site");
+    const char *mode = httpd_header(connection, "Sec-Fetch-Mode");
 
     /* Programs do not send the header. "none" means that the user has entered the address. */
     if (site == NULL || strcmp(site, "same-origin") == 0 || strcmp(site, "none") == 0) {
@@ -425,21 +317,56 @@ static bool is_cross_site(struct MHD_Connection *connection, const char *url)
 
 static bool has_body(struct MHD_Connection *connection)
 {
-    const char *len = prom_header(connection, MHD_HTTP_HEADER_CONTENT_LENGTH);
+    const char *len = httpd_header(connection, MHD_HTTP_HEADER_CONTENT_LENGTH);
     return (len != NULL && strcmp(len, "0") != 0) ||
-           prom_header(connection, MHD_HTTP_HEADER_TRANSFER_ENCODING) != NULL;
-}
-
-static struct request *request_new(struct prom_server *server)
-{
-    server->active++;
-    return xcalloc(1, sizeof(struct request));
+           httpd_header(connection, MHD_HTTP_HEADER_TRANSFER_ENCODING) != NULL;
 }
 
 static bool is_action(const struct prom_server *server, const char *method, const char *url)
 {
     return (server->flags & PROM_CONSOLE) != 0 && strcmp(method, "POST") == 0 && is_query(url) &&
            console_is_action(strrchr(url, '/') + 1);
+}
+
+/* Check that a browser's request comes from the console's own page. A program sends neither Origin
+ * nor Sec-Fetch-Site, and passes. Each of the three headers may be NULL.
+ * @return NULL, or the reason for the refusal */
+static const char *origin_refusal(const struct httpd_names *names, const char *host,
+                                  const char *origin, const char *fetch_site)
+{
+    static const char other_page[] =
+        "only the console's own page can make changes. A reverse proxy must pass on the headers "
+        "Host, with its port, and Sec-Fetch-Site";
+
+    if (fetch_site != NULL && strcmp(fetch_site, "same-origin") != 0) {
+        return other_page;
+    }
+    if (origin == NULL) {
+        return NULL;
+    }
+
+    const char *authority = strstr(origin, "://");
+    if (authority == NULL) {
+        return other_page;
+    }
+    authority += strlen("://");
+
+    /* Browsers send Sec-Fetch-Site only to HTTPS and to their own machine. It takes precedence,
+     * because a proxy may have changed Host. */
+    if (fetch_site == NULL && (host == NULL || strcasecmp(authority, host) != 0)) {
+        return other_page;
+    }
+
+    /* After DNS rebinding, a foreign page is of the same origin. A login is no proof against that,
+     * because a proxy may add it. With HTTPS, the browser has checked the name. */
+    struct httpd_names strict = *names;
+    strict.loopback = true;
+    bool is_https = strncmp(origin, "https:", strlen("https:")) == 0;
+    if (!is_https && !httpd_names_accept(&strict, authority, false)) {
+        return "without HTTPS, the console makes no changes under this host name: use localhost or "
+               "an IP address, or add the name to plugins.metrics_prom.host_names";
+    }
+    return NULL;
 }
 
 /* @return NULL if the headers of a request allow an action, or else the reason */
@@ -452,12 +379,12 @@ static const char *action_refusal(const struct prom_server *server,
 
     /* A form cannot send this header. A script of another origin needs the consent of the server
      * (CORS), which it never gives. The origin is checked too, because a proxy might give it. */
-    if (prom_header(connection, ACTION_HEADER) == NULL) {
+    if (httpd_header(connection, ACTION_HEADER) == NULL) {
         return "an action needs the header " ACTION_HEADER;
     }
-    return prom_origin_refusal(&server->names, prom_header(connection, MHD_HTTP_HEADER_HOST),
-                               prom_header(connection, "Origin"),
-                               prom_header(connection, "Sec-Fetch-Site"));
+    return origin_refusal(&server->http.names, httpd_header(connection, MHD_HTTP_HEADER_HOST),
+                          httpd_header(connection, "Origin"),
+                          httpd_header(connection, "Sec-Fetch-Site"));
 }
 
 static enum MHD_Result send_error(struct prom_server *server, struct MHD_Connection *connection,
@@ -481,9 +408,9 @@ static enum MHD_Result action_begin(struct prom_server *server, struct MHD_Conne
         return send_error(server, connection, MHD_HTTP_FORBIDDEN, refusal);
     }
 
-    const char *length = prom_header(connection, MHD_HTTP_HEADER_CONTENT_LENGTH);
+    const char *length = httpd_header(connection, MHD_HTTP_HEADER_CONTENT_LENGTH);
     uint64_t len = length == NULL ? 0 : strtoull(length, NULL, 10);
-    if (prom_header(connection, MHD_HTTP_HEADER_TRANSFER_ENCODING) != NULL) {
+    if (httpd_header(connection, MHD_HTTP_HEADER_TRANSFER_ENCODING) != NULL) {
         return send_error(server, connection, MHD_HTTP_LENGTH_REQUIRED,
                           "the body of an action needs the header Content-Length");
     }
@@ -501,7 +428,7 @@ static enum MHD_Result action_begin(struct prom_server *server, struct MHD_Conne
         return send_error(server, connection, MHD_HTTP_SERVICE_UNAVAILABLE, err.msg);
     }
 
-    struct request *request = request_new(server);
+    struct request *request = xcalloc(1, sizeof(struct request));
     request->upload = upload;
     request->is_action = true;
     *context = request;
@@ -509,11 +436,9 @@ static enum MHD_Result action_begin(struct prom_server *server, struct MHD_Conne
 }
 
 /* Keep a piece of an action's body. libmicrohttpd passes no more than its Content-Length. */
-static enum MHD_Result body_add(struct MHD_Connection *connection, struct request *request,
-                                const char *data, size_t *len)
+static enum MHD_Result body_add(struct request *request, const char *data, size_t *len)
 {
-    struct tls_session *session = prom_connection_tls(client_of(connection));
-    if (!request->is_action || (session != NULL && !tls_delivered(session, *len))) {
+    if (!request->is_action) {
         return MHD_NO;
     }
 
@@ -522,9 +447,7 @@ static enum MHD_Result body_add(struct MHD_Connection *connection, struct reques
     return request->body.failed ? MHD_NO : MHD_YES;
 }
 
-/* libmicrohttpd calls this when the headers have arrived, for each piece of a body, again when the
- * request is complete, and whenever the connection is resumed. A response to the first call closes
- * the connection without reading the body. A later response keeps the connection open. */
+/* See httpd_callbacks.request. */
 static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *url,
                                   const char *method, const char *version, const char *upload_data,
                                   size_t *upload_data_size, void **context)
@@ -533,20 +456,16 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     struct request *request = *context;
     (void)version;
 
-    if (request == NULL && server->tls != NULL && !session_admits(connection)) {
-        return MHD_NO;
-    }
-
     if (request == NULL && is_action(server, method, url)) {
         return action_begin(server, connection, context);
     }
     if (request != NULL && *upload_data_size > 0) {
-        return body_add(connection, request, upload_data, upload_data_size);
+        return body_add(request, upload_data, upload_data_size);
     }
 
     /* Respond only in the second call, so that the connection can be used again. */
     if (request == NULL && !has_body(connection)) {
-        *context = request_new(server);
+        *context = xcalloc(1, sizeof(struct request));
         return MHD_YES;
     }
 
@@ -576,7 +495,8 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         /* The query has ended, and has resumed the connection. */
         const char *principal = prom_query_principal(request->query);
         if (principal != NULL) {
-            prom_connection_authenticated(&server->all, client_of(connection), principal);
+            httpd_connection_authenticated(&server->http.connections,
+                                           httpd_connection_of(connection), principal);
         }
         if (!prom_page_is_private(url) || !prom_query_succeeded(request->query)) {
             return serve_query(server, connection, request);
@@ -591,7 +511,8 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
 
         /* A browser repeats a request whose connection closes, and would send a record twice. */
         if (request->is_action) {
-            prom_connection_hold(&server->all, client_of(connection));
+            httpd_connection_expect(&server->http.connections, httpd_connection_of(connection),
+                                    HTTPD_SERVER);
         }
         request->query = prom_query_start(server->console, connection, url, &caller);
         return MHD_YES;
@@ -604,133 +525,53 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     return respond(server, connection, method, url, flags);
 }
 
-static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
-                    void *arg)
-{
-    struct prom_server *server = (struct prom_server *)(void *)collector;
-    const union MHD_DaemonInfo *info =
-        MHD_get_daemon_info(server->daemon, MHD_DAEMON_INFO_CURRENT_CONNECTIONS);
-    (void)visitor;
-    (void)arg;
-
-    if (info != NULL) {
-        sti_metric_set(server->connections, info->num_connections);
-    }
-}
-
-/* Register the collector. Hosts before 0.2 have no collectors, and the gauge then stays 0. */
-static void collector_join(struct prom_server *server)
-{
-    const struct sti_host *host = server->host;
-    server->connections = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_http_connections",
-                                       NULL, "Open connections of the HTTP server.");
-    server->collector.collect = collect;
-    host->collector_add(host->ctx, &server->collector);
-}
-
-/* libmicrohttpd does not start without a source of certificates. This one fails every handshake;
- * prom_connection_encrypt replaces it by the files that are in use at that time. */
-static int no_certificate(void)
-{
-    return -1;
-}
-
-/* Start the renderer and the daemon.
- * @return false if one is missing; `fd` then still belongs to the caller */
-static bool daemon_start(struct prom_server *server, const struct prom_conf *conf, int fd)
-{
-    /* With epoll, libmicrohttpd spins while a handshake waits for the client. */
-    unsigned flags = MHD_USE_EPOLL_INTERNAL_THREAD;
-    if (server->tls != NULL) {
-        flags = MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_TLS;
-    }
-
-    /* A connection that was cut stays open while the renderer or console has it. */
-    unsigned limit =
-        (unsigned)(2 * conf->connections_max + conf->queries_max) + CONSOLE_LOGINS_MAX + CLOSING;
-
-    server->renderer = prom_renderer_start(server->host, (uint32_t)conf->connections_max);
-    if (server->renderer == NULL) {
-        return false;
-    }
-
-    /* Without TLS, the list of options ends before the certificate callback. */
-    server->daemon = MHD_start_daemon(
-        flags | MHD_ALLOW_SUSPEND_RESUME, 0, NULL, NULL, on_request, server,
-        MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, limit,
-        MHD_OPTION_NOTIFY_CONNECTION, on_connection, server, MHD_OPTION_NOTIFY_COMPLETED,
-        on_completed, server, MHD_OPTION_CONNECTION_MEMORY_LIMIT, (size_t)MEMORY_PER_CONNECTION,
-        MHD_OPTION_THREAD_STACK_SIZE, (size_t)STACK_BYTES,
-        server->tls == NULL ? MHD_OPTION_END : MHD_OPTION_HTTPS_CERT_CALLBACK, no_certificate,
-        MHD_OPTION_END);
-    return server->daemon != NULL;
-}
-
-/* Start the threads. The sockets are given. @return false if a thread is missing */
-static bool threads_start(struct prom_server *server, const struct prom_conf *conf,
-                          const int fds[LISTEN_SOCKETS_MAX])
-{
-    if (!daemon_start(server, conf, fds[0])) {
-        for (int i = 0; i < LISTEN_SOCKETS_MAX && fds[i] >= 0; i++) {
-            (void)close(fds[i]);
-        }
-        return false;
-    }
-
-    if (fds[1] < 0) {
-        return true;
-    }
-    server->acceptor = prom_acceptor_start(server->daemon, fds[1]);
-    return server->acceptor != NULL;
-}
-
-/* End the threads that have started, and free the server. */
 static void server_free(struct prom_server *server)
 {
-    prom_acceptor_stop(server->acceptor);
-    prom_renderer_stop(server->renderer); /* before the daemon: no connection may stay suspended */
-    if (server->daemon != NULL) {
-        MHD_stop_daemon(server->daemon);
-    }
-
-    /* The daemon closes the listener only if it has not given it back. */
-    if (server->released >= 0) {
-        (void)close(server->released);
-    }
-
     prom_renderer_free(server->renderer);
-    prom_connections_fini(&server->all);
     pool_unpublish(&server->responses);
     pool_fini(&server->responses);
     free(server);
+}
+
+static int listen_for_clients(struct prom_server *server, const struct prom_conf *conf,
+                              struct tls *tls, struct sti_err *err)
+{
+    const struct sti_host *host = server->host;
+    const struct httpd_conf http = {
+        .address = conf->address,
+        .port = (uint16_t)conf->port,
+        .host_names = conf->host_names,
+        .tls = tls,
+        .tls_refusal = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\n"
+                       "Content-Type: text/plain\r\nContent-Length: 37\r\n\r\n"
+                       "this port requires TLS: use https://\n",
+        .limits = {.section = "metrics_prom",
+                   .connections_max = (uint32_t)conf->connections_max,
+                   .per_address_max = (uint32_t)conf->connections_per_address_max,
+                   .stall_ms = (uint32_t)conf->timeout_ms,
+                   .idle_ms = (uint32_t)conf->timeout_ms,
+                   .open = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_http_connections",
+                                        NULL, "Open connections of the HTTP server."),
+                   .cut =
+                       host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_cut_total", NULL,
+                                    "Connections closed because they sent no request in time, "
+                                    "or to make room for others.")},
+        .suspended_max = (uint32_t)(conf->connections_max + conf->queries_max) + CONSOLE_LOGINS_MAX,
+        .callbacks = {.request = on_request, .completed = on_completed},
+        .arg = server};
+
+    return httpd_start(&server->http, host, &http, err);
 }
 
 int prom_server_start(struct prom_server **out, const struct sti_host *host,
                       const struct prom_conf *conf, struct console *console, struct tls *tls,
                       struct sti_err *err)
 {
-    char address[ADDRESS_LEN];
-    const int unsent = UNSENT_BYTES;
-    int fds[LISTEN_SOCKETS_MAX];
-
-    *out = NULL;
     struct prom_server *server = xcalloc(1, sizeof *server);
 
-    int rc =
-        listen_dual_stack(host->listen, host->ctx, conf->address, (uint16_t)conf->port, fds, err);
-    if (rc != STI_OK) {
-        free(server);
-        return rc;
-    }
-
-    for (int i = 0; i < LISTEN_SOCKETS_MAX && fds[i] >= 0; i++) { /* connections inherit this */
-        (void)setsockopt(fds[i], IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof unsent);
-    }
-
+    *out = NULL;
     server->host = host;
-    server->released = -1;
     server->console = console;
-    server->tls = tls;
 
     if (console != NULL) {
         if (conf->console) {
@@ -748,13 +589,6 @@ int prom_server_start(struct prom_server **out, const struct sti_host *host,
     server->errors = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_errors_total", NULL,
                                   "Requests answered with an error.");
 
-    server->names = (struct prom_names){
-        .address = conf->address,
-        .more = conf->host_names,
-        .loopback = address_show(fds[0], conf->address, address, &server->port)};
-    (void)gethostname(server->names.machine, sizeof server->names.machine - 1);
-
-    prom_connections_init(&server->all, host, conf);
     pool_init_shared(&server->responses, host,
                      &(struct pool_limits){
                          .resource = "http_answer_bytes",
@@ -763,65 +597,39 @@ int prom_server_start(struct prom_server **out, const struct sti_host *host,
                          .total = pool_total(host, POOL_HTTP_RESPONSES, conf->response_bytes_max)});
     pool_publish(&server->responses, host);
 
-    if (!threads_start(server, conf, fds)) {
+    server->renderer = prom_renderer_start(host, (uint32_t)conf->connections_max);
+    if (server->renderer == NULL) {
         server_free(server);
-        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "no HTTP server on %s could be started",
-                           address);
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "no thread for /metrics could be started");
     }
 
-    collector_join(server);
-    host->announce(host->ctx, address);
+    int rc = listen_for_clients(server, conf, tls, err);
+    if (rc != STI_OK) {
+        prom_renderer_stop(server->renderer);
+        server_free(server);
+        return rc;
+    }
+
     *out = server;
     return STI_OK;
 }
 
 uint16_t prom_server_port(const struct prom_server *server)
 {
-    return server->port;
-}
-
-/* Give the daemon a connection that has already ended, so that its thread runs on_connection. */
-static void daemon_wake(struct prom_server *server)
-{
-    const struct sockaddr_in from = {.sin_family = AF_INET,
-                                     .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
-    int pair[2];
-
-    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, pair) == 0) {
-        (void)close(pair[0]);
-        (void)MHD_add_connection(server->daemon, pair[1], (const struct sockaddr *)&from,
-                                 sizeof from);
-    }
+    return server->http.port;
 }
 
 void prom_server_hand_over(struct prom_server *server, uint32_t deadline_ms)
 {
-    uint64_t began_us = sti_now_us(server->host);
-
-    prom_acceptor_stop(server->acceptor);
-    server->acceptor = NULL;
-
-    server->handing_over = true;
-    daemon_wake(server);
-
-    for (uint64_t ms = 0; ms < deadline_ms; ms = (sti_now_us(server->host) - began_us) / 1000) {
-        /* A request may be on its way on an idle connection, so those get some time too. */
-        bool accepts = server->released < 0;
-        if (server->active == 0) {
-            bool all_closed = !accepts && server->open == 0;
-            if (all_closed || ms >= IDLE_HANDOVER_MS) {
-                return;
-            }
-        }
-        (void)usleep(1000);
-    }
+    httpd_hand_over(&server->http, HTTPD_HANDOVER_MS, deadline_ms);
 }
 
 void prom_server_stop(struct prom_server *server)
 {
     if (server != NULL) {
-        /* The collector uses the daemon, so it goes first. */
-        server->host->collector_remove(server->host->ctx, &server->collector);
+        prom_renderer_stop(server->renderer); /* first, because no connection may stay suspended */
+        httpd_stop(&server->http);
         server_free(server);
     }
 }

@@ -1,9 +1,7 @@
-/* server.h -- the HTTP server: one listener, and a thread that never does slow work.
+/* server.h -- serves the pages and the console on the HTTP server of lib/httpd.
  *
- * libmicrohttpd runs one thread, which also does TLS, and sleeps while it is idle. The number of
- * connections, their memory and the time of each request are limited (connections.h), so a slow or
- * faulty client affects only itself. The plugin creates the listener itself, so that an error can
- * name the address, and so that the port is known at once if the option is 0.
+ * The thread of that server never does slow work: a request that needs the broker or /metrics
+ * suspends its connection.
  */
 #ifndef PROM_SERVER_H
 #define PROM_SERVER_H

@@ -18,9 +18,9 @@
 #include <sys/time.h>
 #include <unistd.h>
 
-#include "connections.h"
 #include "fake_host.h"
-#include "host_names.h"
+#include "lib/httpd/connections.h"
+#include "lib/httpd/host_names.h"
 #include "server.h"
 #include "test_host.h"
 
@@ -261,30 +261,30 @@ static void test_host_names(void **state)
                                           ":1",
                                           NULL};
     static const char *const option[] = {"ops.example", "*.corp.example"};
-    struct prom_names local = {.machine = "alpha", .address = "bound.example", .loopback = true};
-    struct prom_names open = {.machine = "alpha", .address = "bound.example"}, listed = open;
+    struct httpd_names local = {.machine = "alpha", .address = "bound.example", .loopback = true};
+    struct httpd_names open = {.machine = "alpha", .address = "bound.example"}, listed = open;
 
     listed.more = (struct sti_option_strings){.items = option, .count = 2};
     for (size_t i = 0; i < sizeof own / sizeof own[0]; i++) {
-        assert_true(prom_names_accept(&local, own[i], false));
-        assert_true(prom_names_accept(&listed, own[i], false));
+        assert_true(httpd_names_accept(&local, own[i], false));
+        assert_true(httpd_names_accept(&listed, own[i], false));
     }
 
     for (size_t i = 0; i < sizeof services / sizeof services[0]; i++) {
-        assert_true(prom_names_accept(&open, services[i], false));
-        assert_false(prom_names_accept(&local, services[i], false));
+        assert_true(httpd_names_accept(&open, services[i], false));
+        assert_false(httpd_names_accept(&local, services[i], false));
     }
 
     for (size_t i = 0; i < sizeof foreign / sizeof foreign[0]; i++) {
-        assert_false(prom_names_accept(&local, foreign[i], true));
-        assert_false(prom_names_accept(&listed, foreign[i], true));
-        assert_false(prom_names_accept(&open, foreign[i], false));
-        assert_true(prom_names_accept(&open, foreign[i], true));
+        assert_false(httpd_names_accept(&local, foreign[i], true));
+        assert_false(httpd_names_accept(&listed, foreign[i], true));
+        assert_false(httpd_names_accept(&open, foreign[i], false));
+        assert_true(httpd_names_accept(&open, foreign[i], true));
     }
 
-    assert_true(prom_names_accept(&listed, "ops.example:9090", false));
-    assert_true(prom_names_accept(&listed, "a.corp.example", false));
-    assert_false(prom_names_accept(&listed, "acorp.example", false));
+    assert_true(httpd_names_accept(&listed, "ops.example:9090", false));
+    assert_true(httpd_names_accept(&listed, "a.corp.example", false));
+    assert_false(httpd_names_accept(&listed, "acorp.example", false));
 }
 
 static void test_garbage_costs_the_sender_only(void **state)
@@ -628,14 +628,14 @@ static void test_an_ipv4_client_has_its_name_on_an_ipv6_socket(void **state)
 {
     (void)state;
     struct sockaddr_in6 from = {.sin6_family = AF_INET6, .sin6_port = htons(7)};
-    char peer[PROM_PEER_SIZE];
+    char peer[HTTPD_PEER_SIZE];
 
     assert_int_equal(inet_pton(AF_INET6, "::ffff:10.1.2.3", &from.sin6_addr), 1);
-    prom_peer_format((struct sockaddr *)&from, peer);
+    httpd_peer_format((struct sockaddr *)&from, peer);
     assert_string_equal(peer, "10.1.2.3:7");
 
     assert_int_equal(inet_pton(AF_INET6, "fd00::5", &from.sin6_addr), 1);
-    prom_peer_format((struct sockaddr *)&from, peer);
+    httpd_peer_format((struct sockaddr *)&from, peer);
     assert_string_equal(peer, "[fd00::5]:7");
 }
 

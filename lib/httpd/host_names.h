@@ -9,34 +9,28 @@
  * `host_names` is set, it also accepts names that do not exist in the public DNS, and any name from
  * a program on another machine that is not a browser.
  */
-#ifndef PROM_HOST_NAMES_H
-#define PROM_HOST_NAMES_H
+#ifndef STREAMIT_LIB_HTTPD_HOST_NAMES_H
+#define STREAMIT_LIB_HTTPD_HOST_NAMES_H
 
 #include <sys/socket.h>
 
 #include "streamit/option.h"
 
-enum { PROM_NAME_SIZE = 256 };
+enum { HTTPD_NAME_SIZE = 256 };
 
 /* The names of a port. The pointers are borrowed from the configuration. */
-struct prom_names {
-    char machine[PROM_NAME_SIZE];
+struct httpd_names {
+    char machine[HTTPD_NAME_SIZE];
     const char *address; /* the option; it may be a name */
     struct sti_option_strings more;
     bool loopback; /* the port listens on this machine only */
 };
 
-bool prom_is_loopback(const struct sockaddr *address);
+bool httpd_is_loopback(const struct sockaddr *address);
 
 /* True if an anonymous request may be answered.
  * @param host            its Host header; NULL if it has none, or several
  * @param remote_program  it comes from another machine, and has no header of a browser */
-bool prom_names_accept(const struct prom_names *names, const char *host, bool remote_program);
+bool httpd_names_accept(const struct httpd_names *names, const char *host, bool remote_program);
 
-/* Check that a browser's request comes from the console's own page. A program sends neither Origin
- * nor Sec-Fetch-Site, and passes. Each of the three headers may be NULL.
- * @return NULL, or the reason for the refusal */
-const char *prom_origin_refusal(const struct prom_names *names, const char *host,
-                                const char *origin, const char *fetch_site);
-
-#endif /* PROM_HOST_NAMES_H */
+#endif /* STREAMIT_LIB_HTTPD_HOST_NAMES_H */

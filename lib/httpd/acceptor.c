@@ -14,14 +14,14 @@
 
 enum { PAUSE_US = 50000 };
 
-struct prom_acceptor {
+struct httpd_acceptor {
     struct MHD_Daemon *daemon;
     int listener;
     int stop_fd; /* an eventfd */
     pthread_t thread;
 };
 
-static void accept_one(const struct prom_acceptor *acceptor)
+static void accept_one(const struct httpd_acceptor *acceptor)
 {
     union listen_address from;
     socklen_t len = sizeof from;
@@ -37,7 +37,7 @@ static void accept_one(const struct prom_acceptor *acceptor)
 
 static void *acceptor_main(void *arg)
 {
-    const struct prom_acceptor *acceptor = arg;
+    const struct httpd_acceptor *acceptor = arg;
     struct pollfd stop_and_listener[] = {{.fd = acceptor->stop_fd, .events = POLLIN},
                                          {.fd = acceptor->listener, .events = POLLIN}};
 
@@ -49,7 +49,7 @@ static void *acceptor_main(void *arg)
     return NULL;
 }
 
-static void acceptor_free(struct prom_acceptor *acceptor)
+static void acceptor_free(struct httpd_acceptor *acceptor)
 {
     if (acceptor->stop_fd >= 0) {
         (void)close(acceptor->stop_fd);
@@ -58,10 +58,10 @@ static void acceptor_free(struct prom_acceptor *acceptor)
     free(acceptor);
 }
 
-struct prom_acceptor *prom_acceptor_start(struct MHD_Daemon *daemon, int fd)
+struct httpd_acceptor *httpd_acceptor_start(struct MHD_Daemon *daemon, int fd)
 {
-    struct prom_acceptor *acceptor = xmalloc(sizeof *acceptor);
-    *acceptor = (struct prom_acceptor){
+    struct httpd_acceptor *acceptor = xmalloc(sizeof *acceptor);
+    *acceptor = (struct httpd_acceptor){
         .daemon = daemon, .listener = fd, .stop_fd = eventfd(0, EFD_CLOEXEC)};
 
     if (acceptor->stop_fd < 0 ||
@@ -74,7 +74,7 @@ struct prom_acceptor *prom_acceptor_start(struct MHD_Daemon *daemon, int fd)
     return acceptor;
 }
 
-void prom_acceptor_stop(struct prom_acceptor *acceptor)
+void httpd_acceptor_stop(struct httpd_acceptor *acceptor)
 {
     if (acceptor != NULL) {
         (void)eventfd_write(acceptor->stop_fd, 1);

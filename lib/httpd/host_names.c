@@ -6,7 +6,7 @@
 #include <string.h>
 #include <strings.h>
 
-bool prom_is_loopback(const struct sockaddr *address)
+bool httpd_is_loopback(const struct sockaddr *address)
 {
     if (address->sa_family == AF_INET6) {
         const struct in6_addr *in6 =
@@ -24,14 +24,14 @@ bool prom_is_loopback(const struct sockaddr *address)
 }
 
 /* Copy a Host header without its port and its final dot. @return false if it is malformed */
-static bool name_of(const char *host, char name[PROM_NAME_SIZE])
+static bool name_of(const char *host, char name[HTTPD_NAME_SIZE])
 {
     static const char allowed[] =
         "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.";
 
     /* An IPv6 address is in brackets. Without the closing one, `len` exceeds the string. */
     size_t len = host[0] == '[' ? strcspn(host, "]") + 1 : strspn(host, allowed);
-    if (len == 0 || len >= PROM_NAME_SIZE || len > strlen(host)) {
+    if (len == 0 || len >= HTTPD_NAME_SIZE || len > strlen(host)) {
         return false;
     }
 
@@ -51,7 +51,7 @@ static bool name_of(const char *host, char name[PROM_NAME_SIZE])
 static bool is_ip_address(const char *name)
 {
     struct in6_addr address;
-    char inner[PROM_NAME_SIZE] = "";
+    char inner[HTTPD_NAME_SIZE] = "";
 
     if (name[0] != '[') {
         return inet_pton(AF_INET, name, &address) == 1;
@@ -82,7 +82,7 @@ static bool is_private(const char *name)
            matches(name, "*.svc") || matches(name, "*.home.arpa");
 }
 
-bool prom_names_accept(const struct prom_names *names, const char *host, bool remote_program)
+bool httpd_names_accept(const struct httpd_names *names, const char *host, bool remote_program)
 {
     /* DNS rebinding needs a browser, so by default a scraper may use any name. */
     bool lenient = !names->loopback && names->more.count == 0;
@@ -90,7 +90,7 @@ bool prom_names_accept(const struct prom_names *names, const char *host, bool re
         return true;
     }
 
-    char name[PROM_NAME_SIZE];
+    char name[HTTPD_NAME_SIZE];
     if (host == NULL || !name_of(host, name)) {
         return false;
     }
@@ -109,42 +109,4 @@ bool prom_names_accept(const struct prom_names *names, const char *host, bool re
         return true;
     }
     return lenient && is_private(name);
-}
-
-const char *prom_origin_refusal(const struct prom_names *names, const char *host,
-                                const char *origin, const char *fetch_site)
-{
-    static const char other_page[] =
-        "only the console's own page can make changes. A reverse proxy must pass on the headers "
-        "Host, with its port, and Sec-Fetch-Site";
-
-    if (fetch_site != NULL && strcmp(fetch_site, "same-origin") != 0) {
-        return other_page;
-    }
-    if (origin == NULL) {
-        return NULL;
-    }
-
-    const char *authority = strstr(origin, "://");
-    if (authority == NULL) {
-        return other_page;
-    }
-    authority += strlen("://");
-
-    /* Browsers send Sec-Fetch-Site only to HTTPS and to their own machine. It takes precedence,
-     * because a proxy may have changed Host. */
-    if (fetch_site == NULL && (host == NULL || strcasecmp(authority, host) != 0)) {
-        return other_page;
-    }
-
-    /* After DNS rebinding, a foreign page is of the same origin. A login is no proof against that,
-     * because a proxy may add it. With HTTPS, the browser has checked the name. */
-    struct prom_names strict = *names;
-    strict.loopback = true;
-    bool is_https = strncmp(origin, "https:", strlen("https:")) == 0;
-    if (!is_https && !prom_names_accept(&strict, authority, false)) {
-        return "without HTTPS, the console makes no changes under this host name: use localhost or "
-               "an IP address, or add the name to plugins.metrics_prom.host_names";
-    }
-    return NULL;
 }
