@@ -107,6 +107,9 @@ streamit_optional(validator_schema_id "Clients can use a schema registry, but no
 streamit_find(MICROHTTPD libmicrohttpd>=0.9.75)
 streamit_optional(metrics_prom "A node has no web console, /metrics or /ready. Remove this plugin from its configuration file.")
 
+streamit_find(MICROHTTPD libmicrohttpd>=0.9.75)
+streamit_optional(transport_http "A node has no port for records over HTTP or for the schema registry.")
+
 if(NOT GRPC_HAS_LOG_FUNCTION)
   set(missing "grpc<1.67")
 endif()

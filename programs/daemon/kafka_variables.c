@@ -386,7 +386,7 @@ static int other_ports_restrict(struct kernel_config *config, const char *host,
 
         const char *section = apr_pstrcat(pool, "plugins.", instance, NULL);
         bool serves_clients =
-            matches(file, "?(*/)@(transport_@(grpc|kafka|tcp)|metrics_prom)*([!/])");
+            matches(file, "?(*/)@(transport_@(grpc|kafka|tcp|http)|metrics_prom)*([!/])");
         if (serves_clients && kernel_config_where(config, pool, section, "host") == NULL) {
             kernel_config_override(config, apr_pstrcat(pool, section, ".host", NULL), host,
                                    from->name);
