@@ -136,7 +136,7 @@ LIBRARIES = [
         ("lib/base", "lib/limits", "lib", "kernel", "plugins/*", "client", "programs/cli", "programs/daemon", "tests"),
     ),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
-    (re.compile(r"^microhttpd\.h"), ("plugins/*", "programs/mirror", "bench")),
+    (re.compile(r"^microhttpd\.h"), ("lib", "plugins/*", "programs/mirror", "bench")),
     (re.compile(r"^avro\.h"), ("programs/cli",)),
     (re.compile(r"^cjose/"), ("plugins/*",)),
     (re.compile(r"^curl/"), ("lib", "plugins/*", "bench")),

@@ -607,7 +607,8 @@ static bool is_standalone(const char *name)
 {
     static const char *const others[] = {"auth_",         "objects_",        "peer_",
                                          "metadata_raft", "replication_isr", "coordinator_range",
-                                         "transport_tcp", "validator_",      "http_records"};
+                                         "transport_tcp", "transport_http",  "validator_",
+                                         "http_records"};
     for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
         if (strncmp(name, others[i], strlen(others[i])) == 0) {
             return false;

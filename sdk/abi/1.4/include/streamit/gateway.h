@@ -332,6 +332,15 @@ struct sti_gateway {
     int (*authorize)(void *self, const struct sti_gateway_access *access, struct sti_err *err);
     /* Write to the audit log that a change was made, if the node has an auth plugin. Any thread. */
     void (*audit_change)(void *self, const struct sti_gateway_access *access);
+
+    /* As `open`, but with the login of `other`, whose password is not checked again. The two clients
+     * are independent, so the records or the pause of one do not delay the other. This counts as a
+     * call for `other`.
+     * @return as `open`; STI_E_PRECONDITION (`other` has not logged in, or is a plugin), or the
+     * status with which `other` has ended */
+    int (*open_sibling)(struct sti_gateway_client *other,
+                        const struct sti_gateway_callbacks *callbacks, void *user,
+                        struct sti_gateway_client **out, struct sti_err *err);
 };
 
 /* The vtable of a binding of this interface. */
