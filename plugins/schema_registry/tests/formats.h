@@ -167,7 +167,7 @@ static inline void assert_every_budget_is_safe(const struct sr_format *format, c
     free(quoted);
 }
 
-/* `count` times `part`, in which # is a counter from 0, and @ is the counter plus 1.
+/* `count` times `part`, in which # is a counter from 0, @ is the counter plus 1, and % is a #.
  * @return the text between `before` and `after`, for free() */
 static inline char *repeat(const char *before, const char *part, size_t count, const char *after)
 {
@@ -182,7 +182,7 @@ static inline char *repeat(const char *before, const char *part, size_t count, c
             if (*at == '#' || *at == '@') {
                 fprintf(out, "%zu", i + (*at == '@'));
             } else {
-                fputc(*at == '%' ? '#' : *at, out); /* % stands for # itself */
+                fputc(*at == '%' ? '#' : *at, out);
             }
         }
     }

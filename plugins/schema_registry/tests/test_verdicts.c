@@ -24,6 +24,7 @@ static const struct sr_format *const formats[] = {&sr_protobuf};
 #else
 static const struct sr_format *const formats[] = {
     &sr_avro,
+    &sr_json_schema,
 };
 #endif
 
