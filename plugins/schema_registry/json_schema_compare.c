@@ -450,6 +450,28 @@ static bool compare_required(struct sr_comparison *comparison, const struct jsc_
     return compatible;
 }
 
+/* A name can have two dependencies, in the keywords of two drafts. Either one is a proof. */
+static bool accepts_dependency(struct sr_comparison *comparison,
+                               const struct jsc_member *dependency,
+                               const struct jsc_members *writer)
+{
+    const struct jsc_member *found = find_member(comparison, writer, dependency->name);
+    if (found == NULL) {
+        return would_accept(comparison, dependency->node, NULL);
+    }
+
+    size_t i = (size_t)(found - writer->list);
+    while (i > 0 && strcmp(writer->list[i - 1].name, found->name) == 0) {
+        i--;
+    }
+    for (; i < writer->count && strcmp(writer->list[i].name, found->name) == 0; i++) {
+        if (would_accept(comparison, dependency->node, writer->list[i].node)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static bool compare_dependencies(struct sr_comparison *comparison, const struct jsc_members *reader,
                                  const struct jsc_members *writer, const struct sr_path *path)
 {
@@ -457,9 +479,7 @@ static bool compare_dependencies(struct sr_comparison *comparison, const struct 
 
     for (size_t i = 0; i < reader->count && sr_continues(comparison, compatible); i++) {
         const struct jsc_member *dependency = &reader->list[i];
-        const struct jsc_member *old = find_member(comparison, writer, dependency->name);
-
-        if (!would_accept(comparison, dependency->node, old != NULL ? old->node : NULL)) {
+        if (!accepts_dependency(comparison, dependency, writer)) {
             compatible = sr_mismatch(comparison, &(struct sr_path){path, dependency->name},
                                      "if this property is present, %s demands more than %s; keep "
                                      "the same \"dependencies\", \"dependentRequired\" or "

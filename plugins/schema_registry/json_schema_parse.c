@@ -1,9 +1,9 @@
 /* json_schema_parse.c -- the format JSON Schema: checks a schema, and builds its nodes.
  *
  * The stored text is the submitted one without white space; the normal form has sorted keys. The
- * keywords of all drafts are understood in each draft, and other keywords are annotations. Only one
- * rule depends on $schema: before draft 2019-09, and without $schema, the keywords beside a $ref
- * are ignored.
+ * keywords of all drafts are understood in each draft, and other keywords are annotations. Two
+ * rules depend on $schema. Draft 4 has "id" for "$id". Before draft 2019-09, and without $schema,
+ * the keywords beside a $ref are ignored.
  *
  * The first pass builds the nodes of the schema and of its references, and records each $id and
  * anchor. The second gives each $ref its target. A $ref is never expanded, so recursive schemas
@@ -22,6 +22,7 @@ static const struct jsc_node nothing = {.kind = JSC_TYPE, .keywords = &no_keywor
 struct scope {
     const char *base;  /* the URI that a $ref is relative to */
     bool ref_is_alone; /* the keywords beside a $ref are ignored */
+    bool is_draft_4;   /* "id" is the name of "$id" */
     bool lenient;      /* the text is stored, so a keyword with a wrong value is skipped */
     int depth;
     const struct sr_path *path;
@@ -711,12 +712,12 @@ static void parse_identifiers(struct object *object)
     const char *draft = sr_json_string(json_object_get(object->json, "$schema"));
     if (draft != NULL) {
         scope->ref_is_alone = strstr(draft, "/draft/20") == NULL;
+        scope->is_draft_4 = strstr(draft, "draft-04") != NULL;
     }
 
-    bool is_draft_4 = draft != NULL && strstr(draft, "draft-04") != NULL;
     const char *id = sr_json_string(get(object, "$id", is_string, "a string"));
     const char *old_id = sr_json_string(json_object_get(object->json, "id"));
-    if (id == NULL && old_id != NULL && (is_draft_4 || old_id[0] == '#')) {
+    if (id == NULL && old_id != NULL && (scope->is_draft_4 || old_id[0] == '#')) {
         id = old_id;
     }
 

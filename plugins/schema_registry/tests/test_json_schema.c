@@ -142,6 +142,7 @@ static void test_objects(void **state)
          "{'patternProperties':{'^s_':" STRING "}," CLOSED "}", "field '^s_'"},
         {"{'patternProperties':{'^s_':" STRING "}}", "{}", "field '^s_'"},
         {"{'dependencies':{'a':['b','c']}}", "{'dependentRequired':{'a':['b']}}", "demands more"},
+        {"{'dependencies':{'a':['b']},'dependentRequired':{'a':['c']}}", "{}", "demands more"},
         {"{'dependencies':{'a':{'required':['b']}}}", "{'dependentSchemas':{'a':{}}}", "field 'a'"},
     };
     static const struct change changes[] = {
@@ -219,6 +220,10 @@ static void test_refs_inside_a_schema(void **state)
     static const struct widening rows[] = {
         {TREE(INTEGER), TREE(NUMBER), "field 'value'"},
         {STRING, "{'$ref':'#/definitions/a~1b%20c','definitions':{'a/b c':" STRING "}}", NULL},
+        {STRING,
+         "{'$schema':'http://json-schema.org/draft-04/schema#','$ref':'a.json',"
+         "'definitions':{'a':{'id':'a.json','type':'string'}}}",
+         NULL},
         {STRING, "{'$ref':'#/x/1','x':[1,{'$ref':'#/y'}],'y':" STRING "}", NULL},
         {STRING, "{'$ref':'#s','$defs':{'a':{'$anchor':'s','type':'string'}}}", NULL},
         {STRING, "{'$ref':'#s','definitions':{'a':{'$id':'#s','type':'string'}}}", NULL},
