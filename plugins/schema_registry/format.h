@@ -21,7 +21,7 @@ enum {
     SR_TEXT_BYTES_MAX = 1 << 20, /* of one schema; checked by the registry */
     SR_REFERENCES_MAX = 100,     /* including indirect ones; checked by the registry */
     SR_DEPTH_MAX = 64,           /* levels of nesting; checked by the format */
-    SR_BLOCK_MS_MAX = 5000,      /* the longest wait for a child process */
+    SR_BLOCK_MS_MAX = 13000,     /* the longest wait for a child process */
     SR_MESSAGES_MAX = 16,
     SR_MESSAGE_SIZE = 400
 };

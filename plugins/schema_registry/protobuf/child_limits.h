@@ -7,8 +7,9 @@
 enum {
     SR_PB_MEMORY_MIB_MAX = 256, /* of address space */
     SR_PB_CPU_S_MAX = 2,
-    SR_PB_WALL_S_MAX = 4,
+    SR_PB_WALL_S_MAX = 12, /* so that the CPU time runs out first, also on a busy machine */
     SR_PB_DEPTH_MAX = 64,
+    SR_PB_TEXT_BYTES_MAX = 2 << 20, /* after printing, which adds white space */
     SR_PB_REPLY_BYTES_MAX = 16 << 20,
     SR_PB_EXIT_NO_MEMORY = 3 /* the exit status at the limit on memory */
 };

@@ -359,6 +359,12 @@ static void test_the_child_has_limits_on_memory_and_time(void **state)
                              STI_E_RESOURCE_EXHAUSTED, "too much memory");
     free(start);
 
+    /* The registry could not read its own text again. */
+    char *fields = repeat("", "bool f#=@;", 40000, ""), *deep = nest("message A{", fields, "}", 30);
+    assert_costs_one_request(repeat(P3, deep, 1, ""), STI_E_INVALID_ARGUMENT, "with indentation");
+    free(fields);
+    free(deep);
+
     /* libprotobuf compares each range with each other one. */
     assert_costs_one_request(repeat("message M { reserved ", "@,", 100000, "999999; }"),
                              STI_E_RESOURCE_EXHAUSTED, "CPU time");

@@ -126,6 +126,10 @@ void text_convert(const sr::pb::Request &request, const std::string &text, sr::p
     if (schema->text().empty()) {
         throw Refusal{"the schema is empty"};
     }
+    if (schema->text().size() > SR_PB_TEXT_BYTES_MAX) {
+        throw Refusal{"the schema is too large: with indentation it exceeds " +
+                      std::to_string(SR_PB_TEXT_BYTES_MAX >> 20) + " MiB"};
+    }
 
     Linked linked(request, &source, &positions);
     imports_check(request, linked, !linked.dropped.empty());
