@@ -143,7 +143,7 @@ LIBRARIES = [
     (re.compile(r"^librdkafka/"), ("programs/mirror", "bench", "tests")),
     (re.compile(r"^expat\.h"), ("plugins/*", "bench")),
     (re.compile(r"^nghttp2/"), ("lib",)),
-    (re.compile(r"^pcre2\.h"), ("broker",)),
+    (re.compile(r"^pcre2\.h"), ("broker", "plugins/*")),
     (re.compile(r"^raft\.h"), ("plugins/*",)),
     (re.compile(r"^protobuf-c/"), ("proto", "broker", "plugins/*", "client")),
 ]

@@ -398,7 +398,7 @@ int sr_decimal_compare(const struct sr_decimal *a, const struct sr_decimal *b)
     if (a->exponent != b->exponent) {
         return a->exponent > b->exponent ? a->sign : -a->sign;
     }
-    return a->sign * strcmp(a->digits, b->digits);
+    return a->sign > 0 ? strcmp(a->digits, b->digits) : strcmp(b->digits, a->digits);
 }
 
 bool sr_decimal_is_integer(const struct sr_decimal *number)

@@ -293,14 +293,10 @@ static void test_the_budget_can_end_anywhere(void **state)
 {
     (void)state;
     assert_every_budget_is_safe(
-        &sr_avro,
-        NAMED("n.R", FIELD("a",
-                           "['null','R'," ENUM(
-                               "['A'],'aliases':['D']") "],"
-                                                        "'default':{'b':{}},'aliases':['c'],'x':["
-                                                        "1]") "," FIELD("b",
-                                                                        "{'type':'map','values'"
-                                                                        ":" FIXED("F", "1") "}")));
+        &sr_avro, "{'type':'record','name':'n.R','fields':[{'name':'a','type':['null','R',"
+                  "{'type':'enum','name':'E','symbols':['A'],'aliases':['D']}],'default':{'b':{}},"
+                  "'aliases':['c'],'x':[1]},{'name':'b','type':{'type':'map','values':"
+                  "{'type':'fixed','name':'F','size':1}}}]}");
 }
 
 int main(void)
