@@ -304,7 +304,8 @@ static int client_open_sibling(struct sti_gateway_client *other,
     const struct sti_gateway_login login = {
         .struct_size = sizeof login,
         .flags = (other->credentials.encrypted ? STI_GATEWAY_ENCRYPTED : 0) |
-                 (other->quota_fails ? STI_GATEWAY_QUOTA_FAILS : 0),
+                 (other->quota_fails ? STI_GATEWAY_QUOTA_FAILS : 0) |
+                 (other->is_unordered ? STI_GATEWAY_UNORDERED : 0),
         .listener = other->request.listener,
         .peer = other->request.peer,
         .client_id = other->request.client_id,

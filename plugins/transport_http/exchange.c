@@ -214,7 +214,8 @@ static void login_begin(struct http_request *request)
     const struct tls_session *tls = request->client->tls;
     const char *header = httpd_header(request->connection, MHD_HTTP_HEADER_AUTHORIZATION);
     struct sti_gateway_login login = {.struct_size = sizeof login,
-                                      .flags = request->api.flags | STI_GATEWAY_QUOTA_FAILS,
+                                      .flags = request->api.flags | STI_GATEWAY_QUOTA_FAILS |
+                                               STI_GATEWAY_UNORDERED,
                                       .listener = listener->host->instance,
                                       .peer = request->peer,
                                       .software = "HTTP",

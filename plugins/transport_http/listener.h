@@ -159,6 +159,7 @@ struct http_request {
     struct http_watch watch;
     bool is_watched;
     uint64_t unpublished;
+    struct entry *last_entry;          /* the newest of those records, or NULL; see publisher.c */
     struct sti_gateway_client *reader; /* of its subscription, or NULL */
     bool has_subscribed;
     struct sti_err read_error; /* for `unsubscribed`, which is due unless the code is STI_OK */

@@ -1,10 +1,11 @@
 /* publisher.c -- stores the records that the requests of one session have for one topic.
  *
- * They share a client of the gateway, and so its batches. A client reports results in order, so each
- * topic has its own: a topic without a leader must not delay the others. Records that the gateway
- * cannot take yet wait here as copies, which are charged to their client.
+ * They share a client of the gateway, and so its batches and its window. Each topic has its own, so
+ * that a topic without a leader cannot fill the window of the others. Records that the gateway cannot
+ * take yet wait here as copies, which are charged to their client.
  *
- *     entries:  sent, sent, failed, sent, [unsent ->] copy, failed, copy
+ * The gateway reports each result when it has it, so a stuck partition delays only the requests that
+ * write to it. A handler gets the results of one request in order: a result waits for earlier ones.
  */
 #include <sys/param.h>
 
@@ -15,13 +16,22 @@
 
 enum { IDLE_PUBLISHERS_MAX = 16 }; /* a session with more closes each one that has no records */
 
-/* A record without a result. */
+/* A record whose result the handler has not got. */
 struct entry {
-    struct list_node node;
+    struct list_node node; /* in a list of its publisher, until it has a result */
+    struct publisher *publisher;
     struct http_request *request;
+    struct entry *earlier, *later; /* of the same request */
     uint64_t tag, accepted_us;
-    uint64_t cost;                      /* in the pool */
-    int failure;                        /* why the gateway will never get it, or STI_OK */
+    uint64_t cost; /* in the pool */
+
+    /* Its result, after an error either in `err` or in `failure`. */
+    int32_t partition;
+    int64_t offset;
+    struct sti_err *err; /* the gateway's */
+    int failure;         /* the listener's, or STI_OK */
+    bool was_sent;
+
     struct sti_gateway_message message; /* a copy, unless it was sent at once */
     struct sti_record_header headers[];
 };
@@ -34,9 +44,10 @@ struct publisher {
     struct sti_gateway_client *client; /* NULL after `end` */
     struct sti_err end;                /* why it takes no more records; else its code is STI_OK */
     struct sti_err refusal;            /* the message for entries that have failed */
-    struct list entries;
-    struct entry *unsent; /* the first one that the gateway has not seen, or NULL */
-    uint64_t stored_us;   /* when a record last succeeded */
+    struct list unsent, sent; /* entries that wait for room in the gateway, and for its result */
+    struct list failed;       /* those that it will never get; the next `run` reports them */
+    uint64_t entry_count;
+    uint64_t stored_us; /* when a record last succeeded */
     char topic[];
 };
 
@@ -47,45 +58,69 @@ static struct entry *entry_of(struct list_node *node)
 
 /* ---- results --------------------------------------------------------------------------------- */
 
-/* Report the first entry. The handler may add entries meanwhile. */
-static void report(struct publisher *publisher, int32_t partition, int64_t offset,
-                   const struct sti_err *err)
+/* Report and free the oldest entry of a request. The handler may add entries meanwhile. */
+static void report(struct entry *entry)
 {
-    struct entry *entry = entry_of(list_first(&publisher->entries));
+    struct publisher *publisher = entry->publisher;
     struct http_request *request = entry->request;
-    uint64_t tag = entry->tag;
 
-    if (publisher->unsent == entry) {
-        publisher->unsent = entry_of(list_next(&publisher->entries, &entry->node));
-    }
-    list_remove(&entry->node);
-    pool_give(publisher->session->account, entry->cost);
-    free(entry);
-
-    if (list_is_empty(&publisher->entries)) {
-        http_session_unref(publisher->session);
-    }
-    http_request_published(request, tag, partition, offset, err);
-}
-
-/* Report the failed entries at the front. Those that the handler adds meanwhile get another turn. */
-static void failures_report(struct publisher *publisher)
-{
-    const struct entry *last = entry_of(list_last(&publisher->entries));
-
-    for (bool is_last = last == NULL; !is_last;) {
-        const struct entry *entry = entry_of(list_first(&publisher->entries));
-        if (entry->failure == STI_OK) {
-            return;
-        }
-
-        struct sti_err err = publisher->refusal;
+    struct sti_err err = {0};
+    if (entry->err != NULL) {
+        err = *entry->err;
+    } else if (entry->failure != STI_OK) {
+        err = publisher->refusal;
         if (err.code != entry->failure) {
             (void)sti_err_set(&err, entry->failure, "%s", sti_status_text(entry->failure));
         }
         err.traits &= ~STI_TRAIT_INDEFINITE;
+        err.traits |= entry->was_sent ? STI_TRAIT_INDEFINITE : 0;
+    }
+
+    if (entry->later != NULL) {
+        entry->later->earlier = NULL;
+    } else {
+        request->last_entry = NULL;
+    }
+
+    pool_give(publisher->session->account, entry->cost);
+    if (--publisher->entry_count == 0) {
+        http_session_unref(publisher->session);
+    }
+
+    http_request_published(request, entry->tag, entry->partition, entry->offset, &err);
+    free(entry->err);
+    free(entry);
+}
+
+/* An entry has its result. Unless it must wait, report it and those that have waited for it. */
+static void finish(struct entry *entry)
+{
+    const struct publisher *own = entry->publisher;
+
+    list_remove(&entry->node);
+    if (entry->earlier != NULL) {
+        return;
+    }
+
+    while (entry != NULL && !list_is_linked(&entry->node)) {
+        struct entry *later = entry->later;
+        if (entry->publisher != own) {
+            http_job_post(&entry->publisher->job); /* it may be spare now */
+        }
+        report(entry);
+        entry = later;
+    }
+}
+
+/* Report the failed entries. Those that the handler adds meanwhile get another turn. */
+static void failures_report(struct publisher *publisher)
+{
+    const struct entry *last = entry_of(list_last(&publisher->failed));
+
+    for (bool is_last = last == NULL; !is_last;) {
+        struct entry *entry = entry_of(list_first(&publisher->failed));
         is_last = entry == last;
-        report(publisher, STI_PARTITION_ANY, -1, &err);
+        finish(entry);
     }
 }
 
@@ -94,44 +129,45 @@ static void on_published(void *user, uint64_t tag, int status, int32_t partition
 {
     struct publisher *publisher = STI_CONTAINER_OF(user, struct publisher, job);
     const struct http_listener *listener = publisher->job.listener;
-    (void)tag;
+    struct entry *entry = (struct entry *)(uintptr_t)tag;
 
-    failures_report(publisher);
-    struct entry *entry = entry_of(list_first(&publisher->entries));
     if (status == STI_E_THROTTLED) {
         uint32_t wait_ms = listener->gateway->retry_after_ms(publisher->client);
         entry->request->retry_after_ms = MAX(entry->request->retry_after_ms, wait_ms);
-    } else if (status == STI_OK && publisher->unsent != NULL) {
+    } else if (status == STI_OK && !list_is_empty(&publisher->unsent)) {
         publisher->stored_us = sti_now_us(listener->host);
     }
-    report(publisher, partition, offset, err);
+
+    entry->partition = partition;
+    entry->offset = offset;
+    if (status != STI_OK) {
+        entry->err = xmalloc(sizeof *err);
+        *entry->err = *err;
+        entry->cost += sizeof *err;
+        pool_force(publisher->session->account, sizeof *err);
+    }
+    finish(entry);
+}
+
+static void fail_all(struct publisher *publisher, struct list *entries, int status)
+{
+    LIST_FOR_EACH_SAFE (entry, entries, struct entry, node) {
+        entry->failure = status;
+        list_remove(&entry->node);
+        list_push_back(&publisher->failed, &entry->node);
+    }
 }
 
 /* Close the client, and fail all entries. Those that the gateway has got may still be stored. */
 static void publisher_abort(struct publisher *publisher, const struct sti_err *why)
 {
-    struct sti_err unknown = *why;
-
-    publisher->end = *why;
+    publisher->end = publisher->refusal = *why;
     publisher->job.listener->gateway->close(publisher->client);
     publisher->client = NULL;
 
-    for (struct entry *entry = publisher->unsent; entry != NULL;
-         entry = entry_of(list_next(&publisher->entries, &entry->node))) {
-        entry->failure = entry->failure != STI_OK ? entry->failure : why->code;
-    }
-    publisher->unsent = NULL;
-    publisher->refusal = *why;
-
-    unknown.traits |= STI_TRAIT_INDEFINITE;
-    for (;;) {
-        failures_report(publisher);
-        const struct entry *entry = entry_of(list_first(&publisher->entries));
-        if (entry == NULL || entry->failure != STI_OK) {
-            return;
-        }
-        report(publisher, STI_PARTITION_ANY, -1, &unknown);
-    }
+    fail_all(publisher, &publisher->sent, why->code);
+    fail_all(publisher, &publisher->unsent, why->code);
+    failures_report(publisher);
 }
 
 static void on_ended(void *user, int status, const struct sti_err *err)
@@ -162,33 +198,56 @@ void http_publishers_abort(struct http_listener *listener, const struct sti_err 
 
 /* ---- sending --------------------------------------------------------------------------------- */
 
+/* Pass the record of an entry to the gateway. @return as sti_gateway.publish */
+static int entry_send(struct publisher *publisher, struct entry *entry,
+                      const struct sti_gateway_message *message)
+{
+    const struct sti_gateway *gateway = publisher->job.listener->gateway;
+    struct sti_err err;
+
+    int rc = gateway->publish(publisher->client, message, (uintptr_t)entry, &err);
+    if (rc != STI_OK && rc != STI_E_WOULD_BLOCK) {
+        publisher->refusal = err;
+    }
+    return rc;
+}
+
+/* Put an entry into the list that follows from the status of entry_send. */
+static void entry_enlist(struct publisher *publisher, struct entry *entry, int status)
+{
+    if (status == STI_OK) {
+        entry->was_sent = true;
+        list_push_back(&publisher->sent, &entry->node);
+    } else if (status == STI_E_WOULD_BLOCK) {
+        list_push_back(&publisher->unsent, &entry->node);
+    } else {
+        entry->failure = status;
+        list_push_back(&publisher->failed, &entry->node);
+    }
+}
+
 /* Pass copies to the gateway while it has room. */
 static void unsent_send(struct publisher *publisher)
 {
     const struct http_listener *listener = publisher->job.listener;
-    uint64_t now_us = publisher->unsent == NULL ? 0 : sti_now_us(listener->host);
-    struct entry *entry;
+    uint64_t now_us = list_is_empty(&publisher->unsent) ? 0 : sti_now_us(listener->host);
 
-    while ((entry = publisher->unsent) != NULL) {
+    LIST_FOR_EACH_SAFE (entry, &publisher->unsent, struct entry, node) {
         /* Without a leader, each window of a long queue would wait for a timeout of its own. */
         uint64_t since_us = MAX(entry->accepted_us, publisher->stored_us);
-        if (entry->failure == STI_OK && now_us - since_us >= HTTP_TIMEOUT_MS * UINT64_C(1000)) {
-            entry->failure = sti_err_set(&publisher->refusal, STI_E_UNAVAILABLE,
-                                         "earlier records for this topic were not stored in time");
+        int rc;
+        if (now_us - since_us >= HTTP_TIMEOUT_MS * UINT64_C(1000)) {
+            rc = sti_err_set(&publisher->refusal, STI_E_UNAVAILABLE,
+                             "earlier records for this topic were not stored in time");
+        } else {
+            rc = entry_send(publisher, entry, &entry->message);
         }
 
-        if (entry->failure == STI_OK) {
-            struct sti_err err;
-            int rc = listener->gateway->publish(publisher->client, &entry->message, 0, &err);
-            if (rc == STI_E_WOULD_BLOCK) {
-                return;
-            }
-            if (rc != STI_OK) {
-                publisher->refusal = err;
-            }
-            entry->failure = rc;
+        if (rc == STI_E_WOULD_BLOCK) {
+            return;
         }
-        publisher->unsent = entry_of(list_next(&publisher->entries, &entry->node));
+        list_remove(&entry->node);
+        entry_enlist(publisher, entry, rc);
     }
 }
 
@@ -196,7 +255,7 @@ static void publisher_free(struct publisher *publisher)
 {
     struct http_listener *listener = publisher->job.listener;
 
-    STI_ASSERT(list_is_empty(&publisher->entries));
+    STI_ASSERT(publisher->entry_count == 0);
     listener->gateway->close(publisher->client);
     http_job_cancel(&publisher->job);
     hash_table_remove(&listener->publishers, &publisher->node);
@@ -224,7 +283,7 @@ static void run(struct http_job *job)
 
     bool is_spare =
         publisher->client == NULL || publisher->session->publisher_count > IDLE_PUBLISHERS_MAX;
-    if (is_spare && list_is_empty(&publisher->entries)) {
+    if (is_spare && publisher->entry_count == 0) {
         publisher_free(publisher);
     }
 }
@@ -288,37 +347,45 @@ void http_publish(struct http_request *request, const struct sti_gateway_message
 {
     struct http_session *session = request->session;
     struct publisher *publisher = publisher_of(session, message->topic);
-    struct entry *entry = NULL;
-    struct sti_err err = publisher->end;
-    int rc = err.code;
+    struct entry *entry = xmalloc(sizeof *entry);
+    *entry = (struct entry){.cost = sizeof *entry};
 
-    if (rc == STI_OK && publisher->unsent != NULL) {
+    int rc = publisher->end.code;
+    if (rc != STI_OK) {
+        publisher->refusal = publisher->end;
+    } else if (list_is_empty(&publisher->unsent)) {
+        rc = entry_send(publisher, entry, message);
+    } else {
         rc = STI_E_WOULD_BLOCK;
-    } else if (rc == STI_OK) {
-        rc = session->job.listener->gateway->publish(publisher->client, message, 0, &err);
     }
 
     if (rc == STI_E_WOULD_BLOCK) {
-        entry = entry_copy(publisher, request, message);
-        rc = entry == NULL ? publisher->refusal.code : STI_OK;
-    } else if (rc != STI_OK) {
-        publisher->refusal = err;
+        struct entry *copy = entry_copy(publisher, request, message);
+        if (copy != NULL) {
+            free(entry);
+            entry = copy;
+        } else {
+            rc = publisher->refusal.code;
+        }
     }
 
-    if (entry == NULL) {
-        entry = xmalloc(sizeof *entry);
-        *entry = (struct entry){.cost = sizeof *entry, .failure = rc};
-    } else if (publisher->unsent == NULL) {
-        publisher->unsent = entry;
-    }
+    entry->publisher = publisher;
     entry->request = request;
     entry->tag = tag;
+    entry->partition = STI_PARTITION_ANY;
+    entry->offset = -1;
     pool_force(session->account, entry->cost);
 
-    if (list_is_empty(&publisher->entries)) {
+    entry->earlier = request->last_entry;
+    if (entry->earlier != NULL) {
+        entry->earlier->later = entry;
+    }
+    request->last_entry = entry;
+
+    if (publisher->entry_count++ == 0) {
         session->refs++;
     }
-    list_push_back(&publisher->entries, &entry->node);
+    entry_enlist(publisher, entry, rc);
     if (rc != STI_OK) {
         http_job_post(&publisher->job);
     }
