@@ -9,7 +9,16 @@
 #include "lib/base/units.h"
 #include "lines.h"
 
-enum { OPT_NODES = CLI_OPT_OWN, OPT_KAFKA_PORT, OPT_DATA_DIR, OPT_USER, OPT_SET, OPT_INTERACTIVE };
+enum {
+    OPT_NODES = CLI_OPT_OWN,
+    OPT_KAFKA_PORT,
+    OPT_HTTP_PORT,
+    OPT_REGISTRY_PORT,
+    OPT_DATA_DIR,
+    OPT_USER,
+    OPT_SET,
+    OPT_INTERACTIVE
+};
 enum { IDLE_US = 100000, COMMAND_BYTES_MAX = 4096, LOG_TAIL_BYTES = 4096, LOG_TAIL_LINES = 5 };
 
 #define COMMANDS "start [NODE], stop [NODE], kill [NODE] or status"
@@ -46,6 +55,17 @@ static int add_setting(struct dev *dev, const char *text)
     return CLI_CONTINUE;
 }
 
+static int set_port(struct dev *dev, const char *option, int listener, const char *value)
+{
+    int64_t port;
+    if (!cli_number(dev->cli, option, value, 0, UINT16_MAX, &port)) {
+        return CLI_USAGE;
+    }
+
+    dev_set(dev, dev_listener_option(dev, listener, "port"), value);
+    return CLI_CONTINUE;
+}
+
 /* Returns CLI_CONTINUE or CLI_USAGE. */
 static int apply_option(struct dev *dev, int option, const char *value)
 {
@@ -59,11 +79,11 @@ static int apply_option(struct dev *dev, int option, const char *value)
         dev->count = (int)number;
         return CLI_CONTINUE;
     case OPT_KAFKA_PORT:
-        if (!cli_number(dev->cli, "kafka-port", value, 0, UINT16_MAX, &number)) {
-            return CLI_USAGE;
-        }
-        dev_set(dev, "plugins.transport_kafka.port", value);
-        return CLI_CONTINUE;
+        return set_port(dev, "kafka-port", DEV_KAFKA, value);
+    case OPT_HTTP_PORT:
+        return set_port(dev, "http-port", DEV_RECORDS, value);
+    case OPT_REGISTRY_PORT:
+        return set_port(dev, "registry-port", DEV_REGISTRY, value);
     case OPT_DATA_DIR:
         dev->folder = value;
         return value[0] != '\0' ? CLI_CONTINUE : cli_usage(dev->cli, "--data-dir is empty");
@@ -164,22 +184,33 @@ static json_t *describe_environment(const struct dev *dev)
     return variables;
 }
 
+/* Return the URL of an HTTP listener, or NULL if the node lacks it. */
+static const char *url_of(struct dev *dev, const struct dev_node *node, int listener)
+{
+    if (node->addresses[listener] == NULL) {
+        return NULL;
+    }
+
+    const char *tls = dev_setting(dev, dev_listener_option(dev, listener, "tls"), "");
+    return dev_format(dev, "%s://%s", strcmp(tls, "require") == 0 ? "https" : "http",
+                      node->addresses[listener]);
+}
+
 /* Return the state of the nodes as a new object. */
 static json_t *describe(struct dev *dev)
 {
-    bool is_https = strcmp(dev_setting(dev, "plugins.metrics_prom.tls", ""), "require") == 0;
     json_t *nodes = json_array();
 
     for (struct dev_node *node = dev->nodes; node < dev->nodes + dev->count; node++) {
         bool is_up = dev_is_running(node);
         json_array_append_new(
             nodes,
-            json_pack("{s:i,s:s,s:o?,s:s,s:s,s:s+,s:O?,s:o,s:o}", "id", node->id, "state",
+            json_pack("{s:i,s:s,s:o?,s:s,s:s,s:s,s:s?,s:s?,s:O?,s:o,s:o}", "id", node->id, "state",
                       is_up ? "up" : "down", "pid", is_up ? json_integer(node->pid) : NULL, "kafka",
                       node->addresses[DEV_KAFKA], "grpc", node->addresses[DEV_GRPC], "console",
-                      is_https ? "https://" : "http://", node->addresses[DEV_HTTP], "other_ports",
-                      node->other_ports, "data_dir", cli_json_name(node->data_dir), "log",
-                      cli_json_name(node->log)));
+                      url_of(dev, node, DEV_CONSOLE), "http", url_of(dev, node, DEV_RECORDS),
+                      "registry", url_of(dev, node, DEV_REGISTRY), "other_ports", node->other_ports,
+                      "data_dir", cli_json_name(node->data_dir), "log", cli_json_name(node->log)));
     }
 
     return json_pack("{s:o,s:o,s:o,s:o}", "bootstrap_servers", join_addresses(dev, DEV_KAFKA),
@@ -214,11 +245,15 @@ static void print_state(const struct dev *dev, json_t *state)
                                                 {"CONSOLE", "console", 0},
                                                 {"PID", "pid", 0},
                                                 {0}};
+    static const struct cli_column http_columns[] = {
+        {"NODE", "id", 0}, {"HTTP RECORDS", "http", 0}, {"SCHEMA REGISTRY", "registry", 0}, {0}};
 
     if (dev->cli->json) {
         cli_print_json(json_incref(state));
     } else {
         cli_print_table(json_object_get(state, "nodes"), columns);
+        (void)putchar('\n');
+        cli_print_table(json_object_get(state, "nodes"), http_columns);
         print_other_ports(dev);
     }
 }
@@ -444,6 +479,10 @@ static const struct cli_option dev_options[] = {
     {"nodes", "N", OPT_NODES, "number of nodes (default 1, or as many as --data-dir has)"},
     {"kafka-port", "P", OPT_KAFKA_PORT,
      "Kafka port of the first node; 0: any free port (default 9092)"},
+    {"http-port", "P", OPT_HTTP_PORT,
+     "port of the first node for records over HTTP; 0: any free port (default 8082)"},
+    {"registry-port", "P", OPT_REGISTRY_PORT,
+     "port of the first node's schema registry; 0: any free port (default 8081)"},
     {"data-dir", "DIR", OPT_DATA_DIR,
      "keep data and logs in DIR for the next start (default: a temporary folder)"},
     {"user", "NAME:PASSWORD", OPT_USER,
@@ -462,8 +501,11 @@ const struct cli_command cli_dev = {
     "Needs no configuration file. The nodes listen only on localhost (127.0.0.1 and ::1), unless\n"
     "--set gives a plugin another host. All ports are printed when the nodes are ready. Kafka\n"
     "clients create a topic by using it. Ctrl-C or SIGTERM stops all nodes, with exit status 0.\n\n"
-    "With the Kafka port 9092, gRPC has 8080 and the web console 9090, and each further node adds\n"
-    "100. With another Kafka port, or in place of a port that is in use, free ports are chosen.\n\n"
+    "With the Kafka port 9092, gRPC has 8080, the schema registry 8081, records over HTTP 8082 "
+    "and\n"
+    "the web console 9090, and each further node adds 100. With another Kafka port, or in place "
+    "of\n"
+    "a default port that is in use, free ports are chosen.\n\n"
     "Example:\n"
     "  streamit dev --nodes 3 --set broker.default_partitions=6\n",
     run_dev, dev_options};

@@ -16,14 +16,14 @@
 #define DEV_HOST "127.0.0.1" /* what is printed; the nodes listen on ::1 too */
 
 enum { DEV_NODES_MAX = 64 };
-enum { DEV_KAFKA, DEV_GRPC, DEV_HTTP, DEV_PEER, DEV_LISTENERS };
+enum { DEV_KAFKA, DEV_GRPC, DEV_CONSOLE, DEV_RECORDS, DEV_REGISTRY, DEV_PEER, DEV_LISTENERS };
 
 struct dev_node {
     int id;
     pid_t pid;  /* 0: it does not run */
     int status; /* of its last process, from waitpid */
     int ports[DEV_LISTENERS];
-    const char *addresses[DEV_LISTENERS]; /* HOST:PORT */
+    const char *addresses[DEV_LISTENERS]; /* HOST:PORT; NULL: the node lacks this listener */
     json_t *other_ports; /* the further addresses of its last start; NULL while it starts */
     const char *data_dir, *config, *log;
     const char *ready_file; /* the node creates it when it accepts connections */
@@ -38,9 +38,10 @@ struct dev {
     pid_t parent; /* the nodes stop when this process ends; 0: none */
 
     const char *program; /* streamitd */
-    const char *folder;  /* before dev_setup: --data-dir, or NULL */
-    int lock_fd;         /* of the folder, or -1. The nodes inherit it */
-    pid_t remover;       /* the process that deletes a temporary folder, or 0 */
+    const char *plugin_dir;
+    const char *folder; /* before dev_setup: --data-dir, or NULL */
+    int lock_fd;        /* of the folder, or -1. The nodes inherit it */
+    pid_t remover;      /* the process that deletes a temporary folder, or 0 */
 
     /* What a gRPC client needs for these nodes; each may be NULL. */
     const char *user, *password_file, *tls_ca;
@@ -60,6 +61,8 @@ STI_PRINTF(2, 3) const char *dev_format(struct dev *dev, const char *fmt, ...);
 const char *dev_setting(const struct dev *dev, const char *path, const char *fallback);
 /* Give a value to an option of the nodes. Both strings are copied. */
 void dev_set(struct dev *dev, const char *path, const char *value);
+/* Return the path of an option of a listener, such as "plugins.registry_http.port". */
+const char *dev_listener_option(struct dev *dev, int listener, const char *option);
 /* Lock the folder, reserve the ports, and write the configurations. No other thread may exist yet.
  * @return STI_OK, STI_E_IN_USE (a port or the folder), STI_E_INVALID_ARGUMENT, STI_E_IO */
 int dev_setup(struct dev *dev, struct sti_err *err);

@@ -185,7 +185,9 @@ int dev_check_ports(struct dev *dev, struct dev_node *node, struct sti_err *err)
 
     /* These have columns of their own. */
     for (int listener = 0; listener < DEV_PEER; listener++) {
-        json_object_del(found, node->addresses[listener]);
+        if (node->addresses[listener] != NULL) {
+            json_object_del(found, node->addresses[listener]);
+        }
     }
 
     node->other_ports = json_array();

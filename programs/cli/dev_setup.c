@@ -3,6 +3,7 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <ftw.h>
 #include <limits.h>
 #include <stdarg.h>
@@ -25,13 +26,19 @@ enum {
     LOCK_RETRY_US = 10000
 };
 
+/* Clients expect the registry on 8081, so the port for peers is not that of etc/broker*.cfg. */
 static const struct {
-    const char *plugin;
+    const char *plugin; /* the name of its instance */
     int usual_port;
-} listeners[DEV_LISTENERS] = {[DEV_KAFKA] = {"transport_kafka", 9092},
-                              [DEV_GRPC] = {"transport_grpc", 8080},
-                              [DEV_HTTP] = {"metrics_prom", 9090},
-                              [DEV_PEER] = {"peer_grpc", 8081}};
+    const char *option;  /* of the command, for its port; or NULL */
+    const char *handler; /* the plugin behind an instance of transport_http; or NULL */
+} listeners[DEV_LISTENERS] = {
+    [DEV_KAFKA] = {"transport_kafka", 9092, "--kafka-port", NULL},
+    [DEV_GRPC] = {"transport_grpc", 8080, NULL, NULL},
+    [DEV_CONSOLE] = {"metrics_prom", 9090, NULL, NULL},
+    [DEV_RECORDS] = {"transport_http", 8082, "--http-port", "http_records"},
+    [DEV_REGISTRY] = {"registry_http", 8081, "--registry-port", "schema_registry"},
+    [DEV_PEER] = {"peer_grpc", 8083, NULL, NULL}};
 
 const char *dev_format(struct dev *dev, const char *fmt, ...)
 {
@@ -57,6 +64,11 @@ const char *dev_setting(const struct dev *dev, const char *path, const char *fal
 void dev_set(struct dev *dev, const char *path, const char *value)
 {
     json_object_set_new_nocheck(dev->settings, path, json_string_nocheck(value));
+}
+
+const char *dev_listener_option(struct dev *dev, int listener, const char *option)
+{
+    return dev_format(dev, "plugins.%s.%s", listeners[listener].plugin, option);
 }
 
 static void set_default(struct dev *dev, const char *path, const char *value)
@@ -290,6 +302,7 @@ static int find_program(struct dev *dev, struct sti_err *err)
     /* A node refuses plugins that others can write, and pip installs them so under the umask 002.
      * If others can replace the program too, private copies of the plugins add no risk. */
     const char *plugins = dev_format(dev, "%s/lib/streamit", prefix);
+    dev->plugin_dir = dev_setting(dev, "node.plugin_dir", plugins);
     bool plugins_are_shared = others_can_write(plugins) ||
                               others_can_write(dev_format(dev, "%s/storage_mmap.so", plugins));
     bool program_is_shared =
@@ -305,9 +318,53 @@ static int find_program(struct dev *dev, struct sti_err *err)
 
 /* ---- ports ----------------------------------------------------------------------------------- */
 
-static int listener_count(const struct dev *dev)
+/* True if the name of a setting matches a pattern, and its value is `value` unless that is NULL. */
+static bool has_setting(const struct dev *dev, const char *pattern, const char *value)
 {
-    return dev->count > 1 ? DEV_LISTENERS : DEV_PEER;
+    const char *path;
+    json_t *setting;
+    json_object_foreach(dev->settings, path, setting)
+    {
+        bool has_value = value == NULL || strcmp(json_string_value(setting), value) == 0;
+        if (has_value && fnmatch(pattern, path, 0) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static bool is_installed(struct dev *dev, const char *plugin)
+{
+    return access(dev_format(dev, "%s/%s.so", dev->plugin_dir, plugin), F_OK) == 0;
+}
+
+static bool needs_listener(struct dev *dev, const struct dev_node *node, int listener)
+{
+    if (node->id > 1) {
+        return dev->nodes[0].addresses[listener] != NULL;
+    }
+
+    const char *handler = listeners[listener].handler;
+    if (handler == NULL) {
+        return listener != DEV_PEER || dev->count > 1;
+    }
+
+    /* A plugin that a build has left out is missed only by a user who has asked for it. */
+    bool is_built = is_installed(dev, handler) && is_installed(dev, "transport_http");
+    return is_built || has_setting(dev, dev_listener_option(dev, listener, "*"), NULL);
+}
+
+/* True if another listener has this port, or will get it. Reserving it twice would succeed. */
+static bool is_promised(struct dev *dev, int port)
+{
+    for (int i = 0; i < dev->count; i++) {
+        for (int listener = 0; listener < DEV_LISTENERS; listener++) {
+            if (dev->nodes[i].ports[listener] == port) {
+                return true;
+            }
+        }
+    }
+    return has_setting(dev, "plugins.*.port", dev_format(dev, "%d", port));
 }
 
 /* Bind a socket until this process ends. The node can still listen there, but while it is down, the
@@ -355,9 +412,11 @@ static int reserve_port(int wanted, bool ipv4_only)
  * usual ones if the first Kafka port is, so that a second cluster needs only --kafka-port. */
 static int choose_port(struct dev *dev, struct dev_node *node, int listener, struct sti_err *err)
 {
-    const char *plugin = listeners[listener].plugin;
-    const char *path = dev_format(dev, "plugins.%s.port", plugin);
+    const char *handler = listeners[listener].handler;
+    const char *plugin = handler != NULL ? handler : listeners[listener].plugin;
+    const char *path = dev_listener_option(dev, listener, "port");
     const char *given = dev_setting(dev, path, NULL);
+    const char *option = listeners[listener].option != NULL ? listeners[listener].option : path;
     bool is_first = node->id == 1 && listener == DEV_KAFKA;
     bool is_required = is_first || given != NULL;
 
@@ -372,10 +431,16 @@ static int choose_port(struct dev *dev, struct dev_node *node, int listener, str
         wanted = listeners[listener].usual_port + PORT_STEP * (node->id - 1);
     }
 
-    const char *host = dev_setting(dev, dev_format(dev, "plugins.%s.host", plugin), "");
+    const char *host = dev_setting(dev, dev_listener_option(dev, listener, "host"), "");
     bool ipv4_only = strcmp(host, DEV_HOST) == 0;
 
-    int port = reserve_port((int)wanted, ipv4_only);
+    bool is_taken = wanted != 0 && is_promised(dev, (int)wanted);
+    if (is_taken && is_required) {
+        return sti_err_set(err, STI_E_IN_USE, "port %d is given to two listeners: change %s",
+                           (int)wanted, option);
+    }
+
+    int port = is_taken ? -EADDRINUSE : reserve_port((int)wanted, ipv4_only);
     if (port == -EADDRINUSE && !is_required) {
         fprintf(stderr, "warning: port %d is in use, so %s of node %d gets another one\n",
                 (int)wanted, plugin, node->id);
@@ -385,7 +450,7 @@ static int choose_port(struct dev *dev, struct dev_node *node, int listener, str
     if (port == -EADDRINUSE) {
         return sti_err_set(err, STI_E_IN_USE,
                            "port %d is in use: stop the program that listens on it, or change %s",
-                           (int)wanted, is_first ? "--kafka-port" : path);
+                           (int)wanted, option);
     }
     if (port < 0) {
         return sti_err_set(err, STI_E_IO, "cannot use port %d: %s", (int)wanted, strerror(-port));
@@ -488,15 +553,19 @@ static json_t *list_plugins(struct dev *dev, const struct dev_node *node)
         }
     }
 
-    for (int i = 0; i < listener_count(dev); i++) {
-        const char *plugin = listeners[i].plugin;
-        bool has_host = dev_setting(dev, dev_format(dev, "plugins.%s.host", plugin), NULL) != NULL;
+    for (int i = 0; i < DEV_LISTENERS; i++) {
+        if (node->addresses[i] == NULL) {
+            continue;
+        }
 
-        /* Clients and peers are told the address that is printed, also with TLS. */
-        const char *more = "";
-        if (i == DEV_HTTP) {
+        const char *plugin = listeners[i].plugin, *handler = listeners[i].handler, *more = "";
+        if (handler != NULL) {
+            json_object_set_new(plugins, handler, json_string(""));
+            more = dev_format(dev, "file = \"transport_http.so\"; handler = \"%s\"; ", handler);
+        } else if (i == DEV_CONSOLE) {
             more = "console_actions = true; ";
-        } else if (!has_host) {
+        } else if (dev_setting(dev, dev_listener_option(dev, i, "host"), NULL) == NULL) {
+            /* Clients and peers are told the address that is printed, also with TLS. */
             more = "advertised_host = \"" DEV_HOST "\"; ";
         }
 
@@ -570,7 +639,11 @@ static int configure_nodes(struct dev *dev, struct sti_err *err)
                                "%.150s would be replaced: choose another --data-dir", node->config);
         }
 
-        for (int listener = 0; listener < listener_count(dev); listener++) {
+        for (int listener = 0; listener < DEV_LISTENERS; listener++) {
+            if (!needs_listener(dev, node, listener)) {
+                continue;
+            }
+
             int rc = choose_port(dev, node, listener, err);
             if (rc != STI_OK) {
                 return rc;
