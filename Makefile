@@ -62,14 +62,15 @@ build-asan: deps-test ## build everything with AddressSanitizer, UBSan and fault
 build-faults: deps-build ## build a daemon and the simulation with fault points (part of `make test-full`)
 	@$(call variant,faults,-DSTREAMIT_FAULTS=ON,node sim_cluster)
 
-# The console may act only with the example, unless its plugin was removed. Another file decides for itself.
+# The example gets the HTTP services, and its console may act unless that plugin was removed. Another file decides for
+# itself.
 ifeq ($(CONFIG),etc/standalone.cfg)
-run: ACTIONS = $(shell grep -q '^ *metrics_prom' $(CONFIG) && echo --set plugins.metrics_prom.console_actions=true)
+run: EXTRAS = --http-services $(shell grep -q '^ *metrics_prom' $(CONFIG) && echo --set plugins.metrics_prom.console_actions=true)
 endif
 run: configure ## build and run a node (CONFIG=etc/standalone.cfg)
 	@ninja -C $(BUILD) -j $(JOBS) node streamit
 	@cat $(BUILD)/left-out.txt
-	@exec $(BUILD)/bin/streamitd --config $(CONFIG) $(ACTIONS) --first-steps
+	@exec $(BUILD)/bin/streamitd --config $(CONFIG) $(EXTRAS) --first-steps
 
 test: build-all ## build everything, and run the quick tests (2 min)
 	@ctest --test-dir $(BUILD) -LE '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)

@@ -385,6 +385,9 @@ int kernel_node_overrides(const struct kernel_node *node, struct kernel_config *
     if (node->args.localhost) {
         kernel_config_use_localhost(config);
     }
+    if (node->args.add_instances != NULL) {
+        node->args.add_instances(config, node->plugin_dir);
+    }
 
     int32_t mode = node->conf.kafka_variables;
     if (mode == KERNEL_VARIABLES_IGNORE || node->args.kafka_variables == NULL) {

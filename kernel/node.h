@@ -41,6 +41,8 @@ struct kernel_node_args {
      * `log` is NULL in a reload. @return STI_OK, STI_E_CONFIG */
     int (*kafka_variables)(struct kernel_config *config, bool apply, struct kernel_log *log,
                            struct sti_err *err);
+    /* Optional. Called for each reading of the file, to add instances that it does not name. */
+    void (*add_instances)(struct kernel_config *config, const char *plugin_dir);
     /* Optional. Make the main thread call kernel_node_serve_call soon. Any thread. */
     void (*wake)(void);
 };

@@ -99,7 +99,8 @@ struct kernel_node {
 };
 
 /* node.c */
-/* Apply args.localhost, and call args.kafka_variables as the option of that name says. */
+/* Apply args.localhost and args.add_instances, and call args.kafka_variables as the option of that
+ * name says. */
 int kernel_node_overrides(const struct kernel_node *node, struct kernel_config *config,
                           struct kernel_log *log, struct sti_err *err);
 /* Make an instance without a plugin, in `pool`. It is in no registry yet. */

@@ -1,5 +1,5 @@
 # The daemon exports only pthread_create (crash.c): plugins get every service from the host table.
-add_executable(streamitd main.c crash.c heap.c kafka_variables.c notify.c precheck.c)
+add_executable(streamitd main.c crash.c heap.c http_services.c kafka_variables.c notify.c precheck.c)
 target_link_libraries(streamitd PRIVATE streamit_flags streamit_kernel streamit_broker)
 target_include_directories(streamitd PRIVATE "${PROJECT_SOURCE_DIR}")
 install(TARGETS streamitd RUNTIME DESTINATION "${CMAKE_INSTALL_BINDIR}")

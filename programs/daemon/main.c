@@ -24,6 +24,7 @@
 #include "broker/broker_plugin.h"
 #include "crash.h"
 #include "heap.h"
+#include "http_services.h"
 #include "kafka_variables.h"
 #include "kernel/node.h"
 #include "kernel/plugin/calls.h"
@@ -44,7 +45,7 @@ struct args {
     const char *config_path;
     const char **sets; /* argc entries at most */
     size_t set_count;
-    bool check, list, json, help, version, first_steps, localhost;
+    bool check, list, json, help, version, first_steps, localhost, http_services;
     int log_format; /* -1: text on a terminal, else JSON */
 };
 
@@ -58,6 +59,9 @@ static void print_help(FILE *out)
           "  --set PATH=VALUE       override one option; repeatable, the last one wins\n"
           "  --log-format json|text log format (default: text on a terminal, else json)\n"
           "  --localhost            a listener without a host uses localhost, not 0.0.0.0\n"
+          "  --http-services        add http_records (port 8082) and schema_registry (8081) on\n"
+          "                         localhost, unless the file has them; a port that is in\n"
+          "                         use is replaced by a free one\n"
           "  --first-steps          when the node is ready, print commands to try on stdout\n"
           "\n"
           "modes:\n"
@@ -84,7 +88,7 @@ static int usage(const char *problem)
 /* Parse the command line. @return -1 to continue, or an exit status */
 static int parse_args(int argc, char **argv, struct args *args)
 {
-    enum { CONFIG = 1, SET, CHECK, LIST, JSON, VERSION, LOG_FORMAT, FIRST_STEPS, LOCALHOST };
+    enum { CONFIG = 1, SET, CHECK, LIST, JSON, VERSION, LOG_FORMAT, FIRST_STEPS, LOCALHOST, HTTP };
     static const struct option options[] = {{"config", required_argument, NULL, CONFIG},
                                             {"set", required_argument, NULL, SET},
                                             {"check", no_argument, NULL, CHECK},
@@ -94,6 +98,7 @@ static int parse_args(int argc, char **argv, struct args *args)
                                             {"log-format", required_argument, NULL, LOG_FORMAT},
                                             {"first-steps", no_argument, NULL, FIRST_STEPS},
                                             {"localhost", no_argument, NULL, LOCALHOST},
+                                            {"http-services", no_argument, NULL, HTTP},
                                             {"help", no_argument, NULL, 'h'},
                                             {NULL, 0, NULL, 0}};
     struct long_options_error error;
@@ -127,6 +132,9 @@ static int parse_args(int argc, char **argv, struct args *args)
             break;
         case LOCALHOST:
             args->localhost = true;
+            break;
+        case HTTP:
+            args->http_services = true;
             break;
         case LOG_FORMAT:
             if (strcmp(optarg, "json") != 0 && strcmp(optarg, "text") != 0) {
@@ -318,6 +326,7 @@ static void print_first_steps(struct kernel_node *node, const char *program)
         printf("Web console: http://localhost%s/\n", port);
     }
 
+    http_services_print(node);
     (void)putchar('\n');
     (void)fflush(stdout);
 }
@@ -353,6 +362,8 @@ static int run(struct kernel_node *node, const struct args *args, struct kernel_
 static int run_mode(const struct args *args, struct kernel_log *log, const sigset_t *waited)
 {
     static const struct sti_plugin *const builtins[] = {&sti_broker_plugin, NULL};
+    void (*add_instances)(struct kernel_config *, const char *) =
+        args->http_services ? http_services_add : NULL;
     const struct kernel_node_args node_args = {.config_path = args->config_path,
                                                .sets = args->sets,
                                                .set_count = args->set_count,
@@ -363,6 +374,7 @@ static int run_mode(const struct args *args, struct kernel_log *log, const sigse
                                                .missed_arg = log,
                                                .precheck = precheck,
                                                .kafka_variables = kafka_variables,
+                                               .add_instances = add_instances,
                                                .wake = wake_main_thread};
     struct kernel_node *node = NULL;
     struct sti_err err = {0};

@@ -50,7 +50,7 @@ static int check_start(const struct kernel_node_args *args, int fd, pid_t *pid)
         xalloc_fail();
     }
 
-    const char **argv = (const char **)xcalloc(2 * args->set_count + 6, sizeof *argv);
+    const char **argv = (const char **)xcalloc(2 * args->set_count + 7, sizeof *argv);
     const char **at = argv;
     program_path(program);
     *at++ = program;
@@ -59,6 +59,9 @@ static int check_start(const struct kernel_node_args *args, int fd, pid_t *pid)
     *at++ = args->config_path;
     if (args->localhost) {
         *at++ = "--localhost";
+    }
+    if (args->add_instances != NULL) {
+        *at++ = "--http-services";
     }
 
     for (size_t i = 0; i < args->set_count; i++) {
