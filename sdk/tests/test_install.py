@@ -4,13 +4,16 @@ staging folder, and a plugin for each interface is made, built, checked and load
 on."""
 
 import contextlib
-import glob
 import os
+import re
 import shutil
 import socket
 import subprocess
+from pathlib import Path
 
+import check_layers
 import harness
+import http_records
 
 INTERFACES = [
     "storage",
@@ -26,6 +29,7 @@ INTERFACES = [
     "objects",
     "validator",
 ]
+LIBRARIES = "cmake/libraries.cmake"
 STRICT = "-Wall -Wextra -Wshadow -Wconversion -Werror"
 
 
@@ -111,37 +115,37 @@ class Author(harness.TestCase):
                 )  # the same source has passed it in C
                 self.assertIn("one record went through", self.run_in(folder, "make", "test"))
 
-    def test_small_shipped_plugins_need_only_the_sdk(self):
-        flags = self.run_in(
-            "",
-            "pkg-config",
-            "--cflags",
-            "--libs",
-            "streamit-sdk",
-            "streamit-batch",
-            "jansson",
-            PKG_CONFIG_PATH=f"{self.lib}/pkgconfig",
-        )
-        for name in "coordinator_range", "coordinator_sticky", "metrics_log", "replication_none", "validator_json":
+    def build_outside(self, name):
+        """Build a copy of a shipped plugin with the installed SDK, and the system's libraries that it names."""
+        folder = Path(self.path(name))
+        shutil.copytree(Path(harness.ROOT, "plugins", name), folder, ignore=shutil.ignore_patterns("tests"))
+
+        known = dict(re.findall(r"streamit_find\((\w+) ([\w.+-]+)", Path(harness.ROOT, LIBRARIES).read_text()))
+        lists = "".join(path.read_text() for path in folder.rglob("CMakeLists.txt"))
+        modules = ["streamit-sdk", "streamit-batch", *(known[key] for key in re.findall(r"PkgConfig::(\w+)", lists))]
+        flags = self.run_in("", "pkg-config", "--cflags", "--libs", *modules, PKG_CONFIG_PATH=f"{self.lib}/pkgconfig")
+
+        for proto in folder.rglob("*.proto"):
+            self.run_in(proto.parent, "protoc", "--c_out=.", proto.name)
+
+        compiler = "cc -O0 -D_GNU_SOURCE -Werror=implicit-function-declaration -I. -shared -fPIC -Wl,-z,defs -o it.so"
+        self.run_in(name, *compiler.split(), *map(str, folder.rglob("*.c")), *flags.split(), "-lm", "-pthread")
+        folder.chmod(0o755)
+        (folder / "it.so").chmod(0o644)
+        self.assertIn(name, self.streamit("plugin", "check", self.path(name, "it.so")))
+
+    def test_shipped_plugins_that_need_only_the_sdk(self):
+        small = "coordinator_range", "coordinator_sticky", "metrics_log", "replication_none", "validator_json"
+        built = [name for name in check_layers.SDK_ONLY if os.path.exists(f"{self.lib}/streamit/{name}.so")]
+        for name in *small, *built:
             with self.subTest(plugin=name):
-                shutil.copytree(os.path.join(harness.ROOT, "plugins", name), self.path(name))
-                sources = glob.glob(self.path(name, "*.c"))
-                self.run_in(
-                    name,
-                    "cc",
-                    "-D_GNU_SOURCE",
-                    "-shared",
-                    "-fPIC",
-                    "-Wl,-z,defs",
-                    "-o",
-                    "it.so",
-                    *sources,
-                    *flags.split(),
-                    "-lm",
-                )
-                os.chmod(self.path(name), 0o755)
-                os.chmod(self.path(name, "it.so"), 0o644)
-                self.assertIn(name, self.streamit("plugin", "check", self.path(name, "it.so")))
+                self.build_outside(name)
+
+        plugins = http_records.instances(f'file = "{self.path("http_records", "it.so")}";')
+        node = self.node(config=harness.with_plugins(self.folder, plugins)).start()
+        with contextlib.closing(http_records.Client(node)) as client:
+            self.assertEqual(client.post("t", b"hello").status, 200)
+            self.assertEqual(client.values("t"), (["hello"], 1))
 
     def test_the_htpasswd_example(self):
         folder, packages = os.path.dirname(self.one("htpasswd.c")), os.path.join(self.lib, "pkgconfig")

@@ -1,3 +1,3 @@
 # Other programs read what a node wrote. The tests with the label `extra` need more than Debian has.
 streamit_scripts(clients kafka_python LABELS integration clients)
-streamit_scripts(clients avro_verdicts go kafka_tool node LABELS integration clients extra)
+streamit_scripts(clients avro_verdicts go kafka_tool node rest_proxy LABELS integration clients extra)

@@ -20,6 +20,7 @@ streamit_test(security_tls_http LABELS integration security COMMAND test_tls.py 
 streamit_test(security_tls_reports LABELS integration security COMMAND test_tls.py Reports)
 streamit_test(security_mqtt LABELS integration security threads COMMAND test_mqtt.py Packets)
 streamit_test(security_mqtt_cluster LABELS integration security cluster kafka COMMAND test_mqtt.py Mosquitto)
+streamit_scripts(security http_records LABELS integration security cluster kafka)
 streamit_test(security_flood LABELS integration security COMMAND test_flood.py Quick)
 streamit_test(security_flood_complete LABELS integration security release full TIMEOUT 3600 COMMAND test_flood.py Complete)
 streamit_test(security_flood_backlog LABELS integration security full COMMAND test_flood_backlog.py)
