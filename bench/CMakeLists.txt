@@ -34,6 +34,9 @@ streamit_bench_program(storage storage.c streamit_batch streamit_test_host ${CMA
 add_custom_target(bench_tools)
 add_dependencies(bench_tools fill raw_ack raw_call raw_cpu raw_disk raw_grpc raw_kafka raw_open raw_paced raw_peer
                  raw_produce raw_replicas raw_sleep raw_tcp raw_transactions raw_write raw_zstd)
+if(MICROHTTPD_FOUND)
+  streamit_bench_program(raw_http baselines/http.c PkgConfig::MICROHTTPD)
+endif()
 if(TARGET objects_s3)
   streamit_bench_program(raw_s3 baselines/s3.c streamit_batch PkgConfig::CURL PkgConfig::CRYPTO)
   add_dependencies(bench_tools raw_s3)
