@@ -148,14 +148,15 @@ class Author(harness.TestCase):
             self.assertEqual(client.values("t"), (["hello"], 1))
 
     def test_the_htpasswd_example(self):
-        folder, packages = os.path.dirname(self.one("htpasswd.c")), os.path.join(self.lib, "pkgconfig")
-        out = self.run_in(folder, "make", "test", "install", CPPFLAGS=STRICT, PKG_CONFIG_PATH=packages)
+        out = self.run_in(os.path.dirname(self.one("htpasswd.c")), "make", "test", "install", CPPFLAGS=STRICT)
         self.assertIn(" 0 failed, 0 skipped", out)
         self.assertIn("identity", self.streamit("plugin", "check", os.path.join(self.lib, "streamit", "htpasswd.so")))
 
     def test_the_mqtt_example(self):
-        folder, packages = os.path.dirname(self.one("mqtt.c")), os.path.join(self.lib, "pkgconfig")
-        out = self.run_in(folder, "make", "test", "install", CPPFLAGS=STRICT, PKG_CONFIG_PATH=packages)
+        # A copy finds the SDK through the command `streamit`.
+        shutil.copytree(os.path.dirname(self.one("mqtt.c")), self.path("copy"))
+        path = os.path.join(self.prefix, "bin") + os.pathsep + os.environ["PATH"]
+        out = self.run_in("copy", "make", "test", "install", CPPFLAGS=STRICT, PATH=path)
         self.assertIn(" 0 failed, 0 skipped", out)
         self.assertIn("protocol", self.streamit("plugin", "check", os.path.join(self.lib, "streamit", "mqtt.so")))
 

@@ -2,10 +2,13 @@
 # make test     run the conformance suite
 # make install  copy it into StreamIt's plugin folder
 #
-# If pkg-config does not find StreamIt, set PKG_CONFIG_PATH to PREFIX/lib/pkgconfig.
+# If `streamit` is not in your PATH, name the folder where it is installed: make PREFIX=/opt/streamit
 
-SDK    = pkg-config streamit-sdk
-CFLAGS = -std=c11 -O2 -g -Wall -Wextra
+# pkg-config may not search that folder. The SDK lies around this example, or around the command.
+PREFIX   = $(if $(wildcard ../../../../bin/streamit),../../../..,$(dir $(realpath $(shell command -v streamit)))..)
+PACKAGES = $(firstword $(wildcard $(addprefix $(abspath $(PREFIX))/,lib*/pkgconfig/streamit-sdk.pc lib/*/pkgconfig/streamit-sdk.pc)))
+SDK      = PKG_CONFIG_PATH="$$PKG_CONFIG_PATH:$(dir $(PACKAGES))" pkg-config streamit-sdk
+CFLAGS   = -std=c11 -O2 -g -Wall -Wextra
 
 # chmod: the daemon refuses to load a file if other users can write to it or to its folder.
 mqtt.so: mqtt.c Makefile
