@@ -290,6 +290,9 @@ static void on_opened(void *user, const char *principal)
     net_conn_set_client(base, net_client_key(principal, ~base->address_hash));
     net_conn_set_busy(base); /* this ends the timeout of the login */
 
+    /* The message with the credentials may also have a request, which `receive` has left. */
+    conn->is_incomplete = false;
+
     TCP_CALL(conn, logged_in, &conn->api);
 }
 

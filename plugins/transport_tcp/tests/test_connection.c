@@ -144,6 +144,13 @@ static size_t on_receive(const struct sti_connection *conn, const uint8_t *data,
     case 'P':
         publish_twice(conn, (char)data[1]);
         break;
+    case 'R': /* a request with credentials */
+        if (conn->principal == NULL) {
+            conn->login(conn, NULL);
+            return 0;
+        }
+        conn->send(conn, "response ", 9);
+        break;
     case 'S':
         (void)conn->subscribe(conn, NULL, 7, NULL);
         break;
@@ -400,6 +407,18 @@ static void test_refused_records_wait_in_order(void **state)
     assert_string_equal(hear(client), "UNAUTHENTICATED.");
 }
 
+static void test_unused_input_is_offered_again_after_the_login(void **state)
+{
+    struct sti_gateway_client *client = connected();
+    (void)state;
+
+    say(client, "R;");
+    assert_string_equal(hear(client), "");
+    client->callbacks->opened(client->conn, "User:a");
+    settle(client);
+    assert_string_equal(hear(client), "response ");
+}
+
 static void test_every_orderly_end_waits_for_results(void **state)
 {
     struct sti_gateway_client *quits = logged_in("User:a");
@@ -605,6 +624,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(test_refused_records_wait_in_order),
+        TEST(test_unused_input_is_offered_again_after_the_login),
         TEST(test_every_orderly_end_waits_for_results),
         TEST(test_an_error_after_a_normal_end_is_logged_once),
         TEST(test_unread_responses_pause_input_but_records_do_not),

@@ -214,6 +214,7 @@ static void step_login(struct run *run)
     }
 
     run->conn.principal = "User:alice";
+    run->is_incomplete = false;
     if (run->protocol->logged_in != NULL) {
         run->protocol->logged_in(&run->conn);
     }
