@@ -12,8 +12,7 @@
 
 enum {
     TIMEOUT_DEFAULT_MS = 30000,
-    CHECK_GRID_US = 100000, /* idle clients are checked together, so a transport wakes less often */
-    POOL_PART = 4,          /* of broker.inflight_bytes_max */
+    POOL_PART = 4, /* of broker.inflight_bytes_max */
     CLOSED_COST_BYTES = 2048
 };
 
@@ -134,7 +133,8 @@ static void client_run(struct sti_gateway_client *client)
     client->next_us = BROKER_NEVER;
     bool checks = client->now_us >= client->check_us;
     if (checks) {
-        client->check_us = client->now_us - client->now_us % CHECK_GRID_US + GATEWAY_CHECK_US;
+        /* All clients are checked together, so an idle node wakes up only once a second for them. */
+        client->check_us = client->now_us - client->now_us % GATEWAY_CHECK_US + GATEWAY_CHECK_US;
     }
 
     gateway_login_poll(client, checks);
@@ -377,6 +377,8 @@ const struct sti_gateway broker_gateway_vtable = {
     .authorize = gateway_access_authorize,
     .audit_change = gateway_access_audit,
     .open_sibling = client_open_sibling,
+    .charge_read = gateway_charge_read,
+    .has_topic = gateway_has_topic,
 };
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */

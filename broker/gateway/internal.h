@@ -231,6 +231,9 @@ int gateway_scope_check(const struct sti_gateway_client *client, int operation, 
 int gateway_access_authorize(void *self, const struct sti_gateway_access *access,
                              struct sti_err *err);
 void gateway_access_audit(void *self, const struct sti_gateway_access *access);
+int gateway_charge_read(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
+                        uint32_t *wait_ms);
+bool gateway_has_topic(void *self, const char *topic);
 /* Check the scope and the rules. Only a refusal is audited, because the leader audits each request.
  * @return as broker_authorize */
 int gateway_authorize(struct sti_gateway_client *client, int operation, const char *topic,

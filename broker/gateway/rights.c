@@ -148,6 +148,44 @@ int gateway_authorize(struct sti_gateway_client *client, int operation, const ch
     return broker_authorize(client->broker, &client->request, operation, topic, err);
 }
 
+int gateway_charge_read(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
+                        uint32_t *wait_ms)
+{
+    struct broker *broker = client->broker;
+    struct quota *quota = &broker->limits->quota;
+    struct quota_refusal refusal;
+
+    *wait_ms = 0;
+    if (client->account == NULL || client->end.code != STI_OK ||
+        gateway_scope_check(client, STI_OP_READ, topic, NULL) != STI_OK ||
+        !broker_is_authorized(broker, &client->request, STI_OP_READ, STI_RESOURCE_TOPIC, topic)) {
+        return STI_E_PERMISSION_DENIED;
+    }
+
+    if (quota_active(quota, QUOTA_FETCH_BYTES) &&
+        !quota_take(quota, &client->request, QUOTA_FETCH_BYTES, bytes, sti_now_us(broker->host),
+                    &refusal)) {
+        *wait_ms = MIN(refusal.retry_after_ms, GATEWAY_CHECK_US / 1000); /* it can be raised */
+        return STI_E_THROTTLED;
+    }
+
+    sti_usage_add(client->usage, STI_USAGE_BYTES_OUT, bytes);
+    return STI_OK;
+}
+
+bool gateway_has_topic(void *self, const char *topic)
+{
+    struct broker *broker = self;
+    if (broker_node_check_serving(broker, NULL) != STI_OK) {
+        return true;
+    }
+
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    bool exists = catalog_find(image, topic) != NULL;
+    catalog_unref(image);
+    return exists;
+}
+
 /* ---- questions of a plugin about its clients ------------------------------------------------ */
 
 static bool access_is_valid(const struct sti_gateway_access *access)

@@ -12,6 +12,7 @@
 #include "broker/limits/identities.h"
 #include "broker/limits/limits.h"
 #include "lib/base/principal.h"
+#include "streamit/gateway.h"
 
 #define REQUEST_OF(who)                                                                            \
     {                                                                                              \
@@ -152,6 +153,32 @@ int broker_authenticate(void *self, const struct sti_credentials *credentials, c
     return rc;
 }
 
+/* True if the records of a topic belong to a plugin, and this request must not use them. This also
+ * holds without an auth plugin, because a write would go around the validators of other topics. */
+static bool is_private(const struct broker *broker, const struct sti_request *request,
+                       int operation, int resource, const char *name)
+{
+    const size_t prefix_len = strlen(STI_PLUGIN_TOPIC_PREFIX);
+
+    bool uses_records =
+        resource == STI_RESOURCE_TOPIC && (operation == STI_OP_READ || operation == STI_OP_WRITE);
+    if (!uses_records || name[0] != '_' ||
+        strncmp(name, STI_PLUGIN_TOPIC_PREFIX, prefix_len) != 0 ||
+        request == &broker_internal_request) {
+        return false;
+    }
+
+    const char *principal = request != NULL && request->principal != NULL ? request->principal : "";
+    if (principal_is_plugin(principal)) {
+        const char *instance = principal + strlen(PRINCIPAL_PLUGIN);
+        size_t len = strlen(instance);
+        return strncmp(name + prefix_len, instance, len) != 0 || name[prefix_len + len] != '.';
+    }
+
+    return operation == STI_OP_WRITE ||
+           (broker->limits->has_auth && !broker_is_superuser(broker->limits, principal));
+}
+
 /* Returns the request to authorize, or NULL if everything is allowed. */
 static const struct sti_request *request_to_check(const struct broker *broker,
                                                   const struct sti_request *request)
@@ -229,6 +256,10 @@ bool broker_is_authorized(struct broker *broker, const struct sti_request *reque
                           int resource, const char *name)
 {
     struct sti_err cause;
+    if (is_private(broker, request, operation, resource, name)) {
+        return false;
+    }
+
     request = request_to_check(broker, request);
     return request == NULL || decide(broker, request, operation, resource, name, &cause);
 }
@@ -303,6 +334,23 @@ void broker_audit_done(struct broker *broker, const struct sti_request *request,
     }
 }
 
+static int refuse_private(struct broker *broker, const struct sti_request *request, int operation,
+                          const char *topic, struct sti_err *err)
+{
+    if (broker->limits->has_auth) {
+        struct sti_audit event = event_of(request != NULL ? request : &anonymous_request,
+                                          sti_operation_word(operation), STI_RESOURCE_TOPIC, topic);
+        event.allowed = false;
+        event.reason = "the topic belongs to a plugin";
+        (void)broker_audit(broker, event, NULL);
+    }
+
+    sti_metric_add(broker->metrics.denied, 1);
+    return sti_err_set(err, STI_E_PERMISSION_DENIED,
+                       "no client may %s topic %.120s: it belongs to a plugin",
+                       sti_operation_name(operation), topic);
+}
+
 int broker_authorize_action(struct broker *broker, const struct sti_request *request, int operation,
                             int resource, const char *name, const char *action, struct sti_err *err)
 {
@@ -317,6 +365,10 @@ int broker_authorize_action(struct broker *broker, const struct sti_request *req
             "ACL rules: only superusers may, and clients with a full rule for the cluster",
         [STI_RESOURCE_TRANSACTIONAL_ID] = "transactional id "};
     struct sti_err cause;
+
+    if (is_private(broker, request, operation, resource, name)) {
+        return refuse_private(broker, request, operation, name, err);
+    }
 
     request = request_to_check(broker, request);
     if (request == NULL) {

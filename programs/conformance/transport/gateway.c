@@ -294,6 +294,23 @@ static int on_authorize(void *self, const struct sti_gateway_access *access, str
     return STI_OK;
 }
 
+static int on_charge_read(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
+                          uint32_t *wait_ms)
+{
+    (void)bytes;
+    check_open(client);
+    CONFORM_CHECK(topic != NULL);
+    *wait_ms = 0;
+    return STI_OK;
+}
+
+static bool on_has_topic(void *self, const char *topic)
+{
+    (void)self;
+    CONFORM_CHECK(topic != NULL);
+    return true;
+}
+
 const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof transport_gateway,
                                                         .major = STI_GATEWAY_MAJOR,
                                                         .minor = STI_GATEWAY_MINOR,
@@ -312,4 +329,6 @@ const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof tr
                                               .position = on_position,
                                               .retry_after_ms = on_retry_after_ms,
                                               .authorize = on_authorize,
-                                              .audit_change = check_access};
+                                              .audit_change = check_access,
+                                              .charge_read = on_charge_read,
+                                              .has_topic = on_has_topic};

@@ -96,6 +96,11 @@ struct sti_gateway_plugin {
     uint32_t reserved;   /* 0 */
 };
 
+/* Since 1.1. A topic "__plugin.INSTANCE.ANYTHING" belongs to the plugin with that instance name.
+ * Nobody else may write its records, whatever the rules say. On a node with an auth plugin, only
+ * superusers may read them too. Use it for copies of data that other rules protect. */
+#define STI_PLUGIN_TOPIC_PREFIX "__plugin."
+
 #define STI_RIGHT_READ   0x1u
 #define STI_RIGHT_WRITE  0x2u
 #define STI_RIGHT_CREATE 0x4u /* with `ensure_topic`; a plugin's `publish` never creates a topic */
@@ -341,6 +346,17 @@ struct sti_gateway {
     int (*open_sibling)(struct sti_gateway_client *other,
                         const struct sti_gateway_callbacks *callbacks, void *user,
                         struct sti_gateway_client **out, struct sti_err *err);
+
+    /* For a transport that serves records of a topic from its own memory: check the client's right
+     * to read, without an audit event, and charge `bytes` to its quota of fetched bytes.
+     * @param wait_ms  after STI_E_THROTTLED: when to try again; at most a second
+     * @return STI_OK; STI_E_THROTTLED (nothing was charged); STI_E_PERMISSION_DENIED, also before
+     * `opened` and after `ended` */
+    int (*charge_read)(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
+                       uint32_t *wait_ms);
+    /* True if this node knows the topic, or is not serving and cannot tell. No right is checked. It
+     * does no I/O. Any thread. */
+    bool (*has_topic)(void *self, const char *topic);
 };
 
 /* The vtable of a binding of this interface. */

@@ -87,7 +87,8 @@ struct sti_protocol {
      * anywhere, and that must not change which records are published. A message may have the
      * listener's max_message_bytes, but only 24 KiB before `logged_in`.
      * @return the bytes that were used, at most `len`; the next call gets the rest. 0: the message
-     * is incomplete; the next call gets the same bytes and more */
+     * is incomplete; the next call gets the same bytes and more. After `logged_in`, that call does
+     * not wait for more, so a protocol can log in for a request, and leave it for later */
     size_t (*receive)(const struct sti_connection *conn, const uint8_t *data, size_t len);
     /* The node ends the connection, and the protocol may send a last message. Only `closed`
      * follows. Statuses: those of the gateway's `ended` for a login that fails or is revoked,
