@@ -77,7 +77,9 @@ static void api_publish(const struct sti_connection *api, const struct sti_gatew
 {
     struct tcp_conn *conn = tcp_conn_of(api);
     struct sti_err err;
-    if (!check_logged_in(conn)) {
+
+    bool is_last_record = conn->is_in_ending && conn->client != NULL;
+    if (!is_last_record && !check_logged_in(conn)) {
         return;
     }
 
@@ -210,12 +212,18 @@ static void on_unsubscribed(void *user, uint64_t tag, int status, const struct s
     }
 }
 
+bool tcp_output_is_full(const struct tcp_conn *conn)
+{
+    return conn->queued.len + conn->sending.len >= OUTPUT_BYTES_MAX;
+}
+
 static bool records_must_wait(const struct tcp_conn *conn)
 {
     if (conn->subscription_count == 0) {
         return false;
     }
-    if (conn->phase != TCP_SERVING || conn->queued.len + conn->sending.len >= OUTPUT_BYTES_MAX) {
+    if (conn->phase != TCP_SERVING || (conn->holds & STI_HOLD_RECORDS) ||
+        tcp_output_is_full(conn)) {
         return true;
     }
     if (conn->records_publish && !list_is_empty(&conn->backlog)) {
@@ -259,6 +267,36 @@ static void on_record(void *user, uint64_t tag, const char *topic, int32_t parti
     conn->record_bytes += conn->queued.len - queued;
     conn->records_publish |= conn->unpublished > unpublished;
     tcp_client_pace(conn);
+}
+
+static int api_admit(const struct sti_connection *api, const char *topic, size_t len)
+{
+    struct tcp_conn *conn = tcp_conn_of(api);
+    uint32_t wait_ms = 0;
+
+    if (!check_logged_in(conn)) {
+        return STI_E_PRECONDITION;
+    }
+    if (tcp_output_is_full(conn)) {
+        conn->awaits_room = true;
+        return STI_E_WOULD_BLOCK;
+    }
+    if (pool_fits(conn->account, 1) != POOL_OK) {
+        conn->admit_us = net_now_us(&conn->base) + TCP_MEMORY_CHECK_US;
+        return STI_E_WOULD_BLOCK;
+    }
+
+    int rc = conn->gateway->charge_read(conn->client, topic, len, &wait_ms);
+    if (rc == STI_E_THROTTLED) {
+        conn->admit_us = net_now_us(&conn->base) + (uint64_t)wait_ms * 1000;
+        return STI_E_WOULD_BLOCK;
+    }
+    if (rc != STI_OK) {
+        return STI_E_PERMISSION_DENIED;
+    }
+
+    sti_metric_add(conn->listener->metrics.delivered, 1);
+    return STI_OK;
 }
 
 /* ---- the login ------------------------------------------------------------------------------- */
@@ -319,7 +357,9 @@ static void on_wake(void *user)
     struct tcp_conn *conn = user;
 
     net_conn_ref(&conn->base);
-    (void)net_post(&conn->base, &conn->poll); /* a loop does not end before its connections */
+    if (!net_post(&conn->base, &conn->poll)) {
+        net_conn_unref(&conn->base); /* the connection lingers, and its loop has ended */
+    }
 }
 
 static const struct sti_gateway_callbacks callbacks = {.struct_size = sizeof callbacks,
@@ -385,6 +425,7 @@ void tcp_client_init(struct tcp_conn *conn)
     conn->api.publish = api_publish;
     conn->api.subscribe = api_subscribe;
     conn->api.unsubscribe = api_unsubscribe;
+    conn->api.admit = api_admit;
 }
 
 bool tcp_client_is_waiting(const struct tcp_conn *conn)

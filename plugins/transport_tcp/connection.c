@@ -9,6 +9,9 @@
  * A connection that holds more than a quarter of its client's limit is oversized, as buffers are in
  * lib/net. One such connection at a time is charged only that quarter, so that it does not stop
  * the other subscribers of its client. Further ones are charged in full.
+ *
+ * A socket can fail at any moment, and a protocol may need the result of its last record. So such a
+ * connection lingers: it keeps its state and its client of the gateway until the results are there.
  */
 #include <stdlib.h>
 #include <sys/param.h>
@@ -18,9 +21,8 @@
 
 enum {
     READS_PER_PASS = 4,
-    OVERSIZED_PART = 4,            /* of the limit per client */
-    RESPONSE_BYTES_MAX = 16 << 10, /* input waits while more than this is queued */
-    MEMORY_CHECK_US = 50000
+    OVERSIZED_PART = 4,           /* of the limit per client */
+    RESPONSE_BYTES_MAX = 16 << 10 /* input waits while more than this is queued */
 };
 
 static struct tcp_conn *conn_of(struct net_conn *base)
@@ -92,7 +94,7 @@ static bool input_must_wait(const struct tcp_conn *conn)
     if (conn->phase != TCP_SERVING || net_waiter_is_queued(&conn->waiter)) {
         return true;
     }
-    return tcp_client_is_waiting(conn) ||
+    return tcp_client_is_waiting(conn) || (conn->holds & STI_HOLD_INPUT) ||
            conn->queued.len - conn->record_bytes > RESPONSE_BYTES_MAX;
 }
 
@@ -201,7 +203,7 @@ static bool input_consume(struct tcp_conn *conn)
         }
 
         conn->input_pos += used;
-        conn->is_incomplete = used == 0;
+        conn->is_incomplete = used == 0 && !(conn->holds & STI_HOLD_INPUT);
     }
     return false;
 }
@@ -263,6 +265,9 @@ static void api_send(const struct sti_connection *api, const void *data, size_t 
 {
     struct tcp_conn *conn = tcp_conn_of(api);
     size_t capacity = conn->queued.capacity;
+    if (conn->base.closed) {
+        return;
+    }
 
     buffer_put(&conn->queued, data, len);
     if (conn->queued.capacity > capacity) {
@@ -317,6 +322,71 @@ static enum net_fill on_fill(struct net_conn *base)
     return conn->phase == TCP_FLUSHING ? NET_FILL_LAST : NET_FILL_DONE;
 }
 
+/* ---- waking ---------------------------------------------------------------------------------- */
+
+static void call_woken(struct tcp_conn *conn)
+{
+    size_t queued = conn->queued.len;
+
+    TCP_CALL(conn, woken, &conn->api);
+    conn->record_bytes += conn->queued.len - queued;
+    tcp_conn_update(conn);
+}
+
+static void run_wake(struct net_task *task)
+{
+    struct tcp_conn *conn = STI_CONTAINER_OF(task, struct tcp_conn, wake);
+
+    atomic_store(&conn->is_wake_posted, false);
+    if (conn->phase == TCP_SERVING) {
+        call_woken(conn);
+    }
+    net_conn_unref(&conn->base);
+}
+
+/* @thread any */
+static void api_wake(const struct sti_connection *api)
+{
+    struct tcp_conn *conn = tcp_conn_of(api);
+    if (atomic_exchange(&conn->is_wake_posted, true)) {
+        return;
+    }
+
+    net_conn_ref(&conn->base);
+    if (!net_post(&conn->base, &conn->wake)) {
+        net_conn_unref(&conn->base);
+    }
+}
+
+static void api_set_timer(const struct sti_connection *api, uint32_t after_ms)
+{
+    struct tcp_conn *conn = tcp_conn_of(api);
+
+    /* The time of the loop may be old, and the timer must not fire early. */
+    conn->timer_us = after_ms > 0 ? sti_now_us(api->host) + (uint64_t)after_ms * 1000 : 0;
+}
+
+static void api_hold(const struct sti_connection *api, uint32_t what)
+{
+    struct tcp_conn *conn = tcp_conn_of(api);
+
+    conn->holds = what;
+    if (what & STI_HOLD_INPUT) {
+        conn->is_incomplete = false;
+    }
+}
+
+/* Clear a time for `woken` if it has come. */
+static bool take_if_due(uint64_t *due_us, uint64_t now_us)
+{
+    bool is_due = *due_us != 0 && now_us >= *due_us;
+
+    if (is_due) {
+        *due_us = 0;
+    }
+    return is_due;
+}
+
 /* ---- timeouts -------------------------------------------------------------------------------- */
 
 struct timeout {
@@ -367,9 +437,16 @@ static uint64_t next_check_us(const struct tcp_conn *conn)
 {
     uint64_t due_us = timeout_of(conn).due_us;
 
-    /* No event reports that other connections have given memory back. */
-    if (conn->records_paused && conn->queued.len + conn->sending.len == 0) {
-        return MIN(due_us, net_now_us(&conn->base) + MEMORY_CHECK_US);
+    if (conn->timer_us != 0) {
+        due_us = MIN(due_us, conn->timer_us);
+    }
+    if (conn->admit_us != 0) {
+        due_us = MIN(due_us, conn->admit_us);
+    }
+
+    bool has_output = conn->queued.len + conn->sending.len > 0;
+    if (conn->records_paused && !has_output && !(conn->holds & STI_HOLD_RECORDS)) {
+        return MIN(due_us, net_now_us(&conn->base) + TCP_MEMORY_CHECK_US);
     }
     return due_us;
 }
@@ -382,7 +459,12 @@ static uint64_t on_check(struct net_conn *base)
     if (net_now_us(base) >= timeout.due_us) {
         tcp_conn_end(conn, timeout.why, STI_E_TIMED_OUT, timeout.reason);
     }
-    if (conn->phase == TCP_ENDING || conn->records_paused) {
+
+    bool has_fired = take_if_due(&conn->timer_us, net_now_us(base));
+    bool may_admit = take_if_due(&conn->admit_us, net_now_us(base));
+    if (conn->phase == TCP_SERVING && (has_fired || may_admit)) {
+        call_woken(conn);
+    } else if (conn->phase == TCP_ENDING || conn->records_paused) {
         tcp_conn_update(conn);
     }
     return next_check_us(conn);
@@ -394,6 +476,72 @@ static void api_set_idle_ms(const struct sti_connection *api, uint32_t idle_ms)
 }
 
 /* ---- open and close -------------------------------------------------------------------------- */
+
+/* Let the protocol publish its last records, once. */
+static void call_ending(struct tcp_conn *conn)
+{
+    bool is_logged_in = conn->principal != NULL && conn->client != NULL;
+    if (conn->has_run_ending || !is_logged_in || atomic_load(&conn->listener->draining)) {
+        return;
+    }
+
+    conn->has_run_ending = conn->is_in_ending = true;
+    TCP_CALL(conn, ending, &conn->api);
+    conn->is_in_ending = false;
+}
+
+/* Run the last callback of a connection without a socket, and free what it has. */
+static void release(struct tcp_conn *conn)
+{
+    conn->phase = TCP_FLUSHING;
+    tcp_client_close(conn);
+    TCP_CALL(conn, closed, &conn->api);
+    STI_ASSERT(conn->held_bytes == 0 && !conn->is_oversized);
+
+    pool_close(conn->account);
+    free(conn->principal);
+    free(conn->client_id);
+}
+
+/* @return false if too many connections linger */
+static bool linger_begin(struct tcp_conn *conn)
+{
+    struct tcp_listener *listener = conn->listener;
+
+    pthread_mutex_lock(&listener->lingering_mu);
+    bool has_room = listener->lingering_count < listener->lingering_max;
+    if (has_room) {
+        net_conn_ref(&conn->base);
+        list_push_back(&listener->lingering, &conn->lingering_node);
+        listener->lingering_count++;
+    }
+    pthread_mutex_unlock(&listener->lingering_mu);
+
+    if (!has_room) {
+        sti_limit_reached(listener->host, "plugins.transport_tcp.connections_max", conn->principal);
+    }
+    return has_room;
+}
+
+static void linger_end(struct tcp_conn *conn)
+{
+    struct tcp_listener *listener = conn->listener;
+
+    pthread_mutex_lock(&listener->lingering_mu);
+    list_remove(&conn->lingering_node);
+    listener->lingering_count--;
+    pthread_mutex_unlock(&listener->lingering_mu);
+
+    release(conn);
+    net_conn_unref(&conn->base);
+}
+
+void tcp_lingering_close(struct tcp_listener *listener)
+{
+    LIST_FOR_EACH_SAFE (conn, &listener->lingering, struct tcp_conn, lingering_node) {
+        linger_end(conn);
+    }
+}
 
 static void finish(struct tcp_conn *conn)
 {
@@ -411,11 +559,24 @@ void tcp_conn_update(struct tcp_conn *conn)
 {
     struct net_conn *base = &conn->base;
 
+    /* Only the poll of a lingering connection gets here without a socket. */
+    if (base->closed) {
+        if (conn->unpublished == 0) {
+            linger_end(conn);
+        }
+        return;
+    }
+
     if (conn->phase == TCP_ENDING) {
         input_free(conn);
+        call_ending(conn);
         if (conn->unpublished == 0) {
             finish(conn);
         }
+    }
+    if (conn->awaits_room && !tcp_output_is_full(conn)) {
+        conn->awaits_room = false;
+        api_wake(&conn->api);
     }
 
     /* The end of the input must not close a paused connection: messages may precede it. */
@@ -470,15 +631,21 @@ static bool on_open(struct net_conn *base)
 
     conn->listener = listener;
     conn->protocol = sti_protocol_of(&listener->protocol);
-    conn->api = (struct sti_connection){.struct_size = sizeof conn->api,
-                                        .flags = base->tls != NULL ? STI_GATEWAY_ENCRYPTED : 0,
-                                        .self = listener->protocol.self,
-                                        .state = conn->state,
-                                        .host = listener->host,
-                                        .peer = base->peer,
-                                        .send = api_send,
-                                        .close = api_close,
-                                        .set_idle_ms = api_set_idle_ms};
+    conn->api =
+        (struct sti_connection){.struct_size = sizeof conn->api,
+                                .flags = base->tls != NULL ? STI_GATEWAY_ENCRYPTED : 0,
+                                .self = listener->protocol.self,
+                                .state = conn->state,
+                                .host = listener->host,
+                                .peer = base->peer,
+                                .send = api_send,
+                                .close = api_close,
+                                .set_idle_ms = api_set_idle_ms,
+                                .max_message_bytes = (uint64_t)listener->conf->max_message_bytes,
+                                .set_timer = api_set_timer,
+                                .wake = api_wake,
+                                .hold = api_hold};
+    conn->wake.run = run_wake;
     tcp_client_init(conn);
 
     TCP_CALL(conn, opened, &conn->api);
@@ -507,18 +674,19 @@ static void on_closed(struct net_conn *base)
         return;
     }
 
-    conn->phase = TCP_FLUSHING;
-    tcp_client_close(conn);
-    TCP_CALL(conn, closed, &conn->api);
-
     input_free(conn);
     output_free(conn, &conn->queued);
     output_free(conn, &conn->sending);
-    STI_ASSERT(conn->held_bytes == 0 && !conn->is_oversized);
 
-    pool_close(conn->account);
-    free(conn->principal);
-    free(conn->client_id);
+    tcp_conn_end(conn, TCP_CLOSE_NORMAL, STI_OK, "");
+    call_ending(conn);
+
+    bool needs_results = conn->unpublished > 0 && STI_IFACE_HAS(conn->protocol, ending);
+    if (needs_results && linger_begin(conn)) {
+        tcp_client_pace(conn);
+    } else {
+        release(conn);
+    }
 }
 
 const struct net_protocol tcp_callbacks = {.conn_size = sizeof(struct tcp_conn),

@@ -73,6 +73,7 @@ static void destroy(void *self)
     tls_free(listener->tls);
     net_memory_fini(&listener->memory);
     sti_work_free(listener->work);
+    pthread_mutex_destroy(&listener->lingering_mu);
     free(listener);
 }
 
@@ -86,6 +87,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     listener->host = host;
     listener->conf = conf;
     listener->work = xcheck(sti_work_new());
+    pthread_mutex_init(&listener->lingering_mu, NULL);
     net_memory_init(&listener->memory, host, conf->memory_bytes_max);
 
     int rc = tls_new(host, &conf->tls, TLS_PORT_TCP, &listener->tls, err);
@@ -109,7 +111,7 @@ static int bind_all(struct tcp_listener *listener, struct sti_err *err)
         return rc;
     }
 
-    rc = host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 0, &listener->gateway, err);
+    rc = host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 1, &listener->gateway, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -144,6 +146,7 @@ static int listen_for_clients(struct tcp_listener *listener, int *port, struct s
                            .handshake_ms = (uint32_t)conf->stall_timeout_ms,
                            .tls = listener->tls};
     net_listener_limit(listener->host, conf->connections_max, &net);
+    listener->lingering_max = net.connections_max > 0 ? net.connections_max : UINT32_MAX;
 
     int rc = net_new(listener->host, &net, &listener->callbacks, listener, &listener->net, err);
     if (rc != STI_OK) {
@@ -215,6 +218,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
         return rc;
     }
 
+    tcp_lingering_close(listener);
     return sti_work_wait(listener->work, deadline_ms, err);
 }
 
@@ -279,8 +283,10 @@ static const struct sti_requirement need_broker = {.struct_size = sizeof need_br
                                                    .major = STI_BROKER_MAJOR,
                                                    .minor = STI_BROKER_MINOR_MIN,
                                                    .iface = STI_BROKER_ID};
-static const struct sti_requirement need_gateway = {
-    .struct_size = sizeof need_gateway, .major = STI_GATEWAY_MAJOR, .iface = STI_GATEWAY_ID};
+static const struct sti_requirement need_gateway = {.struct_size = sizeof need_gateway,
+                                                    .major = STI_GATEWAY_MAJOR,
+                                                    .minor = 1,
+                                                    .iface = STI_GATEWAY_ID};
 static const struct sti_requirement need_protocol = {
     .struct_size = sizeof need_protocol, .major = STI_PROTOCOL_MAJOR, .iface = STI_PROTOCOL_ID};
 static const struct sti_requirement *const needs[] = {&need_broker, &need_gateway, &need_protocol,
@@ -299,7 +305,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 3,
+    .abi_minor = 4,
     .flags = STI_PLUGIN_RESIDENT | STI_PLUGIN_LIVE,
     .name = "transport_tcp",
     .version = "0.6.0",

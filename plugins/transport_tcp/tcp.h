@@ -7,6 +7,8 @@
 #ifndef STREAMIT_TRANSPORT_TCP_TCP_H
 #define STREAMIT_TRANSPORT_TCP_TCP_H
 
+#include <pthread.h>
+
 #include "lib/base/buffer.h"
 #include "lib/net/buffer_pool.h"
 #include "lib/net/listener.h"
@@ -16,7 +18,8 @@
 
 enum {
     TCP_SMALL_INPUT_BYTES = 24 << 10, /* protocol.h states this limit before a login */
-    TCP_LOOPS_MAX = 64
+    TCP_LOOPS_MAX = 64,
+    TCP_MEMORY_CHECK_US = 50000 /* no event reports that other connections have freed memory */
 };
 
 /* The options; plugin.c has their table. */
@@ -77,6 +80,11 @@ struct tcp_listener {
     atomic_bool draining;
     atomic_int port; /* 0: it does not listen yet */
     char advertised_host[256];
+
+    /* Connections that have no socket any more, and wait for the results of their records. */
+    pthread_mutex_t lingering_mu;
+    struct list lingering;                   /* @locks lingering_mu */
+    uint32_t lingering_count, lingering_max; /* @locks lingering_mu for the count */
 };
 
 enum tcp_phase {
@@ -104,6 +112,15 @@ struct tcp_conn {
     uint64_t charged_bytes;       /* the same, unless is_oversized */
     bool is_oversized;            /* see connection.c */
     uint32_t idle_ms;             /* from the protocol; 0: not set */
+    uint32_t holds;               /* from the protocol: STI_HOLD_* */
+    bool has_run_ending, is_in_ending; /* the callback `ending` */
+    struct list_node lingering_node;
+
+    /* The causes of the callback `woken`. For the times, 0 means never. */
+    struct net_task wake;
+    atomic_bool is_wake_posted;
+    uint64_t timer_us, admit_us; /* admit_us: when a refused `admit` may succeed */
+    bool awaits_room;            /* `admit` has found the output full */
 
     /* Input. The unused bytes are from input_pos to input_end. */
     struct net_buffer *input; /* NULL while there are none */
@@ -116,7 +133,7 @@ struct tcp_conn {
 
     /* Output. `queued` collects what the protocol sends while `sending` is on its way. */
     struct buffer queued, sending;
-    size_t record_bytes; /* the part of `queued` that comes from the callback `record` */
+    size_t record_bytes; /* the part of `queued` that comes from `record` and `woken` */
     struct net_mark mark;
 
     /* The client of the gateway. */
@@ -149,7 +166,7 @@ static inline void tcp_count_call(const struct tcp_conn *conn)
 /* Run a callback of the protocol, if it has one. */
 #define TCP_CALL(conn, slot, ...)                                                                  \
     do {                                                                                           \
-        if ((conn)->protocol->slot != NULL) {                                                      \
+        if (STI_IFACE_HAS((conn)->protocol, slot)) {                                               \
             tcp_count_call(conn);                                                                  \
             (conn)->protocol->slot(__VA_ARGS__);                                                   \
             tcp_count_call(conn);                                                                  \
@@ -174,6 +191,8 @@ void tcp_conn_end(struct tcp_conn *conn, enum tcp_close why, int status, const c
 /* Act on the fields of an open connection: finish it, pause or resume both directions, and set its
  * timeout. Never call this inside a callback of the protocol. */
 void tcp_conn_update(struct tcp_conn *conn);
+/* Close the connections that linger. Call this when the loops have ended. */
+void tcp_lingering_close(struct tcp_listener *listener);
 /* Charge memory that is already allocated to the client, and give it back. */
 void tcp_conn_charge(struct tcp_conn *conn, uint64_t bytes);
 void tcp_conn_release(struct tcp_conn *conn, uint64_t bytes);
@@ -184,6 +203,8 @@ void tcp_conn_release(struct tcp_conn *conn, uint64_t bytes);
 void tcp_client_init(struct tcp_conn *conn);
 /* True while input must wait for the gateway. */
 bool tcp_client_is_waiting(const struct tcp_conn *conn);
+/* True while so much output is unsent that records must wait. */
+bool tcp_output_is_full(const struct tcp_conn *conn);
 /* Pause or resume the subscriptions, depending on the output and the memory of the client. */
 void tcp_client_pace(struct tcp_conn *conn);
 /* Close the client, and drop its backlog and subscriptions. May be called again. */

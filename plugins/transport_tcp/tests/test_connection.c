@@ -21,6 +21,7 @@ struct sti_gateway_client {
     struct tcp_conn *conn;
     const struct sti_gateway_callbacks *callbacks;
     bool is_open, is_paused, is_full;
+    int read_status;   /* of charge_read */
     char records[256]; /* what the gateway has accepted */
 };
 
@@ -29,7 +30,7 @@ static const struct tcp_conf conf = {
 static const struct sti_err no_error;
 static const uint8_t zeros[MEGABYTE];
 static struct sti_gateway_client clients[CLIENTS_MAX];
-static size_t client_count, closed_count;
+static size_t client_count, closed_count, result_count;
 static struct tcp_listener listener;
 static struct test_host *th;
 static struct sti_host host;
@@ -101,13 +102,22 @@ static void gateway_resume(struct sti_gateway_client *client)
     client->is_paused = false;
 }
 
+static int gateway_charge_read(struct sti_gateway_client *client, const char *topic, uint64_t bytes,
+                               uint32_t *wait_ms)
+{
+    (void)topic, (void)bytes;
+    *wait_ms = 700;
+    return client->read_status;
+}
+
 static const struct sti_gateway gateway = {.open = gateway_open,
                                            .close = gateway_close,
                                            .poll = gateway_poll,
                                            .publish = gateway_publish,
                                            .subscribe = gateway_subscribe,
                                            .pause = gateway_pause,
-                                           .resume = gateway_resume};
+                                           .resume = gateway_resume,
+                                           .charge_read = gateway_charge_read};
 
 /* ---- the protocol: a message ends with ';', and its first letter is the command */
 
@@ -126,6 +136,28 @@ static void publish_twice(const struct sti_connection *conn, char letter)
     conn->publish(conn, &message, 1);
     conn->publish(conn, &message, 2);
     text[0] = '?';
+}
+
+/* What the callbacks of version 1.1 do. */
+static bool has_last_records;
+static int cached_count; /* of megabytes that are still to be sent */
+
+static void on_woken(const struct sti_connection *conn)
+{
+    conn->send(conn, "woken ", 6);
+    conn->hold(conn, 0);
+
+    while (cached_count > 0 && conn->admit(conn, "t", sizeof zeros) == STI_OK) {
+        conn->send(conn, zeros, sizeof zeros);
+        cached_count--;
+    }
+}
+
+static void on_ending(const struct sti_connection *conn)
+{
+    if (has_last_records) {
+        publish_twice(conn, 'w');
+    }
 }
 
 static size_t on_receive(const struct sti_connection *conn, const uint8_t *data, size_t len)
@@ -157,6 +189,17 @@ static size_t on_receive(const struct sti_connection *conn, const uint8_t *data,
     case 'I':
         conn->set_idle_ms(conn, 5000);
         break;
+    case 'A':
+        conn->set_timer(conn, data[1] == '0' ? 0 : 1000);
+        break;
+    case 'H': /* it waits for a wake */
+        if (*(const bool *)conn->state) {
+            conn->send(conn, "again ", 6);
+            break;
+        }
+        *(bool *)conn->state = true;
+        conn->hold(conn, STI_HOLD_INPUT | STI_HOLD_RECORDS);
+        return 0;
     case 'Q':
         conn->close(conn, NULL);
         break;
@@ -195,6 +238,7 @@ static void on_published(const struct sti_connection *conn, uint64_t tag, int st
 {
     (void)tag, (void)partition, (void)offset, (void)err;
 
+    result_count++;
     if (status != STI_OK) {
         conn->close(conn, "a record has failed");
         return;
@@ -209,12 +253,14 @@ static void on_record(const struct sti_connection *conn, uint64_t tag, const cha
     conn->send(conn, record->value, record->value_len);
 }
 
-static const struct sti_protocol protocol = {.iface = STI_PROTOCOL_IFACE,
-                                             .receive = on_receive,
-                                             .closing = on_closing,
-                                             .closed = on_closed,
-                                             .published = on_published,
-                                             .record = on_record};
+static struct sti_protocol protocol = {.iface = STI_PROTOCOL_IFACE,
+                                       .receive = on_receive,
+                                       .closing = on_closing,
+                                       .closed = on_closed,
+                                       .published = on_published,
+                                       .record = on_record,
+                                       .woken = on_woken,
+                                       .ending = on_ending};
 
 /* ---- the test's side */
 
@@ -345,14 +391,22 @@ static int setup(void **state)
     host = *test_host_for(th, "tcp");
     host.clock_us = read_clock;
     clock_us = 1000000;
-    client_count = closed_count = 0;
+    client_count = closed_count = result_count = 0;
+    has_last_records = false;
+    cached_count = 0;
+    protocol.iface.struct_size = sizeof protocol;
 
     listener = (struct tcp_listener){.host = &host,
                                      .conf = &conf,
                                      .gateway.vtable = &gateway.iface,
-                                     .protocol = {.vtable = &protocol.iface, .name = "mine"}};
+                                     .protocol = {.vtable = &protocol.iface, .name = "mine"},
+                                     .callbacks = tcp_callbacks,
+                                     .lingering_mu = PTHREAD_MUTEX_INITIALIZER,
+                                     .lingering_max = 2};
+    listener.callbacks.conn_size += sizeof(bool);
     net_memory_init(&listener.memory, &host, 8 << 20); /* a client gets half */
-    assert_int_equal(net_new(&host, &net, &tcp_callbacks, &listener, &listener.net, NULL), STI_OK);
+    assert_int_equal(net_new(&host, &net, &listener.callbacks, &listener, &listener.net, NULL),
+                     STI_OK);
     net_current_loop = listener.net->loops;
     run(); /* the loop reads the clock */
     return 0;
@@ -364,6 +418,7 @@ static int teardown(void **state)
 
     atomic_store(&listener.net->loops->stop_requested, STOP_ABORT);
     run();
+    tcp_lingering_close(&listener);
     assert_int_equal(closed_count, client_count);
     assert_int_equal(atomic_load(&listener.net->held_bytes), 0);
 
@@ -601,6 +656,127 @@ static void test_a_bug_of_the_protocol_closes_its_connection(void **state)
     }
 }
 
+static void test_the_timer_fires_once_and_can_be_moved(void **state)
+{
+    struct sti_gateway_client *client = logged_in("User:a");
+    (void)state;
+
+    say(client, "A;");
+    advance(900);
+    say(client, "A;");
+    advance(900);
+    assert_string_equal(hear(client), "");
+    advance(100);
+    assert_string_equal(hear(client), "woken ");
+
+    advance(5000);
+    say(client, "A;A0;");
+    advance(5000);
+    assert_string_equal(hear(client), "");
+}
+
+static void test_a_hold_lasts_until_the_protocol_ends_it(void **state)
+{
+    struct sti_gateway_client *client = subscribed("User:a");
+    (void)state;
+
+    say(client, "I;H;");
+    assert_int_equal(shutdown(client->fd, SHUT_WR), 0);
+    advance(IDLE_MS);
+    assert_string_equal(hear(client), "");
+    assert_true(client->is_paused);
+
+    client->conn->api.wake(&client->conn->api);
+    client->conn->api.wake(&client->conn->api);
+    run();
+    assert_string_equal(hear(client), "woken again .");
+}
+
+static void test_admit_waits_for_the_output_and_the_quota(void **state)
+{
+    struct sti_gateway_client *client = logged_in("User:a");
+    const struct sti_connection *conn = &client->conn->api;
+    (void)state;
+
+    cached_count = 3;
+    conn->wake(conn);
+    say(client, "Pa;");
+    assert_int_equal(cached_count, 2);
+    assert_string_not_equal(client->records, ""); /* the input does not wait */
+
+    client->read_status = STI_E_THROTTLED;
+    (void)hear(client);
+    client->read_status = STI_OK;
+    advance(600);
+    assert_int_equal(cached_count, 2);
+    advance(100);
+    (void)hear(client);
+    assert_int_equal(cached_count, 0);
+
+    client->read_status = STI_E_PERMISSION_DENIED;
+    assert_int_equal(conn->admit(conn, "t", 1), STI_E_PERMISSION_DENIED);
+}
+
+static void test_last_records_follow_each_end_but_a_stop_or_a_revoked_login(void **state)
+{
+    struct sti_gateway_client *quits = logged_in("User:a"), *silent = logged_in("User:a");
+    struct sti_gateway_client *revoked = logged_in("User:a"), *drained = logged_in("User:a");
+    (void)state;
+
+    has_last_records = true;
+    say(quits, "Q;");
+    say(silent, "I;");
+    advance(5000);
+    revoked->callbacks->ended(revoked->conn, STI_E_UNAUTHENTICATED, &no_error);
+    settle(revoked);
+    atomic_store(&listener.draining, true);
+    net_conn_drain(&drained->conn->base);
+    run();
+
+    assert_string_equal(quits->records, "1:w,w,w=w 2:w,w,w=w ");
+    assert_string_equal(silent->records, "1:w,w,w=w 2:w,w,w=w ");
+    assert_string_equal(revoked->records, "");
+    assert_string_equal(drained->records, "");
+
+    acknowledge(silent);
+    acknowledge(silent);
+    assert_string_equal(hear(silent), "ack ack TIMED_OUT.");
+}
+
+static void test_a_broken_connection_gets_its_results(void **state)
+{
+    (void)state;
+
+    has_last_records = true;
+    for (int i = 0; i < 3; i++) {
+        net_conn_reset(&logged_in("User:a")->conn->base);
+        run();
+        assert_string_equal(clients[i].records, "1:w,w,w=w 2:w,w,w=w ");
+    }
+
+    /* The third was beyond the limit. The second stays until the listener stops. */
+    assert_int_equal(closed_count, 1);
+    acknowledge(&clients[0]);
+    assert_int_equal(closed_count, 1);
+    acknowledge(&clients[0]);
+    assert_int_equal(closed_count, 2);
+    assert_int_equal(result_count, 2);
+}
+
+static void test_a_protocol_of_version_1_0_has_no_later_callbacks(void **state)
+{
+    struct sti_gateway_client *client = logged_in("User:a");
+    (void)state;
+
+    protocol.iface.struct_size = offsetof(struct sti_protocol, woken);
+    has_last_records = true;
+    say(client, "Pa;");
+    net_conn_reset(&client->conn->base);
+    run();
+    assert_string_equal(client->records, "1:a,a,a=a 2:a,a,a=a ");
+    assert_int_equal(closed_count, 1);
+}
+
 /* Each letter of a message that begins with T takes a second. */
 static void test_a_callback_that_hangs_is_reported(void **state)
 {
@@ -634,6 +810,12 @@ int main(void)
         TEST(test_limits_of_a_message),
         TEST(test_timeouts),
         TEST(test_a_bug_of_the_protocol_closes_its_connection),
+        TEST(test_the_timer_fires_once_and_can_be_moved),
+        TEST(test_a_hold_lasts_until_the_protocol_ends_it),
+        TEST(test_admit_waits_for_the_output_and_the_quota),
+        TEST(test_last_records_follow_each_end_but_a_stop_or_a_revoked_login),
+        TEST(test_a_broken_connection_gets_its_results),
+        TEST(test_a_protocol_of_version_1_0_has_no_later_callbacks),
         TEST(test_a_callback_that_hangs_is_reported),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -3,8 +3,11 @@
 #include "memory_listener.h"
 
 #include <pthread.h>
+#include <semaphore.h>
 #include <sys/mman.h>
 #include <sys/param.h>
+#include <sys/resource.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "lib/base/xalloc.h"
@@ -13,7 +16,9 @@ enum {
     SUBSCRIPTIONS_MAX = 256,
     TOPIC_SIZE = 250,
     LONG_VALUE_BYTES = 17000,
-    STEPS_MAX = 1000000 /* a protocol may answer each result with a new call */
+    WAKE_WAIT_MS = 10000, /* for another thread, while the input is held */
+    LATE_TIMERS_MAX = 3,  /* after the input, because a timer may repeat for ever */
+    STEPS_MAX = 1000000   /* a protocol may answer each result with a new call */
 };
 
 struct subscription {
@@ -32,6 +37,11 @@ struct run {
     uint64_t login_hash;
     bool has_login, is_ending;
     int closing_status; /* STI_OK: `closing` does not run */
+    bool has_run_ending, is_in_ending;
+
+    uint32_t holds, timer_ms, late_timers;
+    bool has_fired_early, was_blocked;
+    sem_t wakes;
 
     const uint8_t *input;
     size_t len, used, arrived; /* of the input */
@@ -123,7 +133,12 @@ static void api_publish(const struct sti_connection *conn,
     uint64_t *hash = &run->result.records_hash;
 
     (void)require(run, conn->principal != NULL, "publish was called before logged_in");
-    if (!require(run, message->struct_size != 0, "a message has no struct_size")) {
+    if (message->struct_size == 0 && (run->is_in_ending || !run->is_ending)) {
+        run->result.violation = "a message has no struct_size";
+        run->is_ending = true;
+        return;
+    }
+    if (run->is_ending && !run->is_in_ending) {
         return;
     }
 
@@ -185,6 +200,47 @@ static void api_unsubscribe(const struct sti_connection *conn, uint64_t tag)
     if (found != NULL) {
         memmove(found, &run->subscriptions[--run->subscription_count], sizeof *found);
     }
+}
+
+static void api_set_timer(const struct sti_connection *conn, uint32_t after_ms)
+{
+    run_of(conn)->timer_ms = after_ms;
+}
+
+/* @thread any */
+static void api_wake(const struct sti_connection *conn)
+{
+    (void)sem_post(&((struct run *)(uintptr_t)conn)->wakes);
+}
+
+static void api_hold(const struct sti_connection *conn, uint32_t what)
+{
+    struct run *run = run_of(conn);
+
+    (void)require(run, what <= (STI_HOLD_INPUT | STI_HOLD_RECORDS), "hold got an unknown flag");
+    run->holds = what;
+    run->has_fired_early = run->has_fired_early && (what & STI_HOLD_INPUT);
+    run->is_incomplete = run->is_incomplete && !(what & STI_HOLD_INPUT);
+}
+
+static int api_admit(const struct sti_connection *conn, const char *topic, size_t len)
+{
+    struct run *run = run_of(conn);
+    (void)len;
+
+    (void)require(run, topic != NULL, "admit got no topic");
+    if (!require(run, conn->principal != NULL, "admit was called before logged_in")) {
+        return STI_E_PRECONDITION;
+    }
+    if (run->script->admit_status != STI_E_WOULD_BLOCK) {
+        return run->script->admit_status;
+    }
+
+    run->was_blocked = !run->was_blocked;
+    if (run->was_blocked) {
+        api_wake(conn);
+    }
+    return run->was_blocked ? STI_E_WOULD_BLOCK : STI_OK;
 }
 
 /* ---- steps: each makes at most one callback -------------------------------------------------- */
@@ -267,7 +323,7 @@ static bool step_subscription(struct run *run, struct subscription *subscription
         return true;
     }
     if (subscription->delivered == sizeof records / sizeof *records ||
-        run->protocol->record == NULL) {
+        run->protocol->record == NULL || (run->holds & STI_HOLD_RECORDS)) {
         return false;
     }
 
@@ -296,16 +352,79 @@ static bool step_receive(struct run *run)
     if (require(run, used <= len, "receive has used more bytes than it got")) {
         memset(run->guard - len, 0xdd, used); /* the bytes were only borrowed */
         run->used += used;
-        run->is_incomplete = used == 0;
+        run->is_incomplete = used == 0 && !(run->holds & STI_HOLD_INPUT);
     }
     return true;
+}
+
+static void step_woken(struct run *run)
+{
+    if (STI_IFACE_HAS(run->protocol, woken)) {
+        run->protocol->woken(&run->conn);
+    }
+}
+
+/* Wait for a wake, and note the context switches of that. @return false after the time */
+static bool wait_for_wake(struct run *run, uint32_t ms)
+{
+    struct rusage before, after;
+    struct timespec until;
+
+    (void)clock_gettime(CLOCK_MONOTONIC, &until);
+    int64_t ns = until.tv_nsec + (int64_t)ms * 1000000;
+    until.tv_sec += (time_t)(ns / 1000000000);
+    until.tv_nsec = (long)(ns % 1000000000);
+
+    (void)getrusage(RUSAGE_THREAD, &before);
+    bool is_woken = sem_clockwait(&run->wakes, CLOCK_MONOTONIC, &until) == 0;
+    (void)getrusage(RUSAGE_THREAD, &after);
+
+    run->result.own_waits += after.ru_nvcsw - before.ru_nvcsw;
+    return is_woken;
+}
+
+/* Only the timer or another thread can continue a connection whose input is held. */
+static void step_held(struct run *run)
+{
+    bool has_timer = run->timer_ms > 0;
+
+    /* A protocol that goes on waiting after an early timer reads the clock, so time must pass. */
+    bool is_woken = false;
+    if (!has_timer || run->has_fired_early) {
+        is_woken = wait_for_wake(run, has_timer ? MIN(run->timer_ms, WAKE_WAIT_MS) : WAKE_WAIT_MS);
+    }
+    if (!is_woken) {
+        run->timer_ms = 0;
+        run->has_fired_early = true;
+    }
+
+    if (require(run, is_woken || has_timer,
+                "the input is held, and neither a timer nor a wake follows")) {
+        step_woken(run);
+    }
+}
+
+static void step_ending(struct run *run)
+{
+    run->has_run_ending = true;
+    if (run->conn.principal != NULL && STI_IFACE_HAS(run->protocol, ending)) {
+        run->is_in_ending = true;
+        run->protocol->ending(&run->conn);
+        run->is_in_ending = false;
+    }
 }
 
 /* @return false if nothing is left to do */
 static bool step(struct run *run)
 {
     bool awaits_result = run->answered < run->result.records;
-    if (awaits_result && (run->is_ending || !run->script->is_slow)) {
+    bool is_held = (run->holds & STI_HOLD_INPUT) != 0;
+
+    if (run->is_ending && !run->has_run_ending) {
+        step_ending(run);
+        return true;
+    }
+    if (awaits_result && (run->is_ending || is_held || !run->script->is_slow)) {
         step_published(run);
         return true;
     }
@@ -318,11 +437,20 @@ static bool step(struct run *run)
         return true;
     }
 
+    if (sem_trywait(&run->wakes) == 0) {
+        step_woken(run);
+        return true;
+    }
+
     /* Subscriptions get their results in any order; here the newest is first. */
     for (size_t i = run->subscription_count; i > 0; i--) {
         if (step_subscription(run, &run->subscriptions[i - 1])) {
             return true;
         }
+    }
+    if (is_held) {
+        step_held(run);
+        return true;
     }
     if (step_receive(run)) {
         return true;
@@ -330,6 +458,11 @@ static bool step(struct run *run)
 
     if (awaits_result) {
         step_published(run);
+        return true;
+    }
+    if (run->timer_ms > 0 && run->late_timers++ < LATE_TIMERS_MAX) {
+        run->timer_ms = 0;
+        step_woken(run);
         return true;
     }
     if (run->subscription_count > 0) {
@@ -354,6 +487,9 @@ static void serve(struct run *run)
     }
 
     end(run, run->script->end_status);
+    while (run->script->breaks && step(run)) {
+    }
+
     const struct sti_err err = err_of(run->closing_status);
     if (err.code != STI_OK && protocol->closing != NULL) {
         protocol->closing(&run->conn, err.code, &err);
@@ -397,7 +533,12 @@ struct memory_result memory_listener_run(const struct sti_binding *protocol,
                                .login = api_login,
                                .publish = api_publish,
                                .subscribe = api_subscribe,
-                               .unsubscribe = api_unsubscribe},
+                               .unsubscribe = api_unsubscribe,
+                               .max_message_bytes = 1 << 20,
+                               .set_timer = api_set_timer,
+                               .wake = api_wake,
+                               .hold = api_hold,
+                               .admit = api_admit},
                       .protocol = sti_protocol_of(protocol),
                       .script = script,
                       .thread = pthread_self(),
@@ -405,8 +546,10 @@ struct memory_result memory_listener_run(const struct sti_binding *protocol,
                       .len = len,
                       .guard = area + input_room,
                       .subscriptions = xmalloc(SUBSCRIPTIONS_MAX * sizeof *run.subscriptions)};
+    (void)sem_init(&run.wakes, 0, 0);
     serve(&run);
 
+    (void)sem_destroy(&run.wakes);
     free(run.tags);
     free(run.subscriptions);
     (void)munmap(area, state_end + page);

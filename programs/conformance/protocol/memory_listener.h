@@ -14,9 +14,11 @@ struct memory_script {
     int login_status;     /* for `closing`, instead of `logged_in` */
     int publish_status;   /* of every record */
     int subscribe_status; /* for `unsubscribed`, instead of `subscribed` */
-    bool is_slow;         /* records get their results only after all input */
+    int admit_status;     /* with STI_E_WOULD_BLOCK, every second call succeeds */
+    bool is_slow;         /* records get their results only after all input, or if it is held */
     uint32_t end_after;   /* the connection ends after this many steps, */
     int end_status;       /* with this status for `closing`; STI_OK: without that callback */
+    bool breaks;          /* instead, its socket fails then: `ending` and the results follow */
 };
 
 struct memory_result {
@@ -25,10 +27,12 @@ struct memory_result {
     uint64_t records; /* published */
     uint64_t records_hash; /* of their topics, keys, values and headers */
     uint64_t sent_hash;    /* of the output */
+    long own_waits;        /* context switches while it waited for a wake, outside of callbacks */
 };
 
 /* Run a connection from `opened` to `closed`. Each subscription gets records with null, empty and
- * long values, and fails after the input. A read beyond the input is a segmentation fault.
+ * long values, and fails after the input. A timer fires at once when nothing else is left to do.
+ * A read beyond the input is a segmentation fault.
  * @param protocol  only its vtable and `self` are used
  * @param host      for sti_connection.host */
 struct memory_result memory_listener_run(const struct sti_binding *protocol,

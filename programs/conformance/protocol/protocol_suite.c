@@ -74,15 +74,18 @@ static void case_failures(struct conform *conform)
         {.publish_status = STI_E_PERMISSION_DENIED},
         {.publish_status = STI_E_TIMED_OUT, .is_slow = true},
         {.subscribe_status = STI_E_PERMISSION_DENIED},
+        {.admit_status = STI_E_PERMISSION_DENIED},
+        {.admit_status = STI_E_WOULD_BLOCK},
         {.is_slow = true},
     };
 
     (void)begin(conform);
     for (const struct memory_script *script = scripts;
          script < scripts + sizeof scripts / sizeof *scripts; script++) {
-        conform_step("the login gives %s, records give %s, and subscriptions give %s",
-                     sti_status_name(script->login_status), sti_status_name(script->publish_status),
-                     sti_status_name(script->subscribe_status));
+        conform_step(
+            "the login gives %s, records give %s, subscriptions give %s, and admit gives %s",
+            sti_status_name(script->login_status), sti_status_name(script->publish_status),
+            sti_status_name(script->subscribe_status), sti_status_name(script->admit_status));
         (void)run_request(conform, *script);
     }
     conform_stop(conform);
@@ -96,6 +99,9 @@ static size_t run_ends(const struct conform *conform, uint32_t steps)
 
         conform_step("closing the connection after %u callbacks", script.end_after);
         (void)run_request(conform, script);
+        script.breaks = true;
+        (void)run_request(conform, script);
+        script.breaks = false;
         script.end_status = STI_E_UNAVAILABLE;
         (void)run_request(conform, script);
     }
@@ -161,9 +167,9 @@ static void case_no_blocking(struct conform *conform)
     (void)begin(conform);
     for (int i = 0; i < RUNS; i++) {
         CONFORM_EQ(getrusage(RUSAGE_THREAD, &before), 0);
-        (void)run_request(conform, plain);
+        long own_waits = run_request(conform, plain).own_waits;
         CONFORM_EQ(getrusage(RUSAGE_THREAD, &after), 0);
-        waits += after.ru_nvcsw > before.ru_nvcsw;
+        waits += after.ru_nvcsw > before.ru_nvcsw + own_waits;
     }
 
     CONFORM_EXPECT(waits < RUNS / 2, "a callback has blocked in %d of %d connections", waits, RUNS);

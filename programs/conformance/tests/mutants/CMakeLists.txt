@@ -97,7 +97,7 @@ endforeach()
 
 # The same of streamit.protocol. These wrap no other plugin.
 streamit_mutant(none_protocol none protocol_none)
-foreach(bug blocks leak login_missing login_twice publishes_nothing split_ignored used_too_much)
+foreach(bug blocks holds_for_ever last_record_unsized leak login_missing login_twice publishes_nothing split_ignored used_too_much)
   streamit_mutant(protocol_${bug} protocol_${bug} protocol_none)
 endforeach()
 

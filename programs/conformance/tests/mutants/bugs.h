@@ -75,13 +75,15 @@ enum bug {
     BUG_peer_timeout_ignored,     /* a call never times out */
     BUG_peer_withdraw_early,      /* withdraw does not wait for the handler that runs */
 
-    BUG_protocol_blocks,            /* receive sleeps */
-    BUG_protocol_leak,              /* closed frees nothing before a login */
-    BUG_protocol_login_missing,     /* it never logs in */
-    BUG_protocol_login_twice,       /* a refused record causes another login */
-    BUG_protocol_publishes_nothing, /* it drops each line */
-    BUG_protocol_split_ignored,     /* each piece is a message */
-    BUG_protocol_used_too_much,     /* a long line is skipped too far */
+    BUG_protocol_blocks,              /* receive sleeps */
+    BUG_protocol_holds_for_ever,      /* nothing ends its hold of the input */
+    BUG_protocol_last_record_unsized, /* the record of `ending` has no struct_size */
+    BUG_protocol_leak,                /* closed frees nothing before a login */
+    BUG_protocol_login_missing,       /* it never logs in */
+    BUG_protocol_login_twice,         /* a refused record causes another login */
+    BUG_protocol_publishes_nothing,   /* it drops each line */
+    BUG_protocol_split_ignored,       /* each piece is a message */
+    BUG_protocol_used_too_much,       /* a long line is skipped too far */
 
     BUG_identity_blocks,          /* still_valid sleeps */
     BUG_identity_done_twice,      /* an unknown user gets two answers */

@@ -34,7 +34,23 @@ static size_t on_receive(const struct sti_connection *conn, const uint8_t *data,
     if (!IS(publishes_nothing)) {
         conn->publish(conn, &message, 0);
     }
+
+    /* A pause after each line. */
+    conn->hold(conn, STI_HOLD_INPUT);
+    conn->set_timer(conn, IS(holds_for_ever) ? 0 : 1);
     return message.value_len;
+}
+
+static void on_woken(const struct sti_connection *conn)
+{
+    conn->hold(conn, 0);
+}
+
+static void on_ending(const struct sti_connection *conn)
+{
+    if (IS(last_record_unsized)) {
+        conn->publish(conn, &(struct sti_gateway_message){.topic = "test"}, 0);
+    }
 }
 
 static void on_published(const struct sti_connection *conn, uint64_t tag, int status,
@@ -59,7 +75,9 @@ static const struct sti_protocol protocol = {.iface = STI_PROTOCOL_IFACE,
                                              .opened = on_opened,
                                              .receive = on_receive,
                                              .closed = on_closed,
-                                             .published = on_published};
+                                             .published = on_published,
+                                             .woken = on_woken,
+                                             .ending = on_ending};
 
 STI_PROTOCOL_PLUGIN("mutant", "0.1.0", "Apache-2.0", "A protocol with one bug planted.", protocol,
                     NULL, 0);

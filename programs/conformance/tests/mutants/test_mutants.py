@@ -87,6 +87,8 @@ CAUGHT_BY = {
     "objects_partial": (["whole"], r"(object has|is listed with) \d+ bytes, expected \d+", None),
     "objects_short_read": (["put_and_get"], r"byte \d+ of a get of \d+ bytes at 0 is wrong", None),
     "protocol_blocks": (["no_blocking"], r"has blocked in", None),
+    "protocol_holds_for_ever": (["pieces"], r"input is held", None),
+    "protocol_last_record_unsized": (["pieces"], r"no struct_size", None),
     "protocol_leak": (["ends"], r"memory grows", None),
     "protocol_login_missing": (["pieces"], r"before logged_in", None),
     "protocol_login_twice": (["failures"], r"called twice", None),

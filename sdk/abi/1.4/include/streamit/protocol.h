@@ -1,15 +1,15 @@
 /* streamit/protocol.h -- interface "streamit.protocol": a network protocol without sockets or
- * threads. Since ABI 1.3.
+ * threads. Since ABI 1.3; what is marked "Since 1.1" needs ABI 1.4.
  *
  * A protocol turns the bytes of a connection into records, and records into bytes. Its listener, an
  * instance of transport_tcp, has the port, TLS, timeouts and limits, and a client of
  * "streamit.gateway" for each connection. gateway.h has the guarantees and the statuses.
  *
- *     opened ---> receive* ---> logged_in ---> receive*, published*, record* ---> closed
+ *   opened ---> receive* ---> logged_in ---> receive*, published*, record* ---> ending ---> closed
  *
  * Threads. The callbacks of a connection run on one thread, which serves other connections too, so
  * they must not block. Other connections run on other threads at the same time. The functions of a
- * connection may be called only inside its own callbacks, and none of them runs a callback.
+ * connection, except `wake`, may be called only inside its own callbacks. None runs a callback.
  *
  * Back pressure needs no code. The listener delays `receive` while a login or a subscription has no
  * result, too many records wait, or the client does not read its responses. It delays `record`
@@ -35,7 +35,7 @@ extern "C" {
 
 #define STI_PROTOCOL_ID    "streamit.protocol"
 #define STI_PROTOCOL_MAJOR 1
-#define STI_PROTOCOL_MINOR 0
+#define STI_PROTOCOL_MINOR 1
 
 /* A connection, valid from `opened` until `closed` returns. Its functions copy their arguments. If
  * memory runs out, or a call breaks a rule, the listener closes the connection and logs why. */
@@ -51,7 +51,8 @@ struct sti_connection {
     /* Queue bytes for the client. Pieces are sent together. `data` may be NULL if len is 0. */
     void (*send)(const struct sti_connection *conn, const void *data, size_t len);
     /* End the connection after its records have their results and its output has been sent. Only
-     * `published` and `closed` follow, and the connection cannot publish or subscribe any more.
+     * `ending`, `published` and `closed` follow. The connection cannot subscribe any more, and can
+     * publish only in `ending`.
      * @param error  for the log, which gets the first one of a connection; NULL: a normal end */
     void (*close)(const struct sti_connection *conn, const char *error);
     /* Close the connection whenever no input arrives for this time. With 0, the default, the
@@ -74,7 +75,32 @@ struct sti_connection {
                      struct sti_err *err);
     /* Remove a subscription at once, without a callback. An unknown tag is ignored. */
     void (*unsubscribe)(const struct sti_connection *conn, uint64_t tag);
+
+    /* Since 1.1. Test STI_HAS(conn, set_timer), or give the descriptor an abi_minor of 4. */
+
+    uint64_t max_message_bytes; /* the option of the listener */
+    /* Ask for `woken` after this time, or about 50 ms later. A connection has one timer, which
+     * fires once. A call replaces the earlier one, and 0 cancels it. */
+    void (*set_timer)(const struct sti_connection *conn, uint32_t after_ms);
+    /* Ask for `woken` now. This is how another connection or a task reaches this one. Any thread
+     * may call it until `closed` returns, so use a lock that `closed` takes too. It takes no lock
+     * itself. */
+    void (*wake)(const struct sti_connection *conn);
+    /* Delay callbacks while the protocol waits for something of its own; each call replaces the
+     * earlier one. The end of the input and set_idle_ms wait with `receive`, so the protocol must
+     * limit that time. Afterwards `receive` gets the unused input again, as after a login.
+     * @param what  STI_HOLD_*; 0: nothing is delayed */
+    void (*hold)(const struct sti_connection *conn, uint32_t what);
+    /* Call this before sending `len` bytes of a topic from the protocol's own memory, such as a
+     * cache. It does what precedes `record`: it checks the client's right to read and the room in
+     * the output, and charges the quota. The client must have logged in.
+     * @return STI_OK; STI_E_WOULD_BLOCK: try again in the `woken` that follows;
+     * STI_E_PERMISSION_DENIED; STI_E_PRECONDITION (the connection is closing) */
+    int (*admit)(const struct sti_connection *conn, const char *topic, size_t len);
 };
+
+#define STI_HOLD_INPUT   0x1u /* delays `receive` */
+#define STI_HOLD_RECORDS 0x2u /* delays `record` */
 
 /* All slots except `receive` are optional. Pointers are borrowed for the call, and never NULL. */
 struct sti_protocol {
@@ -109,6 +135,21 @@ struct sti_protocol {
                    int32_t partition, const struct sti_record *record);
     void (*unsubscribed)(const struct sti_connection *conn, uint64_t tag, int status,
                          const struct sti_err *err);
+
+    /* Since 1.1. */
+
+    /* The result of `set_timer`, `wake` or `admit`. One call may stand for several of them, so
+     * check all that the connection waits for. It does not run once the connection is closing. Its
+     * output counts as that of `record`, which does not delay `receive`. */
+    void (*woken)(const struct sti_connection *conn);
+    /* The connection of a client that has logged in is over: it was closed by either side, timed
+     * out, or broke. The protocol may publish last records here, with the client's rights. This
+     * does not run if the login was revoked, or the listener stops for a shutdown or a reload.
+     *
+     * With this slot, records get their `published` before `closed` even if the socket is gone,
+     * unless more such connections wait than the listener may have open. If the listener stops
+     * meanwhile, `closed` runs on the thread that stops it. */
+    void (*ending)(const struct sti_connection *conn);
 };
 
 #define STI_PROTOCOL_STATE_MAX 16384u
