@@ -551,6 +551,14 @@ static json_t *list_plugins(struct dev *dev, const struct dev_node *node)
         if (sscanf(path, "plugins.%127[A-Za-z0-9_-]", name) == 1) {
             json_object_set_new(plugins, name, json_string(""));
         }
+
+        /* A listener needs its protocol, which may have no setting of its own. */
+        int len = 0;
+        (void)sscanf(path, "plugins.%*[A-Za-z0-9_-].protocol%n", &len);
+        if (len > 0 && path[len] == '\0' &&
+            sscanf(json_string_value(value), "%127[A-Za-z0-9_-]", name) == 1) {
+            json_object_set_new(plugins, name, json_string(""));
+        }
     }
 
     for (int i = 0; i < DEV_LISTENERS; i++) {
