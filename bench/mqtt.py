@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""The MQTT example beside Mosquitto, in about half a minute: ninja -C build programs mqtt raw_mqtt && bench/mqtt.py
+"""The plugin mqtt beside Mosquitto, in about half a minute: ninja -C build programs raw_mqtt && bench/mqtt.py
 
 It measures the memory of 5,000 idle connections, and the rate and CPU time of 50 publishers with QoS 1. Each publisher
 has one message in flight, or 20 as Mosquitto's clients do. There is no subscriber, so Mosquitto discards the messages,
@@ -23,8 +23,8 @@ CONNECTIONS, PUBLISHERS, ROUNDS, SECONDS = 5000, 50, 3, 2
 
 
 def start_streamit(stack, folder):
-    port, file = measure.free_port(), os.path.join(harness.BUILD, "tests", "plugins", "mqtt.so")
-    plugins = f'mqtt: {{ file = "{file}"; }}; transport_tcp: {{ protocol = "mqtt"; port = {port}; }};'
+    port = measure.free_port()
+    plugins = f'mqtt: {{ }}; transport_tcp: {{ protocol = "mqtt"; port = {port}; }};'
     node = harness.Node(folder, config=harness.with_plugins(folder, plugins)).start()
     stack.callback(node.kill)
     measure.run([harness.CLI, "--server", node.server, "topic", "create", "bench", "--partitions", 1])

@@ -125,7 +125,7 @@ EXCEPTIONS = {
     "bench/planner.c": {"broker"},  # it measures the planner alone
     "bench/storage.c": {"tests"},  # it measures an engine alone, on the host of the tests
     "tests/fuzz/fuzz_http_records.c": {"plugins/*"},  # it also calls the JSON scanner directly
-    "tests/fuzz/fuzz_mqtt.c": {"programs/conformance"},  # for its listener in memory
+    "tests/fuzz/fuzz_mqtt.c": {"programs/conformance", "plugins/*"},  # for the listener in memory, and the options
 }
 
 # Libraries whose types must not appear outside the folders named.

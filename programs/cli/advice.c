@@ -85,6 +85,9 @@ const struct advice advice[] = {
     {"plugin_stalled", true, "The topics or groups that need this plugin may have to wait.",
      "Replace the plugin with `streamit reload`, and tell its author. Only a restart ends the "
      "call."},
+    {"mqtt_retained", true, "Retained MQTT messages are refused, or subscribers get old ones.",
+     "Fix what the detail names, such as the partition or a rule that denies the plugin. The "
+     "condition ends with the next request that succeeds."},
     {"plugin_not_stopped", true, "The old instance keeps its memory, threads and files.",
      "Restart the node when that suits you, and tell the author of the plugin."},
     {"restart_needed", true, "The node does not run as its configuration says.",

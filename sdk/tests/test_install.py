@@ -152,13 +152,13 @@ class Author(harness.TestCase):
         self.assertIn(" 0 failed, 0 skipped", out)
         self.assertIn("identity", self.streamit("plugin", "check", os.path.join(self.lib, "streamit", "htpasswd.so")))
 
-    def test_the_mqtt_example(self):
+    def test_the_syslog_example(self):
         # A copy finds the SDK through the command `streamit`.
-        shutil.copytree(os.path.dirname(self.one("mqtt.c")), self.path("copy"))
+        shutil.copytree(os.path.dirname(self.one("syslog.c")), self.path("copy"))
         path = os.path.join(self.prefix, "bin") + os.pathsep + os.environ["PATH"]
         out = self.run_in("copy", "make", "test", "install", CPPFLAGS=STRICT, PATH=path)
         self.assertIn(" 0 failed, 0 skipped", out)
-        self.assertIn("protocol", self.streamit("plugin", "check", os.path.join(self.lib, "streamit", "mqtt.so")))
+        self.assertIn("protocol", self.streamit("plugin", "check", os.path.join(self.lib, "streamit", "syslog.so")))
 
     def test_cmake(self):
         self.new("metrics", "figures")

@@ -63,7 +63,7 @@ streamit_fuzzer(schema_formats LINK schema_registry_json INCLUDE "${PROJECT_SOUR
 streamit_fuzzer(config LINK streamit_kernel)
 streamit_fuzzer(properties SOURCES "${PROJECT_SOURCE_DIR}/programs/mirror/properties.c" LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(offset_header SOURCES "${PROJECT_SOURCE_DIR}/broker/requests/offset_header.c" LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
-streamit_fuzzer(mqtt SOURCES "${PROJECT_SOURCE_DIR}/sdk/examples/mqtt/mqtt.c"
+streamit_fuzzer(mqtt LINK mqtt_linked SOURCES
   "${PROJECT_SOURCE_DIR}/programs/conformance/protocol/memory_listener.c" INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(http_records LINK http_records_linked PkgConfig::JANSSON INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(wire LINK grpc_services)

@@ -530,8 +530,24 @@ def mqtt():
     key, wire = "a/é日😀/c".encode(), mqtt_wire
     session = wire.connect("alice", "secret", keep_alive_s=60) + wire.subscribe("t", "t/a/+/c", "t/#", "t/#", "#")
     session += wire.publish(b"t/" + key, bytes(200), 1) + wire.publish("t") + wire.unsubscribe("t", "u") + wire.PING
+
+    # A will, retained messages until the store is full, QoS 2, and the properties of MQTT 5.
+    kept = wire.connect(client_id="a", will=("t/will", "off", True))
+    kept += b"".join(wire.publish(f"t/{i}/r", bytes(300), 1, wire.RETAIN) for i in range(3))
+    kept += wire.publish("missing/a", b"1", 2, wire.RETAIN | wire.QOS_2) * 2 + wire.puback(2, wire.PUBREL)
+    properties = b"\1\1\2\0\0\0\7\3\0\1a\x08\0\1t\x09\0\1\xff" + wire.user_property("a", "b")
+    five = wire.connect(will=("t", "", False), will_properties=properties, properties=b"\x11\0\0\0\1\x27\0\0\1\0")
+    five += wire.subscribe("t/#", options=0x0C, properties=b"\x0b\1") + wire.publish("t/a", b"1", 1, 1, properties)
+    five += wire.subscribe("+/a", "$share/g/t", properties=b"") + wire.publish("t/a", b"", 2, 1, b"")
+    five += wire.unsubscribe("t/#", properties=b"") + wire.packet(0xE0, b"\4\0")
+
     for name, how, data in (
         ("session", 0, session),
+        ("retained", 16, kept),
+        ("retained-few", 16, wire.connect() + wire.publish("t/a", b"1", 1, 1) + wire.subscribe("#", "t/+", "m/a")),
+        ("retained-refused", 2 | 8, kept),
+        ("version-5", 0, five),
+        ("version-5-refused", 2, five),
         ("login-fails", 1, session),
         ("publish-fails", 2 | 8, session + wire.DISCONNECT),
         ("subscribe-fails", 4, session),

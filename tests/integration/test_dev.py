@@ -10,6 +10,7 @@ import socket
 import subprocess
 from pathlib import Path
 
+import guides
 import harness
 
 READ_ALL = ("--from", "beginning", "--until-end")
@@ -93,6 +94,22 @@ class Dev(harness.TestCase):
         self.error(self.cli(server, "topic", "list", status=1), "UNAUTHENTICATED")
         dev.terminate()
         self.assertEqual(self.finish(dev), "")
+
+    def test_the_guide_for_mqtt(self):
+        port = str(harness.reserve_port())
+        start, use = (guides.block("mqtt.md", "sh", index).replace("1883", port) for index in range(2))
+        self.assertEqual(start.split()[:2], ["streamit", "dev"])
+        dev, state = self.start(*start.split()[2:])
+
+        path = os.path.dirname(harness.CLI) + os.pathsep + os.environ["PATH"]
+        env = {**os.environ, **state["environment"], "PATH": path}
+        out = subprocess.check_output(["sh", "-e", "-c", use], env=env, text=True, timeout=harness.WAIT_S)
+        self.assertEqual(out, guides.block("mqtt.md", "text"))
+        dev.terminate()
+        self.finish(dev)
+
+        config = harness.with_plugins(self.folder, guides.block("mqtt.md", "cfg"))
+        self.assertEqual(self.daemon("--config", config, "--check").status, 0)
 
     def test_a_cluster_keeps_its_data_after_ctrl_c_and_kill(self):
         folder = ("--data-dir", self.path("new", "data"))

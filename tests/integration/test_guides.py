@@ -115,6 +115,24 @@ class Guides(harness.TestCase):
         node.wait_log("produce_dropped")
         self.assertEqual(self.cli(node, "consume", "logs", "--from", "beginning", "--until-end").out, lines)
 
+    def test_the_syslog_example(self):
+        syslog = f'syslog: {{ file = "{harness.BUILD}/tests/plugins/syslog.so"; }};'
+        listener = 'transport_tcp: { protocol = "syslog"; host = "127.0.0.1"; port = 0; };'
+        node = self.node(config=harness.with_plugins(self.folder, syslog + listener)).start()
+        self.cli(node, "topic", "create", "syslog")
+
+        port = node.listeners["transport_tcp"].rpartition(":")[2]
+        for count, more in enumerate((["--rfc3164", "open"], ["--octet-count", "-p", "user.err", "two\nlines"]), 1):
+            subprocess.run(["logger", "--tcp", "--server", "127.0.0.1", "--port", port, *more], check=True)
+            node.wait_metric('streamit_tcp_records_total{result="published"}', count)
+
+        records = self.cli(node, "consume", "syslog", "--from", "beginning", "--until-end", "--format", "json").out
+        self.assertRegex(records, r'127.0.0.1.*<13>.*: open".*notice.*\n.*<11>1 .* two\\nlines".*"err"')
+
+        with socket.create_connection(("127.0.0.1", port)) as client:
+            client.sendall(b"123456789 x")
+            self.assertIn("must begin with", node.wait_log("connection_closed")["reason"])
+
     def test_the_smallest_plugin(self):
         with open(self.path("hello.c"), "w", encoding="utf-8") as file:
             file.write(block("plugins.md", "c", 1))

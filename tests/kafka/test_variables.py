@@ -81,7 +81,7 @@ class Variables(harness.TestCase):
 
     def test_the_port_of_a_protocol_is_restricted_too(self):
         with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
-            protocol = f'mqtt: {{ file = "{harness.BUILD}/tests/plugins/mqtt.so"; }};'
+            protocol = "mqtt: { };"
             listener = 'transport_tcp: { protocol = "mqtt"; port = 0; };'
             file.write(harness.read(DEV).decode().replace("plugins: {", f"plugins: {{ {protocol} {listener}"))
 

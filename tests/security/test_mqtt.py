@@ -1,94 +1,58 @@
 #!/usr/bin/env tests/python
-"""sdk/examples/mqtt: its packets on one node, and Mosquitto's clients on three nodes with TLS and users."""
+"""The plugin mqtt on one node, with raw packets. The MQTT name `t/a/b` means the topic `t` and the key `a/b`."""
 
 import itertools
 import os
 import re
-import shutil
-import signal
-import subprocess
-import threading
+import resource
+import socket
 import time
-import unittest
 
-import cluster
 import harness
 import mqtt_wire
-from mqtt_wire import ACCEPTED, DISCONNECT, PING, PONG, connect, puback, publish, suback, subscribe, unsubscribe
-from secured_node import PASSWORD, SecuredNodeCase, rule
+from mqtt_case import GRANTED, REFUSED, RETAINED_TOPIC, MqttCase, instances
+from mqtt_wire import ACCEPTED, CONNACK, DISCONNECT, DUP, PING, PONG, PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, QOS_2
+from mqtt_wire import RETAIN, UNSUBACK, connect, number, packet, puback, publish, suback, subscribe, text, unsubscribe
+from mqtt_wire import user_property
+from secured_node import DENIED, PASSWORD, records, rule
 
-PLUGINS = os.path.join(harness.BUILD, "tests", "plugins")
-MQTT = os.path.join(PLUGINS, "mqtt.so")
-GRANTED, REFUSED = 0, 0x80  # the result of one filter in a SUBACK; the plugin grants QoS 0
-FILTERS_MAX = 16  # of one connection
-NAME_MAX = 255  # bytes of a user, a topic name or a filter
-PACKET_ID_MAX = 65535
-
-# The codes of a CONNACK that refuses, which are also the exit status of Mosquitto's clients. The last one is of MQTT 5.
-BAD_VERSION, BAD_IDENTIFIER, BAD_LOGIN, NOT_AUTHORIZED, BAD_VERSION_5 = 1, 2, 4, 5, 132
-
-# The flags of CONNECT, and those of PUBLISH.
-RESERVED, CLEAN_SESSION, WILL = 1, 2, 4
-RETAIN, QOS_2 = 1, 4
-
-# A topic name whose first level is no legal name of a StreamIt topic.
-ILLEGAL = "b@d"
+FILTERS_MAX, FILTER_LEN_MAX, USER_LEN_MAX, PACKET_ID_MAX = 256, 1024, 255, 65535
+BAD_VERSION, BAD_IDENTIFIER, BAD_LOGIN, NOT_AUTHORIZED = 1, 2, 4, 5  # in a CONNACK of 3.1.1
+RESERVED, CLEAN_SESSION, WILL_QOS_1 = 1, 2, 8  # the flags of CONNECT
+NO_LOCAL, AS_PUBLISHED, IF_NEW, NEVER = 0x04, 0x08, 0x10, 0x20  # the options of a filter
+ILLEGAL = "b@d"  # as the name of a topic
+V5 = {"properties": b""}
+JSON_ONLY = 'rules: { file = "validator_json.so"; };'
 
 
 def connack(code):
-    return mqtt_wire.packet(0x20, bytes([0, code]))
+    return packet(CONNACK, bytes([0, code]))
 
 
-def unsuback():
-    return mqtt_wire.packet(0xB0, mqtt_wire.number(1))
+def retain(name, value=b"x", packet_id=1, **options):
+    return publish(name, value, packet_id, RETAIN, **options)
 
 
-def instances(host="127.0.0.1", file=MQTT):
-    """The configuration of the plugin and of its listener."""
-    return f'mqtt: {{ file = "{file}"; }}; transport_tcp: {{ protocol = "mqtt"; host = "{host}"; port = 0; }};'
-
-
-class MqttCase(SecuredNodeCase):
-    def open(self, node, tls=None):
-        client = mqtt_wire.Connection(node.listeners["transport_tcp"], tls)
-        self.addCleanup(client.close)
-        return client
-
-    def exchange(self, client, request, response):
-        """Send `request`, and assert that `response` arrives next."""
-        self.assertEqual(client.ask(request, len(response)), response)
-
-    def receives(self, client, packets):
-        self.exchange(client, b"", packets)
-
-    def connected(self, node, *login, tls=None):
-        client = self.open(node, tls)
-        self.exchange(client, connect(*login), ACCEPTED)
-        return client
+def expiry(seconds):
+    return b"\x02" + number(seconds, 4)
 
 
 class Packets(MqttCase):
-    """One node without logins. The MQTT name `t/a/b` means the topic `t` and the key `a/b`."""
-
     def setUp(self):
         super().setUp()
-        self.broker = self.node(config=harness.with_plugins(self.folder, instances())).start()
-        self.cli(self.broker, "topic", "create", "t", "--partitions", 1)
+        self.begin()
 
     def client(self, request=b"", response=b""):
         """A new connection. It sends `request` right behind its CONNECT, without waiting for the CONNACK."""
-        client = self.open(self.broker)
+        client = self.open()
         self.exchange(client, connect() + request, ACCEPTED + response)
         return client
-
-    def subscriber(self, topic_filter):
-        return self.client(subscribe(topic_filter), suback(GRANTED))
 
     def assert_closed(self, request, response, reason):
         """A new connection gets only `response` to `request`. Then the node closes it, and logs `reason`."""
         with self.subTest(request=request[:40]):
             since = len(self.broker.logs())
-            self.assertEqual(self.open(self.broker).ask(request), response)
+            self.assertEqual(self.open().ask(request), response)
             self.assertIn(reason, self.broker.wait_log("connection_closed", since)["reason"])
 
     def test_filters(self):
@@ -102,6 +66,9 @@ class Packets(MqttCase):
             "t/+/b": ["t/a/b", "t//b"],
             "t/a/#": ["t/a", "t/a/b", "t/a/b/c"],
             "t/+/#": names[1:],
+            "#": names,
+            "+": ["t"],
+            "+/a/#": ["t/a", "t/a/b", "t/a/b/c"],
         }
         readers = [self.subscriber(topic_filter) for topic_filter in matches]
 
@@ -130,10 +97,10 @@ class Packets(MqttCase):
 
     def test_subscriptions(self):
         # Each filter has its own result. The topic "later" need not exist yet.
-        no_topic = ["", "#", "+/a", "/t", ILLEGAL]
+        no_topic = ["", "/t", ILLEGAL, RETAINED_TOPIC + "/#"]
+        left_out = ["$SYS/#", "$share/group/t"]
         misplaced_wildcards = ["t#", "t/a+", "t/+a", "t/#/a"]
-        too_long = ["t/".ljust(NAME_MAX + 1, "a")]
-        bad = no_topic + misplaced_wildcards + too_long
+        bad = no_topic + left_out + misplaced_wildcards + ["t/".ljust(FILTER_LEN_MAX + 1, "a")]
         client = self.client(
             subscribe("t/a", *bad, "t/a", "later"), suback(GRANTED, *[REFUSED] * len(bad), GRANTED, GRANTED)
         )
@@ -148,38 +115,52 @@ class Packets(MqttCase):
         self.exchange(client, subscribe(*fitting, extra), suback(*[GRANTED] * free, REFUSED))
 
         # UNSUBSCRIBE makes room for it, and ends the messages of the removed filter.
-        self.exchange(client, unsubscribe("t/a", "unknown") + subscribe(extra), unsuback() + suback(GRANTED))
+        self.exchange(client, unsubscribe("t/a", "unknown") + subscribe(extra), suback(kind=UNSUBACK) + suback(GRANTED))
         self.exchange(client, publish("t/a") + publish(extra), publish(extra))
 
-        self.cli(self.broker, "topic", "create", "later")
+        everything = self.subscriber("#")
+        self.create("later")
         self.exchange(client, publish("later"), publish("later"))
+        self.receives(everything, publish("later"))
 
-    def test_refusals(self):
+        # Subscribers alone leave no trace.
+        self.assertNotIn(RETAINED_TOPIC, self.cli(self.broker, "topic", "list").out)
+
+    def test_refused_first_packets(self):
         first_packets = [
             (PING, b"", "must be CONNECT"),
-            (connect().replace(b"MQTT\4", b"MQTT\5"), connack(BAD_VERSION), "only MQTT 3.1.1"),
-            (connect(flags=0), connack(BAD_IDENTIFIER), "persistent sessions"),
-            (connect("u" * (NAME_MAX + 1), "p"), connack(BAD_LOGIN), "too long"),
-            (connect(flags=CLEAN_SESSION | WILL), connack(NOT_AUTHORIZED), "a will"),
+            (b"GET / HTTP/1.1\r\n", b"", "must be CONNECT"),
+            (connect().replace(b"MQTT\4", b"MQTT\6"), connack(BAD_VERSION), "only MQTT 3.1.1 and 5"),
+            (connect(flags=0), connack(BAD_IDENTIFIER), "needs a client ID"),
+            (connect("u" * (USER_LEN_MAX + 1), "p"), connack(BAD_LOGIN), "too long"),
+            (connect(will=(ILLEGAL, "x", False)), connack(NOT_AUTHORIZED), "fits no topic"),
+            (connect(will=("t/#", "x", False)), b"", "malformed CONNECT"),
+            (connect(flags=CLEAN_SESSION | WILL_QOS_1), b"", "malformed CONNECT"),
             (connect(flags=CLEAN_SESSION | RESERVED), b"", "malformed CONNECT"),
             (connect("admin\0x", "p"), b"", "malformed CONNECT"),
         ]
         for request, response, reason in first_packets:
             self.assert_closed(request, response, reason)
 
+    def test_refused_later_packets(self):
         later_packets = [
             (connect(), "unexpected packet"),
             (b"\x30\xff\xff\xff\xff", "malformed packet length"),  # a length has at most four bytes
+            (b"\x30\xff\xff\xff\x7f", "max_message_bytes"),
             (b"\x30\3\0\2t", "malformed PUBLISH"),  # the name is longer than the packet
-            (publish("t", flags=QOS_2), "QoS 2"),
-            (publish("t", flags=RETAIN), "retained"),
+            (packet(PUBLISH | 6, text("t"), number(1)), "malformed PUBLISH"),  # QoS 3
+            (publish("t", flags=DUP), "malformed PUBLISH"),
             (publish("t", packet_id=0), "malformed PUBLISH"),
             (publish("t/#"), "malformed PUBLISH"),
             (publish("t\0x"), "malformed PUBLISH"),
-            (publish("t" * (NAME_MAX + 1)), "too long"),
+            (publish("t" * 250), "fits no topic"),
+            (publish("$SYS/x"), "fits no topic"),
+            (publish(RETAINED_TOPIC + "/t/a"), "fits no topic"),
+            (retain("t/".ljust(1025, "a")), "1,024 bytes"),
             (subscribe(), "malformed SUBSCRIBE"),
-            (subscribe("t", qos=3), "malformed SUBSCRIBE"),
-            (subscribe(*["t"] * (FILTERS_MAX + 1)), "too many filters"),
+            (subscribe("t", options=3), "malformed SUBSCRIBE"),
+            (subscribe("t", options=NO_LOCAL), "malformed SUBSCRIBE"),
+            (subscribe(*["t"] * 1025), "too many filters"),
             (unsubscribe(), "malformed UNSUBSCRIBE"),
         ]
         for request, reason in later_packets:
@@ -187,179 +168,488 @@ class Packets(MqttCase):
 
         self.assertEqual(self.broker.metric('streamit_tcp_records_total{result="published"}'), 0)
 
-    def test_no_acknowledgement_follows_a_failure(self):
-        messages = publish("t", packet_id=1) + publish(ILLEGAL, packet_id=2) + publish("t", packet_id=3)
-        self.assertEqual(self.client().ask(messages), puback(1))
+    def test_acknowledgements_are_in_order_and_none_follows_a_failure(self):
+        self.create("small", "--config", "max.message.bytes=1024")
+        for name, flags in itertools.product((ILLEGAL, "small"), (0, RETAIN)):
+            failing = publish(name, bytes(2000), 5, flags) + publish("t", packet_id=6, flags=flags)
+            good = publish("t", packet_id=1) + retain("t", packet_id=2) + retain("t", packet_id=3)
+            good += publish("t", packet_id=4)
+            client = self.client()
+            self.exchange(client, good + failing, b"".join(map(puback, range(1, 5))))
+            self.assertIsNone(client.next())
 
-    def test_a_failure_after_disconnect_is_logged(self):
-        self.assertEqual(self.client().ask(publish(ILLEGAL) + DISCONNECT), b"")
-        self.assertIn("topic", self.broker.wait_log("connection_closed")["reason"])
+    def test_qos_2_stores_a_repeated_message_once(self):
+        first, again = publish("t/a", b"1", 7, QOS_2), publish("t/a", b"1", 7, QOS_2 | DUP)
+        client = self.client(first + again, puback(7, PUBREC) * 2)
+        self.exchange(client, again + puback(7, PUBREL), puback(7, PUBREC) + puback(7, PUBCOMP))
+
+        # After the PUBREL, the ID stands for a new message.
+        self.exchange(client, publish("t/a", b"2", 7, QOS_2), puback(7, PUBREC))
+        self.assertEqual(self.stored(), ["a=1", "a=2"])
+
+    def test_a_session_is_not_stored(self):
+        client = self.subscriber("t", flags=0, client_id="bridge")
+        self.assertEqual(client.ask(DISCONNECT), b"")
+
+        client = self.connected(flags=0, client_id="bridge")
+        self.exchange(client, publish("t") + subscribe("t/a") + publish("t/a"), suback(GRANTED) + publish("t/a"))
+
+
+class Version5(MqttCase):
+    def setUp(self):
+        super().setUp()
+        self.begin(more=JSON_ONLY, listener="max_message_bytes = 70000;")
+
+    def subscriber_5(self, topic_filter, options=0, properties=b"", **connect_options):
+        client = self.connected_5(**connect_options)
+        self.exchange(client, subscribe(topic_filter, options=options, properties=properties), suback(GRANTED, **V5))
+        return client
+
+    def test_connack_declares_the_limits(self):
+        limits = b"\x21" + number(1024) + b"\x27" + number(70000, 4) + b"\x2a\0"
+        request = connect(client_id="a", flags=0, properties=b"\x11" + number(3600, 4))
+        self.exchange(self.open(), request, packet(CONNACK, b"\0\0", mqtt_wire.listed(limits + b"\x11" + bytes(4))))
+
+        assigned = [self.open().next(connect(**V5))[1][3 + len(limits) :] for _ in range(2)]
+        self.assertRegex(assigned[0], b"^\x12\0\x10[0-9a-f]{16}$")
+        self.assertNotEqual(*assigned)
+
+    def test_properties_are_headers(self):
+        properties = b"\x01\1\x03" + text("a/b") + b"\x08" + text("t/reply") + b"\x09" + text(b"\0\xff")
+        properties += user_property("unit", "C") + user_property("unit", "") + user_property("é", "2")
+        reader, old_reader = self.subscriber_5("t/#", properties=b"\x0b\x81\1"), self.subscriber("t/#")
+
+        self.exchange(self.connected_5(), publish("t/a", b"1", 1, properties=properties), puback(1))
+        self.receives(reader, publish("t/a", b"1", properties=b"\x0b\x81\1" + properties))
+        self.receives(old_reader, publish("t/a", b"1"))
+        record = self.cli(self.broker, "consume", "t", "--from", "beginning", "--until-end", "--format", "json").out
+        self.assertRegex(record, "mqtt-content-type.*a/b.*mqtt-response-topic.*unit.*C.*unit")
+
+        # What is not valid in MQTT is left out.
+        headers = ["mqtt-expiry=soon", "mqtt-response-topic=#", "bell=\a", "mqtt-content-type=a", "mqtt-content-type=b"]
+        self.cli(self.broker, "produce", "t", *(f"--header={each}" for each in headers), data=b"2\n")
+        self.receives(reader, publish("t", b"2", properties=b"\x0b\x81\1\x03" + text("a")))
+
+    def test_a_refused_message_has_a_reason_and_the_connection_goes_on(self):
+        self.create("json", "--config", "validator=rules")
+        client = self.connected_5()
+        messages = [
+            (publish("json", b"{", 1, **V5), PUBACK, 0x99),
+            (publish(ILLEGAL, b"", 2, **V5), PUBACK, 0x90),
+            (retain("json", b"{", 3, **V5), PUBACK, 0x99),
+            (publish("t", b"", 4, properties=user_property("mqtt-retain", "1")), PUBACK, 0x83),
+            (publish("t", b"", 5, properties=user_property("a", "b") * 257), PUBACK, 0x83),
+            (publish("json", b"{", 6, QOS_2, **V5), PUBREC, 0x99),
+        ]
+        client.socket.sendall(b"".join(each[0] for each in messages))
+        for packet_id, (_, kind, reason) in enumerate(messages, 1):
+            first, body = client.next()
+            self.assertEqual((first, body[:3]), (kind, number(packet_id) + bytes([reason])))
+            self.assertGreater(len(body), 20)
+
+        self.exchange(client, puback(6, PUBREL), packet(PUBCOMP, number(6), b"\x92\0"))
+        self.exchange(client, publish("json", b"{}", 6, QOS_2, **V5), puback(6, PUBREC))
+        self.assertEqual(self.stored("json", "%v"), ["{}"])
+
+        # A client may ask for no texts, or have no room for them.
+        for properties in b"\x17\0", b"\x27" + number(40, 4):
+            client = self.connected_5(properties=properties)
+            self.exchange(client, publish(ILLEGAL, b"", 1, **V5), packet(PUBACK, number(1), b"\x90\0"))
+
+    def test_errors_that_end_the_connection(self):
+        for properties, reason in (b"\x15" + text("SCRAM"), 0x8C), (b"\x21\0\0", 0x82), (b"\x01\1", 0x81):
+            self.assertEqual(self.open().ask(connect(properties=properties)), packet(CONNACK, bytes([0, reason, 0])))
+
+        for request, reason in [
+            (publish("", properties=b"\x23\0\1"), 0x94),
+            (publish("t", properties=b"\x01\1\x01\1"), 0x82),
+            (publish("t", properties=b"\x08" + text("#")), 0x82),
+            (publish("t", properties=b"\x0b\1"), 0x81),
+            (publish("t", properties=b"\x7f"), 0x81),
+            (publish(ILLEGAL, **V5), 0x90),
+            (publish("t", bytes(70000), **V5)[:100], 0x95),
+            (subscribe("t", properties=b"\x0b\0"), 0x82),
+            (subscribe("t", options=IF_NEW | NEVER, **V5), 0x82),
+            (packet(0xF0), 0x82),  # AUTH
+            (packet(0xE0, b"\0\5\x11" + number(1, 4)), 0x82),  # a DISCONNECT that asks for a session
+        ]:
+            with self.subTest(request=request[:40]):
+                client = self.connected_5()
+                self.exchange(client, publish("t", b"", 1, **V5) + request, puback(1))
+                first, body = client.next()
+                self.assertEqual((first, body[0], client.next()), (DISCONNECT[0], reason, None))
+
+    def test_the_results_of_filters(self):
+        client = self.connected_5()
+        self.exchange(client, subscribe("t", "$share/g/t", "$SYS/#", "t#", **V5), suback(0, 0x9E, 0x8F, 0x8F, **V5))
+        self.exchange(client, unsubscribe("t", "t", **V5), suback(0, 0x11, kind=UNSUBACK, **V5))
+
+    def test_the_options_of_a_filter(self):
+        writer = self.connected()
+        self.exchange(writer, retain("t/a"), puback(1))
+        old, live = publish("t/a", flags=RETAIN, **V5), publish("t/a", b"2", **V5)
+
+        client = self.subscriber_5("t/a", IF_NEW)
+        self.receives(client, old)
+        self.exchange(client, subscribe("t/a", options=IF_NEW, **V5) + PING, suback(GRANTED, **V5) + PONG)
+        self.exchange(client, subscribe("t/a", options=0, **V5), suback(GRANTED, **V5) + old)
+
+        bridge = self.subscriber_5("t/a", NO_LOCAL | AS_PUBLISHED | NEVER)
+        self.exchange(bridge, publish("t/a", b"2", 1, **V5), puback(1))
+        self.exchange(writer, retain("t/a"), puback(1))
+        self.receives(bridge, old)
+        self.receives(client, live + publish("t/a", **V5))
+
+    def test_what_is_too_large_or_has_expired_is_not_sent(self):
+        reader = self.subscriber_5("t/#")
+        small = self.connected_5(properties=b"\x27" + number(len(publish("t", bytes(50), **V5)), 4))
+        self.exchange(small, subscribe("t", **V5), suback(GRANTED, **V5))
+
+        writer = self.connected_5()
+        self.exchange(writer, retain("t/old", properties=expiry(0)), puback(1))
+        self.exchange(writer, retain("t/new", properties=expiry(1000)), puback(1))
+        self.exchange(writer, publish("t", bytes(51), **V5) + publish("t", bytes(50), 1, **V5), puback(1))
+
+        self.receives(small, publish("t", bytes(50), **V5))
+        start = text("t/new") + b"\5\2"
+        body = reader.next()[1]
+        self.assertEqual(body[: len(start)], start)
+        self.assertIn(int.from_bytes(body[len(start) : -1], "big"), range(900, 1001))
+        self.assertEqual(self.retained("t/#"), {"t/new": b"x"})
+
+
+class Names(MqttCase):
+    RULES = """rules = ( { filter = "tele/+/SENSOR"; topic = "readings"; }, { filter = "/site/#"; topic = "readings"; },
+        { filter = "t/secret/#"; topic = "secret"; } ); fallback_topic = "rest";"""
+
+    def test_rules_and_the_fallback_topic(self):
+        self.begin(self.RULES)
+        for topic in "readings", "secret", "rest":
+            self.create(topic)
+        names = ["tele/a/SENSOR", "/site", "readings/x", "t/secret/a", "t/a", "tele/a/STATE", ILLEGAL, "/a"]
+        readers = {name: self.subscriber(name) for name in names}
+        wide = {"#": names, "tele/#": ["tele/a/SENSOR", "tele/a/STATE"], "t/+/a": ["t/secret/a"]}
+        wide = [(self.subscriber(topic_filter), matched) for topic_filter, matched in wide.items()]
+
+        # The writer of one topic cannot forge the names of another.
+        self.cli(self.broker, "produce", "t", "--key-separator", "=", data=b"secret/a=forged\n")
+        writer = self.connected()
+        for name in names:
+            self.exchange(writer, publish(name, packet_id=1), puback(1))
+            self.receives(readers[name], publish(name))
+        for reader, matched in wide:
+            self.assertCountEqual([reader.next()[1] for _ in matched], [text(name) + b"x" for name in matched])
+
+        keys = {topic: self.stored(topic, "%k") for topic in ("readings", "secret", "t", "rest")}
+        self.assertEqual(list(keys.values()), [names[:3], ["t/secret/a"], ["secret/a", "a"], names[5:]])
+
+        own = self.subscriber("rest/#")
+        self.cli(self.broker, "produce", "rest", "--key-separator", "=", data=b"t/a=forged\n")
+        self.receives(own, publish("rest/t/a", b"forged"))
+        self.assertEqual(writer.ask(publish("$SYS/x")), b"")
+
+    def test_bad_options(self):
+        for options, message in [
+            ('rules = ( { filter = "a/#/b"; topic = "t"; } );', "rules[0]: filter"),
+            (f'rules = ( {{ filter = "a"; topic = "{RETAINED_TOPIC}"; }} );', "rules[0]: topic"),
+            ('rules = ( { filter = "a/#"; topic = "t"; }, { filter = "a/+"; topic = "u"; } );', "has no effect"),
+            (f'fallback_topic = "{ILLEGAL}";', "fallback_topic"),
+        ]:
+            config = harness.with_plugins(self.folder, instances(options))
+            done = self.daemon("--config", config, "--check")
+            self.assertNotEqual(done.status, 0)
+            self.assertIn(message, done.err)
+
+
+class Wills(MqttCase):
+    def setUp(self):
+        super().setUp()
+        self.begin()
+
+    def device(self, name, **options):
+        return self.connected(client_id=name, will=(f"t/{name}", "off", True), **options)
+
+    def test_each_end_but_a_disconnect_sends_the_will(self):
+        reader = self.subscriber("t/#")
+        self.assertEqual(self.device("polite").ask(DISCONNECT), b"")
+
+        ends = {
+            "closes": lambda client: client.close(),
+            "resets": lambda client: client.reset(),
+            "errs": lambda client: client.ask(b"\xe0\1\0"),
+        }
+        for name, end in ends.items():
+            end(self.device(name))
+            self.receives(reader, publish(f"t/{name}", b"off"))
+
+        # In MQTT 5, a DISCONNECT can ask for the will. Its delay ends with the session, so at once.
+        delay = b"\x18" + number(3600, 4)
+        self.connected_5(will=("t/asks", "off", False), will_properties=delay).ask(packet(0xE0, b"\4"))
+        self.receives(reader, publish("t/asks", b"off"))
+
+        wills = {f"t/{name}": b"off" for name in ends}
+        harness.until("the wills are retained", lambda: self.retained("t/#") == wills)
+
+    def test_a_newer_connection_ends_the_older_one_without_its_will(self):
+        old, other = self.connected_5(client_id="a", will=("t/a", "off", True)), self.device("b")
+        self.exchange(self.device("a"), retain("t/a", b"on"), puback(1))
+
+        first, body = old.next()
+        self.assertEqual((first, body[0], old.next()), (DISCONNECT[0], 0x8E, None))
+        self.exchange(other, PING, PONG)
+        self.assertEqual(self.stored(), ["a=on"])
+
+    def test_a_will_on_its_way_precedes_the_newer_connection(self):
+        request = connect(client_id="a", will=("t/a", "off", True)) + retain("t/a", b"on")
+        old = self.device("a")
+        for _ in range(30):
+            new = self.open()
+            old.reset()
+            self.exchange(new, request, ACCEPTED + puback(1))
+            self.assertEqual(self.retained("t/a"), {"t/a": b"on"})
+            old = new
+        self.assertEqual(self.stored()[-1], "a=on")
+
+    def test_a_reload_and_a_stop_send_no_will(self):
+        device = self.connected_5(will=("t/a", "off", True))
+        self.exchange(device, retain("t/a", b"on", **V5), puback(1))
+
+        config = harness.read(self.broker.config).decode()
+        self.write(os.path.basename(self.broker.config), config.replace("mqtt: {", 'mqtt: { fallback_topic = "t2";'))
+        self.reload(self.broker)
+        self.assertEqual(device.next()[1][0], 0x8B)
+        self.assertEqual(self.retained("t/#"), {"t/a": b"on"})
+
+        self.device("a")
+        self.broker.restart()
+        self.assertEqual(self.retained("t/#"), {"t/a": b"on"})
+        self.assertEqual(self.stored(), ["a=on"])
+
+
+class Retained(MqttCase):
+    def test_the_newest_message_of_a_name_is_kept_until_it_is_cleared(self):
+        self.begin()
+        writer, live = self.connected(), self.subscriber("t/a")
+        for name, value in ("t/a", b"1"), ("t/a", b"2"), ("t", b"3"), ("t/b/c", b"4"), ("t/ab", b"5"):
+            self.exchange(writer, retain(name, value), puback(1))
+        self.exchange(writer, publish("t/a", b"6", 1), puback(1))
+
+        self.assertEqual(self.retained("t/a"), {"t/a": b"2"})
+        self.assertEqual(self.retained("t/+"), {"t/a": b"2", "t/ab": b"5"})
+        self.assertEqual(len(self.retained("t/#")), 4)
+
+        # A client that has closed its own side still gets its acknowledgement.
+        writer.socket.sendall(retain("t/a", b""))
+        writer.socket.shutdown(socket.SHUT_WR)
+        self.assertEqual(writer.file.read(), puback(1))
+        self.receives(live, b"".join(publish("t/a", value) for value in (b"1", b"2", b"6", b"")))
+
+        self.broker.kill()
+        self.broker.start()
+        self.assertEqual(self.retained("#"), {"t": b"3", "t/b/c": b"4", "t/ab": b"5"})
+
+    def test_the_topic_can_be_tuned_and_deleted(self):
+        self.begin()
+        self.exchange(self.connected(), retain("t/a") + retain("t/b"), puback(1) * 2)
+        self.assertRegex(self.cli(self.broker, "topic", "describe", RETAINED_TOPIC).out, "cleanup.policy.*compact")
+
+        self.cli(self.broker, "topic", "alter", RETAINED_TOPIC, "--config", "segment.bytes=2000000")
+        self.broker.restart()
+        self.exchange(self.connected(), retain("t/c"), puback(1))
+
+        self.cli(self.broker, "topic", "delete", RETAINED_TOPIC)
+        self.assertEqual(self.retained("#"), {})
+        self.exchange(self.connected(), retain("t/d"), puback(1))
+        self.assertEqual(self.retained("#"), {"t/d": b"x"})
+
+    def test_a_topic_that_is_not_compacted_is_refused(self):
+        self.begin()
+        self.create(RETAINED_TOPIC)
+        self.assertIn(b"cleanup.policy", self.connected_5().next(retain("t/a", **V5))[1])
+        self.visible(self.broker, "retained MQTT messages cannot be written or read")
+
+    def test_a_full_store_refuses_new_names(self):
+        self.begin('retained_bytes_max = "4K";')
+        client, value = self.connected_5(), bytes(1000)
+        results = [client.next(retain(f"t/{i}", value, **V5))[1][2:3] for i in range(5)]
+        self.assertEqual(results, [b""] * 3 + [b"\x97"] * 2)
+        self.assertIsNone(self.connected().next(retain("t/5", value)))
+        self.assertIn("retained_bytes_max", str(self.broker.wait_log("limit_reached")))
+
+        # With QoS 0 the device goes on. Its reading is stored, and an older value does not stay.
+        self.exchange(client, publish("t/2", bytes(3000), flags=RETAIN, **V5) + PING, PONG)
+        self.assertEqual(list(self.retained("t/#")), ["t/0", "t/1"])
+        self.assertEqual(self.stored(form="%k"), list("0123452"))
+
+        for name in "t/3", "t/0", "t/0":
+            self.exchange(client, retain(name, value, **V5), puback(1))
+
+    def test_a_changed_mapping_hides_what_another_topic_has_accepted(self):
+        self.begin()
+        self.exchange(self.connected(), retain("t/a") + retain("t/b"), puback(1) * 2)
+
+        rules = 'rules = ( { filter = "t/b"; topic = "secret"; } );'
+        self.broker.config = harness.with_plugins(self.folder, instances(rules))
+        self.broker.restart()
+        self.assertEqual(self.retained("t/#"), {"t/a": b"x"})
+
+
+class WithUsers(MqttCase):
+    """The user eve may read and write every topic but `secret`. Only JSON fits into `json`."""
+
+    EVE, ADMIN = ("eve", PASSWORD), ("admin", PASSWORD)
+
+    def setUp(self):
+        super().setUp()
+        tls = self.ca.sets("transport_grpc", "transport_tcp", "metrics_prom", tls="accept")
+        self.begin(more=JSON_ONLY, base=self.config(), sets=[*tls, "plugins.metrics_prom.tls=require"])
+
+        self.admin = self.caller(self.broker).login("admin")
+        self.admin.call("CreateUser", name="eve", password=PASSWORD)
+        self.admin.call("AddAcls", acls=[rule("User:eve", "all", "topic", "*"), *self.denials("secret")])
+        for topic in "t", "secret":
+            self.admin.call("CreateTopic", name=topic, partitions=1)
+        self.admin.call("CreateTopic", name="json", config=[{"key": "validator", "value": "rules"}])
+
+    def open(self, node=None, tls=None):
+        return super().open(node, self.ca.context())
+
+    def records(self, result):
+        metrics = self.get(self.broker, "/metrics", token=self.admin.token)[1]
+        return int(re.search(rf'^streamit_tcp_records_total.*"{result}".* (\d+)$', metrics, re.M)[1])
+
+    def denials(self, topic, operations=("read", "write")):
+        return [rule("User:eve", each, "topic", topic, deny=True) for each in operations]
+
+
+class Rules(WithUsers):
+    def test_a_retained_message_or_a_will_passes_no_rule_or_validator(self):
+        self.exchange(self.connected(*self.ADMIN), retain("secret/a", b"1") + retain("json/a", b"1"), puback(1) * 2)
+
+        for name, value in ("secret/a", b"2"), ("secret/a", b""), ("secret/b", b"2"), ("json/a", b"{"):
+            self.assertIsNone(self.connected(*self.EVE).next(retain(name, value)))
+            since = len(self.broker.logs())
+            self.connected(*self.EVE, will=(name, value, True)).reset()
+            self.broker.wait_log("produce_dropped", since)
+
+        # The right counts when the will is published, and the login too.
+        device = self.connected(*self.EVE, will=("t/a", "off", True))
+        self.admin.call("AddAcls", acls=self.denials("t"))
+        since = len(self.broker.logs())
+        device.close()
+        self.broker.wait_log("produce_dropped", since)
+
+        device = self.connected(*self.EVE, will=("json/b", "2", True))
+        self.admin.call("DeleteUser", name="eve")
+        self.assertIsNone(device.next())
+        self.assertEqual(self.retained("#", *self.ADMIN), {"secret/a": b"1", "json/a": b"1"})
+        self.assertEqual(self.records("published"), 2)
+
+    def test_a_subscriber_gets_only_what_it_may_read(self):
+        reader, writer = self.subscriber("#", *self.EVE), self.connected(*self.ADMIN)
+        for name in "secret/a", "json/a", "t/a":
+            self.exchange(writer, retain(name, b"1"), puback(1))
+        self.assertCountEqual([reader.next()[1] for _ in range(2)], [text("json/a") + b"1", text("t/a") + b"1"])
+
+        self.assertEqual(list(self.retained("+/a", *self.EVE)), ["json/a", "t/a"])
+        self.exchange(self.connected_5(*self.EVE), subscribe("secret/#", **V5) + PING, suback(0x87, **V5) + PONG)
+
+        # A filter that was granted before gives nothing after the right is revoked.
+        self.admin.call("AddAcls", acls=self.denials("t"))
+        self.exchange(reader, subscribe("#") + PING, suback(GRANTED) + publish("json/a", b"1", flags=RETAIN) + PONG)
+
+    def test_no_client_reaches_the_topic_of_the_retained_messages(self):
+        self.exchange(self.connected(*self.ADMIN), retain("secret/a"), puback(1))
+        eve, row = self.caller(self.broker).login("eve"), [{"topic": RETAINED_TOPIC}]
+
+        self.assertEqual(eve.code("Fetch", partitions=row), DENIED)
+        self.assertEqual(self.admin.code("Fetch", partitions=row), "OK")
+        for caller in eve, self.admin:
+            self.assertEqual(caller.code("Produce", partitions=records(RETAINED_TOPIC)), DENIED)
+
+    def test_another_user_cannot_take_a_client_id_over(self):
+        device = self.connected(*self.ADMIN, client_id="a")
+        self.connected(*self.EVE, client_id="a")
+        self.exchange(device, PING, PONG)
+
+
+class Slow(WithUsers):
+    """What takes time."""
 
     def test_keep_alive(self):
-        # The node closes a silent connection after one and a half times its keep-alive.
+        reader = self.subscriber("t/#", *self.EVE)
         began = time.monotonic()
-        self.assertEqual(self.open(self.broker).ask(connect(keep_alive_s=1)), ACCEPTED)
+        device = self.connected_5(*self.EVE, keep_alive_s=1, will=("t/a", "off", False))
+
+        self.assertEqual(device.next()[1][0], 0x8D)
         self.assertGreater(time.monotonic() - began, 1.4)
+        self.receives(reader, publish("t/a", b"off"))
+
+    def test_quotas_slow_writers_and_readers(self):
+        """The second message must wait for most of a second, in which the first one is paid for."""
+        value = bytes(20000)
+        self.admin.call("AlterQuota", name="User:eve", producer_byte_rate=10000, consumer_byte_rate=10000)
+
+        began, device = time.monotonic(), self.connected(*self.EVE, client_id="a", will=("t/b", value, True))
+        self.exchange(device, retain("t/a", value), puback(1))
+        device.reset()
+        harness.until("the will is retained", lambda: self.retained("t/b", *self.ADMIN))
+        self.assertGreater(time.monotonic() - began, 0.9)
+
+        began = time.monotonic()
+        self.receives(
+            self.subscriber("t/#", *self.EVE), publish("t/a", value, flags=RETAIN) + publish("t/b", value, flags=RETAIN)
+        )
+        self.assertGreater(time.monotonic() - began, 0.9)
+
+    def test_many_retained_messages_wait_for_a_slow_reader(self):
+        names, value = [f"t/{i:04}" for i in range(3000)], bytes(2400)
+        writer = self.connected(*self.ADMIN)
+        self.exchange(writer, b"".join(retain(name, value) for name in names), puback(1) * len(names))
+
+        # The readers read nothing yet. Without back pressure, the listener would hold 7 MB for each.
+        readers = [self.subscriber("t/#", *self.EVE) for _ in range(2)]
+        self.exchange(writer, publish(names[-1], b"newest", 1), puback(1))
+        self.assertLess(self.records("delivered"), 2 * len(names) - 100)
+
+        expected = b"".join(publish(name, value, flags=RETAIN) for name in names) + publish(names[-1], b"newest")
+        self.assertTrue(readers[0].file.read(len(expected)) == expected)
+
+        # A right that is revoked meanwhile ends them.
+        self.admin.call("AddAcls", acls=self.denials("t"))
+        self.assertLess(len(readers[1].file.read()), len(expected) - 100 * len(value))
 
 
-class Publisher(threading.Thread):
-    """Keeps 20 messages of a mosquitto_pub in flight, and notes those that are acknowledged."""
+class Site(MqttCase):
+    def counter(self, file, name):
+        """The sum over the threads of the node."""
+        folder = f"/proc/{self.broker.process.pid}/task"
+        lines = (
+            line.split()
+            for task in os.listdir(folder)
+            for line in harness.read(f"{folder}/{task}/{file}").decode().splitlines()
+        )
+        return sum(int(line[1]) for line in lines if line[0] == name + ":")
 
-    def __init__(self, process):
-        super().__init__(daemon=True)
-        self.process, self.acknowledged = process, []
-        self.start()
+    def test_a_thousand_idle_devices_cost_little(self):
+        hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+        self.begin()
 
-    def run(self):
-        numbers, in_flight = itertools.count(), {}
-        for line in self.process.stdout:
-            if found := re.search(r"received PUBACK \(Mid: (\d+)", line):
-                self.acknowledged.append(in_flight.pop(int(found[1])))
+        for i in range(1000):
+            device = self.subscriber(f"cmnd/{i}/#", client_id=f"d{i}", keep_alive_s=600, will=(f"t/{i}", "off", True))
+            self.exchange(device, retain(f"t/{i}", b"on"), puback(1))
 
-            # Each line is one message. mosquitto_pub counts its packet IDs from 1, and wraps around.
-            for number in itertools.islice(numbers, 20 - len(in_flight)):
-                value = in_flight[number % PACKET_ID_MAX + 1] = f"{self.process.pid}-{number}"
-                try:
-                    os.write(self.process.stdin.fileno(), f"{value}\n".encode())
-                except BrokenPipeError:
-                    return
+        status = harness.read(f"/proc/{self.broker.process.pid}/status").decode()
+        self.assertLess(int(status.partition("RssAnon:")[2].split()[0]), 32000)  # kB
 
-    def wait_for_more(self):
-        count = len(self.acknowledged)
-        harness.until("messages are acknowledged", lambda: len(self.acknowledged) > count + 200)
+        def is_idle():
+            before = self.counter("status", "voluntary_ctxt_switches"), self.counter("io", "write_bytes")
+            time.sleep(3)
+            wakeups = (self.counter("status", "voluntary_ctxt_switches") - before[0]) / 3
+            return wakeups < 100 and self.counter("io", "write_bytes") == before[1]
 
-
-@unittest.skipUnless(shutil.which("mosquitto_pub"), "needs mosquitto-clients")
-class Mosquitto(MqttCase, cluster.ClusterCase):
-    def setUp(self):
-        """Three nodes, and a topic `t` for the local user eve and for alice of an htpasswd file."""
-        super().setUp()
-        self.users = shutil.copy(os.path.join(harness.ROOT, "sdk", "examples", "htpasswd", "test.users"), self.folder)
-        self.brokers = self.cluster()
-        for node in self.nodes:
-            node.base = shutil.copy(self.config(base=node.config), self.path(f"{node.id}.cfg"))
-            ports = ("transport_grpc", "transport_kafka", "transport_tcp", "peer_grpc")
-            node.sets += self.ca.sets(*ports, pair=self.ca.node(node.id, node.host))
-            self.install(node, MQTT)
-
-        admin = self.admin = self.caller(self.brokers.start()[1])
-        harness.until("the superuser can log in", lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
-        self.brokers.options = ["--tls-ca", self.ca.file, "--user", "admin", "--password-file", self.password_file]
-        self.brokers.wait_voters()
-
-        admin.login("admin").call("CreateUser", name="eve", password=PASSWORD)
-        rights = itertools.product(("User:eve", "Htpasswd:alice"), ("read", "write"))
-        admin.call("AddAcls", acls=[rule(*right, "topic", "t") for right in rights])
-        admin.call("CreateTopic", name="t", partitions=1, replication=3)
-        for caller in map(self.caller, self.nodes):
-            caller.token = admin.token
-            harness.until("the node has the topic", lambda: caller.code("DescribeTopic", name="t") == "OK")
-        self.brokers.wait_in_sync("t")
-
-    def install(self, node, file):
-        """Configure `file` as the node's MQTT plugin, for its next start or reload."""
-        htpasswd = f'htpasswd: {{ file = "{PLUGINS}/htpasswd.so"; path = "{self.users}"; }};'
-        node.config = harness.with_plugins(self.folder, instances(node.host, file) + htpasswd, node.base)
-
-    def reload(self, node):
-        since = len(node.logs())
-        node.process.send_signal(signal.SIGHUP)
-        node.wait_log("reloaded", since)
-
-    def mosquitto(self, program, node, *args, login=("eve", PASSWORD)):
-        port = node.listeners["transport_tcp"].rpartition(":")[2]
-        command = ["stdbuf", "-oL", f"mosquitto_{program}", "-h", node.host, "-p", port, "--cafile", self.ca.file]
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-        process = harness.spawn([*command, "-u", login[0], "-P", login[1], *args], text=True, **pipes)
-        self.enterContext(process)
-        self.addCleanup(process.kill)
-        return process
-
-    def publish(self, node, name, *args, **login):
-        """Returns the exit status, which is the code of a CONNACK that refuses."""
-        return self.mosquitto("pub", node, "-t", name, "-q", 1, "-m", "hello", *args, **login).wait(harness.WAIT_S)
-
-    def subscriber(self, node, *args, **login):
-        """A mosquitto_sub that has subscribed to `t/#`. Its filter for a topic without rights is refused."""
-        process = self.mosquitto("sub", node, "-t", "t/#", "-t", "secret", "-d", "-W", harness.WAIT_S, *args, **login)
-        self.assertIn(f"Subscribed (mid: 1): {GRANTED}, {REFUSED}\n", process.stdout)
-        return process
-
-    def kcat(self, *args, data=""):
-        command = ["kcat", "-b", self.brokers.running[0].kafka, "-t", "t", "-m", str(harness.WAIT_S), *args]
-        command += ["-Xsecurity.protocol=SASL_SSL", f"-Xssl.ca.location={self.ca.file}", "-Xsasl.mechanism=PLAIN"]
-        command += ["-Xsasl.username=eve", f"-Xsasl.password={PASSWORD}"]
-        return subprocess.check_output(command, input=data, text=True, timeout=harness.WAIT_S).split()
-
-    def test_to_kafka_and_back_on_any_node(self):
-        for node in self.nodes:
-            self.assertEqual(self.publish(node, f"t/node/{node.id}"), 0)
-        self.assertEqual(self.kcat("-Ceq", "-K="), [f"node/{node.id}=hello" for node in self.nodes])
-
-        readers = [self.subscriber(node, "-v") for node in self.nodes]
-        self.kcat("-P", "-K=", data="from/kafka=hello\n")
-        for reader in readers:
-            self.assertIn("t/from/kafka hello\n", reader.stdout)
-
-    def test_a_reload_and_a_killed_leader_lose_nothing(self):
-        leader = self.brokers.leader("t", 0)
-        reloaded, other = (node for node in self.nodes if node is not leader)
-        reader = self.subscriber(other)
-        writers = {node: Publisher(self.mosquitto("pub", node, "-t", "t", "-q", 1, "-l", "-d")) for node in self.nodes}
-        for writer in writers.values():
-            writer.wait_for_more()
-
-        # One node replaces its plugin while its clients stay connected.
-        self.install(reloaded, shutil.copy(MQTT, self.path("newer.so")))
-        self.reload(reloaded)
-        reloaded.wait_log("plugin_replaced", instance="transport_tcp")
-        writers[reloaded].wait_for_more()
-
-        leader.kill()
-        for node, writer in writers.items():
-            if node is not leader:
-                writer.wait_for_more()
-            writer.process.kill()
-            writer.join()
-
-        # Each acknowledged message is in the log, and reaches the subscriber.
-        missing = {value for writer in writers.values() for value in writer.acknowledged}
-        self.assertEqual(missing - set(self.kcat("-Ceq")), set())
-        while missing and (line := reader.stdout.readline()):
-            missing.discard(line.strip())
-        self.assertEqual(missing, set())
-
-    def test_logins_and_revoked_users(self):
-        node, alice = self.brokers[2], ("alice", "change-me")
-        self.assertEqual(self.publish(node, "t", login=alice), 0)
-        self.assertEqual(self.publish(node, "t", login=("alice", "wrong")), BAD_LOGIN)
-        self.assertNotEqual(self.publish(node, "secret"), 0)
-        for args, code in [
-            (["-V", "31"], BAD_VERSION),
-            (["-V", "5"], BAD_VERSION_5),
-            (["--disable-clean-session", "--id", "me"], BAD_IDENTIFIER),
-            (["--will-topic", "t"], NOT_AUTHORIZED),
-        ]:
-            self.assertEqual(self.publish(node, "t", *args), code)
-
-        eves_readers = [self.subscriber(each) for each in self.nodes]
-        alices_reader = self.connected(node, *alice, tls=self.ca.context())
-        alices_idler = self.connected(node, *alice, tls=self.ca.context())
-        self.exchange(alices_reader, subscribe("t"), suback(GRANTED))
-
-        # A revoked right closes the connection that uses it.
-        self.admin.call("RemoveAcls", acls=[rule("Htpasswd:alice", "read", "topic", "t")])
-        self.assertEqual(alices_reader.file.read(), b"")
-
-        # A user who has left the file loses even an idle connection.
-        self.write("test.users", "")
-        self.reload(node)
-        self.assertEqual(alices_idler.file.read(), b"")
-
-        # A deleted user is disconnected on every node. Each client connects again, and is refused.
-        self.admin.call("DeleteUser", name="eve")
-        for reader in eves_readers:
-            self.assertIn("bad user name or password", reader.stdout.read())
+        harness.until("the node is idle", is_idle)
 
 
 if __name__ == "__main__":

@@ -12,8 +12,8 @@ target_compile_definitions(replication_1_0 PRIVATE ENGINE="${STREAMIT_PLUGIN_DIR
 # sdk_install builds these from an installation, but without sanitizers.
 streamit_module(htpasswd "${PROJECT_SOURCE_DIR}/sdk/examples/htpasswd/htpasswd.c")
 target_link_libraries(htpasswd PRIVATE streamit_flags streamit_sdk crypt Threads::Threads)
-streamit_module(mqtt "${PROJECT_SOURCE_DIR}/sdk/examples/mqtt/mqtt.c")
-target_link_libraries(mqtt PRIVATE streamit_flags streamit_sdk)
+streamit_module(syslog "${PROJECT_SOURCE_DIR}/sdk/examples/syslog/syslog.c")
+target_link_libraries(syslog PRIVATE streamit_flags streamit_sdk)
 streamit_module(template_auth "${PROJECT_SOURCE_DIR}/sdk/template/auth.c")
 target_link_libraries(template_auth PRIVATE streamit_flags streamit_sdk)
-set_target_properties(htpasswd mqtt template_auth PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/plugins")
+set_target_properties(htpasswd syslog template_auth PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/plugins")

@@ -1,0 +1,128 @@
+/* plugin.c -- mqtt: the options and the life of the protocol. README.md shows the parts. */
+#include "session.h"
+#include "streamit/option_row.h"
+
+enum { DRAIN_MS_MAX = 2000 };
+
+static int create(const struct sti_host *host, const void *options, void **self,
+                  struct sti_err *err)
+{
+    const struct mqtt_conf *conf = options;
+    const struct mapping mapping = {.rules = conf->rules, .fallback_topic = conf->fallback_topic};
+
+    *self = NULL;
+    int rc = mqtt_mapping_check(&mapping, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    struct mqtt *mqtt = mqtt_allocated(calloc(1, sizeof *mqtt));
+    mqtt->host = host;
+    mqtt->conf = conf;
+    mqtt->mapping = mapping;
+    pthread_mutex_init(&mqtt->clients_mu, NULL);
+
+    *self = mqtt;
+    return STI_OK;
+}
+
+static int start(void *self, struct sti_err *err)
+{
+    struct mqtt *mqtt = self;
+    const struct sti_host *host = mqtt->host;
+
+    /* Each node has a gateway, but streamit-conform runs a protocol without one. */
+    int rc = host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 1, &mqtt->gateway, err);
+    if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
+        return rc;
+    }
+
+    mqtt->mapping.gateway = rc == STI_OK ? &mqtt->gateway : NULL;
+    mqtt->store =
+        mqtt_store_new(host, mqtt->mapping.gateway, (uint64_t)mqtt->conf->retained_bytes_max);
+    return STI_OK;
+}
+
+/* The listeners have closed their connections, whose last retained messages may still wait. */
+static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    const struct mqtt *mqtt = self;
+    (void)err;
+
+    mqtt_store_drain(mqtt->store, deadline_ms / 2 < DRAIN_MS_MAX ? deadline_ms / 2 : DRAIN_MS_MAX);
+    return STI_OK;
+}
+
+static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    const struct mqtt *mqtt = self;
+    return mqtt_store_free(mqtt->store, deadline_ms, err);
+}
+
+static void destroy(void *self)
+{
+    struct mqtt *mqtt = self;
+
+    pthread_mutex_destroy(&mqtt->clients_mu);
+    free(mqtt);
+}
+
+/* ---- descriptor ------------------------------------------------------------------------------ */
+
+static const struct sti_option *const rule_options[] = {
+    STI_OPTION_STRING(struct mapping_rule, "filter", filter, NULL, 1, FILTER_LEN_MAX,
+                      "The names that the rule takes, as an MQTT filter: \"tele/+/SENSOR\".",
+                      .flags = STI_OPT_REQUIRED),
+    STI_OPTION_STRING(struct mapping_rule, "topic", topic, NULL, 1, TOPIC_SIZE - 1,
+                      "The topic for these messages. The key is the whole name.",
+                      .flags = STI_OPT_REQUIRED),
+    STI_OPTION_ROW(struct mapping_rule, "place", place, PLACE, "Where the rule is in the file."),
+    NULL};
+
+static const struct sti_option *const options[] = {
+    STI_OPTION_ROW(
+        struct mqtt_conf, "rules", rules, TABLE,
+        "Map MQTT names to topics; the first rule that matches applies. Without one, the "
+        "first level of a name is the topic, and the rest is the key.",
+        .nested = rule_options, .nested_size = sizeof(struct mapping_rule)),
+    STI_OPTION_STRING(struct mqtt_conf, "fallback_topic", fallback_topic, NULL, 1, TOPIC_SIZE - 1,
+                      "The topic for names that match no rule, and whose first level is not an "
+                      "existing topic. The key is the whole name."),
+    STI_OPTION_INT(struct mqtt_conf, "retained_bytes_max", retained_bytes_max, "8M", 1024,
+                   256 << 20, "bytes",
+                   "Memory for retained messages, of which each node has all. Each counts about "
+                   "150 bytes more than its size. When it is used up, new ones are refused."),
+    NULL};
+
+static const struct sti_iface *const provides[] = {&mqtt_protocol.iface, NULL};
+
+static const struct sti_requirement need_gateway = {.struct_size = sizeof need_gateway,
+                                                    .major = STI_GATEWAY_MAJOR,
+                                                    .minor = 1,
+                                                    .iface = STI_GATEWAY_ID,
+                                                    .flags = STI_NEED_OPTIONAL};
+static const struct sti_requirement *const needs[] = {&need_gateway, NULL};
+
+static const struct sti_lifecycle life = {.struct_size = sizeof life,
+                                          .create = create,
+                                          .start = start,
+                                          .drain = drain,
+                                          .stop = stop,
+                                          .destroy = destroy};
+
+extern const struct sti_plugin sti_plugin;
+STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
+    .magic = STI_PLUGIN_MAGIC,
+    .struct_size = sizeof(struct sti_plugin),
+    .abi_major = STI_ABI_MAJOR,
+    .abi_minor = 4,
+    .flags = STI_PLUGIN_LIVE,
+    .name = "mqtt",
+    .version = "0.6.0",
+    .license = "Apache-2.0",
+    .summary = "MQTT 3.1.1 and 5 for devices, behind transport_tcp.",
+    .options = options,
+    .conf_size = sizeof(struct mqtt_conf),
+    .provides = provides,
+    .needs = needs,
+    .life = &life};

@@ -1,0 +1,849 @@
+/* store.c -- writes and reads the topic of the retained messages. store.h has the contract.
+ *
+ * One client of the gateway serves all connections, on a strand. It takes the requests that wait,
+ * and runs them as a round:
+ *
+ *     load ---> create the topic ---> write ---> sync ---> wake the connections
+ *
+ * Only the sync is needed in each round. It reads the round's own writes back, so the next round
+ * knows how much memory is left. Memory changes only by records of the topic, so all nodes agree.
+ * A round that fails leaves nothing behind, and the next one opens what is missing.
+ *
+ * Other nodes can take the last free bytes at the same moment. So a message is refused at the
+ * limit, but one that is in the topic already is kept up to twice the limit.
+ */
+#include "store.h"
+
+#include <pthread.h>
+#include <time.h>
+
+#include "headers.h"
+#include "index.h"
+#include "names.h"
+
+#define TOPIC_HEADER "mqtt-topic"
+
+enum {
+    SUBSCRIPTION_TAG = 1,
+    OVERHEAD_BYTES = 32,     /* of a message, in the allocator and the index */
+    HEADER_PREFIX_BYTES = 6, /* the two lengths of a stored header, at most */
+    QUEUE_BYTES_MAX = 8 << 20
+};
+
+enum step { IDLE, LOADING, CREATING, WRITING, SYNCING };
+
+struct store {
+    const struct sti_host *host;
+    const struct sti_gateway *gateway; /* or NULL */
+    void *gateway_self;
+    uint64_t bytes_max;
+    char topic[TOPIC_SIZE];
+    struct sti_strand strand;
+    struct sti_task task;
+    atomic_bool is_posted, is_stopping;
+    struct sti_meter meter;
+    _Atomic uint64_t bytes, refusals; /* only the strand changes them */
+
+    /* No function of the gateway's client is called under the lock. */
+    pthread_mutex_t mu;
+    pthread_cond_t changed;
+    struct index messages; /* of struct retained. The strand reads it without the lock */
+    struct store_request *queue, **queue_end;
+    size_t queued_bytes; /* including those of the round */
+    bool has_stopped;
+
+    /* Only the strand uses the rest. */
+    struct sti_gateway_client *client;
+    bool has_ended, is_subscribed;
+    bool is_loaded, is_created;
+    bool has_caught_up;  /* since memory was emptied */
+    bool is_stale;       /* memory differs from the topic, which must be read again */
+    bool has_dropped;    /* memory lacks records, because of the limit */
+    int64_t last_offset; /* that memory has; -1: none */
+
+    enum step step;
+    struct store_request *round, *next_write;
+    size_t awaited;         /* callbacks of this step */
+    bool is_blocked;        /* until `writable` */
+    bool checks_only;       /* see ensure_topic */
+    bool has_swept;         /* this round has removed the expired messages */
+    uint64_t round_growth;  /* the bytes that its writes add */
+    struct sti_err failure; /* of this step */
+};
+
+static bool is_write(const struct store_request *request)
+{
+    return request->message.key != NULL;
+}
+
+static struct bytes name_of(const struct store_request *request)
+{
+    return (struct bytes){request->message.key, request->message.key_len};
+}
+
+/* ---- the messages in memory ------------------------------------------------------------------ */
+
+static struct retained *message_at(const struct store *store, size_t at)
+{
+    return (struct retained *)(void *)store->messages.items[at];
+}
+
+static const struct retained *message_find(const struct store *store, struct bytes name)
+{
+    return mqtt_index_get(&store->messages, mqtt_index_lower_bound(&store->messages, name), name);
+}
+
+/* Free the messages that have expired at a time; with INT64_MAX, all. */
+static void messages_sweep(struct store *store, int64_t now_ms)
+{
+    size_t kept = 0;
+
+    pthread_mutex_lock(&store->mu);
+    for (size_t i = 0; i < store->messages.count; i++) {
+        struct retained *message = message_at(store, i);
+        if (message->expires_ms > now_ms) {
+            store->messages.items[kept++] = &message->name;
+        } else {
+            store->bytes -= message->size;
+            free(message);
+        }
+    }
+    store->messages.count = kept;
+    pthread_mutex_unlock(&store->mu);
+}
+
+/* Copy bytes to *at, and advance that. @return the copy */
+static void *keep(uint8_t **at, const void *data, size_t len)
+{
+    uint8_t *copy = *at;
+
+    if (len > 0) {
+        memcpy(copy, data, len);
+    }
+    *at += len;
+    return copy;
+}
+
+/* @return NULL if the record clears its name, or cannot be kept */
+static struct retained *message_new(struct store *store, const struct sti_record *stored)
+{
+    struct sti_record record = *stored;
+    const uint8_t *topic, *end = record.headers + record.headers_len;
+    const char *header;
+    uint32_t header_len;
+    int64_t topic_len;
+
+    if (sti_record_header_next(&record.headers, end, &header, &header_len, &topic, &topic_len) !=
+            STI_OK ||
+        !bytes_equal((struct bytes){(const uint8_t *)header, header_len}, bytes_of(TOPIC_HEADER)) ||
+        topic_len <= 0 || topic_len >= TOPIC_SIZE) {
+        return NULL;
+    }
+    record.headers_len = (uint32_t)(end - record.headers);
+    record.header_count--;
+
+    int64_t expires_ms = mqtt_marks_of(&record).expires_ms;
+    if (expires_ms <= sti_now_ms(store->host)) {
+        return NULL;
+    }
+
+    size_t size = sizeof(struct retained) + (size_t)topic_len + 1 + record.key_len +
+                  record.value_len + record.headers_len;
+    bool fits = store->bytes + size <= 2 * store->bytes_max;
+    struct retained *message = fits ? malloc(size) : NULL;
+    if (message == NULL) {
+        store->has_dropped = true;
+        return NULL;
+    }
+
+    uint8_t *at = message->data;
+    record.key = keep(&at, record.key, record.key_len);
+    record.value = keep(&at, record.value, record.value_len);
+    record.headers = keep(&at, record.headers, record.headers_len);
+    message->topic = keep(&at, topic, (size_t)topic_len);
+    *at = '\0';
+
+    message->name = (struct bytes){record.key, record.key_len};
+    message->record = record;
+    message->expires_ms = expires_ms;
+    message->size = size + OVERHEAD_BYTES;
+    return message;
+}
+
+/* Replace the message of a name. `message` is given, and may be NULL. */
+static void message_set(struct store *store, struct bytes name, struct retained *message)
+{
+    size_t at = mqtt_index_lower_bound(&store->messages, name);
+    struct retained *old = mqtt_index_get(&store->messages, at, name);
+
+    pthread_mutex_lock(&store->mu);
+    if (old != NULL && message != NULL) {
+        store->messages.items[at] = &message->name;
+    } else if (old != NULL) {
+        mqtt_index_remove(&store->messages, at);
+    } else if (message != NULL) {
+        mqtt_index_insert(&store->messages, at, &message->name);
+    }
+    pthread_mutex_unlock(&store->mu);
+
+    store->bytes += message != NULL ? message->size : 0;
+    store->bytes -= old != NULL ? old->size : 0;
+    free(old);
+}
+
+bool mqtt_store_visit(struct store *store, struct bytes prefix, struct bytes from,
+                      bool (*visit)(void *arg, const struct retained *message), void *arg)
+{
+    bool continues = true;
+
+    pthread_mutex_lock(&store->mu);
+    size_t at = mqtt_index_lower_bound(&store->messages, from.len > 0 ? from : prefix);
+    for (; continues && at < store->messages.count; at++) {
+        if (!bytes_begin_with(message_at(store, at)->name, prefix)) {
+            break;
+        }
+        continues = visit(arg, message_at(store, at));
+    }
+    pthread_mutex_unlock(&store->mu);
+
+    return continues;
+}
+
+/* ---- callbacks of the gateway ---------------------------------------------------------------- */
+
+/* Have the task run. @thread any */
+static void post(void *user)
+{
+    struct store *store = user;
+
+    if (!atomic_exchange(&store->is_posted, true)) {
+        store->host->strand_post(store->host->ctx, &store->strand, &store->task);
+    }
+}
+
+static void on_record(void *user, uint64_t tag, const char *topic, int32_t partition,
+                      const struct sti_record *record)
+{
+    struct store *store = user;
+    const struct bytes name = {record->key, record->key_len};
+    (void)tag, (void)topic, (void)partition;
+
+    /* Offsets go back if the topic was deleted and created again, or has lost its end. A gap
+     * means that compaction has overtaken this node, and may have removed a tombstone. */
+    store->is_stale |= record->offset <= store->last_offset;
+    store->is_stale |= store->has_caught_up && record->offset > store->last_offset + 1;
+    store->last_offset = record->offset;
+
+    if (name.len <= RETAINED_NAME_MAX && mqtt_is_text(name) && mqtt_is_name(name)) {
+        bool has_message = record->value_len > 0 && record->header_count > 0;
+        message_set(store, name, has_message ? message_new(store, record) : NULL);
+    }
+}
+
+/* Note the result of a call that a step waits for. */
+static void on_result(struct store *store, int status, const struct sti_err *err)
+{
+    store->awaited--;
+    if (status != STI_OK) {
+        (void)sti_err_set(&store->failure, status, "%s", err->msg);
+    }
+}
+
+static void on_synced(void *user, uint64_t tag, uint64_t sync_tag, int status,
+                      const struct sti_err *err)
+{
+    struct store *store = user;
+    (void)sync_tag;
+
+    store->is_loaded = status == STI_OK;
+    if (status == STI_OK) {
+        int64_t end = store->gateway->position(store->client, tag, 0);
+        store->is_stale |= store->last_offset >= 0 && end <= store->last_offset;
+        store->is_created &= end >= 0;
+        store->has_caught_up = true;
+    }
+    on_result(store, status, err);
+}
+
+static void on_ensured(void *user, uint64_t tag, int status, const struct sti_err *err)
+{
+    struct store *store = user;
+    (void)tag;
+
+    store->is_created = status == STI_OK;
+    on_result(store, status, err);
+}
+
+static void on_published(void *user, uint64_t tag, int status, int32_t partition, int64_t offset,
+                         const struct sti_err *err)
+{
+    struct store *store = user;
+    struct store_request *request = (struct store_request *)(uintptr_t)tag;
+    (void)partition, (void)offset;
+
+    store->awaited--;
+    if (status != STI_OK) {
+        store->is_created &= status != STI_E_UNKNOWN_TOPIC;
+        (void)sti_err_set(&request->result, status, "cannot write %.100s: %s", store->topic,
+                          err->msg);
+    }
+}
+
+static void on_writable(void *user)
+{
+    ((struct store *)user)->is_blocked = false;
+}
+
+static void on_unsubscribed(void *user, uint64_t tag, int status, const struct sti_err *err)
+{
+    struct store *store = user;
+    (void)tag, (void)status, (void)err;
+
+    store->is_subscribed = store->is_loaded = false;
+}
+
+static void on_ended(void *user, int status, const struct sti_err *err)
+{
+    struct store *store = user;
+
+    store->has_ended = true;
+    (void)sti_err_set(&store->failure, status, "%s", err->msg);
+}
+
+static const struct sti_gateway_callbacks callbacks = {.struct_size = sizeof callbacks,
+                                                       .wake = post,
+                                                       .ended = on_ended,
+                                                       .published = on_published,
+                                                       .writable = on_writable,
+                                                       .record = on_record,
+                                                       .unsubscribed = on_unsubscribed,
+                                                       .synced = on_synced,
+                                                       .ensured = on_ensured};
+
+/* ---- the calls of a round. An error is in store->failure. ------------------------------------- */
+
+static int client_open(struct store *store)
+{
+    const struct sti_gateway_plugin plugin = {.struct_size = sizeof plugin,
+                                              .rights = STI_RIGHT_READ | STI_RIGHT_WRITE |
+                                                        STI_RIGHT_CREATE,
+                                              .instance = store->host->instance,
+                                              .topics = (const char *const[]){store->topic, NULL}};
+
+    if (store->gateway == NULL) {
+        return sti_err_set(&store->failure, STI_E_UNSUPPORTED, "the node has no gateway");
+    }
+    return store->gateway->open_plugin(store->gateway_self, &plugin, &callbacks, store,
+                                       &store->client, &store->failure);
+}
+
+static void client_close(struct store *store)
+{
+    if (store->client != NULL) {
+        store->gateway->close(store->client);
+    }
+
+    store->client = NULL;
+    store->has_ended = store->is_subscribed = store->is_loaded = store->is_blocked = false;
+    store->awaited = 0;
+}
+
+/* Read the topic from its start, into empty memory. A missing topic stays missing. */
+static int subscribe(struct store *store)
+{
+    const struct sti_gateway_subscription subscription = {.struct_size = sizeof subscription,
+                                                          .topic = store->topic,
+                                                          .from = STI_FROM_START,
+                                                          .flags = STI_SUBSCRIBE_AWAIT_TOPIC};
+
+    store->gateway->unsubscribe(store->client, SUBSCRIPTION_TAG);
+    messages_sweep(store, INT64_MAX);
+    store->last_offset = -1;
+    store->is_stale = store->has_caught_up = store->has_dropped = false;
+
+    int rc =
+        store->gateway->subscribe(store->client, &subscription, SUBSCRIPTION_TAG, &store->failure);
+    store->is_subscribed = rc == STI_OK;
+    return rc;
+}
+
+static void begin_sync(struct store *store)
+{
+    if (store->client == NULL && client_open(store) != STI_OK) {
+        return;
+    }
+    if ((!store->is_subscribed || store->is_stale) && subscribe(store) != STI_OK) {
+        return;
+    }
+
+    if (store->gateway->sync(store->client, SUBSCRIPTION_TAG, 0, &store->failure) == STI_OK) {
+        store->awaited++;
+    }
+}
+
+/* Each start reads the active segment in full, because it is never compacted. So a new topic gets
+ * small ones. An operator may change that, and `checks_only` then asks only for the rest. */
+static void ensure_topic(struct store *store)
+{
+    const char *const settings[] = {"cleanup.policy=compact",
+                                    store->checks_only ? NULL : "segment.bytes=4194304", NULL};
+    const struct sti_gateway_topic topic = {
+        .struct_size = sizeof topic, .partitions = 1, .name = store->topic, .settings = settings};
+
+    if (store->gateway->ensure_topic(store->client, &topic, 0, &store->failure) == STI_OK) {
+        store->awaited++;
+    }
+}
+
+/* The bytes by which a write increases the memory, at most. */
+static uint64_t growth_of(const struct store *store, const struct store_request *request)
+{
+    const struct sti_gateway_message *message = &request->message;
+    const struct retained *old = message_find(store, name_of(request));
+    if (message->value == NULL) {
+        return 0;
+    }
+
+    /* A value of the same size always replaces the old one, even in a store that is full. */
+    uint64_t len = message->value_len;
+    for (size_t i = 1; i < message->header_count; i++) {
+        len += (uint64_t)message->headers[i].name_len + message->headers[i].value_len;
+    }
+    if (old != NULL) {
+        uint64_t old_len = (uint64_t)old->record.value_len + old->record.headers_len;
+        return len > old_len ? len - old_len + message->header_count * HEADER_PREFIX_BYTES : 0;
+    }
+
+    return sizeof *old + OVERHEAD_BYTES + message->headers[0].value_len + message->key_len + len +
+           message->header_count * HEADER_PREFIX_BYTES;
+}
+
+/* Reserve memory for a write. @return false if it does not fit */
+static bool reserve(struct store *store, const struct store_request *request)
+{
+    uint64_t growth = growth_of(store, request);
+    bool fits = growth == 0 || store->bytes + store->round_growth + growth <= store->bytes_max;
+
+    if (!fits && !store->has_swept) {
+        store->has_swept = true;
+        messages_sweep(store, sti_now_ms(store->host));
+        growth = growth_of(store, request);
+        fits = store->bytes + store->round_growth + growth <= store->bytes_max;
+    }
+
+    store->round_growth += fits ? growth : 0;
+    return fits;
+}
+
+/* Decide which writes of the round fit. */
+static void admit_writes(struct store *store)
+{
+    store->round_growth = 0;
+    store->has_swept = false;
+
+    for (struct store_request *request = store->round; request != NULL; request = request->next) {
+        request->message.topic = store->topic;
+        if (!is_write(request) || reserve(store, request)) {
+            continue;
+        }
+
+        /* The message is in its own topic, so an older one must not pass for the newest. */
+        request->message.value = NULL;
+        request->message.value_len = request->message.header_count = 0;
+        store->refusals++;
+        (void)sti_err_set(&request->result, STI_E_RESOURCE_EXHAUSTED,
+                          "the message is stored, but not retained: clear retained messages, or "
+                          "raise " RETAINED_LIMIT_OPTION);
+    }
+}
+
+static void continue_writes(struct store *store)
+{
+    for (; store->next_write != NULL; store->next_write = store->next_write->next) {
+        struct store_request *request = store->next_write;
+        struct sti_err err;
+
+        bool is_refused = request->result.code != STI_OK;
+        if (!is_write(request) || (is_refused && message_find(store, name_of(request)) == NULL)) {
+            continue;
+        }
+
+        int rc =
+            store->gateway->publish(store->client, &request->message, (uintptr_t)request, &err);
+        if (rc == STI_E_WOULD_BLOCK) {
+            store->is_blocked = true;
+            return;
+        }
+        if (rc == STI_OK) {
+            store->awaited++;
+        } else {
+            request->result = err;
+        }
+    }
+}
+
+/* ---- rounds ---------------------------------------------------------------------------------- */
+
+static bool round_has_writes(const struct store *store)
+{
+    const struct store_request *request = store->round;
+
+    while (request != NULL && !is_write(request)) {
+        request = request->next;
+    }
+    return request != NULL;
+}
+
+/* Give store->failure to the writes of the round, or to its syncs, and clear it. */
+static void round_fail(struct store *store, bool writes)
+{
+    for (struct store_request *request = store->round; request != NULL; request = request->next) {
+        if (is_write(request) == writes && request->result.code == STI_OK) {
+            (void)sti_err_set(&request->result, store->failure.code, "cannot use %.100s: %s",
+                              store->topic, store->failure.msg);
+        }
+    }
+    sti_err_clear(&store->failure);
+}
+
+static void round_report(struct store *store)
+{
+    const struct sti_host *host = store->host;
+    const char *fault = NULL;
+
+    for (struct store_request *request = store->round; request != NULL; request = request->next) {
+        int code = request->result.code;
+        if (code != STI_OK && code != STI_E_RESOURCE_EXHAUSTED && code != STI_E_MESSAGE_TOO_LARGE) {
+            fault = request->result.msg;
+        }
+    }
+    if (fault == NULL && store->has_dropped) {
+        fault = "this node lacks retained messages: they need over twice " RETAINED_LIMIT_OPTION;
+    }
+
+    host->health(host->ctx, "mqtt_retained", fault != NULL ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
+                 fault != NULL ? fault : "");
+}
+
+/* Hand the requests of the round back to their connections. */
+static void round_end(struct store *store)
+{
+    pthread_mutex_lock(&store->mu);
+    while (store->round != NULL) {
+        struct store_request *request = store->round;
+
+        store->round = request->next;
+        store->queued_bytes -= request->size;
+        if (request->conn == NULL) {
+            free(request);
+        } else {
+            atomic_store(&request->is_done, true);
+            request->conn->wake(request->conn);
+        }
+    }
+    pthread_cond_broadcast(&store->changed);
+    pthread_mutex_unlock(&store->mu);
+
+    store->next_write = NULL;
+    store->step = IDLE;
+}
+
+static void round_take(struct store *store)
+{
+    pthread_mutex_lock(&store->mu);
+    store->round = store->queue;
+    store->queue = NULL;
+    store->queue_end = &store->queue;
+    pthread_mutex_unlock(&store->mu);
+}
+
+/* Begin the step after the one that has ended. @return false if no request waits */
+static bool advance(struct store *store)
+{
+    bool has_failed = store->failure.code != STI_OK;
+
+    switch (store->step) {
+    case IDLE:
+        round_take(store);
+        if (store->round == NULL) {
+            return false;
+        }
+        store->step = round_has_writes(store) ? LOADING : SYNCING;
+        if (store->step == SYNCING || !store->is_loaded || store->is_stale) {
+            begin_sync(store);
+        }
+        break;
+
+    case LOADING:
+        if (has_failed) {
+            const struct sti_err failure = store->failure;
+            round_fail(store, true);
+            store->failure = failure;
+            store->step = SYNCING;
+            break;
+        }
+        store->step = CREATING;
+        store->checks_only = false;
+        if (!store->is_created) {
+            ensure_topic(store);
+        }
+        break;
+
+    case CREATING:
+        if (store->failure.code == STI_E_PRECONDITION && !store->checks_only) {
+            sti_err_clear(&store->failure);
+            store->checks_only = true;
+            ensure_topic(store);
+            break;
+        }
+        store->step = WRITING;
+        if (has_failed) {
+            round_fail(store, true);
+        } else {
+            admit_writes(store);
+            store->next_write = store->round;
+        }
+        break;
+
+    case WRITING:
+        continue_writes(store);
+        if (store->next_write == NULL && store->awaited == 0) {
+            store->step = SYNCING;
+            begin_sync(store);
+        }
+        break;
+
+    case SYNCING:
+        if (store->is_stale && !has_failed) {
+            begin_sync(store);
+            break;
+        }
+        if (has_failed) {
+            round_fail(store, false);
+        }
+        round_report(store);
+        round_end(store);
+        break;
+    }
+    return true;
+}
+
+/* The client has ended, so no result of the round will come. */
+static void round_abandon(struct store *store)
+{
+    const struct sti_err failure = store->failure;
+
+    client_close(store);
+    round_fail(store, true);
+    store->failure = failure;
+    round_fail(store, false);
+    round_end(store);
+}
+
+static void run_stop(struct store *store)
+{
+    client_close(store);
+    round_end(store);
+    round_take(store);
+    round_end(store);
+
+    /* A wake may have posted the task once more, and only its last run may end the strand. */
+    if (atomic_exchange(&store->is_posted, true)) {
+        return;
+    }
+
+    store->host->strand_fini(store->host->ctx, &store->strand);
+    pthread_mutex_lock(&store->mu);
+    store->has_stopped = true;
+    pthread_cond_broadcast(&store->changed);
+    pthread_mutex_unlock(&store->mu);
+}
+
+static void run(struct sti_task *task)
+{
+    struct store *store = (struct store *)(void *)((char *)task - offsetof(struct store, task));
+
+    atomic_store(&store->is_posted, false);
+    if (atomic_load(&store->is_stopping)) {
+        run_stop(store);
+        return;
+    }
+
+    if (store->client != NULL) {
+        store->gateway->poll(store->client);
+    }
+    if (store->has_ended) {
+        round_abandon(store);
+    }
+
+    while (store->awaited == 0 && !store->is_blocked && advance(store)) {
+    }
+}
+
+/* ---- requests -------------------------------------------------------------------------------- */
+
+struct store_request *mqtt_store_write_new(const struct sti_connection *conn, struct bytes name,
+                                           const struct sti_gateway_message *message)
+{
+    size_t count = 1 + message->header_count, topic_len = strlen(message->topic);
+    size_t size = sizeof(struct store_request) + count * sizeof *message->headers + topic_len +
+                  name.len + message->value_len;
+    for (size_t i = 0; i < message->header_count; i++) {
+        size += (size_t)message->headers[i].name_len + message->headers[i].value_len;
+    }
+
+    struct store_request *request = malloc(size);
+    if (request == NULL) {
+        return NULL;
+    }
+    *request = (struct store_request){.size = size, .conn = conn};
+
+    uint8_t *at = (uint8_t *)(request->headers + count);
+    request->headers[0] = (struct sti_record_header){.name = TOPIC_HEADER,
+                                                     .value = keep(&at, message->topic, topic_len),
+                                                     .name_len = sizeof TOPIC_HEADER - 1,
+                                                     .value_len = (uint32_t)topic_len};
+    for (size_t i = 1; i < count; i++) {
+        struct sti_record_header *header = &request->headers[i];
+        *header = message->headers[i - 1];
+        header->name = keep(&at, header->name, header->name_len);
+        header->value = keep(&at, header->value, header->value_len);
+    }
+
+    struct sti_gateway_message *copy = &request->message;
+    copy->struct_size = sizeof *copy;
+    copy->key = keep(&at, name.data, name.len);
+    copy->key_len = name.len;
+    copy->timestamp_ms = sti_now_ms(conn->host); /* its expiry counts from now */
+    if (message->value != NULL) {
+        copy->value = keep(&at, message->value, message->value_len);
+        copy->value_len = message->value_len;
+        copy->headers = request->headers;
+        copy->header_count = count;
+    }
+    return request;
+}
+
+struct store_request *mqtt_store_sync_new(const struct sti_connection *conn)
+{
+    struct store_request *request = mqtt_allocated(malloc(sizeof *request));
+
+    *request = (struct store_request){.size = sizeof *request, .conn = conn};
+    return request;
+}
+
+void mqtt_store_submit(struct store *store, struct store_request *request)
+{
+    request->is_submitted = true;
+
+    pthread_mutex_lock(&store->mu);
+    bool has_room = store->queued_bytes < QUEUE_BYTES_MAX;
+    if (has_room) {
+        *store->queue_end = request;
+        store->queue_end = &request->next;
+        store->queued_bytes += request->size;
+    }
+    pthread_mutex_unlock(&store->mu);
+
+    if (has_room) {
+        post(store);
+        return;
+    }
+
+    (void)sti_err_set(&request->result, STI_E_THROTTLED,
+                      "too many retained messages wait for %.100s", store->topic);
+    atomic_store(&request->is_done, true);
+}
+
+void mqtt_store_release(struct store *store, struct store_request *request)
+{
+    pthread_mutex_lock(&store->mu);
+    bool is_in_use = request->is_submitted && !atomic_load(&request->is_done);
+    request->conn = NULL;
+    pthread_mutex_unlock(&store->mu);
+
+    if (!is_in_use) {
+        free(request);
+    }
+}
+
+/* ---- lifecycle ------------------------------------------------------------------------------- */
+
+static void measure(struct sti_meter *meter, struct sti_meter_reading *out)
+{
+    const struct store *store = (void *)((char *)meter - offsetof(struct store, meter));
+
+    out->name = "mqtt_retained_bytes";
+    out->what = "bytes of retained MQTT messages";
+    out->total_option = RETAINED_LIMIT_OPTION;
+    out->total = store->bytes_max;
+    out->used = store->bytes;
+    out->refusals = store->refusals;
+}
+
+struct store *mqtt_store_new(const struct sti_host *host, const struct sti_binding *gateway,
+                             uint64_t bytes_max)
+{
+    struct store *store = mqtt_allocated(calloc(1, sizeof *store));
+
+    store->host = host;
+    store->bytes_max = bytes_max;
+    if (gateway != NULL) {
+        store->gateway = sti_gateway_of(gateway);
+        store->gateway_self = gateway->self;
+    }
+    (void)snprintf(store->topic, sizeof store->topic, STI_PLUGIN_TOPIC_PREFIX "%s.retained",
+                   host->instance);
+
+    store->queue_end = &store->queue;
+    store->task.run = run;
+    store->meter.measure = measure;
+    pthread_mutex_init(&store->mu, NULL);
+    pthread_cond_init(&store->changed, NULL);
+    host->strand_init(host->ctx, &store->strand);
+    host->resource_add(host->ctx, &store->meter);
+    return store;
+}
+
+/* Wait until no request is left, or until the strand has ended. @return false after the deadline */
+static bool wait_for(struct store *store, bool the_stop, uint32_t deadline_ms)
+{
+    struct timespec until;
+    bool has_time = true;
+
+    (void)clock_gettime(CLOCK_MONOTONIC, &until);
+    int64_t ns = until.tv_nsec + (int64_t)deadline_ms * 1000000;
+    until.tv_sec += (time_t)(ns / 1000000000);
+    until.tv_nsec = (long)(ns % 1000000000);
+
+    pthread_mutex_lock(&store->mu);
+    while (has_time && (the_stop ? !store->has_stopped : store->queued_bytes > 0)) {
+        has_time =
+            pthread_cond_clockwait(&store->changed, &store->mu, CLOCK_MONOTONIC, &until) == 0;
+    }
+    pthread_mutex_unlock(&store->mu);
+
+    return has_time;
+}
+
+void mqtt_store_drain(struct store *store, uint32_t deadline_ms)
+{
+    (void)wait_for(store, false, deadline_ms);
+}
+
+int mqtt_store_free(struct store *store, uint32_t deadline_ms, struct sti_err *err)
+{
+    atomic_store(&store->is_stopping, true);
+    post(store);
+    if (!wait_for(store, true, deadline_ms)) {
+        return sti_err_set(err, STI_E_TIMED_OUT, "the task of the retained messages has not ended");
+    }
+
+    store->host->resource_remove(store->host->ctx, &store->meter);
+    messages_sweep(store, INT64_MAX);
+    free(store->messages.items);
+    pthread_cond_destroy(&store->changed);
+    pthread_mutex_destroy(&store->mu);
+    free(store);
+    return STI_OK;
+}
