@@ -237,7 +237,7 @@ static int find_end_here(struct forward *forward, struct sti_err *err)
                                                    .rows = forward->list.rows,
                                                    .done = on_listed,
                                                    .user = forward};
-    return broker_list_offsets(forward->broker, &forward->list.call, err);
+    return broker_find_end(forward->broker, &forward->list.call, err);
 }
 
 static int run_here(struct forward *forward, struct sti_err *err)

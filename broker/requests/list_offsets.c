@@ -39,7 +39,7 @@ enum {
     DELETION_BYTES = 8 << 10     /* about what a new log start writes to disk */
 };
 
-enum request_kind { LISTS, DELETES, UPLOADS };
+enum request_kind { LISTS, FINDS_END, DELETES, UPLOADS };
 
 struct broker_list_offsets {
     struct fair_task fair_task;
@@ -1090,13 +1090,19 @@ static void offsets_start(struct broker *broker, struct sti_list_offsets *call,
     o->broker = broker;
     o->call = call;
     o->authorized = authorized;
-    o->deletes = kind != LISTS;
+    o->deletes = kind == DELETES || kind == UPLOADS;
     o->uploads = kind == UPLOADS;
     o->queue = queue_of(broker, call, o->deletes);
 
     broker_await_init(&o->await, broker, call->request, offsets_resume);
     o->wait_due_us = o->await.due_us;
-    queue_enter(o);
+
+    if (kind == FINDS_END) {
+        STI_ASSERT(o->queue == NULL);
+        offsets_run(&o->fair_task.task);
+    } else {
+        queue_enter(o);
+    }
 }
 
 static int offsets_call(struct broker *broker, struct sti_list_offsets *call,
@@ -1129,6 +1135,11 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call,
 int broker_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *err)
 {
     return offsets_call(self, call, LISTS, err);
+}
+
+int broker_find_end(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err)
+{
+    return offsets_call(broker, call, FINDS_END, err);
 }
 
 int broker_search_offsets(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err)
