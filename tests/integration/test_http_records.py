@@ -162,6 +162,16 @@ class Writes(RecordsCase):
         self.assertEqual([result["offset"] for result in response.json["offsets"]], list(range(10000)))
         self.assertEqual(self.http.values("t", "limit=20000"), (list(map(str, range(10000))), 10000))
 
+    def test_a_request_with_more_than_the_gateway_takes_at_once(self):
+        self.start()
+        self.grpc.create("wide", partitions=100)
+        records = [{"value": f"{i:0200}", "partition": i % 101} for i in range(5050)]
+
+        # Results keep the order of the records, though those without a partition fail first.
+        results = self.http.post_records("wide", records).json["offsets"]
+        expected = [(i % 101, i // 101) if i % 101 < 100 else (None, None) for i in range(5050)]
+        self.assertEqual([(result["partition"], result["offset"]) for result in results], expected)
+
     def test_bad_requests_store_nothing(self):
         self.start("records_max = 3;", "max_message_bytes = 100000;", ["broker.auto_create_topics=false"])
 
