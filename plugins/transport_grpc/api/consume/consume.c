@@ -17,6 +17,7 @@
 
 enum {
     POLL_INTERVAL_MS_DEFAULT = 300000,
+    COMMIT_PAUSE_MS = 200,
     FETCH_BYTES_MIN = 1 << 10,
     FETCH_GROWTH_MAX = 4, /* for each confirmation */
     FETCH_WORTH_US = 500000,
@@ -29,7 +30,7 @@ enum {
 struct delivery {
     struct list_node node;
     struct rpc_owned *owned;
-    struct rpc_mark end;
+    struct member_mark end;
     struct rpc_message *fields; /* of the response, without its id; NULL: none, or it was sent */
     uint64_t id;                /* it is processed when this response is */
     uint64_t bytes;
@@ -83,7 +84,7 @@ static void deliver(struct rpc_consume *consume, struct rpc_owned *owned,
     if (has_message && fields == NULL) {
         struct sti_err err;
         (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a response");
-        rpc_consume_end(consume, &err);
+        member_end(&consume->member, &err);
         return;
     }
 
@@ -126,14 +127,14 @@ static void on_result(struct rpc_reader *reader, struct rpc_position *position,
         bool was_deleted = position->request.offset < result->log_start;
         int64_t nearest = was_deleted ? result->log_start : result->high_watermark;
         if (nearest >= 0) {
-            rpc_owned_seek(owned, (struct rpc_mark){nearest, -1});
+            rpc_owned_seek(owned, (struct member_mark){nearest, -1});
             deliver(consume, owned, reading, err);
         }
     } else if (err->code == STI_E_UNKNOWN_TOPIC || err->code == STI_E_UNKNOWN_PARTITION) {
         /* The topic is new or was deleted. In that case the coordinator revokes the partition. */
         position->not_before_us = rpc_job_now_us(&consume->job) + MISSING_TOPIC_US;
     } else if (err->code != STI_OK && (err->traits & STI_TRAIT_RETRIABLE) == 0) {
-        rpc_consume_end(consume, err);
+        member_end(&consume->member, err);
     }
 }
 
@@ -164,8 +165,7 @@ static uint64_t confirm(struct rpc_consume *consume, uint64_t processed)
         }
 
         bytes += delivery->bytes;
-        delivery->owned->confirmed = delivery->end;
-        consume->dirty = true;
+        member_confirm(&consume->member, &delivery->owned->in_group, delivery->end);
         delivery_free(consume, delivery);
     }
     return bytes;
@@ -225,6 +225,8 @@ static int on_subscription(struct rpc_consume *consume, struct sti_err *err)
     }
 
     consume->request = request;
+    consume->member.session_ms = request->session_timeout_ms;
+    consume->member.keeps_partitions = request->instance_id[0] != '\0';
 
     /* Fetches begin small, because the speed of the client is not known yet. */
     Streamit__V1__FetchRequest *fetch = &consume->reader.request;
@@ -245,7 +247,7 @@ static void receive(struct rpc_consume *consume)
     }
 
     if (consume->job.rpc->payload.count == 0) {
-        rpc_consume_end(consume, NULL); /* the client has finished sending */
+        member_end(&consume->member, NULL); /* the client has finished sending */
         return;
     }
 
@@ -257,7 +259,7 @@ static void receive(struct rpc_consume *consume)
         rc = on_confirmation(consume, &err);
     }
     if (rc != STI_OK) {
-        rpc_consume_end(consume, &err);
+        member_end(&consume->member, &err);
         return;
     }
 
@@ -301,7 +303,7 @@ static void send_next(struct rpc_consume *consume)
         }
 
         if (rc != STI_OK) {
-            rpc_consume_end(consume, &err);
+            member_end(&consume->member, &err);
             return;
         }
     }
@@ -329,7 +331,7 @@ static void check_progress(struct rpc_consume *consume)
         "the client has confirmed nothing for max_poll_interval_ms = %u, and has lost "
         "its partitions",
         interval_ms);
-    rpc_consume_end(consume, &err);
+    member_end(&consume->member, &err);
 }
 
 /* ---- steps ---- */
@@ -349,19 +351,19 @@ static void serve(struct rpc_consume *consume)
     while (rpc_reader_collect(&consume->reader)) {
     }
 
-    if (consume->revoking) {
+    if (consume->member.is_revoking) {
         drop_unsent(consume);
     }
 
-    if (!consume->ending) {
+    if (!consume->member.is_ending) {
         send_next(consume);
-        rpc_member_step(consume);
+        member_step(&consume->member);
         check_progress(consume);
     }
 
     /* Fetch ahead while the client works, but not without a bound. */
     uint64_t window_bytes = 2 * (uint64_t)consume->reader.request.max_bytes + DELIVERY_BYTES;
-    if (!consume->ending && consume->unconfirmed_bytes < window_bytes) {
+    if (!consume->member.is_ending && consume->unconfirmed_bytes < window_bytes) {
         rpc_reader_fetch(&consume->reader);
     }
 }
@@ -372,7 +374,7 @@ static void wind_up(struct rpc_consume *consume)
     drop_unsent(consume);
 
     /* The member leaves while the fetches end. Each of them wakes the job for another step. */
-    bool has_left = consume->request == NULL || rpc_member_leave(consume);
+    bool has_left = consume->request == NULL || member_leave(&consume->member);
     if (!has_left || !stopped || rpc_job_is_writing(&consume->job)) {
         return;
     }
@@ -382,8 +384,8 @@ static void wind_up(struct rpc_consume *consume)
         delivery_free(consume, delivery);
     }
 
-    rpc_member_free(consume);
-    rpc_job_end(&consume->job, consume->end.code, &consume->end);
+    member_fini(&consume->member);
+    rpc_job_end(&consume->job, consume->member.end.code, &consume->member.end);
 }
 
 static void step(struct rpc_job *job)
@@ -393,16 +395,16 @@ static void step(struct rpc_job *job)
 
     /* Each stage can begin to end the stream. Receiving comes first, so that a confirmation that
      * has arrived is still committed. */
-    if (!consume->ending) {
+    if (!consume->member.is_ending) {
         receive(consume);
     }
-    if (!consume->ending && rpc_job_check(job, &err) != STI_OK) {
-        rpc_consume_end(consume, &err);
+    if (!consume->member.is_ending && rpc_job_check(job, &err) != STI_OK) {
+        member_end(&consume->member, &err);
     }
-    if (!consume->ending && consume->request != NULL) {
+    if (!consume->member.is_ending && consume->request != NULL) {
         serve(consume);
     }
-    if (consume->ending) {
+    if (consume->member.is_ending) {
         wind_up(consume);
     }
 }
@@ -412,6 +414,8 @@ void rpc_consume_handle(struct rpc_call *rpc)
     struct rpc_consume *consume = rpc_job_new(rpc, sizeof *consume, step);
     if (consume != NULL) {
         consume->reader = (struct rpc_reader){.job = &consume->job, .on_result = on_result};
+        consume->member =
+            (struct member){.ops = &rpc_member_ops, .commit_pause_ms = COMMIT_PAUSE_MS};
         rpc->wire->open(rpc);
         rpc_job_begin(&consume->job, /*here=*/true);
     }
