@@ -23,6 +23,7 @@
 #include "broker/compaction/compaction.h"
 #include "broker/gateway/forward.h"
 #include "broker/gateway/gateway.h"
+#include "broker/gateway/group_call.h"
 #include "broker/groups/settings.h"
 #include "broker/locate.h"
 #include "broker/options.h"
@@ -235,7 +236,9 @@ static const struct broker_module modules[] = {
                       {"markers", broker_transactions_serve_markers}}},
     {STATE(gateway), .init = broker_gateway_init, .start = broker_gateway_start,
      .stop = broker_gateway_stop, .wait = broker_gateway_stopped, .fini = broker_gateway_fini,
-     .peer_methods = {{"gateway", forward_serve}, {"dead_letters", forward_serve}}},
+     .peer_methods = {{"gateway", forward_serve},
+                      {"dead_letters", forward_serve},
+                      {"member", group_call_serve}}},
     {STATE(queues), .init = broker_queues_init, .start = broker_queues_start,
      .drain = broker_queues_drain, .stop = broker_queues_stop, .wait = broker_queues_stopped,
      .fini = broker_queues_fini},

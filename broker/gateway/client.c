@@ -379,6 +379,12 @@ const struct sti_gateway broker_gateway_vtable = {
     .open_sibling = client_open_sibling,
     .charge_read = gateway_charge_read,
     .has_topic = gateway_has_topic,
+    .join_group = gateway_join_group,
+    .leave_group = gateway_leave_group,
+    .commit = gateway_commit,
+    .rewind = gateway_rewind,
+    .resume_partition = gateway_resume_partition,
+    .lag = gateway_lag,
 };
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */

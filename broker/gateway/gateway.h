@@ -15,6 +15,7 @@ struct broker_gateway {
     /* For STI_PARTITION_SPREAD. Each topic uses the counter that its random ID selects. */
     _Atomic uint32_t turns[GATEWAY_TURNS];
     pthread_mutex_t tails_mu;
+    struct list members;     /* of consumer groups: see group.c. @locks tails_mu */
     struct hash_table tails; /* see tail.c. @locks tails_mu */
 };
 

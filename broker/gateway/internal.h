@@ -119,6 +119,7 @@ struct gateway_subscription {
     int32_t position_count;
     int32_t unknown_count;           /* positions whose offset is STI_FROM_END */
     uint8_t topic_id[16];            /* of the positions, unless it has a pattern */
+    struct gateway_member *member;   /* NULL unless a group assigns its partitions */
     struct gateway_pattern *pattern; /* NULL unless `topic` is an expression */
     struct gateway_syncs syncs;
     char topic[];
@@ -164,6 +165,12 @@ struct gateway_position {
     bool must_read;     /* even if the tail shows nothing new */
     struct gateway_backoff backoff;
     struct gateway_sync_target target;
+
+    /* Only if a group has assigned the partition. */
+    struct sti_gateway_partition *assignment;
+    bool is_paused;      /* the client has not taken a record */
+    bool may_be_deleted; /* the tail has seen a later log start, so read even during a pause */
+    int failure;         /* why the last read has failed for good, or STI_OK */
 };
 
 /* Wait about twice as long as the last time, and at least `least_ms`. Only in a poll. */
@@ -261,6 +268,9 @@ void gateway_subscription_fail(struct sti_gateway_client *client,
                                struct gateway_subscription *subscription,
                                const struct sti_err *err);
 
+/* @return NULL if no subscription has this tag */
+struct gateway_subscription *gateway_subscription_find(struct sti_gateway_client *client,
+                                                       uint64_t tag);
 /* Charge memory that stays for long. Records leave a part of the pool free for that.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
 int gateway_charge(struct sti_gateway_client *client, uint64_t bytes, struct sti_err *err);
@@ -284,6 +294,30 @@ void gateway_pattern_free(struct sti_gateway_client *client, struct gateway_patt
  * @return STI_OK; STI_E_THROTTLED (call again), STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
 int gateway_pattern_refresh(struct sti_gateway_client *client,
                             struct gateway_subscription *subscription, struct sti_err *err);
+
+/* ---- group.c -------------------------------------------------------------------------------- */
+
+/* These implement the slots of sti_gateway. */
+int gateway_join_group(struct sti_gateway_client *client, const char *pattern, uint64_t tag,
+                       struct sti_err *err);
+void gateway_leave_group(struct sti_gateway_client *client, uint64_t tag);
+void gateway_commit(struct sti_gateway_partition *partition, int64_t offset, int32_t leader_epoch);
+void gateway_rewind(struct sti_gateway_partition *partition);
+void gateway_resume_partition(struct sti_gateway_partition *partition);
+int64_t gateway_lag(const struct sti_gateway_partition *partition);
+/* Let the member of a subscription join, poll, commit or leave. Call it in each poll, also after the
+ * subscription was removed. With `checks`, look for deleted records. */
+void gateway_group_poll(struct sti_gateway_client *client,
+                        struct gateway_subscription *subscription, bool checks);
+/* True while the member has not left. False for NULL. */
+bool gateway_group_is_busy(const struct gateway_member *owner);
+/* Free a member that is not busy. NULL is ignored. */
+void gateway_group_free(struct gateway_member *owner);
+/* Offer a record. The position moves if the client takes it; otherwise its read is abandoned. */
+void gateway_group_offer(struct gateway_position *position, const struct sti_record *record,
+                         int32_t leader_epoch);
+/* Move a position over deleted records, and tell the client. */
+void gateway_group_skip(struct gateway_position *position, int64_t log_start);
 
 /* ---- read.c --------------------------------------------------------------------------------- */
 
@@ -334,6 +368,8 @@ void gateway_tail_join(struct gateway_position *position);
 void gateway_tail_leave(struct gateway_position *position);
 /* The last stable offset that the leader has reported; -1: unknown. */
 int64_t gateway_tail_end(const struct gateway_tail *tail);
+/* The log start that it has reported; -1: unknown. */
+int64_t gateway_tail_start(const struct gateway_tail *tail);
 /* True if the leader has recently reported `offset` as that end. */
 bool gateway_tail_is_at(const struct gateway_tail *tail, int64_t offset, uint64_t now_us);
 

@@ -81,7 +81,8 @@ static int match_grow(struct sti_gateway_client *client, struct gateway_subscrip
                       struct gateway_match *match, int32_t partition_count, int64_t from,
                       struct sti_err *err)
 {
-    while (match->position_count < partition_count) {
+    /* A group chooses the partitions of its members. */
+    while (subscription->member == NULL && match->position_count < partition_count) {
         if (gateway_position_new(client, subscription, match->name, match->id,
                                  match->position_count, from, err) == NULL) {
             return err->code;
@@ -228,7 +229,7 @@ int gateway_pattern_refresh(struct sti_gateway_client *client,
     int rc = STI_OK;
 
     /* Until it is confirmed, a subscription comes here in each poll. */
-    if (pattern->check_us != client->check_us) {
+    if (pattern->check_us != client->check_us || gateway_syncs_need_refresh(subscription)) {
         pattern->check_us = client->check_us;
         rc = matches_check(client, subscription, image, err);
     }

@@ -207,7 +207,10 @@ static uint64_t record_deliver(struct gateway_read *read)
     }
 
     uint64_t len = (uint64_t)record.key_len + record.value_len + record.headers_len;
-    if (record.offset >= position->offset) {
+    if (record.offset >= position->offset && position->assignment != NULL) {
+        sti_usage_add(client->usage, STI_USAGE_BYTES_OUT, len);
+        gateway_group_offer(position, &record, read->records.header.leader_epoch);
+    } else if (record.offset >= position->offset) {
         position->offset = record.offset + 1;
         position->last_epoch = read->records.header.leader_epoch;
         sti_usage_add(client->usage, STI_USAGE_BYTES_OUT, len);
@@ -228,6 +231,10 @@ static int position_update(struct gateway_position *position, const struct forwa
 
     /* The records were deleted, or lost in an unclean election. */
     bool is_deleted = position->offset < result->start;
+    if (result->status == STI_E_OFFSET_OUT_OF_RANGE && is_deleted && position->assignment != NULL) {
+        gateway_group_skip(position, result->start);
+        return STI_OK;
+    }
     if (result->status == STI_E_OFFSET_OUT_OF_RANGE && (is_deleted || !position->is_chosen)) {
         int64_t nearest = is_deleted ? result->start : result->end;
         position->offset = nearest >= 0 ? nearest : position->offset;
@@ -267,8 +274,12 @@ static void read_end(struct gateway_read *read)
 
     int rc = position_update(position, &read->forward);
     gateway_sync_note_result(position, &read->forward, rc);
-    if (rc == STI_E_PERMISSION_DENIED && position->subscription->pattern != NULL) {
-        /* The next check drops this topic, and the others go on. */
+
+    /* One partition does not end a group's subscription, and the next check drops a forbidden topic
+     * from a pattern. */
+    position->failure = rc == STI_OK || forward_may_retry(rc) ? STI_OK : rc;
+    if ((position->failure != STI_OK && position->assignment != NULL) ||
+        (rc == STI_E_PERMISSION_DENIED && position->subscription->pattern != NULL)) {
         gateway_back_off(read->client, &position->backoff, GATEWAY_CHECK_US / 1000);
         return;
     }
@@ -294,6 +305,25 @@ static void read_end(struct gateway_read *read)
     }
 }
 
+/* Keep the read of a paused client for a while. @return true if it is over */
+static bool read_wait(struct gateway_read *read)
+{
+    struct sti_gateway_client *client = read->client;
+    struct gateway_position *position = read->position;
+
+    if (!gateway_is_due(client, client->paused_us + GATEWAY_CHECK_US)) {
+        return false;
+    }
+
+    /* A partition that has delivered nothing keeps its turn. Otherwise a client that takes less than
+     * one read between its pauses would never get some partitions. */
+    if (position->offset == read->forward.offset) {
+        list_remove(&position->node);
+        list_push_front(&client->positions, &position->node);
+    }
+    return true;
+}
+
 /* Give a read that is not busy its turn. @return true if it is over */
 static bool read_continue(struct gateway_read *read)
 {
@@ -309,8 +339,11 @@ static bool read_continue(struct gateway_read *read)
             read_end(read);
             return true;
         }
+        if (read->position->is_paused) {
+            return true;
+        }
         if (client->paused_us != BROKER_NEVER) {
-            return gateway_is_due(client, client->paused_us + GATEWAY_CHECK_US);
+            return read_wait(read);
         }
 
         if (read->slice_count > 0) {
@@ -347,9 +380,10 @@ static bool position_is_due(struct sti_gateway_client *client, struct gateway_po
         return false;
     }
 
-    bool may_deliver = subscription->is_confirmed && client->paused_us == BROKER_NEVER;
+    bool may_deliver =
+        subscription->is_confirmed && client->paused_us == BROKER_NEVER && !position->is_paused;
     bool has_more = position->must_read || position->offset < gateway_tail_end(position->tail);
-    return (needs_end(position) || (may_deliver && has_more)) &&
+    return (needs_end(position) || position->may_be_deleted || (may_deliver && has_more)) &&
            gateway_is_due(client, position->backoff.until_us);
 }
 
@@ -367,6 +401,7 @@ static void read_start(struct sti_gateway_client *client, struct gateway_positio
     client->read_count++;
     position->read = read;
     position->must_read = true; /* until the read has succeeded */
+    position->may_be_deleted = false;
     position->target.asked = position->subscription->syncs.newest;
 
     forward_init(forward, client->broker, &client->request);

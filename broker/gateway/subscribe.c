@@ -74,6 +74,17 @@ static void positions_free(struct sti_gateway_client *client,
     }
 }
 
+struct gateway_subscription *gateway_subscription_find(struct sti_gateway_client *client,
+                                                       uint64_t tag)
+{
+    LIST_FOR_EACH (subscription, &client->subscriptions, struct gateway_subscription, node) {
+        if (subscription->tag == tag && !subscription->is_removed) {
+            return subscription;
+        }
+    }
+    return NULL;
+}
+
 /* Free the removed subscriptions, or all if the client has gone. No callback may be running. */
 static void subscriptions_sweep(struct sti_gateway_client *client)
 {
@@ -82,6 +93,11 @@ static void subscriptions_sweep(struct sti_gateway_client *client)
             continue;
         }
 
+        if (gateway_group_is_busy(subscription->member)) {
+            continue;
+        }
+
+        gateway_group_free(subscription->member);
         gateway_syncs_end(client, subscription, NULL);
         positions_free(client, subscription);
         if (subscription->is_admitted) {
@@ -312,6 +328,9 @@ void gateway_subscriptions_poll(struct sti_gateway_client *client, bool checks)
                       gateway_syncs_need_refresh(subscription);
         if (!subscription->is_removed && is_due) {
             subscription_poll(client, subscription);
+        }
+        if (subscription->member != NULL) {
+            gateway_group_poll(client, subscription, checks);
         }
         if (&subscription->node == last) {
             break;

@@ -17,21 +17,10 @@ struct sync {
     uint64_t number, tag, deadline_us;
 };
 
-static struct gateway_subscription *subscription_find(struct sti_gateway_client *client,
-                                                      uint64_t tag)
-{
-    LIST_FOR_EACH (subscription, &client->subscriptions, struct gateway_subscription, node) {
-        if (subscription->tag == tag && !subscription->is_removed) {
-            return subscription;
-        }
-    }
-    return NULL;
-}
-
 int gateway_sync(struct sti_gateway_client *client, uint64_t tag, uint64_t sync_tag,
                  struct sti_err *err)
 {
-    struct gateway_subscription *subscription = subscription_find(client, tag);
+    struct gateway_subscription *subscription = gateway_subscription_find(client, tag);
 
     int rc = gateway_check_alive(client, err);
     if (rc != STI_OK) {
@@ -39,6 +28,9 @@ int gateway_sync(struct sti_gateway_client *client, uint64_t tag, uint64_t sync_
     }
     if (subscription == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "no subscription has this tag");
+    }
+    if (subscription->member != NULL) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "the subscription of a group has no sync");
     }
 
     struct gateway_syncs *syncs = &subscription->syncs;
@@ -62,7 +54,7 @@ int gateway_sync(struct sti_gateway_client *client, uint64_t tag, uint64_t sync_
 
 int64_t gateway_position(struct sti_gateway_client *client, uint64_t tag, int32_t partition)
 {
-    const struct gateway_subscription *subscription = subscription_find(client, tag);
+    const struct gateway_subscription *subscription = gateway_subscription_find(client, tag);
     if (subscription == NULL || subscription->pattern != NULL) {
         return -1;
     }

@@ -15,7 +15,7 @@ enum { SILENCE_MAX_US = 10000000 }; /* longer than a wait, unless a disk of this
 struct gateway_tail {
     struct hash_node node; /* @locks tails_mu */
     struct list positions; /* @locks tails_mu */
-    _Atomic int64_t end;
+    _Atomic int64_t start, end;
     _Atomic uint64_t heard_us; /* of the last result */
     struct forward forward;
     struct sti_task task;
@@ -25,6 +25,11 @@ struct gateway_tail {
 int64_t gateway_tail_end(const struct gateway_tail *tail)
 {
     return atomic_load(&tail->end);
+}
+
+int64_t gateway_tail_start(const struct gateway_tail *tail)
+{
+    return atomic_load(&tail->start);
 }
 
 bool gateway_tail_is_at(const struct gateway_tail *tail, int64_t offset, uint64_t now_us)
@@ -62,6 +67,7 @@ static void tail_run(struct sti_task *task)
     if (forward->result.status == STI_E_THROTTLED && forward->operation == FORWARD_WAIT) {
         end = before;
     }
+    atomic_store(&tail->start, forward->result.start);
     atomic_store(&tail->end, end);
     atomic_store(&tail->heard_us, sti_now_us(broker->host));
 
@@ -99,7 +105,8 @@ static struct gateway_tail *tail_new(struct broker *broker, const uint8_t topic_
 {
     struct gateway_tail *tail = xmalloc(sizeof *tail);
 
-    *tail = (struct gateway_tail){.end = -1,
+    *tail = (struct gateway_tail){.start = -1,
+                                  .end = -1,
                                   .forward = {.partition = partition, .done = on_result},
                                   .task.run = tail_run,
                                   .pause.expire = on_pause_ended};

@@ -9,6 +9,7 @@
 #include "broker/limits/quota.h"
 #include "broker/requests/requests.h"
 #include "lib/limits/resource_pool.h"
+#include "streamit/gateway.h"
 #include "streamit/peer.h"
 
 #define BROKER_OFFSETS_TOPIC CATALOG_OFFSETS_TOPIC
@@ -16,6 +17,13 @@
 enum { BROKER_OFFSETS_PARTITIONS_MAX = COORDINATOR_SHARDS_MAX };
 
 struct group_shard;
+
+/* True for the name of a plugin's group. Its members live as long as their nodes, so an operator
+ * cannot stop them for a reset. And a site may be switched off for longer than offsets are kept. */
+static inline bool group_is_of_plugin(const char *name)
+{
+    return strncmp(name, STI_PLUGIN_GROUP_PREFIX, sizeof STI_PLUGIN_GROUP_PREFIX - 1) == 0;
+}
 
 struct broker_groups_conf {
     const char *assignment; /* name of the plugin instance; NULL: the only one */

@@ -57,7 +57,8 @@ static void expire_topics(struct group_shard *shard, struct consumer_group *grou
     int64_t retention_ms = broker->groups->conf->retention_ms;
     int64_t loaded_ms =
         (int64_t)((sti_now_us(broker->host) - shard->base.replay.started_us) / 1000);
-    bool may_expire = loaded_ms >= MIN(retention_ms, DAY_MS) && !group->stale && trusted;
+    bool may_expire = loaded_ms >= MIN(retention_ms, DAY_MS) && !group->stale && trusted &&
+                      !group_is_of_plugin(group->name);
 
     /* The topics of classic members are known only if they use the consumer protocol. */
     bool reads_any =
@@ -126,7 +127,8 @@ static void expire(struct group_shard *shard, uint64_t now)
             continue;
         }
 
-        if (group->active_ms >= since_ms || !trusted || has_queue_state(group)) {
+        bool never_expires = has_queue_state(group) || group_is_of_plugin(group->name);
+        if (group->active_ms >= since_ms || !trusted || never_expires) {
             continue;
         }
 

@@ -57,6 +57,7 @@ target_link_options(test_broker_clients PRIVATE "LINKER:--wrap=broker_query_send
 streamit_unit_test(test_broker_gateway_start test_gateway_start.c group_fixture.c LINK broker_fixture streamit_virtual_host)
 target_link_options(test_broker_gateway_start PRIVATE "LINKER:--wrap=broker_node_check_serving")
 streamit_unit_test(test_broker_gateway_threads test_gateway_threads.c LINK broker_fixture)
+streamit_unit_test(test_broker_gateway_group test_gateway_group.c group_fixture.c transaction_fixture.c LINK broker_fixture streamit_virtual_host)
 streamit_unit_test(test_broker_gateway test_gateway.c group_fixture.c transaction_fixture.c LINK broker_fixture streamit_virtual_host)
 target_link_options(test_broker_gateway PRIVATE "LINKER:--wrap=forward_send,--wrap=broker_lane_call,--wrap=broker_node_check_serving")
 

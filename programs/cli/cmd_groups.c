@@ -720,7 +720,8 @@ const struct cli_command cli_alter_group = {
     "that its workers can join again.\n\n"
 
 static const struct cli_option reset_offsets_options[] = {
-    {"group", "G", OPT_GROUP, "the group, also just G; it must have no members"},
+    {"group", "G", OPT_GROUP,
+     "the group, also just G; it must have no members, unless it is a plugin's"},
     CLI_TOPIC_OPTIONS_WITH(
         "only this topic (default: all that have offsets, and that you may describe)"),
     {"partition", "P", OPT_PARTITION, "only this partition (default: all of the topic)"},

@@ -344,8 +344,20 @@ static void reset_stored(struct sti_group_call *call)
     free(call);
 }
 
-/* Check that the group, if it exists, has no members or pending offsets, and is not being
- * deleted. */
+/* True if a reset may remove the members of a group. They join again, and get the new offsets. */
+static bool may_remove_members(const struct consumer_group *group)
+{
+    bool may = group_is_of_plugin(group->name) && group->kind == GROUP_SERVER_DRIVEN;
+
+    /* A Kafka client could keep its position, and commit it again. */
+    for (uint32_t i = 0; may && i < group->member_count; i++) {
+        may = !group->members[i]->kafka;
+    }
+    return may;
+}
+
+/* Check that the group, if it exists, has no members that must stay and no pending offsets, and is
+ * not being deleted. */
 static int reset_check(const struct group_shard *shard, const char *name,
                        struct consumer_group **group, struct sti_err *err)
 {
@@ -354,7 +366,7 @@ static int reset_check(const struct group_shard *shard, const char *name,
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
 
-    if (*group != NULL && (*group)->member_count > 0) {
+    if (*group != NULL && (*group)->member_count > 0 && !may_remove_members(*group)) {
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has %u members: stop them first",
                            name, (*group)->member_count);
     }
@@ -465,6 +477,12 @@ static void reset_resolved(struct group_offset_query *query)
         reset_end(query, stored, rc, leader, &err);
         free(stored);
         return;
+    }
+
+    /* Their earlier commits precede the reset, and later ones are refused. A new member gets a
+     * partition only when no commit of it is pending. */
+    while (group != NULL && group->member_count > 0) {
+        group_evict(shard, group, group->members[0], NULL);
     }
 
     group_call_state(stored)->shard = &shard->base; /* a client waits for this commit */

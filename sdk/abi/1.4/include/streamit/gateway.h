@@ -47,6 +47,10 @@ extern "C" {
 #define STI_TRANSPORT_GATEWAY_ONLY 0x1u
 
 struct sti_gateway_client;
+/* Since 1.1. A partition that a consumer group has assigned to a client. It is valid from `assigned`
+ * until `revoked`, or until its subscription or its client ends. Calls with it are calls for its
+ * client. */
+struct sti_gateway_partition;
 
 /* Who a client is. `open` copies everything. A secret takes precedence over a certificate, and a
  * client with neither is anonymous. Texts other than `listener` may be NULL. In `client_id` and
@@ -100,6 +104,9 @@ struct sti_gateway_plugin {
  * Nobody else may write its records, whatever the rules say. On a node with an auth plugin, only
  * superusers may read them too. Use it for copies of data that other rules protect. */
 #define STI_PLUGIN_TOPIC_PREFIX "__plugin."
+
+/* Since 1.1. The beginning of the name of a plugin's group: see `join_group`. */
+#define STI_PLUGIN_GROUP_PREFIX "streamit."
 
 #define STI_RIGHT_READ   0x1u
 #define STI_RIGHT_WRITE  0x2u
@@ -246,6 +253,22 @@ struct sti_gateway_callbacks {
      * TIMED_OUT (for example while too few nodes are up; call again); PERMISSION_DENIED,
      * INVALID_ARGUMENT, UNSUPPORTED, RESOURCE_EXHAUSTED, DISK_FULL, and other errors of a creation. */
     void (*ensured)(void *user, uint64_t tag, int status, const struct sti_err *err);
+
+    /* The group has assigned a partition, which is read from its committed offset. `topic` is valid
+     * as long as `partition`. @return the `state` of the next three callbacks */
+    void *(*assigned)(void *user, struct sti_gateway_partition *partition, const char *topic,
+                      int32_t index);
+    /* The partition is gone. If it moves to another member, the client has had up to 3 s without new
+     * records, to commit those that it has taken. The others are delivered again. */
+    void (*revoked)(void *user, void *state);
+    /* The next record of the partition. Its offset and `leader_epoch` identify it in its partition;
+     * the offset alone is used again after a power cut. The callback must not call `rewind`.
+     * @return true to take it; false to pause this partition until `resume_partition` */
+    bool (*offered)(void *user, void *state, const struct sti_record *record, int32_t leader_epoch);
+    /* The offsets from `first` to before `end` were deleted, for example by retention, before they
+     * were taken. This is noticed within seconds, also while the partition or the client is paused.
+     * Records before `first` that are not committed are gone too: `rewind` continues at `end`. */
+    void (*skipped)(void *user, void *state, int64_t first, int64_t end);
 };
 
 /* No slot is NULL. */
@@ -357,6 +380,37 @@ struct sti_gateway {
     /* True if this node knows the topic, or is not serving and cannot tell. No right is checked. It
      * does no I/O. Any thread. */
     bool (*has_topic)(void *self, const char *topic);
+
+    /* Add a subscription as a member of the consumer group that the plugin has declared. It is an
+     * ordinary group: its members share the partitions of the topics that match `pattern` (see
+     * STI_SUBSCRIBE_PATTERN), and a partition without a commit is read from its start. A node has one
+     * member in a group, so a second subscription waits until the first has left.
+     *
+     *     join_group -> subscribed -> assigned -> offered, commit, offered, ... -> revoked
+     *
+     * A member that loses its partitions joins again by itself. `unsubscribed` reports what stops it
+     * for good, such as PERMISSION_DENIED, or UNSUPPORTED without a plugin that assigns partitions.
+     * A partition that cannot be read is retried, and the group's description shows why.
+     *
+     * If the group's name begins with STI_PLUGIN_GROUP_PREFIX, its offsets never expire, and an
+     * operator can reset them while it has members. All partitions are then revoked and assigned.
+     * @return as `subscribe` */
+    int (*join_group)(struct sti_gateway_client *client, const char *pattern, uint64_t tag,
+                      struct sti_err *err);
+    /* Revoke all partitions, store the last commits, and leave the group. `unsubscribed` follows
+     * with STI_OK, also if the coordinator does not respond for some seconds. `unsubscribe` and
+     * `close` do the same without callbacks, but a node that stops does not wait for them. */
+    void (*leave_group)(struct sti_gateway_client *client, uint64_t tag);
+    /* Commit a record that the client has taken, and all before it. The commit is stored within
+     * about a second. While all taken records are committed, the offset also moves over transaction
+     * markers and aborted records, and back to the end of a log that has lost records. */
+    void (*commit)(struct sti_gateway_partition *partition, int64_t offset, int32_t leader_epoch);
+    /* Offer the records after the last commit again. It does not end a pause. */
+    void (*rewind)(struct sti_gateway_partition *partition);
+    /* Continue with the record that `offered` has not taken. */
+    void (*resume_partition)(struct sti_gateway_partition *partition);
+    /* The offsets between the last commit and the readable end of the log; 0 if that is unknown. */
+    int64_t (*lag)(const struct sti_gateway_partition *partition);
 };
 
 /* The vtable of a binding of this interface. */
