@@ -25,7 +25,7 @@ enum { KERNEL_CONDITIONS_MAX = 256, KERNEL_LISTENERS_MAX = 64 };
 
 struct kernel_condition {
     const struct kernel_instance *owner; /* NULL: the kernel */
-    char name[64], detail[192];
+    char name[64], detail[512];
     int level;
 };
 
