@@ -6,7 +6,7 @@
 # http://localhost:9090/. It reads Kafka's KAFKA_* variables. Options go to streamitd: --set PATH=VALUE. Other
 # arguments are a command to run. See docs/guides/deploy.md.
 
-# Debian 13, because streamit-mirror needs librdkafka 2.6.1 for a SCRAM login to Kafka 4.
+# Debian 13, because the mirror and the forwarder need librdkafka 2.6.1 for a SCRAM login to Kafka 4.
 FROM debian:trixie-slim AS build
 WORKDIR /src
 # The packages first: they change less often than the source.
@@ -43,7 +43,7 @@ RUN chmod 755 /usr/share/streamit/kafka-start.sh \
 USER 10001:10001
 # The build leaves out a plugin whose library is missing. The image must not lack one that it needs.
 RUN streamitd --config /etc/streamit/dev.cfg --check && streamitd --config /etc/streamit/streamit.cfg --check && streamit-mirror --version \
- && /usr/lib/streamit/schema_registry_protobuf --version
+ && streamit plugin check /usr/lib/streamit/forwarder_kafka.so && /usr/lib/streamit/schema_registry_protobuf --version
 VOLUME /var/lib/streamit
 EXPOSE 8080 8081 8082 9090 9092 9094 29092
 # From when its listeners accept, a working node touches this file every 2 s. That does not depend on ports, TLS or

@@ -119,6 +119,9 @@ streamit_find(MICROHTTPD libmicrohttpd>=0.9.75)
 streamit_find(RDKAFKA rdkafka>=2.0.2)
 streamit_optional(streamit-mirror "Topics cannot be copied from another cluster with their offsets.")
 
+streamit_find(RDKAFKA rdkafka>=2.0.2)
+streamit_optional(forwarder_kafka "A site cannot forward its topics to a central cluster.")
+
 streamit_find(CURL libcurl>=7.88)
 streamit_find(AVRO avro-c>=1.11)
 streamit_optional(streamit-registry "The command line cannot decode records with a schema registry.")

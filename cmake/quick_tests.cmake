@@ -12,6 +12,7 @@ set(STREAMIT_QUICK_TESTS
   kafka_classic               # Kafka's clients in a consumer group
   kafka_transactions          # exactly once
   kafka_mirror_move           # moving in with the same offsets
+  kafka_forwarder_records     # a site forwards to its centre
   cluster_failover            # replication, and kill -9 of a leader
   chaos_lost_acks             # no loss and no duplicate under random faults
   cluster_tiering             # tiered storage, and a restore from the store alone

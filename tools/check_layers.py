@@ -140,7 +140,7 @@ LIBRARIES = [
     (re.compile(r"^avro\.h"), ("programs/cli",)),
     (re.compile(r"^cjose/"), ("plugins/*",)),
     (re.compile(r"^curl/"), ("lib", "plugins/*", "bench")),
-    (re.compile(r"^librdkafka/"), ("programs/mirror", "bench", "tests")),
+    (re.compile(r"^librdkafka/"), ("plugins/*", "programs/mirror", "bench", "tests")),
     (re.compile(r"^expat\.h"), ("plugins/*", "bench")),
     (re.compile(r"^nghttp2/"), ("lib",)),
     (re.compile(r"^pcre2\.h"), ("broker", "plugins/*")),

@@ -608,7 +608,7 @@ static bool is_standalone(const char *name)
     static const char *const others[] = {
         "auth_",           "objects_",          "peer_",         "metadata_raft",
         "replication_isr", "coordinator_range", "transport_tcp", "transport_http",
-        "validator_",      "http_records",      "mqtt"};
+        "validator_",      "http_records",      "mqtt",          "forwarder_"};
     for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
         if (strncmp(name, others[i], strlen(others[i])) == 0) {
             return false;

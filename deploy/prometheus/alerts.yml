@@ -202,3 +202,30 @@ groups:
         annotations:
           summary: "The mirror on {{ $labels.instance }} is down, is behind its source, or cannot copy a topic or a group"
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitmirrorbehind"
+
+      - alert: StreamItCentreAway
+        expr: streamit_forwarder_away_seconds > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ $labels.instance }} has not reached its centre for {{ $value | humanizeDuration }}, and
+            {{ with printf "streamit_forwarder_waiting_records{namespace=%q,instance=%q,forwarder=%q}" $labels.namespace $labels.instance $labels.forwarder | query }}{{ . | first | value | printf "%.0f" }}{{ end }}
+            records wait
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitcentreaway"
+
+      - alert: StreamItForwarderStopped
+        expr: streamit_forwarder_stopped_partitions > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The centre of {{ $labels.instance }} refuses a record or the topic of {{ $value }} partitions"
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitforwarderstopped"
+
+      - alert: StreamItForwarderLostRecords
+        expr: increase(streamit_forwarder_lost_records_total[1h]) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'Within an hour, {{ $labels.instance }} has deleted about {{ $value | printf "%.0f" }} records before they were forwarded'
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitforwarderlostrecords"

@@ -1,4 +1,4 @@
-# The program streamit-mirror. No other program links librdkafka (docs/internals/decisions/kafka.md#the-mirror).
+# The program streamit-mirror. Of the daemon, only the plugin forwarder_kafka links librdkafka (docs/internals/decisions/kafka.md#the-mirror).
 if(streamit-mirror IN_LIST STREAMIT_LEFT_OUT)
   return()
 endif()

@@ -9,6 +9,9 @@ tests:
   - name: a rolling restart
     interval: 15s
     input_series:
+      - { series: 'streamit_forwarder_away_seconds{forwarder="f",instance="s"}', values: "0x39 15+15x11 0x140" }
+      - { series: 'streamit_forwarder_stopped_partitions{forwarder="f",instance="s"}', values: "0x39 1x3 0x148" }
+      - { series: 'streamit_forwarder_lost_records_total{forwarder="f",instance="s"}', values: "0x192" }
       - { series: 'streamit_mirror_lag_seconds{topic="t",instance="m"}', values: "0x39 0+15x11 0x140" }
       - { series: 'streamit_mirror_groups_not_copied{instance="m"}', values: "0x39 1x11 0x140" }
       - { series: 'streamit_queue_dead_letters_waiting{group="q",instance="a"}', values: "0x39 stale _x7 0x7 3x8 0x130" }
@@ -67,6 +70,8 @@ tests:
           - { labels: '{alertname="StreamItLagGrowing"}', value: 1 }
           - { labels: '{alertname="StreamItLagUnknown"}', value: 1 }
           - { labels: '{alertname="StreamItMirrorBehind"}', value: 1 }
+          - { labels: '{alertname="StreamItCentreAway"}', value: 1 }
+          - { labels: '{alertname="StreamItForwarderStopped"}', value: 1 }
 
   # In each of the others, the failure begins after an hour (sample 60).
   - name: StreamItNodeDown
@@ -442,3 +447,51 @@ tests:
               summary: The mirror on o is down, is behind its source, or cannot copy a topic or a group
               runbook_url: /user/OPERATIONS.md#streamitmirrorbehind
       - { alertname: StreamItMirrorBehind, eval_time: 35m, exp_alerts: [] }
+
+  # From minute 11 to minute 31, site s does not reach its centre.
+  - name: StreamItCentreAway
+    interval: 1m
+    input_series:
+      - { series: 'streamit_forwarder_away_seconds{forwarder="f",instance="s"}', values: "0x10 60+60x20 0x10" }
+      - { series: 'streamit_forwarder_waiting_records{forwarder="f",instance="s"}', values: "0x10 100+100x20 0x10" }
+      - { series: 'streamit_forwarder_waiting_records{forwarder="f",instance="other"}', values: "7x42" }
+    alert_rule_test:
+      - { alertname: StreamItCentreAway, eval_time: 20m, exp_alerts: [] }
+      - alertname: StreamItCentreAway
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { forwarder: f, instance: s, severity: warning }
+            exp_annotations:
+              summary: s has not reached its centre for 15m 0s, and 1500 records wait
+              runbook_url: /user/OPERATIONS.md#streamitcentreaway
+      - { alertname: StreamItCentreAway, eval_time: 35m, exp_alerts: [] }
+
+  - name: StreamItForwarderStopped
+    interval: 1m
+    input_series:
+      - { series: 'streamit_forwarder_stopped_partitions{forwarder="f",instance="s"}', values: "0x10 2x20 0x10" }
+    alert_rule_test:
+      - { alertname: StreamItForwarderStopped, eval_time: 14m, exp_alerts: [] }
+      - alertname: StreamItForwarderStopped
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { forwarder: f, instance: s, severity: warning }
+            exp_annotations:
+              summary: The centre of s refuses a record or the topic of 2 partitions
+              runbook_url: /user/OPERATIONS.md#streamitforwarderstopped
+      - { alertname: StreamItForwarderStopped, eval_time: 35m, exp_alerts: [] }
+
+  - name: StreamItForwarderLostRecords
+    interval: 1m
+    input_series:
+      - { series: 'streamit_forwarder_lost_records_total{forwarder="f",instance="s"}', values: "0x70 20x80" }
+    alert_rule_test:
+      - { alertname: StreamItForwarderLostRecords, eval_time: 70m, exp_alerts: [] }
+      - alertname: StreamItForwarderLostRecords
+        eval_time: 75m
+        exp_alerts:
+          - exp_labels: { forwarder: f, instance: s, severity: critical }
+            exp_annotations:
+              summary: Within an hour, s has deleted about 20 records before they were forwarded
+              runbook_url: /user/OPERATIONS.md#streamitforwarderlostrecords
+      - { alertname: StreamItForwarderLostRecords, eval_time: 140m, exp_alerts: [] }

@@ -94,8 +94,10 @@ class Live(cluster.ClusterCase):
 
     def setUp(self):
         super().setUp()
+        forwarder = 'forwarder_kafka: { to = "127.0.0.1:1"; site = "s"; topics = "none"; };'
         self.brokers = self.cluster(sets=certificates.Authority(self.path("ca")).sets("transport_grpc", tls="accept"))
         for node in self.nodes:
+            node.config = harness.with_plugins(self.folder, forwarder, node.config)
             node.config = harness.with_store(self.folder, node.config)
         self.brokers.start()
         self.brokers.wait_formed()

@@ -54,6 +54,9 @@ ALERTS = {
     "StreamItLimitNearlyUsed": {},
     "StreamItDeadLettersFailing": {},
     "StreamItMirrorBehind": {},
+    "StreamItCentreAway": {},
+    "StreamItForwarderStopped": {},
+    "StreamItForwarderLostRecords": {},
 }
 
 

@@ -51,10 +51,11 @@ ls /usr/share/fish/vendor_completions.d/streamit.fish
 /usr/lib/streamit/schema_registry_protobuf --version
 streamit plugin check /usr/lib/streamit/objects_s3.so
 streamit plugin check /usr/lib/streamit/auth_oidc.so
+streamit plugin check /usr/lib/streamit/forwarder_kafka.so
 streamit plugin check /usr/lib/streamit/validator_schema_id.so
 
 : removal and purge keep the data
-dpkg -r streamit-oidc streamit-raft streamit-s3 streamit-schema-id streamit
+dpkg -r streamit-forwarder streamit-oidc streamit-raft streamit-s3 streamit-schema-id streamit
 ! systemctl is-active streamit
 dpkg -P streamit
 test ! -e /etc/streamit/streamit.cfg
@@ -115,7 +116,7 @@ class Packages(harness.TestCase):
         containers.run_inside(
             self.root,
             "apt-get install -y --no-install-recommends systemd-sysv /packages/streamit-s3_*.deb /packages/streamit-oidc_*.deb /packages/streamit-schema-id_*.deb "
-            "/packages/streamit-mirror_*.deb",
+            "/packages/streamit-mirror_*.deb /packages/streamit-forwarder_*.deb",
         )
         self.write("steps", STEPS)
         self.write("etc/hosts", "127.0.0.1 localhost\n")

@@ -12,6 +12,10 @@ streamit_test(kafka_mirror_move LABELS integration kafka COMMAND test_mirror.py 
 streamit_test(kafka_mirror_unattended LABELS integration kafka COMMAND test_mirror.py Unattended)
 streamit_test(kafka_mirror_checks LABELS integration kafka full COMMAND test_mirror.py Checks Coordinators)
 streamit_test(kafka_mirror_faults LABELS integration kafka COMMAND test_mirror.py Follow Stops Connections Crashes)
+# No label `threads`: ThreadSanitizer does not know the C11 threads of Debian's librdkafka.
+streamit_test(kafka_forwarder_records LABELS integration kafka COMMAND test_forwarder.py Records)
+streamit_test(kafka_forwarder_faults LABELS integration kafka COMMAND test_forwarder.py Sources Options Restarts)
+streamit_test(kafka_forwarder_links LABELS integration kafka full TIMEOUT 1800 COMMAND test_forwarder.py Cluster Links)
 streamit_test(kafka_suite_runner LABELS kafka COMMAND suite/test_runner.py)
 
 # These download Kafka's jars and other clients.

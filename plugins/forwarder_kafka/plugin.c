@@ -1,0 +1,168 @@
+/* plugin.c -- the options and the descriptor of forwarder_kafka, which sends the records of a site
+ * to a central cluster. README.md has its rules. */
+#include <time.h>
+
+#include "forwarder.h"
+#include "streamit/option_row.h"
+
+#define NAME_CHARACTERS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
+
+static const struct sti_option *const options[] = {
+    STI_OPTION_STRING(struct fwd_conf, "to", to, NULL, 1, 4096,
+                      "Kafka listeners of the centre, as HOST:PORT, with commas between them.",
+                      .flags = STI_OPT_REQUIRED),
+    STI_OPTION_STRING(struct fwd_conf, "site", site, NULL, 1, FWD_SITE_MAX,
+                      "Name of this site in the origin of each record; the same on all its nodes.",
+                      .flags = STI_OPT_REQUIRED),
+    STI_OPTION_STRING(struct fwd_conf, "topics", topics, NULL, 1, 4096,
+                      "Regular expression that matches the whole names of the topics to forward.",
+                      .flags = STI_OPT_REQUIRED),
+    STI_OPTION_STRING(struct fwd_conf, "target", target, "{topic}", 1, FWD_TOPIC_MAX,
+                      "Topic at the centre, in which {site} and {topic} are replaced."),
+    STI_OPTION_STRING(struct fwd_conf, "properties", properties, NULL, 0, 65536,
+                      "Lines KEY=VALUE with librdkafka's properties for TLS and SASL; write "
+                      "file:PATH to keep their secrets in a file.",
+                      .flags = STI_OPT_SECRET),
+    STI_OPTION_ENUM(struct fwd_conf, "compression", compression, "zstd", fwd_compressions,
+                    "Compression of the batches that are sent."),
+    STI_OPTION_INT(struct fwd_conf, "bytes_per_s", bytes_per_s, "0", 0, INT64_C(1) << 40, "bytes",
+                   "Limit on what this node sends each second, counted before compression; 0 is "
+                   "unlimited."),
+    NULL};
+
+/* ---- checks --------------------------------------------------------------------------------- */
+
+/* Check one address. librdkafka would take a wrong port for 9092, and ignore a wrong host. */
+static bool is_address(const char *text, size_t len)
+{
+    const char *colon = memrchr(text, ':', len);
+    if (colon == NULL || colon == text) {
+        return false;
+    }
+
+    char *end;
+    unsigned long port = strtoul(colon + 1, &end, 10);
+    bool has_port = colon[1] >= '1' && colon[1] <= '9' && end == text + len && port <= UINT16_MAX;
+
+    size_t host_len = (size_t)(colon - text);
+    if (text[0] == '[') {
+        return has_port && host_len > 2 && colon[-1] == ']';
+    }
+    return has_port && strspn(text, NAME_CHARACTERS) == host_len;
+}
+
+static int addresses_check(const char *text, struct sti_err *err)
+{
+    do {
+        text += strspn(text, " ");
+        size_t len = strcspn(text, ",");
+        if (!is_address(text, len)) {
+            return sti_err_set(err, STI_E_CONFIG, "to: \"%.*s\" is not HOST:PORT or [IPV6]:PORT",
+                               (int)MIN(len, 100), text);
+        }
+        text += len;
+    } while (*text++ == ',');
+
+    return STI_OK;
+}
+
+static int target_check(const char *text, struct sti_err *err)
+{
+    for (const char *at = text; *(at += strspn(at, NAME_CHARACTERS)) != '\0';) {
+        if (strncmp(at, "{site}", strlen("{site}")) != 0 &&
+            strncmp(at, "{topic}", strlen("{topic}")) != 0) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "target: \"%.100s\" may have only {site}, {topic}, letters, digits, "
+                               "'.', '_' and '-'",
+                               text);
+        }
+        at = strchr(at, '}') + 1;
+    }
+    return STI_OK;
+}
+
+static int conf_check(const struct fwd_conf *conf, struct sti_err *err)
+{
+    rd_kafka_conf_t *properties;
+
+    /* A slash would make the origin ambiguous, and the name may become part of a topic's. */
+    if (conf->site[strspn(conf->site, NAME_CHARACTERS)] != '\0') {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "site: \"%s\" may have only letters, digits, '.', '_' and '-'",
+                           conf->site);
+    }
+
+    int rc = addresses_check(conf->to, err);
+    if (rc == STI_OK) {
+        rc = target_check(conf->target, err);
+    }
+    if (rc == STI_OK) {
+        rc = fwd_properties_build(conf, FWD_BATCH_BYTES, &properties, err);
+    }
+    if (rc == STI_OK) {
+        rd_kafka_conf_destroy(properties);
+    }
+    return rc;
+}
+
+/* ---- lifecycle ------------------------------------------------------------------------------ */
+
+static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
+{
+    pthread_condattr_t monotonic;
+
+    int rc = conf_check(conf, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    struct forwarder *fwd = *self = fwd_alloc(1, sizeof *fwd);
+    fwd->host = host;
+    fwd->conf = conf;
+    (void)snprintf(fwd->group, sizeof fwd->group, FWD_GROUP_PREFIX "%s", host->instance);
+
+    pthread_mutex_init(&fwd->mu, NULL);
+    pthread_condattr_init(&monotonic);
+    pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
+    pthread_cond_init(&fwd->changed, &monotonic);
+    pthread_condattr_destroy(&monotonic);
+    return STI_OK;
+}
+
+static void destroy(void *self)
+{
+    struct forwarder *fwd = self;
+
+    pthread_cond_destroy(&fwd->changed);
+    pthread_mutex_destroy(&fwd->mu);
+    free(fwd);
+}
+
+static const struct sti_lifecycle lifecycle = {.struct_size = sizeof lifecycle,
+                                               .create = create,
+                                               .start = fwd_start,
+                                               .drain = fwd_drain,
+                                               .stop = fwd_stop,
+                                               .destroy = destroy};
+
+static const struct sti_requirement needs_gateway = {.struct_size = sizeof needs_gateway,
+                                                     .iface = STI_GATEWAY_ID,
+                                                     .major = STI_GATEWAY_MAJOR,
+                                                     .minor = 1};
+static const struct sti_requirement *const needs[] = {&needs_gateway, NULL};
+
+/* It is resident, because a thread of librdkafka may wait for a name server beyond `stop`. */
+STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
+    .magic = STI_PLUGIN_MAGIC,
+    .struct_size = sizeof(struct sti_plugin),
+    .abi_major = STI_ABI_MAJOR,
+    .abi_minor = 4,
+    .flags = STI_PLUGIN_LIVE | STI_PLUGIN_RESIDENT,
+    .name = "forwarder_kafka",
+    .version = "0.6.0",
+    .license = "Apache-2.0",
+    .summary = "Forwards topics to a central Kafka or StreamIt, over a link that comes and goes.",
+    .options = options,
+    .conf_size = sizeof(struct fwd_conf),
+    .needs = needs,
+    .life = &lifecycle};

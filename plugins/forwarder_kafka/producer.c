@@ -1,0 +1,507 @@
+/* producer.c -- one idempotent producer of librdkafka, and its records in flight.
+ *
+ * A producer must never store a record unless it has stored all earlier ones of that partition. Then
+ * the first copies of all records are in order, however many producers have sent them. Three things
+ * ensure that:
+ *
+ * - After any failure, the producer takes no more records and is replaced. librdkafka itself sends
+ *   nothing after a refused batch (enable.gapless.guarantee).
+ * - The centre refuses a batch whose sequence number leaves a gap.
+ * - But it accepts any sequence number from a producer that it does not know in a partition. So the
+ *   first record for a partition is a *probe*: nothing follows until it is acknowledged.
+ *
+ * rd_kafka_destroy waits for name lookups, which can take minutes. So it runs on a thread of its own,
+ * the *destroyer*, which uses only the producer's memory.
+ */
+#include <signal.h>
+#include <sys/socket.h>
+#include <time.h>
+
+#include "forwarder.h"
+
+enum {
+    FLIGHTS_MAX = 20000,  /* each needs about 500 bytes besides its record */
+    RECORD_OVERHEAD = 10, /* bytes in a batch, about */
+    KNOWN_US = 60000000,  /* after an acknowledgement, the centre knows the producer this long */
+    BATCH_BYTES_MIN = 512,
+    ABANDON_MS = 1000,
+    SCRAM_VERSION_MIN = 0x02060100 /* of librdkafka; older ones send their nonce twice */
+};
+
+enum fwd_cause fwd_cause_of(rd_kafka_resp_err_t code)
+{
+    switch (code) {
+    case RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE:
+    case RD_KAFKA_RESP_ERR_RECORD_LIST_TOO_LARGE:
+    case RD_KAFKA_RESP_ERR_INVALID_MSG:
+    case RD_KAFKA_RESP_ERR_INVALID_RECORD:
+    case RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP:
+    case RD_KAFKA_RESP_ERR_POLICY_VIOLATION:
+        return FWD_CAUSE_RECORD;
+    case RD_KAFKA_RESP_ERR__FATAL:
+    case RD_KAFKA_RESP_ERR__GAPLESS_GUARANTEE:
+    case RD_KAFKA_RESP_ERR__INCONSISTENT:
+    case RD_KAFKA_RESP_ERR__MSG_TIMED_OUT:
+    case RD_KAFKA_RESP_ERR__PURGE_INFLIGHT:
+    case RD_KAFKA_RESP_ERR__PURGE_QUEUE:
+    case RD_KAFKA_RESP_ERR__QUEUE_FULL:
+    case RD_KAFKA_RESP_ERR_DUPLICATE_SEQUENCE_NUMBER:
+    case RD_KAFKA_RESP_ERR_INVALID_PRODUCER_EPOCH:
+    case RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER:
+    case RD_KAFKA_RESP_ERR_UNKNOWN_PRODUCER_ID:
+        return FWD_CAUSE_PRODUCER;
+    default:
+        return FWD_CAUSE_TOPIC;
+    }
+}
+
+/* ---- opening and retiring ------------------------------------------------------------------- */
+
+/* After a close, the kernel would go on sending what the socket holds, and fill a narrow link with a
+ * request that nobody waits for. @thread one of librdkafka */
+static int socket_open(int domain, int type, int protocol, void *arg)
+{
+    const struct linger discard = {.l_onoff = 1, .l_linger = 0};
+    (void)arg;
+
+    int fd = socket(domain, type | SOCK_CLOEXEC, protocol);
+    if (fd >= 0) {
+        (void)setsockopt(fd, SOL_SOCKET, SO_LINGER, &discard, sizeof discard);
+    }
+    return fd;
+}
+
+/* @thread one of librdkafka, under the lock of the queue */
+static void on_event(rd_kafka_t *client, void *fwd)
+{
+    (void)client;
+    fwd_wake(fwd);
+}
+
+int fwd_producer_open(struct forwarder *fwd, struct fwd_link *link, struct sti_err *err)
+{
+    rd_kafka_conf_t *conf;
+    char reason[200];
+
+    int rc = fwd_properties_build(fwd->conf, fwd->batch_bytes, &conf, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* Its log repeats the errors, which arrive as events. A plugin must not write to stderr. */
+    rd_kafka_conf_set_log_cb(conf, NULL);
+    rd_kafka_conf_set_events(conf, RD_KAFKA_EVENT_DR | RD_KAFKA_EVENT_ERROR);
+    rd_kafka_conf_set_socket_cb(conf, socket_open);
+
+    rd_kafka_t *client = rd_kafka_new(RD_KAFKA_PRODUCER, conf, reason, sizeof reason);
+    if (client == NULL) {
+        rd_kafka_conf_destroy(conf);
+        return sti_err_set(err, STI_E_CONFIG, "cannot create a producer: %s", reason);
+    }
+
+    struct fwd_producer *producer = link->producer = fwd_alloc(1, sizeof *producer);
+    producer->client = client;
+    producer->events = rd_kafka_queue_get_main(client);
+    producer->progress_us = sti_now_us(fwd->host);
+    TAILQ_INIT(&producer->flights);
+    return STI_OK;
+}
+
+static void producer_release(struct fwd_producer *producer)
+{
+    if (atomic_exchange(&producer->is_released, true)) {
+        free(producer);
+    }
+}
+
+static void *producer_destroy(void *arg)
+{
+    struct fwd_producer *producer = arg;
+    struct fwd_route *route;
+
+    SLIST_FOREACH (route, &producer->routes, node) {
+        rd_kafka_topic_destroy(route->topic);
+    }
+    rd_kafka_queue_destroy(producer->events);
+    rd_kafka_destroy(producer->client);
+
+    /* The partitioner has used these until now. */
+    while ((route = SLIST_FIRST(&producer->routes)) != NULL) {
+        SLIST_REMOVE_HEAD(&producer->routes, node);
+        free(route->slots);
+        free(route);
+    }
+    for (struct fwd_flight *flight = TAILQ_FIRST(&producer->flights), *next; flight != NULL;
+         flight = next) {
+        next = TAILQ_NEXT(flight, in_producer);
+        free(flight);
+    }
+
+    producer_release(producer);
+    return NULL;
+}
+
+void fwd_producer_retire(struct forwarder *fwd, struct fwd_link *link)
+{
+    struct fwd_producer *producer = link->producer;
+    sigset_t all, before;
+
+    link->producer = NULL;
+    rd_kafka_queue_cb_event_enable(producer->events, NULL, NULL);
+
+    /* The new thread inherits this mask, so it takes none of the node's signals. */
+    sigfillset(&all);
+    pthread_sigmask(SIG_SETMASK, &all, &before);
+    int rc = pthread_create(&producer->destroyer, NULL, producer_destroy, producer);
+    pthread_sigmask(SIG_SETMASK, &before, NULL);
+
+    if (rc == 0) {
+        SLIST_INSERT_HEAD(&fwd->retired, producer, node);
+    } else {
+        /* Without a thread, waiting here is better than a producer that goes on sending. */
+        producer->is_released = true;
+        (void)producer_destroy(producer);
+    }
+}
+
+uint32_t fwd_producers_collect(struct forwarder *fwd)
+{
+    uint32_t count = 0;
+
+    for (struct fwd_producer **at = &SLIST_FIRST(&fwd->retired); *at != NULL;) {
+        struct fwd_producer *producer = *at;
+        if (pthread_tryjoin_np(producer->destroyer, NULL) == 0) {
+            *at = SLIST_NEXT(producer, node);
+            producer_release(producer);
+        } else {
+            at = &SLIST_NEXT(producer, node);
+            count++;
+        }
+    }
+    return count;
+}
+
+void fwd_producers_abandon(struct forwarder *fwd, uint32_t deadline_ms)
+{
+    const struct timespec pause = {.tv_nsec = 5000000};
+    uint64_t until_us = sti_now_us(fwd->host) + MIN(deadline_ms / 2, ABANDON_MS) * UINT64_C(1000);
+
+    while (fwd_producers_collect(fwd) > 0 && sti_now_us(fwd->host) < until_us) {
+        (void)nanosleep(&pause, NULL);
+    }
+
+    for (struct fwd_producer *producer; (producer = SLIST_FIRST(&fwd->retired)) != NULL;) {
+        SLIST_REMOVE_HEAD(&fwd->retired, node);
+        pthread_detach(producer->destroyer);
+        producer_release(producer);
+    }
+}
+
+bool fwd_producer_had_contact(struct fwd_producer *producer)
+{
+    char *cluster_id = rd_kafka_clusterid(producer->client, 0);
+    if (cluster_id == NULL) {
+        return false;
+    }
+
+    rd_kafka_mem_free(producer->client, cluster_id);
+    return true;
+}
+
+/* ---- routes --------------------------------------------------------------------------------- */
+
+/* As Kafka's Java client does, except that records without a key stay together. */
+static int32_t partition_of(const void *key, size_t key_len, uint32_t spread, int32_t count)
+{
+    if (key == NULL) {
+        return (int32_t)(spread % (uint32_t)count);
+    }
+    return rd_kafka_msg_partitioner_murmur2(NULL, key, key_len, count, NULL, NULL);
+}
+
+/* This is also how the forwarder learns the number of partitions. @thread any of librdkafka too */
+static int32_t partitioner(const rd_kafka_topic_t *topic, const void *key, size_t key_len,
+                           int32_t count, void *route, void *flight)
+{
+    (void)topic;
+    atomic_store(&((struct fwd_route *)route)->partition_count, count);
+    return partition_of(key, key_len, ((const struct fwd_flight *)flight)->spread, count);
+}
+
+struct fwd_route *fwd_route_get(struct fwd_producer *producer, const char *topic)
+{
+    struct fwd_route *route;
+
+    SLIST_FOREACH (route, &producer->routes, node) {
+        if (strcmp(rd_kafka_topic_name(route->topic), topic) == 0) {
+            return route;
+        }
+    }
+
+    route = fwd_alloc(1, sizeof *route);
+    rd_kafka_topic_conf_t *conf = rd_kafka_default_topic_conf_dup(producer->client);
+    rd_kafka_topic_conf_set_partitioner_cb(conf, partitioner);
+    rd_kafka_topic_conf_set_opaque(conf, route);
+
+    route->topic = rd_kafka_topic_new(producer->client, topic, conf); /* it takes `conf` */
+    if (route->topic == NULL) {
+        free(route);
+        return NULL;
+    }
+
+    SLIST_INSERT_HEAD(&producer->routes, route, node);
+    producer->route_count++;
+    return route;
+}
+
+static void slots_grow(struct fwd_route *route, int32_t count)
+{
+    if (count <= route->slot_count) {
+        return;
+    }
+
+    struct fwd_slot *slots = fwd_alloc((size_t)count, sizeof *slots);
+    if (route->slots != NULL) {
+        memcpy(slots, route->slots, (size_t)route->slot_count * sizeof *slots);
+    }
+    free(route->slots);
+    route->slots = slots;
+    route->slot_count = count;
+}
+
+int32_t fwd_route_slot(struct fwd_route *route, const struct sti_record *record, uint32_t spread)
+{
+    int32_t count = atomic_load(&route->partition_count);
+
+    slots_grow(route, count);
+    return count == 0 ? -1 : partition_of(record->key, record->key_len, spread, count);
+}
+
+static bool is_known(const struct fwd_route *route, int32_t slot, uint64_t now_us)
+{
+    return slot >= 0 && route->slots[slot].acknowledged_us != 0 &&
+           now_us < route->slots[slot].acknowledged_us + KNOWN_US;
+}
+
+bool fwd_route_is_open(const struct fwd_route *route, int32_t slot, uint64_t now_us)
+{
+    return !route->is_probing &&
+           (slot < 0 || route->slots[slot].flight_count == 0 || is_known(route, slot, now_us));
+}
+
+/* ---- sending -------------------------------------------------------------------------------- */
+
+bool fwd_link_has_room(const struct fwd_link *link)
+{
+    const struct fwd_producer *producer = link->producer;
+
+    /* A probe may wait long for a partition without a leader, so it is outside the window. */
+    return producer->failed_us == 0 && producer->flight_count < FLIGHTS_MAX &&
+           producer->flight_bytes < WINDOW_BYTES_MAX &&
+           producer->flight_bytes - producer->probe_bytes < link->window.bytes;
+}
+
+static rd_kafka_headers_t *headers_of(const struct sti_record *record, const char *origin)
+{
+    rd_kafka_headers_t *headers = rd_kafka_headers_new(record->header_count + 1u);
+    const uint8_t *at = record->headers, *value;
+    const char *name;
+    uint32_t name_len;
+    int64_t value_len;
+
+    while (record->header_count > 0 &&
+           sti_record_header_next(&at, record->headers + record->headers_len, &name, &name_len,
+                                  &value, &value_len) == STI_OK) {
+        (void)rd_kafka_header_add(headers, name, name_len, value_len < 0 ? NULL : value,
+                                  MAX(value_len, 0));
+    }
+    (void)rd_kafka_header_add(headers, FWD_ORIGIN_HEADER, -1, origin, -1);
+    return headers;
+}
+
+static rd_kafka_resp_err_t produce(struct fwd_producer *producer, struct fwd_flight *flight,
+                                   const struct sti_record *record, const char *origin)
+{
+    rd_kafka_headers_t *headers = headers_of(record, origin);
+
+    /* librdkafka replaces the timestamp 0 by the current time. 1 is the nearest that it keeps. */
+    const rd_kafka_vu_t fields[] = {
+        {RD_KAFKA_VTYPE_RKT, {.rkt = flight->route->topic}},
+        {RD_KAFKA_VTYPE_MSGFLAGS, {.i = RD_KAFKA_MSG_F_COPY}},
+        {RD_KAFKA_VTYPE_KEY, {.mem = {(void *)(uintptr_t)record->key, record->key_len}}},
+        {RD_KAFKA_VTYPE_VALUE, {.mem = {(void *)(uintptr_t)record->value, record->value_len}}},
+        {RD_KAFKA_VTYPE_TIMESTAMP, {.i64 = record->timestamp == 0 ? 1 : record->timestamp}},
+        {RD_KAFKA_VTYPE_HEADERS, {.headers = headers}},
+        {RD_KAFKA_VTYPE_OPAQUE, {.ptr = flight}}};
+    rd_kafka_error_t *error =
+        rd_kafka_produceva(producer->client, fields, sizeof fields / sizeof fields[0]);
+    if (error == NULL) {
+        return RD_KAFKA_RESP_ERR_NO_ERROR;
+    }
+
+    rd_kafka_resp_err_t code = rd_kafka_error_code(error);
+    rd_kafka_error_destroy(error);
+    rd_kafka_headers_destroy(headers);
+    return code;
+}
+
+rd_kafka_resp_err_t fwd_producer_send(struct forwarder *fwd, struct fwd_producer *producer,
+                                      struct fwd_flight *flight, const struct sti_record *record,
+                                      const char *origin)
+{
+    struct fwd_route *route = flight->route;
+
+    rd_kafka_resp_err_t code = produce(producer, flight, record, origin);
+    if (code != RD_KAFKA_RESP_ERR_NO_ERROR) {
+        return code;
+    }
+
+    flight->bytes = record->key_len + record->value_len + record->headers_len + RECORD_OVERHEAD +
+                    (uint32_t)(sizeof FWD_ORIGIN_HEADER + strlen(origin));
+    flight->sent_us = fwd->now_us;
+    flight->acknowledged_bytes = producer->acknowledged_bytes;
+    flight->is_probe = !is_known(route, flight->slot, fwd->now_us);
+    if (flight->slot < 0) {
+        route->is_probing = true;
+    } else {
+        route->slots[flight->slot].flight_count++;
+    }
+
+    if (producer->flight_count++ == 0) {
+        producer->progress_us = fwd->now_us;
+    }
+    producer->flight_bytes += flight->bytes;
+    producer->probe_bytes += flight->is_probe ? flight->bytes : 0;
+    TAILQ_INSERT_TAIL(&producer->flights, flight, in_producer);
+    return code;
+}
+
+/* ---- results -------------------------------------------------------------------------------- */
+
+static void flight_end(struct fwd_producer *producer, const struct fwd_flight *flight)
+{
+    producer->flight_count--;
+    producer->flight_bytes -= flight->bytes;
+    producer->probe_bytes -= flight->is_probe ? flight->bytes : 0;
+
+    if (flight->slot < 0) {
+        flight->route->is_probing = false;
+    } else {
+        flight->route->slots[flight->slot].flight_count--;
+    }
+}
+
+static void flight_acknowledge(struct forwarder *fwd, struct fwd_producer *producer,
+                               struct fwd_flight *flight, int32_t partition)
+{
+    slots_grow(flight->route, partition + 1);
+    flight->route->slots[partition].acknowledged_us = fwd->now_us;
+    producer->acknowledged_bytes += flight->bytes;
+    sti_metric_add(fwd->metrics.records, 1);
+    sti_metric_add(fwd->metrics.bytes, flight->bytes);
+
+    fwd_source_acknowledged(fwd, flight);
+    TAILQ_REMOVE(&producer->flights, flight, in_producer);
+    free(flight);
+}
+
+/* Take the results of one batch. */
+static void batch_take(struct forwarder *fwd, struct fwd_link *link, rd_kafka_event_t *event)
+{
+    struct fwd_producer *producer = link->producer;
+    size_t count = rd_kafka_event_message_count(event);
+    uint64_t refused_bytes = 0;
+    struct fwd_flight oldest = {.sent_us = FWD_NEVER};
+
+    for (const rd_kafka_message_t *message;
+         (message = rd_kafka_event_message_next(event)) != NULL;) {
+        struct fwd_flight *flight = message->_private;
+
+        flight_end(producer, flight);
+        if (message->err == RD_KAFKA_RESP_ERR_NO_ERROR) {
+            oldest = oldest.sent_us == FWD_NEVER ? *flight : oldest;
+            flight_acknowledge(fwd, producer, flight, message->partition);
+            continue;
+        }
+
+        /* The flight stays in its source, so that no commit passes it. */
+        fwd_fail(fwd, producer);
+        if (flight->source != NULL) {
+            fwd_source_refused(fwd, flight->source, message->err, flight->offset, count);
+        }
+        if (message->err == RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE ||
+            message->err == RD_KAFKA_RESP_ERR_RECORD_LIST_TOO_LARGE) {
+            refused_bytes += flight->bytes;
+        }
+    }
+
+    /* The centre's limit is for a batch, and librdkafka does not split one. */
+    if (refused_bytes > 0 && count > 1) {
+        fwd->batch_bytes = (uint32_t)MAX(MIN(fwd->batch_bytes, refused_bytes / 2), BATCH_BYTES_MIN);
+    }
+
+    if (oldest.sent_us != FWD_NEVER) {
+        window_acknowledge(&link->window, producer->acknowledged_bytes - oldest.acknowledged_bytes,
+                           fwd->now_us - oldest.sent_us, oldest.is_probe);
+        producer->progress_us = fwd->now_us;
+        link->restart_pause_us = 0;
+        fwd->away_us = 0;
+        fwd->last_error[0] = '\0';
+    }
+}
+
+/* True if Kafka 4 would refuse our login. It reports the wrong nonce as a wrong password. */
+static bool has_old_scram(struct fwd_producer *producer)
+{
+    char mechanism[32] = "";
+    size_t size = sizeof mechanism;
+
+    (void)rd_kafka_conf_get(rd_kafka_conf(producer->client), "sasl.mechanisms", mechanism, &size);
+    return strstr(mechanism, "SCRAM") != NULL && rd_kafka_version() < SCRAM_VERSION_MIN;
+}
+
+static void error_take(struct forwarder *fwd, struct fwd_producer *producer,
+                       rd_kafka_event_t *event)
+{
+    rd_kafka_resp_err_t code = rd_kafka_event_error(event);
+    const char *text = rd_kafka_event_error_string(event);
+
+    if (rd_kafka_event_error_is_fatal(event)) {
+        fwd_fail(fwd, producer);
+        code = rd_kafka_fatal_error(producer->client, NULL, 0);
+    }
+
+    /* The records of that batch have the cause. */
+    if (code == RD_KAFKA_RESP_ERR__GAPLESS_GUARANTEE) {
+        return;
+    }
+
+    /* Each broker has had a more exact error. */
+    if (code != RD_KAFKA_RESP_ERR__ALL_BROKERS_DOWN) {
+        bool blames_library = code == RD_KAFKA_RESP_ERR__AUTHENTICATION && has_old_scram(producer);
+        (void)snprintf(fwd->last_error, sizeof fwd->last_error, "%.190s%s", text,
+                       blames_library ? ". SCRAM with Kafka 4 needs librdkafka 2.6.1" : "");
+    }
+    if (code == RD_KAFKA_RESP_ERR__ALL_BROKERS_DOWN || rd_kafka_event_error_is_fatal(event)) {
+        fwd_lose_contact(fwd, producer);
+    }
+}
+
+void fwd_producer_poll(struct forwarder *fwd, struct fwd_link *link)
+{
+    struct fwd_producer *producer = link->producer;
+
+    if (!producer->is_watched) {
+        producer->is_watched = true;
+        rd_kafka_queue_cb_event_enable(producer->events, on_event, fwd);
+    }
+
+    for (rd_kafka_event_t *event; (event = rd_kafka_queue_poll(producer->events, 0)) != NULL;) {
+        if (rd_kafka_event_type(event) == RD_KAFKA_EVENT_DR) {
+            batch_take(fwd, link, event);
+        } else if (rd_kafka_event_type(event) == RD_KAFKA_EVENT_ERROR) {
+            error_take(fwd, producer, event);
+        }
+        rd_kafka_event_destroy(event);
+    }
+}

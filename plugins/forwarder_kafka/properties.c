@@ -1,0 +1,228 @@
+/* properties.c -- builds librdkafka's configuration from the options.
+ *
+ * The option `properties` may set only what concerns connections and logins. Every other property
+ * can change what is sent, or when it fails, and a later librdkafka may add more of those. No message
+ * of this file shows a value that may be a secret.
+ */
+#include <errno.h>
+#include <unistd.h>
+
+#include "forwarder.h"
+
+const char *const fwd_compressions[] = {"zstd", "lz4", "snappy", "gzip", "none", NULL};
+
+/* The rules of README.md depend on these. */
+static const char *const fixed[][2] = {
+    {"enable.idempotence", "true"},
+    {"enable.gapless.guarantee", "true"},          /* after a refused batch, send nothing more */
+    {"message.timeout.ms", "0"},                   /* a record that expired would leave a gap */
+    {"message.max.bytes", "1000000000"},           /* the centre decides */
+    {"sticky.partitioning.linger.ms", "0"},        /* or it overrides our partitioner */
+    {"topic.metadata.propagation.max.ms", "2000"}, /* until a missing topic is reported */
+    {"linger.ms", "20"}, /* time to read a whole window, so that it forms few batches */
+    {"batch.num.messages", "100000"}};
+
+/* A name that ends with a dot stands for all that begin with it. */
+static const char *const allowed[] = {"security.protocol",
+                                      "ssl.",
+                                      "sasl.",
+                                      "https.ca.",
+                                      "enable.ssl.certificate.verification",
+                                      "enable.sasl.oauthbearer.unsecure.jwt",
+                                      "allow.auto.create.topics",
+                                      "api.version.request.timeout.ms",
+                                      "broker.address.",
+                                      "client.dns.lookup",
+                                      "client.id",
+                                      "reconnect.backoff.",
+                                      "socket.connection.setup.timeout.ms",
+                                      "socket.keepalive.enable",
+                                      "socket.receive.buffer.bytes",
+                                      "socket.send.buffer.bytes"};
+
+static bool starts_with(const char *text, const char *prefix)
+{
+    return strncmp(text, prefix, strlen(prefix)) == 0;
+}
+
+static bool is_allowed(const char *key)
+{
+    for (size_t i = 0; i < sizeof allowed / sizeof allowed[0]; i++) {
+        bool is_prefix = allowed[i][strlen(allowed[i]) - 1] == '.';
+        if (is_prefix ? starts_with(key, allowed[i]) : strcmp(key, allowed[i]) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static int set(rd_kafka_conf_t *conf, const char *key, const char *value, struct sti_err *err)
+{
+    char reason[200];
+
+    if (rd_kafka_conf_set(conf, key, value, reason, sizeof reason) != RD_KAFKA_CONF_OK) {
+        return sti_err_set(err, STI_E_CONFIG, "properties: librdkafka %s refuses %.60s: %s",
+                           rd_kafka_version_str(), key, reason);
+    }
+    return STI_OK;
+}
+
+static int set_number(rd_kafka_conf_t *conf, const char *key, uint32_t number, struct sti_err *err)
+{
+    char value[16];
+
+    (void)snprintf(value, sizeof value, "%u", number);
+    return set(conf, key, value, err);
+}
+
+/* ---- the option `properties` ---------------------------------------------------------------- */
+
+/* What the lines have asked for. */
+struct seen {
+    const char *tls_key, *sasl_key; /* one property of each kind, or NULL */
+    bool has_mechanism;
+};
+
+/* Remove the blanks around a text, in place. */
+static char *trim(char *text)
+{
+    size_t len = strlen(text += strspn(text, " \t"));
+
+    while (len > 0 && strchr(" \t\r", text[len - 1]) != NULL) {
+        text[--len] = '\0';
+    }
+    return text;
+}
+
+static int line_apply(rd_kafka_conf_t *conf, char *line, int number, struct seen *seen,
+                      struct sti_err *err)
+{
+    char *equals = strchr(line, '=');
+    if (equals == NULL) {
+        return sti_err_set(err, STI_E_CONFIG, "properties: line %d is not KEY=VALUE", number);
+    }
+
+    *equals = '\0';
+    const char *key = trim(line);
+    const char *value = trim(equals + 1);
+    if (!is_allowed(key)) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "properties: %.60s is not allowed, because the order and delivery of "
+                           "records depend on it. Set only properties for TLS, SASL and "
+                           "connections, or use an option of the plugin",
+                           key);
+    }
+
+    /* librdkafka reads the files only when it starts, which a check of the configuration omits. */
+    const char *dot = strrchr(key, '.');
+    bool is_path = dot != NULL && strcmp(dot, ".location") == 0 && strcmp(value, "probe") != 0;
+    if (is_path && access(value, R_OK) != 0) {
+        char reason[100];
+        return sti_err_set(err, STI_E_CONFIG, "properties: %.60s: cannot read %.100s: %s", key,
+                           value, strerror_r(errno, reason, sizeof reason));
+    }
+
+    if (starts_with(key, "ssl.") || starts_with(key, "enable.ssl.")) {
+        seen->tls_key = key;
+    } else if (starts_with(key, "sasl.") || starts_with(key, "enable.sasl.")) {
+        seen->sasl_key = key;
+    }
+    seen->has_mechanism = seen->has_mechanism || starts_with(key, "sasl.mechanism");
+    return set(conf, key, value, err);
+}
+
+/* Refuse properties without effect. librdkafka would connect in plain text, or without a login. */
+static int protocol_check(rd_kafka_conf_t *conf, const struct seen *seen, struct sti_err *err)
+{
+    char protocol[32] = "";
+    size_t size = sizeof protocol;
+
+    (void)rd_kafka_conf_get(conf, "security.protocol", protocol, &size);
+    bool has_sasl = starts_with(protocol, "sasl");
+
+    if (seen->tls_key != NULL && strstr(protocol, "ssl") == NULL) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "properties: %.60s needs security.protocol=SSL or SASL_SSL",
+                           seen->tls_key);
+    }
+    if (seen->sasl_key != NULL && !has_sasl) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "properties: %.60s needs security.protocol=SASL_SSL or SASL_PLAINTEXT",
+                           seen->sasl_key);
+    }
+    if (has_sasl && !seen->has_mechanism) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "properties: SASL needs sasl.mechanism, such as PLAIN or SCRAM-SHA-512");
+    }
+    return STI_OK;
+}
+
+static int lines_apply(rd_kafka_conf_t *conf, const char *text, struct sti_err *err)
+{
+    size_t size = strlen(text) + 1;
+    char *copy = memcpy(fwd_alloc(1, size), text, size);
+    char *rest = copy;
+    struct seen seen = {0};
+    int rc = STI_OK;
+
+    for (int number = 1; rc == STI_OK && rest != NULL; number++) {
+        char *line = trim(strsep(&rest, "\n"));
+        if (line[0] != '\0' && line[0] != '#') {
+            rc = line_apply(conf, line, number, &seen, err);
+        }
+    }
+    if (rc == STI_OK) {
+        rc = protocol_check(conf, &seen, err);
+    }
+
+    explicit_bzero(copy, size);
+    free(copy);
+    return rc;
+}
+
+/* ---- all together --------------------------------------------------------------------------- */
+
+static int options_apply(rd_kafka_conf_t *conf, const struct fwd_conf *options,
+                         uint32_t batch_bytes, struct sti_err *err)
+{
+    char client_id[sizeof "streamit-forwarder-" + FWD_SITE_MAX];
+
+    (void)snprintf(client_id, sizeof client_id, "streamit-forwarder-%s", options->site);
+    int rc = set(conf, "client.id", client_id, err);
+    if (rc == STI_OK) {
+        rc = set(conf, "bootstrap.servers", options->to, err);
+    }
+    if (rc == STI_OK) {
+        rc = set(conf, "compression.codec", fwd_compressions[options->compression], err);
+    }
+    if (rc == STI_OK) {
+        rc = set_number(conf, "batch.size", batch_bytes, err);
+    }
+
+    /* The forwarder has its own timeout, which fits the link. */
+    if (rc == STI_OK) {
+        rc = set_number(conf, "socket.timeout.ms", WINDOW_REQUEST_MS_MAX, err);
+    }
+
+    for (size_t i = 0; rc == STI_OK && i < sizeof fixed / sizeof fixed[0]; i++) {
+        rc = set(conf, fixed[i][0], fixed[i][1], err);
+    }
+    return rc;
+}
+
+int fwd_properties_build(const struct fwd_conf *conf, uint32_t batch_bytes, rd_kafka_conf_t **out,
+                         struct sti_err *err)
+{
+    *out = rd_kafka_conf_new();
+
+    int rc = options_apply(*out, conf, batch_bytes, err);
+    if (rc == STI_OK && conf->properties != NULL) {
+        rc = lines_apply(*out, conf->properties, err);
+    }
+
+    if (rc != STI_OK) {
+        rd_kafka_conf_destroy(*out);
+        *out = NULL;
+    }
+    return rc;
+}
