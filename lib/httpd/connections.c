@@ -16,8 +16,8 @@
 enum {
     FEW_PART = 8,     /* up to this fraction of the connections, all holders are equal */
     SHARED_PART = 16, /* a listener may always have this fraction of the limit of all listeners */
-    SCAN_PART = 16,   /* the timer visits all connections, so it waits this part of a timeout */
-    SCAN_PAUSE_MAX_US = 1000000,
+    SCAN_PAUSE_US = 100000, /* between two runs of the timer, which visits all connections */
+    PROBE_US = 250000,
     LAST_WORD_US = 1000000 /* between the cut of the input and that of the output */
 };
 
@@ -147,22 +147,43 @@ static void timeout_start(struct httpd_connections *all, struct httpd_connection
     uint64_t timeout_ms = expected == HTTPD_NOTHING ? all->limits.idle_ms : all->limits.stall_ms;
 
     connection->expected = expected;
-    connection->due_us = NEVER;
-    if (expected != HTTPD_SERVER && timeout_ms != 0) {
-        connection->due_us = sti_now_us(all->host) + timeout_ms * 1000;
-        arm(all, connection->due_us);
+    connection->due_us = connection->probe_us = NEVER;
+    if (expected == HTTPD_SERVER) {
+        return;
+    }
+
+    connection->since_us = sti_now_us(all->host);
+    connection->probe_us = connection->since_us + PROBE_US;
+    if (timeout_ms != 0) {
+        connection->due_us = connection->since_us + timeout_ms * 1000;
+    }
+    arm(all, MIN(connection->due_us, connection->probe_us));
+}
+
+/* With epoll, libmicrohttpd misses the end of the input if that arrives together with the last
+ * bytes. Shutting down a side that has ended changes nothing, but gives it another event. A request
+ * that is still arriving is probed again, less and less often. @locks mu held */
+static void probe(struct httpd_connection *connection, uint64_t now_us)
+{
+    connection->probe_us = NEVER;
+    if (httpd_connection_is_gone(connection)) {
+        (void)shutdown(connection->fd, SHUT_RD);
+    } else if (connection->expected == HTTPD_INPUT) {
+        connection->probe_us = now_us + (now_us - connection->since_us);
     }
 }
 
 static void timer_run(struct sti_task *task)
 {
     struct httpd_connections *all = STI_CONTAINER_OF(task, struct httpd_connections, timer.task);
-    uint64_t pause_us = MIN((uint64_t)all->limits.stall_ms * 1000 / SCAN_PART, SCAN_PAUSE_MAX_US);
     uint64_t next_us = NEVER;
 
     pthread_mutex_lock(&all->mu);
     uint64_t now_us = sti_now_us(all->host);
     LIST_FOR_EACH_SAFE (connection, &all->list, struct httpd_connection, node) {
+        if (connection->probe_us <= now_us) {
+            probe(connection, now_us);
+        }
         if (connection->due_us <= now_us && connection->expected == HTTPD_INPUT &&
             !connection->is_late) {
             connection->is_late = true;
@@ -173,12 +194,12 @@ static void timer_run(struct sti_task *task)
         if (connection->due_us <= now_us) {
             cut(all, connection);
         } else {
-            next_us = MIN(next_us, connection->due_us);
+            next_us = MIN(next_us, MIN(connection->due_us, connection->probe_us));
         }
     }
 
     all->armed_us = NEVER;
-    arm(all, MAX(next_us, now_us + pause_us));
+    arm(all, MAX(next_us, now_us + SCAN_PAUSE_US));
     pthread_cond_signal(&all->idle);
     pthread_mutex_unlock(&all->mu);
 }

@@ -56,7 +56,8 @@ struct httpd_connection {
     bool has_request; /* belongs to httpd.c */
     struct list_node node;
     enum httpd_expected expected;
-    uint64_t due_us;              /* UINT64_MAX: never */
+    uint64_t since_us;            /* its last progress */
+    uint64_t due_us, probe_us;    /* UINT64_MAX: never */
     bool cut;                     /* it was cut, and is in no list */
     struct pool_account *address; /* counts the connections in the list */
     struct origin origin;
