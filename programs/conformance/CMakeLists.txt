@@ -5,11 +5,12 @@ add_library(streamit_conform_suites STATIC storage/suite.c storage/support.c sto
   metrics/metrics_suite.c peer/peer_suite.c peer/support.c peer/calls.c peer/failures.c peer/limits.c metadata/metadata_suite.c metadata/fsm.c
   assignment/assignment_suite.c auth/auth_suite.c objects/objects_suite.c objects/support.c validator/validator_suite.c
   protocol/protocol_suite.c protocol/memory_listener.c
+  http/http_suite.c http/memory_request.c
   identity/identity_suite.c
   replication/replication_suite.c replication/replicas.c replication/cluster.c replication/broker.c
   transport/transport_suite.c transport/broker.c transport/clients.c transport/gateway.c)
 # Nettle computes the client side of SCRAM.
-target_link_libraries(streamit_conform_suites PRIVATE streamit_flags PUBLIC lib_base streamit_batch PkgConfig::NETTLE)
+target_link_libraries(streamit_conform_suites PRIVATE streamit_flags PUBLIC lib_base lib_httpd_parse streamit_batch PkgConfig::NETTLE)
 
 # ThreadSanitizer calls what file_calls.c replaces before it can watch it. Without that file `power_loss` is skipped.
 add_executable(streamit-conform main.c runner.c host.c power.c $<$<NOT:$<BOOL:${STREAMIT_TSAN}>>:file_calls.c>)
@@ -95,6 +96,9 @@ target_link_libraries(template_peer PRIVATE streamit_sdk)
 set_target_properties(template_peer PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${CMAKE_CURRENT_BINARY_DIR}")
 streamit_test(conformance_template_peer LABELS conformance slow COMMAND streamit-conform "$<TARGET_FILE:template_peer>"
   --with "${STREAMIT_PLUGIN_DIR}/peer_sim.so" --set through=with1 --case unreachable --case restart --seed 1)
+streamit_test(conformance_template_http LABELS conformance threads COMMAND streamit-conform
+  "$<TARGET_FILE:template_http>" --request "${PROJECT_SOURCE_DIR}/sdk/template/http.request" --seed 1)
+conformance_test(http_records ARGS --request "${CMAKE_CURRENT_SOURCE_DIR}/tests/http_records.request")
 streamit_test(conformance_template_protocol LABELS conformance threads COMMAND streamit-conform
   "$<TARGET_FILE:template_protocol>" --request "${PROJECT_SOURCE_DIR}/sdk/template/protocol.request" --seed 1)
 

@@ -12,7 +12,7 @@
  * conform_below is seeded from --seed and the name of the case, so a case behaves the same alone as
  * among others. The interleaving of threads is not reproducible.
  *
- * A suite uses only the SDK, lib/base and this header.
+ * A suite uses only the SDK, lib/base, lib/httpd/parse.h and this header.
  */
 #ifndef STREAMIT_CONFORM_H
 #define STREAMIT_CONFORM_H
@@ -87,7 +87,7 @@ extern const struct conform_suite *const conform_suites[];
 extern const struct conform_suite conform_storage_suite, conform_metrics_suite, conform_peer_suite,
     conform_metadata_suite, conform_assignment_suite, conform_auth_suite, conform_objects_suite,
     conform_replication_suite, conform_protocol_suite, conform_transport_suite,
-    conform_validator_suite, conform_identity_suite;
+    conform_validator_suite, conform_identity_suite, conform_http_suite;
 
 /* Start a node in data_dir, and stop it. An error fails the case. No thread remains after
  * conform_stop, so the case may fork. */

@@ -16,19 +16,14 @@
 
 enum { EXIT_USAGE = 2 };
 
-const struct conform_suite *const conform_suites[] = {&conform_storage_suite,
-                                                      &conform_metrics_suite,
-                                                      &conform_peer_suite,
-                                                      &conform_metadata_suite,
-                                                      &conform_assignment_suite,
-                                                      &conform_auth_suite,
-                                                      &conform_objects_suite,
-                                                      &conform_replication_suite,
-                                                      &conform_protocol_suite,
-                                                      &conform_transport_suite,
-                                                      &conform_validator_suite,
-                                                      &conform_identity_suite,
-                                                      NULL};
+const struct conform_suite *const conform_suites[] = {
+    &conform_storage_suite,    &conform_metrics_suite,
+    &conform_peer_suite,       &conform_metadata_suite,
+    &conform_assignment_suite, &conform_auth_suite,
+    &conform_objects_suite,    &conform_replication_suite,
+    &conform_protocol_suite,   &conform_http_suite,
+    &conform_transport_suite,  &conform_validator_suite,
+    &conform_identity_suite,   NULL};
 
 static void print_help(void)
 {
@@ -46,7 +41,8 @@ static void print_help(void)
         "  --outage KEY=VALUE\n"
         "                    an option with which an object store cannot be reached; repeatable\n"
         "  --request FILE    for a protocol or transport: the bytes with which a new client\n"
-        "                    produces a record\n"
+        "                    produces a record. For an HTTP handler: lines of\n"
+        "                    METHOD PATH [CONTENT-TYPE BODY]\n"
         "  --login USER:PASSWORD\n"
         "                    for an identity provider: a valid login, or :TOKEN\n"
         "  --validator-config TEXT\n"

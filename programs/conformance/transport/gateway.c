@@ -249,6 +249,17 @@ static int on_open_plugin(void *self, const struct sti_gateway_plugin *plugin,
     return on_open(self, &login, callbacks, user, out, err);
 }
 
+static int on_open_sibling(struct sti_gateway_client *other,
+                           const struct sti_gateway_callbacks *callbacks, void *user,
+                           struct sti_gateway_client **out, struct sti_err *err)
+{
+    check_open(other);
+
+    const struct sti_gateway_login login = {
+        .struct_size = sizeof login, .listener = CONFORM_SUBJECT, .peer = other->peer};
+    return on_open(NULL, &login, callbacks, user, out, err);
+}
+
 static int refuse_topic(struct sti_gateway_client *client, const struct sti_gateway_topic *topic,
                         uint64_t tag, struct sti_err *err)
 {
@@ -324,6 +335,7 @@ const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof tr
                                               .pause = check_open,
                                               .resume = check_open,
                                               .open_plugin = on_open_plugin,
+                                              .open_sibling = on_open_sibling,
                                               .ensure_topic = refuse_topic,
                                               .sync = refuse_sync,
                                               .position = on_position,

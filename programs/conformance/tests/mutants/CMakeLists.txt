@@ -21,7 +21,7 @@ endif()
 set(bugs none answer_lost_on_error answer_twice blob_not_replaced blob_put_in_two_steps close_loses_tail configure_ignored epoch_stays event_after_close gap_accepted headers_skip_batch list_visits_twice lock_across_done next_offset_short no_wait_waits opened_not_synced read_skips_batch recovery_cuts_more refusal_appends_part remove_by_name remove_keeps_data replace_keeps_old reset_keeps_start segment_too_long short_read slice_reused state_ignores_size status_undocumented sync_answers_old_end synced_too_far time_one_batch_late topic_id_ignored trim_too_much truncate_leaves_batch would_block_always)
 
 function(streamit_mutant name bug engine)
-  if(engine MATCHES "^(identity|peer|metadata|objects|protocol|replication|transport|validator)_")
+  if(engine MATCHES "^(http|identity|peer|metadata|objects|protocol|replication|transport|validator)_")
     streamit_module(mutant_${name} ${CMAKE_MATCH_1}_mutant.c)
   elseif(engine MATCHES "^coordinator_")
     streamit_module(mutant_${name} assignment_mutant.c)
@@ -99,6 +99,12 @@ endforeach()
 streamit_mutant(none_protocol none protocol_none)
 foreach(bug blocks holds_for_ever last_record_unsized leak login_missing login_twice publishes_nothing split_ignored used_too_much)
   streamit_mutant(protocol_${bug} protocol_${bug} protocol_none)
+endforeach()
+
+# The same of streamit.http. These wrap no other plugin.
+streamit_mutant(none_http none http_none)
+foreach(bug blocks failure_ignored header_injected leak never_released success_early)
+  streamit_mutant(http_${bug} http_${bug} http_none)
 endforeach()
 
 # The same of streamit.identity. These wrap no other plugin.

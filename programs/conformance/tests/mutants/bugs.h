@@ -85,6 +85,13 @@ enum bug {
     BUG_protocol_split_ignored,       /* each piece is a message */
     BUG_protocol_used_too_much,       /* a long line is skipped too far */
 
+    BUG_http_blocks,          /* request sleeps */
+    BUG_http_failure_ignored, /* a refused record gets no response */
+    BUG_http_header_injected, /* a segment of the path becomes a header */
+    BUG_http_leak,            /* only published frees the state */
+    BUG_http_never_released,  /* hold has no release */
+    BUG_http_success_early,   /* it responds 200 before published */
+
     BUG_identity_blocks,          /* still_valid sleeps */
     BUG_identity_done_twice,      /* an unknown user gets two answers */
     BUG_identity_expiry_relative, /* expires_ms is a duration */

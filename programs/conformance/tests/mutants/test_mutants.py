@@ -95,6 +95,12 @@ CAUGHT_BY = {
     "protocol_publishes_nothing": (["pieces"], r"publish no record", None),
     "protocol_split_ignored": (["pieces"], r"records instead of", None),
     "protocol_used_too_much": (["hostile"], r"more bytes than it got", None),
+    "http_blocks": (["no_blocking"], r"has blocked in", None),
+    "http_failure_ignored": (["failures"], r"waits for nothing", None),
+    "http_header_injected": (["hostile"], r"line break", None),
+    "http_leak": (["ends"], r"memory grows", None),
+    "http_never_released": (["responses"], r"still held", None),
+    "http_success_early": (["responses"], r"before `published`", None),
     "identity_blocks": (["no_blocking"], r"has blocked in", None),
     "identity_done_twice": (["strangers"], r"called twice", None),
     "identity_expiry_relative": (["login"], r"in the past", None),
@@ -171,6 +177,8 @@ JOURNALS = {
 def run(name, *args):
     if "protocol" in name:
         args += ("--request", os.path.join(BUILD, "share", "streamit", "template", "protocol.request"))
+    if "http" in name:
+        args += ("--request", os.path.join(BUILD, "share", "streamit", "template", "http.request"))
     if "identity" in name:
         args += ("--login", "alice:change-me")
     if "objects" in name:
@@ -205,6 +213,7 @@ class Mutants(unittest.TestCase):
             "none_peer",
             "none_metadata",
             "none_assignment",
+            "none_http",
             "none_identity",
             "none_objects",
             "none_protocol",
