@@ -15,7 +15,7 @@
 
 static const char *const interfaces[] = {
     "storage", "transport", "metrics",   "metadata", "replication", "assignment", "auth",
-    "peer",    "objects",   "validator", "protocol", "identity",    NULL};
+    "peer",    "objects",   "validator", "protocol", "identity",    "http",       NULL};
 static const char *const languages[] = {"c", "c++", NULL};
 
 /* A placeholder in a template, and its replacement. */
@@ -144,7 +144,7 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
         (void)snprintf(conform, sizeof conform, " --set 'path={dir}' --outage path=missing");
     } else if (strcmp(interface, "transport") == 0) {
         (void)snprintf(conform, sizeof conform, " --set port=0 --request produce.request");
-    } else if (strcmp(interface, "protocol") == 0) {
+    } else if (strcmp(interface, "protocol") == 0 || strcmp(interface, "http") == 0) {
         (void)snprintf(conform, sizeof conform, " --request produce.request");
     }
 
@@ -152,6 +152,9 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
     const char *libs = strcmp(interface, "validator") == 0
                            ? " $(shell pkg-config --silence-errors --libs jansson)"
                            : "";
+
+    /* The test of an HTTP handler uses its port. Other plugins have none, or an unknown protocol. */
+    const char *test = strcmp(interface, "http") == 0 ? "http_test" : "test";
     const struct word words[] = {{"validator_json", name},
                                  {"@LIBS@", libs},
                                  {"myplugin", name},
@@ -169,7 +172,7 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
         {interface, ".c", source},
         {interface, ".cfg", "node.cfg"},
         {"Makefile", "", "Makefile"},
-        {"test", ".sh", "test.sh"},
+        {test, ".sh", "test.sh"},
         {"about", ".md", "README.md"},
         {interface, ".request", "produce.request"}}; /* the last only if the suite needs it */
 
@@ -242,7 +245,7 @@ static int run_new(struct cli *cli, int argc, char **argv)
     if (cli->json) {
         cli_print_json(json_pack("{s:s, s:s}", "folder", name, "interface", interfaces[interface]));
     } else {
-        printf("Created the folder %s with a %s plugin that works. Next:\n  cd %s\n  make test\n",
+        printf("Created the folder %s with a working %s plugin. Next:\n  cd %s\n  make test\n",
                name, interfaces[interface], name);
     }
 
@@ -252,7 +255,7 @@ static int run_new(struct cli *cli, int argc, char **argv)
 static const struct cli_option plugin_new_options[] = {
     {"interface", "I", INTERFACE,
      "what it provides: storage, transport, metrics, metadata, replication, assignment, auth, "
-     "identity, protocol, peer, objects or validator"},
+     "identity, protocol, http, peer, objects or validator"},
     {"name", "N", NAME, "name of the plugin and of its new folder; or just N"},
     {"language", "c|c++", LANGUAGE, "language of the source (default c)"},
     CLI_IF_NOT_EXISTS_OPTION,

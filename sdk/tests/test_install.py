@@ -18,6 +18,7 @@ import http_records
 INTERFACES = [
     "storage",
     "protocol",
+    "http",
     "transport",
     "metrics",
     "metadata",
