@@ -66,6 +66,9 @@ streamit_fuzzer(offset_header SOURCES "${PROJECT_SOURCE_DIR}/broker/requests/off
 streamit_fuzzer(mqtt LINK mqtt_linked SOURCES
   "${PROJECT_SOURCE_DIR}/programs/conformance/protocol/memory_listener.c" INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(http_records LINK http_records_linked PkgConfig::JANSSON INCLUDE "${PROJECT_SOURCE_DIR}")
+if(NOT transport_http IN_LIST STREAMIT_LEFT_OUT)
+  streamit_fuzzer(http_listener LINK transport_http_code PkgConfig::JANSSON)
+endif()
 streamit_fuzzer(wire LINK grpc_services)
 streamit_fuzzer(http2 LINK lib_http2)
 target_link_options(fuzz_http2 PRIVATE -Wl,--wrap=connect)

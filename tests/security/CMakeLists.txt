@@ -8,6 +8,12 @@ streamit_test(security_users LABELS integration security COMMAND test_client.py 
 streamit_test(security_client LABELS integration security COMMAND test_client.py Applications)
 streamit_test(security_pools LABELS integration security kafka COMMAND test_pools.py Small)
 streamit_test(security_pools_full LABELS integration security kafka release COMMAND test_pools.py Full)
+if(NOT transport_http IN_LIST STREAMIT_LEFT_OUT)
+  streamit_test(security_http_listener LABELS integration security threads COMMAND test_http_listener.py Requests)
+  streamit_test(security_http_listener_load LABELS integration security threads slow
+    COMMAND test_http_listener.py Logins Load)
+  streamit_test(security_http_listener_browser LABELS integration security slow COMMAND test_http_listener.py WebPages)
+endif()
 streamit_test(security_protocol LABELS integration security threads COMMAND test_protocol.py Node)
 streamit_test(security_protocol_cluster LABELS integration security cluster COMMAND test_protocol.py Cluster)
 streamit_scripts(security plugin_login LABELS integration security cluster threads)

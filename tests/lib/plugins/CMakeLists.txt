@@ -1,9 +1,10 @@
 # Plugins that only tests load; never installed.
-foreach(name auth_list moody own_socket protocol_hangs replication_1_0 tickets validator_crash validator_gate)
+foreach(name auth_list http_probe moody own_socket protocol_hangs replication_1_0 tickets validator_crash validator_gate)
   streamit_module(${name} ${name}.c)
   target_link_libraries(${name} PRIVATE streamit_flags streamit_sdk lib_base)
   set_target_properties(${name} PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/plugins")
 endforeach()
+target_link_libraries(http_probe PRIVATE streamit_engine Threads::Threads)
 target_link_libraries(tickets PRIVATE streamit_engine)
 target_link_libraries(validator_crash PRIVATE streamit_batch)
 target_include_directories(replication_1_0 BEFORE PRIVATE "${PROJECT_SOURCE_DIR}/sdk/abi/1.0/include")
