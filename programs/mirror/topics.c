@@ -8,6 +8,7 @@
 
 #include "mirror.h"
 #include "streamit/auth.h"
+#include "streamit/gateway.h"
 
 enum {
     SYNC_MS = 30000,
@@ -55,7 +56,8 @@ static void recovery_check(struct topic *topic)
 static bool is_internal(const char *name)
 {
     return sti_topic_is_internal(name) || strcmp(name, "__share_group_state") == 0 ||
-           strcmp(name, "__remote_log_metadata") == 0;
+           strcmp(name, "__remote_log_metadata") == 0 ||
+           strncmp(name, STI_PLUGIN_TOPIC_PREFIX, strlen(STI_PLUGIN_TOPIC_PREFIX)) == 0;
 }
 
 static bool is_selected(const struct options *options, const char *name)

@@ -85,6 +85,16 @@ class Move(MirrorCommandCase):
 
 
 class Follow(MirrorCommandCase):
+    def test_the_topics_of_plugins_are_left_out(self):
+        self.start()
+        for topic in "__plugin.mqtt.retained", "__mine":
+            create(self.old, topic)
+
+        self.mirror_with("--from", self.old, "--server", self.target.server, "--topics", "__.*", "--until-end").end()
+        topics = self.cli(self.target, "--json", "topic", "list").out
+        self.assertIn("__mine", topics)
+        self.assertNotIn("__plugin", topics)
+
     def test_new_topics_partitions_and_commits(self):
         self.start()
         create(self.old, "t", 1, {"message.timestamp.type": "LogAppendTime"})
