@@ -13,7 +13,7 @@ static struct bytes take_level(struct bytes *rest)
     return level;
 }
 
-static bool is_char(struct bytes level, char c)
+static bool is_char(struct bytes level, uint8_t c)
 {
     return level.len == 1 && level.data[0] == c;
 }

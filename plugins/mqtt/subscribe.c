@@ -559,10 +559,16 @@ static bool sync_advance(struct session *session, bool is_woken)
                           is_done ? session->sync->result.msg : "timed out reading their topic"));
     }
 
-    conn->set_timer(conn, 0);
-    mqtt_store_release(session->mqtt->store, session->sync);
-    session->sync = NULL;
     return true;
+}
+
+static void sync_end(struct session *session)
+{
+    if (session->sync != NULL) {
+        session->conn->set_timer(session->conn, 0);
+        mqtt_store_release(session->mqtt->store, session->sync);
+        session->sync = NULL;
+    }
 }
 
 void mqtt_subscribe_advance(struct session *session, bool is_woken)
@@ -581,10 +587,16 @@ void mqtt_subscribe_advance(struct session *session, bool is_woken)
             return;
         }
 
+        sync_end(session);
         suback_send(session);
         if (wants_retained && session->replay == NULL) {
             session->replay = mqtt_allocated(calloc(1, sizeof *session->replay));
             session->replay->session = session;
+        }
+
+        /* An earlier replay may have missed its `woken` during this SUBSCRIBE. */
+        if (session->replay != NULL && !is_woken) {
+            session->conn->wake(session->conn);
         }
     }
 
@@ -595,9 +607,7 @@ void mqtt_subscribe_advance(struct session *session, bool is_woken)
 
 void mqtt_subscribe_fini(struct session *session)
 {
-    if (session->sync != NULL) {
-        mqtt_store_release(session->mqtt->store, session->sync);
-    }
+    sync_end(session);
 
     for (uint32_t slot = 0; slot < session->slot_count; slot++) {
         free(session->filters[slot]);

@@ -453,6 +453,11 @@ class Retained(MqttCase):
         self.exchange(self.connected(), retain("t/a") + retain("t/b"), puback(1) * 2)
         self.assertRegex(self.cli(self.broker, "topic", "describe", RETAINED_TOPIC).out, "cleanup.policy.*compact")
 
+        # Even without users, a write would go around the validators.
+        forged = self.cli(self.broker, "produce", RETAINED_TOPIC, "--key-separator", "=", data=b"t/a=1\n", status=1)
+        self.assertIn("belongs to a plugin", forged.err)
+        self.assertEqual(self.stored(RETAINED_TOPIC), ["t/a=x", "t/b=x"])
+
         self.cli(self.broker, "topic", "alter", RETAINED_TOPIC, "--config", "segment.bytes=2000000")
         self.broker.restart()
         self.exchange(self.connected(), retain("t/c"), puback(1))
@@ -483,6 +488,13 @@ class Retained(MqttCase):
 
         for name in "t/3", "t/0", "t/0":
             self.exchange(client, retain(name, value, **V5), puback(1))
+
+    def test_expired_messages_make_room(self):
+        self.begin('retained_bytes_max = "4K";')
+        client, value = self.connected_5(), bytes(3000)
+        self.exchange(client, retain("t/a", value, properties=expiry(1)), puback(1))
+        harness.until("the message expires", lambda: not self.retained("t/a"))
+        self.exchange(client, retain("t/b", value, **V5), puback(1))
 
     def test_a_changed_mapping_hides_what_another_topic_has_accepted(self):
         self.begin()
@@ -566,6 +578,18 @@ class Rules(WithUsers):
         self.assertEqual(self.admin.code("Fetch", partitions=row), "OK")
         for caller in eve, self.admin:
             self.assertEqual(caller.code("Produce", partitions=records(RETAINED_TOPIC)), DENIED)
+
+    def test_subscribers_go_on_while_a_rule_stops_the_plugin(self):
+        denial = [rule("Plugin:mqtt", "all", "topic", "*", deny=True)]
+        self.admin.call("AddAcls", acls=denial)
+        self.assertEqual(self.connected_5(*self.EVE).next(retain("t/a", **V5))[1][2], 0x83)
+
+        self.exchange(self.subscriber("t/#", *self.EVE), publish("t/b"), publish("t/b"))
+        self.assertIn("Plugin:mqtt", self.broker.wait_log("mqtt_retained_stale")["reason"])
+
+        self.admin.call("RemoveAcls", acls=denial)
+        self.exchange(self.connected(*self.EVE), retain("t/c"), puback(1))
+        self.assertEqual(self.retained("t/#", *self.EVE), {"t/c": b"x"})
 
     def test_another_user_cannot_take_a_client_id_over(self):
         device = self.connected(*self.ADMIN, client_id="a")

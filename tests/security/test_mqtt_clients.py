@@ -122,9 +122,9 @@ class Clients(MqttCase, cluster.ClusterCase):
             self.assertIn("t/from/kafka hello\n", reader.stdout)
 
     def test_retained_messages_through_any_node(self):
-        eve = {"tls": self.ca.context()}
-        writers = [self.connected("eve", PASSWORD, node=node, **eve) for node in self.nodes]
-        readers = [self.connected("eve", PASSWORD, node=node, **eve) for node in self.nodes]
+        secure = {"tls": self.ca.context()}
+        writers = [self.connected("eve", PASSWORD, node=node, **secure) for node in self.nodes]
+        readers = [self.connected("eve", PASSWORD, node=node, **secure) for node in self.nodes]
 
         # Each acknowledged value is there at once, also for a node that has found no topic before.
         self.exchange(readers[1], subscribe("t/a") + unsubscribe("t/a"), suback(GRANTED) + suback(kind=UNSUBACK))
@@ -140,7 +140,15 @@ class Clients(MqttCase, cluster.ClusterCase):
         first, second = (node for node in self.nodes if node is not leader)
         leader.kill()
         self.assertEqual(self.publish(first, "t/b", "-r"), 0)
-        self.assertEqual(self.retained("#", "eve", PASSWORD, node=second, **eve), {"t/a": value, "t/b": b"hello"})
+        self.assertEqual(self.retained("#", "eve", PASSWORD, node=second, **secure), {"t/a": value, "t/b": b"hello"})
+
+        # A node that is left alone does not keep its subscribers waiting.
+        alone = self.subscriber("missing", "admin", PASSWORD, node=second, **secure)
+        first.kill()
+        harness.until(
+            "the store is out of reach",
+            lambda: alone.next(subscribe("missing"))[1][-1] == GRANTED and second.events("mqtt_retained_stale"),
+        )
 
     def test_both_versions_of_mosquitto_and_paho(self):
         for version, protocol in ("311", paho.MQTTv311), ("5", paho.MQTTv5):
