@@ -6,6 +6,10 @@
  * The login comes before the body, so a stranger cannot make the node keep one. A connection is
  * suspended while it waits for a password's check or for its handler.
  *
+ * Batches. If each record woke the worker, most batches would have one. So the first request that
+ * publishes becomes the runner: it is resumed at once, and libmicrohttpd comes back to it after it
+ * has read the other connections. The runner then runs the jobs of them all.
+ *
  * Threads. Everything runs on the thread of libmicrohttpd, except where the worker resumes a
  * connection or watches a suspended one.
  */
@@ -542,7 +546,9 @@ static bool head_handle(struct http_request *request)
  * @return true if it has its response. @locks listener->mu held */
 static bool whole_handle(struct http_request *request)
 {
-    if (listener_of(request)->is_stopping) {
+    struct http_listener *listener = listener_of(request);
+
+    if (listener->is_stopping) {
         http_request_refuse(request, MHD_HTTP_SERVICE_UNAVAILABLE, HTTP_STOPPING);
     } else if (request->status == 0 && request->session->end.code != STI_OK) {
         refuse_login(request);
@@ -557,13 +563,51 @@ static bool whole_handle(struct http_request *request)
         request->api.body = (const char *)request->body.data;
         request->api.body_len = request->body.len;
     }
+
+    http_jobs_collect(true);
     http_request_dispatch(request);
-    if (request->phase == HTTP_DONE) {
-        return true;
+    http_jobs_collect(false);
+
+    bool is_done = request->phase == HTTP_DONE;
+    bool only_publishes = request->unpublished > 0 && !list_is_linked(&request->timer.node);
+    if (!is_done && only_publishes && listener->runner == NULL) {
+        listener->runner = request;
+        MHD_suspend_connection(request->connection);
+        MHD_resume_connection(request->connection);
+        return false;
     }
 
-    suspend(request);
-    return false;
+    if (listener->runner == NULL) {
+        http_jobs_hand_on(listener);
+    }
+    if (!is_done) {
+        suspend(request);
+    }
+    return is_done;
+}
+
+/* Handle the return of the runner. @return true if it has its response. @locks listener->mu held */
+static bool runner_handle(struct http_request *request)
+{
+    struct http_listener *listener = listener_of(request);
+
+    /* An append that ends at once wakes its client again, and the second round takes that job. */
+    listener->runner = NULL;
+    http_jobs_collect(true);
+    http_jobs_run(listener);
+    http_jobs_run(listener);
+    http_jobs_collect(false);
+    http_jobs_hand_on(listener);
+
+    if (listener->is_stopping) {
+        http_request_refuse(request, MHD_HTTP_SERVICE_UNAVAILABLE, HTTP_STOPPING);
+        http_request_close(request);
+    }
+
+    if (request->phase != HTTP_DONE) {
+        suspend(request);
+    }
+    return request->phase == HTTP_DONE;
 }
 
 static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *url,
@@ -591,6 +635,8 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         must_respond = head_handle(request);
     } else if (request->phase == HTTP_BODY) {
         must_respond = whole_handle(request);
+    } else if (request == listener->runner) {
+        must_respond = runner_handle(request);
     }
     enum MHD_Result result = must_respond ? respond(request) : MHD_YES;
     pthread_mutex_unlock(&listener->mu);
@@ -617,6 +663,11 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
     }
     if (request->is_answered_early) {
         http_linger(listener, request->client->fd);
+    }
+
+    if (request == listener->runner) {
+        listener->runner = NULL;
+        http_jobs_hand_on(listener);
     }
 
     http_request_close(request);

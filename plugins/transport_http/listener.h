@@ -3,6 +3,7 @@
  * Two threads share the work. That of libmicrohttpd reads a request, and runs the handler's first
  * callback. If that responds, the response leaves at once. Otherwise the connection is suspended,
  * and the worker runs the later callbacks: it polls the gateway, and watches timers and clients.
+ * (exchange.c has a shortcut for records.)
  * Either holds `mu` while it works, and that guards every field unless a comment says otherwise.
  *
  * Calls of the handler only change fields; http_request_settle acts on them afterwards. So no
@@ -102,6 +103,7 @@ struct http_listener {
     struct hash_table sessions;   /* those that new requests may join */
     struct hash_table publishers; /* by session and topic */
     struct list waiting;          /* the requests whose connections are suspended */
+    struct http_request *runner;  /* see exchange.c; or NULL */
     struct list lingering;        /* see linger.c */
     uint32_t lingering_count;
     bool is_draining, is_stopping;
@@ -187,6 +189,11 @@ void http_worker_stop(struct http_listener *listener);
 /* Have a job run, unless it is queued already. This fits the gateway's `wake`. @thread any */
 void http_job_post(void *job);
 void http_job_cancel(struct http_job *job);
+/* Run the jobs that are queued, on this thread. */
+void http_jobs_run(struct http_listener *listener);
+/* While a thread collects, its jobs do not wake the worker. It must then run them, or hand them on. */
+void http_jobs_collect(bool collects);
+void http_jobs_hand_on(struct http_listener *listener);
 /* Set or move an alarm. To cancel it, remove its node. */
 void http_alarm_set(struct http_listener *listener, enum http_alarm_kind kind,
                     struct http_alarm *alarm, uint64_t delay_ms);

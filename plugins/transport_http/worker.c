@@ -11,6 +11,9 @@
 
 enum { EVENTS_MAX = 64 };
 
+/* True while the jobs that this thread posts do not wake the worker. */
+static _Thread_local bool is_collecting;
+
 /* @locks worker->mu held, which this releases */
 static void wake_and_unlock(struct http_worker *worker)
 {
@@ -32,7 +35,29 @@ void http_job_post(void *job)
     if (!list_is_linked(&posted->node)) {
         list_push_back(&worker->jobs, &posted->node);
     }
-    wake_and_unlock(worker);
+
+    if (is_collecting) {
+        pthread_mutex_unlock(&worker->mu);
+    } else {
+        wake_and_unlock(worker);
+    }
+}
+
+void http_jobs_collect(bool collects)
+{
+    is_collecting = collects;
+}
+
+void http_jobs_hand_on(struct http_listener *listener)
+{
+    struct http_worker *worker = &listener->worker;
+
+    pthread_mutex_lock(&worker->mu);
+    if (list_is_empty(&worker->jobs)) {
+        pthread_mutex_unlock(&worker->mu);
+    } else {
+        wake_and_unlock(worker);
+    }
 }
 
 void http_job_cancel(struct http_job *job)
@@ -44,14 +69,14 @@ void http_job_cancel(struct http_job *job)
     pthread_mutex_unlock(&worker->mu);
 }
 
-/* Run the jobs that are queued now. One that posts itself again must not keep the lock forever. */
-static void jobs_run(struct http_worker *worker)
+/* A job that posts itself again waits for the next call, or it could keep the lock forever. */
+void http_jobs_run(struct http_listener *listener)
 {
+    struct http_worker *worker = &listener->worker;
     struct list round = {0};
     struct http_job *job;
 
     pthread_mutex_lock(&worker->mu);
-    worker->is_asleep = false;
     list_move_all(&round, &worker->jobs);
     while ((job = LIST_OBJECT(list_pop_front(&round), struct http_job, node)) != NULL) {
         pthread_mutex_unlock(&worker->mu);
@@ -137,7 +162,11 @@ static int sleep_begin(struct http_listener *listener)
 {
     struct http_worker *worker = &listener->worker;
 
-    worker->next_us = UINT64_MAX;
+    /* Keep a time whose alarm was cancelled. Otherwise each short request would wake the worker. */
+    uint64_t now_us = sti_now_us(listener->host);
+    if (worker->next_us <= now_us) {
+        worker->next_us = UINT64_MAX;
+    }
     for (int kind = 0; kind < HTTP_ALARM_KINDS; kind++) {
         const struct http_alarm *first = alarm_of(list_first(&worker->alarms[kind]));
         if (first != NULL) {
@@ -150,7 +179,6 @@ static int sleep_begin(struct http_listener *listener)
     worker->is_asleep = !has_jobs;
     pthread_mutex_unlock(&worker->mu);
 
-    uint64_t now_us = sti_now_us(listener->host);
     if (has_jobs || worker->next_us <= now_us) {
         return 0;
     }
@@ -177,11 +205,16 @@ static void *worker_main(void *arg)
         int count = epoll_wait(worker->epoll_fd, events, 2, timeout_ms);
         pthread_mutex_lock(&listener->mu);
 
+        pthread_mutex_lock(&worker->mu);
+        worker->is_asleep = false;
+        pthread_mutex_unlock(&worker->mu);
+
         bool has_socket = count > 1 || (count == 1 && events[0].data.ptr != NULL);
         if (has_socket) {
             watches_run(worker);
         }
-        jobs_run(worker);
+
+        http_jobs_run(listener);
         alarms_ring(worker, sti_now_us(listener->host));
     }
     pthread_mutex_unlock(&listener->mu);

@@ -144,7 +144,7 @@ class Requests(HttpCase):
 
     def test_input_that_ends_together_with_its_last_bytes(self):
         self.start("stall_timeout_ms = 0; connection_idle_ms = 0;")
-        post = b"POST /echo HTTP/1.1\r\nContent-Length: 4\r\n\r\n"
+        post = b"POST /many/t/1 HTTP/1.1\r\nContent-Length: 4\r\n\r\n"
         half, whole = self.raw(b""), self.raw(b"")
         for client, data in (half, post + b"ha"), (whole, post + b"full"):
             client.send(data, socket.MSG_MORE)
