@@ -104,16 +104,33 @@ static int check_needs(const struct kernel_registry *registry, const struct kern
     return STI_OK;
 }
 
-const char *kernel_lifecycle_needs(const struct kernel_instance *who,
-                                   const struct kernel_instance *provider)
+/* An interface that `who` needs and `provider` provides, or NULL.
+ * @param ignored  requirements with one of these flags do not count */
+static const char *need_find(const struct kernel_instance *who,
+                             const struct kernel_instance *provider, uint32_t ignored)
 {
     const struct sti_plugin *desc = who->plugin.desc;
     for (size_t i = 0; desc->needs != NULL && desc->needs[i] != NULL; i++) {
-        if (who != provider && kernel_registry_provides(provider, desc->needs[i]->iface) != NULL) {
+        if (who != provider && (desc->needs[i]->flags & ignored) == 0 &&
+            kernel_registry_provides(provider, desc->needs[i]->iface) != NULL) {
             return desc->needs[i]->iface;
         }
     }
     return NULL;
+}
+
+const char *kernel_lifecycle_needs(const struct kernel_instance *who,
+                                   const struct kernel_instance *provider)
+{
+    return need_find(who, provider, 0);
+}
+
+/* An optional requirement gives way if the provider cannot run without `who`. For example, the
+ * broker uses validators, and a validator may need the broker's gateway. */
+static bool starts_after(const struct kernel_instance *who, const struct kernel_instance *provider)
+{
+    bool gives_way = need_find(provider, who, STI_NEED_OPTIONAL) != NULL;
+    return need_find(who, provider, gives_way ? STI_NEED_OPTIONAL : 0) != NULL;
 }
 
 static bool is_placed(const struct kernel_lifecycle *life, size_t placed,
@@ -133,11 +150,23 @@ static struct kernel_instance *waits_for(const struct kernel_lifecycle *life, si
 {
     for (size_t i = 0; i < life->registry->count; i++) {
         struct kernel_instance *item = life->registry->items[i];
-        if (kernel_lifecycle_needs(who, item) != NULL && !is_placed(life, placed, item)) {
+        if (starts_after(who, item) && !is_placed(life, placed, item)) {
             return item;
         }
     }
     return NULL;
+}
+
+/* True if an instance that has a place needs `item`, so its requirement has given way. */
+static bool is_overdue(const struct kernel_lifecycle *life, size_t placed,
+                       const struct kernel_instance *item)
+{
+    for (size_t i = 0; i < placed; i++) {
+        if (kernel_lifecycle_needs(life->order[i], item) != NULL) {
+            return true;
+        }
+    }
+    return false;
 }
 
 /* Report a cycle. Each remaining instance waits for another, so following the chain must reach one
@@ -178,7 +207,8 @@ int kernel_lifecycle_order(struct kernel_lifecycle *life, apr_pool_t *pool,
     }
 
     /* Always take the first instance whose providers are placed. This keeps the order of the file
-     * wherever the requirements allow it. */
+     * wherever the requirements allow it. An overdue one goes first, so that a validator starts
+     * before the listeners. */
     size_t placed = 0;
     while (placed < registry->count) {
         struct kernel_instance *next = NULL;
@@ -188,11 +218,11 @@ int kernel_lifecycle_order(struct kernel_lifecycle *life, apr_pool_t *pool,
             if (is_placed(life, placed, item)) {
                 continue;
             }
-            if (waits_for(life, placed, item) == NULL) {
+            if (waits_for(life, placed, item) != NULL) {
+                stuck = item;
+            } else if (next == NULL || is_overdue(life, placed, item)) {
                 next = item;
-                break;
             }
-            stuck = item;
         }
 
         if (next == NULL) {

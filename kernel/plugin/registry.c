@@ -199,6 +199,10 @@ void kernel_registry_each(const struct kernel_registry *registry, const struct k
 {
     bool creating = kernel_instance_state(who) == KERNEL_LOADED;
 
+    /* A provider for which a requirement has given way starts later. It is created, so the broker
+     * can have it check the settings of the topics in the configuration. */
+    bool sees_created = kernel_instance_state(who) == KERNEL_STARTING && is_needed(who, iface);
+
     for (size_t i = 0; i < registry->count; i++) {
         struct kernel_instance *item = registry->items[i];
         const struct sti_iface *vtable = kernel_registry_provides(item, iface);
@@ -208,7 +212,8 @@ void kernel_registry_each(const struct kernel_registry *registry, const struct k
 
         /* Count first: either a retirement sees this visit and waits, or we see the retirement. */
         item->visitors++;
-        if (is_listed(item, creating)) {
+        if (is_listed(item, creating) ||
+            (sees_created && item != who && kernel_instance_state(item) == KERNEL_CREATED)) {
             struct sti_binding binding = kernel_registry_binding(item, vtable);
             if (creating) {
                 binding.self = NULL; /* it may not have started, so it must not be called */

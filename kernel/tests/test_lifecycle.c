@@ -159,6 +159,7 @@ static const struct sti_iface *const provides_b[] = {&if_b, NULL};
     static const struct sti_requirement *const name[] = {&name##_need, NULL}
 NEED(need_a, "test.a", .minor = 0);
 NEED(need_b, "test.b", .minor = 1);
+NEED(may_use_b, "test.b", .flags = STI_NEED_OPTIONAL);
 NEED(need_b_later, "test.b", .minor = 4);
 NEED(need_b_caps, "test.b", .caps = 3);
 #define PLUGIN(id, n, p, ...)                                                                      \
@@ -180,6 +181,7 @@ PLUGIN(top, need_b, NULL, .flags = 0);
 PLUGIN(middle, need_a, provides_b, .flags = 0);
 PLUGIN(base, NULL, provides_a, .flags = 0);
 PLUGIN(ring, need_b, provides_a, .flags = 0);
+PLUGIN(hub, may_use_b, provides_a, .flags = 0);
 PLUGIN(late, need_b_later, NULL, .flags = 0);
 PLUGIN(greedy, need_b_caps, NULL, .flags = 0);
 PLUGIN(extra, need_a, NULL, .flags = STI_PLUGIN_OPTIONAL);
@@ -265,6 +267,20 @@ static void test_check_touches_nothing(void **state)
 
     kernel_node_free(node);
     assert_int_not_equal(stat(data, &st), 0);
+}
+
+/* As the broker, a validator that needs its gateway, and a listener. */
+static void test_an_optional_requirement_gives_way(void **state)
+{
+    (void)state;
+    struct kernel_node *node;
+    struct sti_err err = {0};
+
+    assert_int_equal(open_node(PLUGINS(&extra, &middle, &hub), &node, &err), STI_OK);
+    assert_int_equal(kernel_node_check(node, &err), STI_OK);
+    assert_string_equal(story, "create hub, create middle, create extra, "
+                               "destroy extra, destroy middle, destroy hub");
+    kernel_node_free(node);
 }
 
 static void test_requirements(void **state)
@@ -526,6 +542,7 @@ int main(void)
         cmocka_unit_test(test_order),
         cmocka_unit_test(test_check_touches_nothing),
         cmocka_unit_test(test_requirements),
+        cmocka_unit_test(test_an_optional_requirement_gives_way),
         cmocka_unit_test(test_failed_create_unwinds),
         cmocka_unit_test(test_failed_start_unwinds),
         cmocka_unit_test(test_optional_is_left_out),
