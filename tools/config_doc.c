@@ -605,10 +605,11 @@ static void section(struct doc *doc, const char *name, const char *text,
 /* False for the plugins that are comments in the reference, so that a node can start with it. */
 static bool is_standalone(const char *name)
 {
-    static const char *const others[] = {
-        "auth_",           "objects_",          "peer_",         "metadata_raft",
-        "replication_isr", "coordinator_range", "transport_tcp", "transport_http",
-        "validator_",      "http_records",      "mqtt",          "forwarder_"};
+    static const char *const others[] = {"auth_",         "objects_",        "peer_",
+                                         "metadata_raft", "replication_isr", "coordinator_range",
+                                         "transport_tcp", "transport_http",  "validator_",
+                                         "http_records",  "schema_registry", "mqtt",
+                                         "forwarder_"};
     for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
         if (strncmp(name, others[i], strlen(others[i])) == 0) {
             return false;

@@ -57,6 +57,10 @@ struct sr_schema {
     const char *descriptor; /* Protobuf that arrived as a descriptor: that in Base64; else NULL */
     const char *serialized; /* the form for `format=serialized`; NULL: the same as `text` */
     size_t bytes;           /* all memory that it holds, without that of its references */
+    /* Bytes that are equal in two schemas if `same` holds for them. The registry keeps their hash,
+     * so that it need not parse every version of a subject again. NULL: `text` is such. */
+    const void *identity;
+    size_t identity_len;
 };
 
 /* A schema that another one refers to. It has the same format. */

@@ -115,13 +115,11 @@ def live_families(case):
         "  metrics_log: { };\n  peer_sim: { };\n  metadata_raft: { };\n  replication_isr: { };\n"
         f'  lines: {{ file = "{harness.BUILD}/tests/plugins/template_protocol.so"; }};\n'
         '  transport_tcp: { protocol = "lines"; port = 0; };\n'
-<<<<<<< HEAD
         '  forwarder_kafka: { to = "127.0.0.1:1"; site = "s"; topics = "none"; };\n'
-=======
         f'  api: {{ file = "{harness.BUILD}/tests/plugins/template_http.so"; }};\n'
         '  api_http: { file = "transport_http.so"; handler = "api"; port = 0; };\n'
->>>>>>> 8ecc58b2 (tests: attack transport_http with slow clients, reloads and web pages)
         '  validator_schema_id: { url = "http://127.0.0.1:1"; };\n'
+        "  schema_registry: { };\n"
         '  auth_acl: { superusers = [ "Cert:admin" ]; anonymous = "allow"; };\n'
         f'  auth_oidc: {{ issuer = "http://127.0.0.1:{harness.reserve_port()}"; audience = "a"; }};\n'
     )

@@ -34,6 +34,7 @@ TIMERS = "broker/catalog/replica_timers.c"
 FORWARD = "broker/gateway/forward.c"
 GATEWAY_PUBLISH = "broker/gateway/publish.c"
 GATEWAY_READ = "broker/gateway/read.c"
+SCHEMAS_TOPIC = "plugins/schema_registry/topic.c"
 RESTART = "broker/cluster/log_election.c"
 SEQUENCES = "broker/partition/producers/idempotence.c"
 ASSIGN = "broker/groups/state/assign.c"
@@ -634,6 +635,39 @@ MUTANTS = [
         GATEWAY_PUBLISH,
         "record->may_be_stored = record->may_be_stored || is_unknown;",
         "record->may_be_stored = (record->may_be_stored && !MUTANT(179)) || is_unknown;",
+    ),
+    # The schema registry has a simulation of its own: plugins/schema_registry/tests/test_invariants.c.
+    # A change is stored only at the offset at which it was checked.
+    (240, SCHEMAS_TOPIC, ".header_count = 1};", ".header_count = !MUTANT(240)};"),
+    # A response waits for a sync that began after its request.
+    (
+        241,
+        "plugins/schema_registry/registry.c",
+        "request->http == NULL || sr_api_is_known_id(request)",
+        "request->http == NULL || sr_api_is_known_id(request) || (MUTANT(241) && registry->topic.next > 0)",
+    ),
+    # The highest id is stored before a permanent deletion.
+    (
+        242,
+        "plugins/schema_registry/deletion.c",
+        "if (state->recorded_id < state->highest_id) {",
+        "if (state->recorded_id < state->highest_id && !MUTANT(242)) {",
+    ),
+    # A node that has missed compacted records loads the topic again.
+    (
+        243,
+        SCHEMAS_TOPIC,
+        "} else if (record->offset != topic->next) {",
+        "} else if (record->offset != (topic->next = MUTANT(243) ? record->offset : topic->next)) {",
+    ),
+    # A load is complete only at a sync that began after its last gap.
+    (245, SCHEMAS_TOPIC, "if (ticket <= topic->gap_ticket) {", "if (ticket <= topic->gap_ticket && !MUTANT(245)) {"),
+    # The validator refuses an id only after a sync that began after the record arrived.
+    (
+        244,
+        "plugins/schema_registry/services.c",
+        "proof_check(registry, batch->received_us, err);",
+        "proof_check(registry, MUTANT(244) ? 0 : batch->received_us, err);",
     ),
 ]
 

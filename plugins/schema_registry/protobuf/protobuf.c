@@ -104,6 +104,8 @@ int sr_pb_reply_read(const uint8_t *bytes, size_t len, struct sr_budget *budget,
                  .text = model->text,
                  .descriptor = model->from_descriptor ? model->serialized : NULL,
                  .serialized = model->serialized,
+                 .identity = model->identity.len > 0 ? (const void *)model->identity.data : "",
+                 .identity_len = model->identity.len,
                  .bytes = sizeof *schema + (size_t)(bytes_before - budget->bytes)},
         .reply = reply,
         .model = model};

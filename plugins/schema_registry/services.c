@@ -1,0 +1,342 @@
+/* services.c -- what the registry does for its own node: it validates records, and gives schemas to
+ * the console. Both run on the threads of their callers, and cannot wait. If the state lacks an id,
+ * they ask for a sync and are called again. They never create the topic.
+ *
+ *     a record: byte 0 is zero, bytes 1-4 are the schema id, big-endian; the rest is not read
+ */
+#include "registry.h"
+
+enum { ASKED_US_MAX = 30000000 }; /* the console asks again sooner, or has given up */
+
+/* Invariant 3: is it certain that the state lacks nothing that was committed before `since_us`?
+ * Call this before the lookup that it is meant for.
+ * @return STI_OK; STI_E_THROTTLED: not yet; STI_E_UNAVAILABLE: the sync has failed */
+static int proof_check(struct sr_registry *registry, uint64_t since_us, struct sti_err *err)
+{
+    struct sr_proof *proof = &registry->proof;
+    int rc = STI_OK;
+
+    pthread_mutex_lock(&registry->mu);
+    if (proof->synced_us <= since_us && proof->failed_us > since_us) {
+        rc = sti_err_set(err, STI_E_UNAVAILABLE, "cannot read the topic " SR_TOPIC ": %.200s",
+                         proof->failure.msg);
+    } else if (proof->synced_us <= since_us) {
+        rc = sti_err_set(err, STI_E_THROTTLED, "the schema registry is reading its topic");
+        proof->is_wanted = true;
+        sr_registry_wake_locked(registry);
+    }
+    pthread_mutex_unlock(&registry->mu);
+    return rc;
+}
+
+/* The entry with this id in the subject TOPIC-FIELD. `topic` "" matches any subject, and `field`
+ * NULL both "key" and "value". @locks state_mu, or the turn */
+static struct sr_entry *entry_find(const struct sr_state *state, int32_t id, const char *topic,
+                                   const char *field, bool also_deleted)
+{
+    size_t len = strlen(topic);
+    struct sr_entry *entry;
+
+    for (uint32_t at = sr_id_seek(state, id); (entry = sr_id_at(state, at, id)) != NULL; at++) {
+        for (uint32_t i = 0; i < entry->versions.count; i++) {
+            const struct sr_version *version = entry->versions.items[i];
+            const char *name = version->subject->name;
+            bool has_topic = strncmp(name, topic, len) == 0 && name[len] == '-';
+            const char *rest = has_topic ? name + len + 1 : "";
+
+            bool has_field = field != NULL ? strcmp(rest, field) == 0
+                                           : strcmp(rest, "key") == 0 || strcmp(rest, "value") == 0;
+            if ((len == 0 || has_field) && (also_deleted || !version->deleted)) {
+                return entry;
+            }
+        }
+    }
+    return NULL;
+}
+
+/* ---- streamit.validator --------------------------------------------------------------------- */
+
+/* The keys or the values of one batch. */
+struct field {
+    const char *name;
+    bool is_checked;
+    int64_t accepted_id; /* of the previous record, or -1 */
+};
+
+/* The settings are those of validator_schema_id: key=topic|none and value=topic|none. */
+static int config_parse(const char *config, struct field fields[2], struct sti_err *err)
+{
+    static const char *const words[] = {"key=none", "key=topic", "value=none", "value=topic"};
+    fields[0] = (struct field){.name = "key", .accepted_id = -1};
+    fields[1] = (struct field){.name = "value", .accepted_id = -1, .is_checked = true};
+
+    for (const char *at = config + strspn(config, " "); *at != '\0'; at += strspn(at, " ")) {
+        size_t len = strcspn(at, " "), i = 0;
+        while (i < 4 && (strlen(words[i]) != len || memcmp(words[i], at, len) != 0)) {
+            i++;
+        }
+        if (i == 4) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "expected value=topic|none or key=topic|none, found \"%.40s\"", at);
+        }
+
+        fields[i / 2].is_checked = i % 2 == 1;
+        at += len;
+    }
+    return STI_OK;
+}
+
+int sr_validator_configure(void *self, const char *config, struct sti_err *err)
+{
+    struct field fields[2];
+    (void)self;
+    return config_parse(config, fields, err);
+}
+
+static bool is_registered(struct sr_registry *registry, int32_t id, const char *topic,
+                          const char *field)
+{
+    pthread_mutex_lock(&registry->state_mu);
+    bool found = entry_find(registry->state, id, topic, field, false) != NULL;
+    pthread_mutex_unlock(&registry->state_mu);
+    return found;
+}
+
+static int field_check(struct sr_registry *registry, struct sti_validation *batch,
+                       struct field *field, const uint8_t *data, uint32_t len, struct sti_err *err)
+{
+    if (!field->is_checked || data == NULL) {
+        return STI_OK;
+    }
+    if (len < 5 || data[0] != 0 || data[1] > 0x7f) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "the %s does not begin with a zero byte and a schema id", field->name);
+    }
+
+    int32_t id = data[1] << 24 | data[2] << 16 | data[3] << 8 | data[4];
+    if (id == field->accepted_id || is_registered(registry, id, batch->topic, field->name)) {
+        field->accepted_id = id;
+        return STI_OK;
+    }
+
+    int rc = proof_check(registry, batch->received_us, err);
+    if (rc != STI_OK) {
+        batch->retry_after_ms = rc == STI_E_THROTTLED;
+        return sti_err_wrap(err, STI_E_UNAVAILABLE, "schema id %d", id);
+    }
+
+    /* The sync may have ended after the first lookup. */
+    if (is_registered(registry, id, batch->topic, field->name)) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                       "schema id %d is not registered under the subject %s-%s", id, batch->topic,
+                       field->name);
+}
+
+int sr_validator_check(void *self, struct sti_validation *batch, struct sti_err *err)
+{
+    struct field fields[2];
+    struct sti_record record;
+
+    int rc = config_parse(batch->config, fields, err) == STI_OK ? STI_OK : STI_E_UNAVAILABLE;
+    while (rc == STI_OK && sti_validation_next(batch, &record)) {
+        rc = field_check(self, batch, &fields[0], record.key, record.key_len, err);
+        if (rc == STI_OK) {
+            rc = field_check(self, batch, &fields[1], record.value, record.value_len, err);
+        }
+    }
+
+    if (rc != STI_OK && err != NULL) {
+        err->code = rc;
+    }
+    return rc;
+}
+
+/* ---- streamit.schemas ----------------------------------------------------------------------- */
+
+/* A schema, and then all that it references. */
+struct family {
+    struct sr_entry *entries[1 + SR_REFERENCES_MAX];
+    size_t count;
+};
+
+static void family_add(struct family *family, struct sr_entry *entry)
+{
+    for (size_t i = 0; i < family->count; i++) {
+        if (family->entries[i] == entry) {
+            return;
+        }
+    }
+    if (family->count < 1 + SR_REFERENCES_MAX) {
+        family->entries[family->count++] = entry;
+    }
+}
+
+/* @return the first member that lacks its serialized form, or NULL. @locks state_mu, or the turn */
+static struct sr_entry *family_collect(struct sr_state *state, struct sr_entry *entry,
+                                       struct family *family)
+{
+    struct sr_entry *lacking = NULL;
+    family->count = 0;
+    family_add(family, entry);
+
+    for (size_t i = 0; i < family->count; i++) {
+        struct sr_entry *member = family->entries[i];
+        lacking = lacking == NULL && sr_lacks_serialized(member) ? member : lacking;
+
+        for (uint32_t k = 0; k < member->link_count; k++) {
+            const struct sr_version *version = sr_link_follow(state, &member->links[k]);
+            if (version != NULL) {
+                family_add(family, version->entry);
+            }
+        }
+    }
+    return lacking;
+}
+
+static char *family_dump(const struct family *family)
+{
+    const struct sr_entry *first = family->entries[0];
+    json_t *texts = json_array();
+
+    for (size_t i = 0; i < family->count && first->format != &sr_json_schema; i++) {
+        const struct sr_entry *entry = family->entries[i];
+        (void)json_array_append_new(
+            texts, json_string(entry->serialized != NULL ? entry->serialized : entry->text));
+    }
+
+    json_t *json = json_pack("{s:s,s:o}", "type", first->type, "schemas", texts);
+    char *text = json_dumps(json, JSON_COMPACT | JSON_ENSURE_ASCII);
+    json_decref(json);
+    return text;
+}
+
+/* The step of the console's request: compute the serialized forms of a family. */
+static enum sr_step family_serialize(struct sr_request *request)
+{
+    struct sr_state *state = request->registry->state;
+    struct sr_entry *entry = entry_find(state, request->id, "", NULL, true), *lacking;
+    struct family family;
+
+    while (entry != NULL && (lacking = family_collect(state, entry, &family)) != NULL) {
+        if (!sr_serialize(request, lacking)) {
+            return SR_COMPUTE;
+        }
+        if (sr_lacks_serialized(lacking)) {
+            request->status = 500;
+            request->registry->console_error = request->outcome.err;
+            break;
+        }
+    }
+    return SR_RESPOND;
+}
+
+void sr_console_end(struct sr_registry *registry)
+{
+    struct sr_request *request = &registry->console;
+    sr_buffer_clear(&request->reply);
+
+    pthread_mutex_lock(&registry->mu);
+    registry->console_failed_id = request->status == 500 ? request->id : SR_UNSET;
+    registry->console_failure = registry->console_error;
+    registry->console_is_busy = false;
+    pthread_mutex_unlock(&registry->mu);
+}
+
+/* Have the worker compute what the family of an id lacks, or report why it could not. */
+static int serialization_begin(struct sr_registry *registry, const struct sti_schema_query *query,
+                               struct sti_err *err)
+{
+    static const struct sr_route route = {.step = family_serialize};
+    struct sr_request *request = &registry->console;
+    int rc = sti_err_set(err, STI_E_THROTTLED, "the schema registry is converting the schema");
+
+    pthread_mutex_lock(&registry->mu);
+    bool has_failed = registry->console_failed_id == (int32_t)query->id;
+    bool may_begin = !has_failed && !registry->console_is_busy;
+    if (has_failed) {
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "schema %u cannot be converted: %.190s",
+                         query->id, registry->console_failure.msg);
+        registry->console_failed_id = SR_UNSET;
+    }
+    registry->console_is_busy |= may_begin;
+    pthread_mutex_unlock(&registry->mu);
+
+    if (may_begin) {
+        *request =
+            (struct sr_request){.registry = registry, .route = &route, .id = (int32_t)query->id};
+        (void)snprintf(request->client, sizeof request->client, "%s", query->client);
+        (void)sr_registry_submit(registry, request);
+    }
+    return rc;
+}
+
+/* When did the console begin to ask for an id? A query has no time of its own.
+ * @param forget  it gets its result now, so the next query needs another sync */
+static uint64_t asked_since(struct sr_registry *registry, int32_t id, bool forget)
+{
+    uint64_t now = sti_now_us(registry->host);
+
+    pthread_mutex_lock(&registry->mu);
+    struct sr_asked *slot = NULL, *oldest = registry->asked;
+    for (struct sr_asked *at = registry->asked; at < registry->asked + SR_ASKED_IDS; at++) {
+        slot = at->id == id && at->since_us != 0 && now - at->since_us < ASKED_US_MAX ? at : slot;
+        oldest = at->since_us < oldest->since_us ? at : oldest;
+    }
+    if (slot == NULL) {
+        slot = oldest;
+        *slot = (struct sr_asked){.id = id, .since_us = now};
+    }
+
+    uint64_t since_us = slot->since_us;
+    slot->since_us = forget ? 0 : since_us;
+    pthread_mutex_unlock(&registry->mu);
+    return since_us;
+}
+
+/* @return STI_OK, STI_E_NOT_FOUND, or as serialization_begin */
+static int schemas_visit(struct sr_registry *registry, const struct sti_schema_query *query,
+                         struct sti_err *err)
+{
+    struct family family;
+
+    pthread_mutex_lock(&registry->state_mu);
+    struct sr_state *state = registry->state;
+    struct sr_entry *entry = entry_find(state, (int32_t)query->id, query->topic, NULL, true);
+    bool is_ready = entry != NULL && family_collect(state, entry, &family) == NULL;
+    char *json = is_ready ? family_dump(&family) : NULL;
+    pthread_mutex_unlock(&registry->state_mu);
+
+    if (entry == NULL) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "schema id %u is not registered%s", query->id,
+                           query->topic[0] == '\0' ? "" : " under a subject of this topic");
+    }
+    if (!is_ready) {
+        return serialization_begin(registry, query, err);
+    }
+    if (json == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for schema %u", query->id);
+    }
+
+    query->visit(query->arg, json);
+    free(json);
+    return STI_OK;
+}
+
+int sr_schemas_get(void *self, const struct sti_schema_query *query, struct sti_err *err)
+{
+    struct sr_registry *registry = self;
+    int32_t id = (int32_t)query->id;
+
+    int rc = schemas_visit(registry, query, err);
+    if (rc != STI_E_NOT_FOUND) {
+        return rc;
+    }
+
+    rc = proof_check(registry, asked_since(registry, id, false), err);
+    if (rc != STI_E_THROTTLED) {
+        (void)asked_since(registry, id, true);
+    }
+    return rc == STI_OK ? schemas_visit(registry, query, err) : rc;
+}

@@ -1,0 +1,385 @@
+/* support.c -- see support.h. */
+#include "support.h"
+
+#include <endian.h>
+#include <inttypes.h>
+
+/* jansson needs about 100 bytes for a value that takes 3 in the input. No request or record that
+ * makes sense has this many, since a schema is a single string in it. */
+enum { JSON_VALUES_MAX = 20000, EMPTY_DEPTH_MAX = 8 };
+
+void *sr_realloc(void *memory, size_t size)
+{
+    memory = realloc(memory, size == 0 ? 1 : size);
+    if (memory == NULL) {
+        abort();
+    }
+    return memory;
+}
+
+void *sr_zalloc(size_t size)
+{
+    return memset(sr_realloc(NULL, size), 0, size);
+}
+
+char *sr_memdup(const char *text, size_t len)
+{
+    if (text == NULL) {
+        return NULL;
+    }
+
+    char *copy = memcpy(sr_realloc(NULL, len + 1), text, len);
+    copy[len] = '\0';
+    return copy;
+}
+
+char *sr_strdup(const char *text)
+{
+    return text == NULL ? NULL : sr_memdup(text, strlen(text));
+}
+
+bool sr_equal(const char *a, const char *b)
+{
+    return a == NULL || b == NULL ? a == b : strcmp(a, b) == 0;
+}
+
+/* The length of the character at `at`, whose first byte is not ASCII; 0 if RFC 3629 forbids it. */
+static size_t utf8_len(const unsigned char *at, size_t left)
+{
+    static const uint32_t least[] = {0, 0, 0x80, 0x800, 0x10000};
+    size_t len = 2u + (at[0] >= 0xe0) + (at[0] >= 0xf0);
+    if (at[0] < 0xc0 || at[0] > 0xf4 || len > left) {
+        return 0;
+    }
+
+    uint32_t code = at[0] & (0x7fu >> len);
+    for (size_t i = 1; i < len; i++) {
+        if ((at[i] & 0xc0) != 0x80) {
+            return 0;
+        }
+        code = code << 6 | (at[i] & 0x3fu);
+    }
+
+    bool is_surrogate = code >= 0xd800 && code <= 0xdfff;
+    return code < least[len] || code > 0x10ffff || is_surrogate ? 0 : len;
+}
+
+bool sr_is_printable(const char *text)
+{
+    const unsigned char *at = (const unsigned char *)text, *end = at + strlen(text);
+
+    while (at < end) {
+        size_t len = *at < 0x80 ? 1 : utf8_len(at, (size_t)(end - at));
+        if (len == 0 || *at < 0x20 || *at == 0x7f) {
+            return false;
+        }
+        at += len;
+    }
+    return true;
+}
+
+/* ---- texts ---------------------------------------------------------------------------------- */
+
+static void text_reserve(struct sr_buffer *text, size_t len)
+{
+    if (text->len + len >= text->room) {
+        text->room = text->len + text->len / 2 + len + 256;
+        text->data = sr_realloc(text->data, text->room);
+    }
+}
+
+static void text_add(struct sr_buffer *text, const void *bytes, size_t len)
+{
+    text_reserve(text, len);
+    memcpy(text->data + text->len, bytes, len);
+    text->len += len;
+    text->data[text->len] = '\0';
+}
+
+void sr_buffer_put(struct sr_buffer *text, const char *string)
+{
+    text_add(text, string, strlen(string));
+}
+
+void sr_buffer_printf(struct sr_buffer *text, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    size_t len = (size_t)vsnprintf(NULL, 0, format, args);
+    va_end(args);
+
+    text_reserve(text, len);
+    va_start(args, format);
+    (void)vsnprintf(text->data + text->len, len + 1, format, args);
+    va_end(args);
+    text->len += len;
+}
+
+void sr_buffer_quote(struct sr_buffer *text, const char *bytes, size_t len)
+{
+    const unsigned char *at = (const unsigned char *)bytes, *end = at + len, *plain = at;
+
+    text_reserve(text, len + len / 4);
+    text_add(text, "\"", 1);
+
+    while (at < end) {
+        size_t step = *at < 0x80 ? 1 : utf8_len(at, (size_t)(end - at));
+        if (step > 0 && *at >= 0x20 && *at != '"' && *at != '\\') {
+            at += step;
+            continue;
+        }
+
+        text_add(text, plain, (size_t)(at - plain));
+        if (*at == '"' || *at == '\\' || *at == '\n') {
+            text_add(text, (const char[]){'\\', (char)(*at == '\n' ? 'n' : *at)}, 2);
+        } else {
+            sr_buffer_printf(text, "\\u%04x", step == 0 ? 0xfffdu : *at);
+        }
+        plain = ++at;
+    }
+
+    text_add(text, plain, (size_t)(at - plain));
+    text_add(text, "\"", 1);
+}
+
+void sr_buffer_comma(struct sr_buffer *text)
+{
+    if (text->len > 0 && text->data[text->len - 1] != '[' && text->data[text->len - 1] != '{') {
+        text_add(text, ",", 1);
+    }
+}
+
+void sr_buffer_string(struct sr_buffer *text, const char *name, const char *value)
+{
+    if (value != NULL) {
+        sr_buffer_comma(text);
+        sr_buffer_quote(text, name, strlen(name));
+        text_add(text, ":", 1);
+        sr_buffer_quote(text, value, strlen(value));
+    }
+}
+
+void sr_buffer_number(struct sr_buffer *text, const char *name, int64_t value)
+{
+    sr_buffer_comma(text);
+    sr_buffer_printf(text, "\"%s\":%" PRId64, name, value);
+}
+
+void sr_buffer_members(struct sr_buffer *text, const char *members)
+{
+    if (members != NULL) {
+        sr_buffer_comma(text);
+        sr_buffer_put(text, members);
+    }
+}
+
+void sr_buffer_clear(struct sr_buffer *text)
+{
+    free(text->data);
+    *text = (struct sr_buffer){0};
+}
+
+/* ---- indexes -------------------------------------------------------------------------------- */
+
+uint32_t sr_index_seek(const struct sr_index *index, const void *key,
+                       int (*compare)(const void *key, const void *item))
+{
+    uint32_t low = 0, high = index->count;
+
+    while (low < high) {
+        uint32_t middle = low + (high - low) / 2;
+        if (compare(key, index->items[middle]) > 0) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    return low;
+}
+
+void *sr_index_find(const struct sr_index *index, const void *key,
+                    int (*compare)(const void *key, const void *item))
+{
+    uint32_t position = sr_index_seek(index, key, compare);
+    bool found = position < index->count && compare(key, index->items[position]) == 0;
+    return found ? index->items[position] : NULL;
+}
+
+void sr_index_insert(struct sr_index *index, uint32_t position, void *item)
+{
+    if (index->count == index->room) {
+        index->room += index->room / 2 + 1;
+        index->items = sr_realloc(index->items, index->room * sizeof(void *));
+    }
+
+    memmove(index->items + position + 1, index->items + position,
+            (index->count - position) * sizeof(void *));
+    index->items[position] = item;
+    index->count++;
+}
+
+void sr_index_remove(struct sr_index *index, uint32_t position, const void *item)
+{
+    while (index->items[position] != item) {
+        position++;
+    }
+
+    index->count--;
+    memmove(index->items + position, index->items + position + 1,
+            (index->count - position) * sizeof(void *));
+
+    if (index->count == 0) {
+        free(index->items);
+        *index = (struct sr_index){0};
+    }
+}
+
+/* ---- hashes --------------------------------------------------------------------------------- */
+
+static inline uint64_t rotate(uint64_t word, unsigned bits)
+{
+    return word << bits | word >> (64 - bits);
+}
+
+static inline void sip_round(uint64_t v[4])
+{
+    v[0] += v[1];
+    v[2] += v[3];
+    v[1] = rotate(v[1], 13) ^ v[0];
+    v[3] = rotate(v[3], 16) ^ v[2];
+    v[0] = rotate(v[0], 32) + v[3];
+    v[2] += v[1];
+    v[1] = rotate(v[1], 17) ^ v[2];
+    v[3] = rotate(v[3], 21) ^ v[0];
+    v[2] = rotate(v[2], 32);
+}
+
+static inline void sip_absorb(uint64_t v[4], uint64_t word)
+{
+    v[3] ^= word;
+    sip_round(v);
+    sip_round(v);
+    v[0] ^= word;
+}
+
+/* The message is `previous` in little-endian order, followed by the data. */
+uint64_t sr_hash(const struct sr_hash_key *key, uint64_t previous, const void *data, size_t len)
+{
+    uint64_t v[4] = {key->words[0] ^ 0x736f6d6570736575u, key->words[1] ^ 0x646f72616e646f6du,
+                     key->words[0] ^ 0x6c7967656e657261u, key->words[1] ^ 0x7465646279746573u};
+    const char *at = data;
+    uint64_t word;
+
+    sip_absorb(v, previous);
+    for (size_t left = len; left >= 8; left -= 8, at += 8) {
+        memcpy(&word, at, 8);
+        sip_absorb(v, le64toh(word));
+    }
+
+    word = 0;
+    memcpy(&word, at, len % 8);
+    sip_absorb(v, le64toh(word) | (uint64_t)(len + 8) << 56);
+
+    v[2] ^= 0xff;
+    for (int i = 0; i < 4; i++) {
+        sip_round(v);
+    }
+    return v[0] ^ v[1] ^ v[2] ^ v[3];
+}
+
+uint64_t sr_hash_number(const struct sr_hash_key *key, uint64_t previous, uint64_t number)
+{
+    return sr_hash(key, previous, &number, sizeof number);
+}
+
+uint64_t sr_hash_string(const struct sr_hash_key *key, uint64_t previous, const char *string)
+{
+    return string == NULL ? sr_hash(key, previous, "", 0)
+                          : sr_hash(key, previous, string, strlen(string) + 1);
+}
+
+/* ---- JSON ----------------------------------------------------------------------------------- */
+
+static size_t json_values_count(const char *data, size_t len)
+{
+    size_t count = 0;
+    bool in_string = false;
+
+    for (size_t i = 0; i < len; i++) {
+        if (data[i] == '"') {
+            in_string = !in_string;
+        } else if (in_string) {
+            i += data[i] == '\\';
+        } else {
+            count += data[i] == ',' || data[i] == '[' || data[i] == '{';
+        }
+    }
+    return count;
+}
+
+json_t *sr_object_load(const void *data, size_t len, struct sti_err *err)
+{
+    if (len > JSON_VALUES_MAX && json_values_count(data, len) > JSON_VALUES_MAX) {
+        (void)sti_err_set(err, STI_E_INVALID_ARGUMENT, "it has more than %d JSON values",
+                          JSON_VALUES_MAX);
+        return NULL;
+    }
+
+    /* A huge number in a field that is not ours must not hide the schema beside it. */
+    json_error_t error;
+    json_t *json = json_loadb(len == 0 ? "" : data, len, JSON_ALLOW_NUL, &error);
+    if (json == NULL && json_error_code(&error) == json_error_numeric_overflow) {
+        json = json_loadb(data, len, JSON_ALLOW_NUL | JSON_DECODE_INT_AS_REAL, &error);
+    }
+
+    if (json_is_object(json)) {
+        return json;
+    }
+
+    (void)sti_err_set(err, STI_E_INVALID_ARGUMENT, "it is not a JSON object%s%s",
+                      json == NULL ? ": " : "", json == NULL ? error.text : "");
+    json_decref(json);
+    return NULL;
+}
+
+const char *sr_member_string(const json_t *object, const char *name)
+{
+    const json_t *member = json_object_get(object, name);
+    const char *string = json_string_value(member);
+    return string != NULL && strlen(string) == json_string_length(member) ? string : NULL;
+}
+
+bool sr_member_int32(const json_t *object, const char *name, int32_t *out)
+{
+    const json_t *member = json_object_get(object, name);
+    double value = json_number_value(member);
+
+    if (!json_is_number(member) || value < INT32_MIN || value > INT32_MAX ||
+        value != (double)(int32_t)value) {
+        return false;
+    }
+    *out = (int32_t)value;
+    return true;
+}
+
+static bool is_empty(json_t *value, int depth)
+{
+    if (!json_is_object(value) && !json_is_array(value)) {
+        return value == NULL || json_is_null(value);
+    }
+    if (json_is_array(value) || depth == EMPTY_DEPTH_MAX) {
+        return json_array_size(value) + json_object_size(value) == 0;
+    }
+
+    for (void *at = json_object_iter(value); at != NULL; at = json_object_iter_next(value, at)) {
+        if (!is_empty(json_object_iter_value(at), depth + 1)) {
+            return false;
+        }
+    }
+    return true;
+}
+
+bool sr_is_empty(const json_t *value)
+{
+    return is_empty((json_t *)(uintptr_t)value, 0);
+}

@@ -1,0 +1,138 @@
+#!/usr/bin/env tests/python
+"""The plugin schema_registry on three nodes: races, a killed leader, compaction, and no leader at all."""
+
+import http.client
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import harness
+import kafka_wire
+from cluster import ClusterCase
+from kafka_wire import Error
+from registry_case import Api, instances, record
+from schema_registry import framed
+
+COMPACT_AT_ONCE = ["segment.bytes=16384", "min.cleanable.dirty.ratio=0.01", "delete.retention.ms=1"]
+
+
+class Registry(ClusterCase):
+    def begin(self, options=""):
+        cluster = self.cluster(sets=["broker.compaction_interval_ms=50"])
+        for node in self.nodes:
+            listener = f'host = "{node.host}"; port = 0;'
+            node.config = harness.with_plugins(self.folder, instances(options, listener), node.config)
+        cluster.start().wait_formed()
+        cluster.wait_voters()
+
+        # All nodes create the topic at once.
+        with ThreadPoolExecutor(3) as pool:
+            self.assertEqual(
+                list(pool.map(lambda node: self.patiently(node, "GET", "/subjects"), self.nodes)), [[]] * 3
+            )
+        cluster.wait_in_sync("_schemas")
+        return cluster
+
+    def patiently(self, node, method, path, body=None):
+        """Repeat a request while it gets 503."""
+        with Api(node) as api:
+            status, reply = harness.until(
+                f"{method} {path}", lambda: (result := api.call(method, path, body))[0] != 503 and result
+            )
+        self.assertEqual(status, 200, reply)
+        return reply
+
+    def test_a_schema_can_be_used_through_another_node_at_once(self):
+        cluster = self.begin("timeout_ms = 60000;")
+        self.cli(cluster.servers, "topic", "create", "t", "--replication", 3, "--config", "validator=schema_registry")
+        cluster.wait_in_sync("t")
+        leader = cluster.leader("t", 0)
+        wire = self.enterContext(kafka_wire.Connection(leader.kafka))
+        apis = [self.enterContext(Api(node)) for node in self.nodes if node is not leader]
+
+        for number in range(10000 if harness.FULL else 60):
+            writer, reader = apis[number % 2], apis[1 - number % 2]
+            schema_id = writer.register("t-value", record("R", f"number {number}"))
+            rows = [{"name": "t", "partition_data": [{"index": 0, "records": kafka_wire.batch([framed(schema_id)])}]}]
+            wire.send("Produce", 9, acks=1, timeout_ms=60000, topic_data=rows)
+
+            self.assertIn(f"number {number}", reader.get(f"/schemas/ids/{schema_id}")["schema"])
+            self.assertEqual(reader.get("/subjects/t-value/versions/latest")["id"], schema_id)
+            self.assertEqual(wire.receive()["responses"][0]["partition_responses"][0]["error_code"], Error.NONE)
+
+    def test_ids_keep_their_meaning_through_a_killed_leader_and_compaction(self):
+        cluster = self.begin("timeout_ms = 3000;")
+        settings = [word for setting in COMPACT_AT_ONCE for word in ("--config", setting)]
+        self.cli(cluster.servers, "topic", "alter", "_schemas", *settings)
+        meanings, kept, done = [], {}, threading.Event()
+
+        def work(node):
+            number = 0
+            while not done.is_set():
+                number += 1
+                subject, doc = f"n{node.id}-{number}", f"n{node.id}-{number}-" + "x" * 1000
+                try:
+                    with Api(node) as api:
+                        status, reply = api.call("POST", f"/subjects/{subject}/versions", {"schema": record("R", doc)})
+                        self.assertIn(status, (200, 503), reply)
+                        if status == 200:
+                            meanings.append((reply["id"], doc))
+                        if status == 200 and number % 3 == 0:
+                            kept[subject] = reply["id"]
+                        elif status == 200:
+                            api.call("DELETE", f"/subjects/{subject}")
+                            api.call("DELETE", f"/subjects/{subject}?permanent=true")
+                except (OSError, KeyError, http.client.HTTPException):
+                    return  # its node was killed
+
+        def progress():
+            goal = len(meanings) + 30
+            harness.until("schemas are registered", lambda: len(meanings) >= goal)
+
+        leader = cluster.leader("_schemas", 0)
+        with ThreadPoolExecutor(3) as pool:
+            workers = [pool.submit(work, node) for node in self.nodes]
+            try:
+                progress()
+                leader.kill()
+                progress()
+            finally:
+                done.set()
+            for worker in workers:
+                worker.result()
+        self.assertEqual(len(dict(meanings)), len(meanings))
+        self.assertGreater(sum(node.metric("streamit_schemas_conflicts_total") for node in cluster.running), 0)
+
+        # The highest id is deleted, and compaction removes its record. Then a node loads the topic.
+        survivor = cluster.running[0]
+        highest = self.patiently(survivor, "POST", "/subjects/last/versions", {"schema": record("Last")})["id"]
+        self.patiently(survivor, "DELETE", "/subjects/last")
+        self.patiently(survivor, "DELETE", "/subjects/last?permanent=true")
+
+        def is_compacted():
+            for level in ("NONE", "FULL") * 4:
+                self.patiently(survivor, "PUT", "/config/" + "f" * 1000, {"compatibility": level})
+            words = ("consume", "_schemas", "--from", "beginning", "--until-end")
+            return "Last" not in self.cli(cluster.servers, *words).out
+
+        harness.until("the record is compacted", is_compacted)
+        leader.start()
+        self.assertEqual(
+            self.patiently(leader, "POST", "/subjects/new/versions", {"schema": record()})["id"], highest + 1
+        )
+        lists = [self.patiently(node, "GET", "/schemas") for node in self.nodes]
+        self.assertEqual(lists, [lists[0]] * 3)
+        self.assertLessEqual(kept.items(), {row["subject"]: row["id"] for row in lists[0]}.items())
+
+        # Without a leader, a known id is served, and nothing is said to be missing.
+        leader = cluster.leader("_schemas", 0)
+        alone = next(node for node in self.nodes if node is not leader)
+        for node in self.nodes:
+            if node is not alone:
+                node.kill()
+        with Api(alone) as api:
+            self.assertEqual(api.code("GET", f"/schemas/ids/{highest + 2}"), 50301)
+            self.assertIn("record", api.get(f"/schemas/ids/{highest + 1}")["schema"])
+
+
+if __name__ == "__main__":
+    harness.main()
