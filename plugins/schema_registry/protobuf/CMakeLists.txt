@@ -43,3 +43,4 @@ streamit_unit_test(test_schema_verdicts_protobuf ../tests/test_verdicts.c
 target_compile_definitions(test_schema_verdicts_protobuf PRIVATE VERDICTS_OF_PROTOBUF
   "VERDICTS_FILE=\"${CMAKE_CURRENT_SOURCE_DIR}/../tests/verdicts.jsonl.gz\"")
 streamit_test(schema_protoc LABELS integration release COMMAND ../tests/test_protoc.py)
+streamit_test(schema_protobuf_child LABELS integration COMMAND ../tests/test_child.py)
