@@ -1,6 +1,7 @@
 #!/usr/bin/env tests/python
 """`streamit dev`: nodes without a configuration file, which end with the command."""
 
+import contextlib
 import http.client
 import json
 import os
@@ -29,6 +30,12 @@ def accepts(host, port):
     except OSError:
         return False
     return True
+
+
+def status_of(url, method, path, body=None, content_type="text/plain"):
+    with contextlib.closing(http.client.HTTPConnection(url.split("/")[2], timeout=harness.WAIT_S)) as connection:
+        connection.request(method, path, body, {"Content-Type": content_type})
+        return connection.getresponse().status
 
 
 class Dev(harness.TestCase):
@@ -187,8 +194,25 @@ class Dev(harness.TestCase):
     def test_a_port_in_use_is_named(self):
         with socket.create_server(("127.0.0.1", 0)) as other:
             port = other.getsockname()[1]
-            for option in "--kafka-port", "--set=plugins.metrics_prom.port":
+            for option in "--kafka-port", "--http-port", "--registry-port", "--set=plugins.metrics_prom.port":
                 self.assertIn(f"IN_USE: port {port} is in use", self.finish(self.spawn(f"{option}={port}"), 1))
+
+    def test_the_ports_of_the_http_services(self):
+        http_port, registry_port = harness.reserve_port(), harness.reserve_port()
+        ports = ("--http-port", http_port, "--registry-port", registry_port)
+        dev, state = self.start("--interactive", "--nodes", 2, *ports, "--set=plugins.http_records.records_max=1")
+        first, second = state["nodes"]
+        self.assertEqual((first["http"], first["registry"]), tuple(f"http://127.0.0.1:{port}" for port in ports[1::2]))
+
+        two = b'{"records":[{"value":""},{"value":""}]}'
+        for node in first, second:
+            self.assertEqual(status_of(node["http"], "POST", "/topics/new", b"x"), 200)
+            self.assertEqual(status_of(node["http"], "POST", "/topics/new", two, "application/vnd.kafka.v2+json"), 413)
+            self.assertEqual(status_of(node["registry"], "GET", "/subjects"), 200)
+        self.assertEqual(self.finish(dev), "")
+
+        same = self.spawn("--http-port", http_port, "--registry-port", http_port)
+        self.assertIn(f"port {http_port} is given to two listeners: change --http-port", self.finish(same, 1))
 
     def test_a_port_in_use_on_ipv6_alone_is_named(self):
         if not harness.has_ipv6():
@@ -203,7 +227,14 @@ class Dev(harness.TestCase):
 
         for node in state["nodes"]:
             self.assertEqual(len(node["other_ports"]), 2, "the ports for peers and of the second listener")
-            for address in node["kafka"], node["grpc"], node["console"], *node["other_ports"]:
+            for address in (
+                node["kafka"],
+                node["grpc"],
+                node["console"],
+                node["http"],
+                node["registry"],
+                *node["other_ports"],
+            ):
                 self.assertIn("127.0.0.1:", address)
                 port = int(address.rpartition(":")[2])
                 self.assertTrue(accepts("127.0.0.1", port), address)

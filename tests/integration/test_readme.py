@@ -13,6 +13,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 
 import harness
 
@@ -119,11 +120,14 @@ class FirstFiveMinutes(harness.TestCase):
             harness._running.pop(process.pid, None)
         return process.returncode, harness.read(self.path("out")).decode(errors="replace")
 
-    def test_as_written(self):
-        for port in (8080, 9090, 9092):
+    def need_ports(self, *ports):
+        for port in ports:
             with socket.socket() as probe:
                 if probe.connect_ex(("127.0.0.1", port)) == 0:
                     self.skipTest(f"port {port} is taken by another program")
+
+    def test_as_written(self):
+        self.need_ports(8080, 9090, 9092)
         status, out = self.run_commands(commands(), "-e")
         self.assertEqual(status, 0, out)
         self.assertEqual(out.count("StreamIt is ready"), 2, out)
@@ -160,6 +164,48 @@ class FirstFiveMinutes(harness.TestCase):
         node.terminate()
         self.assertEqual(node.wait(60), 0)
         node.stdout.close()
+
+    def make_run(self):
+        """What `make run` starts, with its three ports set. @return its gRPC address, and its last instructions"""
+        recipe = subprocess.check_output(["make", "--dry-run", "run"], cwd=harness.ROOT, text=True).splitlines()
+        options = next(line for line in recipe if line.startswith("exec ")).split()[2:]
+        sets = [f"--set=plugins.{name}.port=0" for name in ("transport_grpc", "transport_kafka", "metrics_prom")]
+        sets.append(f"--set=node.data_dir={tempfile.mkdtemp(dir=self.folder)}")
+
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
+        node = self.enterContext(harness.spawn([harness.DAEMON, *options, *sets], cwd=harness.ROOT, text=True, **pipes))
+        self.addCleanup(node.terminate)
+        server = next(line for line in node.stdout if "STREAMIT_SERVER" in line).strip().partition("=")[2]
+        next(line for line in node.stdout if "Web console" in line)
+        return server, "".join(itertools.takewhile(str.strip, node.stdout))
+
+    def dev(self):
+        """@return the URLs of each node's HTTP services, and the warnings"""
+        done = self.cli(None, "dev", "--json", "--interactive", "--nodes", 2)
+        return [(node["http"], node["registry"]) for node in done.json["nodes"]], done.err
+
+    def test_the_http_services_have_their_usual_ports_or_free_ones(self):
+        self.need_ports(8081, 8082, 8181, 8182, 9092)
+        usual = [(f"http://127.0.0.1:{port + 1}", f"http://127.0.0.1:{port}") for port in (8081, 8181)]
+        self.assertEqual(self.dev()[0], usual)
+
+        first, printed = self.make_run()
+        self.assertEqual(printed, "Records over HTTP: http://localhost:8082\nSchema registry: http://localhost:8081\n")
+
+        # That node now has both ports.
+        urls, warnings = self.dev()
+        self.assertEqual((set(urls[0]) & set(usual[0]), urls[1]), (set(), usual[1]))
+        self.assertIn("port 8081 is in use, so schema_registry of node 1 gets another one", warnings)
+
+        second, printed = self.make_run()
+        ports = re.findall(r":(\d+) \(port 808[12] is in use by another program\)", printed)
+        self.assertEqual(len(ports), 2, printed)
+
+        for server, port in (first, 8082), (second, int(ports[0])):
+            changes = self.cli(server, "reload", "--json").json["changes"]
+            self.assertEqual({change["action"] for change in changes}, {"unchanged"})
+            socket.create_connection(("127.0.0.1", port)).close()
+            self.assertRaises(ConnectionRefusedError, socket.create_connection, ("127.0.0.2", port))
 
     def test_the_port_is_taken(self):
         """The reader's node ends, and another one answers: the commands must not report that a crash was survived."""
