@@ -3,12 +3,13 @@
  *     HEADERS ---> LOGIN ---> BODY ---> HANDLER ---> DONE ---> SENDING
  *        '-----------'---------'-- a refusal ---------^
  *
- * The login comes before the body, so a stranger cannot make the node keep one. A connection is
+ * The login comes before a large body, so a stranger cannot make the node keep one. A connection is
  * suspended while it waits for a password's check or for its handler.
  *
- * Batches. If each record woke the worker, most batches would have one. So the first request that
- * publishes becomes the runner: it is resumed at once, and libmicrohttpd comes back to it after it
- * has read the other connections. The runner then runs the jobs of them all.
+ * A whole request that must wait is not suspended at once. libmicrohttpd then comes back to it after
+ * it has read the other connections, which has two uses. The first one that returns stores the records
+ * of them all in one batch, on this thread. And libmicrohttpd stops reading the connection: otherwise
+ * it would drop a client that has only ended its input.
  *
  * Threads. Everything runs on the thread of libmicrohttpd, except where the worker resumes a
  * connection or watches a suspended one.
@@ -51,9 +52,13 @@ static void on_watch_due(struct http_alarm *alarm)
 {
     struct http_request *request = STI_CONTAINER_OF(alarm, struct http_request, watch_alarm);
 
+    /* A client that has left looks like one that has only ended its input. Logins and records have
+     * timeouts, so they end early only if the connection is reset or cut. */
+    bool ends_by_itself = request->phase != HTTP_HANDLER || request->unpublished > 0;
+
     request->watch.ready = on_client_gone;
-    request->is_watched =
-        http_watch_begin(listener_of(request), &request->watch, request->client->fd, EPOLLRDHUP);
+    request->is_watched = http_watch_begin(listener_of(request), &request->watch,
+                                           request->client->fd, ends_by_itself ? 0 : EPOLLRDHUP);
 }
 
 static void suspend(struct http_request *request)
@@ -62,18 +67,22 @@ static void suspend(struct http_request *request)
 
     expect(request, HTTPD_SERVER);
     MHD_suspend_connection(request->connection);
-    list_push_back(&listener->waiting, &request->in_waiting);
+    request->is_suspended = true;
+    if (!list_is_linked(&request->in_waiting)) {
+        list_push_back(&listener->waiting, &request->in_waiting);
+    }
     request->watch_alarm.ring = on_watch_due;
     http_alarm_set(listener, HTTP_ALARM_WATCH, &request->watch_alarm, WATCH_AFTER_MS);
 }
 
 void http_exchange_resume(struct http_request *request)
 {
-    if (!list_is_linked(&request->in_waiting)) {
+    list_remove(&request->in_waiting);
+    if (!request->is_suspended) {
         return;
     }
 
-    list_remove(&request->in_waiting);
+    request->is_suspended = false;
     list_remove(&request->in_session);
     list_remove(&request->watch_alarm.node);
     if (request->is_watched) {
@@ -245,6 +254,18 @@ static void login_begin(struct http_request *request)
     }
 }
 
+static bool login_is_pending(const struct http_request *request)
+{
+    return request->status == 0 && request->session->account == NULL &&
+           request->session->end.code == STI_OK;
+}
+
+static void login_wait(struct http_request *request)
+{
+    list_push_back(&request->session->waiters, &request->in_session);
+    suspend(request);
+}
+
 static void refuse_login(struct http_request *request)
 {
     struct sti_err err = request->session->end;
@@ -287,6 +308,8 @@ static void login_end(struct http_request *request)
     request->api.principal =
         memcpy(request->principal, session->principal, strlen(session->principal) + 1);
     request->account = pool_ref(session->account);
+    pool_force(request->account, request->body.len);
+    request->charged_bytes = request->body.len;
 }
 
 /* ---- the response ---------------------------------------------------------------------------- */
@@ -469,8 +492,10 @@ static void body_add(struct http_request *request, const char *data, size_t len)
 
     /* Other requests can use the memory while the rest of this body is discarded. */
     if (request->status != 0) {
-        pool_give(request->account, body->len);
-        request->charged_bytes -= body->len;
+        if (request->account != NULL) {
+            pool_give(request->account, body->len);
+            request->charged_bytes -= body->len;
+        }
         free(body->data);
         *body = (struct buffer){0};
         return;
@@ -479,8 +504,10 @@ static void body_add(struct http_request *request, const char *data, size_t len)
     /* The extra byte holds the zero after the body. */
     body->data[--body->len] = '\0';
     memcpy(body->data + body->len - len, data, len);
-    pool_force(request->account, len);
-    request->charged_bytes += len;
+    if (request->account != NULL) {
+        pool_force(request->account, len);
+        request->charged_bytes += len;
+    }
 
     bool has_progressed = body->len / PROGRESS_BYTES != (body->len - len) / PROGRESS_BYTES;
     if (has_progressed) {
@@ -519,21 +546,20 @@ static bool head_handle(struct http_request *request)
         login_begin(request);
     }
 
-    struct http_session *session = request->session;
-    if (request->status == 0 && session->account == NULL && session->end.code == STI_OK) {
+    bool is_small = request->declared_len <= HTTP_SMALL_BYTES &&
+                    sti_http_header(&request->api, "expect") == NULL;
+    if (login_is_pending(request) && !is_small) {
         request->phase = HTTP_LOGIN;
-        list_push_back(&session->waiters, &request->in_session);
-        suspend(request);
+        login_wait(request);
         return false;
     }
-    if (request->status == 0) {
+    if (request->status == 0 && !login_is_pending(request)) {
         login_end(request);
     }
 
     /* Discarding a small body keeps the connection, for example for a retry with credentials. */
     request->phase = HTTP_BODY;
-    bool waits_for_consent = sti_http_header(&request->api, "expect") != NULL;
-    if (request->status == 0 || (request->declared_len <= HTTP_SMALL_BYTES && !waits_for_consent)) {
+    if (request->status == 0 || is_small) {
         return false;
     }
 
@@ -550,6 +576,14 @@ static bool whole_handle(struct http_request *request)
 
     if (listener->is_stopping) {
         http_request_refuse(request, MHD_HTTP_SERVICE_UNAVAILABLE, HTTP_STOPPING);
+    } else if (login_is_pending(request)) {
+        if (request->has_yielded) {
+            login_wait(request);
+        }
+        request->has_yielded = true;
+        return false;
+    } else if (request->status == 0 && request->account == NULL) {
+        login_end(request);
     } else if (request->status == 0 && request->session->end.code != STI_OK) {
         refuse_login(request);
     }
@@ -569,39 +603,28 @@ static bool whole_handle(struct http_request *request)
     http_jobs_collect(false);
 
     bool is_done = request->phase == HTTP_DONE;
-    bool only_publishes = request->unpublished > 0 && !list_is_linked(&request->timer.node);
-    if (!is_done && only_publishes && listener->runner == NULL) {
-        listener->runner = request;
-        MHD_suspend_connection(request->connection);
-        MHD_resume_connection(request->connection);
-        return false;
-    }
-
-    if (listener->runner == NULL) {
+    if (is_done || request->unpublished == 0) {
         http_jobs_hand_on(listener);
     }
     if (!is_done) {
-        suspend(request);
+        list_push_back(&listener->waiting, &request->in_waiting);
     }
     return is_done;
 }
 
-/* Handle the return of the runner. @return true if it has its response. @locks listener->mu held */
-static bool runner_handle(struct http_request *request)
+/* Handle a request that waits for its handler, when libmicrohttpd comes back to it.
+ * @return true if it has its response. @locks listener->mu held */
+static bool return_handle(struct http_request *request)
 {
     struct http_listener *listener = listener_of(request);
 
     /* An append that ends at once wakes its client again, and the second round takes that job. */
-    listener->runner = NULL;
-    http_jobs_collect(true);
-    http_jobs_run(listener);
-    http_jobs_run(listener);
-    http_jobs_collect(false);
-    http_jobs_hand_on(listener);
-
-    if (listener->is_stopping) {
-        http_request_refuse(request, MHD_HTTP_SERVICE_UNAVAILABLE, HTTP_STOPPING);
-        http_request_close(request);
+    if (request->unpublished > 0) {
+        http_jobs_collect(true);
+        http_jobs_run(listener);
+        http_jobs_run(listener);
+        http_jobs_collect(false);
+        http_jobs_hand_on(listener);
     }
 
     if (request->phase != HTTP_DONE) {
@@ -635,8 +658,8 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         must_respond = head_handle(request);
     } else if (request->phase == HTTP_BODY) {
         must_respond = whole_handle(request);
-    } else if (request == listener->runner) {
-        must_respond = runner_handle(request);
+    } else if (request->phase == HTTP_HANDLER) {
+        must_respond = return_handle(request);
     }
     enum MHD_Result result = must_respond ? respond(request) : MHD_YES;
     pthread_mutex_unlock(&listener->mu);
@@ -665,8 +688,7 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
         http_linger(listener, request->client->fd);
     }
 
-    if (request == listener->runner) {
-        listener->runner = NULL;
+    if (request->unpublished > 0) {
         http_jobs_hand_on(listener);
     }
 

@@ -102,8 +102,7 @@ struct http_listener {
     struct http_worker worker;
     struct hash_table sessions;   /* those that new requests may join */
     struct hash_table publishers; /* by session and topic */
-    struct list waiting;          /* the requests whose connections are suspended */
-    struct http_request *runner;  /* see exchange.c; or NULL */
+    struct list waiting;          /* the requests that wait for a login or the handler */
     struct list lingering;        /* see linger.c */
     uint32_t lingering_count;
     bool is_draining, is_stopping;
@@ -159,7 +158,8 @@ struct http_request {
     struct list_node in_waiting, in_session;
     struct http_alarm timer, watch_alarm;
     struct http_watch watch;
-    bool is_watched;
+    bool is_suspended, is_watched;
+    bool has_yielded; /* it has let libmicrohttpd come back once before it waits for its login */
     uint64_t unpublished;
     struct entry *last_entry;          /* the newest of those records, or NULL; see publisher.c */
     struct sti_gateway_client *reader; /* of its subscription, or NULL */
@@ -206,7 +206,7 @@ void http_watch_end(struct http_listener *listener, int fd);
 
 extern const struct httpd_callbacks http_callbacks;
 
-/* Resume the connection of a request, if it is suspended. @locks listener->mu held */
+/* End the wait of a request, and resume its connection. @locks listener->mu held */
 void http_exchange_resume(struct http_request *request);
 
 /* ---- request.c; @locks listener->mu held, unless stated otherwise */

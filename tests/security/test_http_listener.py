@@ -235,6 +235,13 @@ class Logins(HttpCase):
         admin.call("AlterQuota", name="User:eve", producer_byte_rate=10000)
         self.assertGreater(int(harness.until("the quota acts", throttled).getheader("Retry-After")), 1)
 
+    def test_a_client_that_ends_its_input_before_its_login(self):
+        self.server, _, _ = self.populated(base=self.configure(instances()), options="allow_plaintext = true;")
+        head = f"POST /topics/own HTTP/1.0\r\nAuthorization: {basic('eve')['Authorization']}\r\nContent-Length: 1"
+        client = self.raw(head.encode() + b"\r\n\r\nx", "/topics")
+        client.shutdown(socket.SHUT_WR)
+        self.assertEqual(self.response_of(client).status, 200)
+
     def test_a_revoked_user(self):
         self.server, admin, _ = self.populated(*self.ca.sets("api"), base=self.configure(instances()))
         tls = self.ca.context()
