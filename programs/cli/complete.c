@@ -214,7 +214,7 @@ static const struct rule {
     {"produce", "format", NULL, "lines|json"},
     {"", "interface", NULL,
      "storage|transport|metrics|metadata|replication|assignment|auth|identity|protocol|peer|"
-     "objects|validator"},
+     "http|objects|validator"},
     {"", "isolation", NULL, "committed|uncommitted"},
     {"", "key-as", NULL, "auto|bytes|integer"},
     {"", "value-as", NULL, "auto|bytes|integer"},
