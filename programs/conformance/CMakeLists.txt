@@ -98,6 +98,8 @@ streamit_test(conformance_template_peer LABELS conformance slow COMMAND streamit
   --with "${STREAMIT_PLUGIN_DIR}/peer_sim.so" --set through=with1 --case unreachable --case restart --seed 1)
 streamit_test(conformance_template_http LABELS conformance threads COMMAND streamit-conform
   "$<TARGET_FILE:template_http>" --request "${PROJECT_SOURCE_DIR}/sdk/template/http.request" --seed 1)
+conformance_test(schema_registry LABELS threads
+  ARGS --request "${CMAKE_CURRENT_SOURCE_DIR}/tests/schema_registry.request" --validator-config key=topic)
 conformance_test(http_records ARGS --request "${CMAKE_CURRENT_SOURCE_DIR}/tests/http_records.request")
 streamit_test(conformance_template_protocol LABELS conformance threads COMMAND streamit-conform
   "$<TARGET_FILE:template_protocol>" --request "${PROJECT_SOURCE_DIR}/sdk/template/protocol.request" --seed 1)

@@ -63,6 +63,9 @@ struct conform_broker {
     void (*stopped)(void);                   /* the same after its stop, and before its destroy */
 };
 
+/* A broker with only the gateway, which a handler or a validator may need for itself. */
+extern const struct conform_broker conform_gateway_broker;
+
 struct conform_case {
     const char *name;    /* [a-z0-9_]+ */
     const char *promise; /* one clause: what the plugin must do */

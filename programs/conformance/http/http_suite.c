@@ -11,7 +11,7 @@
 #include <sys/param.h>
 #include <sys/resource.h>
 
-#include "../transport/transport_suite.h"
+#include "../conform.h"
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
 #include "memory_request.h"
@@ -276,19 +276,10 @@ static const struct conform_case cases[] = {
 };
 static const char *const cap_names[] = {NULL};
 
-static void do_nothing(void)
-{
-}
-
-/* A handler may need the gateway for itself. */
-static const struct sti_iface *const provides[] = {&transport_gateway.iface, NULL};
-static const struct conform_broker broker = {
-    .provides = provides, .drained = do_nothing, .stopped = do_nothing};
-
 const struct conform_suite conform_http_suite = {.name = "http",
                                                  .iface = STI_HTTP_ID,
                                                  .major = STI_HTTP_MAJOR,
                                                  .cases = cases,
                                                  .case_count = sizeof cases / sizeof cases[0],
                                                  .cap_names = cap_names,
-                                                 .broker = &broker};
+                                                 .broker = &conform_gateway_broker};

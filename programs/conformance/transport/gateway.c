@@ -344,3 +344,11 @@ const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof tr
                                               .audit_change = check_access,
                                               .charge_read = on_charge_read,
                                               .has_topic = on_has_topic};
+
+static void do_nothing(void)
+{
+}
+
+static const struct sti_iface *const provides[] = {&transport_gateway.iface, NULL};
+const struct conform_broker conform_gateway_broker = {
+    .provides = provides, .drained = do_nothing, .stopped = do_nothing};

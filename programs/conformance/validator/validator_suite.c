@@ -295,4 +295,5 @@ const struct conform_suite conform_validator_suite = {.name = "validator",
                                                       .major = STI_VALIDATOR_MAJOR,
                                                       .cases = cases,
                                                       .case_count = sizeof cases / sizeof cases[0],
-                                                      .cap_names = cap_names};
+                                                      .cap_names = cap_names,
+                                                      .broker = &conform_gateway_broker};
