@@ -24,7 +24,7 @@ ROOT = Path(__file__).resolve().parent.parent
 # Not those that use an outside service, because they need libcurl and its many libraries.
 PLUGINS = """auth_acl coordinator_range coordinator_sticky http_records metadata_local metadata_raft metrics_prom
     objects_folder peer_grpc replication_isr replication_none storage_memory storage_mmap transport_grpc transport_kafka
-    transport_http transport_tcp mqtt validator_json""".split()
+    transport_http transport_tcp mqtt schema_registry validator_json""".split()
 
 PROTOBUF_PARSER = "lib/streamit/schema_registry_protobuf"
 
