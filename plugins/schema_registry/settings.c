@@ -56,9 +56,6 @@ enum sr_step sr_delete_setting(struct sr_request *request)
     if (kind == SR_CONFIG && !sr_require_writable(request)) {
         return SR_RESPOND;
     }
-    if (stored != NULL && stored->has_rules && !sr_require(request, STI_GATEWAY_ALTER, NULL)) {
-        return SR_RESPOND;
-    }
 
     (void)effective_reply(request);
     if (stored == NULL) {

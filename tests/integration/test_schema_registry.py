@@ -412,6 +412,7 @@ class Topic(RegistryCase):
         )
         self.assertEqual(self.host.metric("streamit_schemas_skipped_records_total"), 5)
         self.host.wait_log("schemas_record_skipped", offset=14)
+        self.visible(self.host, "the schema registry has skipped a record of `_schemas`")
 
         self.assertEqual(api.register("s", V1.replace(" ", "  ")), 11)
         refusal = api.refusal("s", V2)
@@ -499,6 +500,12 @@ class Rights(SecuredNodeCase):
         self.assertEqual(eve.code("PUT", "/mode/own-key", {"mode": "IMPORT"}), 40301)
         admin.ok("PUT", "/mode/own-key", {"mode": "IMPORT"})
         self.assertEqual(eve.refusal("own-key", V2, id=9)["error_code"], 40301)
+
+        # The registry reads its topic as a principal of its own, which a rule can stop.
+        caller.call("AddAcls", acls=[rule("Plugin:schema_registry", "read", "topic", "_schemas", deny=True)])
+        harness.until("the registry cannot read", lambda: admin.call("GET", "/subjects")[0] == 503)
+        self.assertIn("schemas_unreadable", self.get(node, "/ready")[1])
+        self.assertIn("schema", eve.get("/schemas/ids/2"))
 
         self.assertEqual(len(node.events("schemas_changed", principal="User:eve")), 5)
         for action in ("register schema", "set compatibility", "delete subject"):
