@@ -145,13 +145,14 @@ void sr_entry_set_serialized(struct sr_state *state, struct sr_entry *entry, con
 uint64_t sr_entry_cost(const struct sr_entry *entry);
 uint64_t sr_subject_cost(const char *subject);
 
-/* The changes that records make, for records.c alone. `entry`, `setting` and `key` are given. */
-void sr_version_put(struct sr_state *state, const char *subject, int32_t number, bool deleted,
+/* The changes that records make, for records.c alone. `name` is that of a subject. `entry`,
+ * `setting` and `key` are given. */
+void sr_version_put(struct sr_state *state, const char *name, int32_t number, bool deleted,
                     struct sr_entry *entry, const char *owner, char *key);
 void sr_version_remove(struct sr_state *state, struct sr_version *version);
 void sr_version_mark_deleted(struct sr_state *state, struct sr_version *version);
 /* `setting` NULL removes it. */
-void sr_setting_put(struct sr_state *state, const char *subject, enum sr_kind kind,
+void sr_setting_put(struct sr_state *state, const char *name, enum sr_kind kind,
                     struct sr_setting *setting, const char *owner);
 
 /* ---- records.c */
