@@ -46,6 +46,7 @@ struct publisher {
     struct sti_err refusal;            /* the message for entries that have failed */
     struct list unsent, sent; /* entries that wait for room in the gateway, and for its result */
     struct list failed;       /* those that it will never get; the next `run` reports them */
+    bool is_blocked;          /* the gateway has no room, and will call `writable` */
     uint64_t entry_count;
     uint64_t stored_us; /* when a record last succeeded */
     char topic[];
@@ -205,11 +206,23 @@ static int entry_send(struct publisher *publisher, struct entry *entry,
     const struct sti_gateway *gateway = publisher->job.listener->gateway;
     struct sti_err err;
 
+    /* A refusal can wake the client, so trying again at each poll would never sleep. */
+    if (publisher->is_blocked) {
+        return STI_E_WOULD_BLOCK;
+    }
+
     int rc = gateway->publish(publisher->client, message, (uintptr_t)entry, &err);
+    publisher->is_blocked = rc == STI_E_WOULD_BLOCK;
     if (rc != STI_OK && rc != STI_E_WOULD_BLOCK) {
         publisher->refusal = err;
     }
     return rc;
+}
+
+/* `run` sends the waiting records after the poll. */
+static void on_writable(void *user)
+{
+    STI_CONTAINER_OF(user, struct publisher, job)->is_blocked = false;
 }
 
 /* Put an entry into the list that follows from the status of entry_send. */
@@ -293,7 +306,8 @@ static struct publisher *publisher_of(struct http_session *session, const char *
     static const struct sti_gateway_callbacks callbacks = {.struct_size = sizeof callbacks,
                                                            .wake = http_job_post,
                                                            .ended = on_ended,
-                                                           .published = on_published};
+                                                           .published = on_published,
+                                                           .writable = on_writable};
     struct http_listener *listener = session->job.listener;
     size_t size = strlen(topic) + 1;
 

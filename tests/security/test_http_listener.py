@@ -294,6 +294,27 @@ class Load(HttpCase):
             client.close()
         harness.until("there is room", lambda: self.call("/echo", "x" * 7000000).status == 200)
 
+    def test_records_that_wait_for_memory_do_not_keep_a_thread_busy(self):
+        config = self.configure(instances() + f'gate: {{ file = "{PLUGINS}/validator_gate.so"; }};')
+        node = self.server = self.node(config=config, sets=["broker.inflight_bytes_max=2M"]).start()
+        gate = self.write("gate", "")
+        self.cli(node, "topic", "create", "t", "--config", "validator=gate", "--config", f"validator.config={gate}")
+
+        def refusals():
+            return node.metric('streamit_limit_reached_total{plugin="broker"}', 0)
+
+        post = self.send("/many/t/3000", "")
+        node.wait_log("gate_closed")
+        harness.until("the gateway is full", refusals)
+
+        # The gateway asks for another attempt 20 times a second.
+        began, before = time.monotonic(), refusals()
+        time.sleep(0.3)
+        self.assertLess(refusals() - before, 10 + 40 * (time.monotonic() - began))
+
+        os.remove(gate)
+        self.assertEqual(self.read(post).text, "3000")
+
     def test_timeouts_spare_progress_and_waiting_requests(self):
         node = self.start("stall_timeout_ms = 2000; connection_idle_ms = 100;")
         poll, idle = self.send("/topics/t"), self.raw(b"GET /echo HTTP/1.1\r\n\r\n")
