@@ -221,6 +221,13 @@ static void headers_check(struct http_request *request, const struct copy *copy)
 
 /* ---- the login; @locks listener->mu held ----------------------------------------------------- */
 
+/* True for a password or a certificate. A browser adds these by itself, also to the form of a
+ * foreign page. CORS would only hide the response, after the request has had its effect. */
+static bool browser_may_add(const struct sti_gateway_login *login)
+{
+    return login->user != NULL || (login->secret == NULL && login->certificate != NULL);
+}
+
 static void login_begin(struct http_request *request)
 {
     struct http_listener *listener = listener_of(request);
@@ -244,6 +251,11 @@ static void login_begin(struct http_request *request)
     const char *error = header == NULL ? NULL : httpd_parse_authorization(credentials, &login);
     if (error != NULL) {
         http_request_refuse(request, MHD_HTTP_UNAUTHORIZED, "%s", error);
+    } else if (request->sender == HTTP_FROM_ANY_ORIGIN && browser_may_add(&login)) {
+        http_request_refuse(request, MHD_HTTP_FORBIDDEN,
+                            "a web page may log in only with a bearer token, unless its origin is "
+                            "named in plugins.%s.origins",
+                            listener->host->instance);
     } else {
         request->session = http_session_join(listener, &login);
     }

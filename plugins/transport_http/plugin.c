@@ -310,7 +310,8 @@ static const struct sti_option *const options[] = {
         .flags = STI_OPT_REQUIRED),
     STI_OPTION_ROW(struct http_conf, "origins", origins, STRINGS,
                    "Origins whose web pages may use this port (CORS), such as "
-                   "\"https://app.example.com\". \"*\": every page."),
+                   "\"https://app.example.com\". \"*\": every page, but with neither a password "
+                   "nor a certificate."),
     STI_OPTION_ROW(
         struct http_conf, "host_names", host_names, STRINGS,
         "Host names for anonymous clients without TLS, besides IP addresses, localhost "

@@ -20,7 +20,7 @@ enum http_sender {
     HTTP_FROM_PROGRAM,
     HTTP_FROM_USER,       /* an address that was entered in a browser */
     HTTP_FROM_LISTED,     /* a page whose origin is in the option */
-    HTTP_FROM_ANY_ORIGIN, /* a page that only "*" allows; it cannot use the browser's credentials */
+    HTTP_FROM_ANY_ORIGIN, /* a page that only "*" allows; it is anonymous or has a token */
     HTTP_FROM_FOREIGN     /* any other page, or a browser without proof */
 };
 

@@ -235,6 +235,21 @@ class Logins(HttpCase):
         admin.call("AlterQuota", name="User:eve", producer_byte_rate=10000)
         self.assertGreater(int(harness.until("the quota acts", throttled).getheader("Retry-After")), 1)
 
+    def test_a_page_that_only_a_star_allows_cannot_use_the_login_of_the_browser(self):
+        sets = self.ca.sets("api", "probes", client_certificate="accept")
+        config = self.configure(instances('origins = ["*", "https://app.example"];'))
+        self.server, _, eve = self.populated(*sets, base=config)
+        tls, app = self.ca.context(), self.ca.context(self.ca.client("app"))
+        any_page, listed = {"Origin": "https://evil.example"}, {"Origin": "https://app.example"}
+
+        # A browser adds a password that it remembers, or its certificate, to the form of any page.
+        self.assert_refused(self.call("/topics/own", "x", any_page | basic("eve"), tls=tls), 403, "token")
+        self.assert_refused(self.call("/topics/own", "x", any_page, tls=app), 403, "token")
+
+        token = {"Authorization": f"Bearer {eve.token}"}
+        self.assertEqual(json.loads(self.call("/topics/own", "x", any_page | token, tls=app).text)["offset"], 0)
+        self.assertEqual(self.call("/topics/own", "x", listed | basic("eve"), tls=tls).status, 200)
+
     def test_a_client_that_ends_its_input_before_its_login(self):
         self.server, _, _ = self.populated(base=self.configure(instances()), options="allow_plaintext = true;")
         head = f"POST /topics/own HTTP/1.0\r\nAuthorization: {basic('eve')['Authorization']}\r\nContent-Length: 1"
