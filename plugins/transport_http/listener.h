@@ -56,6 +56,7 @@ struct http_alarm {
 
 /* A list of alarms stays sorted. Alarms of one kind have similar delays, so adding is quick. */
 enum http_alarm_kind {
+    HTTP_ALARM_NOW, /* any alarm without a delay; it would have to pass all others of its kind */
     HTTP_ALARM_TIMER,
     HTTP_ALARM_WATCH,
     HTTP_ALARM_SESSION,

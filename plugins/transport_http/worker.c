@@ -97,7 +97,7 @@ void http_alarm_set(struct http_listener *listener, enum http_alarm_kind kind,
                     struct http_alarm *alarm, uint64_t delay_ms)
 {
     struct http_worker *worker = &listener->worker;
-    struct list *alarms = &worker->alarms[kind];
+    struct list *alarms = &worker->alarms[delay_ms == 0 ? HTTP_ALARM_NOW : kind];
 
     /* The added microsecond keeps an alarm that sets itself again out of the running round. */
     list_remove(&alarm->node);
