@@ -3,8 +3,9 @@
  * Two threads share the work. That of libmicrohttpd reads a request, and runs the handler's first
  * callback. If that responds, the response leaves at once. Otherwise the connection is suspended,
  * and the worker runs the later callbacks: it polls the gateway, and watches timers and clients.
- * (exchange.c has a shortcut for records.)
- * Either holds `mu` while it works, and that guards every field unless a comment says otherwise.
+ * The first thread also runs the worker's jobs once after a request has published, so a record that
+ * is stored at once needs no second thread. Each thread holds `mu` while it works, and that guards
+ * every field unless a comment says otherwise.
  *
  * Calls of the handler only change fields; http_request_settle acts on them afterwards. So no
  * callback runs inside another one.
@@ -19,6 +20,7 @@
 #include "lib/httpd/httpd.h"
 #include "lib/httpd/parse.h"
 #include "lib/net/listener.h"
+#include "lib/net/watchdog.h"
 #include "web_pages.h"
 
 enum {
@@ -97,7 +99,8 @@ struct http_listener {
     /* These have locks of their own. */
     struct httpd http;
     struct net_memory memory;
-    atomic_int port; /* 0: it does not listen yet */
+    struct net_watchdog watchdog; /* callbacks hold `mu`, so they share one slot */
+    atomic_int port;              /* 0: it does not listen yet */
 
     pthread_mutex_t mu;
     struct http_worker worker;
@@ -192,7 +195,8 @@ void http_job_post(void *job);
 void http_job_cancel(struct http_job *job);
 /* Run the jobs that are queued, on this thread. */
 void http_jobs_run(struct http_listener *listener);
-/* While a thread collects, its jobs do not wake the worker. It must then run them, or hand them on. */
+/* While a thread collects, the jobs that it posts do not wake the worker. Afterwards it must run
+ * them, or call http_jobs_hand_on, which wakes the worker if a job is queued. */
 void http_jobs_collect(bool collects);
 void http_jobs_hand_on(struct http_listener *listener);
 /* Set or move an alarm. To cancel it, remove its node. */

@@ -12,7 +12,8 @@
 enum {
     LABELS_SIZE = 256,
     CONNECTIONS_MAX = 1 << 20,
-    FLUSH_MS = 500 /* for the refusals of a listener that has missed its deadline */
+    LOCK_MS_MIN = 1000, /* a short deadline must not make a busy listener look stuck */
+    FLUSH_MS = 500      /* for the refusals of a listener that has missed its deadline */
 };
 
 static void destroy(void *self)
@@ -23,6 +24,7 @@ static void destroy(void *self)
     hash_table_fini(&listener->publishers);
     tls_free(listener->tls);
     net_memory_fini(&listener->memory);
+    net_watchdog_fini(&listener->watchdog);
     pthread_mutex_destroy(&listener->worker.mu);
     pthread_mutex_destroy(&listener->mu);
     free(listener);
@@ -68,6 +70,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     pthread_mutex_init(&listener->mu, NULL);
     pthread_mutex_init(&listener->worker.mu, NULL);
     net_memory_init(&listener->memory, host, conf->memory_bytes_max);
+    net_watchdog_init(&listener->watchdog, host);
 
     rc = tls_new(host, &conf->tls, TLS_PORT_HTTP, &listener->tls, err);
     if (rc != STI_OK) {
@@ -191,9 +194,11 @@ static int start(void *self, struct sti_err *err)
         return rc;
     }
 
+    net_watchdog_start(&listener->watchdog, conf->handler, STI_HTTP_ID);
     rc = listen_for_clients(listener, err);
     if (rc != STI_OK) {
         http_worker_stop(listener);
+        net_watchdog_stop(&listener->watchdog);
         return rc;
     }
 
@@ -214,14 +219,32 @@ static int reload(void *self, const void *conf, struct sti_err *err)
     return tls_reload(listener->tls, &((const struct http_conf *)conf)->tls, err);
 }
 
+/* Take listener->mu, unless a callback of the handler keeps it past the deadline.
+ * @return STI_OK, STI_E_TIMED_OUT */
+static int lock_in_time(struct http_listener *listener, uint32_t deadline_ms, struct sti_err *err)
+{
+    int64_t until_ms = sti_now_ms(listener->host) + MAX(deadline_ms, (uint32_t)LOCK_MS_MIN);
+    const struct timespec until = {.tv_sec = until_ms / 1000, .tv_nsec = until_ms % 1000 * 1000000};
+
+    if (pthread_mutex_timedlock(&listener->mu, &until) != 0) {
+        return sti_err_set(err, STI_E_TIMED_OUT, "a callback of %s has not returned",
+                           listener->conf->handler);
+    }
+    return STI_OK;
+}
+
 static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct http_listener *listener = self;
     bool is_replaced = listener->host->node_state(listener->host->ctx) == STI_NODE_READY;
-    (void)err;
+
+    int rc = lock_in_time(listener, deadline_ms / 4, err);
+    if (rc != STI_OK) {
+        httpd_hand_over(&listener->http, 0, 0);
+        return rc;
+    }
 
     /* A long poll ends now, and its client asks the successor or another node. */
-    pthread_mutex_lock(&listener->mu);
     listener->is_draining = true;
     listener->http.handing_over = true;
     LIST_FOR_EACH (request, &listener->waiting, struct http_request, in_waiting) {
@@ -256,12 +279,15 @@ static void requests_abort(struct http_listener *listener)
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct http_listener *listener = self;
-    (void)err;
 
+    net_watchdog_stop(&listener->watchdog);
     tls_stop(listener->tls);
     net_memory_unpublish(&listener->memory);
 
-    pthread_mutex_lock(&listener->mu);
+    int rc = lock_in_time(listener, deadline_ms / 2, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
     requests_abort(listener);
     pthread_mutex_unlock(&listener->mu);
 

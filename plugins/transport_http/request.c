@@ -18,11 +18,13 @@ static _Thread_local const struct http_request *current;
 /* Run a callback of the handler, if it has one. */
 #define CALL(request, slot, ...)                                                                   \
     do {                                                                                           \
-        const struct sti_http *handler_ = (request)->job.listener->handler;                        \
-        if (handler_->slot != NULL) {                                                              \
+        struct http_listener *listener_ = (request)->job.listener;                                 \
+        if (listener_->handler->slot != NULL) {                                                    \
             STI_ASSERT(current == NULL);                                                           \
             current = (request);                                                                   \
-            handler_->slot(__VA_ARGS__);                                                           \
+            net_watchdog_enter(&listener_->watchdog, 0);                                           \
+            listener_->handler->slot(__VA_ARGS__);                                                 \
+            net_watchdog_leave(&listener_->watchdog, 0);                                           \
             current = NULL;                                                                        \
         }                                                                                          \
     } while (0)

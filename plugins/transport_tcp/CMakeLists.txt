@@ -1,4 +1,4 @@
-streamit_plugin(transport_tcp plugin.c client.c connection.c watchdog.c LINK lib_net streamit_engine Threads::Threads)
+streamit_plugin(transport_tcp plugin.c client.c connection.c LINK lib_net streamit_engine Threads::Threads)
 
 streamit_unit_test(test_transport_tcp tests/test_connection.c LINK transport_tcp_code streamit_test_host)
 

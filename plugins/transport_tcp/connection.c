@@ -193,9 +193,9 @@ static bool input_consume(struct tcp_conn *conn)
             return true;
         }
 
-        tcp_count_call(conn);
+        net_watchdog_enter(&conn->listener->watchdog, conn->base.loop_index);
         size_t used = conn->protocol->receive(&conn->api, conn->input->data + conn->input_pos, len);
-        tcp_count_call(conn);
+        net_watchdog_leave(&conn->listener->watchdog, conn->base.loop_index);
         if (used > len) {
             tcp_conn_end(conn, TCP_CLOSE_FAILED, STI_E_INTERNAL,
                          "a bug in the protocol: receive has used more bytes than it got");

@@ -72,7 +72,7 @@ static void destroy(void *self)
     net_free(listener->net);
     tls_free(listener->tls);
     net_memory_fini(&listener->memory);
-    sti_work_free(listener->work);
+    net_watchdog_fini(&listener->watchdog);
     pthread_mutex_destroy(&listener->lingering_mu);
     free(listener);
 }
@@ -86,7 +86,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     *self = NULL;
     listener->host = host;
     listener->conf = conf;
-    listener->work = xcheck(sti_work_new());
+    net_watchdog_init(&listener->watchdog, host);
     pthread_mutex_init(&listener->lingering_mu, NULL);
     net_memory_init(&listener->memory, host, conf->memory_bytes_max);
 
@@ -170,8 +170,10 @@ static int start(void *self, struct sti_err *err)
     }
 
     metrics_init(&listener->metrics, host);
+    net_watchdog_start(&listener->watchdog, listener->protocol.name, STI_PROTOCOL_ID);
     rc = listen_for_clients(listener, &port, err);
     if (rc != STI_OK) {
+        net_watchdog_stop(&listener->watchdog);
         return rc;
     }
 
@@ -181,7 +183,6 @@ static int start(void *self, struct sti_err *err)
     net_port_publish(&listener->metrics.port, listener->net);
     net_memory_publish(&listener->memory, host);
     tls_start(listener->tls);
-    tcp_watchdog_start(listener);
 
     address_format(address, sizeof address, localhost_numeric(conf->host), port);
     host->announce(host->ctx, address);
@@ -208,7 +209,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct tcp_listener *listener = self;
 
-    tcp_watchdog_stop(listener);
+    net_watchdog_stop(&listener->watchdog);
     tls_stop(listener->tls);
     net_port_unpublish(&listener->metrics.port);
     net_memory_unpublish(&listener->memory);
@@ -219,7 +220,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     }
 
     tcp_lingering_close(listener);
-    return sti_work_wait(listener->work, deadline_ms, err);
+    return STI_OK;
 }
 
 static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)

@@ -14,11 +14,12 @@
 #include "lib/net/listener.h"
 #include "lib/net/output.h"
 #include "lib/net/port.h"
+#include "lib/net/watchdog.h"
 #include "streamit/protocol.h"
 
 enum {
     TCP_SMALL_INPUT_BYTES = 24 << 10, /* protocol.h states this limit before a login */
-    TCP_LOOPS_MAX = 64,
+    TCP_LOOPS_MAX = NET_WATCHDOG_SLOTS,
     TCP_MEMORY_CHECK_US = 50000 /* no event reports that other connections have freed memory */
 };
 
@@ -50,20 +51,6 @@ struct tcp_metrics {
     struct sti_metric *published, *failed, *delivered; /* records */
 };
 
-/* The callbacks of the protocol on one loop. */
-struct tcp_calls {
-    _Atomic uint32_t count; /* of their beginnings and ends, so it is odd during a callback */
-    uint32_t seen, ticks; /* the count at the last tick, and the ticks since that callback began */
-    uint32_t pad[13];     /* each loop writes its own cache line */
-};
-
-struct tcp_watchdog {
-    struct sti_timer timer;
-    struct sti_task stop;
-    bool is_stopping, is_stalled;
-    struct tcp_calls calls[TCP_LOOPS_MAX];
-};
-
 /* One instance. What its connections read is constant while the loops run, or atomic. */
 struct tcp_listener {
     const struct sti_host *host;
@@ -74,9 +61,8 @@ struct tcp_listener {
     struct net *net;
     struct net_memory memory;
     struct tcp_metrics metrics;
-    struct tcp_watchdog watchdog;
-    struct sti_work *work;     /* the timer of the watchdog */
-    atomic_bool has_oversized; /* one of its connections is_oversized */
+    struct net_watchdog watchdog; /* with a slot for each loop */
+    atomic_bool has_oversized;    /* one of its connections is_oversized */
     atomic_bool draining;
     atomic_int port; /* 0: it does not listen yet */
     char advertised_host[256];
@@ -155,31 +141,15 @@ static inline struct tcp_conn *tcp_conn_of(const struct sti_connection *api)
     return STI_CONTAINER_OF((void *)(uintptr_t)api, struct tcp_conn, api);
 }
 
-/* Note the beginning or the end of a callback of the protocol. */
-static inline void tcp_count_call(const struct tcp_conn *conn)
-{
-    _Atomic uint32_t *count = &conn->listener->watchdog.calls[conn->base.loop_index].count;
-    atomic_store_explicit(count, atomic_load_explicit(count, memory_order_relaxed) + 1,
-                          memory_order_relaxed);
-}
-
 /* Run a callback of the protocol, if it has one. */
 #define TCP_CALL(conn, slot, ...)                                                                  \
     do {                                                                                           \
         if (STI_IFACE_HAS((conn)->protocol, slot)) {                                               \
-            tcp_count_call(conn);                                                                  \
+            net_watchdog_enter(&(conn)->listener->watchdog, (conn)->base.loop_index);              \
             (conn)->protocol->slot(__VA_ARGS__);                                                   \
-            tcp_count_call(conn);                                                                  \
+            net_watchdog_leave(&(conn)->listener->watchdog, (conn)->base.loop_index);              \
         }                                                                                          \
     } while (0)
-
-/* ---- watchdog.c */
-
-/* Start the timer, and begin to stop it. listener->work ends when it has stopped. */
-void tcp_watchdog_start(struct tcp_listener *listener);
-void tcp_watchdog_stop(struct tcp_listener *listener);
-/* Count one second, and update the health condition `plugin_stalled`. */
-void tcp_watchdog_tick(struct tcp_listener *listener);
 
 /* ---- connection.c */
 

@@ -381,6 +381,22 @@ class Load(HttpCase):
         self.assertEqual((self.read(poll).status, self.read(held).status), (200, 503))
 
 
+class Hang(HttpCase):
+    def test_it_is_named_and_can_be_replaced(self):
+        node = self.start(sets=["node.drain_timeout_ms=2000"])
+        self.send("/hang")
+        node.wait_log("plugin_stalled", instance="probe")
+        self.assertIn("a call of probe", node.get("/ready")[1])
+
+        self.configure(instances(probe=shutil.copy(f"{PLUGINS}/http_probe.so", self.folder)))
+        self.cli(node, "reload")
+        node.wait_log("reloaded")
+        self.assertEqual({line["instance"] for line in node.events("plugin_not_stopped")}, {"probe", "probes"})
+        self.assertEqual(self.call("/echo").status, 200)
+        self.assertNotIn("plugin_stalled", node.get("/ready")[1])
+        node.kill()
+
+
 class EmptyPage(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         self.send_response(200)

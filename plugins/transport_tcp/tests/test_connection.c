@@ -208,7 +208,7 @@ static size_t on_receive(const struct sti_connection *conn, const uint8_t *data,
         break;
     case 'T':
         for (int i = 0; i < end - data; i++) {
-            tcp_watchdog_tick(&listener);
+            net_watchdog_tick(&listener.watchdog);
         }
         break;
     case 'X':
@@ -404,6 +404,9 @@ static int setup(void **state)
                                      .lingering_mu = PTHREAD_MUTEX_INITIALIZER,
                                      .lingering_max = 2};
     listener.callbacks.conn_size += sizeof(bool);
+    net_watchdog_init(&listener.watchdog, &host);
+    net_watchdog_start(&listener.watchdog, "mine", STI_PROTOCOL_ID);
+    net_watchdog_stop(&listener.watchdog);             /* the tests take the place of its timer */
     net_memory_init(&listener.memory, &host, 8 << 20); /* a client gets half */
     assert_int_equal(net_new(&host, &net, &listener.callbacks, &listener, &listener.net, NULL),
                      STI_OK);
@@ -431,6 +434,7 @@ static int teardown(void **state)
     net_current_loop = NULL;
     net_free(listener.net);
     net_memory_fini(&listener.memory);
+    net_watchdog_fini(&listener.watchdog);
     test_host_free(th);
     return 0;
 }
@@ -789,7 +793,7 @@ static void test_a_callback_that_hangs_is_reported(void **state)
     assert_int_equal(test_host_logged(th, "plugin_stalled"), 1);
 
     for (int i = 0; i < 20; i++) {
-        tcp_watchdog_tick(&listener);
+        net_watchdog_tick(&listener.watchdog);
         assert_false(listener.watchdog.is_stalled);
     }
 }

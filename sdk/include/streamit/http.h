@@ -13,9 +13,10 @@
  * `release`. If it has no response and waits for none of these, the listener responds 500.
  *
  * Threads. The callbacks of a request never overlap. They must not block, because their thread
- * serves other requests too. Callbacks of other requests may run at the same time. The functions of
- * a request may be called only inside its own callbacks, unless they say "Any thread". None of them
- * runs a callback, so a handler may call them while it holds a lock.
+ * serves other requests too; one that takes 10 s is reported as `plugin_stalled`. Callbacks of other
+ * requests may run at the same time. The functions of a request may be called only inside its own
+ * callbacks, unless they say "Any thread". None of them runs a callback, so a handler may call them
+ * while it holds a lock.
  *
  * Work on other threads. Call `hold` inside a callback. Later, any thread responds and calls
  * `release`. That is safe even if the client or the listener has gone meanwhile.

@@ -5,10 +5,12 @@
  *     /hold              waits until /release, which responds from a thread of the executor
  *     /many/TOPIC/N      publishes N records, and responds with the number that were stored
  *     /may/TOPIC         asks whether the client may write
+ *     /hang              the callback never returns
  *     /silent, /split    no response; a header with a line break
  */
 #include <pthread.h>
 #include <stdio.h>
+#include <unistd.h>
 
 #include "lib/base/list.h"
 #include "lib/base/xalloc.h"
@@ -119,6 +121,10 @@ static void on_request(const struct sti_http_request *request)
     } else if (sti_http_path_is(request, "/may/?")) {
         (void)request->authorize(request, STI_GATEWAY_WRITE, request->segments[1], &err);
         request->respond(request, sti_http_status_of(&err), NULL, NULL, 0);
+    } else if (sti_http_path_is(request, "/hang")) {
+        for (;;) {
+            (void)pause();
+        }
     } else if (sti_http_path_is(request, "/split")) {
         request->add_header(request, "Location", "/\r\nSet-Cookie: a=b");
         request->respond(request, 200, NULL, NULL, 0);
