@@ -161,6 +161,17 @@ class Author(harness.TestCase):
         self.assertIn(" 0 failed, 0 skipped", out)
         self.assertIn("protocol", self.streamit("plugin", "check", os.path.join(self.lib, "streamit", "syslog.so")))
 
+    def test_the_sink_example(self):
+        self.run_in(os.path.dirname(self.one("file_sink.c")), "make", "install", CPPFLAGS=STRICT)
+        so, out = os.path.join(self.lib, "streamit", "file_sink.so"), Path(self.path("out"))
+        sink = f'file_sink: {{ file = "{so}"; topics = "t"; path = "{out}"; }};'
+        out.touch()
+
+        node = self.node(config=harness.with_plugins(self.folder, sink)).start()
+        self.cli(node, "topic", "create", "t")
+        self.cli(node, "produce", "t", data=b"tea\nmilk\n")
+        harness.until("the sink has written", lambda: out.read_text() == "tea\nmilk\n")
+
     def test_cmake(self):
         self.new("metrics", "figures")
         with open(self.path("figures/CMakeLists.txt"), "w", encoding="utf-8") as file:

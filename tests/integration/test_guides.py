@@ -115,6 +115,40 @@ class Guides(harness.TestCase):
         node.wait_log("produce_dropped")
         self.assertEqual(self.cli(node, "consume", "logs", "--from", "beginning", "--until-end").out, lines)
 
+    def test_the_sink_example(self):
+        def wait_committed(count):
+            def committed():
+                group = self.cli(node, "group", "describe", "streamit.sink.file_sink", "--json", status=None)
+                return group.status == 0 and sum(row["committed"] or 0 for row in group.json["partitions"])
+
+            harness.until(f"{count} records are committed", lambda: committed() == count)
+
+        def produce(numbers):
+            self.cli(node, "produce", "t", "--key-separator", ":", data=b"".join(b"%d:%d\n" % (i, i) for i in numbers))
+
+        out, so = self.path("out"), f"{harness.BUILD}/tests/plugins/file_sink.so"
+        config = harness.with_plugins(self.folder, f'file_sink: {{ file = "{so}"; topics = "t"; path = "{out}"; }};')
+        wrong = self.node("wrong", ["plugins.file_sink.topics=("], config=config)
+        self.assertFalse(wrong.start(wait=False).wait_started())
+        wrong.kill()
+
+        os.symlink("/dev/full", out)
+        node = self.node(config=config).start()
+        self.cli(node, "topic", "create", "t", "--partitions", 3)
+        produce(range(100))
+        harness.until("the failure is shown", lambda: "No space left" in node.get("/ready")[1])
+
+        open(self.path("file"), "wb").close()
+        os.replace(self.path("file"), out)
+        wait_committed(100)
+        self.assertNotIn("sink_failed", node.get("/ready")[1])
+
+        self.assertEqual(node.stop(), 0)
+        node.start()
+        produce(range(100, 200))
+        wait_committed(200)
+        self.assertEqual(sorted(map(int, harness.read(out).split())), list(range(200)))
+
     def test_the_syslog_example(self):
         syslog = f'syslog: {{ file = "{harness.BUILD}/tests/plugins/syslog.so"; }};'
         listener = 'transport_tcp: { protocol = "syslog"; host = "127.0.0.1"; port = 0; };'
