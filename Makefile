@@ -35,7 +35,7 @@ CTEST_ARGS ?=
 export STREAMIT_TESTS_BUILT := 1
 
 .DEFAULT_GOAL := help
-.PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra test-kafka-suite fuzz demo chaos soak bench bench-storage \
+.PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra test-kafka-suite fuzz demo demo-site chaos soak bench bench-storage \
         coverage lint analyze format docs install dist wheel deb clean configure deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
 
 CMAKE := cmake -S . -G Ninja --log-level=WARNING $(if $(STRICT),-DSTREAMIT_STRICT=$(STRICT))
@@ -120,6 +120,9 @@ fuzz: deps-build deps-lint ## run the fuzzers, FUZZ_S=60 seconds each
 
 demo: build deps-python ## kill nodes of a cluster under load: no record is lost (1 min)
 	@STREAMIT_BUILD=$(BUILD) tools/demo.py
+
+demo-site: build deps-python ## cut the link of a remote site, and see it catch up (30 s)
+	@STREAMIT_BUILD=$(BUILD) tools/demo_site.py
 
 chaos: build-all ## random faults on three nodes (SEEDS=20, FIRST_SEED=1, CLIENTS='grpc kafka')
 	@for clients in $(CLIENTS); do \

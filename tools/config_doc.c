@@ -56,7 +56,7 @@ static const char *type_word(const struct sti_option *opt)
 static const char operator_files[] =
     SOURCE_DIR "/{README.md,programs/cli/advice.c,deploy/*/*.{cfg,yaml,yml},docs/guides/*.md,"
                "docs/reference/{DURABILITY,KAFKA_*,METRICS,OPERATIONS}.md,"
-               "etc/{broker*,controller*,quotas,standalone}.cfg}";
+               "etc/{broker*,controller*,quotas,site,standalone}.cfg}";
 
 static bool file_append(FILE *out, const char *path)
 {

@@ -11,5 +11,6 @@ streamit_unit_test(test_daemon_heap tests/test_heap.c heap.c LABELS release)
 add_subdirectory("${PROJECT_SOURCE_DIR}/tools" "${CMAKE_BINARY_DIR}/tools")
 # To begin with; an operator copies one.
 install(FILES "${PROJECT_SOURCE_DIR}/etc/standalone.cfg" "${PROJECT_SOURCE_DIR}/etc/reference.cfg"
+  "${PROJECT_SOURCE_DIR}/etc/site.cfg"
   "${PROJECT_SOURCE_DIR}/etc/broker1.cfg" "${PROJECT_SOURCE_DIR}/etc/broker2.cfg" "${PROJECT_SOURCE_DIR}/etc/broker3.cfg"
   DESTINATION "${CMAKE_INSTALL_DATADIR}/streamit/etc")

@@ -16,10 +16,14 @@ streamit_test(kafka_mirror_faults LABELS integration kafka COMMAND test_mirror.p
 streamit_test(kafka_forwarder_records LABELS integration kafka COMMAND test_forwarder.py Records)
 streamit_test(kafka_forwarder_faults LABELS integration kafka COMMAND test_forwarder.py Sources Options Restarts)
 streamit_test(kafka_forwarder_links LABELS integration kafka full TIMEOUT 1800 COMMAND test_forwarder.py Cluster Links)
+streamit_test(kafka_site_guide LABELS integration kafka release COMMAND test_sites.py Guide Demo)
+streamit_test(kafka_sites_short LABELS integration kafka COMMAND test_sites.py Short)
+streamit_test(kafka_sites LABELS integration kafka full TIMEOUT 1800 COMMAND test_sites.py StreamIt)
 streamit_test(kafka_suite_runner LABELS kafka COMMAND suite/test_runner.py)
 
 # These download Kafka's jars and other clients.
 streamit_scripts(kafka rack_clients queue_clients refusals LABELS integration kafka extra TIMEOUT 3600)
+streamit_test(kafka_sites_to_kafka LABELS integration kafka extra TIMEOUT 3600 COMMAND test_sites.py Kafka)
 streamit_scripts(kafka tables LABELS kafka extra)
 streamit_scripts(kafka oracle java_clients streams applications exactly_once tools mirror_maker moving connect librdkafka libraries oauth recipes rsyslog validators
   LABELS integration kafka extra TIMEOUT 3600)
