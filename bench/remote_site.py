@@ -1,0 +1,327 @@
+#!/usr/bin/python3
+"""A site with etc/site.cfg and its centre: bench/remote_site.py [FIGURE...]. Each figure takes about a minute.
+
+  narrow   the share of a link of 256 kbit/s, with a round trip of 600 ms, that a backlog fills at the centre
+  mirror   a backlog on loopback, beside MirrorMaker 2 between the same two nodes; needs Java and Maven
+  traffic  what an idle forwarder sends and receives, without the headers of TCP and IP
+  memory   the node's own memory with 1,000 devices over TLS, while a backlog grows and is forwarded
+  idle     the writes and wake-ups of a site with 1,000 silent devices: with TLS and users, and without them while
+           its centre is connected or away
+
+STREAMIT_BUILD selects another build. The file is not site.py, because that is a module of Python.
+"""
+
+import argparse
+import contextlib
+import glob
+import json
+import os
+import random
+import resource
+import ssl
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import unittest
+
+import measure  # first: it sets the path
+
+import certificates
+import harness
+import kafka_java
+import sites
+from uplink import Uplink
+
+DEVICES = 1000
+NARROW_BYTES_PER_S, NARROW_DELAY_S = 32000, 0.3
+MIRROR_MAKER = "org.apache.kafka:connect-mirror:4.3.2"
+DAY_S = 86400
+SETTLE_S = 42  # the last sync and the closing of idle segments have happened by then
+KEEP_ALL = "broker.retention_bytes=-1"
+
+
+class Bench(contextlib.ExitStack):
+    """The folder, nodes and links of one figure."""
+
+    def __init__(self, args):
+        super().__init__()
+        self.args = args
+        self.folder = self.enter_context(tempfile.TemporaryDirectory(prefix="streamit-bench-", dir=args.dir))
+
+    def link(self, **options):
+        return self.enter_context(contextlib.closing(Uplink(**options)))
+
+    def start(self, node):
+        self.callback(lambda: node.process and node.kill())
+        return node.start()
+
+    def centre(self, links, *sets):
+        node = self.start(sites.centre(self.folder, links, sets))
+        sites.command(node, "topic", "create", sites.TOPIC, "--partitions", 3)
+        return node
+
+    def site(self, link, *sets, name="shop"):
+        return self.start(sites.site(self.folder, name, link, sets))
+
+    def devices(self, site, tls=None, login=()):
+        """Connect the devices. Each has published one reading."""
+        found = []
+        for number in range(DEVICES):
+            device = sites.device(site, tls, login, client_id=f"device-{number}", keep_alive_s=3600)
+            found.append(self.enter_context(contextlib.closing(device)))
+            sites.publish(device, [(f"sensors/{number}", b"21.5")])
+        return found
+
+    @contextlib.contextmanager
+    def peak_mb(self, pid):
+        """Gives a list whose only item is the largest anonymous memory of a process so far."""
+        peak, ended = [0], threading.Event()
+
+        def watch():
+            while not ended.wait(0.05):
+                peak[0] = max(peak[0], measure.anonymous_mb(pid))
+
+        thread = threading.Thread(target=watch)
+        thread.start()
+        try:
+            yield peak
+        finally:
+            ended.set()
+            thread.join()
+
+
+def fill(site, megabytes, record_bytes):
+    """Write a backlog. Returns the number of its records."""
+    count = int(megabytes * 1e6) // record_bytes
+    words = ["bench", "produce", "--topic", sites.TOPIC, "--size", record_bytes, "--count", count]
+    measure.run([harness.CLI, "--server", site.server, *words], 3600)
+    return count
+
+
+def forwarded(site):
+    return site.metric("streamit_forwarder_records_total", 0)
+
+
+# ---- narrow
+
+
+def narrow(bench):
+    link = bench.link(bytes_per_s=NARROW_BYTES_PER_S, delay_s=NARROW_DELAY_S)
+    centre, site = bench.centre([link]), bench.site(link)
+    count = bench.args.seconds * NARROW_BYTES_PER_S // 500  # so the link needs a little longer than that
+    with contextlib.closing(sites.device(site)) as device:
+        began = time.monotonic()
+        for _ in range(count // 100):
+            sites.publish(device, [(f"sensors/{i}", random.randbytes(500)) for i in range(100)])
+
+    harness.until("all is forwarded", lambda: forwarded(site) >= count // 100 * 100, 10 * bench.args.seconds)
+    seconds, stored = time.monotonic() - began, sites.total(centre, "bytes")
+    print(
+        f"  {stored / 1e6:.2f} MB stored in {seconds:.0f} s, from the first record on; sent {link.up.carried / 1e6:.2f} MB"
+    )
+    print(f"  stored / what the link can carry: {stored / seconds / NARROW_BYTES_PER_S:.2f} (target: 0.8)")
+
+
+# ---- mirror
+
+
+def arrival_rate(centre, topic, count):
+    """Records per second, from the first that arrive to the last. That leaves out the start of a JVM."""
+
+    def arrived():
+        return centre.metric(f'streamit_topic_produced_records_total{{topic="{topic}"}}', 0)
+
+    first = harness.until("records arrive", arrived, 600)
+    began = time.monotonic()
+    while arrived() < count:
+        if time.monotonic() > began + 600:
+            raise measure.Failure(f"only {arrived():.0f} of {count} records have arrived")
+        time.sleep(0.05)
+    return (count - first) / (time.monotonic() - began)
+
+
+def start_mirror_maker(bench, site, centre):
+    """With the JVM's options of Kafka's script, and with the forwarder's compression and guarantees."""
+    settings = {
+        "clusters": "site, centre",
+        "site.bootstrap.servers": site.kafka,
+        "centre.bootstrap.servers": centre.kafka,
+        "site->centre.enabled": "true",
+        "site->centre.topics": sites.TOPIC,
+        "site.consumer.isolation.level": "read_committed",
+        "centre.producer.compression.type": "zstd",
+        "centre.producer.enable.idempotence": "true",
+        **{f"{name}.enabled": "false" for name in ("emit.heartbeats", "emit.checkpoints", "sync.topic.acls")},
+        "sync.topic.configs.enabled": "false",
+        "replication.factor": 1,
+        **{f"{name}.storage.replication.factor": 1 for name in ("offset", "status", "config")},
+        "offset-syncs.topic.replication.factor": 1,
+    }
+    path = os.path.join(bench.folder, "mm2.properties")
+    with open(path, "w", encoding="ascii") as file:
+        file.writelines(f"{key} = {value}\n" for key, value in settings.items())
+
+    java = ["java", "-Xms256M", "-Xmx2G", "-XX:+UseG1GC", "-cp", os.path.join(kafka_java.fetched(MIRROR_MAKER), "*")]
+    main = ["org.apache.kafka.connect.mirror.MirrorMaker", path, "--clusters", "centre"]
+    process = harness.spawn([*java, *main], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    bench.callback(measure.end, process)
+    return process
+
+
+def mirror(bench):
+    megabytes = bench.args.backlog_mb or 1000
+    measure.need_disk(bench.folder, 4e6 * megabytes)
+    centre, closed = bench.centre([]), bench.link()
+    site = bench.site(closed, KEEP_ALL)
+    count = fill(site, megabytes, 500)
+
+    # Neither goes through a proxy.
+    site.stop()
+    site.sets.append(f"plugins.forwarder_kafka.to={centre.kafka}")
+    with bench.peak_mb(site.start().process.pid) as our_mb:
+        ours = arrival_rate(centre, sites.TOPIC, count)
+    with bench.peak_mb(start_mirror_maker(bench, site, centre).pid) as their_mb:
+        theirs = arrival_rate(centre, f"site.{sites.TOPIC}", count)
+
+    print(f"  {count:,} records of 500 bytes")
+    print(f"  forwarder     {ours:9,.0f} records/s, {our_mb[0]:4.0f} MB for the whole node")
+    print(f"  MirrorMaker 2 {theirs:9,.0f} records/s, {their_mb[0]:4.0f} MB")
+    print(f"  rate: {ours / theirs:.2f} (target: 1); memory: {our_mb[0] / their_mb[0]:.2f} (target: 0.1)")
+
+
+# ---- traffic
+
+
+def traffic(bench):
+    link = bench.link()
+    bench.centre([link])
+    site = bench.site(link)
+    with contextlib.closing(sites.device(site)) as device:
+        sites.publish(device, [("sensors/hall", b"21.5")])
+    harness.until("it is forwarded", lambda: forwarded(site))
+
+    first = link.up.carried + link.down.carried
+    time.sleep(bench.args.seconds)
+    idle_bytes = link.up.carried + link.down.carried - first
+    print(f"  {first} bytes to connect and send one record; then {idle_bytes} bytes in {bench.args.seconds} s")
+    print(f"  {idle_bytes / bench.args.seconds * DAY_S / 1e6:.2f} MB a day (target: 10)")
+
+
+# ---- memory
+
+
+def memory(bench):
+    megabytes = bench.args.backlog_mb or 5000
+    measure.need_disk(bench.folder, 2.2e6 * megabytes)
+    link = bench.link()
+    bench.centre([link])
+    target, link.target = link.target, None
+    ca = certificates.Authority(os.path.join(bench.folder, "ca"))
+    site = bench.site(link, KEEP_ALL, *ca.sets("transport_tcp"))
+
+    with bench.peak_mb(site.process.pid) as peak:
+        print(f"  {measure.anonymous_mb(site.process.pid):5.1f} MB after the start")
+        devices = bench.devices(site, ssl.create_default_context(cafile=ca.file))
+        print(f"  {measure.anonymous_mb(site.process.pid):5.1f} MB with {DEVICES:,} devices")
+        count = fill(site, megabytes, 500)
+        print(f"  {peak[0]:5.1f} MB at most while a backlog of {megabytes:,} MB was written")
+
+        link.target = target
+        harness.until("records flow", lambda: forwarded(site))
+        end = time.monotonic() + bench.args.seconds
+        while time.monotonic() < end and forwarded(site) < count:
+            for number in random.sample(range(DEVICES), DEVICES // 10):
+                sites.publish(devices[number], [(f"sensors/{number}", b"21.5")])
+            time.sleep(0.1)
+        print(f"  {peak[0]:5.1f} MB at most after {forwarded(site) * 500 / 1e6:,.0f} MB were forwarded (target: 64)")
+
+
+# ---- idle
+
+
+def wake_ups(node):
+    """How often each thread has gone to sleep, by its ID and name."""
+    found = {}
+    for task in glob.glob(f"/proc/{node.process.pid}/task/*"):
+        with contextlib.suppress(OSError):  # it has ended
+            name = harness.read(f"{task}/comm").decode().strip()
+            found[task, name] = int(measure.field(f"{task}/status", "voluntary_ctxt_switches:"))
+    return found
+
+
+def written(node):
+    """The time of the last change of each file and folder of the data."""
+    paths = glob.glob(os.path.join(node.data_dir, "**"), recursive=True)
+    return {path: os.stat(path).st_mtime_ns for path in paths}
+
+
+def start_secured(bench, link):
+    """A site with TLS and users on its own ports, and its devices."""
+    ca = certificates.Authority(os.path.join(bench.folder, "ca"))
+    ca.node()
+    login = "admin", "the admin's password"
+    text = harness.read(sites.CONFIG).decode().replace("#secure ", "").replace("/etc/streamit", ca.folder)
+    for name, content in ("site.cfg", text), ("admin.password", login[1]), ("centre.properties", "client.id=shop"):
+        with open(os.path.join(ca.folder, name), "w", encoding="utf-8") as file:
+            file.write(content)
+
+    node = sites.site(bench.folder, "secured", link)
+    node.config = os.path.join(ca.folder, "site.cfg")
+    bench.devices(bench.start(node), ssl.create_default_context(cafile=ca.file), login)
+    return node
+
+
+def idle(bench):
+    connected, absent = bench.link(), bench.link()
+    bench.centre([connected])
+    nodes = [start_secured(bench, connected), bench.site(connected, name="connected"), bench.site(absent, name="away")]
+    for node in nodes[1:]:
+        bench.devices(node)
+    time.sleep(SETTLE_S)
+
+    seconds = bench.args.seconds // 3
+    before = [(wake_ups(node), written(node), len(node.logs())) for node in nodes]
+    time.sleep(seconds)
+    for node, (wakes, files, line_count) in zip(nodes, before):
+        by_name = {}
+        for key, count in wake_ups(node).items():
+            by_name[key[1]] = by_name.get(key[1], 0) + (count - wakes.get(key, 0)) / seconds
+        changed = [os.path.basename(path) for path, stamp in written(node).items() if files.get(path) != stamp]
+        print(f"  {node.name}: {sum(by_name.values()):.1f} wake-ups a second (target: 20)")
+        print(f"    by thread: {json.dumps({name: round(rate, 1) for name, rate in by_name.items() if rate})}")
+        print(f"    files written in {seconds} s: {', '.join(changed) or 'none'} (target: none)")
+        print(f"    log events: {', '.join(line['event'] for line in node.logs()[line_count:]) or 'none'}")
+
+
+FIGURES = {figure.__name__: figure for figure in (narrow, mirror, traffic, memory, idle)}
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("figures", nargs="*", metavar="FIGURE", help="what to measure (default: all)")
+    parser.add_argument("--backlog-mb", type=int, help="size of the backlog (default: mirror 1000, memory 5000)")
+    parser.add_argument(
+        "--seconds", type=int, default=45, help="time of a measurement; idle takes a third (default: 45)"
+    )
+    parser.add_argument("--dir", help="folder on the disk to use (default: that for temporary files)")
+    args = parser.parse_args()
+    if not set(args.figures) <= set(FIGURES):
+        parser.error(f"the figures are {', '.join(FIGURES)}")
+
+    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    for name in args.figures or FIGURES:
+        print(name, flush=True)
+        try:
+            with Bench(args) as bench:
+                FIGURES[name](bench)
+        except unittest.SkipTest as reason:
+            print(f"  skipped: {reason}")
+        except measure.Failure as failure:
+            sys.exit(f"{name}: {failure}")
+
+
+if __name__ == "__main__":
+    main()
