@@ -155,7 +155,10 @@ refuse:
 static void write_failure(struct records_writer *out, struct records_produce *produce,
                           const struct sti_err *err)
 {
-    bool may_retry = (err->traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) != 0;
+    /* Status 503 tells a client to try again, so the result of the record must too. A full disk has
+     * no trait, but a client that gave its records up would lose them. */
+    bool may_retry = (err->traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) != 0 ||
+                     sti_http_status_of(err) == 503;
     records_write(out, "{\"partition\":null,\"offset\":null,\"error_code\":%d,\"error\":",
                   may_retry ? RETRIABLE : NOT_RETRIABLE);
     records_write_reason(out, err);

@@ -156,6 +156,17 @@ class Writes(RecordsCase):
         self.assertEqual([client.receive().status for client in clients], [422, 200, 200, 200, 200] * 4)
         self.assertEqual(self.grpc.end("checked", 0), 2 + 16)
 
+    def test_a_record_that_a_full_disk_refuses_is_retriable(self):
+        self.start()
+        self.assertEqual(self.server.stop(), 0)
+        for level in "refuse", "throttle":
+            self.server.sets += [f"broker.disk_{level}_percent=100", f"broker.disk_{level}_bytes={1 << 60}"]
+        self.server.start()
+
+        response = self.connect().post_records("t", [{"value": 1}])
+        self.assert_error(response, 503, "DISK_FULL")
+        self.assertEqual(response.json["offsets"][0]["error_code"], 2)
+
     def test_the_largest_request(self):
         self.start('response_bytes_max = "2M";')
         response = self.http.post_records("t", [{"value": i} for i in range(10000)])
