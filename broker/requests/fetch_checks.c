@@ -56,8 +56,10 @@ void broker_fetch_throttle(struct broker *broker, struct sti_fetch *call,
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_fetch_row *out = call->rows[i];
         fetch_result_clear(out);
-        out->status = sti_err_set(&out->err, STI_E_THROTTLED, "%.80s-%d: %s", out->topic,
-                                  out->partition, reason->msg);
+        out->status = sti_err_set(&out->err, STI_E_THROTTLED, "%s", reason->msg);
+        if (out->topic != NULL && out->topic[0] != '\0') { /* the gateway passes only the id */
+            (void)sti_err_wrap(&out->err, out->status, "%.80s-%d", out->topic, out->partition);
+        }
         out->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
         out->retry_after_ms = retry_after_ms;
         broker_metrics_failed(broker, BROKER_CALL_FETCH, out->status);

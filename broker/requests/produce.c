@@ -526,8 +526,10 @@ static void produce_throttle(struct broker *broker, struct sti_produce *call,
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_produce_row *data = call->rows[i];
-        data->status = sti_err_set(&data->err, STI_E_THROTTLED, "%.80s-%d: %s", data->topic,
-                                   data->partition, reason->msg);
+        data->status = sti_err_set(&data->err, STI_E_THROTTLED, "%s", reason->msg);
+        if (data->topic != NULL && data->topic[0] != '\0') { /* the gateway passes only the id */
+            (void)sti_err_wrap(&data->err, data->status, "%.80s-%d", data->topic, data->partition);
+        }
         data->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
         data->retry_after_ms = retry_after_ms;
         broker_metrics_failed(broker, BROKER_CALL_PRODUCE, data->status);

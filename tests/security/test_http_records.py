@@ -120,6 +120,7 @@ class Cluster(SecuredNodeCase, cluster.ClusterCase):
             "the quota acts", lambda: responses.append(client.post("t", "x" * 20000)) or responses[-1][0] != 200
         )
         self.assertEqual(responses[-1].status, 429, responses[-1])
+        self.assertRegex(responses[-1].json["message"], '^THROTTLED: principal "User:eve" is over its quota')
         self.assertGreater(int(responses[-1].headers["Retry-After"]), 1)
         self.assertEqual(client.values("t", "offset=end")[1], 4 + len(responses) - 1)
 
