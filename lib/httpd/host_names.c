@@ -75,6 +75,14 @@ static bool matches(const char *name, const char *pattern)
     return len > suffix_len && strcasecmp(name + (len - suffix_len), suffix) == 0;
 }
 
+bool httpd_name_is_valid(const char *pattern)
+{
+    const char *rest = pattern[0] == '*' ? pattern + 1 : pattern;
+    char name[HTTPD_NAME_SIZE];
+
+    return strcmp(pattern, "*") == 0 || (name_of(rest, name) && strcmp(name, rest) == 0);
+}
+
 /* True for the names that Docker, Kubernetes and private networks give to a service. */
 static bool is_private(const char *name)
 {

@@ -28,6 +28,10 @@ struct httpd_names {
 
 bool httpd_is_loopback(const struct sockaddr *address);
 
+/* True if a value of the option `host_names` can match a Host header. One with a scheme, a port or a
+ * final dot cannot. */
+bool httpd_name_is_valid(const char *pattern);
+
 /* True if an anonymous request may be answered.
  * @param host            its Host header; NULL if it has none, or several
  * @param remote_program  it comes from another machine, and has no header of a browser */

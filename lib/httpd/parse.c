@@ -87,8 +87,23 @@ static const char *parameters_parse(char *rest, struct sti_http_field *parameter
     return NULL;
 }
 
+/* Skip the scheme and the authority of a target in absolute form, which a proxy may pass on (RFC
+ * 9112, section 3.2.2). Its Host header has the same authority. */
+static const char *origin_form_of(const char *target)
+{
+    if (strncasecmp(target, "http://", strlen("http://")) != 0 &&
+        strncasecmp(target, "https://", strlen("https://")) != 0) {
+        return target;
+    }
+
+    const char *authority = strchr(target, ':') + strlen("://");
+    return authority + strcspn(authority, "/?");
+}
+
 const char *httpd_parse_target(const char *target, struct sti_http_request *request, void **memory)
 {
+    target = origin_form_of(target);
+
     size_t size = strlen(target) + 1;
     size_t parameters_size = (count_of(target, '&') + 1) * sizeof(struct sti_http_field);
     size_t segments_size = (count_of(target, '/') + 1) * sizeof(char *);

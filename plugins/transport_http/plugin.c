@@ -41,6 +41,16 @@ static int options_check(const struct http_conf *conf, struct sti_err *err)
         }
     }
 
+    for (size_t i = 0; i < conf->host_names.count; i++) {
+        if (!httpd_name_is_valid(conf->host_names.items[i])) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "host_names: \"%.80s\" is not a host name: write it as in "
+                               "\"api.example.com\" or \"*.example.com\", without a scheme, a port "
+                               "or a final dot",
+                               conf->host_names.items[i]);
+        }
+    }
+
     if (conf->tls.mode == TLS_ACCEPT) {
         return sti_err_set(err, STI_E_CONFIG,
                            "tls = \"accept\": an HTTP port cannot serve TLS and plain connections "

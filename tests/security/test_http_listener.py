@@ -108,6 +108,8 @@ class Requests(HttpCase):
         self.assertEqual(self.response_of(polite).status, 200)
 
         self.assertEqual(self.call("/topics/t").text.split(), ["one", "two", "three", "four"])
+        proxied = self.raw(b"GET http://localhost:1/topics/t HTTP/1.1\r\nHost: localhost:1\r\n\r\n", "/topics")
+        self.assertEqual(self.response_of(proxied).text.split(), ["one", "two", "three", "four"])
         self.assertEqual(self.call("/topics/t", method="HEAD").getheader("Content-Length"), "19")
         self.assertEqual(self.call("/topics/t", method="PUT").getheader("Allow"), "GET, POST")
         self.assert_refused(self.call("/topics/none"), 404, "none")
@@ -203,6 +205,16 @@ class Requests(HttpCase):
             done = self.daemon("--config", self.configure(instances(option)), "--check")
             self.assertNotEqual(done.status, 0)
             self.assertIn(cause, done.err)
+
+    def test_host_names_take_effect_or_are_refused(self):
+        for name in "api.example:8082", "http://api.example", "api.example.", "api.*.example":
+            done = self.daemon("--config", self.configure(instances(f'host_names = ["{name}"];')), "--check")
+            self.assertNotEqual(done.status, 0)
+            self.assertIn("not a host name", done.err)
+
+        self.start('host_names = ["api.example", "*.shop.example"];')
+        hosts = "api.example:8082", "eu.shop.example", "other.example"
+        self.assertEqual([self.call("/echo", None, {"Host": host}).status for host in hosts], [200, 200, 403])
 
 
 class Logins(HttpCase):
