@@ -1,6 +1,9 @@
 /* api.c -- the REST API: routes, parameters, rights and replies. It follows the public reference of
  * Confluent's Schema Registry API. A lookup of a known id is served here, on the listener's thread.
- * All other requests go to the turn. */
+ * All other requests go to the turn.
+ *
+ * The messages that begin with a capital letter begin as Confluent's do, because applications and
+ * the tests of clients match them. */
 #include <errno.h>
 #include <inttypes.h>
 #include <strings.h>
@@ -104,7 +107,7 @@ bool sr_list_takes(struct sr_request *request)
     if (request->limit == 0) {
         return false;
     }
-    request->limit--;
+    request->limit -= request->limit > 0;
     sr_buffer_comma(reply);
 
     /* The listener counts what it gets against the client's share of memory. A list that was cut
@@ -344,7 +347,8 @@ static bool segment_parse(struct sr_request *request, const char *kind, const ch
         if (strcasecmp(segment, "latest") != 0 &&
             (!number_parse(segment, SR_LATEST, INT32_MAX, &number) || number == 0)) {
             (void)sr_reject(request, SR_INVALID_VERSION,
-                            "the version '%.40s' is not valid: use a number from 1, or latest",
+                            "The specified version '%.40s' is not a valid version id: use a number "
+                            "from 1, or latest",
                             segment);
             return false;
         }

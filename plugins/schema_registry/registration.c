@@ -267,8 +267,7 @@ enum sr_step sr_look_up(struct sr_request *request)
         return step;
     }
     if (version == NULL) {
-        return sr_reject(request, SR_SCHEMA_NOT_FOUND, "Schema not found in the subject '%s'",
-                         request->subject);
+        return sr_reject(request, SR_SCHEMA_NOT_FOUND, "Schema not found");
     }
     return sr_reply_formatted(request, version->entry, version);
 }
@@ -360,8 +359,8 @@ static enum sr_step incompatible(struct sr_request *request, int level)
     }
 
     (void)sr_reject(request, SR_INCOMPATIBLE,
-                    "the schema is incompatible with an earlier schema of the subject '%s', whose "
-                    "level is %s: %s",
+                    "Schema being registered is incompatible with an earlier schema of the subject "
+                    "'%s', whose level is %s: %s",
                     request->subject, sr_level_name(level), reasons.data);
     sr_buffer_clear(&reasons);
     return SR_RESPOND;

@@ -92,8 +92,10 @@ static void request_run(struct sr_registry *registry, struct sr_request *request
     /* A deletion of several records is finished even if nobody waits for it. */
     bool is_abandoned = request->is_abandoned && !request->has_changed;
     if (is_abandoned || sti_now_us(host) >= request->deadline_us) {
+        bool is_change = request->route->action != NULL;
         request_give_up(request, SR_UNAVAILABLE, "timed out",
-                        "the registry is busy, and the change may or may not be stored");
+                        is_change ? "the registry is busy, and the change may or may not be stored"
+                                  : "the registry is busy; try again");
         return;
     }
 

@@ -118,10 +118,9 @@ bool sr_read_config(struct sr_request *request, const json_t *body)
     setting->value = sr_level_parse(sr_member_string(body, "compatibility"));
 
     if (setting->value == SR_UNSET && (!sr_is_empty(level) || setting->normalize == SR_UNSET)) {
-        (void)sr_reject(
-            request, SR_INVALID_LEVEL,
-            "compatibility: expected NONE, BACKWARD, FORWARD, FULL, BACKWARD_TRANSITIVE, "
-            "FORWARD_TRANSITIVE or FULL_TRANSITIVE");
+        (void)sr_reject(request, SR_INVALID_LEVEL,
+                        "Invalid compatibility level: expected NONE, BACKWARD, FORWARD, FULL, "
+                        "BACKWARD_TRANSITIVE, FORWARD_TRANSITIVE or FULL_TRANSITIVE");
         return false;
     }
     return true;

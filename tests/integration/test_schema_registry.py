@@ -68,7 +68,7 @@ class Schemas(RegistryCase):
             self.assertEqual(api.get("/subjects"), ["a/b", "t-key", "t-value"])
             self.assertEqual(api.get("/subjects?subjectPrefix=t-&offset=1&limit=5"), ["t-value"])
             self.assertEqual(api.get("/subjects?subjectPrefix=:*:&limit=1"), ["a/b"])
-            self.assertEqual(api.get("/subjects/t-value/versions"), [1, 2])
+            self.assertEqual(api.get(f"/subjects/t-value/versions?limit={1 - 2**63}"), [1, 2])
             self.assertEqual(api.get("/schemas/ids/3"), {"schema": '"string"'})
             self.assertEqual(api.get("/schemas/ids/2/schema"), json.loads(V2))
             self.assertEqual(api.get("/subjects/t-value/versions/1/schema"), json.loads(V1))
@@ -130,6 +130,16 @@ class Schemas(RegistryCase):
             with self.subTest(method=method, path=path, body=str(body)[:80]):
                 self.assertEqual(api.code(method, path, body), code)
         self.assertEqual(len(self.stored()), 1)
+
+        # The tests of confluent-kafka and KafkaJS match these words.
+        for pattern, method, path, body in [
+            ("^Schema not found$", "POST", "/subjects/s", {"schema": V2}),
+            ("^Subject 'x' not found.$", "GET", "/subjects/x/versions/latest", None),
+            ("^Schema being registered is incompatible with an", "POST", "/subjects/s/versions", {"schema": OTHER}),
+            ("^The specified version 'a' is not a valid version id", "GET", "/subjects/s/versions/a", None),
+            ("^Invalid compatibility level", "PUT", "/config", {"compatibility": "SIDEWAYS"}),
+        ]:
+            self.assertRegex(api.error(method, path, body)["message"], pattern)
 
         empty = {"id": -1, "version": 0, "ruleSet": {"domainRules": []}, "metadata": None, "references": None}
         for kind in ("application/json", CONTENT_TYPE, "application/octet-stream"):
