@@ -162,9 +162,8 @@ static const char *qualify(struct parser *parser, const char *name, struct scope
     return full_name;
 }
 
-/* Check the spelling of a name. Like Java's Avro, this allows letters beyond ASCII.
- * @param dotted  it is a full name */
-static bool check_name(struct parser *parser, const char *what, const char *name, bool dotted,
+/* Check the spelling of a name. Like Java's Avro, this allows letters beyond ASCII. */
+static bool check_name(struct parser *parser, const char *what, const char *name,
                        const struct sr_path *path)
 {
     if (strlen(name) > NAME_BYTES_MAX) {
@@ -172,16 +171,14 @@ static bool check_name(struct parser *parser, const char *what, const char *name
                          NAME_BYTES_MAX);
     }
 
-    bool valid = true, at_start = true;
+    bool valid = name[0] != '\0' && (name[0] < '0' || name[0] > '9');
     for (const unsigned char *at = (const unsigned char *)name; *at != '\0' && valid; at++) {
         bool is_letter = (*at >= 'a' && *at <= 'z') || (*at >= 'A' && *at <= 'Z') || *at >= 0x80;
-        bool may_follow = (*at >= '0' && *at <= '9') || (dotted && *at == '.');
-        valid = is_letter || *at == '_' || (may_follow && !at_start);
-        at_start = *at == '.';
+        valid = is_letter || *at == '_' || (*at >= '0' && *at <= '9');
     }
 
     /* Other registries, and older versions of Avro, check less. */
-    if ((valid && !at_start) || parser->input->stored) {
+    if (valid || parser->input->stored) {
         return true;
     }
     return sr_refuse(&parser->work, path,
@@ -319,9 +316,12 @@ static bool define(struct parser *parser, const json_t *json, const char *kind,
     if (space != NULL) {
         scope->space = space;
     }
+
+    /* The namespace may have any spelling. Java's Avro did not check it for years, so schemas in
+     * use have hyphens there, such as those that Debezium names after a server. */
     type->full_name = name != NULL ? qualify(parser, name, *scope) : NULL;
     if (type->full_name == NULL ||
-        !check_name(parser, "name", type->full_name, true, scope->path)) {
+        !check_name(parser, "name", without_namespace(type->full_name), scope->path)) {
         return false;
     }
     if (type->full_name[0] == '.' || find_primitive(type->full_name) != NULL) {
@@ -474,7 +474,7 @@ static void parse_field(struct parser *parser, const json_t *json, struct scope 
                         struct avro_field *field)
 {
     const char *name = required_string(parser, json, "field of a record", "name", scope.path);
-    if (name == NULL || !check_name(parser, "field name", name, false, scope.path)) {
+    if (name == NULL || !check_name(parser, "field name", name, scope.path)) {
         return;
     }
 
@@ -547,7 +547,7 @@ static void parse_enum(struct parser *parser, const json_t *json, struct scope s
     for (size_t i = 0; i < count && are_strings && work->rc == STI_OK; i++) {
         const char *symbol = sr_json_name(json_array_get(symbols, i));
         are_strings = symbol != NULL;
-        if (are_strings && check_name(parser, "symbol", symbol, false, scope.path)) {
+        if (are_strings && check_name(parser, "symbol", symbol, scope.path)) {
             names[i] = sr_copy(work, symbol, strlen(symbol));
         }
     }

@@ -119,6 +119,15 @@ static void test_invalid_schemas(void **state)
     assert_stored(&sr_avro, NAMED("a-b", ""), (struct sr_input){.stored = true}, NAMED("a-b", ""));
 }
 
+static void test_a_namespace_may_have_any_spelling(void **state)
+{
+    const char *text = "{'type':'record','name':'R','namespace':'db-1.2024','fields':[{'name':'a',"
+                       "'type':['null','R']}]}";
+
+    (void)state;
+    assert_stored(&sr_avro, text, plain, text);
+}
+
 static void test_defaults_are_checked_with_normalize(void **state)
 {
     static const char *const valid[] = {
@@ -305,6 +314,7 @@ int main(void)
         cmocka_unit_test(test_stored_text),
         cmocka_unit_test(test_docs_and_defaults_count_for_identity),
         cmocka_unit_test(test_invalid_schemas),
+        cmocka_unit_test(test_a_namespace_may_have_any_spelling),
         cmocka_unit_test(test_defaults_are_checked_with_normalize),
         cmocka_unit_test(test_resolution),
         cmocka_unit_test(test_a_failed_assumption_is_forgotten),
