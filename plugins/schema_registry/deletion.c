@@ -3,7 +3,7 @@
  * A soft deletion hides a version, but its id is still served. A permanent one must follow a soft
  * one, and writes a tombstone. Each needs several records, and the state is valid after each:
  *
- *     permanent: NOOP with the highest id, then a tombstone for each version, the newest first
+ *     permanent: for each version, the newest first: a NOOP with its id, then a tombstone
  *     soft:      DELETE_SUBJECT, or the version with "deleted"
  *     then:      tombstones for the settings of a subject that has no version left
  */
@@ -52,14 +52,17 @@ static bool unreferenced_require(struct sr_request *request, const struct sr_sub
     return true;
 }
 
-/* Invariant 2: compaction will remove the version's record, which may have the highest id. */
+/* Invariant 2: compaction will remove the version's record, so another one must keep its id. */
 static enum sr_step version_remove(struct sr_request *request, const struct sr_version *version,
                                    bool decides)
 {
-    const struct sr_state *state = request->registry->state;
+    struct sr_state *state = request->registry->state;
+    const struct sr_entry *entry = version->entry;
+    const struct sr_deleted_id *slot = sr_deleted_find(state, entry->id);
 
-    if (state->recorded_id < state->highest_id) {
-        sr_record_highest_id(&request->record, state->highest_id);
+    if (slot == NULL || slot->id < entry->id) {
+        const struct sr_deleted_id deleted = {entry->id, sr_entry_checksum(state, entry)};
+        sr_record_deleted_id(&request->record, deleted, state->highest_id);
         request->record_decides = false;
     } else {
         sr_record_version_removal(&request->record, version);

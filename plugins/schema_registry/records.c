@@ -8,9 +8,9 @@
  *     MODE, subject (null: global)                mode
  *     DELETE_SUBJECT, subject                     version: soft-deletes all versions up to it
  *     CLEAR_SUBJECT, subject (null: all)          removes soft-deleted versions; only read
- *     NOOP                                        highestId
+ *     NOOP, subject (names a slot)                highestId, deletedId, checksum
  *
- * The fields highestId, streamitDescriptor and streamitOwner are ours. The owner is the client that
+ * The value of NOOP, streamitDescriptor and streamitOwner are ours. The owner is the client that
  * the record's memory is charged to, so that all nodes agree on it, also after a restart.
  *
  * Compaction compares the bytes of keys, and registries differ in the order of the members. So a
@@ -22,10 +22,6 @@
 
 #define OWNER_FIELD      "streamitOwner"
 #define DESCRIPTOR_FIELD "streamitDescriptor"
-
-/* Other registries write NOOP tombstones to find the end of the log. The subject keeps those from
- * removing ours. */
-#define HIGHEST_ID_KEY "{\"keytype\":\"NOOP\",\"subject\":\"streamit.highest.id\",\"magic\":0}"
 
 static const char *const keytypes[SR_KIND_COUNT] = {"CONFIG", "MODE", "DELETE_SUBJECT"};
 static const char *const modes[] = {"READWRITE", "READONLY", "IMPORT"};
@@ -196,11 +192,20 @@ void sr_record_setting(struct sr_record *record, const char *subject, enum sr_ki
     sr_buffer_put(value, "}");
 }
 
-void sr_record_highest_id(struct sr_record *record, int32_t id)
+/* Other registries write NOOP tombstones to find the end of the log. The subject keeps those from
+ * removing ours. */
+void sr_record_deleted_id(struct sr_record *record, struct sr_deleted_id deleted,
+                          int32_t highest_id)
 {
-    sr_record_clear(record);
-    sr_buffer_put(&record->key, HIGHEST_ID_KEY);
-    sr_buffer_printf(&record->value, "{\"highestId\":%d}", id);
+    char subject[40];
+    (void)snprintf(subject, sizeof subject, "streamit.deleted.%d", deleted.id % SR_DELETED_SLOTS);
+    record_begin(record, NULL, "NOOP", subject, 0);
+
+    sr_buffer_put(&record->value, "{");
+    sr_buffer_number(&record->value, "highestId", highest_id);
+    sr_buffer_number(&record->value, "deletedId", deleted.id);
+    sr_buffer_number(&record->value, "checksum", deleted.checksum);
+    sr_buffer_put(&record->value, "}");
 }
 
 /* ---- reading -------------------------------------------------------------------------------- */
@@ -428,16 +433,15 @@ static void clear_apply(const struct reading *reading)
 static void noop_apply(const struct reading *reading)
 {
     struct sr_state *state = reading->state;
-    int32_t id = 0;
+    struct sr_deleted_id deleted;
+    int32_t id;
 
-    /* After a tombstone of our key, the next permanent deletion writes the record again. */
-    (void)sr_member_int32(reading->value, "highestId", &id);
-    if (reading->record->key_len == strlen(HIGHEST_ID_KEY) &&
-        memcmp(reading->record->key, HIGHEST_ID_KEY, strlen(HIGHEST_ID_KEY)) == 0) {
-        state->recorded_id = id;
-    }
-    if (id > state->highest_id) {
+    if (sr_member_int32(reading->value, "highestId", &id) && id > state->highest_id) {
         state->highest_id = id;
+    }
+    if (sr_member_int32(reading->value, "deletedId", &deleted.id) && deleted.id >= 0 &&
+        sr_member_int32(reading->value, "checksum", &deleted.checksum)) {
+        sr_deleted_put(state, deleted);
     }
 }
 

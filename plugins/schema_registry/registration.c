@@ -98,7 +98,8 @@ bool sr_read_schema(struct sr_request *request, const json_t *body)
     return references_read(request, body);
 }
 
-/* Clients send 0 or -1 for a version or an id that they do not mean to set. */
+/* Clients send 0 or -1 for a version or an id that they do not mean to set. Only IMPORT takes the
+ * id 0 literally. */
 bool sr_read_registration(struct sr_request *request, const json_t *body)
 {
     if ((!is_absent(body, "id") && !sr_member_int32(body, "id", &request->id)) ||
@@ -423,6 +424,39 @@ static enum sr_step version_import(struct sr_request *request, const struct sr_e
     return version_append(request, entry, request->version);
 }
 
+/* Invariant 2: an id that was deleted permanently may return only with the schema that it had.
+ * @return false if it has failed the request */
+static bool import_id_require(struct sr_request *request, const struct sr_entry *entry)
+{
+    struct sr_state *state = request->registry->state;
+    const struct sr_deleted_id *slot = sr_deleted_find(state, entry->id);
+    if (slot == NULL || slot->id < entry->id) {
+        return true;
+    }
+
+    if (slot->id > entry->id) {
+        if (!sr_flag(request, "force")) {
+            (void)sr_reject(request, SR_NOT_PERMITTED,
+                            "the id %d may have been deleted permanently: add force=true if it "
+                            "has never meant another schema here",
+                            entry->id);
+        }
+        return sr_flag(request, "force");
+    }
+
+    /* The deleted text may be that of another registry, which prints schemas differently. */
+    bool is_same = slot->checksum == sr_entry_checksum(state, entry) ||
+                   slot->checksum == sr_entry_checksum(state, request->schema);
+    if (!is_same) {
+        (void)sr_reject(request, SR_NOT_PERMITTED,
+                        "the id %d meant another schema before it was deleted, and records may "
+                        "still use it: choose another id, or delete the topic " SR_TOPIC
+                        " to empty the registry",
+                        entry->id);
+    }
+    return is_same;
+}
+
 /* The mode IMPORT: the client chooses the id, and compatibility is not checked. */
 static enum sr_step import(struct sr_request *request)
 {
@@ -454,7 +488,8 @@ static enum sr_step import(struct sr_request *request)
 
     struct sr_entry *entry = entry_of_outcome(request);
     entry->id = request->id;
-    enum sr_step step = version_import(request, entry);
+    enum sr_step step =
+        import_id_require(request, entry) ? version_import(request, entry) : SR_RESPOND;
     sr_entry_release(entry);
     return step;
 }

@@ -42,6 +42,12 @@ static int content_order(const void *key, const void *item)
     return a->hash != b->hash ? ORDER(a->hash, b->hash) : ORDER(a->id, b->id);
 }
 
+static int slot_order(const void *id, const void *deleted)
+{
+    return ORDER(*(const int32_t *)id % SR_DELETED_SLOTS,
+                 ((const struct sr_deleted_id *)deleted)->id % SR_DELETED_SLOTS);
+}
+
 /* ---- memory --------------------------------------------------------------------------------- */
 
 static uint64_t string_cost(const char *string)
@@ -266,6 +272,39 @@ static void entry_drop_if_unused(struct sr_state *state, struct sr_entry *entry)
         entry->owner = NULL;
         sr_entry_release(entry);
     }
+}
+
+/* ---- deleted ids ---------------------------------------------------------------------------- */
+
+/* It guards against the mistake of an administrator, so it needs no secret key. */
+int32_t sr_entry_checksum(struct sr_state *state, const struct sr_entry *entry)
+{
+    static const struct sr_hash_key key = {{0, 0}};
+    uint64_t hash = sr_hash(&key, 0, entry->text, entry->text_len);
+    hash = sr_hash_string(&key, hash, entry->type);
+
+    for (uint32_t i = 0; i < entry->link_count; i++) {
+        const struct sr_version *version = sr_link_follow(state, &entry->links[i]);
+        hash = sr_hash_number(&key, hash, version == NULL ? 0 : (uint64_t)version->entry->id);
+    }
+    return (int32_t)(hash & INT32_MAX);
+}
+
+const struct sr_deleted_id *sr_deleted_find(const struct sr_state *state, int32_t id)
+{
+    return sr_index_find(&state->deleted, &id, slot_order);
+}
+
+void sr_deleted_put(struct sr_state *state, struct sr_deleted_id deleted)
+{
+    struct sr_index *slots = &state->deleted;
+    struct sr_deleted_id *slot = sr_index_find(slots, &deleted.id, slot_order);
+
+    if (slot == NULL) {
+        slot = sr_zalloc(sizeof *slot);
+        sr_index_insert(slots, sr_index_seek(slots, &deleted.id, slot_order), slot);
+    }
+    *slot = deleted;
 }
 
 /* ---- subjects and versions ------------------------------------------------------------------ */
@@ -509,7 +548,11 @@ void sr_state_free(struct sr_state *state)
     for (uint32_t i = 0; i < state->owners.count; i++) {
         free(state->owners.items[i]);
     }
+    for (uint32_t i = 0; i < state->deleted.count; i++) {
+        free(state->deleted.items[i]);
+    }
 
+    free(state->deleted.items);
     free(state->subjects.items);
     free(state->ids.items);
     free(state->contents.items);

@@ -90,15 +90,25 @@ struct sr_subject {
     struct sr_setting *settings[SR_KIND_COUNT];
 };
 
+/* What remains of an id after a permanent deletion, so that IMPORT cannot give it another schema.
+ * To bound these, all ids that are equal modulo SR_DELETED_SLOTS share a slot. It keeps the highest
+ * of them. So an id above that of its slot was never deleted, and one below it may have been. */
+enum { SR_DELETED_SLOTS = 4096 };
+
+struct sr_deleted_id {
+    int32_t id;
+    int32_t checksum; /* sr_entry_checksum of its schema */
+};
+
 struct sr_state {
     struct sr_hash_key key;
     struct sr_index subjects; /* struct sr_subject, by name */
     struct sr_index ids;      /* struct sr_entry, by id, and then in the order of their records */
     struct sr_index contents; /* struct sr_entry, by hash */
     struct sr_index owners;   /* struct sr_owner, by name */
+    struct sr_index deleted;  /* struct sr_deleted_id, by slot */
     struct sr_subject global;
-    int32_t highest_id;  /* that any record has had */
-    int32_t recorded_id; /* the highest id that a NOOP record keeps through compaction */
+    int32_t highest_id; /* that any record has had */
     uint64_t bytes, version_count, live_count;
 };
 
@@ -119,6 +129,8 @@ uint32_t sr_id_seek(const struct sr_state *state, int32_t id);
 struct sr_entry *sr_id_at(const struct sr_state *state, uint32_t position, int32_t id);
 /* The entry with the lowest id that has this content, and neither rules nor metadata. */
 struct sr_entry *sr_content_find(const struct sr_state *state, const struct sr_entry *content);
+/* The content of the slot that `id` belongs to. */
+const struct sr_deleted_id *sr_deleted_find(const struct sr_state *state, int32_t id);
 uint64_t sr_owner_bytes(const struct sr_state *state, const char *name);
 
 /* The setting that applies to a subject: its own, the global one, or the default. */
@@ -138,6 +150,8 @@ void sr_entry_release(struct sr_entry *entry);
 bool sr_entry_same_links(const struct sr_entry *a, const struct sr_entry *b);
 bool sr_entry_same_content(const struct sr_entry *a, const struct sr_entry *b);
 bool sr_entry_refers_to(const struct sr_entry *entry, const char *subject, int32_t version);
+/* A checksum of the type, the text and the ids of the references. It is the same on all nodes. */
+int32_t sr_entry_checksum(struct sr_state *state, const struct sr_entry *entry);
 /* Keep a copy of the serialized form, if the entry is still in this state. */
 void sr_entry_set_serialized(struct sr_state *state, struct sr_entry *entry, const char *text);
 
@@ -151,6 +165,7 @@ void sr_version_put(struct sr_state *state, const char *name, int32_t number, bo
                     struct sr_entry *entry, const char *owner, char *key);
 void sr_version_remove(struct sr_state *state, struct sr_version *version);
 void sr_version_mark_deleted(struct sr_state *state, struct sr_version *version);
+void sr_deleted_put(struct sr_state *state, struct sr_deleted_id deleted);
 /* `setting` NULL removes it. */
 void sr_setting_put(struct sr_state *state, const char *name, enum sr_kind kind,
                     struct sr_setting *setting, const char *owner);
@@ -176,7 +191,8 @@ void sr_record_version_removal(struct sr_record *record, const struct sr_version
 void sr_record_setting(struct sr_record *record, const char *subject, enum sr_kind kind,
                        const struct sr_setting *old, const struct sr_setting *setting,
                        const char *owner);
-void sr_record_highest_id(struct sr_record *record, int32_t id);
+void sr_record_deleted_id(struct sr_record *record, struct sr_deleted_id deleted,
+                          int32_t highest_id);
 void sr_record_clear(struct sr_record *record);
 
 /* Add the members that records and responses share: schemaType, references, schema, and the unknown

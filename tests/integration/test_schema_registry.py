@@ -259,8 +259,24 @@ class Schemas(RegistryCase):
         self.assertEqual(api.code("GET", "/schemas/ids/1"), 40403)
 
         last = {json.dumps(key): value for key, value in self.stored()}
-        self.assertEqual([value for value in last.values() if value], [{"highestId": 3}])
+        left = [(value["highestId"], value["deletedId"]) for value in last.values() if value]
+        self.assertEqual(left, [(3, 3), (3, 2), (3, 1)])
         self.assertEqual(api.register("item", V1), 4)
+
+        # An import can restore a deleted id, but not change its schema, nor what that references.
+        api = self.restart()
+        api.ok("PUT", "/mode?force=true", {"mode": "IMPORT"})
+        self.assertIn("meant another schema", api.refusal("back", V2, id=1)["message"])
+        self.assertEqual(api.register("back", record("Item", a="int"), id=1), 1)
+        api.register("other", record("Item", a="long"), id=5000)
+        self.assertIn("meant another", api.refusal("order", order, id=2, references=link("other"))["message"])
+        self.assertEqual(api.register("order", order, id=2, references=link("back")), 2)
+
+        # The ids 5000 and 904 share a slot.
+        api.purge("other")
+        self.assertEqual(api.register("unused", V2, id=903), 903)
+        self.assertIn("force=true", api.refusal("unsure", V2, id=904)["message"])
+        self.assertEqual(api.ok("POST", "/subjects/unsure/versions?force=true", {"schema": V2, "id": 904})["id"], 904)
 
     def test_protobuf_in_both_forms_and_the_console(self):
         api = self.begin()

@@ -650,8 +650,8 @@ MUTANTS = [
     (
         242,
         "plugins/schema_registry/deletion.c",
-        "if (state->recorded_id < state->highest_id) {",
-        "if (state->recorded_id < state->highest_id && !MUTANT(242)) {",
+        "if (slot == NULL || slot->id < entry->id) {",
+        "if ((slot == NULL || slot->id < entry->id) && !MUTANT(242)) {",
     ),
     # A node that has missed compacted records loads the topic again.
     (
