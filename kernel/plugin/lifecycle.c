@@ -157,7 +157,8 @@ static struct kernel_instance *waits_for(const struct kernel_lifecycle *life, si
     return NULL;
 }
 
-/* True if an instance that has a place needs `item`, so its requirement has given way. */
+/* True if an instance that is already placed needs `item`. That happens only to the provider of an
+ * optional requirement that has given way. */
 static bool is_overdue(const struct kernel_lifecycle *life, size_t placed,
                        const struct kernel_instance *item)
 {
@@ -207,8 +208,8 @@ int kernel_lifecycle_order(struct kernel_lifecycle *life, apr_pool_t *pool,
     }
 
     /* Always take the first instance whose providers are placed. This keeps the order of the file
-     * wherever the requirements allow it. An overdue one goes first, so that a validator starts
-     * before the listeners. */
+     * wherever the requirements allow it. But one that a placed instance needs goes first, so that
+     * a validator starts before the listeners. */
     size_t placed = 0;
     while (placed < registry->count) {
         struct kernel_instance *next = NULL;
@@ -220,7 +221,8 @@ int kernel_lifecycle_order(struct kernel_lifecycle *life, apr_pool_t *pool,
             }
             if (waits_for(life, placed, item) != NULL) {
                 stuck = item;
-            } else if (next == NULL || is_overdue(life, placed, item)) {
+            } else if (next == NULL ||
+                       (is_overdue(life, placed, item) && !is_overdue(life, placed, next))) {
                 next = item;
             }
         }

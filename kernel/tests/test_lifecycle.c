@@ -179,6 +179,7 @@ NEED(need_b_caps, "test.b", .caps = 3);
                                          __VA_ARGS__}
 PLUGIN(top, need_b, NULL, .flags = 0);
 PLUGIN(middle, need_a, provides_b, .flags = 0);
+PLUGIN(second, need_a, provides_b, .flags = 0);
 PLUGIN(base, NULL, provides_a, .flags = 0);
 PLUGIN(ring, need_b, provides_a, .flags = 0);
 PLUGIN(hub, may_use_b, provides_a, .flags = 0);
@@ -269,17 +270,18 @@ static void test_check_touches_nothing(void **state)
     assert_int_not_equal(stat(data, &st), 0);
 }
 
-/* As the broker, a validator that needs its gateway, and a listener. */
+/* `hub` stands for the broker, `middle` and `second` for validators that need its gateway, and
+ * `extra` for a listener. */
 static void test_an_optional_requirement_gives_way(void **state)
 {
     (void)state;
     struct kernel_node *node;
     struct sti_err err = {0};
 
-    assert_int_equal(open_node(PLUGINS(&extra, &middle, &hub), &node, &err), STI_OK);
+    assert_int_equal(open_node(PLUGINS(&extra, &middle, &second, &hub), &node, &err), STI_OK);
     assert_int_equal(kernel_node_check(node, &err), STI_OK);
-    assert_string_equal(story, "create hub, create middle, create extra, "
-                               "destroy extra, destroy middle, destroy hub");
+    assert_string_equal(story, "create hub, create middle, create second, create extra, "
+                               "destroy extra, destroy second, destroy middle, destroy hub");
     kernel_node_free(node);
 }
 
