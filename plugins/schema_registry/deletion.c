@@ -9,9 +9,10 @@
  */
 #include "registry.h"
 
-/* Does a version keep what it references from being deleted? A soft-deleted one is still served by
- * its id. If its reference were removed, a later schema could get that version number, and the id
- * would change its meaning. */
+/* Does `referrer` prevent the deletion of what it references? A soft-deleted one prevents a
+ * permanent deletion, because it is still served by its id. If its reference were removed, a later
+ * schema could get that version number, and the id would change its meaning.
+ * @param leaving  the subject that is deleted as a whole, or NULL */
 static bool holds_reference(const struct sr_version *referrer, const struct sr_subject *leaving,
                             bool permanent)
 {

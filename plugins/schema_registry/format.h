@@ -6,7 +6,7 @@
  * Threads. A format has no global state, and a parsed schema never changes. The registry calls a
  * format on an executor thread, and makes one call at a time. So formats occupy one thread at most,
  * and one child process runs at a time. Only `parse` of Protobuf may block, for SR_BLOCK_MS_MAX.
- * Requests that need no format, such as a lookup by id, never wait behind it.
+ * Requests that need no format do not wait behind it, unless the executor has a single thread.
  *
  * Budgets. Each loop and each allocation that the input can enlarge is charged to a budget. A step
  * is about as costly as visiting one node of a schema. A call that exhausts its budget fails with
@@ -72,8 +72,7 @@ struct sr_reference {
 
 /* What to parse. Everything is borrowed for the call, except the schemas of the references. */
 struct sr_input {
-    const struct sti_host *host; /* for its clock; NULL in unit tests and fuzzers */
-    const char *text;            /* valid UTF-8 with a terminating zero, and no other zero byte */
+    const char *text; /* valid UTF-8 with a terminating zero, and no other zero byte */
     size_t text_len;
     const char *descriptor; /* of a stored schema: sr_schema.descriptor; else NULL */
     /* Direct and indirect references. Each name appears once, and after all that it needs. */

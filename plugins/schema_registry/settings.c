@@ -174,7 +174,7 @@ enum sr_step sr_put_mode(struct sr_request *request)
 
     if (begins_import && has_schemas && !sr_flag(request, "force")) {
         return sr_reject(request, SR_NOT_PERMITTED,
-                         "the %s has schemas already: add force=true to import nevertheless",
+                         "the %s has schemas already: add force=true to import anyway",
                          request->subject == NULL ? "registry" : "subject");
     }
 

@@ -537,7 +537,7 @@ void sr_state_free(struct sr_state *state)
         free(state->subjects.items[i]);
     }
 
-    /* A job may hold an entry for longer. */
+    /* A plan may hold an entry for longer. */
     for (uint32_t i = 0; i < state->ids.count; i++) {
         struct sr_entry *entry = state->ids.items[i];
         free(entry->versions.items);

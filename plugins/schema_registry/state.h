@@ -32,7 +32,7 @@ struct sr_link {
 };
 
 struct sr_entry {
-    /* These never change once the entry is in a state or a job, so the worker may read them. */
+    /* These never change once the entry is in a state or a plan, so the worker may read them. */
     int32_t id;
     char *type;                     /* schemaType */
     const struct sr_format *format; /* NULL: a type that we do not know */
@@ -45,7 +45,7 @@ struct sr_entry {
     bool has_rules;    /* among them is a ruleSet */
     bool has_metadata; /* or metadata */
 
-    uint32_t holders;         /* the state, and each job or request that uses it */
+    uint32_t holders;         /* the state, and each plan or request that uses it */
     struct sr_index versions; /* struct sr_version, by subject and number */
     struct sr_owner *owner;
     uint64_t bytes;
@@ -53,7 +53,7 @@ struct sr_entry {
     /* Results of the worker. They are no part of the state, and differ between nodes. */
     char *serialized;      /* the form for format=serialized */
     uint64_t spellings[4]; /* hashes of requests that have turned out to mean this schema */
-    uint64_t plan;         /* the last job that has included it, and its node there */
+    uint64_t plan;         /* the last plan that has included it, and its node there */
     uint32_t node;
     /* Hashes of sr_schema.identity, plain and normalized, or 0. Only the worker uses them. */
     uint64_t identities[2];

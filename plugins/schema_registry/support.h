@@ -1,5 +1,5 @@
-/* support.h -- what C lacks: a growing text, a sorted index, a keyed hash, and a safe way into
- * jansson. The plugin builds from the SDK alone, so it cannot use lib/base. Nothing here locks. */
+/* support.h -- helpers: a string buffer, a sorted index, a keyed hash, and JSON parsing with
+ * limits. The plugin builds from the SDK alone, so it cannot use lib/base. Nothing here locks. */
 #ifndef SCHEMA_REGISTRY_SUPPORT_H
 #define SCHEMA_REGISTRY_SUPPORT_H
 

@@ -1,16 +1,17 @@
 /* topic.c -- keeps the state equal to the topic _schemas, and appends to it. All of it runs in the
  * turn.
  *
- * Reading begins with the first ticket:
+ * A ticket is the number of a sync that somebody waits for. Reading begins with the first one:
  *
  *     IDLE --> CREATING (only for HTTP) --> PROBING --> READING
  *       ^                                      |           |
  *       '---------- the topic is missing ------'           | deleted, unreadable, or a gap
  *       '--------------------------------------------------'
  *
- * The probe is a subscription that awaits the topic, because only such a one can prove that the
- * topic is missing. The real one does not await it, so it ends if the topic is deleted. It fills a
- * new state, which replaces the old one when it is complete. Until then that serves known ids.
+ * PROBING subscribes with STI_SUBSCRIBE_AWAIT_TOPIC, because only then can a sync prove that the
+ * topic is missing. READING subscribes without that flag, so the subscription ends if the topic is
+ * deleted. It fills a new state, which replaces the old one when it is complete. Until then, the
+ * old state serves known ids.
  *
  * Compaction removes a tombstone after delete.retention.ms, so a node that lags can miss a
  * deletion. Such a node always sees a gap in the offsets. It then loads the topic again.
@@ -232,7 +233,8 @@ static bool position_reached(struct sr_registry *registry, uint64_t ticket, int6
     }
 
     /* The record that has replaced a compacted one may be newer than this sync. The state then
-     * lacks both, and never was the topic's. A sync that begins after the gap includes it. */
+     * lacks both records, which was never true of the topic. A sync that begins after the gap
+     * includes the newer record. */
     loading_move(topic, position);
     if (ticket <= topic->gap_ticket) {
         (void)sr_topic_ticket(topic);

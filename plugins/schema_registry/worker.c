@@ -300,8 +300,7 @@ static int node_parse(struct parsing *parsing, const struct sr_node *node, uint3
         return rc;
     }
 
-    const struct sr_input input = {.host = parsing->worker->host,
-                                   .text = entry->text,
+    const struct sr_input input = {.text = entry->text,
                                    .text_len = entry->text_len,
                                    .descriptor = entry->descriptor,
                                    .references = parsed->references,
