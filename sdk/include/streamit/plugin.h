@@ -127,7 +127,13 @@ struct sti_binding {
 
 #define STI_NEED_OPTIONAL 0x1u /* start even if no instance provides the interface */
 
-/* One interface that a plugin needs. The plugin starts after every instance that provides it. */
+/* One interface that a plugin needs. The plugin starts after every instance that provides it.
+ *
+ * Since ABI 1.4 there is one exception: if the requirement is optional, and a provider has a
+ * requirement for this plugin that is not optional, that provider starts later and stops earlier.
+ * For example, the broker uses validators, and a validator may need the broker's gateway. Reach
+ * such a provider with host->each, and keep no binding to it. Inside the plugin's `start`, `each`
+ * visits it although it is only created. Any other cycle of requirements is an error. */
 struct sti_requirement {
     uint32_t struct_size;
     uint16_t major, minor; /* this major; at least this minor      */
