@@ -3,6 +3,9 @@
  * A producer id lets the server tell a retry from a conflict. Each batch gets new sequence numbers,
  * even if the previous one has failed. So the server never takes a new batch for the retry of an
  * older one.
+ *
+ * Copies often cross a narrow link, where an attempt that is given up has used the link in vain. So
+ * an attempt with a copy may last for minutes. A silent leader is noticed by its replacement.
  */
 #include "streamit/appender.h"
 
@@ -11,6 +14,8 @@
 
 #include "internal.h"
 #include "lib/base/timespec.h"
+
+enum { COPY_TRANSFER_US = 600000000, LEADER_CHECK_MS = 500 };
 
 struct sti_appender {
     struct sti_client *client;
@@ -23,6 +28,7 @@ struct sti_appender {
     bool started; /* the result has not been taken */
     struct client_request request;
     int64_t expected_offset, offset_count, log_end;
+    uint64_t check_us;  /* when leader_check looks the partition up next */
     pthread_mutex_t mu; /* protects the fields below; no other lock is taken under it */
     pthread_cond_t ended;
     bool has_result;
@@ -177,7 +183,25 @@ static void append_send(struct sti_appender *appender, const uint8_t *batch, siz
                                                 .partition = appender->partition,
                                                 .parse = append_parse,
                                                 .done = append_done};
+
+    if (appender->keeps_offsets) {
+        appender->request.transfer_us = COPY_TRANSFER_US;
+        appender->check_us = client_due_us(LEADER_CHECK_MS);
+    }
     client_request_start(appender->client, &appender->request);
+}
+
+/* While a copy is in flight, look its partition up. End the attempt if there is another leader. */
+static void leader_check(struct sti_appender *appender)
+{
+    if (!appender->keeps_offsets || client_now_us() < appender->check_us) {
+        return;
+    }
+
+    appender->check_us = client_due_us(LEADER_CHECK_MS);
+    client_topic_refresh_start(appender->topic);
+    client_call_expire_unless(appender->client, &appender->request.call,
+                              client_topic_leader(appender->topic, appender->partition));
 }
 
 int sti_appender_start(struct sti_appender *appender, int64_t expected_offset, const uint8_t *batch,
@@ -222,11 +246,11 @@ int sti_appender_wait(struct sti_appender *appender, int64_t *log_end, struct st
         return sti_err_set(err, STI_E_WOULD_BLOCK, "not from a callback: the call would wait");
     }
 
-    pthread_mutex_lock(&appender->mu);
-    while (!appender->has_result) {
-        pthread_cond_wait(&appender->ended, &appender->mu);
+    while (sti_appender_poll(appender, LEADER_CHECK_MS) != STI_OK) {
+        /* Each call checks the leader. */
     }
 
+    pthread_mutex_lock(&appender->mu);
     appender->has_result = appender->started = false;
     pthread_mutex_unlock(&appender->mu);
 
@@ -252,6 +276,10 @@ int sti_appender_poll(struct sti_appender *appender, uint32_t timeout_ms)
     }
     int rc = appender->has_result ? STI_OK : STI_E_WOULD_BLOCK;
     pthread_mutex_unlock(&appender->mu);
+
+    if (rc != STI_OK) {
+        leader_check(appender);
+    }
     return rc;
 }
 

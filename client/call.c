@@ -331,6 +331,17 @@ void client_call_start(struct client_call *call, struct client_conn *conn,
     client_connect_start(&call->connect, conn, due_us);
 }
 
+void client_call_expire_unless(struct sti_client *client, struct client_call *call,
+                               const struct client_conn *conn)
+{
+    pthread_mutex_lock(&client->call_mu);
+    if (call->call != NULL && call->connect.conn != conn) {
+        (void)grpc_call_cancel_with_status(call->call, GRPC_STATUS_DEADLINE_EXCEEDED,
+                                           "another server is responsible", NULL);
+    }
+    pthread_mutex_unlock(&client->call_mu);
+}
+
 void client_call_cancel(struct sti_client *client, struct client_call *call)
 {
     pthread_mutex_lock(&client->call_mu);

@@ -148,6 +148,7 @@ static grpc_channel *channel_create(const struct sti_client *client, const char 
     uint64_t receive = client->config.receive_bytes_max;
     int receive_max = receive > INT32_MAX ? INT32_MAX : (int)receive;
     uint32_t window = client->config.receive_window_bytes;
+    bool is_narrow = (client->config.flags & STI_CLIENT_NARROW_LINK) != 0;
     static char name_key[] = "grpc.ssl_target_name_override", localhost[] = "localhost";
     static char agent_key[] = "grpc.primary_user_agent", agent[] = "libstreamit/" STREAMIT_VERSION;
     char loopback[32];
@@ -175,7 +176,7 @@ static grpc_channel *channel_create(const struct sti_client *client, const char 
         int_arg("grpc.service_config_disable_resolution", 1),
         int_arg("grpc.use_local_subchannel_pool", 1),
         int_arg("grpc.keepalive_time_ms", 60000),
-        int_arg("grpc.keepalive_timeout_ms", 20000),
+        int_arg("grpc.keepalive_timeout_ms", is_narrow ? 180000 : 20000), /* and TCP_USER_TIMEOUT */
         int_arg("grpc.initial_reconnect_backoff_ms", 100),
         /* The connect timeout. TLS handshakes queue up when many clients connect at once. */
         int_arg("grpc.min_reconnect_backoff_ms", client->tls ? 3000 : 1000),

@@ -340,6 +340,9 @@ void client_call_start(struct client_call *call, struct client_conn *conn,
 /* Cancel a call; `done` still runs. A call that has not been sent yet ends as soon as it is
  * connected. The caller must keep the call's memory valid. */
 void client_call_cancel(struct sti_client *client, struct client_call *call);
+/* End a call that has been sent as if its deadline had passed, unless it went to `conn`. */
+void client_call_expire_unless(struct sti_client *client, struct client_call *call,
+                               const struct client_conn *conn);
 /* Return the serialized Error in the trailing metadata of a call, borrowed, or NULL. */
 const uint8_t *client_trailer(const grpc_metadata_array *trailing, size_t *len);
 /* Convert a gRPC status to a failure. `trailer` holds a serialized Error, or is empty. */
@@ -385,6 +388,7 @@ struct client_request {
     /* Only for a request to the object store: an attempt that has been sent may last until then.
      * UINT64_MAX: without limit. */
     uint64_t store_due_us;
+    uint64_t transfer_us;       /* unless 0: an attempt that has been sent may last this long */
     struct client_conn *conn;   /* server of the latest attempt; NULL: none */
     struct client_topic *topic; /* send to the leader of `partition`; NULL: to any server */
     int32_t partition;

@@ -309,7 +309,8 @@ static void attempt(struct client_request *req)
     }
 
     req->call.done = attempt_done;
-    req->call.response_due_us = req->store_due_us;
+    req->call.response_due_us =
+        req->transfer_us != 0 ? req->attempt_us + req->transfer_us : req->store_due_us;
     client_call_start(&req->call, req->conn, req->method,
                       grpc_raw_byte_buffer_create(&req->packed, 1), due + CLIENT_DEADLINE_SLACK_US);
 }

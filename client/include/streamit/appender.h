@@ -26,7 +26,9 @@ struct sti_appender;
 
 /* The batches are copies from another log, for a topic with append.mode=mirror. They may have fewer
  * records than offsets, or none. Their base offset is 0, and stands for the expected offset. Such
- * batches have no producer id, so a retry can conflict with its own first attempt. */
+ * batches have no producer id, so a retry can conflict with its own first attempt. For narrow
+ * links, an attempt that has been sent may last 10 minutes. sti_appender_poll and
+ * sti_appender_wait end it earlier if the partition gets another leader. */
 #define STI_APPENDER_KEEP_OFFSETS 0x1u
 
 /* Look the topic up, and create an appender. It never writes to a later topic of the same name.

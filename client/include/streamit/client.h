@@ -97,6 +97,9 @@ struct sti_consumer;
 
 #define STI_CLIENT_TLS             0x1u /* use TLS; each of the tls_ files implies this flag */
 #define STI_CLIENT_ALLOW_PLAINTEXT 0x2u /* send passwords and tokens also without TLS */
+/* Close a connection that makes no progress after 3 minutes instead of 20 s. Behind a proxy with
+ * small buffers, Linux takes the whole transfer of a large request for such a time. */
+#define STI_CLIENT_NARROW_LINK 0x4u
 
 struct sti_client_config {
     uint32_t struct_size;
