@@ -106,8 +106,8 @@ class Retention(harness.TestCase):
         self.cli(node, "topic", "alter", "--name", "t", "--config", "retention.ms=1000")
         self.wait_start(client, 12)  # their time is over, too
 
-    @unittest.skipIf(harness.SANITIZED, "a sanitizer wants to be the first library")
-    def test_a_jump_of_the_clock(self):
+    def node_with_clock(self, *sets):
+        """A node that is not started yet, and a function that sets its clock, for example to "+8d"."""
         library = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
         self.assertTrue(library, "no libfaketime: tools/install-deps.sh slow")
         clock = self.path("clock")
@@ -118,7 +118,7 @@ class Retention(harness.TestCase):
             os.rename(clock + ".new", clock)
 
         jump("+0")
-        node = self.node(sets=["broker.retention_check_interval_ms=100", "broker.retention_clock_settle_ms=1h"])
+        node = self.node(sets=["broker.retention_check_interval_ms=100", *sets])
         node.prefix = [
             "env",
             f"LD_PRELOAD={library[0]}",
@@ -126,6 +126,45 @@ class Retention(harness.TestCase):
             "FAKETIME_NO_CACHE=1",
             "FAKETIME_DONT_FAKE_MONOTONIC=1",
         ]
+        return node, jump
+
+    @unittest.skipIf(harness.SANITIZED, "a sanitizer wants to be the first library")
+    def test_retention_by_size_survives_a_clock_that_is_set_after_the_boot(self):
+        node, jump = self.node_with_clock(
+            "broker.retention_clock_settle_ms=100",
+            "broker.offsets_partitions=1",
+            "broker.retention_ms=-1",
+            "broker.retention_bytes=1000000",
+            "broker.offsets_retention_ms=36500d",
+            "broker.transactional_id_expiration_ms=36500d",
+        )
+        jump("-3650d")
+        with Client(node.start()) as client:
+            client.create("t")
+            client.produce("t", 0, batch(now_ms() - 3650 * DAY_MS))
+        self.cli(node, "group", "reset", "upload", "--topic", "t", "--to", 0)
+
+        for restarts in False, True:
+            if restarts:
+                node.kill()
+                node.start()
+            else:
+                jump("+0")
+                node.wait_log("clock_settled")
+
+            # A topic with retention by age shows that a check has run.
+            with Client(node) as client:
+                name = f"aged-{restarts}"
+                client.create(name, config={"retention.ms": "1000"})
+                client.produce(name, 0, batch(now_ms()))
+                request = pb.DescribeTopicRequest(name=name)
+                harness.until("the check", lambda: client.api.DescribeTopic(request).topic.partitions[0].log_start)
+                self.assertEqual(self.bounds(client), (0, 1))
+            self.cli(node, "group", "describe", "upload")
+
+    @unittest.skipIf(harness.SANITIZED, "a sanitizer wants to be the first library")
+    def test_a_jump_of_the_clock(self):
+        node, jump = self.node_with_clock("broker.retention_clock_settle_ms=1h")
         node.start()
         with Client(node) as client:
             client.create("t")
