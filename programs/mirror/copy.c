@@ -13,7 +13,7 @@
  */
 #include "mirror.h"
 
-enum { BATCH_BYTES = 512 << 10, SENT_BYTES_MAX = 4 << 20, POLL_MS = 50 };
+enum { BATCH_BYTES = 512 << 10, POLL_MS = 50 };
 
 #define SOURCE_HAS_LOST                                                                            \
     "The source was created again or has lost records, so the target may have their only copy. "   \
@@ -160,6 +160,7 @@ int copy_start(struct mirror *m, struct partition *part, struct sti_err *err)
 
 void copy_stop(struct partition *part)
 {
+    part->suspended = false;
     if (part->running) {
         (void)rd_kafka_consume_stop(part->topic->handle, part->index);
         part->running = false;
@@ -178,6 +179,35 @@ static void stop_on_error(struct mirror *m, struct partition *part, int rc,
     }
 }
 
+void copy_suspend(struct partition *part)
+{
+    bool was_running = part->running || part->suspended;
+    int64_t due_ms = part->resume_due_ms;
+
+    copy_stop(part);
+    part->suspended = was_running;
+    part->resume_due_ms = due_ms;
+}
+
+void copy_resume(struct mirror *m, struct partition *part)
+{
+    if (m->is_replacing || (part->is_slow && list_is_linked(&part->sent))) {
+        return; /* the end of that resumes it */
+    }
+
+    /* Only copy_start decides about deleted records, and chooses another oldest one. */
+    bool has_first = part->first.offset < 0 || part->first.offset >= part->source_start;
+    bool can_resume = part->suspended && has_first && part->source_start <= part->end;
+    part->suspended = false;
+
+    /* The new clients can be sent to the same dead follower, and need time to connect. */
+    part->resume_due_ms = can_resume && part->resume_due_ms != 0 ? now_ms() + RESUME_MS : 0;
+    if (can_resume) {
+        struct sti_err err;
+        stop_on_error(m, part, comparison_start(m, part, &err), &err);
+    }
+}
+
 /* Compare a running partition again. This must not wait for a round, because rounds fail as long as
  * the metadata names any leader that does not respond. */
 static void comparison_repeat(struct mirror *m, struct partition *part)
@@ -188,6 +218,10 @@ static void comparison_repeat(struct mirror *m, struct partition *part)
     /* A fetch that works delivers a record or the end of the partition. Further failures do not
      * extend the time for that, and a partition that has not begun to copy may be just slow. */
     int64_t due_ms = partition_is_copying(part) ? now_ms() + RESUME_MS : part->resume_due_ms;
+
+    if (part->suspended) { /* copy_resume compares it */
+        return;
+    }
 
     copy_stop(part);
     if (can_repeat) {
@@ -207,6 +241,7 @@ static void connections_check(struct mirror *m)
     }
 
     m->source.has_failed = false;
+    m->link.disturbed_ms = now_ms();
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             comparison_repeat(m, topic->partitions[i]);
@@ -287,6 +322,11 @@ static void appends_collect(struct mirror *m, struct list *list)
         if (sti_appender_poll(part->appender, 0) == STI_OK) {
             struct sti_err err;
             stop_on_error(m, part, target_wait(m, part, &err), &err);
+
+            /* A start would read a whole batch of the target, which is slow on a narrow link. */
+            if (part->suspended) {
+                copy_resume(m, part);
+            }
         }
     }
 }
@@ -314,6 +354,12 @@ static void run_flush(struct mirror *m)
     struct run *run = &m->run;
     struct partition *part = run->part;
     struct sti_err err;
+
+    /* A batch that is larger than the window goes alone. */
+    while (run->count > 0 && m->sent_bytes > 0 && m->sent_bytes + run->bytes > m->link.window) {
+        oldest_append_wait(m);
+    }
+
     connections_check(m);
     if (run->count > 0 && partition_is_copying(part)) {
         stop_on_error(m, part, run_send(m, run, &err), &err);
@@ -323,9 +369,6 @@ static void run_flush(struct mirror *m)
         rd_kafka_message_destroy(run->messages[i]);
     }
     run->count = run->bytes = 0;
-    while (m->sent_bytes > SENT_BYTES_MAX) {
-        oldest_append_wait(m);
-    }
 }
 
 /* @return true if the run has taken the message */
@@ -354,7 +397,8 @@ static bool on_record(struct mirror *m, struct partition *part, rd_kafka_message
     }
 
     size_t bytes = (size_t)record.key_len + record.value_len + record.headers_len;
-    bool full = run->count == BATCH_RECORDS_MAX || run->bytes + bytes > BATCH_BYTES;
+    size_t bytes_max = MIN((size_t)BATCH_BYTES, m->link.window);
+    bool full = run->count == BATCH_RECORDS_MAX || run->bytes + bytes > bytes_max;
 
     /* A batch stores each offset as a 32-bit delta. */
     if (!continues || full || record.offset - run->messages[0]->offset >= INT32_MAX) {

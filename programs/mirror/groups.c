@@ -282,6 +282,7 @@ static int offsets_store(struct mirror *m, struct group *group,
     group->ahead = is_ahead;
 
     for (size_t i = 0; rc == STI_OK && i < count; i += COMMIT_PARTITIONS_MAX) {
+        m->link.active_ms = now_ms();
         rc = offsets_commit(m, group->name, &commits[i], MIN(count - i, COMMIT_PARTITIONS_MAX),
                             is_last, err);
     }

@@ -11,7 +11,11 @@
 enum {
     ROUND_MS = 1000,
     LAST_ROUND_MS = 100,
+    ROUND_MAX_MS = 15000,
     GROUPS_MS = 2000,
+    GROUPS_MAX_MS = 30000,
+    PARTITION_BYTES = 120, /* about what a round costs on the wire for each partition */
+    GROUP_BYTES = 400,     /* and the copy of a group */
     SLEEP_MS = 50,
     FIRST_REASON_MS = 2000,
     REASON_MS = 10000,
@@ -46,6 +50,7 @@ static int target_open(struct mirror *m, struct sti_err *err)
         return rc;
     }
 
+    config.flags |= STI_CLIENT_NARROW_LINK;
     rc = sti_client_new(&m->target, &config, err);
     if (rc != STI_OK) {
         return rc;
@@ -193,6 +198,8 @@ static void round_run(struct mirror *m, struct rounds *rounds)
         return;
     }
 
+    topics_fit_link(m); /* before a partition starts behind a fetch that waits long */
+
     bool copied = is_copied(m, rounds, began_ms);
     topics_start(m, copied);
     if (copied && is_copied(m, rounds, began_ms)) { /* the target may have lost a topic */
@@ -200,21 +207,46 @@ static void round_run(struct mirror *m, struct rounds *rounds)
     }
 }
 
+/* True if requests that only look for changes should be rare. */
+static bool saves_traffic(const struct mirror *m)
+{
+    return m->link.is_full || link_is_quiet(&m->link);
+}
+
+/* Wait until the next round is due. That is later if all partitions run, and traffic is saved. */
+static void round_await(struct mirror *m)
+{
+    bool ends = m->options.until_end || m->options.finish;
+    int64_t bytes = topics_partition_count(m) * PARTITION_BYTES;
+    int64_t due_ms = now_ms() + link_pause_ms(bytes, ROUND_MS, ROUND_MAX_MS);
+    bool may_wait;
+
+    do {
+        report_progress(m, false);
+        verify_records(m, now_ms() + (ends ? LAST_ROUND_MS : ROUND_MS));
+        topics_fit_link(m);
+
+        bool has_work = m->ending || m->is_checking || link_is_disturbed(&m->link);
+        may_wait = !has_work && (ends ? m->link.is_full : saves_traffic(m));
+    } while (may_wait && now_ms() < due_ms);
+}
+
 static void *groups_thread(void *arg)
 {
     struct mirror *m = arg;
-    int64_t due_ms = now_ms() + GROUPS_MS;
+    int64_t copied_ms = now_ms(), pause_ms = GROUPS_MS;
 
     while (!m->ending) {
-        if (now_ms() < due_ms) {
+        if (now_ms() < copied_ms + (saves_traffic(m) ? pause_ms : GROUPS_MS)) {
             (void)usleep(SLEEP_MS * 1000);
             continue;
         }
 
         pthread_mutex_lock(&m->groups_mu);
         groups_copy(m, false);
+        pause_ms = link_pause_ms((int64_t)m->groups.count * GROUP_BYTES, GROUPS_MS, GROUPS_MAX_MS);
         pthread_mutex_unlock(&m->groups_mu);
-        due_ms = now_ms() + GROUPS_MS;
+        copied_ms = now_ms();
     }
     return NULL;
 }
@@ -233,15 +265,13 @@ pthread_t thread_start(void *(*run)(void *), void *arg)
 static void mirror_run(struct mirror *m)
 {
     struct rounds rounds = {.reasons_ms = m->started_ms + FIRST_REASON_MS};
-    bool ends = m->options.until_end || m->options.finish;
     pthread_t records = thread_start(copy_thread, m);
     pthread_t groups = thread_start(groups_thread, m);
 
     state_lock();
     round_run(m, &rounds);
     while (!m->ending) {
-        report_progress(m, false);
-        verify_records(m, now_ms() + (ends ? LAST_ROUND_MS : ROUND_MS));
+        round_await(m);
         round_run(m, &rounds);
     }
     state_unlock();
@@ -252,7 +282,8 @@ static void mirror_run(struct mirror *m)
 
 int main(int argc, char **argv)
 {
-    static struct mirror mirror = {.groups_mu = PTHREAD_MUTEX_INITIALIZER};
+    static struct mirror mirror = {.link.mu = PTHREAD_MUTEX_INITIALIZER,
+                                   .groups_mu = PTHREAD_MUTEX_INITIALIZER};
     struct mirror *m = &mirror;
     struct sti_err err;
 
@@ -287,6 +318,7 @@ int main(int argc, char **argv)
     groups_free(m);
     topics_free(m);
     source_close(&m->source);
+    link_fini(&m->link);
     sti_client_free(m->target);
     sti_batch_builder_free(m->builder);
     free(m->headers.data);

@@ -30,7 +30,8 @@
 
 enum {
     BATCH_RECORDS_MAX = 4096,
-    RESUME_MS = 5000 /* librdkafka needs up to 3 s to find a new leader and to connect */
+    IDLE_WAIT_MS = 5000, /* how long a fetch waits for records while the source is idle */
+    RESUME_MS = 5000     /* librdkafka needs up to 3 s to find a new leader and to connect */
 };
 
 struct options {
@@ -62,11 +63,13 @@ struct partition {
     /* The source in the latest round. Without a leader, `leader` is -1 and the offsets are
      * older. */
     int32_t leader;
+    int32_t known_leader;             /* the latest one that the metadata has named, or -1 */
     int64_t source_start, source_end; /* log start and high watermark; -1: not known yet */
     int64_t first_end;                /* the first known source_end, for --until-end */
     int64_t written_ms;               /* when source_end has changed */
     /* The copy. */
     bool running;       /* librdkafka fetches the partition */
+    bool suspended;     /* it was running, and waits for new clients or for its slow append */
     bool has_run;       /* it has been running before */
     bool comparing;     /* the source has not yet been read up to `end` */
     bool first_matches; /* `first` has been compared; later starts compare only `last` */
@@ -87,9 +90,10 @@ struct partition {
     struct sample check, next_check, newest;
     bool verifying;
     struct sti_appender *appender;
-    int64_t sent_ms;
-    bool is_slow;          /* it is in mirror.slow */
-    struct list_node sent; /* in mirror.sent or mirror.slow during an append */
+    int64_t sent_ms, slow_ms; /* when the append began, and when it counts as slow */
+    size_t in_flight;         /* mirror.sent_bytes just after it began */
+    bool is_slow;             /* it is in mirror.slow */
+    struct list_node sent;    /* in mirror.sent or mirror.slow during an append */
     size_t sent_records, sent_bytes;
 };
 
@@ -117,14 +121,57 @@ struct topic {
     char name[];
 };
 
+/* What link.c chooses for the clients that fetch. */
+struct fetch_limits {
+    int64_t bytes; /* of one response, unless its first batch is larger */
+    bool is_idle;  /* a fetch waits for IDLE_WAIT_MS */
+};
+
+struct pending_fetch {
+    int32_t broker;
+    int fd;
+    int64_t sent_ms; /* 0: no fetch is in flight */
+};
+
+/* What is known about the links to both clusters. */
+struct link {
+    /* Fetches. */
+    struct fetch_limits fetch; /* of the current clients */
+    int64_t fetch_bytes_max;   /* fetch.max.bytes */
+    bool may_idle;
+    int64_t grow_ms, hold_ms; /* when fetches may grow, and how long after the next change */
+    _Atomic bool is_full;     /* fetches are limited, and follow each other without a pause */
+    int64_t slow_ms;          /* since when link_decide has seen a slow fetch; 0: it has not */
+    /* Events. */
+    _Atomic int64_t active_ms; /* when a record or a commit was last copied */
+    int64_t disturbed_ms;      /* when there was last an error, or a partition did not run */
+    bool leader_moved;
+    int64_t decided_ms; /* the latest link_decide, and the mirror's totals at that time */
+    uint64_t decided_bytes, warnings;
+    /* Appends. */
+    size_t window;       /* the bytes that may be in flight */
+    size_t append_bytes; /* those that were with the latest append, and its duration */
+    int64_t append_ms;
+    /* Written by the threads of librdkafka. */
+    _Atomic int64_t verified_bytes; /* that the verifier has fetched since its check began */
+    pthread_mutex_t mu;             /* a leaf; protects the fields below */
+    struct pending_fetch *pending;  /* one for each broker */
+    size_t pending_count;
+    int64_t large_bytes, large_us; /* sums over the large responses */
+    int64_t large_ms;              /* when the latest of them arrived */
+};
+
 struct source {
+    const rd_kafka_metadata_t *metadata; /* of the latest round that got any, or NULL */
+    int64_t wait_ms;                     /* fetch.wait.max.ms */
+    int64_t silence_ms;                  /* socket.timeout.ms */
     rd_kafka_conf_t *consumer_conf;
     rd_kafka_conf_t *conf;        /* of the verifier, the lister and `offsets` */
     rd_kafka_t *_Atomic consumer; /* on_error reads it without state_lock */
-    rd_kafka_t *admin;    /* has its own connections, so that no request waits behind a fetch */
-    rd_kafka_t *lister;   /* lists the groups; NULL until it is needed */
-    rd_kafka_t *offsets;  /* fetches the offsets of groups; NULL until it is needed */
-    rd_kafka_t *verifier; /* fetches single records into `samples` */
+    rd_kafka_t *admin;   /* has its own connections, so that no request waits behind a fetch */
+    rd_kafka_t *lister;  /* lists the groups; NULL until it is needed */
+    rd_kafka_t *offsets; /* fetches the offsets of groups; NULL until it is needed */
+    rd_kafka_t *_Atomic verifier; /* fetches single records into `samples` */
     rd_kafka_queue_t *records, *samples;
     sem_t has_records; /* posted when `records` stops being empty */
     bool needs_wake;   /* see source_consumed */
@@ -148,11 +195,13 @@ struct run {
 struct mirror {
     struct options options;
     struct source source;
+    struct link link;
     struct sti_client *target;
     struct hash_table topics;
     size_t deleted_topics;          /* those that were freed, but that librdkafka still has */
     struct hash_table groups;       /* private to groups.c */
     _Atomic size_t groups_left_out; /* those with a permanent error, after the last groups_copy */
+    bool is_replacing;              /* the clients of the source are being replaced */
     struct run run;
     const struct partition *current; /* of the message that is being copied, or NULL */
     struct sti_batch_builder *builder;
@@ -167,7 +216,10 @@ struct mirror {
     atomic_bool ending;     /* the work is done, or has failed */
     pthread_mutex_t groups_mu; /* held around groups_copy; taken before state_lock */
     struct MHD_Daemon *metrics[LISTEN_SOCKETS_MAX]; /* one for each socket; NULL: none */
-    int64_t sync_ms; /* the topics that were checked before this time are due */
+    int64_t sync_ms;     /* the topics that were checked before this time are due */
+    bool is_checking;    /* some of them are left */
+    bool verifies;       /* this check also compares records */
+    int64_t verified_ms; /* when the latest one began that did */
     int64_t started_ms;
 };
 
@@ -223,6 +275,40 @@ static inline struct partition *partition_find(const struct mirror *m, const cha
                                                                          : NULL;
 }
 
+/* ---- link.c ---- */
+
+/* True if fetches are smaller than configured. */
+static inline bool link_is_narrow(const struct link *link)
+{
+    return link->fetch.bytes < link->fetch_bytes_max;
+}
+
+/* @param fetch_bytes  the largest size of a fetch
+ * @param may_idle  an idle source may get fetches that wait longer */
+void link_init(struct link *link, int64_t fetch_bytes, bool may_idle);
+/* Call it after source_close. */
+void link_fini(struct link *link);
+/* Measure the fetches of the client that is created from `conf` itself, not from a copy. */
+void link_watch(struct mirror *m, rd_kafka_conf_t *conf);
+/* Decide whether the clients must be replaced by ones with the limits `out`.
+ * @return NULL if not; else the purpose for the log, or "" if it is not worth a line */
+const char *link_decide(struct mirror *m, struct fetch_limits *out);
+/* Note that the clients have been replaced. */
+void link_restart(struct link *link, struct fetch_limits fetch);
+/* True if a partition may deliver nothing only because others fill one of the links. */
+bool link_is_congested(const struct mirror *m);
+/* True if link_decide has recently found an error, or a partition that does not run. */
+bool link_is_disturbed(const struct link *link);
+/* True if nothing has been copied recently. Needs no lock. */
+bool link_is_quiet(const struct link *link);
+/* The period of a job that costs `bytes` each time, for a source that is idle or hard to reach. */
+int64_t link_pause_ms(int64_t bytes, int64_t least_ms, int64_t most_ms);
+/* After how long an append counts as slow. @param in_flight  the bytes of all appends, with it */
+int64_t link_append_limit_ms(const struct link *link, size_t in_flight);
+/* Adjust the window after an append that is slow, and after one that has succeeded. */
+void link_append_stalled(struct link *link);
+void link_append_ended(struct link *link, size_t in_flight, int64_t took_ms);
+
 /* ---- lock.c ---- */
 
 /* Threads get the lock in the order of their calls. It is not recursive. */
@@ -270,8 +356,10 @@ void report_progress(const struct mirror *m, bool is_last);
 int source_open(struct mirror *m, struct sti_err *err);
 void source_close(struct source *source);
 /* Replace the consumer and the verifier by new clients. No topic handle or message may exist.
- * After an error the old ones stay. @param metadata  has the current brokers */
-int source_replace(struct source *source, const rd_kafka_metadata_t *metadata, struct sti_err *err);
+ * After an error the old ones stay. */
+int source_replace(struct mirror *m, struct fetch_limits fetch, struct sti_err *err);
+/* False while the clients of the previous replacement are still closing. */
+bool source_can_replace(struct source *source);
 /* Convert an error of librdkafka. @param what  the topic, group or request that has failed */
 int source_error(rd_kafka_resp_err_t code, const char *what, struct sti_err *err);
 /* How long a request to the source may take. */
@@ -331,6 +419,10 @@ int copy_start(struct mirror *m, struct partition *part, struct sti_err *err);
 bool copy_is_using(const struct mirror *m, const struct partition *part);
 /* Stop fetching a partition, if it is running. The next round starts it again. */
 void copy_stop(struct partition *part);
+/* Stop fetching a partition until copy_resume, unless copy_stop is called meanwhile. */
+void copy_suspend(struct partition *part);
+/* Compare a suspended partition again, and continue its copy. That needs no round. */
+void copy_resume(struct mirror *m, struct partition *part);
 /* Delete the records of the target that the source has deleted. */
 int copy_log_start(struct mirror *m, struct partition *part, struct sti_err *err);
 /* Compare a sample with the first record that a fetch from its offset has returned, or with
@@ -348,6 +440,10 @@ int settings_sync(struct mirror *m, struct topic *topic, struct sti_err *err);
 void topic_error(struct mirror *m, struct topic *topic, int rc, const struct sti_err *err);
 /* Read the topics, partitions and offsets of the source. */
 int topics_discover(struct mirror *m, struct sti_err *err);
+/* Replace the clients of the source if link.c asks for other limits. */
+void topics_fit_link(struct mirror *m);
+/* The number of partitions in all selected topics. */
+int64_t topics_partition_count(const struct mirror *m);
 /* Sync the topics that are due, or all of them, and start the partitions that do not run. */
 void topics_start(struct mirror *m, bool sync_all);
 /* End append.mode=mirror. */

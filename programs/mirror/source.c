@@ -15,6 +15,8 @@ enum {
     TIMEOUT_MAX_MS = 10000, /* no partition is started during a request */
     DISCOVERY_TIMEOUT_MIN_MS = 3000,
     WAKE_MS = 1000,
+    WAIT_MS = 100,                 /* as in `defaults` */
+    NARROW_TIMEOUT_MS = 300000,    /* the most that librdkafka accepts */
     SCRAM_VERSION_MIN = 0x02060100 /* of librdkafka; older ones send their nonce twice */
 };
 
@@ -176,15 +178,58 @@ static int conf_read(rd_kafka_conf_t *conf, const char *path, struct sti_err *er
     return STI_OK;
 }
 
-static int client_new(const rd_kafka_conf_t *conf, rd_kafka_t **out, struct sti_err *err)
+static int64_t conf_number(const rd_kafka_conf_t *conf, const char *key)
+{
+    char text[24] = "";
+    size_t size = sizeof text;
+    (void)rd_kafka_conf_get(conf, key, text, &size);
+    return strtoll(text, NULL, 10);
+}
+
+/* @param value  must be in the range of the property */
+static void conf_set_number(rd_kafka_conf_t *conf, const char *key, int64_t value)
+{
+    char text[24];
+    (void)snprintf(text, sizeof text, "%lld", (long long)value);
+    int rc = conf_set(conf, key, text, NULL);
+    STI_ASSERT(rc == STI_OK);
+}
+
+/* Create a client, which takes `copy`. */
+static int client_create(rd_kafka_conf_t *copy, rd_kafka_t **out, struct sti_err *err)
 {
     char reason[200];
-    rd_kafka_conf_t *copy = rd_kafka_conf_dup(conf);
     if ((*out = rd_kafka_new(RD_KAFKA_CONSUMER, copy, reason, sizeof reason)) == NULL) {
         rd_kafka_conf_destroy(copy);
         return sti_err_set(err, STI_E_CONFIG, "source: %s", reason);
     }
     return STI_OK;
+}
+
+static int client_new(const rd_kafka_conf_t *conf, rd_kafka_t **out, struct sti_err *err)
+{
+    return client_create(rd_kafka_conf_dup(conf), out, err);
+}
+
+/* Create a client that fetches records. */
+static int fetcher_new(struct mirror *m, const rd_kafka_conf_t *conf, struct fetch_limits fetch,
+                       rd_kafka_t **out, struct sti_err *err)
+{
+    rd_kafka_conf_t *copy = rd_kafka_conf_dup(conf);
+    link_watch(m, copy);
+
+    /* A broker sends at least one whole batch, so even a small fetch can take long. librdkafka
+     * refuses a size below message.max.bytes, which otherwise limits only what it produces. */
+    if (fetch.bytes < m->link.fetch_bytes_max) {
+        int64_t message_bytes = MIN(conf_number(conf, "message.max.bytes"), fetch.bytes);
+        conf_set_number(copy, "message.max.bytes", message_bytes);
+        conf_set_number(copy, "fetch.max.bytes", fetch.bytes);
+        conf_set_number(copy, "socket.timeout.ms", NARROW_TIMEOUT_MS);
+    }
+    if (fetch.is_idle) {
+        conf_set_number(copy, "fetch.wait.max.ms", IDLE_WAIT_MS);
+    }
+    return client_create(copy, out, err);
 }
 
 /* @thread one of librdkafka */
@@ -233,8 +278,14 @@ int source_open(struct mirror *m, struct sti_err *err)
         return rc;
     }
 
-    rd_kafka_t *consumer;
-    rc = client_new(conf, &consumer, err);
+    /* A wait that the user has chosen stays. A run that ends must see each end without delay. */
+    source->wait_ms = conf_number(conf, "fetch.wait.max.ms");
+    source->silence_ms = conf_number(conf, "socket.timeout.ms");
+    bool may_idle = source->wait_ms == WAIT_MS && !m->options.until_end && !m->options.finish;
+    link_init(&m->link, conf_number(conf, "fetch.max.bytes"), may_idle);
+
+    rd_kafka_t *consumer, *verifier;
+    rc = fetcher_new(m, conf, m->link.fetch, &consumer, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -261,11 +312,12 @@ int source_open(struct mirror *m, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    rc = client_new(conf, &source->verifier, err);
+    rc = fetcher_new(m, conf, m->link.fetch, &verifier, err);
     if (rc != STI_OK) {
         return rc;
     }
 
+    source->verifier = verifier;
     source->samples = rd_kafka_queue_new(source->verifier);
     return STI_OK;
 }
@@ -280,19 +332,26 @@ static void *old_clients_destroy(void *arg)
     return NULL;
 }
 
-int source_replace(struct source *source, const rd_kafka_metadata_t *metadata, struct sti_err *err)
+bool source_can_replace(struct source *source)
 {
-    if (source->has_closer && pthread_tryjoin_np(source->closer, NULL) != 0) {
+    source->has_closer = source->has_closer && pthread_tryjoin_np(source->closer, NULL) != 0;
+    return !source->has_closer;
+}
+
+int source_replace(struct mirror *m, struct fetch_limits fetch, struct sti_err *err)
+{
+    struct source *source = &m->source;
+    const rd_kafka_metadata_t *metadata = source->metadata;
+    if (!source_can_replace(source)) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "source: older connections are still closing");
     }
-    source->has_closer = false;
 
     rd_kafka_t *consumer, *verifier;
-    int rc = client_new(source->consumer_conf, &consumer, err);
+    int rc = fetcher_new(m, source->consumer_conf, fetch, &consumer, err);
     if (rc != STI_OK) {
         return rc;
     }
-    rc = client_new(source->conf, &verifier, err);
+    rc = fetcher_new(m, source->conf, (struct fetch_limits){.bytes = fetch.bytes}, &verifier, err);
     if (rc != STI_OK) {
         rd_kafka_destroy(consumer);
         return rc;
@@ -322,6 +381,7 @@ int source_replace(struct source *source, const rd_kafka_metadata_t *metadata, s
     source->records = rd_kafka_queue_new(consumer);
     source->samples = rd_kafka_queue_new(verifier);
     rd_kafka_queue_cb_event_enable(source->records, on_records, source);
+    link_restart(&m->link, fetch);
     return STI_OK;
 }
 
@@ -364,6 +424,10 @@ void source_close(struct source *source)
 {
     if (source->has_closer) {
         pthread_join(source->closer, NULL);
+    }
+
+    if (source->metadata != NULL) {
+        rd_kafka_metadata_destroy(source->metadata);
     }
 
     source_offsets_close(source);
@@ -518,8 +582,10 @@ void source_consumed(struct mirror *m, const rd_kafka_message_t *message)
     source->consumed_bytes += message->len;
     source->consumed_records++;
 
-    if (!source->needs_wake || (source->consumed_bytes < QUEUE_BYTES / 2 &&
-                                source->consumed_records < QUEUE_RECORDS / 2)) {
+    /* The request would wait behind a fetch that waits long, or that crosses a narrow link. */
+    bool wakes = source->needs_wake && !m->link.fetch.is_idle && !link_is_narrow(&m->link);
+    if (!wakes || (source->consumed_bytes < QUEUE_BYTES / 2 &&
+                   source->consumed_records < QUEUE_RECORDS / 2)) {
         return;
     }
 

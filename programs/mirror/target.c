@@ -5,7 +5,7 @@
  */
 #include "mirror.h"
 
-enum { POLL_MS = 2, SLOW_APPEND_MS = 2000 };
+enum { POLL_MS = 2 };
 
 static uint32_t digest_add(uint32_t digest, const void *data, int64_t len)
 {
@@ -137,12 +137,16 @@ int target_wait(struct mirror *m, struct partition *part, struct sti_err *err)
         return STI_OK;
     }
 
-    int64_t left_ms = part->sent_ms + SLOW_APPEND_MS - now_ms();
+    int64_t left_ms = part->slow_ms - now_ms();
     state_unlock();
     bool is_slow = sti_appender_poll(part->appender, (uint32_t)MAX(left_ms, 0)) != STI_OK;
     state_lock();
 
     int rc = is_slow ? STI_OK : result_take(m, part, err);
+    if (!is_slow && rc == STI_OK) {
+        link_append_ended(&m->link, part->in_flight, now_ms() - part->sent_ms);
+    }
+
     list_remove(&part->sent);
     if (!part->is_slow) {
         m->sent_bytes -= part->sent_bytes;
@@ -151,7 +155,8 @@ int target_wait(struct mirror *m, struct partition *part, struct sti_err *err)
     /* All partitions share one queue, so the next records of this one would block the others. */
     part->is_slow = is_slow;
     if (is_slow) {
-        copy_stop(part);
+        link_append_stalled(&m->link);
+        copy_suspend(part);
         list_push_back(&m->slow, &part->sent);
     }
     return rc;
@@ -222,6 +227,8 @@ int target_send(struct mirror *m, struct partition *part, const struct run *run,
     part->sent_records = count;
     part->sent_bytes = run == NULL ? 0 : run->bytes;
     m->sent_bytes += part->sent_bytes;
+    part->in_flight = m->sent_bytes;
+    part->slow_ms = part->sent_ms + link_append_limit_ms(&m->link, part->in_flight);
     list_push_back(&m->sent, &part->sent);
     return STI_OK;
 }

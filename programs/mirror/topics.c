@@ -12,6 +12,10 @@
 
 enum {
     SYNC_MS = 30000,
+    SYNC_MAX_MS = 300000,
+    VERIFY_MAX_MS = 3600000,
+    SETTINGS_BYTES = 1500,   /* about what the settings of a topic cost on the wire */
+    SAMPLE_BYTES = 16384,    /* and a record of a partition with a backlog */
     SYNC_PER_ROUND_MS = 500, /* so that partitions never wait long for their restart */
     RETRY_MS = 5000,
     DELETED_MIN = 100, /* fewer deleted topics are not worth a restart of all partitions */
@@ -111,6 +115,7 @@ static void topic_note(struct mirror *m, const rd_kafka_metadata_topic_t *found)
                                    .complete_ms = now_ms(),
                                    .goal_ms = now_ms(),
                                    .leader = -1,
+                                   .known_leader = -1,
                                    .source_start = -1,
                                    .source_end = -1,
                                    .first_end = -1};
@@ -119,8 +124,14 @@ static void topic_note(struct mirror *m, const rd_kafka_metadata_topic_t *found)
 
     for (int i = 0; i < found->partition_cnt; i++) {
         struct partition *part = partition_find(m, topic->name, found->partitions[i].id);
-        if (part != NULL) {
-            part->leader = found->partitions[i].leader;
+        if (part == NULL) {
+            continue;
+        }
+
+        part->leader = found->partitions[i].leader;
+        if (part->leader >= 0 && part->leader != part->known_leader) {
+            m->link.leader_moved = m->link.leader_moved || part->running;
+            part->known_leader = part->leader;
         }
     }
 
@@ -152,10 +163,9 @@ static void partitions_stop(struct topic *topic)
     }
 }
 
+/* No partition may be running. */
 static void handles_close(struct topic *topic)
 {
-    partitions_stop(topic);
-
     rd_kafka_topic_destroy(topic->handle);
     if (topic->verifier_handle != NULL) {
         rd_kafka_topic_destroy(topic->verifier_handle);
@@ -163,13 +173,16 @@ static void handles_close(struct topic *topic)
     topic->handle = topic->verifier_handle = NULL;
 }
 
-/* Replace the clients that fetch records. The partitions then start as after an error.
- * @param purpose  completes "reconnecting to the source, to" */
-static void clients_replace(struct mirror *m, const rd_kafka_metadata_t *metadata,
-                            const char *purpose)
+/* Replace the clients that fetch records. The partitions then continue as after a failed connection.
+ * @param purpose  completes "reconnecting to the source, to"; "": say nothing */
+static void clients_replace(struct mirror *m, struct fetch_limits fetch, const char *purpose)
 {
+    m->is_replacing = true;
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
-        partitions_stop(topic);
+        for (int32_t i = 0; i < topic->allocated_count; i++) {
+            copy_suspend(topic->partitions[i]);
+            verify_stop(topic->partitions[i]);
+        }
     }
 
     /* The thread that copies records may hold messages while it waits for the target. */
@@ -184,15 +197,85 @@ static void clients_replace(struct mirror *m, const rd_kafka_metadata_t *metadat
     }
 
     struct sti_err err;
-    if (source_replace(&m->source, metadata, &err) == STI_OK) {
+    if (source_replace(m, fetch, &err) != STI_OK) {
+        report_line("warning: cannot reconnect to the source: %s", err.msg);
+    } else if (purpose[0] != '\0') {
         report_line("reconnecting to the source, to %s", purpose);
-    } else {
-        report_line("warning: cannot %s: %s", purpose, err.msg);
     }
     m->deleted_topics = 0;
+    m->is_replacing = false;
 
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         topic->handle = must(rd_kafka_topic_new(m->source.consumer, topic->name, NULL));
+        for (int32_t i = 0; i < topic->allocated_count; i++) {
+            copy_resume(m, topic->partitions[i]);
+        }
+    }
+}
+
+/* Make all topics due for their periodic check. */
+static void check_begin(struct mirror *m, bool verifies)
+{
+    m->sync_ms = now_ms();
+    m->is_checking = true;
+    m->verifies = verifies;
+    if (verifies) {
+        m->verified_ms = m->sync_ms;
+        m->link.verified_bytes = 0;
+    }
+}
+
+int64_t topics_partition_count(const struct mirror *m)
+{
+    int64_t count = 0;
+    HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
+        count += topic->partition_count;
+    }
+    return count;
+}
+
+/* Begin the next check if it is due. It comes later if the source is idle or hard to reach. */
+static void check_schedule(struct mirror *m)
+{
+    int64_t sync_ms = SYNC_MS, verify_ms = 0;
+
+    if (m->link.fetch.is_idle || m->link.is_full) {
+        int64_t bytes = m->link.verified_bytes;
+        if (m->link.is_full) {
+            bytes = MAX(bytes, topics_partition_count(m) * SAMPLE_BYTES);
+        }
+        verify_ms = link_pause_ms(bytes, 0, VERIFY_MAX_MS);
+        sync_ms = link_pause_ms((int64_t)m->topics.count * SETTINGS_BYTES, SYNC_MS, SYNC_MAX_MS);
+    }
+
+    if (now_ms() - MAX(m->sync_ms, m->started_ms) >= sync_ms) {
+        check_begin(m, now_ms() - MAX(m->verified_ms, m->started_ms) >= verify_ms);
+    }
+}
+
+void topics_fit_link(struct mirror *m)
+{
+    struct fetch_limits fetch;
+    if (m->source.metadata == NULL || !source_can_replace(&m->source)) {
+        return;
+    }
+
+    const char *purpose = link_decide(m, &fetch);
+    if (purpose == NULL) {
+        return;
+    }
+
+    clients_replace(m, fetch, purpose);
+
+    /* The next check of an idle source may be far off, so the latest records get one now. */
+    if (m->link.fetch.is_idle) {
+        m->verified_ms = now_ms();
+        m->link.verified_bytes = 0;
+        HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
+            for (int32_t i = 0; i < topic->partition_count; i++) {
+                verify_start(m, topic->partitions[i]);
+            }
+        }
     }
 }
 
@@ -203,6 +286,7 @@ static void clients_replace(struct mirror *m, const rd_kafka_metadata_t *metadat
 static const struct partition *stuck_partition_find(struct mirror *m, bool has_offsets)
 {
     const struct partition *stuck = NULL;
+    bool can_deliver = has_offsets && !link_is_congested(m);
 
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
@@ -211,10 +295,11 @@ static const struct partition *stuck_partition_find(struct mirror *m, bool has_o
                 continue;
             }
 
-            if (!has_offsets || part->leader < 0) { /* a new client could not fetch it either */
+            if (!can_deliver || part->leader < 0) { /* a new client could not fetch it either */
                 part->resume_due_ms = now_ms() + RESUME_MS;
             } else if (now_ms() >= part->resume_due_ms) {
                 stuck = part;
+                part->resume_due_ms = 0; /* it must copy before it causes another replacement */
             }
         }
     }
@@ -237,11 +322,16 @@ int topics_discover(struct mirror *m, struct sti_err *err)
         return source_error(code, m->options.from, err);
     }
 
+    if (m->source.metadata != NULL) {
+        rd_kafka_metadata_destroy(m->source.metadata);
+    }
+    m->source.metadata = metadata;
+
     /* librdkafka keeps every topic that it has read, and requests the metadata of a deleted one
      * each second. Only new clients end that. */
     if (m->deleted_topics >= DELETED_MIN && m->deleted_topics >= m->topics.count) {
         (void)snprintf(purpose, sizeof purpose, "forget %zu deleted topics", m->deleted_topics);
-        clients_replace(m, metadata, purpose);
+        clients_replace(m, m->link.fetch, purpose);
     }
 
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
@@ -263,10 +353,9 @@ int topics_discover(struct mirror *m, struct sti_err *err)
     if (stuck != NULL) {
         (void)snprintf(purpose, sizeof purpose, "resume %.80s-%d", stuck->topic->name,
                        stuck->index);
-        clients_replace(m, metadata, purpose);
+        clients_replace(m, m->link.fetch, purpose);
     }
 
-    rd_kafka_metadata_destroy(metadata);
     return rc;
 }
 
@@ -351,6 +440,7 @@ static void topic_start(struct mirror *m, struct topic *topic, bool sync)
 
 static void topic_free(struct mirror *m, struct topic *topic)
 {
+    partitions_stop(topic);
     handles_close(topic);
     for (int32_t i = 0; i < topic->allocated_count; i++) {
         sti_appender_free(topic->partitions[i]->appender);
@@ -418,7 +508,7 @@ void topics_start(struct mirror *m, bool sync_all)
 
         topic_start(m, topic, sync_all || is_due);
         if (is_due) {
-            for (int32_t i = 0; i < topic->partition_count; i++) {
+            for (int32_t i = 0; m->verifies && i < topic->partition_count; i++) {
                 verify_start(m, topic->partitions[i]);
             }
             topic->checked_ms = now_ms();
@@ -426,9 +516,9 @@ void topics_start(struct mirror *m, bool sync_all)
         }
     }
 
-    bool all_checked = left_ms > 0;
-    if (all_checked && now_ms() - MAX(m->sync_ms, m->started_ms) >= SYNC_MS) {
-        m->sync_ms = now_ms();
+    m->is_checking = left_ms <= 0;
+    if (!m->is_checking) {
+        check_schedule(m);
     }
 }
 

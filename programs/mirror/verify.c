@@ -9,7 +9,7 @@
 void verify_start(struct mirror *m, struct partition *part)
 {
     struct topic *topic = part->topic;
-    if (!partition_is_copying(part) || part->verifying) {
+    if (!part->running || part->first.offset >= 0 || part->verifying) {
         return;
     }
 

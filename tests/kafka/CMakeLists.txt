@@ -11,6 +11,9 @@ streamit_test(kafka_mirror_standby LABELS integration kafka COMMAND test_standby
 streamit_test(kafka_mirror_move LABELS integration kafka COMMAND test_mirror.py Move)
 streamit_test(kafka_mirror_unattended LABELS integration kafka COMMAND test_mirror.py Unattended)
 streamit_test(kafka_mirror_checks LABELS integration kafka full COMMAND test_mirror.py Checks Coordinators)
+streamit_test(kafka_mirror_idle_link LABELS integration kafka full COMMAND test_mirror_links.py Idle)
+streamit_test(kafka_mirror_narrow_source LABELS integration kafka full COMMAND test_mirror_links.py NarrowSource)
+streamit_test(kafka_mirror_narrow_target LABELS integration kafka full COMMAND test_mirror_links.py NarrowTarget)
 streamit_test(kafka_mirror_faults LABELS integration kafka COMMAND test_mirror.py Follow Stops Connections Crashes)
 # No label `threads`: ThreadSanitizer does not know the C11 threads of Debian's librdkafka.
 streamit_test(kafka_forwarder_records LABELS integration kafka COMMAND test_forwarder.py Records)
