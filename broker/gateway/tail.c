@@ -69,7 +69,8 @@ static void tail_run(struct sti_task *task)
     }
     atomic_store(&tail->start, forward->result.start);
     atomic_store(&tail->end, end);
-    atomic_store(&tail->heard_us, sti_now_us(broker->host));
+    uint64_t now_us = sti_now_us(broker->host);
+    uint64_t took_us = now_us - atomic_exchange(&tail->heard_us, now_us);
 
     pthread_mutex_lock(&gateway->tails_mu);
     bool is_unused = list_is_empty(&tail->positions);
@@ -85,12 +86,12 @@ static void tail_run(struct sti_task *task)
     if (is_unused) {
         free(tail);
         sti_work_end(gateway->pending);
-    } else if (end > before) {
+    } else if (end > before || (is_ok && took_us >= GATEWAY_CHECK_US)) {
         tail_ask(tail);
     } else {
         /* A leader may end each wait at once, for example with broker.fetch_wait_max_ms = 0. */
         uint64_t pause_us = is_ok ? GATEWAY_RETRY_MIN_US : GATEWAY_RETRY_MAX_US;
-        broker_timeout_start(&broker->timeouts, &tail->pause, sti_now_us(broker->host) + pause_us);
+        broker_timeout_start(&broker->timeouts, &tail->pause, now_us + pause_us);
     }
 }
 

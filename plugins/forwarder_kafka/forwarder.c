@@ -19,8 +19,10 @@ enum {
     VERDICT_US = 1000000, /* a failed producer has this long to report which records are at fault */
     RESTART_PAUSE_MIN_US = 100000,
     RESTART_PAUSE_MAX_US = 60000000,
-    IDLE_S = 300, /* a new connection with TLS costs 10 KB, so at most 3 MB a day */
-    TRIAL_IDLE_S = 5,
+    /* An idle producer wakes three threads each second, but a new one with TLS costs 10 KB of
+     * traffic. So it is closed soon only if the last one was closed long ago: 4 MB a day at most. */
+    IDLE_MIN_S = 15,
+    IDLE_MAX_S = 300,
     RETIRED_MAX = 8, /* producers that still wait for a name server */
     UNUSED_ROUTES_MAX = 100,
     DRAIN_MS_MAX = 3000
@@ -45,7 +47,7 @@ void fwd_lose_contact(struct forwarder *fwd, struct fwd_producer *producer)
         if (fwd->now_us < fwd->check_us) {
             return;
         }
-        fwd->check_us = fwd->now_us + IDLE_S * FWD_SECOND_US;
+        fwd->check_us = fwd->now_us + IDLE_MAX_S * FWD_SECOND_US;
     }
 
     if (fwd->away_us == 0) {
@@ -114,10 +116,19 @@ static void link_check(struct forwarder *fwd, struct fwd_link *link)
     }
 
     /* A long check begins again too, in case its connection is dead. */
-    uint64_t idle_s = link == &fwd->main ? IDLE_S : TRIAL_IDLE_S;
-    if (fwd_is_due(fwd, producer->progress_us + idle_s * FWD_SECOND_US)) {
-        link_close(fwd, link);
-        link->window.bytes = MIN(link->window.bytes, WINDOW_BYTES_FIRST);
+    uint64_t close_us = producer->progress_us + IDLE_MIN_S * FWD_SECOND_US;
+    if (link == &fwd->main) {
+        uint64_t latest_us = producer->progress_us + IDLE_MAX_S * FWD_SECOND_US;
+        close_us = is_checking ? latest_us : MIN(MAX(close_us, fwd->close_us), latest_us);
+    }
+    if (!fwd_is_due(fwd, close_us)) {
+        return;
+    }
+
+    link_close(fwd, link);
+    link->window.bytes = MIN(link->window.bytes, WINDOW_BYTES_FIRST);
+    if (link == &fwd->main) {
+        fwd->close_us = fwd->now_us + 2 * IDLE_MAX_S * FWD_SECOND_US;
     }
 }
 

@@ -170,6 +170,7 @@ struct forwarder {
     uint32_t batch_bytes;               /* of the next producer */
     SLIST_HEAD(, fwd_producer) retired; /* those whose destroyers may still run */
     uint64_t check_us; /* the earliest time to check a centre while nothing waits */
+    uint64_t close_us; /* before this time, only a long idle time closes the main producer */
 
     /* report.c */
     uint64_t away_us; /* 0, or since when the centre does not respond */

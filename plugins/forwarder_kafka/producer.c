@@ -20,7 +20,6 @@
 #include "forwarder.h"
 
 enum {
-    FLIGHTS_MAX = 20000,  /* each needs about 500 bytes besides its record */
     RECORD_OVERHEAD = 10, /* bytes in a batch, about */
     KNOWN_US = 60000000,  /* after an acknowledgement, the centre knows the producer this long */
     BATCH_BYTES_MIN = 512,
@@ -295,10 +294,9 @@ bool fwd_link_has_room(const struct fwd_link *link)
 {
     const struct fwd_producer *producer = link->producer;
 
-    /* A probe may wait long for a partition without a leader, so it is outside the window. */
-    return producer->failed_us == 0 && producer->flight_count < FLIGHTS_MAX &&
-           producer->flight_bytes < WINDOW_BYTES_MAX &&
-           producer->flight_bytes - producer->probe_bytes < link->window.bytes;
+    return producer->failed_us == 0 &&
+           window_has_room(&link->window, producer->flight_count, producer->flight_bytes,
+                           producer->probe_bytes);
 }
 
 static rd_kafka_headers_t *headers_of(const struct sti_record *record, const char *origin)

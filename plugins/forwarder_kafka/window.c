@@ -4,6 +4,7 @@
 #include <sys/param.h>
 
 enum {
+    QUICK_US = 1000000,
     GROWTH_MAX = 8,      /* for each round trip: a link may carry a short burst at a higher rate */
     SETUP_US = 20000000, /* for a name lookup, TLS, a login and metadata */
     DOUBLINGS_MAX = 4,   /* of the patience */
@@ -22,7 +23,19 @@ void window_acknowledge(struct window *window, uint64_t bytes, uint64_t took_us,
     }
 
     window->bytes = MIN(MAX(window->bytes, WINDOW_BYTES_MIN), WINDOW_BYTES_MAX);
+    window->is_quick = took_us < QUICK_US;
     window->stall_count = 0;
+}
+
+bool window_has_room(const struct window *window, uint32_t count, uint64_t bytes,
+                     uint64_t probe_bytes)
+{
+    uint32_t count_max = window->is_quick ? WINDOW_RECORDS_MAX / 5 : WINDOW_RECORDS_MAX;
+    uint64_t bytes_max =
+        window->is_quick ? MIN(window->bytes, WINDOW_BYTES_MAX / 2) : window->bytes;
+
+    /* A probe may wait long for a partition without a leader, so it must not close the window. */
+    return count < count_max && bytes < WINDOW_BYTES_MAX && bytes - probe_bytes < bytes_max;
 }
 
 uint64_t window_patience_us(const struct window *window, uint64_t bytes)

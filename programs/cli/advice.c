@@ -161,6 +161,19 @@ const struct advice advice[] = {
      "Create or fix the dead-letter topic. The user who has set it needs write on it, and read "
      "on the source. The node keeps trying. See StreamItDeadLettersFailing in "
      "docs/reference/OPERATIONS.md."},
+    {"forwarder_away", true, "The records wait on this site's disk until retention deletes them.",
+     "Check the link, and the options `to` and `properties`. The forwarder keeps trying."},
+    {"forwarder_record_refused", true, "The later records of this partition wait.",
+     "Change the topic's limits at the centre; the forwarder keeps trying. Or give up the record "
+     "with the command above."},
+    {"forwarder_topic_refused", true, "The records for this topic wait.",
+     "Check the topic and the rights at the centre, and the option `target`. The forwarder keeps "
+     "trying."},
+    {"forwarder_records_lost", true, "The centre does not get these records.",
+     "The log event forwarder_records_lost has their offsets. This is shown for a day, or until a "
+     "restart."},
+    {"forwarder_group_failed", true, "All records wait.",
+     "Remove the cause, such as a deny rule. The forwarder keeps trying."},
     {"condition", true, "The node reports that this needs attention.",
      "`streamit doctor --json` shows the name of the finding. Search for it in "
      "docs/reference/OPERATIONS.md."},

@@ -442,9 +442,10 @@ class Links(ForwarderCase):
         self.wait_forwarded()
 
         carried = self.link.up.carried + self.link.down.carried
-        time.sleep(60)
+        time.sleep(40)
         before = written()
-        harness.until("the producer is closed", lambda: not any(n.startswith("rdk:") for n in threads(self.site)), 400)
+        time.sleep(30)
+        self.assertEqual([name for name in threads(self.site) if name.startswith("rdk:")], [])
         self.assertEqual(written(), before)
         self.assertLess(self.link.up.carried + self.link.down.carried - carried, 2000)
         self.assertEqual(conditions(self.site), {})

@@ -85,6 +85,24 @@ static void test_a_large_record_gets_the_time_that_it_needs(void **state)
     }
 }
 
+static void test_a_fast_link_needs_less_memory(void **state)
+{
+    struct window window = WINDOW_INIT;
+    (void)state;
+
+    assert_true(window_has_room(&window, 1, 1 << 20, 1 << 20));
+    assert_false(window_has_room(&window, 1, 1 << 20, 0));
+
+    (void)use(&window, (struct link){1000000, 600000}, 60);
+    assert_true(window_has_room(&window, 10000, 3 << 20, 0));
+    assert_false(window_has_room(&window, WINDOW_RECORDS_MAX, 1, 0));
+    assert_false(window_has_room(&window, 4, WINDOW_BYTES_MAX, WINDOW_BYTES_MAX));
+
+    (void)use(&window, (struct link){100000000, 200}, 1);
+    assert_false(window_has_room(&window, 10000, 1, 0));
+    assert_false(window_has_room(&window, 1, 3 << 20, 0));
+}
+
 static void test_weeks_of_stalls_keep_the_patience_bounded(void **state)
 {
     struct window window = WINDOW_INIT;
@@ -104,6 +122,7 @@ int main(void)
         cmocka_unit_test(test_the_window_follows_a_link_that_changes),
         cmocka_unit_test(test_a_slow_probe_or_a_small_record_does_not_shrink_the_window),
         cmocka_unit_test(test_a_large_record_gets_the_time_that_it_needs),
+        cmocka_unit_test(test_a_fast_link_needs_less_memory),
         cmocka_unit_test(test_weeks_of_stalls_keep_the_patience_bounded),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
