@@ -27,8 +27,8 @@ struct call {
     bool must_succeed;
 };
 
-static const char *const methods[] = {"queue_store", "queue_resume", "queue_change", "dead_letters",
-                                      "gateway"};
+static const char *const methods[] = {"queue_store",  "queue_resume", "queue_change",
+                                      "dead_letters", "gateway",      "member"};
 
 static struct sti_binding peer;
 static struct sti_peer_connection *connection;
@@ -67,7 +67,8 @@ static void on_done(struct sti_peer_call *sent, int status, const struct sti_err
 {
     struct call *call = sent->user;
 
-    if (status == STI_OK && strcmp(sent->method, "gateway") == 0) {
+    bool has_status = strcmp(sent->method, "gateway") == 0 || strcmp(sent->method, "member") == 0;
+    if (status == STI_OK && has_status) {
         struct cursor in = cursor_of_slices(sent->response, sent->response_count);
         status = (int32_t)cursor_get32(&in);
         FUZZ_EXPECT(!in.failed && status <= 0);

@@ -322,6 +322,16 @@ static bool on_has_topic(void *self, const char *topic)
     return true;
 }
 
+static int refuse_group(struct sti_gateway_client *client, const char *pattern, uint64_t tag,
+                        struct sti_err *err)
+{
+    (void)tag;
+    check_open(client);
+    CONFORM_CHECK(pattern != NULL);
+    return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "this gateway has no room for a member");
+}
+
+/* It assigns no partition, so no call can have a valid one. */
 const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof transport_gateway,
                                                         .major = STI_GATEWAY_MAJOR,
                                                         .minor = STI_GATEWAY_MINOR,
@@ -343,7 +353,9 @@ const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof tr
                                               .authorize = on_authorize,
                                               .audit_change = check_access,
                                               .charge_read = on_charge_read,
-                                              .has_topic = on_has_topic};
+                                              .has_topic = on_has_topic,
+                                              .join_group = refuse_group,
+                                              .leave_group = on_unsubscribe};
 
 static void do_nothing(void)
 {

@@ -426,6 +426,15 @@ def queues():
     appends = [forwarded(operation, rest=b"batch:" + batch()) for operation in (0, 1)]
     seed("queues", "gateway", CLUSTER, create(), *appends, forwarded(2, 1), forwarded(3), forwarded(4), forwarded(4, 6))
 
+    # broker/gateway/group_call.c describes the request. The id of a member is random, so only a join succeeds.
+    def member(call, member_id=b"", topics=b"", rows=b""):
+        head = struct.pack(">iiBQII", call, 0, 0, 1, bool(topics), bool(rows))
+        return step(EXTRA, b"\5" + head + b"\0g\0" + member_id + b"\0node-2\0Plugin:p\0p\0\0p\0" + topics + rows)
+
+    row = b"t\0" + T + struct.pack(">iqii", 0, 1, 0, 0)
+    calls = [member(1, rows=row), member(0, topics=b"t\0"), member(0, b"m", b"t\0", row), member(2, b"m")]
+    seed("queues", "member", CLUSTER, create(), coordinator(0), *calls)
+
 
 def console():
     def queries(*texts, caller=1):
