@@ -19,7 +19,7 @@ static const char *const fixed[][2] = {
     {"message.max.bytes", "1000000000"},           /* the centre decides */
     {"sticky.partitioning.linger.ms", "0"},        /* or it overrides our partitioner */
     {"topic.metadata.propagation.max.ms", "2000"}, /* until a missing topic is reported */
-    {"linger.ms", "5"}, /* time to read a whole window, so that it forms few batches */
+    {"linger.ms", "10"}, /* time to read a whole window, so that it forms few batches */
     {"batch.num.messages", "100000"}};
 
 /* A name that ends with a dot stands for all that begin with it. */

@@ -16,9 +16,9 @@ streamit_test(kafka_mirror_narrow_source LABELS integration kafka full COMMAND t
 streamit_test(kafka_mirror_narrow_target LABELS integration kafka full COMMAND test_mirror_links.py NarrowTarget)
 streamit_test(kafka_mirror_faults LABELS integration kafka COMMAND test_mirror.py Follow Stops Connections Crashes)
 # No label `threads`: ThreadSanitizer does not know the C11 threads of Debian's librdkafka.
-streamit_test(kafka_forwarder_records LABELS integration kafka COMMAND test_forwarder.py Records)
-streamit_test(kafka_forwarder_faults LABELS integration kafka COMMAND test_forwarder.py Sources Options Restarts)
-streamit_test(kafka_forwarder_links LABELS integration kafka full TIMEOUT 1800 COMMAND test_forwarder.py Cluster Links)
+streamit_test(kafka_forwarder_records LABELS integration kafka COMMAND test_forwarder.py Records Options.test_wrong_options_are_refused)
+streamit_test(kafka_forwarder_faults LABELS integration kafka COMMAND test_forwarder.py Sources Restarts)
+streamit_test(kafka_forwarder_links LABELS integration kafka full TIMEOUT 1800 COMMAND test_forwarder.py Options Cluster Links)
 streamit_test(kafka_site_guide LABELS integration kafka release COMMAND test_sites.py Guide Demo)
 streamit_test(kafka_sites_short LABELS integration kafka COMMAND test_sites.py Short)
 streamit_test(kafka_sites LABELS integration kafka full TIMEOUT 1800 COMMAND test_sites.py StreamIt)

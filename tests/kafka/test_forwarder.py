@@ -19,6 +19,7 @@ from forwarder_case import GROUP, ForwarderCase, conditions, number_of, numbered
 from machine import Machine
 
 RANDOM = random.Random(harness.seed())
+GZIP = 1
 QUICK_RECONNECTS = "reconnect.backoff.max.ms=200"
 
 
@@ -112,8 +113,11 @@ class Sources(ForwarderCase):
         self.wait_forwarded(topic="sensors.a")
         self.assert_in_order(self.read_centre("shop.sensors.a"), range(20))
         self.assertEqual(self.lags(self.site, "sensorsXa"), [])
-        batch = harness.read(self.centre.segments("shop.sensors.a", 0)[0])
-        self.assertTrue(any(codec == 1 for codec in self.codecs(batch)), "a batch has gzip")
+
+        # Kafka accepts any sequence number from a new producer, so its first record must travel alone.
+        first, *others = self.batches(harness.read(self.centre.segments("shop.sensors.a", 0)[0]))
+        self.assertEqual(first["records"], 1)
+        self.assertIn(GZIP, [batch["codec"] for batch in others])
 
         self.create(self.centre, "shop.sales", 2)
         self.wait_forwarded()
@@ -121,9 +125,9 @@ class Sources(ForwarderCase):
         self.wait_healthy()
 
     @staticmethod
-    def codecs(log):
+    def batches(log):
         while length := int.from_bytes(log[8:12], "big"):
-            yield log[22] & 7
+            yield {"codec": log[22] & 7, "records": int.from_bytes(log[57:61], "big")}
             log = log[12 + length :]
 
     def test_a_refused_record_stops_its_partition_until_the_named_command_skips_it(self):
@@ -131,7 +135,7 @@ class Sources(ForwarderCase):
         self.link.target = None
         self.start_site(properties=QUICK_RECONNECTS)
         records = [{**record, "partition": 0} for record in numbered(0, 300, padding=noise(200))]
-        records[0]["value"] += RANDOM.randbytes(30000)  # the centre does not know the producer yet
+        records[0]["value"] += RANDOM.randbytes(30000)
         records[200]["value"] += RANDOM.randbytes(30000)
         produce(self.site.kafka, "sales", records)
         self.link.target = self.centre.kafka
@@ -442,7 +446,7 @@ class Links(ForwarderCase):
         self.wait_forwarded()
 
         carried = self.link.up.carried + self.link.down.carried
-        time.sleep(40)
+        time.sleep(75)  # the node itself writes once more, about a minute after its start
         before = written()
         time.sleep(30)
         self.assertEqual([name for name in threads(self.site) if name.startswith("rdk:")], [])
