@@ -33,6 +33,7 @@ SECURE = {
     "zones": {"enabled": True},
     "external": {"enabled": True, "host": "localhost"},
     "monitoring": {"enabled": True},
+    "schemaRegistry": {"enabled": True},
 }
 
 
@@ -162,6 +163,7 @@ class Rendered(ChartCase):
                 "plugins": {"second": {"file": "transport_kafka.so", "port": 0}},
                 "topics": [{"name": "a", "partitions": 6, "config": ["cleanup.policy=compact"]}, {"name": "b"}],
             },
+            schemaRegistry={"enabled": True},
             tieredStorage={"enabled": True, "endpoint": "https://localhost", "bucket": "records", "secretName": "s3"},
         )
         config = objects["StatefulSet", "streamit"]["spec"]["template"]["metadata"]["annotations"]["streamit/config"]
@@ -220,6 +222,23 @@ class Rendered(ChartCase):
         selected = [key for key, part in objects.items() if wanted <= part["metadata"]["labels"].items()]
         self.assertEqual([name for kind, name in selected if kind == "Service"], ["streamit"])
         self.assertIn({"targetLabel": "job", "replacement": "streamit"}, monitor["endpoints"][0]["relabelings"])
+
+    def test_the_schema_registry_is_one_value(self):
+        self.assertNotRegex(str(self.render()), "8085|registry_http")
+        self.assertEqual(self.render(schemaRegistry=None), self.render(), "as after --reuse-values")
+
+        clients = [{"podSelector": {"matchLabels": {"team": "shop"}}}]
+        objects = self.render(**SECURE, networkPolicy={"clients": clients})
+        rules = objects["NetworkPolicy", "streamit"]["spec"]["ingress"]
+        self.assertEqual([rule["from"] for rule in rules if {"port": 8085} in rule.get("ports", [])], [clients])
+
+        pod = objects["StatefulSet", "streamit"]["spec"]["template"]
+        (port,) = [port for port in objects["Service", "streamit-bootstrap"]["spec"]["ports"] if port["port"] == 8085]
+        self.assertIn({"name": port["targetPort"], "containerPort": 8085}, pod["spec"]["containers"][0]["ports"])
+        self.assertRegex(pod["metadata"]["annotations"]["streamit/config"], 'registry_http: {[^}]*tls = "require"')
+
+        accepting = self.render(schemaRegistry={"enabled": True}, tls={"secretName": "tls", "mode": "accept"})
+        self.assertNotRegex(str(accepting), "registry_http: {[^}]*tls")
 
     def test_the_peer_port_is_closed_to_others(self):
         rules = self.render()["NetworkPolicy", "streamit"]["spec"]["ingress"]

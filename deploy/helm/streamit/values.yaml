@@ -66,6 +66,10 @@ external:
   host: ""
   annotations: {}
 
+# The schema registry, on port 8085 of each pod. It has the TLS, the users and networkPolicy.clients of the other ports.
+schemaRegistry:
+  enabled: false
+
 # An S3 bucket for tiered topics. Further options go into config.plugins.objects_s3.
 tieredStorage:
   enabled: false

@@ -50,6 +50,14 @@ plugins:
     {{- end }}
     {{- with $tls }}{{ toYaml . | nindent 4 }}{{ end }}
   {{- end }}
+  {{- if (.Values.schemaRegistry).enabled }}
+  schema_registry: {}
+  registry_http:
+    file: transport_http.so
+    handler: schema_registry
+    port: 8085
+    {{- if include "streamit.https" . }}{{ toYaml $tls | nindent 4 }}{{ end }}
+  {{- end }}
   {{- if .Values.auth.secretName }}
   auth_acl:
     superusers: [ {{ .Values.auth.superuser | quote }} ]

@@ -31,6 +31,10 @@ spec:
     - { name: clients, port: 8080 }
     - { name: console, port: 9090 }
     - { name: kafka, port: 9092 }
+    {{- if (.Values.schemaRegistry).enabled }}
+    # By name, so that during a rollout only the pods that have the port get requests.
+    - { name: registry, port: 8085, targetPort: registry }
+    {{- end }}
 {{- if .Values.external.enabled }}
 {{- range $n := until (int .Values.replicas) }}
 ---

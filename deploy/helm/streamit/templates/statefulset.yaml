@@ -102,6 +102,9 @@ spec:
             - { name: nodes, containerPort: 8081 }
             - { name: metrics, containerPort: 9090 }
             - { name: kafka, containerPort: 9092 }
+            {{- if (.Values.schemaRegistry).enabled }}
+            - { name: registry, containerPort: 8085 }
+            {{- end }}
             {{- if .Values.external.enabled }}
             - { name: external, containerPort: 9094 }
             {{- end }}
