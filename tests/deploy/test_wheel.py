@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import urllib.request
 from pathlib import Path
 from unittest import mock
 
@@ -103,10 +104,19 @@ class Installed(WheelTest):
         output = subprocess.check_output(command, stdin=subprocess.DEVNULL, env={"PYTHONPATH": self.site})
         self.assertIn(b"is ready", output)
 
-    def test_the_protobuf_parser_runs_beside_the_copies_of_the_plugins(self):
-        self.cluster(1)
-        (parser,) = Path(self.tmp).rglob("plugin-copies/schema_registry_protobuf")
-        self.assertIn(b"libprotobuf", subprocess.check_output([parser, "--version"], env={}))
+    def test_nodes_serve_schemas_and_records_over_http(self):
+        def post(url, document):
+            request = urllib.request.Request(url, json.dumps(document).encode(), {"Content-Type": "application/json"})
+            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+            with opener.open(request, timeout=harness.WAIT_S) as response:
+                return json.load(response)
+
+        # Protobuf needs the parser's program beside the copies of the plugins.
+        cluster = self.cluster(2)
+        schema = {"schemaType": "PROTOBUF", "schema": 'syntax = "proto3"; message M {}'}
+        urls = cluster.schema_registry_url.split(",")
+        self.assertEqual([post(f"{url}/subjects/s/versions", schema)["id"] for url in urls], [1, 1])
+        self.assertEqual(post(f"{cluster.nodes[1].records_url}/topics/t", "hello")["offset"], 0)
 
     def test_a_failed_test_shows_the_log(self):
         Path(self.path("test_fails.py")).write_text(FAILING_TESTS)

@@ -48,6 +48,10 @@ class Node:
     """HOST:PORT for the `streamit` command and other gRPC clients."""
     http_url: str
     """The address of the web console, without a final slash."""
+    schema_registry_url: str
+    """The address of the schema registry, for `schema.registry.url`."""
+    records_url: str
+    """The address for records over HTTP: append /topics/NAME."""
     data_dir: Path
     """The node's data, in the temporary folder of the cluster."""
 
@@ -59,6 +63,8 @@ class Node:
         self.bootstrap_servers = described["kafka"]
         self.grpc_server = described["grpc"]
         self.http_url = described["console"]
+        self.schema_registry_url = described["registry"]
+        self.records_url = described["http"]
         self.data_dir = Path(described["data_dir"])
 
     def __repr__(self) -> str:
@@ -108,6 +114,8 @@ class Cluster:
     """The nodes in the order of their IDs: node 1 is nodes[0]."""
     bootstrap_servers: str
     """The addresses of all nodes for Kafka clients, separated by commas."""
+    schema_registry_url: str
+    """The addresses of the schema registry on all nodes, separated by commas."""
     folder: Path
     """The temporary folder with the configuration, log and data of each node."""
 
@@ -142,6 +150,7 @@ class Cluster:
 
         self.nodes = [Node(self, described) for described in state["nodes"]]
         self.bootstrap_servers = state["bootstrap_servers"]
+        self.schema_registry_url = ",".join(node.schema_registry_url for node in self.nodes)
         self.folder = Path(state["folder"])
         self._environment = {"HOME": state["folder"], **state["environment"]}
 
