@@ -3,8 +3,8 @@
 #   docker run -p 127.0.0.1:9092:9092 -p '[::1]:9092:9092' -p 127.0.0.1:9090:9090 streamit
 # Without IPv6, leave out the second -p. That node has no login: without the addresses, other machines can use it.
 # Kafka clients on the host connect to localhost:9092, those in other containers to port 29092. The console is at
-# http://localhost:9090/. It reads Kafka's KAFKA_* variables. Options go to streamitd: --set PATH=VALUE. Other
-# arguments are a command to run. See docs/guides/deploy.md.
+# http://localhost:9090/, and the schema registry on port 8081. It reads Kafka's KAFKA_* variables. Options go to
+# streamitd: --set PATH=VALUE. Other arguments are a command to run. See docs/guides/deploy.md.
 
 # Debian 13, because the mirror and the forwarder need librdkafka 2.6.1 for a SCRAM login to Kafka 4.
 FROM debian:trixie-slim AS build
@@ -27,7 +27,7 @@ RUN /tmp/install-deps.sh image \
  && install -d -o streamit -g streamit -m 750 /var/lib/streamit
 COPY --from=build /image/usr/bin/streamit /image/usr/bin/streamit-mirror /image/usr/bin/streamitd /usr/bin/
 COPY --from=build /image/usr/lib/ /usr/lib/
-COPY deploy/docker/dev.cfg deploy/docker/streamit.cfg /etc/streamit/
+COPY deploy/docker/compose.cfg deploy/docker/dev.cfg deploy/docker/streamit.cfg /etc/streamit/
 COPY deploy/docker/entrypoint.sh deploy/docker/kafka-start.sh deploy/docker/streamit.cfg /usr/share/streamit/
 
 # The scripts of Apache's and Confluent's images that Testcontainers calls.
@@ -45,7 +45,7 @@ USER 10001:10001
 RUN streamitd --config /etc/streamit/dev.cfg --check && streamitd --config /etc/streamit/streamit.cfg --check && streamit-mirror --version \
  && streamit plugin check /usr/lib/streamit/forwarder_kafka.so && /usr/lib/streamit/schema_registry_protobuf --version
 VOLUME /var/lib/streamit
-EXPOSE 8080 8081 8082 9090 9092 9094 29092
+EXPOSE 8080 8081 8082 8085 9090 9092 9094 29092
 # From when its listeners accept, a working node touches this file every 2 s. That does not depend on ports, TLS or
 # other nodes.
 ENV STREAMIT_HEALTH_FILE=/dev/shm/streamit-health

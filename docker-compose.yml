@@ -6,6 +6,7 @@
 # Other containers of this network connect to broker1:8080, broker2:8080 and broker3:8080.
 # Kafka clients connect to 127.0.0.1:9092,127.0.0.1:9192,127.0.0.1:9292, or in this network to broker1:9092 and so on.
 # For them, localhost may mean ::1, which is not published because a machine may lack it.
+# The schema registry is at 127.0.0.1:8085, :8185 and :8285, or in this network at broker1:8085 and so on.
 # localhost:9090/metrics has the state of the cluster and the lag of all groups; 9101, 9102 and 9103 have the traffic of each broker.
 
 x-node: &node
@@ -18,51 +19,36 @@ services:
     <<: *node
     container_name: streamit-broker1
     hostname: broker1         # what a node tells others to connect to
-    ports: [ "127.0.0.1:8080:8082", "127.0.0.1:9092:9094", "127.0.0.1:9101:9090" ]
+    ports: [ "127.0.0.1:8080:8082", "127.0.0.1:9092:9094", "127.0.0.1:8085:8085", "127.0.0.1:9101:9090" ]
     volumes: [ "broker1:/var/lib/streamit" ]
     command:
-      - --config=/etc/streamit/streamit.cfg
+      - --config=/etc/streamit/compose.cfg
       - --set=node.node_id=1
-      - --set=node.cluster=controller1:8081,broker2:8081,broker3:8081
-      - --set=broker.default_replication=3
-      - --set=plugins.metrics_prom.remote_records=true
-      - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8080
-      - --set=plugins.transport_kafka_host.advertised_host=127.0.0.1
       - --set=plugins.transport_kafka_host.advertised_port=9092
 
   broker2:
     <<: *node
     container_name: streamit-broker2
     hostname: broker2
-    ports: [ "127.0.0.1:8081:8082", "127.0.0.1:9192:9094", "127.0.0.1:9102:9090" ]
+    ports: [ "127.0.0.1:8081:8082", "127.0.0.1:9192:9094", "127.0.0.1:8185:8085", "127.0.0.1:9102:9090" ]
     volumes: [ "broker2:/var/lib/streamit" ]
     command:
-      - --config=/etc/streamit/streamit.cfg
+      - --config=/etc/streamit/compose.cfg
       - --set=node.node_id=2
-      - --set=node.cluster=controller1:8081,broker2:8081,broker3:8081
-      - --set=broker.default_replication=3
-      - --set=plugins.metrics_prom.remote_records=true
-      - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8081
-      - --set=plugins.transport_kafka_host.advertised_host=127.0.0.1
       - --set=plugins.transport_kafka_host.advertised_port=9192
 
   broker3:
     <<: *node
     container_name: streamit-broker3
     hostname: broker3
-    ports: [ "127.0.0.1:8082:8082", "127.0.0.1:9292:9094", "127.0.0.1:9103:9090" ]
+    ports: [ "127.0.0.1:8082:8082", "127.0.0.1:9292:9094", "127.0.0.1:8285:8085", "127.0.0.1:9103:9090" ]
     volumes: [ "broker3:/var/lib/streamit" ]
     command:
-      - --config=/etc/streamit/streamit.cfg
+      - --config=/etc/streamit/compose.cfg
       - --set=node.node_id=3
-      - --set=node.cluster=controller1:8081,broker2:8081,broker3:8081
-      - --set=broker.default_replication=3
-      - --set=plugins.metrics_prom.remote_records=true
-      - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8082
-      - --set=plugins.transport_kafka_host.advertised_host=127.0.0.1
       - --set=plugins.transport_kafka_host.advertised_port=9292
 
   controller1:                # no partitions; it answers clients' metadata calls too
@@ -72,29 +58,10 @@ services:
     ports: [ "127.0.0.1:8083:8082", "127.0.0.1:9090:9090" ]
     volumes: [ "controller1:/var/lib/streamit" ]
     command:
-      - --config=/etc/streamit/streamit.cfg
+      - --config=/etc/streamit/compose.cfg
       - --set=node.node_id=4
-      - --set=node.cluster=controller1:8081,broker2:8081,broker3:8081
-      - --set=broker.default_replication=3
-      - --set=plugins.metrics_prom.remote_records=true
       - --set=broker.controller_only=true
-      - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8083
-
-  registry:                   # only with `docker compose --profile registry up`; see docs/guides/validators.md
-    image: confluentinc/cp-schema-registry:7.7.1
-    container_name: streamit-registry
-    profiles: [ registry ]
-    restart: unless-stopped
-    depends_on:
-      broker1: { condition: service_healthy }
-      broker2: { condition: service_healthy }
-      broker3: { condition: service_healthy }
-    ports: [ "127.0.0.1:8085:8081" ]
-    environment:
-      SCHEMA_REGISTRY_HOST_NAME: registry
-      SCHEMA_REGISTRY_LISTENERS: http://0.0.0.0:8081
-      SCHEMA_REGISTRY_KAFKASTORE_BOOTSTRAP_SERVERS: broker1:9092,broker2:9092,broker3:9092
 
   prometheus:
     image: prom/prometheus:v2.53.2

@@ -37,8 +37,15 @@ def kafka_brokers(server="localhost:9092"):
     return None
 
 
-def curl(url):
-    return subprocess.run(["curl", "-sSf", url], capture_output=True, text=True, check=True).stdout
+def curl(url, *more):
+    return subprocess.run(["curl", "-sSf", url, *more], capture_output=True, text=True, check=True).stdout
+
+
+def register(address, *more):
+    """Register a Protobuf schema, which needs the parser's program. Returns its id."""
+    body = json.dumps({"schemaType": "PROTOBUF", "schema": 'syntax = "proto3"; message M {}'})
+    url = f"http://{address}/subjects/s/versions"
+    return json.loads(curl(url, "--retry", "9", "-H", "Content-Type: application/json", "-d", body, *more))["id"]
 
 
 def metrics(port):
@@ -68,11 +75,10 @@ class File(unittest.TestCase):
         self.assertEqual(
             ports,
             {
-                "broker1": ["8080", "9092", "9101"],
-                "broker2": ["8081", "9192", "9102"],
-                "broker3": ["8082", "9292", "9103"],
+                "broker1": ["8080", "9092", "8085", "9101"],
+                "broker2": ["8081", "9192", "8185", "9102"],
+                "broker3": ["8082", "9292", "8285", "9103"],
                 "controller1": ["8083", "9090"],
-                "registry": ["8085"],
                 "prometheus": ["9091"],
                 "grafana": ["3000"],
             },
@@ -114,7 +120,7 @@ class Single(ComposeCase):
             {
                 "kafka": {
                     "hostname": "4c01db0b339c",
-                    "ports": ["8080:8080", "9090:9090", "9092:9092"],
+                    "ports": ["8080:8080", "8081:8081", "9090:9090", "9092:9092"],
                     "volumes": ["streamit:/var/lib/streamit", *volumes],
                     **more,
                 }
@@ -140,6 +146,7 @@ class Single(ComposeCase):
         for server in "localhost:9092", f"{containers.NETWORK}2:29092":
             self.assertEqual(kafka_brokers(server), {server})
             self.produce(server)
+        self.assertEqual([register("localhost:8081"), register("localhost:8081", "-H", "Host: kafka:8081")], [1, 1])
         self.assertIn("hello", curl("http://localhost:9090/console/records?topic=t"))
         self.assertIn(
             "UNKNOWN_TOPIC", node.run("streamit", "produce", "--topic", "mistyped", "--size", "1", "--count", "1")[1]
@@ -148,6 +155,7 @@ class Single(ComposeCase):
 
     def test_a_volume_of_streamit_cfg_needs_no_argument(self):
         node = self.docker_run(command=["--config", "/etc/streamit/streamit.cfg"])
+        self.assertNotIn("transport_http", self.cli("localhost:8080", "plugin", "list").out)
         self.cli("localhost:8080", "topic", "create", "--name", "t")
         self.cli("localhost:8080", "produce", "--topic", "t", data=b"hello\n")
         self.assertEqual(self.replace_and_read(node), "hello\n")
@@ -318,12 +326,13 @@ class Compose(ComposeCase):
         self.assertIn(("localhost", 8081), [(node["host"], node["port"]) for node in nodes])
 
     def test_the_guide(self):
-        self.start_project({name: service for name, service in services().items() if "profiles" not in service})
+        self.start_project(services())
         self.start_all()
         harness.until(
             "Kafka clients are told the published ports",
             lambda: kafka_brokers() == {f"127.0.0.1:{port}" for port in (9092, 9192, 9292)},
         )
+        self.assertEqual(register("localhost:8085"), 1)
         if shutil.which("prometheus"):
             self.project["prometheus"].start()
         producer = self.start_client(
@@ -368,6 +377,7 @@ class Compose(ComposeCase):
         self.end(consumer)
         self.assertGreaterEqual(self.summary("consume")["records"], produced["records"])
         self.only_docker_is_needed()
+        self.assertEqual([register("localhost:8185"), register("localhost:8285", "-H", "Host: broker3:8085")], [1, 1])
         self.come_back(killed)
         for name in ("broker2", "broker3", "controller1"):
             self.project[name].signal(signal.SIGKILL)

@@ -9,6 +9,7 @@ import kafka_wire
 from kafka_wire import Error
 
 DEV, CLUSTER = (os.path.join(harness.ROOT, "deploy/docker", name) for name in ("dev.cfg", "streamit.cfg"))
+FREE_PORT = "plugins.registry_http.port=0"
 SECRET = "correct-horse-battery"
 
 
@@ -25,7 +26,7 @@ def advertised(port):
 
 class Variables(harness.TestCase):
     def start(self, *sets, prefix="KAFKA_", **variables):
-        node = self.node(config=DEV, sets=sets)
+        node = self.node(config=DEV, sets=[FREE_PORT, *sets])
         node.kafka_options = {}
         with environment(variables, prefix):
             return node.start()
@@ -76,6 +77,7 @@ class Variables(harness.TestCase):
             self.assertEqual(
                 [node.listeners[name].rpartition(":")[0] for name in ("transport_grpc", "metrics_prom")], [grpc, http]
             )
+            self.assertEqual(node.listeners["registry_http"].rpartition(":")[0], grpc)
             self.assertEqual(node.listeners["transport_kafka_b"].rpartition(":")[0], second or "0.0.0.0")
             self.assertEqual(node.stop(), 0)
 
@@ -85,7 +87,7 @@ class Variables(harness.TestCase):
             listener = 'transport_tcp: { protocol = "mqtt"; port = 0; };'
             file.write(harness.read(DEV).decode().replace("plugins: {", f"plugins: {{ {protocol} {listener}"))
 
-        node = self.node(config=file.name)
+        node = self.node(config=file.name, sets=[FREE_PORT])
         node.kafka_options = {}
         with environment({"LISTENERS": "PLAINTEXT://127.0.0.1:0"}):
             self.assertRegex(node.start().listeners["transport_tcp"], r"^127\.0\.0\.1:")
