@@ -47,6 +47,7 @@ static void address_add(void *arg, const struct sti_binding *binding)
     bool named = address_advertised_host(list->host, sizeof list->host, at.host, "");
     list->info.host = named || image->nodes != NULL ? list->host : "";
     list->info.port = at.port;
+    list->info.offers = transport->offers(binding->self);
     catalog_unref(image);
 }
 
@@ -57,6 +58,13 @@ static void listing_visit(struct sti_plugins_call *inner, const struct sti_insta
     struct sti_plugins_call *call = inner->user;
 
     list->info = *info;
+    if (call->operation == STI_PLUGINS_LIST_HTTP) {
+        if (info->handler == NULL) {
+            return;
+        }
+        list->info.file = list->info.version = list->info.reason = "";
+    }
+
     if (!list->broker->cluster->conf->controller_only) {
         host->each(host->ctx, STI_TRANSPORT_ID, address_add, list);
     }
@@ -74,10 +82,11 @@ static void listing_done(struct sti_plugins_call *inner)
 int broker_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    bool lists = call->operation == STI_PLUGINS_LIST;
+    bool is_public = call->operation == STI_PLUGINS_LIST_HTTP;
+    bool lists = is_public || call->operation == STI_PLUGINS_LIST;
     uint32_t retry_after_ms;
 
-    if (call->operation < STI_PLUGINS_LIST || call->operation > STI_PLUGINS_DRY_RUN) {
+    if (call->operation < STI_PLUGINS_LIST || call->operation > STI_PLUGINS_LIST_HTTP) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d", call->operation);
     }
 
@@ -89,8 +98,10 @@ int broker_plugins(void *self, struct sti_plugins_call *call, struct sti_err *er
 
     int operation = lists ? STI_OP_DESCRIBE : STI_OP_ALTER;
     const char *action = lists ? NULL : "reload";
-    rc = broker_authorize_action(broker, call->request, operation, STI_RESOURCE_CLUSTER, "", action,
-                                 err);
+    if (!is_public) {
+        rc = broker_authorize_action(broker, call->request, operation, STI_RESOURCE_CLUSTER, "",
+                                     action, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
@@ -104,6 +115,7 @@ int broker_plugins(void *self, struct sti_plugins_call *call, struct sti_err *er
 
     /* The kernel completes a listing before it returns, so this can be on the stack. */
     struct listing list = {.call = *call, .broker = broker};
+    list.call.operation = STI_PLUGINS_LIST;
     list.call.visit = listing_visit;
     list.call.done = listing_done;
     list.call.user = call;

@@ -18,6 +18,7 @@
 #include "broker/users/referrals.h"
 #include "lib/base/principal.h"
 #include "lib/limits/resource_pool.h"
+#include "streamit/gateway.h"
 #include "streamit/transport.h"
 
 enum { RETRY_US = 1000000, HOSTS_AUTH_MINOR = 7 };
@@ -500,8 +501,11 @@ static void offers_add(void *arg, const struct sti_binding *binding)
     struct offers *offers = arg;
     const struct sti_transport *transport = (const void *)binding->vtable;
 
+    /* The gateway has no administrative calls, so a login there does not count. */
     offers->has_transport = true;
-    offers->flags |= transport->offers(binding->self);
+    if ((transport->iface.caps & STI_TRANSPORT_GATEWAY_ONLY) == 0) {
+        offers->flags |= transport->offers(binding->self);
+    }
 }
 
 int broker_users_check_reachable(struct broker *broker, struct sti_err *err)

@@ -18,6 +18,7 @@
 #include "kernel/config/plan.h"
 #include "kernel/plugin/calls.h"
 #include "lib/base/secret.h"
+#include "streamit/http.h"
 
 enum { RETIRE_MS_MAX = 10000 }; /* the main thread must also feed the watchdog of systemd */
 
@@ -564,6 +565,22 @@ static int reload(struct kernel_node *node, struct sti_plugins_call *call, const
 
 /* ---- calls of clients ----------------------------------------------------------------------- */
 
+/* @return the plugin of the instance that a listener names as its HTTP handler, or NULL */
+static const char *handler_of(const struct kernel_registry *registry,
+                              const struct kernel_instance *item)
+{
+    const struct sti_option *option = kernel_registry_chooser(item, STI_HTTP_ID);
+    if (option == NULL || item->conf == NULL) {
+        return NULL;
+    }
+
+    const char *name;
+    memcpy(&name, (const char *)item->conf + option->offset, sizeof name);
+    const struct kernel_instance *handler =
+        name == NULL ? NULL : kernel_registry_find(registry, name);
+    return handler == NULL || handler->plugin.desc == NULL ? NULL : handler->plugin.desc->name;
+}
+
 static void list(struct kernel_node *node, struct sti_plugins_call *call)
 {
     struct kernel_reloads *reloads = &node->reloads;
@@ -582,6 +599,7 @@ static void list(struct kernel_node *node, struct sti_plugins_call *call)
                 info = info_of(item->name, item, KERNEL_RESTART, waiting[k].val);
             }
         }
+        info.handler = handler_of(registry, item);
         call->visit(call, &info);
     }
 

@@ -376,7 +376,12 @@ static void cors_add(const struct http_request *request, struct MHD_Response *re
 
 static void headers_add(const struct http_request *request, struct MHD_Response *response)
 {
-    char seconds[16];
+    const struct sti_host *host = request->api.host;
+    char seconds[16], cluster_id[STI_CLUSTER_ID_LEN + 1];
+
+    /* By this a client recognizes the port that a node has named, before it sends a password. */
+    host->cluster_id(host->ctx, cluster_id);
+    add(response, "StreamIt-Cluster", cluster_id[0] == '\0' ? NULL : cluster_id);
 
     for (size_t pos = 0; pos < request->headers.len;) {
         const char *name = (const char *)request->headers.data + pos;

@@ -34,7 +34,7 @@ enum {
 /* The options; plugin.c has their table. */
 struct http_conf {
     const char *handler, *host;
-    int64_t port;
+    int64_t port, advertised_port;
     struct sti_option_strings host_names, origins;
     int64_t max_message_bytes, memory_bytes_max;
     int64_t connections_max, connections_per_address_max;

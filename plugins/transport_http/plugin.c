@@ -214,7 +214,8 @@ static int start(void *self, struct sti_err *err)
 
     (void)address_advertised_host(listener->advertised_host, sizeof listener->advertised_host, NULL,
                                   net_listener_host(conf->host, &conf->tls));
-    atomic_store(&listener->port, listener->http.port);
+    atomic_store(&listener->port, conf->advertised_port != 0 ? (uint16_t)conf->advertised_port
+                                                             : listener->http.port);
     net_memory_publish(&listener->memory, host);
     tls_start(listener->tls);
 
@@ -326,11 +327,9 @@ static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
     return STI_OK;
 }
 
-/* The node uses this to check that an administrator can log in, and a handler has no admin calls. */
 static uint32_t offers(void *self)
 {
-    (void)self;
-    return 0;
+    return net_listener_offers(&((struct http_listener *)self)->conf->tls);
 }
 
 /* ---- descriptor ------------------------------------------------------------------------------ */
@@ -344,6 +343,9 @@ static const struct sti_option *const options[] = {
     NET_HOST_OPTION_ROW(struct http_conf),
     INT(port, NULL, 0, 65535, NULL, "TCP port to listen on. 0: any free port.",
         .flags = STI_OPT_REQUIRED),
+    INT(advertised_port, "0", 0, 65535, NULL,
+        "Port at which the command line looks for a schema registry, if the port is mapped. 0: the "
+        "port of the listener."),
     STI_OPTION_ROW(struct http_conf, "origins", origins, STRINGS,
                    "Origins whose web pages may use this port (CORS), such as "
                    "\"https://app.example.com\". \"*\": every page, but with neither a password "

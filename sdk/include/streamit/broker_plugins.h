@@ -18,7 +18,10 @@ enum sti_plugins_operation {
      * runs when the new instances serve, before the old ones stop. Needs ALTER of the cluster. */
     STI_PLUGINS_RELOAD = 2,
     /* Visit what a reload would do, but start and change nothing. Needs ALTER of the cluster. */
-    STI_PLUGINS_DRY_RUN = 3
+    STI_PLUGINS_DRY_RUN = 3,
+    /* Since 0.25. Visit only the listeners that have an HTTP handler, without `file`, `version` and
+     * `reason`. It needs no right: this is how any client finds the schema registry. */
+    STI_PLUGINS_LIST_HTTP = 4
 };
 
 /* One instance, or the group "node" if its options have changed. Borrowed for the visit. */
@@ -36,6 +39,10 @@ struct sti_instance_info {
      * client has connected to. NULL and 0 for other instances, and on a controller-only node. */
     const char *host;
     int32_t port;
+    /* Since 0.25, in a list: STI_OFFERS_* of a transport, and the plugin of its HTTP handler, such
+     * as "schema_registry". 0 and NULL for other instances. */
+    uint32_t offers;
+    const char *handler;
 };
 
 /* The caller keeps a call valid until `done`. `visit` runs before `done`, on the same thread, and

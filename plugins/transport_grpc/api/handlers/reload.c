@@ -1,5 +1,6 @@
 /* reload.c -- Reload and ListPlugins: the calls about the plugin instances of this node. */
 #include "rpc.h"
+#include "streamit/transport.h"
 
 struct operation {
     struct sti_plugins_call call;
@@ -27,6 +28,10 @@ static void visit(struct sti_plugins_call *call, const struct sti_instance_info 
         entry->host = rpc_list_text(instances, info->host);
         entry->port = info->port;
     }
+    if (STI_HAS(info, handler)) {
+        entry->handler = rpc_list_text(instances, info->handler);
+        entry->tls = (info->offers & STI_OFFERS_TLS) != 0;
+    }
 }
 
 static void on_done(struct sti_plugins_call *call)
@@ -44,7 +49,12 @@ static void on_done(struct sti_plugins_call *call)
     if (call->status != STI_OK) {
         rpc_finish(rpc, call->status, &call->err);
     } else {
-        response.node_id = rpc->api->host->node->node_id;
+        const struct sti_host *host = rpc->api->host;
+        char cluster_id[STI_CLUSTER_ID_LEN + 1];
+
+        host->cluster_id(host->ctx, cluster_id);
+        response.cluster_id = cluster_id;
+        response.node_id = host->node->node_id;
         response.instances = (Streamit__V1__PluginInstance **)instances->rows;
         response.n_instances = instances->count;
         rpc_respond(rpc, &response.base);
@@ -82,7 +92,7 @@ static void begin(struct rpc_call *rpc, enum sti_plugins_operation operation)
 void rpc_list_plugins_handle(struct rpc_call *rpc)
 {
     RPC_REQUEST(ListPluginsRequest, list_plugins_request)
-    begin(rpc, STI_PLUGINS_LIST);
+    begin(rpc, request->only_http ? STI_PLUGINS_LIST_HTTP : STI_PLUGINS_LIST);
 }
 
 void rpc_reload_handle(struct rpc_call *rpc)
