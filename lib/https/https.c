@@ -1,6 +1,7 @@
 /* https.c -- the worker thread and its GET. Both wait in curl_multi_poll. */
 #include "lib/https/https.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -65,6 +66,7 @@ struct response {
     struct buffer body;
     size_t bytes_max;
     long status;
+    struct curl_slist *headers; /* of the request */
     char error[CURL_ERROR_SIZE];
 };
 
@@ -130,6 +132,36 @@ static int explain(const struct response *response, CURLcode code, struct sti_er
     return STI_OK;
 }
 
+static bool login_set(CURL *curl, const struct https_request *request)
+{
+    if (request->credentials != NULL && !SET(USERPWD, request->credentials)) {
+        return false;
+    }
+    if (request->token != NULL &&
+        (!SET(HTTPAUTH, (long)CURLAUTH_BEARER) || !SET(XOAUTH2_BEARER, request->token))) {
+        return false;
+    }
+    return request->certificate == NULL ||
+           (SET(SSLCERT, request->certificate) && SET(SSLKEY, request->key));
+}
+
+static bool body_set(CURL *curl, const char *json, struct response *response)
+{
+    response->headers = curl_slist_append(NULL, "Content-Type: application/json");
+    return response->headers != NULL && SET(HTTPHEADER, response->headers) && SET(POSTFIELDS, json);
+}
+
+static void reply_fill(CURL *curl, struct https_reply *reply)
+{
+    struct curl_header *header;
+    bool is_named =
+        curl_easy_header(curl, "StreamIt-Cluster", 0, CURLH_HEADER, -1, &header) == CURLHE_OK;
+
+    (void)curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &reply->status);
+    (void)snprintf(reply->cluster_id, sizeof reply->cluster_id, "%s",
+                   is_named ? header->value : "");
+}
+
 /* @return false if libcurl refuses an option */
 static bool request_set(CURL *curl, const struct https_request *request, struct response *response)
 {
@@ -144,7 +176,10 @@ static bool request_set(CURL *curl, const struct https_request *request, struct 
     if (!SET(TIMEOUT_MS, (long)request->timeout_ms) || !SET(ERRORBUFFER, response->error)) {
         return false;
     }
-    if (request->credentials != NULL && !SET(USERPWD, request->credentials)) {
+    if (!login_set(curl, request) || !SET(CUSTOMREQUEST, request->method)) {
+        return false;
+    }
+    if (request->json != NULL && !body_set(curl, request->json, response)) {
         return false;
     }
 
@@ -162,8 +197,13 @@ int https_get(struct https_worker *worker, const struct https_request *request, 
         code = transfer(worker, curl);
         (void)curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &response.status);
     }
+    if (code == CURLE_OK && request->reply != NULL) {
+        reply_fill(curl, request->reply);
+        response.status = 200;
+    }
 
     curl_easy_cleanup(curl);
+    curl_slist_free_all(response.headers);
     if (response.status == 404 && request->accepts_404) {
         response.status = 200;
     }

@@ -24,6 +24,11 @@ struct https_worker {
     atomic_bool woken, stopping;
 };
 
+struct https_reply {
+    long status;
+    char cluster_id[64]; /* the header StreamIt-Cluster, or "" */
+};
+
 struct https_request {
     const char *url;         /* https:// or http:// */
     const char *ca_file;     /* NULL: the CA certificates of the system */
@@ -31,6 +36,13 @@ struct https_request {
     uint32_t timeout_ms;     /* for the whole request */
     const char *credentials; /* USER:PASSWORD for basic authentication, or NULL */
     bool accepts_404;        /* HTTP 404 counts as 200, so that the caller gets its body */
+
+    /* Each of the rest may be NULL. */
+    const char *method;            /* default: GET, or POST if there is a body */
+    const char *json;              /* the body */
+    const char *token;             /* for the scheme Bearer */
+    const char *certificate, *key; /* the client's files, in PEM */
+    struct https_reply *reply;     /* out. With it, every HTTP status counts as 200 */
 };
 
 /* Instead of a start: prepare a worker without a thread. One thread at a time may call https_get.

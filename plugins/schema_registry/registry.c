@@ -132,7 +132,9 @@ static void request_begin(struct sr_registry *registry, struct sr_request *reque
         request_run(registry, request, false);
     } else {
         request->ticket = sr_topic_ticket(&registry->topic);
-        registry->topic.may_create = true;
+
+        /* The command line looks for schemas without being asked to. That must create nothing. */
+        registry->topic.may_create |= request->route->action != NULL || !sr_flag(request, "peek");
         queue_push(&registry->syncing, request);
     }
 }

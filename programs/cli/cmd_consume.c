@@ -1052,8 +1052,9 @@ static const struct cli_option consume_options[] = {
      "timestamp, %% a percent sign"},
     {"delimiter", "S", OPT_DELIMITER,
      "print S after each record instead of a newline; '' prints nothing"},
-    CLI_REGISTRY_OPTIONS("show Avro, JSON Schema and Protobuf records as JSON, with the schemas of "
-                         "this registry (default: that of the profile; '' for none)"),
+    CLI_REGISTRY_OPTIONS(
+        "show Avro, JSON Schema and Protobuf records as JSON, with the schemas of "
+        "this registry (default: that of the profile, or else the cluster's own; '' for none)"),
     {"key-as", "A", OPT_KEY_AS,
      "auto (default): by its schema, if there is a registry; bytes: unchanged; integer: signed and "
      "big-endian"},

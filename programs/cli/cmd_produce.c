@@ -23,6 +23,7 @@
 #include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
 #include "load_generator.h"
+#include "profile.h"
 
 enum {
     OPT_PARTITION = CLI_OPT_OWN,
@@ -567,6 +568,50 @@ static bool take_option(struct produce *p, int option, char *value)
     return ok;
 }
 
+static int schema_encode(void *arg, uint32_t id, json_t *value, struct buffer *out,
+                         struct sti_err *err)
+{
+    const struct produce *p = arg;
+    const struct registry_module *module;
+    struct registry *registry;
+
+    int rc = cli_decoder_registry(&p->decoder, &module, &registry, err);
+    return rc == STI_OK ? module->encode(registry, id, value, out, err) : rc;
+}
+
+/* Get the latest id of a subject. "latest" stands for the topic's subject. */
+static int schema_latest(const struct produce *p, enum input_part part, const char *subject,
+                         uint32_t *id, struct sti_err *err)
+{
+    const struct registry_module *module;
+    struct registry *registry;
+    char of_topic[512];
+
+    if (strcmp(subject, "latest") == 0) {
+        (void)snprintf(of_topic, sizeof of_topic, "%s-%s", p->topic,
+                       part == INPUT_KEY ? "key" : "value");
+        subject = of_topic;
+    }
+
+    int rc = cli_decoder_registry(&p->decoder, &module, &registry, err);
+    return rc == STI_OK ? module->latest(registry, subject, id, err) : rc;
+}
+
+/* JSON is encoded without an option if the cluster's own registry has a schema for the topic. Most
+ * topics have none, so a registry that fails must not stop the command. */
+static uint32_t value_schema_find(void *arg)
+{
+    struct sti_err err;
+    uint32_t id;
+
+    int rc = schema_latest(arg, INPUT_VALUE, "latest", &id, &err);
+    if (rc != STI_OK && rc != STI_E_NOT_FOUND && rc != STI_E_UNSUPPORTED && rc != STI_E_CONFIG) {
+        cli_line(stderr, "warning: JSON is sent as text, although the topic may have a schema: %s",
+                 err.msg);
+    }
+    return rc == STI_OK ? id : 0;
+}
+
 /* Find the id for --key-schema or --value-schema. Returns the exit status. */
 static int schema_find(struct produce *p, enum input_part part)
 {
@@ -575,8 +620,8 @@ static int schema_find(struct produce *p, enum input_part part)
     if (subject == NULL) {
         return CLI_OK;
     }
-    if (p->input.registry == NULL) {
-        return cli_usage(p->cli, "--%s needs --schema-registry, or a profile that has one", option);
+    if (p->decoder.registry == NULL && p->decoder.own == NULL) {
+        return cli_usage(p->cli, "--%s cannot be used with --schema-registry ''", option);
     }
     if (p->size >= 0) {
         return cli_usage(p->cli, "--size generates records: it cannot be used with a schema");
@@ -591,15 +636,12 @@ static int schema_find(struct produce *p, enum input_part part)
         return CLI_OK;
     }
 
-    char of_topic[512];
-    if (strcmp(subject, "latest") == 0) {
-        (void)snprintf(of_topic, sizeof of_topic, "%s-%s", p->topic,
-                       part == INPUT_KEY ? "key" : "value");
-        subject = of_topic;
+    if (cli_connect(p->cli) != CLI_OK) {
+        return CLI_FAILED;
     }
 
     struct sti_err err;
-    int rc = p->input.module->latest(p->input.registry, subject, &p->input.schema_ids[part], &err);
+    int rc = schema_latest(p, part, subject, &p->input.schema_ids[part], &err);
     return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
 }
 
@@ -610,15 +652,24 @@ static int schemas_open(struct produce *p)
 
     /* The registry of a profile is for all topics, so only the option implies Avro. */
     if (!has_schema && p->input.form != INPUT_JSON) {
-        if (p->decoder.url == NULL || p->decoder.url[0] == '\0') {
+        if (cli_profile_apply(p->cli) != CLI_OK) {
+            return CLI_FAILED;
+        }
+
+        struct cli_decoder of_profile = {0};
+        cli_profile_apply_registry(&of_profile);
+        if (p->decoder.url == NULL ? of_profile.url != NULL : p->decoder.url[0] == '\0') {
             return CLI_OK;
         }
-        p->schemas[INPUT_VALUE] = "latest";
+        p->schemas[INPUT_VALUE] = p->decoder.url != NULL ? "latest" : NULL;
     }
 
     int status = cli_decoder_open(p->cli, &p->decoder);
-    p->input.module = p->decoder.module;
-    p->input.registry = p->decoder.registry;
+    p->input.encode = schema_encode;
+    p->input.arg = p;
+    if (p->decoder.own != NULL && p->schemas[INPUT_VALUE] == NULL) {
+        p->input.find_value_schema = value_schema_find;
+    }
     if (status == CLI_OK) {
         status = schema_find(p, INPUT_KEY);
     }
@@ -728,8 +779,9 @@ static const struct cli_option produce_options[] = {
      "send JSON values as Avro. S is a schema id, a subject, or latest for the subject "
      "TOPIC-value"},
     {"key-schema", "S", OPT_KEY_SCHEMA, "like --value-schema, for keys and TOPIC-key"},
-    CLI_REGISTRY_OPTIONS("the schema registry (default: that of the profile). Without a schema or "
-                         "--format json, it implies --value-schema latest"),
+    CLI_REGISTRY_OPTIONS("the schema registry (default: that of the profile, or else the cluster's "
+                         "own; '' for none). Without a schema or "
+                         "--format json, a URL implies --value-schema latest"),
     {"size", "B", OPT_SIZE, "instead of a file: records of B incompressible bytes"},
     {"rate", "N", OPT_RATE, "records per second (default: unlimited)"},
     {"count", "N", OPT_COUNT, "stop after N records"},
@@ -756,6 +808,8 @@ const struct cli_command cli_produce = {
     "--format json keeps keys, headers, null values and timestamps. To copy a topic, use\n"
     "`streamit copy`.\n"
     "The bytes of a line are not changed: the \\r of a DOS file belongs to the record.\n"
+    "But if the cluster's own registry has the subject TOPIC-value, JSON objects are sent as "
+    "Avro.\n"
     "The command stops at the first record that fails, or when records wait for --timeout-ms and\n"
     "none is acknowledged.\n"
     "A summary follows on standard error; with --json it is the last line of standard output.\n\n"

@@ -133,6 +133,11 @@ static void offer_profiles(const struct completion *c)
     offer_listed(c, &cli_profile_list, NULL, "profiles", "name");
 }
 
+static void offer_subjects(const struct completion *c)
+{
+    offer_listed(c, &cli_schema_list, "quiet", "subjects", "name");
+}
+
 static void offer_transactions(const struct completion *c)
 {
     bool only_open = c->cli->command == &cli_abort_transaction;
@@ -201,6 +206,7 @@ static const struct rule {
     {"group", "", offer_groups, NULL},
     {"transaction", "", offer_transactions, NULL},
     {"node", "", offer_nodes, NULL},
+    {"schema", "", offer_subjects, NULL},
     {"user delete", "", offer_users, NULL},
     {"profile", "", offer_profiles, NULL},
     {"dump", "", offer_files, NULL},
@@ -227,6 +233,9 @@ static const struct rule {
     {"", "transactional-id", offer_transactions, NULL},
     {"", "principal", offer_users, NULL},
     {"", "profile", offer_profiles, NULL},
+    {"schema", "type", NULL, "avro|json|protobuf"},
+    {"", "key-schema", offer_subjects, NULL},
+    {"", "value-schema", offer_subjects, NULL},
     {"", "to-topic", offer_topics, NULL},
 
     {"", "T", offer_topics, NULL},

@@ -1,17 +1,31 @@
-/* decoder.c -- chooses how a key or value is decoded, and loads the module in registry/. */
+/* decoder.c -- chooses how a key or value is decoded, and loads the module in registry/.
+ *
+ * Without a URL, the cluster is asked for its own registry, but only when a record needs one. */
 #include "decoder.h"
 
 #include <dlfcn.h>
 #include <errno.h>
 #include <limits.h>
+#include <pthread.h>
 #include <unistd.h>
 
+#include "discovery.h"
 #include "lib/base/cursor.h"
 #include "lib/base/secret.h"
 #include "lib/base/xalloc.h"
 #include "profile.h"
 
 enum { PREFIX_BYTES = 5 }; /* a zero, and the schema id in big-endian order */
+enum { ASK_AGAIN_US = 10000000 };
+
+struct own_registry {
+    struct cli *cli;
+    pthread_mutex_t mu;       /* for the rest; held while the cluster is asked */
+    struct cli_decoder found; /* its module, registry and credentials */
+    struct sti_err failure;
+    uint64_t ask_at_us;
+    atomic_bool has_warned;
+};
 
 /* The module is never unloaded, because a DNS lookup may outlive its request. */
 static int module_load(struct cli_decoder *decoder, struct sti_err *err)
@@ -26,7 +40,7 @@ static int module_load(struct cli_decoder *decoder, struct sti_err *err)
     void *library = dlopen(path, RTLD_NOW | RTLD_LOCAL);
     if (library == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND,
-                           "--schema-registry needs the package streamit-schema-id, the archive, "
+                           "a schema registry needs the package streamit-schema-id, the archive, "
                            "or a build with libavro and libcurl: %.140s",
                            dlerror());
     }
@@ -55,6 +69,83 @@ static int credentials_read(struct cli_decoder *decoder, struct sti_err *err)
     return STI_OK;
 }
 
+/* ---- the cluster's own registry ---- */
+
+static int own_locate(void *cli, json_t **out, struct sti_err *err)
+{
+    return cli_registry_locate(cli, out, err);
+}
+
+/* Open it with the login and the certificates that the command has for the cluster. */
+static int own_open(struct own_registry *own, const char *ca_file, struct sti_err *err)
+{
+    struct cli_decoder *found = &own->found;
+    struct sti_client_config client;
+    json_t *places;
+
+    /* The module is loaded only if there is a registry. */
+    int rc = cli_registry_locate(own->cli, &places, err);
+    json_decref(places);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (module_load(found, err) != STI_OK) {
+        return err->code = STI_E_CONFIG;
+    }
+
+    sti_client_config_init(&client);
+    rc = cli_credentials_apply(own->cli, &client, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (client.user != NULL && found->credentials == NULL &&
+        asprintf(&found->credentials, "%s:%s", client.user, client.password) < 0) {
+        xalloc_fail();
+    }
+
+    const struct registry_config config = {
+        .ca_file = ca_file != NULL ? ca_file : client.tls_ca,
+        .credentials = found->credentials,
+        .allow_plaintext = (client.flags & STI_CLIENT_ALLOW_PLAINTEXT) != 0,
+        .timeout_ms = own->cli->timeout_ms,
+        .token = client.token,
+        .certificate = client.tls_certificate,
+        .key = client.tls_key,
+        .locate = own_locate,
+        .arg = own->cli,
+    };
+    return found->module->open(&config, &found->registry, err);
+}
+
+int cli_decoder_registry(const struct cli_decoder *decoder, const struct registry_module **module,
+                         struct registry **registry, struct sti_err *err)
+{
+    struct own_registry *own = decoder->own;
+
+    *module = decoder->module;
+    *registry = decoder->registry;
+    if (own == NULL) {
+        return *registry != NULL
+                   ? STI_OK
+                   : sti_err_set(err, STI_E_UNSUPPORTED, "--schema-registry '' names no registry");
+    }
+
+    pthread_mutex_lock(&own->mu);
+    if (own->found.registry == NULL && cli_now_us() >= own->ask_at_us) {
+        (void)own_open(own, decoder->ca_file, &own->failure);
+        own->ask_at_us = cli_now_us() + ASK_AGAIN_US;
+    }
+
+    *module = own->found.module;
+    *registry = own->found.registry;
+    int rc =
+        *registry != NULL ? STI_OK : sti_err_set(err, own->failure.code, "%s", own->failure.msg);
+    pthread_mutex_unlock(&own->mu);
+    return rc;
+}
+
+/* ---- options ---- */
+
 bool cli_decoder_option(struct cli_decoder *decoder, int option, const char *value)
 {
     switch (option) {
@@ -81,6 +172,7 @@ int cli_decoder_open(struct cli *cli, struct cli_decoder *decoder)
         return CLI_FAILED;
     }
     cli_profile_apply_registry(decoder);
+    bool wants_own = decoder->url == NULL;
     if (decoder->url != NULL && decoder->url[0] == '\0') {
         decoder->url = NULL;
     }
@@ -88,17 +180,27 @@ int cli_decoder_open(struct cli *cli, struct cli_decoder *decoder)
     if (decoder->password_file != NULL && decoder->user == NULL) {
         return cli_usage(cli, "--registry-password-file needs --registry-user");
     }
-    if (decoder->url == NULL && (decoder->user != NULL || decoder->ca_file != NULL)) {
-        return cli_usage(cli, "--registry-user and --registry-ca need --schema-registry");
+    if (decoder->url == NULL && decoder->user != NULL) {
+        return cli_usage(cli, "--registry-user needs --schema-registry; the cluster's own registry "
+                              "gets the login of --user");
     }
-    if (decoder->url == NULL) {
-        return CLI_OK;
+    if (decoder->url == NULL && !wants_own && decoder->ca_file != NULL) {
+        return cli_usage(cli, "--registry-ca needs a schema registry");
     }
     if (decoder->user != NULL && strchr(decoder->user, ':') != NULL) {
         return cli_secret_as_argument(cli, CLI_REGISTRY_PASSWORD);
     }
     if (decoder->ca_file != NULL && access(decoder->ca_file, R_OK) != 0) {
         return cli_usage(cli, "--registry-ca: %s: %s", decoder->ca_file, strerror(errno));
+    }
+
+    if (wants_own) {
+        decoder->own = xcalloc(1, sizeof *decoder->own);
+        decoder->own->cli = cli;
+        pthread_mutex_init(&decoder->own->mu, NULL);
+    }
+    if (decoder->url == NULL) {
+        return CLI_OK;
     }
 
     struct sti_err err;
@@ -124,7 +226,7 @@ int cli_decoder_open(struct cli *cli, struct cli_decoder *decoder)
     return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
 }
 
-void cli_decoder_close(struct cli_decoder *decoder)
+static void registry_close(struct cli_decoder *decoder)
 {
     if (decoder->registry != NULL) {
         decoder->module->close(decoder->registry);
@@ -132,8 +234,29 @@ void cli_decoder_close(struct cli_decoder *decoder)
     secret_free(decoder->credentials);
 }
 
-bool cli_decoder_is_active(const struct cli_decoder *decoder)
+void cli_decoder_close(struct cli_decoder *decoder)
 {
+    registry_close(decoder);
+    if (decoder->own != NULL) {
+        registry_close(&decoder->own->found);
+        pthread_mutex_destroy(&decoder->own->mu);
+        free(decoder->own);
+    }
+}
+
+/* ---- decoding ---- */
+
+static bool has_prefix(const uint8_t *data, size_t len)
+{
+    return data != NULL && len >= PREFIX_BYTES && data[0] == 0;
+}
+
+bool cli_decoder_is_active(const struct cli_decoder *decoder, const struct sti_record *record)
+{
+    if (decoder->own != NULL && (has_prefix(record->key, record->key_len) ||
+                                 has_prefix(record->value, record->value_len))) {
+        return true;
+    }
     return decoder->url != NULL || decoder->key_as == DECODE_INTEGER ||
            decoder->value_as == DECODE_INTEGER;
 }
@@ -158,11 +281,26 @@ static bool integer_decode(struct cli_decoded *out)
     return true;
 }
 
+/* Nobody has asked for decoding, and binary data may only look as if it had a schema id. So a
+ * missing registry or id is no failure, and trouble with the registry is reported only once. */
+static void own_failure_report(struct own_registry *own, struct sti_err *err)
+{
+    if (err->code == STI_E_INVALID_ARGUMENT) {
+        return; /* the schema exists, and this record does not fit it */
+    }
+
+    bool is_missing = err->code == STI_E_NOT_FOUND || err->code == STI_E_UNSUPPORTED;
+    if (!is_missing && !atomic_exchange(&own->has_warned, true)) {
+        cli_line(stderr, "warning: records with a schema are printed unchanged: %s", err->msg);
+    }
+    sti_err_clear(err);
+}
+
 static bool schema_decode(const struct cli_decoder *decoder, bool is_key, struct cli_decoded *out)
 {
-    if (out->len < PREFIX_BYTES || out->data[0] != 0) {
+    if (!has_prefix(out->data, out->len)) {
         /* Topics with schemas often have plain text as keys, and a profile is for all topics. */
-        if (!is_key && !decoder->from_profile) {
+        if (!is_key && !decoder->from_profile && decoder->own == NULL) {
             (void)sti_err_set(&out->err, STI_E_INVALID_ARGUMENT,
                               "the data does not begin with a schema id");
         }
@@ -171,8 +309,20 @@ static bool schema_decode(const struct cli_decoder *decoder, bool is_key, struct
 
     struct cursor in = cursor_of_bytes(out->data + 1, out->len - 1);
     uint32_t id = cursor_get32(&in);
-    if (decoder->module->decode(decoder->registry, id, in.at, in.left, &out->json, &out->err) !=
-        STI_OK) {
+    if (decoder->own != NULL && (id == 0 || id > INT32_MAX)) {
+        return false;
+    }
+
+    const struct registry_module *module;
+    struct registry *registry;
+    int rc = cli_decoder_registry(decoder, &module, &registry, &out->err);
+    if (rc == STI_OK) {
+        rc = module->decode(registry, id, in.at, in.left, &out->json, &out->err);
+    }
+    if (rc != STI_OK) {
+        if (decoder->own != NULL) {
+            own_failure_report(decoder->own, &out->err);
+        }
         return false;
     }
 
@@ -193,7 +343,7 @@ void cli_decode(const struct cli_decoder *decoder, const struct sti_record *reco
     enum decode_as as = is_key ? decoder->key_as : decoder->value_as;
     if (as == DECODE_INTEGER) {
         out->is_json = integer_decode(out);
-    } else if (as == DECODE_AUTO && decoder->registry != NULL) {
+    } else if (as == DECODE_AUTO && (decoder->registry != NULL || decoder->own != NULL)) {
         out->is_json = schema_decode(decoder, is_key, out);
     }
 

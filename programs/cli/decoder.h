@@ -5,6 +5,8 @@
 #include "cli.h"
 #include "registry/registry.h"
 
+struct own_registry;
+
 enum decode_as { DECODE_AUTO, DECODE_BYTES, DECODE_INTEGER };
 
 /* Codes of options, above those that a command has for itself. */
@@ -19,7 +21,7 @@ enum {
 #define CLI_REGISTRY_OPTIONS(help)                                                                 \
     {"schema-registry", "URL", CLI_OPT_REGISTRY, help},                                            \
     {"registry-ca", "F", CLI_OPT_REGISTRY_CA,                                                      \
-     "CA certificates for the registry (default: the system's)"},                                  \
+     "CA certificates for the registry (default: the system's; --tls-ca for the cluster's own)"},                                  \
     {"registry-user", "U", CLI_OPT_REGISTRY_USER, "user or API key for the registry"},             \
     {"registry-password-file", "F", CLI_OPT_REGISTRY_PASSWORD_FILE,                                \
      "file with the password for the registry (default: $STREAMIT_REGISTRY_PASSWORD, or a prompt)"}
@@ -36,6 +38,9 @@ struct cli_decoder {
     char *credentials;
     const struct registry_module *module;
     struct registry *registry;
+
+    /* Set instead if no option and no profile names a registry: the cluster may have one. */
+    struct own_registry *own;
 };
 
 /* A key or value as it is shown. */
@@ -55,8 +60,13 @@ bool cli_decoder_option(struct cli_decoder *decoder, int option, const char *val
 int cli_decoder_open(struct cli *cli, struct cli_decoder *decoder);
 /* Also allowed if the decoder is not open. */
 void cli_decoder_close(struct cli_decoder *decoder);
-/* True if the options ask for any decoding. */
-bool cli_decoder_is_active(const struct cli_decoder *decoder);
+/* Get the registry of the options, or else that of the cluster, which needs cli_connect.
+ * @return STI_OK; STI_E_UNSUPPORTED: there is none; STI_E_CONFIG: the module is not installed; the
+ * error of a call to the cluster @thread any */
+int cli_decoder_registry(const struct cli_decoder *decoder, const struct registry_module **module,
+                         struct registry **registry, struct sti_err *err);
+/* False if cli_decode would certainly leave the key and the value of this record unchanged. */
+bool cli_decoder_is_active(const struct cli_decoder *decoder, const struct sti_record *record);
 /* Decode the key or the value of a record. It may wait for the registry. @thread any */
 void cli_decode(const struct cli_decoder *decoder, const struct sti_record *record, bool is_key,
                 struct cli_decoded *out);

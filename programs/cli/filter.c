@@ -432,8 +432,9 @@ static bool data_matches(struct cli_filter *filter, const struct cli_decoder *de
         if (shown.err.code != STI_OK) {
             warn_unreadable(filter, record, shown.err.msg);
         } else if (needs_json) {
-            warn_unreadable(filter, record,
-                            "it is not JSON; Avro and Protobuf need --schema-registry");
+            warn_unreadable(
+                filter, record,
+                "it is not JSON; Avro and Protobuf need their schema: see --schema-registry");
         }
     }
 

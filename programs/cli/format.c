@@ -175,7 +175,7 @@ static void data_add(const struct cli_format *format, struct buffer *out, const 
 static void part_add(const struct cli_format *format, struct buffer *out, const char *topic,
                      int32_t partition, const struct sti_record *record, bool is_key)
 {
-    if (!cli_decoder_is_active(format->decoder)) {
+    if (!cli_decoder_is_active(format->decoder, record)) {
         data_add(format, out, is_key ? record->key : record->value,
                  is_key ? record->key_len : record->value_len);
         return;
@@ -243,7 +243,7 @@ static void record_json(const struct cli_format *format, struct buffer *out, con
                   (json_int_t)record->offset, "timestamp", (json_int_t)record->timestamp);
 
     cli_buffer_add(out, "{", 1);
-    if (!cli_decoder_is_active(format->decoder)) {
+    if (!cli_decoder_is_active(format->decoder, record)) {
         cli_json_record(object, record);
     } else {
         members_add(format, out, object);

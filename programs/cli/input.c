@@ -16,7 +16,8 @@ int input_open(struct input *in, const struct input_options *options, size_t rec
 {
     size_t line_max = record_max;
 
-    if (options->form == INPUT_JSON || options->registry != NULL) {
+    if (options->form == INPUT_JSON || options->schema_ids[INPUT_KEY] != 0 ||
+        options->schema_ids[INPUT_VALUE] != 0) {
         line_max = record_max * JSON_GROWTH + JSON_REST;
         line_max = MIN(line_max, 2 * STI_BATCH_INFLATED_MAX);
     }
@@ -59,13 +60,16 @@ static int json_encode(struct input *in, enum input_part part, uint32_t id, json
 {
     const struct input_options *o = in->options;
     struct buffer *out = &in->encoded[part];
-    if (o->registry == NULL) {
+    if (o->encode == NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%s\" needs --schema-registry",
                            parts[part].schema_id);
     }
 
     out->len = 0;
-    int rc = o->module->encode(o->registry, id, value, out, err);
+    int rc = o->encode(o->arg, id, value, out, err);
+    if (rc == STI_E_UNSUPPORTED && o->form == INPUT_JSON) {
+        return sti_err_wrap(err, rc, "%s", parts[part].schema_id);
+    }
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "%s", parts[part].name);
     }
@@ -79,7 +83,8 @@ static int json_encode(struct input *in, enum input_part part, uint32_t id, json
 static int text_encode(struct input *in, enum input_part part, const void **data, size_t *len,
                        struct sti_err *err)
 {
-    uint32_t id = in->options->schema_ids[part];
+    uint32_t id =
+        part == INPUT_VALUE && in->found_id != 0 ? in->found_id : in->options->schema_ids[part];
     if (id == 0 || *data == NULL) {
         return STI_OK;
     }
@@ -145,7 +150,18 @@ static int text_record(struct input *in, const uint8_t *line, size_t len,
     if (rc != STI_OK) {
         return rc;
     }
-    return text_encode(in, INPUT_VALUE, &record->value, &record->value_len, err);
+
+    bool is_object = record->value_len > 0 && *(const char *)record->value == '{';
+    if (is_object && o->find_value_schema != NULL && !in->has_asked) {
+        in->has_asked = true;
+        in->found_id = o->find_value_schema(o->arg);
+    }
+
+    rc = text_encode(in, INPUT_VALUE, &record->value, &record->value_len, err);
+    if (rc != STI_OK && in->found_id != 0) {
+        return sti_err_wrap(err, rc, "the topic has a schema (--schema-registry '' ignores it)");
+    }
+    return rc;
 }
 
 /* ---- JSON ---------------------------------------------------------------------------------- */

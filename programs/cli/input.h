@@ -12,8 +12,8 @@
 
 #include <jansson.h>
 
+#include "lib/base/buffer.h"
 #include "lines.h"
-#include "registry/registry.h"
 #include "streamit/client.h"
 
 enum input_form { INPUT_LINES, INPUT_JSON, INPUT_WHOLE };
@@ -33,8 +33,12 @@ struct input_options {
 
     /* A part with a schema id is JSON, and is sent as Avro. A JSON line may have its own ids. */
     uint32_t schema_ids[INPUT_PARTS]; /* 0: none */
-    const struct registry_module *module;
-    struct registry *registry; /* NULL: none */
+    /* Like registry_module.encode. It is needed if there are ids, and gets `arg`. */
+    int (*encode)(void *arg, uint32_t id, json_t *value, struct buffer *out, struct sti_err *err);
+    /* Optional. It is called once, for the first value of a line of text that begins with "{".
+     * @return the id for this value and all later ones, or 0 */
+    uint32_t (*find_value_schema)(void *arg);
+    void *arg;
 };
 
 struct input {
@@ -46,6 +50,8 @@ struct input {
     uint8_t *bytes; /* decoded from Base64 */
     size_t bytes_len;
     struct buffer encoded[INPUT_PARTS];
+    bool has_asked; /* find_value_schema */
+    uint32_t found_id;
 };
 
 /* Open the input. Call input_close even after an error.

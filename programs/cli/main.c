@@ -29,6 +29,11 @@ const struct cli_entry cli_commands[] = {
     {&cli_produce, "Records", NULL},
     {&cli_consume, NULL, NULL},
     {&cli_copy, NULL, NULL},
+    {&cli_schema_list, "Schemas", NULL},
+    {&cli_schema_describe, NULL, NULL},
+    {&cli_schema_create, NULL, NULL},
+    {&cli_schema_check, NULL, NULL},
+    {&cli_schema_delete, NULL, NULL},
     {&cli_list_groups, "Consumer groups and queue groups", "list-groups"},
     {&cli_describe_group, NULL, "describe-group"},
     {&cli_alter_group, NULL, "alter-group"},
@@ -151,6 +156,8 @@ static bool changes_one_target(const struct cli_command *command)
                                                          &cli_elect_leaders,
                                                          &cli_quota_set,
                                                          &cli_quota_remove,
+                                                         &cli_schema_create,
+                                                         &cli_schema_delete,
                                                          NULL};
 
     for (size_t i = 0; changing[i] != NULL; i++) {
@@ -165,9 +172,9 @@ static bool changes_one_target(const struct cli_command *command)
 static bool targets_are_unique(const struct cli *cli, int argc, char **argv)
 {
     static const char *const targets[] = {
-        "--topic",     "--partition",     "--group", "--before", "--to",
-        "--to-topic",  "--to-group",      "--id",    "--as",     "--replicas",
-        "--principal", "--for-client-id", NULL};
+        "--topic",     "--partition",     "--group",   "--before", "--to",
+        "--to-topic",  "--to-group",      "--id",      "--as",     "--replicas",
+        "--principal", "--for-client-id", "--version", NULL};
     struct option options[CLI_OPTIONS_MAX];
     cli_getopt_table(options, cli->command->options);
 

@@ -2,6 +2,7 @@
 """The plugin schema_registry on three nodes: races, a killed leader, compaction, and no leader at all."""
 
 import http.client
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -40,6 +41,24 @@ class Registry(ClusterCase):
             )
         self.assertEqual(status, 200, reply)
         return reply
+
+    def test_the_command_line_finds_the_registry_of_a_node_that_runs(self):
+        cluster = self.begin()
+        servers = cluster.servers
+        self.cli(servers, "topic", "create", "t", "--replication", 3)
+        self.cli(servers, "schema", "create", "t-value", "--file", "-", "--type", "avro", data=record(a="int").encode())
+        self.cli(servers, "produce", "t", data=b'{"a":1}')
+
+        command = [harness.CLI, "--server", servers, "consume", "t", "--from", "beginning", "--count", "2"]
+        consumer = self.enterContext(harness.spawn([*command, "--timeout-ms", "120000"], stdout=subprocess.PIPE))
+        self.assertEqual(consumer.stdout.readline(), b'{"a":1}\n')
+
+        # The consumer has used the first node, and needs a schema that it does not have yet.
+        cluster[1].stop()
+        self.patiently(cluster[2], "POST", "/subjects/t-value/versions", {"schema": record(a="long")})
+        self.assertEqual(self.cli(servers, "schema", "describe", "t-value", "--json").json["version"], 2)
+        self.cli(servers, "produce", "t", data=b'{"a":2}')
+        self.assertEqual(consumer.stdout.readline(), b'{"a":2}\n')
 
     def test_a_schema_can_be_used_through_another_node_at_once(self):
         cluster = self.begin("timeout_ms = 60000;")

@@ -1,5 +1,5 @@
 #!/usr/bin/env tests/python
-"""Current Kafka clients get the refusal of a validator, and continue. The schema registry is a stand-in."""
+"""Current Kafka clients get the refusal of a validator, and continue."""
 
 import os
 import subprocess
@@ -9,7 +9,7 @@ import harness
 import kafka_java
 import kafka_libraries
 from packages import install
-from schema_registry import Registry
+from registry_case import instances
 
 
 class Clients(harness.TestCase):
@@ -56,16 +56,17 @@ class Clients(harness.TestCase):
     def test_librdkafka_with_the_avro_serializer(self):
         package = f"confluent-kafka[avro]=={kafka_libraries.VERSIONS['confluent-kafka']}"
         folder = install("avro", [sys.executable, "-m", "pip", "install", "--no-compile", "--target", ".", package])
-        registry = self.enterContext(Registry())
+        registry = self.node("registry", config=harness.with_plugins(self.folder, instances())).start()
+        url = f"http://{registry._address('registry_http')}"
         command = [
             sys.executable,
             "-S",
             os.path.join(kafka_libraries.SOURCES, "validated.py"),
-            self.begin("validator_schema_id", f"plugins.v.url={registry.url}"),
-            registry.url,
+            self.begin("validator_schema_id", f"plugins.v.url={url}"),
+            url,
         ]
         out = subprocess.check_output(command, text=True, timeout=harness.WAIT_S, env={"PYTHONPATH": folder})
-        self.assertEqual((out.split(), registry.lookups), (["0", "INVALID_RECORD", "1"], [1, 2]))
+        self.assertEqual(out.split(), ["0", "INVALID_RECORD", "1"])
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
 """A stand-in for a schema registry, with the few calls of Confluent's API that validator_schema_id and a serializer
-use."""
+use. It is for tests that need a faulty registry, or count its requests. Others use registry_case.py."""
 
 import contextlib
 import http.server

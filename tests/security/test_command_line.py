@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import harness
 import login_case
-import schema_registry
 from login_case import PASSWORD
+from registry_case import Api, instances
 
 NOBODY = "127.0.0.1:1"
 
@@ -259,11 +259,12 @@ class Tasks(login_case.LoginCase):
         self.assertEqual(self.do("consume orders --until end --filter key=k1 --filter header.via=web").out, "a\n")
 
         # Send Avro, and filter by its fields.
-        registry = self.enterContext(schema_registry.Registry())
+        other = self.node("registry", config=harness.with_plugins(self.folder, instances())).start()
+        registry = self.enterContext(Api(other))
         payment = {"type": "record", "name": "Payment", "fields": [{"name": "sum", "type": ["null", "int"]}]}
-        registry.register("payments-key", {"schema": '"string"'})
-        registry.register("payments-value", {"schema": json.dumps(payment)})
-        payments = f"payments --schema-registry {registry.url}"
+        registry.register("payments-key", '"string"')
+        registry.register("payments-value", json.dumps(payment))
+        payments = f"payments --schema-registry http://{other._address('registry_http')}"
         self.do("topic create payments")
         self.do(f"produce {payments} --key k --key-schema 1 --value-schema 2", data=b'{"sum":5}\n{"sum":7}\n')
         self.assertEqual(

@@ -1,8 +1,8 @@
-# The module for the option --schema-registry. It is no plugin of a node, so it is not in their folder.
+# The module for commands that use a schema registry. It is no plugin of a node, so it is not in their folder.
 add_library(cli_decoders STATIC avro.c avro_encode.c decoding.c descriptors.c logical.c protobuf.c)
 target_link_libraries(cli_decoders PUBLIC streamit_flags lib_base streamit_batch PkgConfig::AVRO PkgConfig::JANSSON)
 
-add_library(streamit-registry MODULE registry.c)
+add_library(streamit-registry MODULE registry.c rest.c)
 target_compile_definitions(streamit-registry PRIVATE STREAMIT_VERSION="${PROJECT_VERSION}")
 target_link_libraries(streamit-registry PRIVATE cli_decoders lib_https)
 set_target_properties(streamit-registry PROPERTIES PREFIX "" INSTALL_RPATH "$ORIGIN")

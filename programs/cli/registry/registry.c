@@ -7,15 +7,15 @@
 #include "registry.h"
 
 #include <search.h>
-#include <time.h>
 
 #include "decoding.h"
 #include "lib/base/xalloc.h"
-#include "lib/https/https.h"
 #include "protobuf.h"
+#include "rest.h"
 
 enum {
-    SCHEMA_BYTES_MAX = 2 << 20, /* all responses for one id */
+    SCHEMA_BYTES_MAX = 2 << 20,    /* all responses for one id */
+    RESPONSE_BYTES_MAX = 64 << 20, /* of `call` */
     REFERENCES_MAX = 256,
     CACHE_BYTES_MAX = 8 << 20, /* for Avro it counts the responses, not the parsed types */
     RETRY_MS = 10000,
@@ -37,7 +37,7 @@ struct schema {
 struct registry {
     struct registry_config config;
     pthread_mutex_t mu; /* protects the fields below, and libavro */
-    struct https_worker https;
+    struct rest rest;
     void *cache; /* a tree of struct schema, for tsearch */
     size_t cache_bytes;
     struct sti_err outage;
@@ -54,52 +54,25 @@ struct fetch {
     bool is_protobuf;
 };
 
-static int64_t now_ms(void)
-{
-    struct timespec now;
-
-    (void)clock_gettime(CLOCK_MONOTONIC, &now);
-    return now.tv_sec * 1000 + now.tv_nsec / 1000000;
-}
-
 /* ---- fetching ------------------------------------------------------------------------------- */
 
 /* Get a response that has a schema. The caller releases `*out`, also after an error. */
 static int document_get(struct fetch *fetch, const char *path, json_t **out, struct sti_err *err)
 {
-    const struct registry_config *config = &fetch->registry->config;
-    int64_t left_ms = fetch->deadline_ms - now_ms();
-
-    *out = NULL;
-    if (left_ms <= 0) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "the schema registry timed out");
-    }
-
-    char *url;
-    bool has_slash = config->url[strlen(config->url) - 1] == '/';
-    if (asprintf(&url, "%s%s%s", config->url, has_slash ? "" : "/", path) < 0) {
-        xalloc_fail();
-    }
-
-    const struct https_request request = {.url = url,
-                                          .ca_file = config->ca_file,
-                                          .credentials = config->credentials,
-                                          .bytes_max = SCHEMA_BYTES_MAX - fetch->bytes,
-                                          .timeout_ms = (uint32_t)left_ms};
-    struct buffer body;
+    struct rest_request request = {.call.path = path,
+                                   .bytes_max = SCHEMA_BYTES_MAX - fetch->bytes,
+                                   .deadline_ms = fetch->deadline_ms};
     struct sti_err why;
-    int rc = https_get(&fetch->registry->https, &request, &body, &why);
-    free(url);
+
+    int rc = rest_send(&fetch->registry->rest, &request, out, &why);
     if (rc == STI_E_NOT_FOUND) {
         return sti_err_set(err, rc, "the schema registry does not have %.160s", path);
     }
     if (rc != STI_OK) {
-        return sti_err_set(err, rc, "the request to the schema registry failed: %.180s", why.msg);
+        return sti_err_set(err, rc, "%s", why.msg);
     }
 
-    fetch->bytes += body.len;
-    *out = json_loadb((const char *)body.data, body.len, 0, NULL);
-    free(body.data);
+    fetch->bytes += request.received;
     if (!json_is_string(json_object_get(*out, "schema"))) {
         return sti_err_set(err, STI_E_UNAVAILABLE,
                            "the response has no schema: check --schema-registry");
@@ -173,7 +146,8 @@ static int texts_collect(struct fetch *fetch, const json_t *document, json_int_t
 
         /* Karapace 6.2 fails for a schema that uses a type of a reference. Its records are still
          * easier to read by field numbers than as bytes. */
-        bool is_refused = rc == STI_E_UNAVAILABLE && now_ms() < fetch->deadline_ms;
+        bool is_refused =
+            rc != STI_OK && rc != STI_E_NOT_FOUND && rest_now_ms() < fetch->deadline_ms;
         if (is_refused && json_array_size(references) > 0) {
             rc = STI_OK;
         } else {
@@ -231,7 +205,7 @@ static int schema_fill(struct fetch *fetch, const json_t *document, struct schem
 
 static void schema_fetch(struct registry *registry, struct schema *schema)
 {
-    int64_t start_ms = now_ms();
+    int64_t start_ms = rest_now_ms();
     if (start_ms < registry->paused_until_ms) {
         schema->failure = registry->outage;
         return;
@@ -253,7 +227,7 @@ static void schema_fetch(struct registry *registry, struct schema *schema)
     json_decref(fetch.paths);
     json_decref(fetch.texts);
 
-    int64_t end_ms = now_ms(), spent_ms = end_ms - start_ms;
+    int64_t end_ms = rest_now_ms(), spent_ms = end_ms - start_ms;
     bool was_slow = spent_ms >= SLOW_MS || spent_ms > registry->config.timeout_ms / 2;
     schema->retry_at_ms = end_ms + RETRY_MS;
     if (rc == STI_E_UNAVAILABLE && was_slow) {
@@ -307,7 +281,7 @@ static struct schema *cache_get(struct registry *registry, uint32_t id)
 static const struct schema *schema_get(struct registry *registry, uint32_t id)
 {
     struct schema *schema = cache_get(registry, id);
-    if (schema->kind == SCHEMA_FAILED && now_ms() >= schema->retry_at_ms) {
+    if (schema->kind == SCHEMA_FAILED && rest_now_ms() >= schema->retry_at_ms) {
         schema_fetch(registry, schema);
     }
     return schema;
@@ -333,7 +307,8 @@ static int registry_decode(struct registry *registry, uint32_t id, const uint8_t
     int rc = STI_OK;
     const char *reason = schema->kind == SCHEMA_FAILED ? schema->failure.msg : decoding_end(&dec);
     if (reason != NULL) {
-        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "schema %u: %.225s", id, reason);
+        int code = schema->kind == SCHEMA_FAILED ? schema->failure.code : STI_E_INVALID_ARGUMENT;
+        rc = sti_err_set(err, code, "schema %u: %.225s", id, reason);
     }
 
     pthread_mutex_unlock(&registry->mu);
@@ -374,7 +349,7 @@ static int registry_latest(struct registry *registry, const char *subject, uint3
     curl_free(escaped);
 
     struct fetch fetch = {.registry = registry,
-                          .deadline_ms = now_ms() + registry->config.timeout_ms};
+                          .deadline_ms = rest_now_ms() + registry->config.timeout_ms};
     json_t *document;
     pthread_mutex_lock(&registry->mu);
     int rc = document_get(&fetch, path, &document, err);
@@ -391,28 +366,41 @@ static int registry_latest(struct registry *registry, const char *subject, uint3
     return rc;
 }
 
+static int registry_call(struct registry *registry, const struct registry_call *call, json_t **out,
+                         struct sti_err *err)
+{
+    struct rest_request request = {.call = *call,
+                                   .bytes_max = RESPONSE_BYTES_MAX,
+                                   .deadline_ms = rest_now_ms() + registry->config.timeout_ms};
+
+    pthread_mutex_lock(&registry->mu);
+    int rc = rest_send(&registry->rest, &request, out, err);
+    pthread_mutex_unlock(&registry->mu);
+    return rc;
+}
+
 static int registry_open(const struct registry_config *config, struct registry **out,
                          struct sti_err *err)
 {
-    const char *url = config->url, *why = registry_url_check(url);
+    const char *url = config->url, *why = url == NULL ? NULL : registry_url_check(url);
 
     *out = NULL;
     if (why != NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s", why);
     }
-    if (config->credentials != NULL && !config->allow_plaintext && !https_url_is_secure(url)) {
+    if (url != NULL && !rest_may_log_in(config, url)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a login to the schema registry needs https:// or --allow-plaintext");
     }
 
     struct registry *registry = xcalloc(1, sizeof *registry);
-    int rc = https_worker_init(&registry->https, err);
+    registry->config = *config;
+    int rc = rest_init(&registry->rest, &registry->config, err);
     if (rc != STI_OK) {
         free(registry);
         return rc;
     }
 
-    registry->config = *config;
     pthread_mutex_init(&registry->mu, NULL);
     *out = registry;
     return STI_OK;
@@ -421,10 +409,11 @@ static int registry_open(const struct registry_config *config, struct registry *
 static void registry_close(struct registry *registry)
 {
     tdestroy(registry->cache, schema_free);
-    https_worker_fini(&registry->https);
+    rest_fini(&registry->rest);
     pthread_mutex_destroy(&registry->mu);
     free(registry);
 }
 
 const struct registry_module registry_module = {STREAMIT_VERSION, registry_open,   registry_close,
-                                                registry_decode,  registry_encode, registry_latest};
+                                                registry_decode,  registry_encode, registry_latest,
+                                                registry_call};

@@ -1,6 +1,6 @@
-/* registry.h -- the interface of streamit-registry.so, which decodes and encodes records.
+/* registry.h -- the interface of streamit-registry.so, the client of a schema registry.
  *
- * The option --schema-registry loads this module, so that other commands need neither
+ * A command loads this module when it needs a registry, so that other commands need neither
  * libcurl nor libavro. It is no plugin: it works only with the command of the same version.
  */
 #ifndef STREAMIT_CLI_REGISTRY_H
@@ -16,11 +16,26 @@ struct registry;
 
 /* The strings are borrowed until `close`. */
 struct registry_config {
-    const char *url;
+    const char *url;         /* NULL: the cluster's own registry, which `locate` finds */
     const char *ca_file;     /* NULL: the CA certificates of the system */
     const char *credentials; /* USER:PASSWORD, or NULL */
     bool allow_plaintext;    /* credentials may go to another machine without TLS */
     uint32_t timeout_ms;     /* for one schema with all its references */
+
+    /* The rest is for the cluster's own registry. */
+    const char *token, *certificate, *key; /* each may be NULL */
+    /* Ask the cluster where its registry may be. This is repeated after a connection has failed.
+     * @param out  returned: {"cluster_id": ID, "urls": [URL, ...]} */
+    int (*locate)(void *arg, json_t **out, struct sti_err *err);
+    void *arg;
+};
+
+/* A request of the registry's REST API. */
+struct registry_call {
+    const char *method;  /* NULL: GET, or POST if there is a body */
+    const char *subject; /* it is escaped, and replaces the "*" in the path; or NULL */
+    const char *path;    /* without a slash at its start */
+    const json_t *body;  /* or NULL */
 };
 
 /* @return what is wrong with the URL of a registry, as a constant; NULL if it is valid */
@@ -43,7 +58,7 @@ struct registry_module {
 
     /* Decode the bytes that follow a schema id into one line of JSON. It may wait for the registry.
      * @param json  empty before the call; the caller frees its data, also after an error
-     * @return STI_OK, or an error with the reason @thread any */
+     * @return STI_OK; STI_E_NOT_FOUND: no such id; or another error with the reason @thread any */
     int (*decode)(struct registry *registry, uint32_t id, const uint8_t *data, size_t len,
                   struct buffer *json, struct sti_err *err);
 
@@ -55,6 +70,12 @@ struct registry_module {
      * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNAVAILABLE @thread any */
     int (*latest)(struct registry *registry, const char *subject, uint32_t *id,
                   struct sti_err *err);
+
+    /* Send a request. An error has the start of the registry's message.
+     * @param out  returned, also after an error: the response, or NULL if it is not JSON
+     * @return STI_OK, or the code that fits the HTTP status or the failure @thread any */
+    int (*call)(struct registry *registry, const struct registry_call *call, json_t **out,
+                struct sti_err *err);
 };
 
 __attribute__((visibility("default"))) extern const struct registry_module registry_module;

@@ -1,0 +1,665 @@
+/* cmd_schemas.c -- `schema list`, `describe`, `create`, `check` and `delete`.
+ *
+ * They use only Confluent's REST API, so they work with the cluster's own registry and with others.
+ */
+#include <errno.h>
+#include <fnmatch.h>
+#include <stdlib.h>
+#include <strings.h>
+
+#include "decoder.h"
+#include "lib/base/xalloc.h"
+
+enum { OPT_QUIET = CLI_OPT_OWN, OPT_VERSION, OPT_FILE, OPT_TYPE, OPT_REFERENCE, OPT_PERMANENT };
+enum { FILE_BYTES_MAX = 4 << 20, PATH_SIZE = 96 };
+enum { SUBJECT_SOFT_DELETED = 40404, VERSION_SOFT_DELETED = 40406 }; /* error codes of the API */
+
+static const struct schema_type {
+    const char *name, *suffix;
+} types[] = {{"AVRO", ".avsc"}, {"JSON", ".json"}, {"PROTOBUF", ".proto"}};
+
+/* One run of a command. */
+struct job {
+    struct cli *cli;
+    struct cli_decoder decoder;
+    const struct registry_module *module;
+    struct registry *registry;
+
+    const char *subject; /* for `list`: the pattern, or NULL */
+    char version[16];    /* a number, "latest", or "" */
+    const char *file, *type;
+    json_t *references;
+    json_t *schema; /* the body of a request, from the three above */
+    bool is_quiet, is_permanent;
+
+    /* Of the last request. */
+    json_t *response;
+    struct sti_err err;
+};
+
+/* ---- requests ---- */
+
+/* Send a request about a subject, which takes the place of the "*" in the path. */
+static int request(struct job *job, const char *method, const char *path, const char *subject,
+                   const json_t *body)
+{
+    const struct registry_call call = {
+        .method = method, .subject = subject, .path = path, .body = body};
+
+    json_decref(job->response);
+    return job->module->call(job->registry, &call, &job->response, &job->err);
+}
+
+/* Like `request`, for a response that the caller keeps. It is NULL after an error. */
+static int fetch(struct job *job, const char *path, const char *subject, json_t **out)
+{
+    int rc = request(job, NULL, path, subject, NULL);
+    *out = rc == STI_OK ? json_incref(job->response) : NULL;
+    return rc;
+}
+
+static const char *text_of(const json_t *object, const char *name, const char *otherwise)
+{
+    const char *text = json_string_value(json_object_get(object, name));
+    return text != NULL ? text : otherwise;
+}
+
+static json_int_t number_of(const json_t *object, const char *name)
+{
+    return json_integer_value(json_object_get(object, name));
+}
+
+/* Report the last request's error. The reasons of a refusal do not fit into a struct sti_err. */
+static int failure(const struct job *job, int rc)
+{
+    const char *message = text_of(job->response, "message", NULL);
+    if (message == NULL || cli_capture != NULL) {
+        return cli_error(rc, &job->err);
+    }
+
+    cli_line(stderr, "error: %s: %s", sti_status_name(rc), message);
+    return CLI_FAILED;
+}
+
+static int unexpected(struct job *job)
+{
+    json_decref(job->response);
+    job->response = NULL;
+    return sti_err_set(&job->err, STI_E_UNAVAILABLE,
+                       "the response is not from a schema registry: check --schema-registry");
+}
+
+/* ---- list ---- */
+
+/* Add the type, the number of versions and the latest id. */
+static int row_fill(struct job *job, json_t *row)
+{
+    const char *name = text_of(row, "name", "");
+
+    int rc = request(job, NULL, "subjects/*/versions", name, NULL);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    json_int_t count = (json_int_t)json_array_size(job->response);
+    rc = request(job, NULL, "subjects/*/versions/latest", name, NULL);
+    if (rc == STI_OK) {
+        json_object_set_new(row, "type", json_string(text_of(job->response, "schemaType", "AVRO")));
+        json_object_set_new(row, "versions", json_integer(count));
+        json_object_set_new(row, "id", json_integer(number_of(job->response, "id")));
+    }
+    return rc;
+}
+
+static int list_run(struct job *job)
+{
+    static const struct cli_column columns[] = {{"SUBJECT", "name", CLI_COLUMN_CUT},
+                                                {"TYPE", "type", 0},
+                                                {"VERSIONS", "versions", 0},
+                                                {"ID", "id", 0},
+                                                {NULL, NULL, 0}};
+    json_t *names, *rows = json_array();
+
+    int rc = fetch(job, "subjects", NULL, &names);
+    if (rc == STI_OK && !json_is_array(names)) {
+        rc = unexpected(job);
+    }
+
+    for (size_t i = 0; rc == STI_OK && i < json_array_size(names); i++) {
+        const char *name = json_string_value(json_array_get(names, i));
+        if (name == NULL || (job->subject != NULL && fnmatch(job->subject, name, 0) != 0)) {
+            continue;
+        }
+
+        json_t *row = json_pack("{s:s}", "name", name);
+        rc = job->is_quiet ? STI_OK : row_fill(job, row);
+        if (rc == STI_OK) {
+            json_array_append(rows, row);
+        }
+        rc = rc == STI_E_NOT_FOUND ? STI_OK : rc; /* it has been deleted meanwhile */
+        json_decref(row);
+    }
+
+    if (rc == STI_OK && job->cli->json) {
+        cli_print_json(json_pack("{s:O}", "subjects", rows));
+    } else if (rc == STI_OK && !job->is_quiet) {
+        cli_print_table(rows, columns);
+    } else {
+        for (size_t i = 0; rc == STI_OK && i < json_array_size(rows); i++) {
+            cli_line(stdout, "%s", text_of(json_array_get(rows, i), "name", ""));
+        }
+    }
+
+    json_decref(names);
+    json_decref(rows);
+    return rc == STI_OK ? CLI_OK : failure(job, rc);
+}
+
+/* ---- describe ---- */
+
+/* Print a schema line by line. JSON is indented, unless that could change one of its numbers. */
+static void schema_print(const char *text)
+{
+    json_t *json = json_loads(text, JSON_DECODE_ANY, NULL);
+    char *compact = json_dumps(json, JSON_COMPACT | JSON_ENCODE_ANY | JSON_REAL_PRECISION(15));
+    char *indented = NULL;
+    if (compact != NULL && strcmp(compact, text) == 0) {
+        indented = json_dumps(json, JSON_INDENT(2) | JSON_ENCODE_ANY | JSON_REAL_PRECISION(15));
+    }
+
+    for (const char *line = indented != NULL ? indented : text; *line != '\0';) {
+        size_t len = strcspn(line, "\n");
+        cli_line(stdout, "%.*s", (int)len, line);
+        line += len + (line[len] == '\n');
+    }
+
+    free(indented);
+    free(compact);
+    json_decref(json);
+}
+
+static void description_print(const json_t *result)
+{
+    const json_t *versions = json_object_get(result, "versions");
+    const json_t *references = json_object_get(result, "references");
+
+    cli_line(stdout, "subject %s, version %lld, id %lld, %s, compatibility %s",
+             text_of(result, "name", ""), number_of(result, "version"), number_of(result, "id"),
+             text_of(result, "type", ""), text_of(result, "compatibility", "unknown"));
+
+    fputs("versions:", stdout);
+    for (size_t i = 0; i < json_array_size(versions); i++) {
+        printf(" %lld", json_integer_value(json_array_get(versions, i)));
+    }
+    putchar('\n');
+
+    for (size_t i = 0; i < json_array_size(references); i++) {
+        const json_t *one = json_array_get(references, i);
+        cli_line(stdout, "reference: %s=%s:%lld", text_of(one, "name", ""),
+                 text_of(one, "subject", ""), number_of(one, "version"));
+    }
+
+    putchar('\n');
+    schema_print(text_of(result, "schema", ""));
+}
+
+static int describe_run(struct job *job)
+{
+    json_t *found, *versions = NULL;
+    char path[PATH_SIZE];
+
+    (void)snprintf(path, sizeof path, "subjects/*/versions/%s",
+                   job->version[0] != '\0' ? job->version : "latest");
+    int rc = fetch(job, path, job->subject, &found);
+    if (rc == STI_OK) {
+        rc = text_of(found, "schema", NULL) == NULL
+                 ? unexpected(job)
+                 : fetch(job, "subjects/*/versions", job->subject, &versions);
+    }
+    if (rc != STI_OK) {
+        json_decref(found);
+        return failure(job, rc);
+    }
+
+    /* Another registry may refuse to tell the level. The rest is still worth printing. */
+    (void)request(job, NULL, "config/*?defaultToGlobal=true", job->subject, NULL);
+
+    json_t *references = json_object_get(found, "references");
+    json_t *result =
+        json_pack("{s:o,s:s,s:I,s:I,s:o?,s:s?,s:o,s:s}", "name", cli_json_name(job->subject),
+                  "type", text_of(found, "schemaType", "AVRO"), "version",
+                  number_of(found, "version"), "id", number_of(found, "id"), "versions", versions,
+                  "compatibility", text_of(job->response, "compatibilityLevel", NULL), "references",
+                  json_is_array(references) ? json_incref(references) : json_array(), "schema",
+                  text_of(found, "schema", ""));
+
+    if (job->cli->json) {
+        cli_print_json(json_incref(result));
+    } else if (job->is_quiet) {
+        schema_print(text_of(result, "schema", ""));
+    } else {
+        description_print(result);
+    }
+
+    json_decref(result);
+    json_decref(found);
+    return CLI_OK;
+}
+
+/* ---- create and check ---- */
+
+/* Read the file into job->schema. Returns the exit status. */
+static int schema_load(struct job *job)
+{
+    bool is_stdin = strcmp(job->file, "-") == 0;
+    FILE *file = is_stdin ? stdin : fopen(job->file, "re");
+    char *text = xmalloc(FILE_BYTES_MAX + 1);
+    size_t len = file == NULL ? 0 : fread(text, 1, FILE_BYTES_MAX + 1, file);
+    json_t *string = json_stringn(text, len);
+    int rc = STI_OK;
+
+    if (file == NULL || ferror(file)) {
+        rc = sti_err_set(&job->err, errno == ENOENT ? STI_E_NOT_FOUND : STI_E_IO, "%.160s: %s",
+                         job->file, strerror(errno));
+    } else if (len == 0 || len > FILE_BYTES_MAX || string == NULL) {
+        rc = sti_err_set(&job->err, STI_E_INVALID_ARGUMENT,
+                         "%.160s: expected a schema in UTF-8, of at most 4 MiB", job->file);
+    } else {
+        job->schema = json_pack("{s:O,s:s,s:O}", "schema", string, "schemaType", job->type,
+                                "references", job->references);
+    }
+
+    if (file != NULL && !is_stdin) {
+        (void)fclose(file);
+    }
+    json_decref(string);
+    free(text);
+    return rc == STI_OK ? CLI_OK : cli_error(rc, &job->err);
+}
+
+/* Give each reference without a version the latest one. */
+static int references_resolve(struct job *job)
+{
+    for (size_t i = 0; i < json_array_size(job->references); i++) {
+        json_t *reference = json_array_get(job->references, i);
+        if (number_of(reference, "version") > 0) {
+            continue;
+        }
+
+        int rc = request(job, NULL, "subjects/*/versions/latest", text_of(reference, "subject", ""),
+                         NULL);
+        if (rc != STI_OK) {
+            return rc;
+        }
+        json_object_set_new(reference, "version",
+                            json_integer(number_of(job->response, "version")));
+    }
+    return STI_OK;
+}
+
+static int create_run(struct job *job)
+{
+    int rc = references_resolve(job);
+    if (rc == STI_OK) {
+        rc = request(job, NULL, "subjects/*/versions", job->subject, job->schema);
+    }
+
+    /* Other registries respond with only the id. */
+    if (rc == STI_OK && number_of(job->response, "version") == 0) {
+        rc = request(job, NULL, "subjects/*", job->subject, job->schema);
+    }
+    if (rc == STI_OK && !json_is_integer(json_object_get(job->response, "id"))) {
+        rc = unexpected(job);
+    }
+    if (rc != STI_OK) {
+        return failure(job, rc);
+    }
+
+    json_int_t id = number_of(job->response, "id"), version = number_of(job->response, "version");
+    if (job->cli->json) {
+        cli_print_json(json_pack("{s:I,s:I}", "id", id, "version", version));
+    } else {
+        cli_line(stdout, "%s: version %lld, id %lld", job->subject, version, id);
+    }
+    return CLI_OK;
+}
+
+static int check_run(struct job *job)
+{
+    int rc = references_resolve(job);
+    if (rc == STI_OK) {
+        rc = request(job, NULL, "compatibility/subjects/*/versions?verbose=true", job->subject,
+                     job->schema);
+    }
+
+    const json_t *verdict = json_object_get(job->response, "is_compatible");
+    if (rc == STI_OK && !json_is_boolean(verdict)) {
+        rc = unexpected(job);
+    }
+    if (rc != STI_OK) {
+        return failure(job, rc);
+    }
+
+    json_t *reasons = json_object_get(job->response, "messages");
+    if (job->cli->json) {
+        cli_print_json(json_pack("{s:b,s:o}", "compatible", json_is_true(verdict), "reasons",
+                                 json_is_array(reasons) ? json_incref(reasons) : json_array()));
+    } else if (json_is_true(verdict)) {
+        cli_line(stdout, "%s is compatible with %s", job->file, job->subject);
+    }
+    if (json_is_true(verdict)) {
+        return CLI_OK;
+    }
+
+    rc = sti_err_set(&job->err, STI_E_PRECONDITION, "%.100s is incompatible with %.100s", job->file,
+                     job->subject);
+    (void)cli_error(rc, &job->err);
+    for (size_t i = 0; i < json_array_size(reasons); i++) {
+        const char *reason = json_string_value(json_array_get(reasons, i));
+        cli_line(stderr, "  %s", reason != NULL ? reason : "");
+    }
+    return CLI_FAILED;
+}
+
+/* ---- delete ---- */
+
+static int deletion_send(struct job *job, const char *query)
+{
+    char path[PATH_SIZE];
+    (void)snprintf(path, sizeof path, "subjects/*%s%s%s",
+                   job->version[0] != '\0' ? "/versions/" : "", job->version, query);
+    return request(job, "DELETE", path, job->subject, NULL);
+}
+
+static int delete_run(struct job *job)
+{
+    /* The API deletes permanently only what is soft-deleted. */
+    int rc = deletion_send(job, "");
+    json_int_t code = number_of(job->response, "error_code");
+    bool was_deleted = code == SUBJECT_SOFT_DELETED || code == VERSION_SOFT_DELETED;
+
+    if (job->is_permanent && (rc == STI_OK || was_deleted)) {
+        /* "latest" would now mean another version. */
+        if (json_is_integer(job->response)) {
+            (void)snprintf(job->version, sizeof job->version, "%d",
+                           (int)json_integer_value(job->response));
+        }
+        rc = deletion_send(job, "?permanent=true");
+    } else if (was_deleted) {
+        (void)sti_err_set(&job->err, rc, "it is soft-deleted already: --permanent removes it");
+        return cli_skip_or_error(job->cli, job->subject, rc, &job->err);
+    }
+
+    if (rc == STI_E_NOT_FOUND && job->cli->if_exists) {
+        return cli_skip_or_error(job->cli, job->subject, rc, &job->err);
+    }
+    if (rc == STI_OK && !json_is_array(job->response) && !json_is_integer(job->response)) {
+        rc = unexpected(job);
+    }
+    if (rc != STI_OK) {
+        return failure(job, rc);
+    }
+
+    json_t *versions =
+        json_is_array(job->response) ? json_incref(job->response) : json_pack("[O]", job->response);
+    const char *how = job->is_permanent ? " permanently" : "";
+    if (job->cli->json) {
+        cli_print_json(json_pack("{s:o,s:O,s:b}", "name", cli_json_name(job->subject), "versions",
+                                 versions, "permanent", job->is_permanent));
+    } else if (json_is_integer(job->response)) {
+        cli_line(stdout, "deleted version %lld of %s%s", json_integer_value(job->response),
+                 job->subject, how);
+    } else {
+        cli_line(stdout, "deleted the subject %s%s", job->subject, how);
+    }
+
+    json_decref(versions);
+    return CLI_OK;
+}
+
+/* ---- options ---- */
+
+static bool version_take(struct job *job, const char *text)
+{
+    int64_t number;
+
+    if (strcmp(text, "latest") == 0) {
+        (void)snprintf(job->version, sizeof job->version, "latest");
+        return true;
+    }
+    if (!cli_number(job->cli, "version", text, 1, INT32_MAX, &number)) {
+        return false;
+    }
+
+    (void)snprintf(job->version, sizeof job->version, "%d", (int)number);
+    return true;
+}
+
+/* Parse NAME=SUBJECT[:VERSION]. A subject may contain colons itself. */
+static bool reference_take(struct job *job, const char *text)
+{
+    const char *equals = strchr(text, '='), *subject = equals == NULL ? "" : equals + 1;
+    const char *colon = strrchr(subject, ':');
+    bool has_version =
+        colon != NULL && colon[1] != '\0' && colon[1 + strspn(colon + 1, "0123456789")] == '\0';
+    size_t len = has_version ? (size_t)(colon - subject) : strlen(subject);
+    int64_t version = 0;
+
+    if (has_version && !cli_number(job->cli, "reference", colon + 1, 1, INT32_MAX, &version)) {
+        return false;
+    }
+
+    json_t *reference = len == 0 || equals == text
+                            ? NULL
+                            : json_pack("{s:s%,s:s%,s:I}", "name", text, (size_t)(equals - text),
+                                        "subject", subject, len, "version", (json_int_t)version);
+    if (json_array_append_new(job->references, reference) != 0) {
+        (void)cli_usage(job->cli, "--reference: expected NAME=SUBJECT or NAME=SUBJECT:VERSION");
+        return false;
+    }
+    return true;
+}
+
+static bool option_take(struct job *job, int option, const char *value)
+{
+    switch (option) {
+    case OPT_QUIET:
+        return job->is_quiet = true;
+    case OPT_PERMANENT:
+        return job->is_permanent = true;
+    case OPT_VERSION:
+        return version_take(job, value);
+    case OPT_REFERENCE:
+        return reference_take(job, value);
+    case OPT_FILE:
+        job->file = value;
+        return true;
+    case OPT_TYPE:
+        job->type = value;
+        return true;
+    default:
+        return cli_decoder_option(&job->decoder, option, value);
+    }
+}
+
+/* @return the type that --type names, or else the suffix of the file; NULL if there is none */
+static const char *type_choose(const struct job *job)
+{
+    const char *suffix = strrchr(job->file, '.');
+
+    for (size_t i = 0; i < sizeof types / sizeof *types; i++) {
+        bool has_suffix = suffix != NULL && strcasecmp(suffix, types[i].suffix) == 0;
+        if (job->type != NULL ? strcasecmp(job->type, types[i].name) == 0 : has_suffix) {
+            return types[i].name;
+        }
+    }
+    return NULL;
+}
+
+/* Check the arguments, and read the file. Returns the exit status. */
+static int job_prepare(struct job *job)
+{
+    const struct cli *cli = job->cli;
+    const char *subject = job->subject;
+
+    if (cli->command == &cli_schema_list) {
+        return CLI_OK;
+    }
+    if (subject == NULL || subject[0] == '\0') {
+        return cli_usage(cli, "the name of the subject is missing");
+    }
+
+    /* In a URL, these would lead to another path. */
+    if (strcmp(subject, ".") == 0 || strcmp(subject, "..") == 0) {
+        return cli_usage(cli, "\"%s\" cannot be the name of a subject", subject);
+    }
+    if (cli->command != &cli_schema_create && cli->command != &cli_schema_check) {
+        return CLI_OK;
+    }
+
+    if (job->file == NULL) {
+        return cli_usage(cli, "--file is missing");
+    }
+    const char *type = type_choose(job);
+    if (type == NULL) {
+        return cli_usage(cli, "expected --type avro, json or protobuf%s",
+                         job->type != NULL ? ""
+                                           : ", or a file that ends in .avsc, .json or .proto");
+    }
+
+    job->type = type;
+    return schema_load(job);
+}
+
+/* Returns the exit status. */
+static int job_connect(struct job *job)
+{
+    int status = cli_decoder_open(job->cli, &job->decoder);
+    if (status == CLI_OK && job->decoder.own != NULL) {
+        status = cli_connect(job->cli);
+    }
+    if (status != CLI_OK) {
+        return status;
+    }
+
+    int rc = cli_decoder_registry(&job->decoder, &job->module, &job->registry, &job->err);
+    return rc == STI_OK ? CLI_OK : cli_error(rc, &job->err);
+}
+
+static int job_run(struct job *job)
+{
+    const struct cli_command *command = job->cli->command;
+
+    if (command == &cli_schema_list) {
+        return list_run(job);
+    }
+    if (command == &cli_schema_describe) {
+        return describe_run(job);
+    }
+    if (command == &cli_schema_create) {
+        return create_run(job);
+    }
+    return command == &cli_schema_check ? check_run(job) : delete_run(job);
+}
+
+static int run(struct cli *cli, int argc, char **argv)
+{
+    struct job job = {.cli = cli, .references = json_array()};
+    int status, option;
+
+    cli->arguments = 1;
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
+        if (!option_take(&job, option, optarg)) {
+            status = CLI_USAGE;
+            break;
+        }
+    }
+
+    if (option == -1) {
+        job.subject = optind < argc ? argv[optind] : NULL;
+        status = job_prepare(&job);
+        status = status == CLI_OK ? job_connect(&job) : status;
+        status = status == CLI_OK ? job_run(&job) : status;
+    }
+
+    cli_decoder_close(&job.decoder);
+    json_decref(job.references);
+    json_decref(job.schema);
+    json_decref(job.response);
+    return status;
+}
+
+/* clang-format off */
+#define REGISTRY_OPTIONS                                                                           \
+    CLI_REGISTRY_OPTIONS("the schema registry (default: that of the profile, or else the "         \
+                         "cluster's own)")
+#define SUBJECT_ARGUMENT {"SUBJECT", NULL, CLI_ARGUMENT, "the subject, such as TOPIC-value"}
+/* clang-format on */
+
+static const struct cli_option list_options[] = {
+    {"PATTERN", NULL, CLI_ARGUMENT, "only subjects that match, with * and ? as in the shell"},
+    {"quiet", NULL, OPT_QUIET, "print only the names"},
+    REGISTRY_OPTIONS,
+    {0},
+};
+const struct cli_command cli_schema_list = {
+    "schema list", "list the subjects of the schema registry",
+    "TYPE and ID are those of the latest version. Deleted versions are not counted.\n\n"
+    "Example:\n"
+    "  streamit schema list 'orders-*'\n",
+    run, list_options};
+
+static const struct cli_option describe_options[] = {
+    SUBJECT_ARGUMENT,
+    {"version", "V", OPT_VERSION, "a number, or latest (default)"},
+    {"quiet", NULL, OPT_QUIET, "print only the schema"},
+    REGISTRY_OPTIONS,
+    {0},
+};
+const struct cli_command cli_schema_describe = {
+    "schema describe", "show a version of a subject",
+    "Example:\n"
+    "  streamit schema describe orders-value --version 1\n",
+    run, describe_options};
+
+static const struct cli_option file_options[] = {
+    SUBJECT_ARGUMENT,
+    {"file", "F", OPT_FILE, "the schema; - is standard input"},
+    {"type", "TYPE", OPT_TYPE,
+     "avro, json or protobuf (default: by the suffix .avsc, .json or .proto)"},
+    {"reference", "NAME=SUBJECT", OPT_REFERENCE,
+     "the subject that has an Avro type, a $ref or an import of this name; can be repeated. "
+     "SUBJECT:V selects a version (default: the latest)"},
+    REGISTRY_OPTIONS,
+    {0},
+};
+const struct cli_command cli_schema_create = {
+    "schema create", "register a schema as the next version of a subject",
+    "If the subject has this schema already, its version and id are printed.\n\n"
+    "Example:\n"
+    "  streamit schema create orders-value --file order.avsc\n",
+    run, file_options};
+
+const struct cli_command cli_schema_check = {
+    "schema check", "test whether a schema is compatible with a subject",
+    "Nothing is registered. If the schema is incompatible or invalid, the command prints the\n"
+    "reasons and exits with 1. Every valid schema is compatible with a new subject.\n\n"
+    "Example:\n"
+    "  streamit schema check orders-value --file order.avsc\n",
+    run, file_options};
+
+static const struct cli_option delete_options[] = {
+    SUBJECT_ARGUMENT,
+    {"version", "V", OPT_VERSION, "only this version: a number, or latest"},
+    {"permanent", NULL, OPT_PERMANENT,
+     "also remove the schemas. Records that use them can no longer be decoded"},
+    CLI_IF_EXISTS_OPTION,
+    REGISTRY_OPTIONS,
+    {0},
+};
+const struct cli_command cli_schema_delete = {
+    "schema delete", "delete a subject, or one of its versions",
+    "Without --permanent, the versions are hidden, and their ids still work.\n\n"
+    "Example:\n"
+    "  streamit schema delete orders-value --version 1\n",
+    run, delete_options};

@@ -1,0 +1,162 @@
+#!/usr/bin/env tests/python
+"""`streamit schema`, and how the command line finds the cluster's own registry (guides/reading-records.md)."""
+
+import json
+from pathlib import Path
+
+import harness
+from registry_case import instances, record
+from schema_registry import framed
+from secured_node import SecuredNodeCase
+
+V1, V2 = record(a="int"), record(a="int", b=("string", ""))
+MONEY = 'syntax = "proto3"; package shop; message Money { int32 cents = 1; }'
+CART = 'syntax = "proto3"; import "money.proto"; message Cart { shop.Money sum = 1; }'
+
+
+class Commands(harness.TestCase):
+    def begin(self, name="node", listener="port = 0;"):
+        config = harness.with_plugins(self.folder, instances(listener=listener))
+        self.host = self.node(name, config=config).start()
+        self.cli(self.host, "topic", "create", "t")
+        return self.host
+
+    def schema(self, *args, **more):
+        return self.cli(self.host, "schema", *args, **more)
+
+    def file(self, name, text):
+        Path(self.path(name)).write_text(text, encoding="utf-8")
+        return self.path(name)
+
+    def create(self, subject, name, text, *args):
+        return self.schema("create", subject, "--file", self.file(name, text), "--json", *args).json
+
+    def consume(self, *args):
+        return self.cli(self.host, "consume", "t", "--until-end", *args)
+
+    def test_the_life_of_a_subject(self):
+        self.begin()
+        created = [self.create("t-value", "r.avsc", text) for text in (V1, V2, V1)]
+        self.assertEqual(created, [{"id": 1, "version": 1}, {"id": 2, "version": 2}, {"id": 1, "version": 1}])
+        self.create("a/b ?*", "any.json", '{"type": "object"}')
+
+        first = {"name": "a/b ?*", "type": "JSON", "versions": 1, "id": 3}
+        second = {"name": "t-value", "type": "AVRO", "versions": 2, "id": 2}
+        self.assertEqual(self.schema("list", "--json").json, {"subjects": [first, second]})
+        self.assertEqual(self.schema("list", "t-*").out.split()[4:], ["t-value", "AVRO", "2", "2"])
+        completion = self.cli(None, "__complete", "--server", self.host.server, "schema", "delete", "t")
+        self.assertEqual(completion.out, "t-value\n")
+
+        shown = self.schema("describe", "t-value", "--version", 1, "--json").json
+        self.assertEqual(json.loads(shown.pop("schema")), json.loads(V1))
+        more = {"version": 1, "id": 1, "versions": [1, 2], "compatibility": "BACKWARD", "references": []}
+        self.assertEqual(shown, second | more)
+        self.assertEqual(self.schema("describe", "t-value", "--quiet").json, json.loads(V2))
+
+        bad = self.file("bad.avsc", record(a="int", amount="int"))
+        self.schema("check", "t-value", "--file", self.file("good.avsc", record(a="long")))
+        self.schema("check", "new", "--file", bad)
+        for verb in "check", "create":
+            self.assertRegex(self.schema(verb, "t-value", "--file", bad, status=1).err, "(?s)PRECONDITION.*amount")
+        self.assertFalse(self.schema("check", "t-value", "--file", bad, "--json", status=1).json["compatible"])
+
+        self.schema("delete", "t-value", "--version", "latest", "--permanent")
+        self.assertEqual(self.schema("delete", "t-value", "--json").json["versions"], [1])
+        self.assertIn("--permanent", self.schema("delete", "t-value", status=1).err)
+        self.schema("delete", "t-value", "--permanent")
+        self.schema("delete", "t-value", "--if-exists")
+        self.error(self.schema("describe", "t-value", status=1), "NOT_FOUND")
+
+        for args in (
+            ("describe",),
+            ("describe", "s", "--version", 0),
+            ("delete", ".."),
+            ("create", "s"),
+            ("create", "s", "--file", "schema.txt"),
+            ("check", "s", "--file", bad, "--reference", "name"),
+        ):
+            self.schema(*args, status=2)
+        self.error(self.schema("create", "s", "--file", self.file("x.avsc", "{"), status=1), "INVALID_ARGUMENT")
+
+    def test_records_are_encoded_and_decoded_without_an_option(self):
+        self.begin()
+        self.cli(self.host, "produce", "t", data=b'{"a":0}\n' + framed(7))
+        plain = self.consume()
+        self.assertEqual(plain.out_bytes, b'{"a":0}\n' + framed(7) + b"\n")
+        self.assertNotIn("warning", plain.err)
+        self.assertEqual(self.schema("list", "--json").json, {"subjects": []})
+        self.assertNotIn("_schemas", self.cli(self.host, "topic", "list").out)
+
+        self.create("t-value", "r.avsc", V1)
+        self.cli(self.host, "produce", "t", data=b'{"a":1}')
+        self.cli(self.host, "produce", "t", "--value-schema", "latest", data=b'{"a":2}')
+        self.cli(self.host, "produce", "t", "--format", "json", data=b'{"value":{"a":3},"value_schema_id":1}')
+        self.assertIn("field a", self.cli(self.host, "produce", "t", data=b'{"a":"x"}', status=1).err)
+        self.cli(self.host, "produce", "t", "--schema-registry", "", data=b'{"a":"x"}')
+
+        self.create("money", "money.proto", MONEY)
+        cart = self.create("cart", "cart.proto", CART, "--reference", "money.proto=money")["id"]
+        self.assertIn("reference: money.proto=money:1", self.schema("describe", "cart").out)
+        self.cli(self.host, "produce", "t", "--whole-file", data=framed(cart, b"\0\x0a\2\x08\5"))
+
+        expected = [{"a": 1}, {"a": 2}, {"a": 3}, {"a": "x"}, {"sum": {"cents": 5}}]
+        self.assertEqual(self.consume("--from", 2).json_lines, expected)
+        self.assertIn(framed(1, b"\2"), self.consume("--schema-registry", "").out_bytes)
+
+    def test_a_node_without_a_registry(self):
+        url = f"http://{self.begin('other')._address('registry_http')}"
+        self.host = self.node().start()
+        self.cli(self.host, "topic", "create", "t")
+
+        for command in ("schema", "list"), ("produce", "t", "--value-schema", "latest"):
+            self.assertRegex(self.cli(self.host, *command, status=1).err, "--schema-registry URL.*schema_registry")
+        self.assertNotIn("warning", self.cli(self.host, "produce", "t", data=b"{}\n" + framed(1)).err)
+        self.assertNotIn("warning", self.consume().err)
+        self.assertEqual(self.create("s", "r.avsc", V1, "--schema-registry", url), {"id": 1, "version": 1})
+
+    def test_the_registry_of_another_cluster_is_not_used(self):
+        other = self.begin("other", 'host = "0.0.0.0"; port = 0;')
+        self.create("t-value", "r.avsc", V1)
+        port = other._address("registry_http").rpartition(":")[2]
+
+        self.begin(listener=f"port = 0; advertised_port = {port};")
+        self.assertRegex(self.schema("list", status=1).err, f":{port} .another server responds.*advertised_port")
+        sent = self.cli(self.host, "produce", "t", data=b'{"a":1}\n' + framed(1, b"\2\n") + framed(2))
+        self.assertIn("warning: JSON is sent as text", sent.err)
+
+        shown = self.consume()
+        self.assertEqual((shown.out_bytes[:14], shown.err.count("warning")), (b'{"a":1}\n' + framed(1, b"\2"), 1))
+
+
+class Secured(SecuredNodeCase):
+    def test_an_ordinary_user_has_the_same_login_and_rights(self):
+        base = harness.with_plugins(self.folder, instances())
+        node, _, _ = self.populated(*self.ca.sets("registry_http", client_certificate="accept"), base=base)
+        pair = self.ca.client("app")
+
+        def run(login, *args, **more):
+            return self.cli(node, "--tls-ca", self.ca.file, *login, *args, **more)
+
+        admin, eve = (("--user", name, "--password-file", self.password_file) for name in ("admin", "eve"))
+        create = ("schema", "create", "--file", self.write("r.avsc", V1))
+        run(admin, *create, "secret-value")
+        run(eve, *create, "own-value")
+        self.error(run(eve, *create, "secret-value", status=1), "PERMISSION_DENIED")
+        self.error(run(eve, "plugin", "list", status=1), "PERMISSION_DENIED")
+
+        token = self.write("token", run(eve, "login").out)
+        for login in eve, ("--token-file", token), ("--tls-certificate", pair.certificate, "--tls-key", pair.key):
+            self.assertEqual(run(login, "schema", "list", "--quiet").out, "own-value\n")
+
+        run(eve, "produce", "own", data=b'{"a":1}')
+        self.assertEqual(run(eve, "consume", "own", "--until-end").out, '{"a":1}\n')
+
+    def test_a_password_does_not_go_to_a_registry_without_tls(self):
+        base = harness.with_plugins(self.folder, instances(listener='host = "127.0.0.2"; port = 0;'))
+        node = self.secured(base=base).start()
+        login = ("--tls-ca", self.ca.file, "--user", "admin", "--password-file", self.password_file)
+        self.assertIn("has no TLS", self.cli(node, *login, "schema", "list", status=1).err)
+
+
+if __name__ == "__main__":
+    harness.main()
