@@ -19,7 +19,8 @@ import harness
 from browser import Browser
 from cluster import Cluster
 from grpc_client import Client, pb
-from schema_registry import Registry, framed
+from registry_case import Api, instances
+from schema_registry import framed
 
 # name, partitions, records per second, and the group that reads it
 TOPICS = (("clicks", 6, 300, "ranking"), ("payments", 3, 100, "fraud-check"), ("page-views", 12, 600, "analytics"))
@@ -66,15 +67,9 @@ def start_load(cluster):
     return clients
 
 
-def use_registry(node, registry, path):
-    plugins = f'plugins: {{ validator_schema_id: {{ url = "{registry.url}"; }};'
-    with open(path, "w", encoding="utf-8") as file:
-        file.write(harness.read(node.config).decode().replace("plugins: {", plugins, 1))
-    node.config = path
-
-
-def write_orders(cluster, registry):
-    schema_id = registry.register("orders-value", {"schema": json.dumps(ORDER)})
+def write_orders(cluster):
+    with Api(cluster[1]) as api:
+        schema_id = api.register("orders-value", json.dumps(ORDER))
     assert cluster.ask("topic", "create", "--name", "orders", "--partitions", 1), "topic create failed"
     cluster.wait_in_sync("orders")
 
@@ -114,13 +109,13 @@ def take_picture(browser, url, path):
 
 def main():
     path = sys.argv[1] if len(sys.argv) > 1 else os.path.join(harness.ROOT, "docs", "console.png")
-    with tempfile.TemporaryDirectory(prefix="streamit-picture-") as folder, Registry() as registry:
+    with tempfile.TemporaryDirectory(prefix="streamit-picture-") as folder:
         cluster = Cluster(folder, sets=["plugins.metrics_prom.console_actions=true"])
         browser, clients = Browser(folder), []
         try:
-            use_registry(cluster[1], registry, os.path.join(folder, "node1.cfg"))
+            cluster[1].config = harness.with_plugins(folder, instances(), cluster[1].config)
             cluster.start().wait_formed()
-            write_orders(cluster, registry)
+            write_orders(cluster)
             clients = start_load(cluster)
             take_picture(browser, f"http://{cluster[1].http}/", path)
             assert all(client.poll() is None for client in clients), "a client has ended"

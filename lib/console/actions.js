@@ -160,26 +160,37 @@ async function produce(topic, wanted, {key, value, headers}) {
 let draft = {};
 
 export const send = ({topic}) => dialog(`Send a record to ${topic}`, 'Send', async () => {
-  const formats = [['text', 'text'], ['hex', 'hex digits']];
+  const {topicSchemas} = await loadModule('encode'), schemas = await topicSchemas(topic, state.page.closing.signal);
   const key = field('Key', 'key', {placeholder: 'none'});
   const value = field('Value', 'value', {rows: 7}, 'textarea');
   const headers = field('Headers', 'headers', {rows: 2, placeholder: 'NAME=VALUE, one on each line'}, 'textarea');
   const partition = numberField('Partition', 'partition', {placeholder: 'automatic'});
-  const keyFormat = choice('Key as', 'key_format', formats);
-  const valueFormat = choice('Value as', 'value_format', [...formats, ['null', 'null (tombstone)']]);
+
+  // If there is a schema that the console cannot write, the user must choose a format.
+  const formats = schema => [...schema ? [schema.encode ? ['avro', `Avro, schema ${schema.id}`] : ['', 'choose …']] : [], ['text', 'text'], ['hex', 'hex digits']];
+  const keyFormat = choice('Key as', 'key_format', formats(schemas.key));
+  const valueFormat = having(choice('Value as', 'value_format', [...formats(schemas.value), ['null', 'null (tombstone)']]), {required: true});
   const fields = [key, value, headers, partition, keyFormat, valueFormat];
 
-  if (draft.topic === topic) fields.forEach((one, i) => { one.value = draft.fields[i].value; });
-  draft = {topic, fields};
-  valueFormat.onchange = () => { value.disabled = valueFormat.value === 'null'; };
+  // A format that was chosen before the topic had this schema is not kept.
+  const about = ['key', 'value'].map(part => schemas[part]?.about).filter(Boolean);
+  if (draft.topic === topic) fields.slice(0, draft.about === `${about}` ? 6 : 4).forEach((one, i) => { one.value = draft.fields[i].value; });
+  draft = {topic, fields, about: `${about}`};
+
+  valueFormat.onchange = () => having(value, {disabled: valueFormat.value === 'null', placeholder: valueFormat.value === 'avro' ? schemas.value.example : ''});
   valueFormat.onchange();
 
+  const dataOf = (input, {value: format}) => {
+    if (!format) throw new Error(`Choose a format for the ${input.name}.`);
+    return format === 'avro' ? schemas[input.name].encode(input.value) : bytesOf(input, format);
+  };
+
   return {
-    content: [key.label, value.label, headers.label, row(partition, keyFormat, valueFormat)],
+    content: [...about.map(note), key.label, value.label, headers.label, row(partition, keyFormat, valueFormat)],
     async submit() {
       const record = {
-        key: key.value ? bytesOf(key, keyFormat.value) : null,
-        value: value.disabled ? null : bytesOf(value, valueFormat.value),
+        key: key.value ? dataOf(key, keyFormat) : null,
+        value: value.disabled ? null : dataOf(value, valueFormat),
         headers: pairsOf(headers).map(pair => pair.map(encode))};
       return {message: await produce(topic, partition.value, record)};
     }};

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/gateway.h"
 
 static const char *name_of(const char *const *names, size_t count, int index)
 {
@@ -65,7 +66,11 @@ static void on_cluster(void *arg, const struct sti_cluster_info *info)
 static void first_name(void *arg, const struct sti_binding *binding)
 {
     const char **name = arg;
-    *name = *name == NULL ? binding->name : *name;
+
+    /* The cluster does not know the addresses of such a listener on other nodes. */
+    if (*name == NULL && (binding->vtable->caps & STI_TRANSPORT_GATEWAY_ONLY) == 0) {
+        *name = binding->name;
+    }
 }
 
 void console_cluster(struct console_query *q)

@@ -280,7 +280,7 @@ static const struct {
                 {"users", console_users},     {"acls", console_users},
                 {"plugins", console_plugins}, {"transactions", console_transactions},
                 {"schema", console_schema},   {"moves", console_moves},
-                {"clients", console_clients}};
+                {"clients", console_clients}, {"subjects", console_subjects}};
 
 /* Look up the broker. It is available from when the node is ready until it drains. */
 static int find_broker(struct console *console, struct sti_err *err)

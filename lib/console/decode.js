@@ -6,7 +6,9 @@
 // Records and schemas are untrusted. The decoders write text, so no name becomes a property, and long numbers keep
 // their digits. Every value adds to that text, so its limit also bounds the time.
 
-const DEPTH_MAX = 200, NAME_MAX = 1000;
+export const DEPTH_MAX = 200;
+export const FORMAT_NAMES = {AVRO: 'Avro', JSON: 'JSON', PROTOBUF: 'Protobuf'};
+const NAME_MAX = 1000;
 const DECODED_MAX = 4 << 20, PREVIEW_MAX = 1000; // characters
 const SCHEMAS_MAX = 100 /* of a list of records */, SCHEMA_WAIT_MS = 15000, SCHEMA_RETRY_MS = 5000;
 
@@ -76,8 +78,8 @@ class Output {
 
 // ---- Avro's logical types: a value that does not fit is shown as the underlying type ----
 
-const DAY_S = 86400n, DECIMAL_BYTES_MAX = 64, SCALE_MAX = 159;
-const TIME_TYPE = /^(time(?!-nanos)|timestamp|local-timestamp)-(millis|micros|nanos)$/;
+const DAY_S = 86400n, DECIMAL_BYTES_MAX = 64;
+export const SCALE_MAX = 159, TIME_TYPE = /^(time(?!-nanos)|timestamp|local-timestamp)-(millis|micros|nanos)$/;
 
 // @return 2026-12-18T10:00:00, or null unless the year has four digits
 function isoTime(seconds) {
@@ -123,7 +125,7 @@ function logicalBytes({logical, scale}, data) {
 const AVRO_PRIMITIVES = ['null', 'boolean', 'int', 'long', 'float', 'double', 'bytes', 'string'];
 
 // Parse a schema and those that it references. @return the first, as a graph of {type, ...}
-function avroSchema(texts) {
+export function avroSchema(texts, parseJson = JSON.parse) {
   const named = new Map(), uses = [];
   const nameOf = name => {
     if (typeof name !== 'string' || name.length > NAME_MAX) throw new Error('a name is missing or too long');
@@ -145,7 +147,7 @@ function avroSchema(texts) {
 
     const type = schema?.type ?? schema;
     const logical = typeof schema?.logicalType === 'string' ? schema.logicalType : '';
-    const out = {type, logical, scale: Number.isInteger(schema?.scale) ? schema.scale : 0};
+    const out = {type, logical, scale: Number.isInteger(schema?.scale) ? schema.scale : 0, precision: schema?.precision};
     if (AVRO_PRIMITIVES.includes(type)) return out;
     if (type === 'array') return {type, items: parse(schema.items, space, depth + 1)};
     if (type === 'map') return {type, items: parse(schema.values, space, depth + 1)};
@@ -163,7 +165,7 @@ function avroSchema(texts) {
       out.size = schema.size;
     } else {
       const inner = name.substring(0, name.lastIndexOf('.'));
-      out.fields = listOf(schema.fields).map(field => [nameOf(field?.name), parse(field.type, inner, depth + 1)]);
+      out.fields = listOf(schema.fields).map(field => [nameOf(field?.name), parse(field.type, inner, depth + 1), field.default]);
     }
 
     if (!named.has(name)) named.set(name, out);
@@ -171,7 +173,7 @@ function avroSchema(texts) {
   }
 
   // A name may be defined in a later text, so names are resolved at the end.
-  const [root] = texts.map(text => parse(JSON.parse(text), '', 0));
+  const [root] = texts.map(text => parse(parseJson(text), '', 0));
   for (const use of uses) {
     const name = use.names.find(one => named.has(one));
     if (!name) throw new Error(`the type ${use.names[0]} is not defined`);
@@ -225,10 +227,11 @@ function avroItems(schema, input, out, depth) {
 }
 
 // The branch is named if there are several besides null.
+export const isChoice = branches => branches.length > 2 || branches.filter(({type}) => type !== 'null').length > 1;
+
 function avroUnion({branches}, input, out, depth) {
   const branch = avroChoice(branches, input.zigzag(), 'a union');
-  const isChoice = branches.length > 2 || branches.filter(({type}) => type !== 'null').length > 1;
-  const isNamed = isChoice && branch.type !== 'null';
+  const isNamed = isChoice(branches) && branch.type !== 'null';
 
   if (isNamed) out.write(`{${JSON.stringify(branch.name ?? branch.type)}:`);
   avroValue(branch, input, out, depth + 1);
@@ -318,7 +321,7 @@ export class Decoder {
 
     const {type, schemas} = response, module = type === 'PROTOBUF' && await loadModule('protobuf');
     try {
-      return module ? {type, protobuf: new module.ProtobufSchema(schemas)} : {type, root: avroSchema(schemas)};
+      return module ? {type, protobuf: new module.ProtobufSchema(schemas)} : {type, schemas, root: avroSchema(schemas)};
     } catch (error) {
       throw new Error(`the schema is invalid: ${error.message}`);
     }
@@ -347,7 +350,7 @@ export class Decoder {
     if (!id) return {};
 
     try {
-      const schema = await this.schema(id), name = {AVRO: 'Avro', JSON: 'JSON', PROTOBUF: 'Protobuf'}[schema.type];
+      const schema = await this.schema(id), name = FORMAT_NAMES[schema.type];
       const text = decodePayload(schema, data.subarray(5), data.length === length, isPreview);
       const caveat = schema.protobuf?.root === null ? 'The registry sends no descriptor, so fields have numbers and guessed types' : null;
       return {text, id, caveat, format: `${name}, schema ${id}`};

@@ -142,6 +142,7 @@ void console_group(struct console_query *q);
 void console_transactions(struct console_query *q);
 void console_plugins(struct console_query *q);
 void console_schema(struct console_query *q);
+void console_subjects(struct console_query *q);
 void console_records(struct console_query *q); /* also for `record` */
 void console_users(struct console_query *q);   /* also for `acls` */
 

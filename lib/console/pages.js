@@ -11,9 +11,30 @@ function settingRow([name, value, source, help]) {
     {text: source, cls: source === 'default' ? 'dim' : ''}, {text: help, cls: 'dim'}]];
 }
 
+// A part of a page that schemas.js makes. That module is loaded when the part is first shown.
+function schemaPart(name, args, closed) {
+  const box = element('div', '', element('section', 'dim', 'Loading …'));
+  let part;
+  return having(box, {async refresh(slow) {
+    const module = await loadModule('schemas');
+    if (!part) box.replaceChildren(...(part = module[name](args, closed)).content);
+    if (slow) await part.refresh();
+  }});
+}
+
+function schemasPage(args, closed) {
+  const part = schemaPart('subjectList', args, closed);
+  return {title: 'Schemas', content: [heading('', 'Schemas'), part], refresh: part.refresh};
+}
+
+function subjectPage(args, closed) {
+  const part = schemaPart('subjectView', args, closed);
+  return {title: args.subject, content: [heading('Subject', args.subject), part], refresh: part.refresh};
+}
+
 function topicPage(args, closed) {
   const {topic, tab = 'records'} = args, name = operand('topic', topic), summary = element('p', 'dim', '\u00a0');
-  const tabs = ['records', 'partitions', 'groups', 'settings'].map(word =>
+  const tabs = ['records', 'partitions', 'groups', 'schemas', 'settings'].map(word =>
     having(link(capital(word), {topic, tab: word === 'records' ? '' : word}), {id: `tab-${word}`, ariaCurrent: word === tab ? 'page' : null}));
   const partitions = table('partitions', ['Partition', 'Leader:nowrap', 'In sync', 'Not in sync', 'Records:n', 'First offset:n wide', 'Next offset:n wide', 'Size:n wide'], {prefix: ''});
   const settings = listing('settings', SETTING_COLUMNS, 'Find a setting', {pageRows: ROWS_MAX}), groups = listing('groups', GROUP_COLUMNS, 'Find a group');
@@ -26,6 +47,8 @@ function topicPage(args, closed) {
       ['Change replication (dry run)', `topic reassign ${name} --replication 3 --dry-run`], ['Restore preferred leaders', `topic elect-leaders ${name}`])];
   } else if (tab === 'groups') {
     content = [groups, commands(['Read in a group', `consume ${name} --group GROUP`])];
+  } else if (tab === 'schemas') {
+    content = [schemaPart('topicSubjects', args, closed)];
   } else if (tab === 'settings') {
     content = [settings, commands(['Change a setting', `topic alter ${name} --config SETTING=VALUE`], ['Delete the topic', `topic delete ${name}`])];
   } else {
@@ -53,6 +76,8 @@ function topicPage(args, closed) {
       } else if (tab === 'groups') {
         const {groups: readers, warning} = await loadGroups({topic});
         groups.show(readers.map(groupRow), 'No group reads this topic.', warning);
+      } else if (tab === 'schemas') {
+        await content[0].refresh(slow);
       }
     }};
 }
@@ -207,7 +232,8 @@ async function refresh(page, slow) {
 }
 
 // The first of these arguments that an address has selects the page, and the entry of the menu.
-const ROUTES = [['group', groupPage, '#groups'], ['topic', topicPage, '#topics'], ['node', nodePage, '#nodes'], ['topics', topicsPage], ['groups', groupsPage],
+const ROUTES = [['group', groupPage, '#groups'], ['topic', topicPage, '#topics'], ['node', nodePage, '#nodes'], ['subject', subjectPage, '#schemas'],
+  ['topics', topicsPage], ['schemas', schemasPage], ['groups', groupsPage],
   ['nodes', nodesPage], ['clients', clientsPage], ['transactions', transactionsPage], ['events', eventsPage], ['users', usersPage]];
 
 // The part of the address behind # says what is shown, so that links, history and bookmarks work.

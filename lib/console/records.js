@@ -134,14 +134,17 @@ function lazyDecoder(topic, closed) {
 }
 
 // The start of a key or value: [length, text], or [length, null, hex digits], or null.
-function preview(part, decode) {
+// `label`, if there is one, gets the name of the format.
+function preview(part, decode, label = element('span')) {
   if (!part) return element('span', 'data dim', 'null');
 
   const [length, text, digits] = part;
   const data = text === null ? unhex(digits) : new TextEncoder().encode(text);
   const out = text === null || data[0] === 0 ? element('span', 'data dim', hex(data)) : element('span', 'data', text);
 
+  say(label, text === null || data[0] === 0 ? 'bytes' : 'text');
   decode(data, {length, isPreview: true}).then(({text: json, format, reason}) => {
+    if (format) say(having(label, {className: 'data info', title: format}), format.split(',')[0].replace('JSON', 'JSON Schema'));
     if (reason) having(out, {className: 'data warn', title: visible(reason)});
     else if (format) say(having(out, {className: 'data', title: format}), json);
   });
@@ -150,10 +153,10 @@ function preview(part, decode) {
 
 function recordLine({topic, keys}, decode, {partition, row: [offset, at, key, value]}) {
   const decodeKey = (data, options) => decode(data, {...options, isInteger: keys === 'int'});
-  const body = element('div');
+  const body = element('div'), format = element('span', 'data dim');
   const out = element('details', '', element('summary', '', element('span', 'data dim', stamp(at)), element('span', 'data n', partition),
-    element('span', 'data n', offset), preview(key, decodeKey), preview(value, decode),
-    element('span', 'data dim n wide', value ? bytes(value[0]) : '')), body);
+    element('span', 'data n', offset), preview(key, decodeKey), preview(value, decode, format),
+    element('span', 'data dim n wide', value ? bytes(value[0]) : ''), format), body);
   out.ontoggle = async () => {
     if (!out.open) return body.replaceChildren();
     body.replaceChildren('Loading …');
@@ -318,5 +321,5 @@ function recordList(args, loading, closed) {
     else run();
   }, () => {}).catch(showError);
   return element('section', '', searchForm(args), element('div', 'status', progress, cancel, having(status, {className: 'dim'}), save), gaps, uncommitted,
-    element('div', 'columns', ...['Time', 'Partition', 'Offset', 'Key', 'Value', 'Size'].map(name => element('span', /Part|Off|Size/.test(name) ? 'n' : '', name))), list, more);
+    element('div', 'columns', ...['Time', 'Partition', 'Offset', 'Key', 'Value', 'Size', 'Format'].map(name => element('span', /Part|Off|Size/.test(name) ? 'n' : '', name))), list, more);
 }

@@ -1,12 +1,15 @@
-/* schemas.c -- the query for a schema, with which the browser decodes the records of a topic.
+/* schemas.c -- the queries for a schema, with which the browser decodes and encodes the records of
+ * a topic, and for the subjects of the node's own registry.
  *
- * The caller chooses only a topic and a number. An instance of streamit.schemas has the registry's
+ * For a schema, the caller chooses only a topic and a number. An instance of streamit.schemas has the registry's
  * address and credentials. The query never waits for it, and has one of these results:
  *
  *     {"type": ..., "schemas": [...]}                        see streamit/schemas.h
  *     {"reason": TEXT, "retry": BOOL, "configured": BOOL}    no schema
  *
  * With `retry`, the page asks again soon. Without `configured`, the node has no registry.
+ * The query `subjects` does not wait either. While the registry catches up with its topic, the
+ * result is {"retry": true, "since": TIME}, and the page repeats the query with that time.
  */
 #include "internal.h"
 
@@ -17,8 +20,10 @@
 
 struct lookup {
     struct sti_schema_query query;
-    char *validator;      /* the setting of the topic, or NULL */
-    const char *instance; /* that has the topic's registry, or NULL */
+    struct sti_subject_query subjects; /* in place of `query`, if it has a size */
+    char *validator;                   /* the setting of the topic, or NULL */
+    const char *instance;              /* that has the topic's registry, or NULL */
+    int rank;                          /* of that instance */
     int status;
     struct sti_err err;
     char *json;
@@ -37,16 +42,29 @@ static void on_topic(void *arg, const struct sti_topic_info *topic)
     }
 }
 
-/* Choose the topic's validator if it has a registry, and otherwise the first instance. */
+/* For a topic, choose its validator. Otherwise prefer an outside registry: the node's own may be
+ * there only by default. Without a topic, only the node's own counts. */
 static void instance_choose(void *arg, const struct sti_binding *binding)
 {
     struct lookup *lookup = arg;
     bool is_compatible =
         binding->vtable->major == STI_SCHEMAS_MAJOR && binding->vtable->minor == STI_SCHEMAS_MINOR;
-    bool is_validator = lookup->validator != NULL && strcmp(binding->name, lookup->validator) == 0;
+    if (!is_compatible) {
+        return;
+    }
 
-    if (is_compatible && (lookup->instance == NULL || is_validator)) {
+    bool is_own = sti_schemas_of(binding)->browse != NULL;
+    bool is_validator = lookup->validator != NULL && strcmp(binding->name, lookup->validator) == 0;
+    int rank = is_own ? 1 : 2;
+    if (lookup->query.topic == NULL) {
+        rank = is_own;
+    } else if (is_validator) {
+        rank = 3;
+    }
+
+    if (rank > lookup->rank) {
         lookup->instance = binding->name;
+        lookup->rank = rank;
     }
 }
 
@@ -59,9 +77,18 @@ static void on_schema(void *arg, const char *json)
 static void instance_call(void *arg, const struct sti_binding *binding)
 {
     struct lookup *lookup = arg;
+    const struct sti_schemas *schemas = sti_schemas_of(binding);
+    if (lookup->status == STI_OK || strcmp(binding->name, lookup->instance) != 0) {
+        return;
+    }
 
-    if (lookup->status != STI_OK && strcmp(binding->name, lookup->instance) == 0) {
-        lookup->status = sti_schemas_of(binding)->get(binding->self, &lookup->query, &lookup->err);
+    if (lookup->subjects.struct_size == 0) {
+        lookup->status = schemas->get(binding->self, &lookup->query, &lookup->err);
+    } else if (schemas->browse != NULL) {
+        lookup->status = schemas->browse(binding->self, &lookup->subjects, &lookup->err);
+    } else {
+        lookup->status =
+            sti_err_set(&lookup->err, STI_E_UNSUPPORTED, "this topic uses an outside registry");
     }
 }
 
@@ -102,14 +129,21 @@ static void lookup_run(const struct sti_host *host, struct lookup *lookup)
 {
     host->each(host->ctx, STI_SCHEMAS_ID, instance_choose, lookup);
     if (lookup->instance == NULL) {
-        lookup->status =
-            sti_err_set(&lookup->err, STI_E_UNSUPPORTED,
-                        "this node has no schema registry: set plugins.validator_schema_id.url");
+        lookup->status = sti_err_set(
+            &lookup->err, STI_E_UNSUPPORTED, "this node has no schema registry%s",
+            lookup->query.topic == NULL
+                ? " of its own: add the plugin schema_registry"
+                : ": add the plugin schema_registry, or set plugins.validator_schema_id.url");
         return;
     }
 
     lookup->status = sti_err_set(&lookup->err, STI_E_THROTTLED, "the node reloads its plugins");
     host->each(host->ctx, STI_SCHEMAS_ID, instance_call, lookup);
+}
+
+static struct sti_schema_caller caller_of(const struct console_query *q)
+{
+    return (struct sti_schema_caller){q->principal, q->request.peer, q->request.listener};
 }
 
 void console_schema(struct console_query *q)
@@ -119,7 +153,8 @@ void console_schema(struct console_query *q)
     struct lookup lookup = {.query = {.struct_size = sizeof lookup.query,
                                       .client = client,
                                       .visit = on_schema,
-                                      .arg = &lookup}};
+                                      .arg = &lookup,
+                                      .caller = caller_of(q)}};
 
     int rc = lookup_prepare(q, &lookup);
     if (rc == STI_OK) {
@@ -135,5 +170,49 @@ void console_schema(struct console_query *q)
         console_finish(q, json_pack("{s:o,s:b,s:b}", "reason", console_text(lookup.err.msg),
                                     "retry", lookup.status == STI_E_THROTTLED, "configured",
                                     lookup.instance != NULL));
+    }
+}
+
+/* With `topic`, it fails unless the records of that topic are decoded by the node's own registry. */
+void console_subjects(struct console_query *q)
+{
+    int64_t now_us = (int64_t)sti_now_us(q->console->host);
+    int64_t since_us = MAX(0, MIN(console_number(q, "since", now_us), now_us));
+    int64_t version = console_number(q, "version", console_arg(q, "version") == NULL ? 0 : -1);
+    struct lookup lookup = {.query.topic = console_arg(q, "topic"),
+                            .subjects = {.struct_size = sizeof lookup.subjects,
+                                         .version = (int32_t)version,
+                                         .subject = console_arg(q, "subject"),
+                                         .find = console_arg(q, "find"),
+                                         .rows_max = CONSOLE_ROWS_MAX,
+                                         .since_us = (uint64_t)since_us,
+                                         .caller = caller_of(q),
+                                         .visit = on_schema,
+                                         .arg = &lookup}};
+
+    if (version < 0 || version > INT32_MAX) {
+        lookup.status =
+            sti_err_set(&lookup.err, STI_E_INVALID_ARGUMENT, "version: expected a number from 1");
+    } else if (lookup.query.topic != NULL) {
+        lookup.status =
+            console_broker(q)->describe_topic(q->console->broker.self, &q->request,
+                                              lookup.query.topic, on_topic, &lookup, &lookup.err);
+    }
+    if (lookup.status == STI_OK) {
+        lookup_run(q->console->host, &lookup);
+    }
+    free(lookup.validator);
+
+    /* A browser logs each failed request, and the form for a record asks for every topic. */
+    bool is_missing = lookup.status == STI_E_NOT_FOUND || lookup.status == STI_E_UNSUPPORTED;
+    if (lookup.status == STI_OK) {
+        console_finish_text(q, lookup.json, lookup.json == NULL ? 0 : strlen(lookup.json));
+    } else if (lookup.status == STI_E_THROTTLED) {
+        console_finish(q, json_pack("{s:b,s:I}", "retry", true, "since", (json_int_t)since_us));
+    } else if (is_missing) {
+        console_finish(q, json_pack("{s:o,s:b}", "reason", console_text(lookup.err.msg),
+                                    "configured", lookup.status == STI_E_NOT_FOUND));
+    } else {
+        console_fail(q, lookup.status, &lookup.err);
     }
 }

@@ -7,7 +7,7 @@ set_source_files_properties(pages.c PROPERTIES COMPILE_DEFINITIONS "PROM_CONSOLE
   OBJECT_DEPENDS "${console_dir}/console.html;${console_dir}/console.css;${console_dir}/console.js;\
 ${console_dir}/cluster.js;${console_dir}/lists.js;${console_dir}/decode.js;${console_dir}/record.js;\
 ${console_dir}/protobuf.js;${console_dir}/matches.js;${console_dir}/records.js;${console_dir}/pages.js;\
-${console_dir}/actions.js")
+${console_dir}/actions.js;${console_dir}/schemas.js;${console_dir}/encode.js")
 streamit_plugin(metrics_prom plugin.c server.c console_http.c renderer.c
   pages.c exposition.c process.c text.c
   LINK lib_httpd lib_console m)

@@ -195,6 +195,8 @@ FILE_OF(matches_js, js, "matches.js")
 FILE_OF(record_js, js, "record.js")
 FILE_OF(records_js, js, "records.js")
 FILE_OF(pages_js, js, "pages.js")
+FILE_OF(schemas_js, js, "schemas.js")
+FILE_OF(encode_js, js, "encode.js")
 
 static const struct route {
     const char *path;
@@ -208,7 +210,8 @@ static const struct route {
               {"/lists.js", page_lists_js, true},     {"/protobuf.js", page_protobuf_js, true},
               {"/matches.js", page_matches_js, true}, {"/decode.js", page_decode_js, true},
               {"/record.js", page_record_js, true},   {"/records.js", page_records_js, true},
-              {"/pages.js", page_pages_js, true},     {"/actions.js", page_actions_js, true}};
+              {"/pages.js", page_pages_js, true},     {"/actions.js", page_actions_js, true},
+              {"/schemas.js", page_schemas_js, true}, {"/encode.js", page_encode_js, true}};
 
 static const char hint[] = "Pages: /, /metrics, /live, /ready, /in-sync and /version.\n";
 

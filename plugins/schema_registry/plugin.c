@@ -166,7 +166,8 @@ static const struct sti_schemas schemas = {.iface = {.struct_size = sizeof schem
                                                      .major = STI_SCHEMAS_MAJOR,
                                                      .minor = STI_SCHEMAS_MINOR,
                                                      .id = STI_SCHEMAS_ID},
-                                           .get = sr_schemas_get};
+                                           .get = sr_schemas_get,
+                                           .browse = sr_schemas_browse};
 static const struct sti_iface *const provides[] = {&http.iface, &validator.iface, &schemas.iface,
                                                    NULL};
 

@@ -319,6 +319,7 @@ enum sr_step sr_delete_setting(struct sr_request *request);
 int sr_validator_configure(void *self, const char *config, struct sti_err *err);
 int sr_validator_check(void *self, struct sti_validation *batch, struct sti_err *err);
 int sr_schemas_get(void *self, const struct sti_schema_query *query, struct sti_err *err);
+int sr_schemas_browse(void *self, const struct sti_subject_query *query, struct sti_err *err);
 /* The request `registry->console` has its response. */
 void sr_console_end(struct sr_registry *registry);
 

@@ -29,10 +29,10 @@ static int proof_check(struct sr_registry *registry, uint64_t since_us, struct s
     return rc;
 }
 
-/* The entry with this id in the subject TOPIC-FIELD. `topic` "" matches any subject, and `field`
- * NULL both "key" and "value". @locks state_mu, or the turn */
+/* The entry with this id in the subject TOPIC-FIELD, unless that version is deleted.
+ * @locks state_mu */
 static struct sr_entry *entry_find(const struct sr_state *state, int32_t id, const char *topic,
-                                   const char *field, bool also_deleted)
+                                   const char *field)
 {
     size_t len = strlen(topic);
     struct sr_entry *entry;
@@ -42,11 +42,7 @@ static struct sr_entry *entry_find(const struct sr_state *state, int32_t id, con
             const struct sr_version *version = entry->versions.items[i];
             const char *name = version->subject->name;
             bool has_topic = strncmp(name, topic, len) == 0 && name[len] == '-';
-            const char *rest = has_topic ? name + len + 1 : "";
-
-            bool has_field = field != NULL ? strcmp(rest, field) == 0
-                                           : strcmp(rest, "key") == 0 || strcmp(rest, "value") == 0;
-            if ((len == 0 || has_field) && (also_deleted || !version->deleted)) {
+            if (has_topic && strcmp(name + len + 1, field) == 0 && !version->deleted) {
                 return entry;
             }
         }
@@ -97,7 +93,7 @@ static bool is_registered(struct sr_registry *registry, int32_t id, const char *
                           const char *field)
 {
     pthread_mutex_lock(&registry->state_mu);
-    bool found = entry_find(registry->state, id, topic, field, false) != NULL;
+    bool found = entry_find(registry->state, id, topic, field) != NULL;
     pthread_mutex_unlock(&registry->state_mu);
     return found;
 }
@@ -155,8 +151,23 @@ int sr_validator_check(void *self, struct sti_validation *batch, struct sti_err 
 
 /* ---- streamit.schemas ----------------------------------------------------------------------- */
 
+/* A caller of the console, in the form in which the REST API checks rights. */
+struct viewer {
+    struct sti_http_request http;
+    struct sr_request request;
+};
+
+static void viewer_init(struct viewer *viewer, struct sr_registry *registry,
+                        const struct sti_schema_caller *caller)
+{
+    viewer->http = (struct sti_http_request){
+        .principal = caller->principal, .peer = caller->peer, .listener = caller->listener};
+    viewer->request = (struct sr_request){.registry = registry, .http = &viewer->http};
+}
+
 /* A schema, and then all that it references. */
 struct family {
+    const struct sr_request *viewer; /* references that it may not see are left out; or NULL */
     struct sr_entry *entries[1 + SR_REFERENCES_MAX];
     size_t count;
 };
@@ -187,7 +198,8 @@ static struct sr_entry *family_collect(struct sr_state *state, struct sr_entry *
 
         for (uint32_t k = 0; k < member->link_count; k++) {
             const struct sr_version *version = sr_link_follow(state, &member->links[k]);
-            if (version != NULL) {
+            if (version != NULL &&
+                (family->viewer == NULL || sr_may_see(family->viewer, version->subject->name))) {
                 family_add(family, version->entry);
             }
         }
@@ -216,8 +228,8 @@ static char *family_dump(const struct family *family)
 static enum sr_step family_serialize(struct sr_request *request)
 {
     struct sr_state *state = request->registry->state;
-    struct sr_entry *entry = entry_find(state, request->id, "", NULL, true), *lacking;
-    struct family family;
+    struct sr_entry *entry = sr_id_at(state, sr_id_seek(state, request->id), request->id), *lacking;
+    struct family family = {.viewer = NULL};
 
     while (entry != NULL && (lacking = family_collect(state, entry, &family)) != NULL) {
         if (!sr_serialize(request, lacking)) {
@@ -299,18 +311,24 @@ static uint64_t asked_since(struct sr_registry *registry, int32_t id, bool forge
 static int schemas_visit(struct sr_registry *registry, const struct sti_schema_query *query,
                          struct sti_err *err)
 {
-    struct family family;
+    struct viewer viewer;
+    struct family family = {.viewer = &viewer.request};
+
+    viewer_init(&viewer, registry, &query->caller);
+    viewer.request.id = (int32_t)query->id;
 
     pthread_mutex_lock(&registry->state_mu);
     struct sr_state *state = registry->state;
-    struct sr_entry *entry = entry_find(state, (int32_t)query->id, query->topic, NULL, true);
+    const struct sr_version *version = sr_id_visible(&viewer.request);
+    struct sr_entry *entry = version == NULL ? NULL : version->entry;
     bool is_ready = entry != NULL && family_collect(state, entry, &family) == NULL;
     char *json = is_ready ? family_dump(&family) : NULL;
     pthread_mutex_unlock(&registry->state_mu);
 
     if (entry == NULL) {
-        return sti_err_set(err, STI_E_NOT_FOUND, "schema id %u is not registered%s", query->id,
-                           query->topic[0] == '\0' ? "" : " under a subject of this topic");
+        return sti_err_set(err, STI_E_NOT_FOUND,
+                           "schema id %u is not registered under a subject that you may see",
+                           query->id);
     }
     if (!is_ready) {
         return serialization_begin(registry, query, err);
@@ -339,4 +357,101 @@ int sr_schemas_get(void *self, const struct sti_schema_query *query, struct sti_
         (void)asked_since(registry, id, true);
     }
     return rc == STI_OK ? schemas_visit(registry, query, err) : rc;
+}
+
+/* @locks state_mu */
+static json_t *subjects_list(const struct sr_request *viewer, const struct sti_subject_query *query)
+{
+    const struct sr_index *subjects = &viewer->registry->state->subjects;
+    json_t *rows = json_array();
+    bool has_more = false;
+
+    for (uint32_t i = 0; i < subjects->count && !has_more; i++) {
+        const struct sr_subject *subject = subjects->items[i];
+        bool matches = query->find == NULL || strcasestr(subject->name, query->find) != NULL;
+        if (subject->live_count == 0 || !matches || !sr_may_see(viewer, subject->name)) {
+            continue;
+        }
+
+        const struct sr_entry *latest = sr_version_find(subject, SR_LATEST, false)->entry;
+        has_more = json_array_size(rows) == query->rows_max;
+        if (!has_more) {
+            (void)json_array_append_new(rows, json_pack("[s,s,i,i]", subject->name, latest->type,
+                                                        (int)subject->live_count, latest->id));
+        }
+    }
+    return json_pack("{s:o,s:b}", "subjects", rows, "more", has_more);
+}
+
+/* @locks state_mu */
+static json_t *version_describe(struct sr_state *state, const struct sr_version *version,
+                                uint32_t rows_max)
+{
+    const struct sr_subject *subject = version->subject;
+    const struct sr_entry *entry = version->entry;
+    json_t *versions = json_array(), *references = json_array();
+
+    for (uint32_t i = subject->versions.count; i > 0 && json_array_size(versions) < rows_max; i--) {
+        const struct sr_version *other = subject->versions.items[i - 1];
+        if (!other->deleted) {
+            (void)json_array_append_new(versions,
+                                        json_pack("[i,i]", other->number, other->entry->id));
+        }
+    }
+    for (uint32_t i = 0; i < entry->link_count; i++) {
+        const struct sr_link *link = &entry->links[i];
+        (void)json_array_append_new(references,
+                                    json_pack("[s,s,i]", link->name, link->subject, link->version));
+    }
+
+    return json_pack("{s:s,s:i,s:i,s:s%,s:s,s:o,s:o}", "type", entry->type, "version",
+                     version->number, "id", entry->id, "schema", entry->text, entry->text_len,
+                     "compatibility", sr_level_name(sr_level_of(state, subject->name)),
+                     "references", references, "versions", versions);
+}
+
+int sr_schemas_browse(void *self, const struct sti_subject_query *query, struct sti_err *err)
+{
+    struct sr_registry *registry = self;
+    struct viewer viewer;
+
+    viewer_init(&viewer, registry, &query->caller);
+    if (query->subject != NULL && !sr_may_see(&viewer.request, query->subject)) {
+        return sti_err_set(err, STI_E_PERMISSION_DENIED,
+                           "%.100s needs DESCRIBE on the topic of this subject",
+                           query->caller.principal);
+    }
+
+    int rc = proof_check(registry, query->since_us, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    pthread_mutex_lock(&registry->state_mu);
+    struct sr_state *state = registry->state;
+    json_t *json = NULL;
+    if (query->subject == NULL) {
+        json = subjects_list(&viewer.request, query);
+    } else {
+        const struct sr_version *version =
+            sr_version_find(sr_subject_find(state, query->subject),
+                            query->version == 0 ? SR_LATEST : query->version, false);
+        json = version == NULL ? NULL : version_describe(state, version, query->rows_max);
+        rc = version == NULL ? STI_E_NOT_FOUND : STI_OK;
+    }
+    pthread_mutex_unlock(&registry->state_mu);
+
+    char *text = json_dumps(json, JSON_COMPACT | JSON_ENSURE_ASCII);
+    json_decref(json);
+    if (rc != STI_OK) {
+        return sti_err_set(err, rc, "there is no such subject%s",
+                           query->version == 0 ? "" : " or version");
+    }
+    if (text == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the result");
+    }
+
+    query->visit(query->arg, text);
+    free(text);
+    return STI_OK;
 }

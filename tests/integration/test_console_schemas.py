@@ -16,6 +16,7 @@ import harness
 import random_protobuf
 from console_case import BLOCKS, HOSTILE, RECORDS, InBrowser, produce
 from grpc_client import pb
+from registry_case import instances
 from schema_registry import Registry, framed
 
 START_MS = int(time.time()) * 1000 - 60_000
@@ -46,18 +47,18 @@ def record(name, /, **fields):
 
 
 class ConsoleSchemaCase(console_case.ConsoleRequests, harness.TestCase):
-    def begin(self, users=""):
+    def begin(self, users="", more="", sets=()):
         self.registry = self.enterContext(Registry(authorization="Basic " + base64.b64encode(b"me:hidden").decode()))
         options = f'url = "{self.registry.url}"; credentials = "me:hidden"; timeout_ms = 600000;'
 
         text = harness.read(harness.CONFIG).decode()
-        text = text.replace("plugins: {", f"plugins: {{ validator_schema_id: {{ {options} }}; {users}", 1)
+        text = text.replace("plugins: {", f"plugins: {{ {more} validator_schema_id: {{ {options} }}; {users}", 1)
         if users:
             text = text.replace("broker: {", 'broker: { auth = "auth_list";', 1)
         with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
             file.write(text + '\ntopics: ( { name = "t"; partitions = 1; }, { name = "t-pay"; } );\n')
 
-        self.host = self.node(config=self.path("node.cfg")).start()
+        self.host = self.node(config=self.path("node.cfg"), sets=sets).start()
 
     def register(self, schema, subject="t-value", references=(), **more):
         listed = [{"name": name, "subject": name, "version": 1} for name in references]
@@ -311,6 +312,17 @@ class Page(InBrowser, ConsoleSchemaCase):
         self.go(page, topic="t", text="PAID", offset=5001)
         page.wait("/could not be searched.*offset 5002/.test($('gaps').innerText)")
         self.assertEqual(page.complaints(), [])
+
+    def test_json_is_sent_with_the_schema_of_the_newest_record(self):
+        self.begin(more=instances(), sets=["plugins.metrics_prom.console_actions=true"])
+        self.register("int")
+        schema_id = self.register(record("Order", customer="string"))
+        page = self.show([framed(1, long(5)), framed(schema_id, sized(b"Anna")), b"text"])
+        page.wait(f"{RECORDS}.map(row => row[6]).join() === 'Avro,Avro,text'")
+
+        self.assertIn("Sent to", self.send(page, value='{"customer": "Bruno"}'))
+        stored = self.cli(self.host, "consume", "t", "--from", 3, "--until-end", "--delimiter", "").out_bytes
+        self.assertEqual(stored, framed(schema_id, sized(b"Bruno")))
 
     def test_the_schema_bytes_has_no_length(self):
         self.begin()

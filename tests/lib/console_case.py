@@ -85,6 +85,21 @@ class InBrowser:
         page.wait(f"$('status')?.innerText.includes({json.dumps(status)})")
         return [row[column] for row in page.run(RECORDS)]
 
+    def send(self, page, **fields):
+        """Fill in the form that sends a record, and submit it. @return the message, or the form's error"""
+        page.wait("document.body.classList.contains('acting')")
+        page.run("document.querySelector('dialog')?.remove(); document.querySelector('.action.send').click()")
+        page.wait("document.querySelector('dialog textarea')")
+
+        form = "document.querySelector('dialog form')"
+        for name, value in fields.items():
+            page.run(f"{form}.elements.{name}.value = {json.dumps(value)}")
+        page.run(f"{form}.requestSubmit()")
+
+        result = "$('toast').innerText || document.querySelector('dialog .problem').innerText"
+        page.wait(result)
+        return page.run(result)
+
     def command(self, page, label):
         """Run the command that the page shows. @return its output"""
         find = f"[...document.querySelectorAll('.command')].find(row => row.firstChild.innerText.startsWith({json.dumps(label)}))"

@@ -15,13 +15,20 @@ extern "C" {
 
 #define STI_SCHEMAS_ID    "streamit.schemas"
 #define STI_SCHEMAS_MAJOR 0
-#define STI_SCHEMAS_MINOR 1
+#define STI_SCHEMAS_MINOR 2
+
+/* Who asks. A registry that has the node's rights applies them as in its REST API. */
+struct sti_schema_caller {
+    const char *principal, *peer, *listener; /* as in struct sti_gateway_access */
+};
 
 /* All pointers are borrowed until `get` returns, and none is NULL. */
 struct sti_schema_query {
     uint32_t struct_size;
     uint32_t id;
-    const char *topic;  /* the id must be registered under a subject of this topic; "": under any */
+    /* For a registry without the node's rights: the id must be registered under a subject of this
+     * topic; "": under any. */
+    const char *topic;
     const char *client; /* for limits: the principal, or the address of an anonymous client */
     /* Receives the result, as JSON in ASCII that is borrowed during the call:
      *
@@ -29,6 +36,26 @@ struct sti_schema_query {
      *
      * For "PROTOBUF" each text is a FileDescriptorProto in Base64, if the registry can send one.
      * For "JSON" the list is empty. It must not call the instance. */
+    void (*visit)(void *arg, const char *json);
+    void *arg;
+    struct sti_schema_caller caller;
+};
+
+/* All pointers are borrowed until `browse` returns. Deleted versions are left out. */
+struct sti_subject_query {
+    uint32_t struct_size;
+    int32_t version;     /* of `subject`; 0: the latest */
+    const char *subject; /* NULL: list the subjects */
+    const char *find;    /* for a list: a part of the name, in any case; or NULL */
+    uint32_t rows_max;   /* of a list of subjects or versions */
+    /* The result has all that was registered before this time of the host's monotonic clock. */
+    uint64_t since_us;
+    struct sti_schema_caller caller;
+    /* Like that of struct sti_schema_query. A list has the latest version of each subject:
+     *
+     *     {"subjects": [[NAME, TYPE, VERSIONS, ID], ...], "more": BOOL}
+     *     {"type", "version", "id", "schema", "compatibility", "references": [[NAME, SUBJECT,
+     *      VERSION], ...], "versions": [[VERSION, ID], ...]}            the newest version first */
     void (*visit)(void *arg, const char *json);
     void *arg;
 };
@@ -40,6 +67,10 @@ struct sti_schemas {
      * @return STI_OK: `visit` was called; STI_E_THROTTLED: there is no result yet, so call it again
      * within a second; any other error: the download has failed, and the message has no secret */
     int (*get)(void *self, const struct sti_schema_query *query, struct sti_err *err);
+
+    /* Optional: list the subjects, or describe one. Otherwise like `get`.
+     * @return as `get`; STI_E_NOT_FOUND, STI_E_PERMISSION_DENIED */
+    int (*browse)(void *self, const struct sti_subject_query *query, struct sti_err *err);
 };
 
 /* The vtable of a binding of this interface. */
