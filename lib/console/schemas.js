@@ -80,7 +80,7 @@ function jsonLines(text) {
   const opens = token => token === '{' || token === '[', closes = token => token === '}' || token === ']';
 
   // @return the index of the token that closes a short part, or -1
-  const shortEnd = start => {
+  const endIfShort = start => {
     for (let i = start, depth = 0, width = 0; (width += tokens[i].length) <= LINE_WIDTH; i++) {
       if (i > start && tokens[i] === '"fields"') break;
       if (!(depth += opens(tokens[i]) - closes(tokens[i]))) return i;
@@ -95,7 +95,7 @@ function jsonLines(text) {
 
   for (let i = 0; i < tokens.length; i++) {
     const token = tokens[i], isList = ['"fields"', '"properties"'].includes(tokens[i - 2]);
-    const end = opens(token) && (closes(tokens[i + 1]) || (depth > 0 && !isList)) ? shortEnd(i) : -1;
+    const end = opens(token) && (closes(tokens[i + 1]) || (depth > 0 && !isList)) ? endIfShort(i) : -1;
     if (end >= 0) {
       add(tokens.slice(i, end + 1).join(''));
       i = end;

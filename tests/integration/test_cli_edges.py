@@ -16,6 +16,7 @@ import subprocess
 import termios
 
 import harness
+import registry_case
 from fake_server import FakeServer
 
 NOBODY = "127.0.0.1:1"
@@ -434,7 +435,7 @@ class Manual(Edge):
                     self.assertIn(f"unknown option {option}\nDid you mean --help?", err)
 
     def test_every_example_of_the_help_runs_as_written(self):
-        node = self.node().start()
+        node = self.node(config=harness.with_plugins(self.folder, registry_case.instances())).start()
         help_of = commands(self)
         self.assertGreater(len(help_of), 12)
         with open(self.path("orders.txt"), "w", encoding="utf-8") as file:
@@ -477,6 +478,10 @@ class Manual(Edge):
                     self.cli(
                         node, "consume", "--topic", "orders", "--group", "billing", "--from", "beginning", "--until-end"
                     )
+                if name == "schema list":  # the subject of the examples
+                    with open(self.path("order.avsc"), "w", encoding="utf-8") as file:
+                        file.write(registry_case.record("Order", id="long"))
+                    self.cli(node, "schema", "create", "orders-value", "--file", file.name)
                 if name == "copy":
                     self.cli(node, "topic", "create", "archive")
                 if name == "transaction describe":  # it stays open until the example of `transaction abort`
