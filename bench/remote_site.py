@@ -38,7 +38,7 @@ DEVICES = 1000
 NARROW_BYTES_PER_S, NARROW_DELAY_S = 32000, 0.3
 MIRROR_MAKER = "org.apache.kafka:connect-mirror:4.3.2"
 DAY_S = 86400
-SETTLE_S = 42  # the last sync and the closing of idle segments have happened by then
+SETTLE_S = 63  # by then, segments are synced and closed, the audit log has its repeats, and the scrub has run
 KEEP_ALL = "broker.retention_bytes=-1"
 
 

@@ -194,6 +194,14 @@ static void check(struct tls *tls)
     tls_files_unref(files);
 }
 
+/* All listeners check at whole seconds, so an idle node wakes up once for them. The time is rounded,
+ * so that a late check is not followed by another one at once. */
+static void timer_arm(struct tls *tls)
+{
+    uint64_t due_us = (sti_now_us(tls->host) + CHECK_US + CHECK_US / 2) / CHECK_US * CHECK_US;
+    tls->host->timer_arm(tls->host->ctx, &tls->timer, due_us);
+}
+
 static void on_timer(struct sti_task *task)
 {
     struct tls *tls = STI_CONTAINER_OF(task, struct tls, timer.task);
@@ -204,7 +212,7 @@ static void on_timer(struct sti_task *task)
         check(tls);
         tls_crl_check(tls, false);
         report(tls);
-        tls->host->timer_arm(tls->host->ctx, &tls->timer, sti_now_us(tls->host) + CHECK_US);
+        timer_arm(tls);
     }
 
     pthread_cond_signal(&tls->idle);
@@ -388,7 +396,7 @@ void tls_start(struct tls *tls)
             sti_metric_set(tls->expiry[i], (uint64_t)tls->files->expires_s[i]);
         }
         tls->armed = true;
-        tls->host->timer_arm(tls->host->ctx, &tls->timer, sti_now_us(tls->host) + CHECK_US);
+        timer_arm(tls);
     }
 }
 
