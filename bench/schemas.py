@@ -89,6 +89,7 @@ def rates(folder, url, seconds):
         report = measure.run(["wrk", "-t1", f"-c{CONNECTIONS}", f"-d{seconds}s", *words]).decode()
         assert "Non-2xx" not in report, report
         found[name] = float(re.search(r"Requests/sec: *(\S+)", report)[1])
+        assert found[name] > 0, f"{url} has sent no response in {seconds} s: give it more time"
     return found
 
 
