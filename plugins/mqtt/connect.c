@@ -88,7 +88,7 @@ void mqtt_connect_refuse(struct session *session, enum mqtt_reason reason)
 
 /* Declare the limits of this server. What is not named has the default of section 3.2.2.3: QoS 2,
  * retained messages, wildcards and subscription IDs are available, and topic aliases are not. */
-static void put_limits(struct writer *out, const struct session *session, const char *assigned_id)
+static void put_limits(struct writer *out, const struct session *session)
 {
     const struct property limits[] = {
         {.id = RECEIVE_MAXIMUM, .number = RECEIVE_WINDOW},
@@ -101,9 +101,9 @@ static void put_limits(struct writer *out, const struct session *session, const 
     if (session->asks_for_session) {
         mqtt_put_property(out, &(struct property){.id = SESSION_EXPIRY, .number = 0});
     }
-    if (session->client == NULL) {
-        mqtt_put_property(
-            out, &(struct property){.id = ASSIGNED_CLIENT_ID, .value = bytes_of(assigned_id)});
+    if (session->has_assigned_id) {
+        const struct bytes id = bytes_of((const char *)session->client->data);
+        mqtt_put_property(out, &(struct property){.id = ASSIGNED_CLIENT_ID, .value = id});
     }
 }
 
@@ -111,19 +111,17 @@ static void put_limits(struct writer *out, const struct session *session, const 
 static void send_acceptance(struct session *session)
 {
     struct writer out = {.conn = session->conn}, properties = {0};
-    char assigned_id[RANDOM_ID_SIZE];
 
     if (session->version == MQTT_3_1_1) {
         mqtt_put(&out, (struct bytes){(const uint8_t[]){CONNACK, 2, 0, SUCCESS}, 4});
         return;
     }
 
-    mqtt_random_id(session, assigned_id);
-    put_limits(&properties, session, assigned_id);
+    put_limits(&properties, session);
     mqtt_put_start(&out, CONNACK, 2 + mqtt_varint_len(properties.len) + properties.len);
     mqtt_put_u16(&out, SUCCESS);
     mqtt_put_varint(&out, properties.len);
-    put_limits(&out, session, assigned_id);
+    put_limits(&out, session);
 }
 
 /* ---- CONNECT --------------------------------------------------------------------------------- */
@@ -224,7 +222,7 @@ static void login(struct session *session, const struct connect *connect)
 
     const struct sti_gateway_login login = {
         .struct_size = sizeof login,
-        .client_id = session->client != NULL ? (const char *)session->client->data : NULL,
+        .client_id = connect->client_id.len > 0 ? (const char *)session->client->data : NULL,
         .software = session->version == MQTT_5 ? "MQTT 5" : "MQTT 3.1.1",
         .user = has_user ? user : NULL,
         .secret = connect->password.data,
@@ -271,7 +269,13 @@ void mqtt_handle_connect(struct session *session, struct reader body)
         session->will = will_copy(&connect.will);
     }
 
-    if (connect.client_id.len > 0) {
+    /* With MQTT 5, a client learns its assigned ID, and may connect again with it. */
+    session->has_assigned_id = version == MQTT_5 && connect.client_id.len == 0;
+    if (session->has_assigned_id) {
+        char id[RANDOM_ID_SIZE];
+        mqtt_random_id(session, id);
+        session->client = client_new(session->conn, bytes_of(id));
+    } else if (connect.client_id.len > 0) {
         session->client = client_new(session->conn, connect.client_id);
     }
     login(session, &connect);

@@ -55,7 +55,7 @@ const char *mqtt_headers_from_properties(struct headers *out, struct bytes prope
         switch (property.id) {
         case USER_PROPERTY:
             if (property_of(property.name) != USER_PROPERTY) {
-                return "the name of a user property is reserved: it must not begin with \"mqtt-\"";
+                return "the name of a user property is reserved: choose one without \"mqtt-\"";
             }
             add(out, property.name, property.value);
             break;

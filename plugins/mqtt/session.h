@@ -66,7 +66,7 @@ struct session {
     /* connect.c */
     struct client *client; /* NULL without a client ID, and when it has nothing left to publish */
     struct will *will;     /* or NULL */
-    bool asks_for_session;
+    bool asks_for_session, has_assigned_id;
     bool has_ended; /* the callback `ending` has run */
 
     /* publish.c */

@@ -11,6 +11,10 @@
  *
  * Other nodes can take the last free bytes at the same moment. So a message is refused at the
  * limit, but one that is in the topic already is kept up to twice the limit.
+ *
+ * An expired message is not delivered, but it stays in memory until its room is needed. A round then
+ * clears it with a tombstone, so the limit bounds the topic too. If another node replaces that very
+ * message during the round, the tombstone can clear the new one.
  */
 #include "store.h"
 
@@ -27,7 +31,8 @@ enum {
     SUBSCRIPTION_TAG = 1,
     OVERHEAD_BYTES = 32,     /* of a message, in the allocator and the index */
     HEADER_PREFIX_BYTES = 6, /* the two lengths of a stored header, at most */
-    QUEUE_BYTES_MAX = 8 << 20
+    QUEUE_BYTES_MAX = 8 << 20,
+    TOMBSTONES_MAX = 4096 /* for expired messages, in one round */
 };
 
 enum step { IDLE, LOADING, CREATING, WRITING, SYNCING };
@@ -66,8 +71,6 @@ struct store {
     size_t awaited;         /* callbacks of this step */
     bool is_blocked;        /* until `writable` */
     bool checks_only;       /* see ensure_topic */
-    bool has_swept;         /* this round has removed the expired messages */
-    uint64_t round_growth;  /* the bytes that its writes add */
     struct sti_err failure; /* of this step */
 };
 
@@ -93,22 +96,14 @@ static const struct retained *message_find(const struct store *store, struct byt
     return mqtt_index_get(&store->messages, mqtt_index_lower_bound(&store->messages, name), name);
 }
 
-/* Free the messages that have expired at a time; with INT64_MAX, all. */
-static void messages_sweep(struct store *store, int64_t now_ms)
+static void messages_clear(struct store *store)
 {
-    size_t kept = 0;
-
     pthread_mutex_lock(&store->mu);
     for (size_t i = 0; i < store->messages.count; i++) {
-        struct retained *message = message_at(store, i);
-        if (message->expires_ms > now_ms) {
-            store->messages.items[kept++] = &message->name;
-        } else {
-            store->bytes -= message->size;
-            free(message);
-        }
+        free(message_at(store, i));
     }
-    store->messages.count = kept;
+    store->messages.count = 0;
+    store->bytes = 0;
     pthread_mutex_unlock(&store->mu);
 }
 
@@ -142,11 +137,6 @@ static struct retained *message_new(struct store *store, const struct sti_record
     record.headers_len = (uint32_t)(end - record.headers);
     record.header_count--;
 
-    int64_t expires_ms = mqtt_marks_of(&record).expires_ms;
-    if (expires_ms <= sti_now_ms(store->host)) {
-        return NULL;
-    }
-
     size_t size = sizeof(struct retained) + (size_t)topic_len + 1 + record.key_len +
                   record.value_len + record.headers_len;
     bool fits = store->bytes + size <= 2 * store->bytes_max;
@@ -165,7 +155,7 @@ static struct retained *message_new(struct store *store, const struct sti_record
 
     message->name = (struct bytes){record.key, record.key_len};
     message->record = record;
-    message->expires_ms = expires_ms;
+    message->expires_ms = mqtt_marks_of(&record).expires_ms;
     message->size = size + OVERHEAD_BYTES;
     return message;
 }
@@ -357,7 +347,7 @@ static int subscribe(struct store *store)
                                                           .flags = STI_SUBSCRIBE_AWAIT_TOPIC};
 
     store->gateway->unsubscribe(store->client, SUBSCRIPTION_TAG);
-    messages_sweep(store, INT64_MAX);
+    messages_clear(store);
     store->last_offset = -1;
     store->is_stale = store->has_caught_up = store->has_dropped = false;
 
@@ -395,11 +385,10 @@ static void ensure_topic(struct store *store)
     }
 }
 
-/* The bytes by which a write increases the memory, at most. */
-static uint64_t growth_of(const struct store *store, const struct store_request *request)
+/* The bytes by which a write increases the memory, at most. @param old  what it replaces, or NULL */
+static uint64_t growth_of(const struct store_request *request, const struct retained *old)
 {
     const struct sti_gateway_message *message = &request->message;
-    const struct retained *old = message_find(store, name_of(request));
     if (message->value == NULL) {
         return 0;
     }
@@ -418,36 +407,63 @@ static uint64_t growth_of(const struct store *store, const struct store_request 
            message->header_count * HEADER_PREFIX_BYTES;
 }
 
-/* Reserve memory for a write. @return false if it does not fit */
-static bool reserve(struct store *store, const struct store_request *request)
+/* Put tombstones for expired messages at the start of the round. @return the bytes that they free */
+static uint64_t clear_expired(struct store *store, int64_t now_ms)
 {
-    uint64_t growth = growth_of(store, request);
-    bool fits = growth == 0 || store->bytes + store->round_growth + growth <= store->bytes_max;
+    uint64_t freed = 0;
 
-    if (!fits && !store->has_swept) {
-        store->has_swept = true;
-        messages_sweep(store, sti_now_ms(store->host));
-        growth = growth_of(store, request);
-        fits = store->bytes + store->round_growth + growth <= store->bytes_max;
+    for (size_t i = 0, count = 0; i < store->messages.count && count < TOMBSTONES_MAX; i++) {
+        const struct retained *message = message_at(store, i);
+        if (message->expires_ms > now_ms) {
+            continue;
+        }
+
+        /* It has no connection, so the end of the round frees it. */
+        struct store_request *tombstone =
+            mqtt_allocated(calloc(1, sizeof *tombstone + message->name.len));
+        tombstone->message = (struct sti_gateway_message){
+            .struct_size = sizeof tombstone->message,
+            .topic = store->topic,
+            .key = memcpy(tombstone + 1, message->name.data, message->name.len),
+            .key_len = message->name.len};
+        tombstone->next = store->round;
+        store->round = tombstone;
+
+        freed += message->size;
+        count++;
     }
-
-    store->round_growth += fits ? growth : 0;
-    return fits;
+    return freed;
 }
 
 /* Decide which writes of the round fit. */
 static void admit_writes(struct store *store)
 {
-    store->round_growth = 0;
-    store->has_swept = false;
+    int64_t now_ms = sti_now_ms(store->host);
+    uint64_t added = 0, freed = 0;
+    bool has_cleared = false;
 
     for (struct store_request *request = store->round; request != NULL; request = request->next) {
+        if (!is_write(request)) {
+            continue;
+        }
         request->message.topic = store->topic;
-        if (!is_write(request) || reserve(store, request)) {
+
+        /* The room of an expired message counts only once: when clear_expired frees it. */
+        const struct retained *old = message_find(store, name_of(request));
+        uint64_t growth = growth_of(request, old != NULL && old->expires_ms > now_ms ? old : NULL);
+        uint64_t needed = store->bytes + added + growth;
+        if (growth > 0 && needed > store->bytes_max && !has_cleared) {
+            has_cleared = true;
+            freed = clear_expired(store, now_ms);
+        }
+        if (growth == 0 || needed <= store->bytes_max + freed) {
+            added += growth;
             continue;
         }
 
-        /* The message is in its own topic, so an older one must not pass for the newest. */
+        /* The message is in its own topic, so an older one must not pass for the newest. That may
+         * be in memory, or among the writes of this round. */
+        request->is_skipped = old == NULL && added == 0;
         request->message.value = NULL;
         request->message.value_len = request->message.header_count = 0;
         store->refusals++;
@@ -463,8 +479,7 @@ static void continue_writes(struct store *store)
         struct store_request *request = store->next_write;
         struct sti_err err;
 
-        bool is_refused = request->result.code != STI_OK;
-        if (!is_write(request) || (is_refused && message_find(store, name_of(request)) == NULL)) {
+        if (!is_write(request) || request->is_skipped) {
             continue;
         }
 
@@ -840,7 +855,7 @@ int mqtt_store_free(struct store *store, uint32_t deadline_ms, struct sti_err *e
     }
 
     store->host->resource_remove(store->host->ctx, &store->meter);
-    messages_sweep(store, INT64_MAX);
+    messages_clear(store);
     free(store->messages.items);
     pthread_cond_destroy(&store->changed);
     pthread_mutex_destroy(&store->mu);

@@ -35,6 +35,7 @@ struct store_request {
     /* For the store. */
     struct store_request *next;
     const struct sti_connection *conn;  /* NULL: it has released the request */
+    bool is_skipped;                    /* it is refused, and has no older message to clear */
     struct sti_gateway_message message; /* a sync has no key */
     struct sti_record_header headers[];
 };
@@ -69,8 +70,8 @@ struct retained {
     uint8_t data[];
 };
 
-/* Visit the messages whose names begin with `prefix`, in the order of their names. `visit` runs
- * under the store's lock, and returns false to stop.
+/* Visit the messages whose names begin with `prefix`, in the order of their names. They may have
+ * expired. `visit` runs under the store's lock, and returns false to stop.
  * @param from  the name at which to begin; no bytes: at the first one
  * @return true if all were visited */
 bool mqtt_store_visit(struct store *store, struct bytes prefix, struct bytes from,

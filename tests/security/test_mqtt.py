@@ -399,6 +399,15 @@ class Wills(MqttCase):
         self.exchange(other, PING, PONG)
         self.assertEqual(self.stored(), ["a=on"])
 
+    def test_an_assigned_client_id_can_be_taken_over(self):
+        """Mosquitto's library connects again with the ID that the server has assigned."""
+        old = self.open()
+        assigned = old.next(connect(will=("t/a", "off", True), **V5))[1][-16:]
+        self.exchange(self.connected_5(client_id=assigned), retain("t/a", b"on", **V5), puback(1))
+
+        self.assertEqual(old.next(PING)[0], DISCONNECT[0])
+        self.assertEqual(self.stored(), ["a=on"])
+
     def test_a_will_on_its_way_precedes_the_newer_connection(self):
         request = connect(client_id="a", will=("t/a", "off", True)) + retain("t/a", b"on")
         old = self.device("a")
@@ -495,6 +504,15 @@ class Retained(MqttCase):
         self.exchange(client, retain("t/a", value, properties=expiry(1)), puback(1))
         harness.until("the message expires", lambda: not self.retained("t/a"))
         self.exchange(client, retain("t/b", value, **V5), puback(1))
+
+        # Without a tombstone, each new name would stay in the compacted topic for ever.
+        self.assertEqual(self.stored(RETAINED_TOPIC, "%k"), ["t/a", "t/a", "t/b"])
+
+    def test_a_refused_message_clears_an_older_one_that_was_sent_with_it(self):
+        self.begin('retained_bytes_max = "4K";')
+        messages = ("t/a", b"first"), ("t/b", b"old"), ("t/b", bytes(5000))
+        self.exchange(self.connected(), b"".join(publish(*each, flags=RETAIN) for each in messages) + PING, PONG)
+        self.assertEqual(list(self.retained("t/#")), ["t/a"])
 
     def test_a_changed_mapping_hides_what_another_topic_has_accepted(self):
         self.begin()
@@ -632,12 +650,21 @@ class Slow(WithUsers):
         self.exchange(writer, b"".join(retain(name, value) for name in names), puback(1) * len(names))
 
         # The readers read nothing yet. Without back pressure, the listener would hold 7 MB for each.
-        readers = [self.subscriber("t/#", *self.EVE) for _ in range(2)]
+        readers = [self.subscriber("t/#", *self.EVE) for _ in range(3)]
         self.exchange(writer, publish(names[-1], b"newest", 1), puback(1))
-        self.assertLess(self.records("delivered"), 2 * len(names) - 100)
+        self.assertLess(self.records("delivered"), 3 * len(names) - 100)
 
         expected = b"".join(publish(name, value, flags=RETAIN) for name in names) + publish(names[-1], b"newest")
         self.assertTrue(readers[0].file.read(len(expected)) == expected)
+
+        # They continue after each further SUBSCRIBE, also if that wants no retained messages.
+        received = []
+        for i in range(len(names) + 1):
+            readers[2].socket.sendall(subscribe("secret/#") if i % 100 == 50 else b"")
+            while (each := readers[2].next())[0] == mqtt_wire.SUBACK:
+                pass
+            received.append(packet(*each))
+        self.assertTrue(b"".join(received) == expected)
 
         # A right that is revoked meanwhile ends them.
         self.admin.call("AddAcls", acls=self.denials("t"))
