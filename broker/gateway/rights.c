@@ -14,12 +14,9 @@
 
 enum { RIGHTS_ALL = STI_RIGHT_READ | STI_RIGHT_WRITE | STI_RIGHT_CREATE };
 
-_Static_assert((int)STI_GATEWAY_READ == STI_OP_READ && (int)STI_GATEWAY_WRITE == STI_OP_WRITE &&
-                   (int)STI_GATEWAY_CREATE == STI_OP_CREATE &&
-                   (int)STI_GATEWAY_DELETE == STI_OP_DELETE &&
+_Static_assert((int)STI_GATEWAY_WRITE == STI_OP_WRITE && (int)STI_GATEWAY_DELETE == STI_OP_DELETE &&
                    (int)STI_GATEWAY_ALTER == STI_OP_ALTER &&
                    (int)STI_GATEWAY_DESCRIBE == STI_OP_DESCRIBE &&
-                   (int)STI_GATEWAY_DESCRIBE_CONFIGS == STI_OP_DESCRIBE_CONFIGS &&
                    (int)STI_GATEWAY_ALTER_CONFIGS == STI_OP_ALTER_CONFIGS,
                "the operations of the gateway are those of the auth plugin");
 
@@ -196,8 +193,8 @@ static bool access_is_valid(const struct sti_gateway_access *access)
     }
 
     int operation = access->operation;
-    return (operation >= STI_OP_READ && operation <= STI_OP_DESCRIBE) ||
-           operation == STI_OP_DESCRIBE_CONFIGS || operation == STI_OP_ALTER_CONFIGS;
+    return operation == STI_OP_WRITE || operation == STI_OP_DELETE || operation == STI_OP_ALTER ||
+           operation == STI_OP_DESCRIBE || operation == STI_OP_ALTER_CONFIGS;
 }
 
 static struct sti_request request_of(const struct sti_gateway_access *access)

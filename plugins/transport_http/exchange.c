@@ -233,8 +233,9 @@ static void login_begin(struct http_request *request)
     struct http_listener *listener = listener_of(request);
     const struct tls_session *tls = request->client->tls;
     const char *header = httpd_header(request->connection, MHD_HTTP_HEADER_AUTHORIZATION);
+    uint32_t encrypted = listener->tls != NULL ? STI_GATEWAY_ENCRYPTED : 0;
     struct sti_gateway_login login = {.struct_size = sizeof login,
-                                      .flags = request->api.flags | STI_GATEWAY_QUOTA_FAILS |
+                                      .flags = encrypted | STI_GATEWAY_QUOTA_FAILS |
                                                STI_GATEWAY_UNORDERED,
                                       .listener = listener->host->instance,
                                       .peer = request->peer,
@@ -376,7 +377,7 @@ static void cors_add(const struct http_request *request, struct MHD_Response *re
 
 static void headers_add(const struct http_request *request, struct MHD_Response *response)
 {
-    const struct sti_host *host = request->api.host;
+    const struct sti_host *host = request->job.listener->host;
     char seconds[16], cluster_id[STI_CLUSTER_ID_LEN + 1];
 
     /* By this a client recognizes the port that a node has named, before it sends a password. */

@@ -276,25 +276,6 @@ static void on_timer(struct http_alarm *alarm)
 
 /* ---- acting as the client -------------------------------------------------------------------- */
 
-static int api_authorize(const struct sti_http_request *api, int operation, const char *topic,
-                         struct sti_err *err)
-{
-    struct http_request *request = request_of(api);
-    const struct sti_gateway_access access = {.struct_size = sizeof access,
-                                              .operation = operation,
-                                              .principal = api->principal,
-                                              .peer = api->peer,
-                                              .listener = api->listener,
-                                              .topic = topic};
-
-    if (!may_call(request)) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "the request has ended");
-    }
-
-    const struct http_listener *listener = request->job.listener;
-    return listener->gateway->authorize(listener->gateway_self, &access, err);
-}
-
 static void api_publish(const struct sti_http_request *api,
                         const struct sti_gateway_message *message, uint64_t tag)
 {
@@ -547,26 +528,22 @@ struct http_request *http_request_new(struct http_listener *listener, const char
 {
     struct http_request *request = xcalloc(1, sizeof *request + listener->handler->state_size);
 
-    request->api =
-        (struct sti_http_request){.struct_size = sizeof request->api,
-                                  .flags = listener->tls != NULL ? STI_GATEWAY_ENCRYPTED : 0,
-                                  .self = listener->handler_self,
-                                  .state = request->state,
-                                  .host = listener->host,
-                                  .peer = request->peer,
-                                  .body = "",
-                                  .respond = api_respond,
-                                  .fail = api_fail,
-                                  .add_header = api_add_header,
-                                  .write = api_write,
-                                  .hold = api_hold,
-                                  .release = api_release,
-                                  .set_timer = api_set_timer,
-                                  .authorize = api_authorize,
-                                  .publish = api_publish,
-                                  .subscribe = api_subscribe,
-                                  .sync = api_sync,
-                                  .position = api_position};
+    request->api = (struct sti_http_request){.struct_size = sizeof request->api,
+                                             .self = listener->handler_self,
+                                             .state = request->state,
+                                             .peer = request->peer,
+                                             .body = "",
+                                             .respond = api_respond,
+                                             .fail = api_fail,
+                                             .add_header = api_add_header,
+                                             .write = api_write,
+                                             .hold = api_hold,
+                                             .release = api_release,
+                                             .set_timer = api_set_timer,
+                                             .publish = api_publish,
+                                             .subscribe = api_subscribe,
+                                             .sync = api_sync,
+                                             .position = api_position};
     request->target_error = httpd_parse_target(target, &request->api, &request->target_memory);
 
     request->refs = 1;

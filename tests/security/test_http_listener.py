@@ -228,7 +228,6 @@ class Logins(HttpCase):
         self.assertEqual(len(self.call("/topics/own", tls=app).text), 300001)
         self.assert_refused(self.call("/topics/secret", "x", basic("eve"), tls=tls), 403, "User:eve")
         self.assert_refused(self.call("/topics/secret", None, basic("eve"), tls=tls), 403, "User:eve")
-        self.assertEqual([self.call(f"/may/{name}", tls=app).status for name in ("own", "secret")], [200, 403])
         self.assertEqual(
             self.call("/echo", None, {"Authorization": f"Bearer {eve.token}"}, tls=tls).text, "User:eve\n0"
         )

@@ -165,18 +165,6 @@ static void on_set_timer(const struct sti_http_request *api, uint32_t delay_ms)
     leave(run);
 }
 
-static int on_authorize(const struct sti_http_request *api, int operation, const char *topic,
-                        struct sti_err *err)
-{
-    (void)operation, (void)topic;
-
-    leave(enter(api, "authorize", false));
-    if (run_of(api)->fate.error != STI_OK) {
-        return sti_err_set(err, STI_E_PERMISSION_DENIED, "the suite denies this");
-    }
-    return STI_OK;
-}
-
 static void on_publish(const struct sti_http_request *api,
                        const struct sti_gateway_message *message, uint64_t tag)
 {
@@ -331,7 +319,6 @@ static struct run *run_new(const struct conform *conform, const struct memory_in
     run->api = (struct sti_http_request){.struct_size = sizeof run->api,
                                          .self = conform->subject.self,
                                          .state = run->state,
-                                         .host = conform->host,
                                          .principal = "User:alice",
                                          .peer = "127.0.0.1:60838",
                                          .listener = "transport_http",
@@ -347,7 +334,6 @@ static struct run *run_new(const struct conform *conform, const struct memory_in
                                          .hold = on_hold,
                                          .release = on_release,
                                          .set_timer = on_set_timer,
-                                         .authorize = on_authorize,
                                          .publish = on_publish,
                                          .subscribe = on_subscribe,
                                          .sync = on_sync,

@@ -112,15 +112,13 @@ struct sti_gateway_plugin {
 #define STI_RIGHT_WRITE  0x2u
 #define STI_RIGHT_CREATE 0x4u /* with `ensure_topic`; a plugin's `publish` never creates a topic */
 
-/* Since 1.1. The operations that ACL rules name. */
+/* Since 1.1. The operations of ACL rules that a plugin can ask about. To check the right to read
+ * records, use `charge_read`. */
 enum sti_gateway_operation {
-    STI_GATEWAY_READ = 1,
     STI_GATEWAY_WRITE = 2,
-    STI_GATEWAY_CREATE = 3,
     STI_GATEWAY_DELETE = 4,
     STI_GATEWAY_ALTER = 5,
     STI_GATEWAY_DESCRIBE = 6,
-    STI_GATEWAY_DESCRIBE_CONFIGS = 9,
     STI_GATEWAY_ALTER_CONFIGS = 10
 };
 
@@ -324,9 +322,9 @@ struct sti_gateway {
                        struct sti_gateway_client **out, struct sti_err *err);
 
     /* Create a topic unless it exists, and compare it with the description; `ensured` follows.
-     * Several nodes may do that at once. A new topic gets as many replicas, and the same storage, as the node's internal
-     * topics, so it waits for a cluster that is still forming. The client needs CREATE to create
-     * the topic, and DESCRIBE_CONFIGS, which a plugin has for all of its topics.
+     * Several nodes may do that at once. A new topic gets as many replicas, and the same storage, as
+     * the node's internal topics, so it waits for a cluster that is still forming. The client needs
+     * CREATE to create the topic, and DESCRIBE_CONFIGS, which a plugin has for all of its topics.
      * @return STI_OK; STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED (16 calls have no result
      * yet), or the status of `ended` */
     int (*ensure_topic)(struct sti_gateway_client *client, const struct sti_gateway_topic *topic,

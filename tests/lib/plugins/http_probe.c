@@ -4,7 +4,6 @@
  *     /bytes/N           N bytes
  *     /hold              waits until /release, which responds from a thread of the executor
  *     /many/TOPIC/N      publishes N records, and responds with the number that were stored
- *     /may/TOPIC         asks whether the client may write
  *     /hang              the callback never returns
  *     /silent, /split    no response; a header with a line break
  */
@@ -95,7 +94,6 @@ static void on_request(const struct sti_http_request *request)
 {
     struct probe *probe = request->self;
     struct state *state = request->state;
-    struct sti_err err = {0};
 
     state->request = request;
     if (request->segment_count > 0 && strcmp(request->segments[0], "echo") == 0) {
@@ -110,7 +108,7 @@ static void on_request(const struct sti_http_request *request)
         pthread_mutex_lock(&probe->mu);
         list_push_back(&probe->held, &state->node);
         pthread_mutex_unlock(&probe->mu);
-        sti_log(request->host, STI_LOG_INFO | STI_LOG_EVERY, "probe_held", "holding a request");
+        sti_log(probe->host, STI_LOG_INFO | STI_LOG_EVERY, "probe_held", "holding a request");
     } else if (sti_http_path_is(request, "/release")) {
         request->hold(request);
         sti_work_begin(probe->work);
@@ -118,9 +116,6 @@ static void on_request(const struct sti_http_request *request)
         probe->host->post(probe->host->ctx, &state->task);
     } else if (sti_http_path_is(request, "/many/?/?")) {
         publish_many(request, state);
-    } else if (sti_http_path_is(request, "/may/?")) {
-        (void)request->authorize(request, STI_GATEWAY_WRITE, request->segments[1], &err);
-        request->respond(request, sti_http_status_of(&err), NULL, NULL, 0);
     } else if (sti_http_path_is(request, "/hang")) {
         for (;;) {
             (void)pause();

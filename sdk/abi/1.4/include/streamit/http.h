@@ -13,9 +13,10 @@
  * `release`. If it has no response and waits for none of these, the listener responds 500.
  *
  * Threads. The callbacks of a request never overlap. They must not block, because their thread
- * serves other requests too. Callbacks of other requests may run at the same time. The functions of
- * a request may be called only inside its own callbacks, unless they say "Any thread". None of them
- * runs a callback, so a handler may call them while it holds a lock.
+ * serves other requests too; one that takes 10 s is reported as `plugin_stalled`. Callbacks of other
+ * requests may run at the same time. The functions of a request may be called only inside its own
+ * callbacks, unless they say "Any thread". None of them runs a callback, so a handler may call them
+ * while it holds a lock.
  *
  * Work on other threads. Call `hold` inside a callback. Later, any thread responds and calls
  * `release`. That is safe even if the client or the listener has gone meanwhile.
@@ -56,10 +57,9 @@ struct sti_http_field {
  * why, and responds 500. */
 struct sti_http_request {
     uint32_t struct_size;
-    uint32_t flags;              /* STI_GATEWAY_ENCRYPTED */
-    void *self;                  /* the handler's instance, from `create` */
-    void *state;                 /* state_size bytes, at first zero, and aligned for any type */
-    const struct sti_host *host; /* of the listener, for the log and the clock; only in callbacks */
+    uint32_t reserved; /* 0 */
+    void *self;        /* the handler's instance, from `create` */
+    void *state;       /* state_size bytes, at first zero, and aligned for any type */
 
     /* The client, as struct sti_gateway_access needs it. The listener has checked its login. */
     const char *principal; /* "User:alice"; never NULL */
@@ -113,15 +113,8 @@ struct sti_http_request {
     /* Run `expired` after this time. A request has one timer, so this replaces an earlier call. */
     void (*set_timer)(const struct sti_http_request *request, uint32_t delay_ms);
 
-    /* ---- acting as the client; each `err` may be NULL */
+    /* ---- acting as the client. For other rights, use sti_gateway.authorize. */
 
-    /* Check a right, and audit the decision. To filter a list, to audit a change, or on another
-     * thread, use sti_gateway.authorize and audit_change.
-     * @param operation  enum sti_gateway_operation
-     * @param topic      NULL: the cluster
-     * @return as sti_gateway.authorize */
-    int (*authorize)(const struct sti_http_request *request, int operation, const char *topic,
-                     struct sti_err *err);
     /* Store a record; `published` follows. The records of a request reach a partition in their
      * order. Requests with the same login, address and topic share batches. STI_PARTITION_SPREAD
      * suits records without a key, because one proxy may send them all. */
