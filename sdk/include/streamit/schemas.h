@@ -17,7 +17,7 @@ extern "C" {
 #define STI_SCHEMAS_MAJOR 0
 #define STI_SCHEMAS_MINOR 2
 
-/* Who asks. A registry that has the node's rights applies them as in its REST API. */
+/* Who asks. A registry that has the node's rights applies them as in its REST API. Frozen. */
 struct sti_schema_caller {
     const char *principal, *peer, *listener; /* as in struct sti_gateway_access */
 };
