@@ -176,10 +176,12 @@ static void search_begin(struct broker *broker, struct gateway_pattern *pattern,
     pattern->cursor = (struct catalog_cursor){0};
 }
 
-/* True for the state of the broker or of a plugin. A node without users lets everybody read it. */
+/* True for the state of the broker or of a plugin. A node without users lets everybody read it.
+ * `_schemas` is the state of a schema registry, under the name that Confluent's tools expect. In
+ * another cluster, its records would replace the schemas that have the same IDs. */
 static bool is_internal(const char *topic)
 {
-    return sti_topic_is_internal(topic) ||
+    return sti_topic_is_internal(topic) || strcmp(topic, "_schemas") == 0 ||
            strncmp(topic, STI_PLUGIN_TOPIC_PREFIX, strlen(STI_PLUGIN_TOPIC_PREFIX)) == 0;
 }
 

@@ -1117,6 +1117,7 @@ static void test_a_pattern_matches_no_internal_topic(void **state)
 {
     assert_int_equal(commit(*state, NULL, 0, 0), STI_OK);
     assert_int_equal(fix_create(*state, STI_PLUGIN_TOPIC_PREFIX "p.state", 1, NULL, NULL), STI_OK);
+    create_with_record(*state, "_schemas");
     fix_produce(*state, "t", 1, 1);
     SUBSCRIBE_PATTERN(a, 1, ".*", STI_FROM_START);
     assert_events(a, CHECK_MS, "+1 t1@0 ");

@@ -101,6 +101,21 @@ class Sources(ForwarderCase):
         harness.until("the commits have passed 20 records and 4 markers", lambda: positions() == 24)
         self.assert_in_order(self.read_centre(), range(10))
 
+    def test_the_schemas_of_a_site_stay_there(self):
+        self.start_centre()
+        self.start_site(topics=".*")
+        for topic in ["_schemas", "_sales"]:
+            self.cli(self.centre, "topic", "create", topic)
+            self.cli(self.site, "topic", "create", topic)
+            produce(self.site.kafka, topic, numbered(0, 1))
+
+        # The forwarder finds topics in the order of their creation.
+        self.wait_acknowledged(1)
+        described = self.cli(self.site, "group", "describe", forwarder_case.GROUP).out
+        self.assertIn("_sales", described)
+        self.assertNotIn("_schemas", described)
+        self.assertEqual(read(self.centre.kafka, "_schemas"), [])
+
     def test_a_missing_topic_is_named_and_stops_no_other(self):
         self.start_centre(partitions=0)
         self.create(self.centre, "shop.sensors.a", 1)
