@@ -81,6 +81,65 @@ static int target_check(const char *text, struct sti_err *err)
     return STI_OK;
 }
 
+/* Find the `]` of the character class that begins at `at`, or the end of the text. */
+static const char *class_end(const char *at)
+{
+    at += at[1] == '^' ? 2 : 1;
+    at += *at == ']'; /* as the first character, it stands for itself */
+
+    for (; *at != '\0' && *at != ']'; at++) {
+        if (at[0] == '\\' && at[1] != '\0') {
+            at++;
+        } else if (at[0] == '[' && at[1] == ':' && strstr(at, ":]") != NULL) {
+            at = strstr(at, ":]") + 1;
+        }
+    }
+    return at;
+}
+
+/* Look for the usual mistakes in `topics`. A list or an MQTT filter is a valid expression that
+ * matches no topic, so nothing would be forwarded or reported. The gateway checks the whole syntax,
+ * but only in `start`, which `streamitd --check` does not reach.
+ * @return the reason, or NULL */
+static const char *topics_mistake(const char *text)
+{
+    const char *alternative = text; /* the beginning of the current one */
+    int depth = 0;
+
+    for (const char *at = text; *at != '\0' && depth >= 0; at++) {
+        if (strchr(",; /#", *at) != NULL) {
+            return "has a character that no topic's name has";
+        }
+        if (at == alternative && (*at == '*' || *at == '+')) {
+            return "has nothing to repeat before a * or +";
+        }
+        if (at == alternative && depth == 0 && strcspn(at, "|") == strlen("_schemas") &&
+            strncmp(at, "_schemas", strlen("_schemas")) == 0) {
+            return "names _schemas, which is never forwarded";
+        }
+
+        if (at[0] == '\\' && at[1] == 'Q') {
+            return NULL; /* quoted text is left to the gateway */
+        }
+        if (at[0] == '\\' && at[1] != '\0') {
+            at++;
+        } else if (*at == '{') {
+            at += strspn(at + 1, "0123456789,");
+        } else if (*at == '[') {
+            at = class_end(at);
+            if (*at == '\0') {
+                return "has a [ without its ]";
+            }
+        } else if (*at == '(' || *at == '|') {
+            depth += *at == '(';
+            alternative = at + 1;
+        } else if (*at == ')') {
+            depth--;
+        }
+    }
+    return depth != 0 ? "has a parenthesis without its partner" : NULL;
+}
+
 static int conf_check(const struct fwd_conf *conf, struct sti_err *err)
 {
     rd_kafka_conf_t *properties;
@@ -90,6 +149,14 @@ static int conf_check(const struct fwd_conf *conf, struct sti_err *err)
         return sti_err_set(err, STI_E_CONFIG,
                            "site: \"%s\" may have only letters, digits, '.', '_' and '-'",
                            conf->site);
+    }
+
+    const char *mistake = topics_mistake(conf->topics);
+    if (mistake != NULL) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "topics: \"%.60s\" %s. Write a regular expression such as "
+                           "\"sales|sensors\", or \".*\" for all topics",
+                           conf->topics, mistake);
     }
 
     int rc = addresses_check(conf->to, err);

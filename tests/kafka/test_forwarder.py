@@ -211,6 +211,12 @@ class Options(ForwarderCase):
             ({"to": "centre"}, '"centre" is not HOST:PORT'),
             ({"to": "a:1,b:70000"}, '"b:70000" is not HOST:PORT'),
             ({"site": "a/b"}, "site: "),
+            ({"topics": "sales,sensors"}, "a character that no topic's name has"),
+            ({"topics": "s[0-9]{1,2}|sensors/#"}, "a character that no topic's name has"),
+            ({"topics": "*"}, "nothing to repeat"),
+            ({"topics": "(sales|sensors"}, "a parenthesis without"),
+            ({"topics": "sales|s[0-9"}, "a [ without"),
+            ({"topics": "sales|_schemas"}, "_schemas, which is never forwarded"),
             ({"target": "{partition}"}, "target: "),
             ({"properties": "transactional.id=secret"}, "transactional.id is not allowed"),
             ({"properties": "# fast\nacks = 1"}, "acks is not allowed"),
@@ -229,7 +235,12 @@ class Options(ForwarderCase):
                 self.assertIn(reason, result.err.replace('\\"', '"'))
                 self.assertNotIn("secret", result.err)
 
-        site = self.node(config=harness.with_plugins(self.folder, forwarder_case.plugin("[::1]:1", topics="(")))
+        valid = r"(?i)s{1,2}|[^], /(]+|[[:alpha:],]*|\(?a|_schemas2|my(_schemas|x)"
+        config = harness.with_plugins(self.folder, forwarder_case.plugin("[::1]:1", topics=valid))
+        result = self.daemon("--config", config, "--check")
+        self.assertEqual(result.status, 0, result)
+
+        site = self.node(config=harness.with_plugins(self.folder, forwarder_case.plugin("[::1]:1", topics="[z-a]")))
         self.assertFalse(site.start(wait=False).wait_started())
         self.assertIn("topics: ", site.log_text())
         site.kill()
