@@ -165,6 +165,18 @@ static struct sr_request *work_end(struct sr_registry *registry)
     return request;
 }
 
+/* How to mend a topic with other settings, such as one that a client has created by using it. */
+static const char *remedy_of(const struct sti_err *difference)
+{
+    /* No command lowers the number of partitions. */
+    if (strstr(difference->msg, " partitions=") != NULL) {
+        return "If it holds no schemas, run `streamit topic delete " SR_TOPIC "`";
+    }
+    return "Once no other registry or mirror writes to it, run `streamit topic alter " SR_TOPIC
+           " --config cleanup.policy=compact --config flush.policy=commit"
+           " --config append.mode=conditional`";
+}
+
 static void append_end(struct sr_registry *registry)
 {
     struct sr_append *append = &registry->topic.append;
@@ -179,7 +191,9 @@ static void append_end(struct sr_registry *registry)
     }
 
     if (append->error == SR_NOT_PERMITTED) {
-        request_give_up(request, append->error, "the registry is read-only", append->err.msg);
+        char why[512];
+        (void)snprintf(why, sizeof why, "%s. %s", append->err.msg, remedy_of(&append->err));
+        request_give_up(request, append->error, "the registry is read-only", why);
     } else if (append->error == SR_UNAVAILABLE) {
         request_give_up(request, append->error, "the change may or may not be stored",
                         append->err.msg);

@@ -162,9 +162,7 @@ static void foreign_set(struct sr_registry *registry, const struct sti_err *diff
     char detail[400] = "";
 
     if (difference != NULL) {
-        (void)snprintf(detail, sizeof detail,
-                       "the schema registry is read-only: %s. Change that once no other registry "
-                       "or mirror writes to the topic",
+        (void)snprintf(detail, sizeof detail, "the schema registry is read-only: %s",
                        difference->msg);
     }
     if (difference != NULL || registry->topic.is_foreign) {

@@ -338,6 +338,10 @@ const struct advice advice[] = {
      "with transport_grpc.so first."},
     {"tls_key_readable", false, "Everybody who has the key can act as this node.",
      "Give the file to the user that runs the node (chown), and run `chmod 600` on it."},
+    {"schemas_read_only", false, "No new schema can be registered.",
+     "Once no other registry or mirror writes to the topic, run `streamit topic alter _schemas "
+     "--config cleanup.policy=compact --config flush.policy=commit --config "
+     "append.mode=conditional`. If it has several partitions and no schemas, delete it instead."},
     {"memory", false, "The page cache is small, so consumers read from the disk.",
      "Give the node at least 1 GB."},
     {"swapped", false, "Requests wait until this memory was read from the disk again.",

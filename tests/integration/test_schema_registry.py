@@ -400,6 +400,18 @@ class Topic(RegistryCase):
     def doctor(self):
         return self.cli(self.host, "doctor", status=None).out
 
+    def test_the_refusal_says_how_to_mend_a_topic_with_default_settings(self):
+        api = self.begin()
+        for partitions, verb in (3, "delete"), (1, "alter"):
+            self.cli(self.host, "topic", "delete", "_schemas", "--if-exists")
+            self.cli(self.host, "topic", "create", "_schemas", "--partitions", partitions)
+            command = api.refusal(verb, V1)["message"].split("`")[1]
+            self.assertIn(f"streamit topic {verb} _schemas", command)
+            self.assertIn("streamit topic alter _schemas --config cleanup.policy=compact", self.doctor())
+
+            self.cli(self.host, *command.split()[1:])
+            self.assertEqual(api.register(verb, V1), 1)
+
     def test_the_topic_of_another_registry(self):
         api = self.begin()
         rules = {"domainRules": [{"name": "encrypt", "type": "ENCRYPT"}]}
