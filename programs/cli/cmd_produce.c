@@ -605,7 +605,7 @@ static uint32_t value_schema_find(void *arg)
     uint32_t id;
 
     int rc = schema_latest(arg, INPUT_VALUE, "latest", &id, &err);
-    if (rc != STI_OK && rc != STI_E_NOT_FOUND && rc != STI_E_UNSUPPORTED && rc != STI_E_CONFIG) {
+    if (rc != STI_OK && rc != STI_E_NOT_FOUND && rc != STI_E_UNSUPPORTED) {
         cli_line(stderr, "warning: JSON is sent as text, although the topic may have a schema: %s",
                  err.msg);
     }

@@ -117,6 +117,18 @@ static int text_encode(struct input *in, enum input_part part, const void **data
 
 /* ---- text ---------------------------------------------------------------------------------- */
 
+/* True if a text begins like a JSON object, array or string. White space and a byte order mark of
+ * UTF-8 must not hide that, or the text would be stored unchanged among records with a schema. */
+static bool looks_like_json(const uint8_t *text, size_t len)
+{
+    size_t at = len >= 3 && memcmp(text, "\xef\xbb\xbf", 3) == 0 ? 3 : 0;
+
+    while (at < len && (text[at] == ' ' || (text[at] >= '\t' && text[at] <= '\r'))) {
+        at++;
+    }
+    return at < len && (text[at] == '{' || text[at] == '[' || text[at] == '"');
+}
+
 static int text_record(struct input *in, const uint8_t *line, size_t len,
                        struct sti_producer_record *record, struct sti_err *err)
 {
@@ -151,8 +163,8 @@ static int text_record(struct input *in, const uint8_t *line, size_t len,
         return rc;
     }
 
-    bool is_object = record->value_len > 0 && *(const char *)record->value == '{';
-    if (is_object && o->find_value_schema != NULL && !in->has_asked) {
+    if (o->find_value_schema != NULL && !in->has_asked &&
+        looks_like_json(record->value, record->value_len)) {
         in->has_asked = true;
         in->found_id = o->find_value_schema(o->arg);
     }

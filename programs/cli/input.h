@@ -35,7 +35,7 @@ struct input_options {
     uint32_t schema_ids[INPUT_PARTS]; /* 0: none */
     /* Like registry_module.encode. It is needed if there are ids, and gets `arg`. */
     int (*encode)(void *arg, uint32_t id, json_t *value, struct buffer *out, struct sti_err *err);
-    /* Optional. It is called once, for the first value of a line of text that begins with "{".
+    /* Optional. It is called once, for the first value of a line of text that looks like JSON.
      * @return the id for this value and all later ones, or 0 */
     uint32_t (*find_value_schema)(void *arg);
     void *arg;

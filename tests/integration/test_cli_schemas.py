@@ -2,6 +2,9 @@
 """`streamit schema`, and how the command line finds the cluster's own registry (guides/reading-records.md)."""
 
 import json
+import os
+import shutil
+import subprocess
 from pathlib import Path
 
 import harness
@@ -102,6 +105,21 @@ class Commands(harness.TestCase):
         expected = [{"a": 1}, {"a": 2}, {"a": 3}, {"a": "x"}, {"sum": {"cents": 5}}]
         self.assertEqual(self.consume("--from", 2).json_lines, expected)
         self.assertIn(framed(1, b"\2"), self.consume("--schema-registry", "").out_bytes)
+
+    def test_json_is_never_sent_as_text_silently(self):
+        self.begin()
+        self.create("t-value", "r.avsc", V1)
+        self.cli(self.host, "produce", "t", data=b' \t{"a":1}')
+        for line in b'\xef\xbb\xbf{"a":2}', b'[{"a":3}]', b'"a"':
+            self.assertIn("the topic has a schema", self.cli(self.host, "produce", "t", data=line, status=1).err)
+        self.assertEqual(self.consume("--schema-registry", "").out_bytes, framed(1, b"\2\n"))
+
+        # This copy of the command has no module for registries.
+        os.makedirs(self.path("bare/bin"))
+        command = [shutil.copy(harness.CLI, self.path("bare/bin")), "produce", "t", "--server", self.host.server]
+        env = dict(os.environ, LD_LIBRARY_PATH=os.path.join(harness.BUILD, "lib"))
+        done = subprocess.run(command, env=env, input="{}", capture_output=True, text=True, timeout=harness.WAIT_S)
+        self.assertRegex(done.stderr, "warning: JSON is sent as text.*streamit-schema-id")
 
     def test_a_node_without_a_registry(self):
         url = f"http://{self.begin('other')._address('registry_http')}"
