@@ -21,12 +21,13 @@ import sbom
 
 ROOT = Path(__file__).resolve().parent.parent
 
-# Not those that use an outside service, because they need libcurl and its many libraries.
+# Not those that use an outside service, which a test of an application does not have.
 PLUGINS = """auth_acl coordinator_range coordinator_sticky http_records metadata_local metadata_raft metrics_prom
     objects_folder peer_grpc replication_isr replication_none storage_memory storage_mmap transport_grpc transport_kafka
     transport_http transport_tcp mqtt schema_registry validator_json""".split()
 
 PROTOBUF_PARSER = "lib/streamit/schema_registry_protobuf"
+REGISTRY_CLIENT = "lib/streamit-registry.so"  # the command line loads it at run time
 
 METADATA = """\
 Metadata-Version: 2.1
@@ -62,7 +63,8 @@ def readelf(top, option, names):
 def find_binaries(top):
     """The programs, the plugins, and the libraries of the archive that they need, by the names that they use."""
     found = set()
-    new = {"bin/streamit", "bin/streamitd", PROTOBUF_PARSER, *(f"lib/streamit/{name}.so" for name in PLUGINS)}
+    new = {"bin/streamit", "bin/streamitd", PROTOBUF_PARSER, REGISTRY_CLIENT}
+    new |= {f"lib/streamit/{name}.so" for name in PLUGINS}
     while new:
         found |= new
         needed = re.findall(r"\(NEEDED\).*\[(.*)\]", readelf(top, "--dynamic", new))

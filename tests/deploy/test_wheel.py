@@ -118,6 +118,15 @@ class Installed(WheelTest):
         self.assertEqual([post(f"{url}/subjects/s/versions", schema)["id"] for url in urls], [1, 1])
         self.assertEqual(post(f"{cluster.nodes[1].records_url}/topics/t", "hello")["offset"], 0)
 
+    def test_the_command_uses_the_registry(self):
+        cluster = self.cluster(1)
+        Path(self.path("r.avsc")).write_text('{"type":"record","name":"R","fields":[{"name":"a","type":"int"}]}')
+
+        cluster.cli("topic", "create", "t")
+        cluster.cli("schema", "create", "t-value", "--file", self.path("r.avsc"))
+        cluster.cli("produce", "t", input='{"a":1}')
+        self.assertIn('"value_schema_id":1', cluster.cli("consume", "t", "--until-end", "--format", "json"))
+
     def test_a_failed_test_shows_the_log(self):
         Path(self.path("test_fails.py")).write_text(FAILING_TESTS)
         done = subprocess.run(
@@ -153,7 +162,8 @@ class Installed(WheelTest):
 
         needed = re.findall(r"(\S+)\.so\S* => (.*)", subprocess.check_output(["ldd", *binaries], text=True))
         from_system = {name for name, path in needed if not path.startswith(self.site)}
-        self.assertLessEqual(from_system, {"libc", "libm", "libdl", "libpthread", "librt", "libstdc++", "libgcc_s"})
+        glibc = {"libc", "libm", "libdl", "libpthread", "libresolv", "librt"}
+        self.assertLessEqual(from_system, glibc | {"libstdc++", "libgcc_s"})
 
         (info,) = Path(self.site).glob("*.dist-info")
         packages = dict(line.split()[:2] for line in (info / "licenses/libraries.tsv").read_text().splitlines())
