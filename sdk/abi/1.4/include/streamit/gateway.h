@@ -189,9 +189,9 @@ struct sti_gateway_subscription {
 /* Since 1.1. `topic` is an expression in RE2's syntax, of at most 4,096 bytes, that must match a
  * topic's whole name: "sales|sensors\\..*". It needs STI_PARTITION_ALL, and STI_FROM_START or
  * STI_FROM_END. Topics that are created later are found within a second, and read from their start.
- * Internal topics such as __consumer_offsets never match, nor do those with STI_PLUGIN_TOPIC_PREFIX.
- * A topic that the client may not read is left out, without an error and without an entry in the
- * audit log. If a later rule allows it, it is read from `from`. */
+ * Internal topics such as __consumer_offsets never match, nor do _schemas and the topics with
+ * STI_PLUGIN_TOPIC_PREFIX. A topic that the client may not read is left out, without an error and
+ * without an entry in the audit log. If a later rule allows it, it is read from `from`. */
 #define STI_SUBSCRIBE_PATTERN 0x2u
 
 /* What happens to a client. `user` is the argument of `open`, and a `tag` is that of `publish` or
