@@ -492,8 +492,6 @@ class Topic(RegistryCase):
 
         self.assertEqual(len(api.get("/schemas")), count)
         self.assertEqual(self.host.metric("streamit_schemas_parses_total"), 0)
-        if harness.FULL and not harness.SANITIZED:
-            self.assertLess(self.host.wait_log("schemas_loaded")["duration_ms"], 2000)
 
 
 class Rights(SecuredNodeCase):

@@ -12,7 +12,8 @@ if(NOT transport_http IN_LIST STREAMIT_LEFT_OUT)
   streamit_test(security_http_listener LABELS integration security threads COMMAND test_http_listener.py Requests)
   streamit_test(security_http_listener_load LABELS integration security threads slow
     COMMAND test_http_listener.py Logins Load)
-  streamit_test(security_http_listener_hang LABELS integration security release COMMAND test_http_listener.py Hang)
+  streamit_test(security_http_listener_hang LABELS integration security release COMMAND test_http_listener.py Hang
+    Load.test_waiting_and_slow_clients_hold_no_thread)
   streamit_test(security_http_listener_browser LABELS integration security slow COMMAND test_http_listener.py WebPages)
 endif()
 streamit_test(security_protocol LABELS integration security threads COMMAND test_protocol.py Node)
