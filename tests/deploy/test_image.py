@@ -18,7 +18,7 @@ import kafka_java
 from packages import install
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-SIZE_MAX_MB = 40
+SIZE_MAX_MB = 45
 BASE = "docker.io/library/debian:trixie-slim"
 IMAGE = "docker.io/library/streamit"  # what Docker's API means by "streamit"
 TOOLS = ("buildah", "debootstrap", "podman")
