@@ -289,7 +289,7 @@ void mqtt_message_check(const struct message *message, struct reader *in)
 
 bool mqtt_handle_publish(struct session *session, uint8_t flags, struct reader body)
 {
-    struct message message = {.qos = (flags & PUBLISH_QOS) >> 1,
+    struct message message = {.qos = (uint8_t)((flags & PUBLISH_QOS) >> 1),
                               .retain = (flags & PUBLISH_RETAIN) != 0};
     struct property alias;
     const char *why;
