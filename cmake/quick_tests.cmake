@@ -12,6 +12,9 @@ set(STREAMIT_QUICK_TESTS
   kafka_classic               # Kafka's clients in a consumer group
   kafka_transactions          # exactly once
   kafka_mirror_move           # moving in with the same offsets
+  integration_http_records    # records with curl
+  integration_schema_guide    # the schema registry
+  security_mqtt               # devices with MQTT
   kafka_forwarder_records     # a site forwards to its centre
   cluster_failover            # replication, and kill -9 of a leader
   chaos_lost_acks             # no loss and no duplicate under random faults
