@@ -15,7 +15,7 @@ import data_folders
 import harness
 from cluster_load import LoadCase
 
-PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.5.0", "11ad9442"
+PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.5.1", "33425365"
 
 
 def build_previous():
