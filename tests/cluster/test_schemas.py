@@ -143,11 +143,11 @@ class Registry(ClusterCase):
         self.assertLessEqual(kept.items(), {row["subject"]: row["id"] for row in lists[0]}.items())
 
         # Without a leader, a known id is served, and nothing is said to be missing.
+        # The leader dies last, when no quorum is left that could elect another one.
         leader = cluster.leader("_schemas", 0)
-        alone = next(node for node in self.nodes if node is not leader)
-        for node in self.nodes:
-            if node is not alone:
-                node.kill()
+        follower, alone = (node for node in self.nodes if node is not leader)
+        follower.kill()
+        leader.kill()
         with Api(alone) as api:
             self.assertEqual(api.code("GET", f"/schemas/ids/{highest + 2}"), 50301)
             self.assertIn("record", api.get(f"/schemas/ids/{highest + 1}")["schema"])
