@@ -170,7 +170,7 @@ struct gateway_position {
     struct sti_gateway_partition *assignment;
     bool is_paused;      /* the client has not taken a record */
     bool may_be_deleted; /* the tail has seen a later log start, so read even during a pause */
-    int failure;         /* why the last read has failed for good, or STI_OK */
+    int failure;         /* the permanent error of the last read, or STI_OK */
 };
 
 /* Wait about twice as long as the last time, and at least `least_ms`. Only in a poll. */

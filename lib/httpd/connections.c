@@ -77,7 +77,7 @@ static uint64_t rank_of(const struct httpd_connections *all,
         return is_spare;
     }
 
-    /* The size of the network decides first, so many addresses do not help an attacker. */
+    /* The size of the network decides first: an attacker gains nothing from more addresses. */
     uint64_t rank = 2 + is_spare;
     if (network > few) {
         rank += network << 32;

@@ -144,7 +144,7 @@ class ForwarderCase(harness.TestCase):
         harness.until(lambda: f"the lag is 0: {self.lags(site, topic)}", lambda: set(self.lags(site, topic)) == {0})
 
     def wait_acknowledged(self, count):
-        """Until the running process has forwarded at least so many records."""
+        """Until the running process has forwarded at least `count` records."""
         harness.until(f"{count} are forwarded", lambda: self.site.metric("streamit_forwarder_records_total") >= count)
 
     def wait_condition(self, name, pattern=""):

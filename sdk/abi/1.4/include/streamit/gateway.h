@@ -386,8 +386,8 @@ struct sti_gateway {
      *
      *     join_group -> subscribed -> assigned -> offered, commit, offered, ... -> revoked
      *
-     * A member that loses its partitions joins again by itself. `unsubscribed` reports what stops it
-     * for good, such as PERMISSION_DENIED, or UNSUPPORTED without a plugin that assigns partitions.
+     * A member that loses its partitions joins again by itself. `unsubscribed` reports a permanent
+     * error, such as PERMISSION_DENIED, or UNSUPPORTED without a plugin that assigns partitions.
      * A partition that cannot be read is retried, and the group's description shows why.
      *
      * If the group's name begins with STI_PLUGIN_GROUP_PREFIX, its offsets never expire, and an
