@@ -427,7 +427,7 @@ export const resetGroup = ({group}) => dialog(`Reset the offsets of ${group}`, '
   const topic = choice('Topic', 'topic', [...topics.length > 1 ? [['', all]] : [], ...topics.map(name => [name, name])]);
   const partition = numberField('Partition', 'partition', {placeholder: 'all'});
   const to = choice('Reset to', 'to', [['beginning', 'the beginning'], ['end', 'the end'], ['time', 'a time'], ['offset', 'an offset']]);
-  const when = field('Local time', 'time', {type: 'datetime-local', step: 1, required: true, value: localTime(Date.now() - 3600000).slice(0, 19)});
+  const when = field(zoneLabel('Time'), 'time', {type: 'datetime-local', step: 1, required: true, value: localTime(Date.now() - 3600000).slice(0, 19)});
   const offset = numberField('Offset', 'offset', {required: true});
   const inputs = [row(topic, partition), row(to, when, offset)], preview = having(element('div'), {ariaLive: 'polite'});
 
@@ -447,7 +447,7 @@ export const resetGroup = ({group}) => dialog(`Reset the offsets of ${group}`, '
     content: [membersNotice(answer), ...inputs, preview],
     async submit() {
       const chosen = topic.value ? [topic.value] : topics, asked = values();
-      const args = {name: group, partition: partition.value, to: to.value, at: {time: Date.parse(when.value), offset: offset.value}[to.value]};
+      const args = {name: group, partition: partition.value, to: to.value, at: {time: parseTime(when.value), offset: offset.value}[to.value]};
       if (previewed === asked) return {message: `Reset ${plural((await reset(chosen, args)).count, 'offset')} of ${group}.`};
 
       const [before, after] = await Promise.all([ask('group', {name: group}), reset(chosen, {...args, preview: 1})]);

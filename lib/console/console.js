@@ -97,12 +97,39 @@ function duration(s) {
     : `${Math.round(s / 86400)} days`;
 }
 
-// A local time as 2026-12-18T10:00:00.000; '' if there is none.
-function localTime(ms) {
-  return ms >= 0 && ms < 253e12 ? new Date(ms - new Date(ms).getTimezoneOffset() * 60000).toISOString().slice(0, -1) : '';
+// ---- times ----
+
+// A browser may forbid the storage.
+function storedZone(value) {
+  try {
+    if (value) localStorage.zone = value;
+    return localStorage.zone;
+  } catch {
+    return value;
+  }
 }
-const stamp = ms => localTime(ms).replace('T', ' ');
-const clock = ms => stamp(ms).slice(Date.now() - ms < 864e5 ? 11 : 0, 19);
+
+let isUtc = storedZone() === 'utc';
+const zoneMinutes = ms => isUtc ? 0 : -Math.round(new Date(ms).getTimezoneOffset());
+
+// The chosen zone at a time, such as UTC+2 or UTC-3:30. With daylight saving time, it differs between times.
+function zone(ms = Date.now()) {
+  const minutes = zoneMinutes(ms), size = Math.abs(minutes), rest = size % 60 ? `:${`${size % 60}`.padStart(2, '0')}` : '';
+  return minutes ? `UTC${minutes < 0 ? '-' : '+'}${Math.floor(size / 60)}${rest}` : 'UTC';
+}
+
+// A time in the chosen zone, as an input has it: 2026-12-18T10:00:00.000; '' if there is none. parseTime is the reverse.
+const localTime = ms => ms >= 0 && ms < 253e12 ? new Date(ms + zoneMinutes(ms) * 60000).toISOString().slice(0, -1) : '';
+const parseTime = text => Date.parse(isUtc ? `${text}Z` : text);
+const zoneLabel = title => `${title} (${isUtc ? 'UTC' : 'local time'})`;
+
+const stamp = ms => localTime(ms) && `${localTime(ms).replace('T', ' ')} ${zone(ms)}`;
+
+// Whole seconds, and the date unless it is today.
+function clock(ms) {
+  const [day, rest] = localTime(ms).split('T');
+  return day && `${localTime(Date.now()).startsWith(day) ? '' : `${day} `}${rest.slice(0, 8)} ${zone(ms)}`;
+}
 
 // ---- elements ----
 

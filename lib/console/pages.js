@@ -296,6 +296,13 @@ $('all-problems').onclick = () => {
   showProblems(state.failure);
 };
 
+$('zone').value = isUtc ? 'utc' : 'local';
+$('zone').onchange = () => {
+  storedZone($('zone').value);
+  isUtc = $('zone').value === 'utc';
+  route();
+};
+
 addEventListener('keydown', event => {
   const box = document.querySelector('#find, #text');
   if (event.key !== '/' || !box || event.target.closest('input, textarea, select, dialog')) return;

@@ -189,12 +189,12 @@ function searchForm(args) {
     field('Start at', 'select', 'start', {value: args.time ? 'time' : args.offset ? 'offset' : args.start === 'oldest' ? 'oldest' : ''},
       ['', 'the newest'], ['oldest', 'the oldest'], ['offset', 'an offset'], ['time', 'a time']),
     field('Offset', 'input', 'offset', {type: 'number', min: 0, max: 1e15, value: args.offset ?? 0}),
-    field('Time', 'input', 'time', {type: 'datetime-local', step: 1, value: localTime(Number(args.time ?? Date.now() - 900000)).slice(0, 19)}),
-    field('Before', 'input', 'until', {type: 'datetime-local', step: 1, value: localTime(Number(args.until)).slice(0, 19)})];
+    field(zoneLabel('Time'), 'input', 'time', {type: 'datetime-local', step: 1, value: localTime(Number(args.time ?? Date.now() - 900000)).slice(0, 19)}),
+    field(zoneLabel('Before'), 'input', 'until', {type: 'datetime-local', step: 1, value: localTime(Number(args.until)).slice(0, 19)})];
   const [key, keys, text, filter, partition, start, offset, when, until] = fields.map(([input]) => input);
   const range = () => {
-    const starts = {time: {time: Date.parse(when.value) || 0}, offset: {offset: offset.value || 0}};
-    return {...starts[start.value] ?? {start: start.value}, until: Date.parse(until.value) || null};
+    const starts = {time: {time: parseTime(when.value) || 0}, offset: {offset: offset.value || 0}};
+    return {...starts[start.value] ?? {start: start.value}, until: parseTime(until.value) || null};
   };
   const search = follow => go({topic: args.topic, key: key.value, keys: keys.value, text: text.value, filter: filter.value,
     partition: partition.value, ...follow ? {follow: 1} : range()});
