@@ -169,8 +169,10 @@ function eventsOf(lines) {
   return events.sort((x, y) => y.first.ms - x.first.ms);
 }
 
+// An event has the time of its newest line. So repeats say when they began, and name the newest topics and groups first.
 function eventText({first: {node, line}, lines}) {
-  const named = (name, make) => [...new Set(lines.map(one => name ? one.line[name] : one.node))].filter(value => value != null && value !== '').map(make);
+  const named = (name, make) => [...new Set(name ? lines.map(one => one.line[name]).reverse() : lines.map(one => one.node).sort((x, y) => x - y))]
+    .filter(value => value != null && value !== '').map(make);
   const some = (word, links) => links.length ? [` · ${word} `, ...joined(links.slice(0, 3), ', '), links.length > 3 ? ` and ${links.length - 3} more` : ''] : [];
   const controller = lines.filter(one => one.line.event === 'metadata_leadership' && /now/.test(one.line.message)).at(-1);
   if (line.event === 'ready') {
@@ -179,8 +181,9 @@ function eventText({first: {node, line}, lines}) {
   }
   if (line.event !== 'node_fenced') {
     const message = line.event.startsWith('topic_') && line.operation && line.code === 'OK' ? line.event.replace('_', ' ') : line.message;
+    const began = clock(lines[0].ms), since = began === clock(lines.at(-1).ms) ? '' : ` since ${began}`;
     const nodes = state.cluster?.nodes.length > 1 ? named('', id => link(id, {node: id})) : [], own = nodes.length === 1 && message.startsWith('this node ');
-    return [...own ? [link(`Node ${node}`, {node}), message.slice(9)] : [capital(message)], element('span', 'dim', lines.length > 1 ? ` (${lines.length} times)` : '',
+    return [...own ? [link(`Node ${node}`, {node}), message.slice(9)] : [capital(message)], element('span', 'dim', lines.length > 1 ? ` (${lines.length} times${since})` : '',
       ...some('topic', named('topic', topic => link(topic, {topic}))), ...some('group', named('group', group => link(group, {group}))),
       ...some('about node', named('node_id', id => id).filter(id => id !== 0 || state.nodes.has(0)).map(id => link(id, {node: id}))), ...some('on node', own ? [] : nodes))];
   }

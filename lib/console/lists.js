@@ -53,24 +53,24 @@ function topicsPage(args) {
 const GROUP_COLUMNS = ['Group:grow', 'State:nowrap wide', 'Members:n wide', 'Lag:n', 'Behind:n wide', 'Trend:n'];
 
 // The lag is rising or falling if the two halves of the last minute do not overlap. That of a group that keeps up
-// only shows how long ago it has committed.
-function trendCell(samples, isBehind) {
+// only shows how long ago it has committed. A group without members neither keeps up nor is steady.
+function trendCell(samples, isBehind, isEmpty) {
   const recent = samples.filter(([s]) => s >= samples.at(-1)[0] - 60).map(([, lag]) => lag);
   const early = recent.slice(0, recent.length / 2), late = recent.slice(early.length);
-  const cell = {text: '', line: sparkPath(samples), cls: 'dim', sort: 0};
-  if (!isBehind) return {...cell, text: 'keeps up'};
+  const cell = {text: isEmpty ? 'no members' : '', line: sparkPath(samples), cls: 'dim', sort: 0};
+  if (!isBehind) return {...cell, text: cell.text || 'keeps up'};
   if (recent.length < 3) return cell;
 
   const change = recent.at(-1) - recent[0];
   if (Math.min(...late) > Math.max(...early)) return {...cell, text: 'rising', cls: 'warn', sort: change};
   if (Math.max(...late) < Math.min(...early)) return {...cell, text: 'falling', cls: 'good', sort: change};
-  return {...cell, text: 'steady'};
+  return {...cell, text: cell.text || 'steady'};
 }
 
 function groupRow({name, word, members, isQueue, lag, isPartial, samples, isBehind}) {
   return [name, [{text: name, href: {group: name}, more: isQueue && 'queue'}, {text: word, badge: {stable: 'good', empty: 'dim'}[word] ?? 'warn'},
     figure(members), lag ? figure(lag[0], n => `${isPartial ? 'at least ' : ''}${count(n)}`) : {text: 'not known', cls: 'dim', sort: -1},
-    {...behind(lag?.[1]), ...members ? {} : {cls: 'dim'}}, lag && !isPartial ? trendCell(samples, isBehind) : {text: '', sort: 0}]];
+    {...behind(lag?.[1]), ...members ? {} : {cls: 'dim'}}, lag && !isPartial ? trendCell(samples, isBehind, !members) : {text: '', sort: 0}]];
 }
 
 // A box for up to `limit` causes of lag. Its method show(groups) does not wait, because a leader may hang.
