@@ -1,11 +1,12 @@
 #!/usr/bin/env tests/python
 """The examples of README.md, run as they are written.
 
-"First five minutes" and its continuation, docs/guides/first_steps.md, run in one shell, in a folder that looks like the
-root of a built tree, so that they leave no files in the tree itself.
+Those of docs/guides/first_steps.md run in one shell, in a folder that looks like the root of a built tree, so that they
+leave no files in the tree itself.
 """
 
 import itertools
+import json
 import os
 import re
 import shutil
@@ -15,7 +16,10 @@ import subprocess
 import sys
 import tempfile
 
+import guides
 import harness
+
+FIRST_STEPS = "first_steps.md"
 
 # kafka-python gives up after 2 s if it cannot ask for the broker's version, which a busy machine can cause.
 PATIENT = """import kafka
@@ -31,28 +35,12 @@ def examples(heading, language, page="README.md"):
     return re.findall(rf"^```{language}\n(.*?)^```", section, re.M | re.S)
 
 
-def commands():
-    return examples("First five minutes", "sh") + examples(
-        "First steps with `streamit`", "sh", "docs/guides/first_steps.md"
-    )
-
-
 class Examples(harness.TestCase):
     """With a node on free ports."""
 
-    def test_kafka_clients(self):
+    def test_the_python_client(self):
         node = self.node().start()
-        (script,), (program,) = examples("Use any Kafka client", "sh"), examples("Use any Kafka client", "python")
-        out = subprocess.run(
-            ["sh", "-e", "-c", script.replace("localhost:9092", node.kafka)],
-            cwd=self.folder,
-            capture_output=True,
-            text=True,
-            timeout=120,
-            check=False,
-        )
-        self.assertEqual(out.returncode, 0, out.stderr)
-        self.assertEqual(out.stdout.splitlines()[-1], "from kcat")
+        program = guides.block(FIRST_STEPS, "python")
         with open(self.path("out"), "wb") as file:
             python = harness.spawn(
                 [sys.executable, "-u", "-c", PATIENT + program.replace("localhost:9092", node.kafka)], stdout=file
@@ -63,7 +51,7 @@ class Examples(harness.TestCase):
         )
         python.kill()
         python.wait()
-        self.assertEqual(harness.read(self.path("out")), b"0 b'from kcat'\n1 b'hello world'\n")
+        self.assertEqual(harness.read(self.path("out")), b"0 b'hello world'\n")
 
     def test_swap_a_plugin(self):
         (diff,) = examples("Swap a plugin", "diff")
@@ -126,12 +114,21 @@ class FirstFiveMinutes(harness.TestCase):
                 if probe.connect_ex(("127.0.0.1", port)) == 0:
                     self.skipTest(f"port {port} is taken by another program")
 
-    def test_as_written(self):
+    def test_the_tutorial_as_written(self):
         self.need_ports(8080, 9090, 9092)
-        status, out = self.run_commands(commands(), "-e")
+        page = harness.read(os.path.join(harness.ROOT, "docs", "guides", FIRST_STEPS)).decode()
+        status, out = self.run_commands(re.findall(r"^```sh\n(.*?)^```", page, re.M | re.S), "-e")
         self.assertEqual(status, 0, out)
         self.assertEqual(out.count("StreamIt is ready"), 2, out)
-        self.assertEqual(re.findall("^.*the same bytes$", out, re.M), ["the same bytes", "still the same bytes"], out)
+
+        records = re.findall(r"^partition \d, .*", out, re.M)
+        self.assertCountEqual(records, guides.block(FIRST_STEPS, "text").splitlines())
+
+        # The group has a lag of one record, and reads only that one after the crash.
+        before, after = re.split(r"^weather +2 +1 +2 +1 ", out, flags=re.M)
+        values = re.compile(r"^\d\d\.\d$", re.M)
+        self.assertCountEqual(values.findall(before), ["18.5", "18.7", "21.0"])
+        self.assertEqual(values.findall(after), ["20.4"])
 
     def test_tiered_storage(self):
         port = str(harness.reserve_port())
@@ -166,7 +163,7 @@ class FirstFiveMinutes(harness.TestCase):
         node.stdout.close()
 
     def make_run(self):
-        """What `make run` starts, with its three ports set. @return its gRPC address, and its last instructions"""
+        """What `make run` starts, with its three ports set. @return its gRPC and Kafka addresses, and its last lines"""
         recipe = subprocess.check_output(["make", "--dry-run", "run"], cwd=harness.ROOT, text=True).splitlines()
         options = next(line for line in recipe if line.startswith("exec ")).split()[2:]
         sets = [f"--set=plugins.{name}.port=0" for name in ("transport_grpc", "transport_kafka", "metrics_prom")]
@@ -176,8 +173,9 @@ class FirstFiveMinutes(harness.TestCase):
         node = self.enterContext(harness.spawn([harness.DAEMON, *options, *sets], cwd=harness.ROOT, text=True, **pipes))
         self.addCleanup(node.terminate)
         server = next(line for line in node.stdout if "STREAMIT_SERVER" in line).strip().partition("=")[2]
+        kafka = next(line for line in node.stdout if "bootstrap.servers" in line).strip().partition("=")[2]
         next(line for line in node.stdout if "Web console" in line)
-        return server, "".join(itertools.takewhile(str.strip, node.stdout))
+        return server, kafka, "".join(itertools.takewhile(str.strip, node.stdout))
 
     def dev(self):
         """@return the URLs of each node's HTTP services, and the warnings"""
@@ -189,7 +187,7 @@ class FirstFiveMinutes(harness.TestCase):
         usual = [(f"http://127.0.0.1:{port + 1}", f"http://127.0.0.1:{port}") for port in (8081, 8181)]
         self.assertEqual(self.dev()[0], usual)
 
-        first, printed = self.make_run()
+        first, _, printed = self.make_run()
         self.assertEqual(printed, "Records over HTTP: http://localhost:8082\nSchema registry: http://localhost:8081\n")
 
         # That node now has both ports.
@@ -197,7 +195,7 @@ class FirstFiveMinutes(harness.TestCase):
         self.assertEqual((set(urls[0]) & set(usual[0]), urls[1]), (set(), usual[1]))
         self.assertIn("port 8081 is in use, so schema_registry of node 1 gets another one", warnings)
 
-        second, printed = self.make_run()
+        second, _, printed = self.make_run()
         ports = re.findall(r":(\d+) \(port 808[12] is in use by another program\)", printed)
         self.assertEqual(len(ports), 2, printed)
 
@@ -207,16 +205,23 @@ class FirstFiveMinutes(harness.TestCase):
             socket.create_connection(("127.0.0.1", port)).close()
             self.assertRaises(ConnectionRefusedError, socket.create_connection, ("127.0.0.2", port))
 
-    def test_the_port_is_taken(self):
-        """The reader's node ends, and another one answers: the commands must not report that a crash was survived."""
-        other = self.node().start()
-        first, crash = commands()[:2]
-        port = other.kafka.rpartition(":")[2]
-        first = first.replace("streamit dev ", f"streamit dev --kafka-port {port} ")
-        _, out = self.run_commands([first, "wait\n", crash], STREAMIT_SERVER=other.server)
-        self.assertNotIn("still the same bytes", out)
-        self.assertIn(f"port {port} is in use", out)
-        self.assertEqual(other.stop(), 0)
+    def test_kcat_and_curl_with_make_run(self):
+        _, kafka, printed = self.make_run()
+        records = re.search(r"Records over HTTP: http://(localhost:\d+)", printed)[1]
+        kcat, curl = (
+            subprocess.check_output(
+                ["sh", "-ec", script.replace("localhost:9092", kafka).replace("localhost:8082", records)],
+                env={**os.environ, "no_proxy": "*"},
+                text=True,
+                timeout=harness.WAIT_S,
+            )
+            for script in examples("First five minutes", "sh")
+        )
+
+        self.assertEqual(kcat, "from kcat\n")
+        written, read = map(json.loads, curl.splitlines())
+        self.assertEqual(written, {"partition": 0, "offset": 1})
+        self.assertEqual([record["value"] for record in read["records"]], ["from kcat", "from curl"])
 
 
 if __name__ == "__main__":

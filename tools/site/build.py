@@ -7,6 +7,7 @@ its navigation. A broken link or anchor, or a file that a page loads from anothe
 
 import functools
 import html.parser
+import json
 import os
 import re
 import shutil
@@ -27,6 +28,8 @@ import references
 
 HERE = Path(__file__).resolve().parent
 INDEX = "docs/README.md"
+# The pages that the search prefers to headers, design notes and the READMEs of folders.
+FOR_USERS = ("docs/guides/", "docs/reference/", "api/commands.html")
 
 
 def highlight(code, language, _attributes):
@@ -118,6 +121,19 @@ def navigation(source):
     return [{heading: pages} for heading, pages in tabs.items()]
 
 
+def rank_pages_for_users_first(out):
+    """Repeat their headings as tags in the search index, because the theme weighs a tag far above a heading.
+
+    The theme of Debian 12 ignores the `boost` of a page. site.css hides the tags.
+    """
+    path = out / "search/search_index.json"
+    index = json.loads(path.read_bytes())
+    for entry in index["docs"]:
+        if entry["location"].startswith(FOR_USERS):
+            entry["tags"] = re.findall(r"\w+", html.unescape(entry["title"]))
+    path.write_text(json.dumps(index, separators=(",", ":")), "utf-8")
+
+
 class Page(html.parser.HTMLParser):
     """The anchors of an HTML file, and its URLs with their tags."""
 
@@ -169,6 +185,7 @@ def build_site(root, source, out):
     config.theme.static_templates.discard("404.html")  # it would need the address of the site
     config.plugins.run_event("startup", command="build", dirty=False)
     mkdocs.commands.build.build(config)
+    rank_pages_for_users_first(out)
     return list(check(out))
 
 
