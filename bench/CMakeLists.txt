@@ -14,6 +14,7 @@ target_sources(raw_peer PRIVATE ../programs/cli/load_generator.c ../programs/cli
 streamit_bench_program(raw_kafka loads/librdkafka.c streamit_client PkgConfig::JANSSON rdkafka)
 target_sources(raw_kafka PRIVATE ../programs/cli/load_generator.c ../programs/cli/histogram.c)
 streamit_bench_program(raw_mqtt loads/mqtt.c)
+streamit_bench_program(raw_delay loads/delay.c)
 streamit_bench_program(raw_paced baselines/paced.c PkgConfig::ISAL)
 target_sources(raw_paced PRIVATE ../programs/cli/histogram.c)
 streamit_bench_program(raw_sleep baselines/sleep.c)
@@ -30,10 +31,10 @@ target_sources(raw_transactions PRIVATE ../programs/cli/histogram.c)
 streamit_bench_program(planner planner.c streamit_broker)
 streamit_bench_program(storage storage.c streamit_batch streamit_test_host ${CMAKE_DL_LIBS})
 
-# All that run.py and tiering.py need besides `programs`.
+# All that the scripts need besides `programs`.
 add_custom_target(bench_tools)
-add_dependencies(bench_tools fill raw_ack raw_call raw_cpu raw_disk raw_grpc raw_kafka raw_open raw_paced raw_peer
-                 raw_produce raw_replicas raw_sleep raw_tcp raw_transactions raw_write raw_zstd)
+add_dependencies(bench_tools fill raw_ack raw_call raw_cpu raw_delay raw_disk raw_grpc raw_kafka raw_open raw_paced
+                 raw_peer raw_produce raw_replicas raw_sleep raw_tcp raw_transactions raw_write raw_zstd)
 if(MICROHTTPD_FOUND)
   streamit_bench_program(raw_http baselines/http.c PkgConfig::MICROHTTPD)
 endif()

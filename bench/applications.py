@@ -20,9 +20,7 @@ import itertools
 import json
 import os
 import re
-import resource
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
@@ -137,6 +135,19 @@ def attempt(errors, what):
         errors.append(f"bench: {what}: {error}")
 
 
+@contextlib.contextmanager
+def running_client(program, servers, topic, partitions, rate, size):
+    """Gives the process of the client. After the block, it checks that every record has arrived."""
+    args = [program, servers.bootstrap, topic, partitions, rate, size]
+    env = {**os.environ, "APPLICATION_TLS_CA": servers.ca.file if servers.ca else ""}
+    client = harness.spawn(args, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    try:
+        yield client
+        measure.finish(client, args)
+    finally:
+        measure.end(client)
+
+
 def next_line(client):
     line = client.stdout.readline()
     if not line:
@@ -192,18 +203,13 @@ def measure_row(servers, row, options, count_s=1, profile=None):
     topic = row.name.replace("@", "-")
     servers.create(topic, row.partitions, servers.SYNC_CONFIG if row.commit else None)
     created_s = time.monotonic() - begin
-    args = [options.client, servers.bootstrap, topic, str(row.partitions), str(row.rate), str(SIZE)]
-    client = harness.spawn(args, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    try:
+    with running_client(options.client, servers, topic, row.partitions, row.rate, SIZE) as client:
         first_s = next_line(client)["first_s"]
         servers.warm_up(lambda: time.sleep(WARM_UP_S))
         rounds = [one_round(servers, client) for _ in range(options.rounds)]
         rounds[0].update(system_calls(servers, row.rate, count_s), create_s=created_s + first_s)
         if profile:
             perf(servers, 1, "record", "-g", "-o", f"{profile}.{row.name}")
-        measure.finish(client, args)
-    finally:
-        measure.end(client)
     return rounds
 
 
@@ -258,11 +264,8 @@ def lasting_loads(servers, options):
     topic = "lasting"
     servers.create(topic, LASTING_PARTITIONS)
     rate = options.mb_per_s * 1_000_000 // LASTING_SIZE
-    args = [options.client, servers.bootstrap, topic, str(LASTING_PARTITIONS), str(rate), str(LASTING_SIZE)]
-    env = {**os.environ, "APPLICATION_TLS_CA": servers.ca.file if servers.ca else ""}
-    client = harness.spawn(args, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
-    try:
+    with running_client(options.client, servers, topic, LASTING_PARTITIONS, rate, LASTING_SIZE) as client:
         next_line(client)
         servers.warm_up(lambda: time.sleep(WARM_UP_S))
         yield "tls" if servers.ca else "steady", lasting_round(servers, client, options.seconds)
@@ -271,9 +274,6 @@ def lasting_loads(servers, options):
             evict(servers.segments(topic, "*"))
             time.sleep(WARM_UP_S)  # the records that the eviction has delayed do not count
             yield "catch-up", lasting_round(servers, client, 0, f"catch-up {CATCH_UP_S}")
-        measure.finish(client, args)
-    finally:
-        measure.end(client)
 
 
 def lasting_servers(folder, system, nodes, tls, options):
@@ -345,7 +345,7 @@ def report(results):
 def store(entry, results, facts):
     """Replace what was measured in an entry of results.json. The other build is not stored. Returns all its loads, and
     a text that says when each was measured."""
-    stored = json.loads(harness.read(run.RESULTS)).get(entry, {"facts": {}, "rows": {}})
+    stored = run.stored(entry, {"facts": {}, "rows": {}})
     for name, systems in results.items():
         stored["rows"].setdefault(name, {}).update(
             {system: rounds for system, rounds in systems.items() if system not in ("other", SYSTEMS["other"])}
@@ -446,15 +446,9 @@ def arguments():
 def main():
     options = arguments()
     options.client = build_client()
-    for stop in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(stop, lambda which, _: sys.exit(128 + which))
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    with tempfile.TemporaryDirectory(prefix="streamit-bench-", dir=options.dir) as folder:
+    with measure.workplace(options.dir) as folder:
         facts = dict(measure.machine(folder))
-        try:
-            results, errors = measure_lasting(folder, options) if options.lasting else measure_all(folder, options)
-        finally:
-            harness._kill_all()
+        results, errors = measure_lasting(folder, options) if options.lasting else measure_all(folder, options)
 
     if options.lasting:
         print(LASTING_SETTINGS, table.plain(*page.lasting_table(results, LASTING_METRICS)), sep="\n\n")

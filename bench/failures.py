@@ -43,8 +43,8 @@ ROWS = (
 class Failures:
     """A cluster under load. Each method plays a failure and returns the longest wait in ms."""
 
-    def __init__(self, folder, rate, proxied=False):
-        self.cluster = Cluster(folder, proxied=proxied).start()
+    def __init__(self, cluster, rate):
+        self.cluster = cluster
         self.cluster.wait_formed()
         if not self.cluster.ask("topic", "create", "--name", TOPIC, "--partitions", PARTITIONS, "--replication", 3):
             raise measure.Failure("topic create failed")
@@ -229,9 +229,8 @@ def play(options, folder):
         if chosen:
             place = os.path.join(folder, f"cut{proxied}")
             os.mkdir(place)
-            failures = Failures(
-                place, options.rate // 10 if proxied else options.rate, proxied
-            )  # the proxy takes its share of the cores
+            rate = options.rate // 10 if proxied else options.rate  # the proxy takes its share of the cores
+            failures = Failures(Cluster(place, proxied=proxied).start(), rate)
             for _, name, share in chosen:
                 for _ in range(max(1, round(options.rounds * share))):
                     values.setdefault(name, []).append(getattr(failures, name)())

@@ -7,10 +7,13 @@ import json
 import os
 import platform
 import re
+import resource
 import shutil
+import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -36,6 +39,21 @@ class Skipped(Exception):
 
 
 # ---- processes
+
+
+@contextlib.contextmanager
+def workplace(parent=None):
+    """Gives the folder of a run, whose programs may open many files. However the run ends, they end too, and the folder
+    is removed."""
+    for stop in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(stop, lambda which, _: sys.exit(128 + which))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+
+    with tempfile.TemporaryDirectory(prefix="streamit-bench-", dir=parent) as folder:
+        try:
+            yield folder
+        finally:
+            harness._kill_all()
 
 
 def finish(process, args, limit_s=RUN_S):

@@ -24,7 +24,7 @@ from measure import Skipped, harness
 
 import kafka_java  # in the path since measure was imported
 import kafka_wire
-from cluster import Cluster
+from cluster import DIRECT, PEERS, Cluster
 
 # The heap and the collector of kafka-server-start.sh. The last option keeps compiler threads alive, so that their time
 # can be read.
@@ -239,15 +239,29 @@ class Servers:
         shutil.rmtree(self.folder, ignore_errors=True)
 
 
+class Delay:
+    """Takes the place of a node's cluster.Proxy, which is too slow for a benchmark."""
+
+    def __init__(self, node, delay_us):
+        self.command, self.process = [measure.program("raw_delay"), node.host, PEERS, DIRECT, delay_us], None
+
+    def open(self):
+        self.process = harness.spawn(self.command)
+
+    def close(self):
+        measure.end(self.process)
+
+
 class StreamIt(Servers):
     name = "StreamIt"
     LOG_FOLDERS, TOPIC_CONFIG = "*/storage_mmap", {}
     SYNC_CONFIG = {"flush.policy": "commit"}
 
-    def __init__(self, folder, count, sets=(), ca=None):
+    def __init__(self, folder, count, sets=(), ca=None, delay_us=0):
+        """`delay_us`: of each direction between the nodes."""
         os.makedirs(folder, exist_ok=True)
         self.folder, self.ca = folder, ca
-        self.cluster = Cluster(folder, sets=sets) if count > 1 else None
+        self.cluster = Cluster(folder, sets=sets, proxied=delay_us > 0) if count > 1 else None
         self.nodes = self.cluster.nodes if self.cluster else {1: harness.Node(folder, sets=sets)}
         if ca:
             instances = ["transport_kafka", "peer_grpc"] if self.cluster else ["transport_kafka"]
@@ -255,6 +269,8 @@ class StreamIt(Servers):
                 node.sets = [*node.sets, *ca.sets(*instances, pair=ca.node(i, TLS_HOSTS))]
 
         if self.cluster:
+            for node in self.nodes.values():
+                node.proxy = Delay(node, delay_us) if delay_us else None
             self.cluster.start().wait_voters()
         else:
             self.nodes[1].start()

@@ -9,11 +9,8 @@ import argparse
 import base64
 import contextlib
 import itertools
-import json
 import os
 import re
-import resource
-import signal
 import sys
 import tempfile
 import time
@@ -26,7 +23,7 @@ import page
 import peers
 import run
 import table
-from measure import Failure, Skipped, harness
+from measure import Failure, Skipped
 
 BEGIN, END = "<!-- written by bench/queues.py -->", "<!-- end of queues.py -->"
 SETTINGS = (
@@ -327,7 +324,7 @@ def report(results):
 
 def write(results, facts):
     """Replace what was measured in results.json, and write the documents."""
-    rows = {**json.loads(harness.read(run.RESULTS)).get(page.QUEUES, {}).get("rows", {}), **results}
+    rows = {**run.stored(page.QUEUES, {}).get("rows", {}), **results}
     run.write({page.QUEUES: {"facts": facts, "rows": rows}})
     measure.write_section(
         "\n\n".join(
@@ -377,10 +374,7 @@ def arguments():
 
 def main():
     options, results, error = arguments(), {}, None
-    for stop in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(stop, lambda which, _: sys.exit(128 + which))
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    with tempfile.TemporaryDirectory(prefix="streamit-bench-", dir=options.dir) as folder:
+    with measure.workplace(options.dir) as folder:
         facts = dict(measure.machine(folder))
         try:
             bench = Bench(folder, options)
@@ -389,8 +383,6 @@ def main():
                 results[name] = getattr(bench, name)()
         except (Failure, Skipped, AssertionError, OSError) as why:  # the rows before it are still reported
             error = f"bench: {why}"
-        finally:
-            harness._kill_all()
     print(SETTINGS, table.plain(report(results)), sep="\n\n")
     if options.write and results:
         write(results, facts)

@@ -16,9 +16,7 @@ import contextlib
 import json
 import os
 import re
-import resource
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
@@ -172,7 +170,7 @@ def section(results):
 def merge(path, new):
     """Replace the entries of these groups in a file of results. Returns all its entries."""
     results = {**(json.loads(harness.read(path)) if os.path.exists(path) else {}), **new}
-    names = [*(group.name for group in GROUPS), page.APPLICATIONS, page.LASTING, page.QUEUES]
+    names = dict.fromkeys([*(group.name for group in GROUPS), *results])  # other scripts have entries too
     with open(path, "w", encoding="utf-8") as file:
         file.write(
             "{\n" + ",\n".join(f'"{name}": {json.dumps(results[name])}' for name in names if name in results) + "\n}\n"
@@ -184,6 +182,20 @@ def write(new):
     results = merge(RESULTS, new)
     measure.write_section(section(results))
     page.write(results)
+
+
+def stored(name, default):
+    """An entry of results.json."""
+    return json.loads(harness.read(RESULTS)).get(name, default)
+
+
+def publish(name, title, settings, lines, head, entry):
+    """Write the entry of another script into results.json, and its table into RESULTS.md. entry["facts"] has
+    measure.machine() for each of its rows."""
+    merge(RESULTS, {name: entry})
+    parts = [f"## {title}", settings, table.markdown(lines, head), page.measured(entry["facts"])]
+    marks = f"<!-- {name}: written by bench/{os.path.basename(sys.argv[0])} -->", f"<!-- end of {name} -->"
+    measure.write_section("\n\n".join([marks[0], *parts, marks[1]]) + "\n")
 
 
 # ---- the whole
@@ -264,19 +276,13 @@ def main():
     for path in (harness.DAEMON, harness.CLI, measure.program("raw_sleep"), measure.program("raw_kafka")):
         if not os.access(path, os.X_OK):
             sys.exit(f"bench: {path} is missing: run `ninja -C {harness.BUILD} programs bench_tools`")
-    for stop in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(stop, lambda which, _: sys.exit(128 + which))
     if options.priority:
         measure.go_first()
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    folder = tempfile.mkdtemp(prefix="streamit-bench-", dir=options.dir)
     try:
-        results, errors = measure_all(folder, groups, options)
+        with measure.workplace(options.dir) as folder:
+            results, errors = measure_all(folder, groups, options)
     except KeyboardInterrupt:
         sys.exit(130)
-    finally:
-        harness._kill_all()
-        shutil.rmtree(folder, ignore_errors=True)
     print("\n\n".join(table.plain(lines, head) for _, lines, head in tables(results)))
     if options.quick:
         print("\n--quick: so little was measured that no figure here means anything")
