@@ -28,8 +28,16 @@ import references
 
 HERE = Path(__file__).resolve().parent
 INDEX = "docs/README.md"
-# The pages that the search prefers to headers, design notes and the READMEs of folders.
-FOR_USERS = ("docs/guides/", "docs/reference/", "api/commands.html")
+
+# The search multiplies the score of a page by the boost of its path. Headers and design notes have 1.
+BOOSTS = {"docs/guides/": 6, "api/commands.html": 3, "docs/reference/": 2}
+# Material 9 passes an entry's boost to its search library, lunr. Material 8, which Debian 12 has, needs this for it.
+PASS_BOOST = """
+{
+  const add = lunr.Builder.prototype.add;
+  lunr.Builder.prototype.add = function (entry) { add.call(this, entry, {boost: entry.boost}); };
+}
+"""
 
 
 def highlight(code, language, _attributes):
@@ -121,17 +129,17 @@ def navigation(source):
     return [{heading: pages} for heading, pages in tabs.items()]
 
 
-def rank_pages_for_users_first(out):
-    """Repeat their headings as tags in the search index, because the theme weighs a tag far above a heading.
-
-    The theme of Debian 12 ignores the `boost` of a page. site.css hides the tags.
-    """
+def boost_search_results(out):
+    """Make the search of the finished site prefer guides to references, and those to all other pages."""
     path = out / "search/search_index.json"
     index = json.loads(path.read_bytes())
     for entry in index["docs"]:
-        if entry["location"].startswith(FOR_USERS):
-            entry["tags"] = re.findall(r"\w+", html.unescape(entry["title"]))
+        entry["boost"] = next((boost for start, boost in BOOSTS.items() if entry["location"].startswith(start)), 1)
     path.write_text(json.dumps(index, separators=(",", ":")), "utf-8")
+
+    (worker,) = out.glob("assets/javascripts/workers/search.*.js")
+    with worker.open("a", encoding="utf-8") as file:
+        file.write(PASS_BOOST)
 
 
 class Page(html.parser.HTMLParser):
@@ -185,7 +193,7 @@ def build_site(root, source, out):
     config.theme.static_templates.discard("404.html")  # it would need the address of the site
     config.plugins.run_event("startup", command="build", dirty=False)
     mkdocs.commands.build.build(config)
-    rank_pages_for_users_first(out)
+    boost_search_results(out)
     return list(check(out))
 
 
