@@ -446,5 +446,11 @@ int broker_authorize_resource(void *self, const struct sti_request *request, int
     if (resource < STI_RESOURCE_CLUSTER || resource > STI_RESOURCE_TRANSACTIONAL_ID) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "unknown resource %d", resource);
     }
-    return broker_authorize_action(self, request, operation, resource, name, NULL, err);
+    if ((operation & STI_AUTHORIZE_DRY_RUN) == 0) {
+        return broker_authorize_action(self, request, operation, resource, name, NULL, err);
+    }
+
+    return broker_is_authorized(self, request, operation & ~STI_AUTHORIZE_DRY_RUN, resource, name)
+               ? STI_OK
+               : sti_err_set(err, STI_E_PERMISSION_DENIED, "it would be refused");
 }

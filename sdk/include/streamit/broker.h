@@ -784,7 +784,7 @@ struct sti_broker {
     int (*authenticate)(void *self, const struct sti_credentials *credentials, char *principal,
                         size_t principal_max, struct sti_err *err);
     /* Check and audit a permission for something that a plugin serves itself, such as metrics. Does
-     * not block.
+     * not block. See also STI_AUTHORIZE_DRY_RUN.
      * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (audit log), STI_E_UNAVAILABLE (the
      * node lacks the auth plugin of its cluster) */
     int (*authorize)(void *self, const struct sti_request *request, int operation, int resource,
@@ -1057,6 +1057,10 @@ static inline bool sti_broker_limits_time(const struct sti_binding *binding)
     const struct sti_broker *broker = sti_broker_of(binding);
     return STI_IFACE_HAS(broker, limits_time) && broker->limits_time(binding->self);
 }
+
+/* Since 0.25. Add this to the operation of `authorize` to ask whether it would be allowed, for
+ * example to hide a button. Nothing is audited or counted, so the result must not guard any data. */
+#define STI_AUTHORIZE_DRY_RUN 0x100
 
 #ifdef __cplusplus
 }
