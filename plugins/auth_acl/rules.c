@@ -3,7 +3,8 @@
  * The rules are hashed by principal and name. A decision looks up the name, and those of its
  * prefixes whose length occurs in a rule. So it takes the same time with 10 rules as with
  * 10,000. It reads a name only as far as the longest rule, because a listing checks all names.
- * Only IDEMPOTENT_WRITE, which a producer needs once, walks over the rules of its client.
+ * Only the questions about some topic walk over the rules of a client: IDEMPOTENT_WRITE, which a
+ * producer needs once, and CREATE of the name "".
  *
  * A rule from Kafka's API has a mark in its entry if it would otherwise allow more than in Kafka.
  * Another mark makes a rule for the cluster full (STI_ACL_FULL). So an entry never changes its
@@ -474,9 +475,9 @@ static struct verdict verdict_of(const struct acl_state *state, const struct cli
     return verdict;
 }
 
-/* True if a rule of `principal`, which may be NULL, lets the client write to some topic. */
-static bool allows_a_write(const struct acl_state *state, const struct client *client,
-                           const char *principal)
+/* True if a rule of `principal`, which may be NULL, allows an operation on some topic. */
+static bool allows_somewhere(const struct acl_state *state, const struct client *client,
+                             const char *principal, uint32_t bit)
 {
     const struct acl_rule *first = state->rules, *end = first + state->rule_count;
     const struct acl_rule *rule = principal == NULL ? NULL
@@ -492,30 +493,29 @@ static bool allows_a_write(const struct acl_state *state, const struct client *c
 
     for (; rule < end && by_principal(principal, rule) == 0; rule++) {
         const struct sti_acl *acl = &rule->acl;
-        if (acl->resource != STI_RESOURCE_TOPIC || acl->deny ||
-            (own_operations(acl) & BIT(WRITE)) == 0) {
+        if (acl->resource != STI_RESOURCE_TOPIC || acl->deny || (own_operations(acl) & bit) == 0) {
             continue;
         }
 
         /* As a name, "orders.*" is denied only by a rule that covers the whole prefix. */
         struct verdict verdict = verdict_of(state, client, STI_RESOURCE_TOPIC, acl->name);
-        if ((verdict.allowed & ~verdict.denied & BIT(WRITE)) != 0) {
+        if ((verdict.allowed & ~verdict.denied & bit) != 0) {
             return true;
         }
     }
     return false;
 }
 
-static bool may_write_somewhere(const struct acl_state *state, const struct client *client)
+static bool may_somewhere(const struct acl_state *state, const struct client *client, uint32_t bit)
 {
-    if (client->is_open &&
-        (verdict_of(state, client, STI_RESOURCE_TOPIC, "*").denied & BIT(WRITE)) == 0) {
-        return true;
+    struct verdict all = verdict_of(state, client, STI_RESOURCE_TOPIC, "*");
+    if ((all.allowed & ~all.denied & bit) != 0) {
+        return true; /* an open client needs no rule */
     }
 
-    return allows_a_write(state, client, client->principal) ||
-           allows_a_write(state, client, client->all) ||
-           allows_a_write(state, client, client->subject);
+    return allows_somewhere(state, client, client->principal, bit) ||
+           allows_somewhere(state, client, client->all, bit) ||
+           allows_somewhere(state, client, client->subject, bit);
 }
 
 /* The bit of an operation. 0: no rule can allow it. */
@@ -608,8 +608,15 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
             verdict.allowed |= cluster.allowed & ~cluster.denied & BIT(CREATE);
         }
 
+        /* No topic can have an empty name. The console asks for it before it offers to create one. */
+        if (operation == STI_OP_CREATE && resource == STI_RESOURCE_TOPIC && name[0] == '\0' &&
+            may_somewhere(shard->state, &client, BIT(CREATE))) {
+            verdict.allowed |= BIT(CREATE);
+        }
+
         /* As in Kafka, a writer gets a producer id whatever the rules for the cluster say. */
-        if (operation == STI_OP_IDEMPOTENT_WRITE && may_write_somewhere(shard->state, &client)) {
+        if (operation == STI_OP_IDEMPOTENT_WRITE &&
+            may_somewhere(shard->state, &client, BIT(WRITE))) {
             verdict = (struct verdict){.allowed = BIT(IDEMPOTENT_WRITE)};
         }
     }
