@@ -19,7 +19,7 @@ async function act(what, args, body = null) {
 
   // Under the page's own referrer policy, some browsers hide the origin.
   const options = {method: 'POST', headers: {'StreamIt-Action': '1'}, referrerPolicy: 'same-origin', body, signal: AbortSignal.timeout(60000)};
-  const response = await fetch(`console/${what}?${new URLSearchParams(given)}`, options).catch(() => {
+  const response = await fetchAsUser(`console/${what}?${new URLSearchParams(given)}`, options).catch(() => {
     throw new Error('The node has not responded. Check whether the change was made before you try again.');
   });
   return bodyOf(response);

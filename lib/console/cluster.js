@@ -30,12 +30,18 @@ async function pollNode(id, down) {
 
 async function pollCluster() {
   try {
+    await pollSession();
+    if (session.isLocked) return;
+
+    // Each refused request would be a line in the audit log.
+    state.denied = !may('describe cluster');
+    if (state.denied) return;
+
     state.cluster = await ask('cluster');
-    state.denied = false;
     state.nodes.delete('');
   } catch (error) {
     state.denied = error.status === 403;
-    if (state.denied) return;
+    if (state.denied || session.isLocked) return;
     await pollNode(''); // this node may know why
     throw error;
   }
@@ -128,6 +134,8 @@ function problemsOf(failure) {
 
 // Until the user asks for all, the overview shows the three worst problems, and other pages the worst one.
 function showProblems(failure) {
+  if (session.isLocked) return;
+
   const all = problemsOf(failure), limit = state.page?.title ? 1 : 3;
   const lines = all.slice(0, state.allProblems ? ROWS_MAX : limit)
     .map(([{word, cls}, ...parts]) => element('li', '', element('span', `badge ${cls}`, word), element('span', '', ...parts)));

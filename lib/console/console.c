@@ -280,7 +280,8 @@ static const struct {
                 {"users", console_users},     {"acls", console_users},
                 {"plugins", console_plugins}, {"transactions", console_transactions},
                 {"schema", console_schema},   {"moves", console_moves},
-                {"clients", console_clients}, {"subjects", console_subjects}};
+                {"clients", console_clients}, {"subjects", console_subjects},
+                {"session", console_session}};
 
 /* Look up the broker. It is available from when the node is ready until it drains. */
 static int find_broker(struct console *console, struct sti_err *err)
@@ -366,6 +367,11 @@ static void begin(struct sti_task *task)
     }
 
     int rc = find_broker(q->console, &err);
+
+    if (rc == STI_OK && console_wants_token(q) && !console_is_forwarded(q)) {
+        console_token_start(q);
+        return;
+    }
 
     /* The node that forwards a query has already authenticated its caller. */
     bool needs_auth = q->console->auth && !console_is_forwarded(q);

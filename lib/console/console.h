@@ -27,7 +27,9 @@
  *     schema   topic, id                  a schema from the registry, see schemas.c
  *     users    find                       the users
  *     acls     find                       the ACL rules
- *     login                               the caller's principal; an error if not authenticated
+ *     login                               the caller's principal; an error if not authenticated.
+ *                                         With `data`: a token for that password, see logins.c
+ *     session  topic, group               the caller, and its rights on these and on the cluster
  *     access                              nothing; an error without DESCRIBE of the cluster
  *
  * An action is a query that changes something; actions.c lists them with their arguments.
@@ -69,7 +71,7 @@ struct console_query {
     bool local;   /* the caller is on this machine */
     bool foreign; /* it used an unknown host name, so it is refused unless it authenticates */
     bool may_act; /* actions are allowed, and no other web page has caused the request */
-    const uint8_t *data; /* the record of the action `produce` */
+    const uint8_t *data; /* a record to send, or a password */
     size_t data_len;
     /* True if the caller no longer waits for the result. Any thread. It may be NULL. */
     bool (*is_gone)(const struct console_query *query);

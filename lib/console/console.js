@@ -1,6 +1,6 @@
 'use strict';
 // The web console: requests, and the parts that pages are made of. Only actions.js changes anything.
-// The scripts are loaded in this order: console.js, cluster.js, records.js, lists.js, pages.js.
+// The scripts are loaded in this order: console.js, session.js, cluster.js, records.js, lists.js, pages.js.
 //
 // Names, keys and values come from clients. They reach the page through textContent and through
 // URLSearchParams only, never as HTML.
@@ -42,8 +42,7 @@ function remember(changes) {
 // The JSON of a response; an error is thrown. Each response also says whether this user can act.
 async function bodyOf(answer) {
   const body = await answer.json().catch(() => ({error: `the answer is not from StreamIt (HTTP ${answer.status})`}));
-  if (body.login || answer.status === 403) $('login').hidden = false;
-  if (!answer.ok || body.error) throw Object.assign(new Error(body.error), {status: answer.status});
+  if (!answer.ok || body.error) throw Object.assign(new Error(body.error), {status: answer.status, login: body.login});
 
   document.body.classList.toggle('acting', answer.headers.has('StreamIt-Action'));
   return body;
@@ -54,7 +53,7 @@ async function ask(what, args = {}, signal = null) {
   const request = new AbortController(), abort = () => request.abort(), timer = setTimeout(abort, 8000);
   signal?.addEventListener('abort', abort);
   try {
-    const answer = await fetch(`console/${what}?${query(args)}`, {signal: request.signal})
+    const answer = await fetchAsUser(`console/${what}?${query(args)}`, {signal: request.signal})
       .catch(() => { throw Object.assign(new Error('the server of this page does not answer'), {status: 503, unanswered: true}); });
     return await bodyOf(answer);
   } finally {
@@ -164,10 +163,11 @@ function toast(className, ...content) {
   toastTimer = setTimeout(() => $('toast').replaceChildren(), TOAST_MS);
 }
 
-// A button that opens the dialog `name` of actions.js. It is shown only if the node allows actions.
-function action(label, name, args) {
+// A button that opens the dialog `name` of actions.js. It is shown only if the node allows actions, and the user has
+// one of `rights`: see session.js.
+function action(label, name, args, ...rights) {
   const open = () => loadModule('actions').then(dialogs => dialogs[name](args), error => toast('bad', error.message));
-  return having(button(label, open), {className: `action ${name}`, ariaHasPopup: 'dialog'});
+  return needing(having(button(label, open), {className: `action ${name}`, ariaHasPopup: 'dialog'}), ...rights);
 }
 
 function shape(tag, attributes, ...content) {

@@ -79,6 +79,13 @@ void console_continue(struct console_query *q, void (*next)(struct console_query
  * @thread any */
 bool console_is_gone(struct console_query *q);
 
+/* True if the query exchanges the password in its data for a token. */
+static inline bool console_wants_token(const struct console_query *q)
+{
+    return q->data != NULL && strcmp(q->what, "login") == 0;
+}
+/* Begin such a query, and end it now or later. @thread strand */
+void console_token_start(struct console_query *q);
 /* Check the password of a query.
  * @return STI_OK: the query goes on in console_authenticated, or fails; STI_E_UNSUPPORTED: the auth
  * plugin has no logins; another error: the caller must end the query */
@@ -141,6 +148,7 @@ void console_groups(struct console_query *q);
 void console_group(struct console_query *q);
 void console_transactions(struct console_query *q);
 void console_plugins(struct console_query *q);
+void console_session(struct console_query *q);
 void console_schema(struct console_query *q);
 void console_subjects(struct console_query *q);
 void console_records(struct console_query *q); /* also for `record` */

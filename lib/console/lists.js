@@ -33,7 +33,7 @@ function topicsPage(args) {
 
   internal.checked = !!args.internal;
   return {title: 'Topics',
-    content: [heading('', 'Topics', action('Create a topic', 'createTopic')), list, commands(['Create a topic', 'topic create NAME --partitions 6'])],
+    content: [heading('', 'Topics', action('Create a topic', 'createTopic', {}, 'create topic')), list, commands(['Create a topic', 'topic create NAME --partitions 6'])],
     async refresh(slow) {
       const answer = await load(slow, {find: hasMore ? list.wanted() : '', internal: +internal.checked});
       if (!answer) return;

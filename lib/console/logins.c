@@ -1,5 +1,9 @@
-/* logins.c -- passes the passwords that browsers and Prometheus send with each request to the
- * broker.
+/* logins.c -- passes passwords to the broker: those that programs such as Prometheus send with each
+ * request, and those that the login page exchanges for a token.
+ *
+ * The login page sends the name, a zero byte and the password as the data of the query `login`.
+ * No other credentials give a token. A proxy or a browser may add those to the request of a hostile
+ * page, and a token would carry that user's rights to every port.
  *
  * The broker decides which login is checked next, so a login gives up its place among the queries.
  * The limit on connections bounds the logins whose callers still wait. The others are cancelled
@@ -50,13 +54,24 @@ static void logged_in(struct sti_task *task)
     list_remove(&login->node);
     q->err = login->call.err;
     memcpy(q->principal, login->call.token.principal, sizeof q->principal);
+
+    const struct sti_token *token = &login->call.token;
+    json_t *issued = NULL;
+    if (status == STI_OK && console_wants_token(q)) {
+        issued =
+            json_pack("{s:o,s:o,s:I}", "user", console_text(token->principal), "token",
+                      console_text(token->text), "expires_in_ms", (json_int_t)token->expires_in_ms);
+    }
+
     login_free(login);
     cancel_abandoned(q->console);
 
-    if (status == STI_OK) {
-        console_authenticated(q);
-    } else {
+    if (status != STI_OK) {
         console_fail(q, status, &q->err);
+    } else if (console_wants_token(q)) {
+        console_finish(q, issued);
+    } else {
+        console_authenticated(q);
     }
 }
 
@@ -94,4 +109,28 @@ int console_login_start(struct console_query *q, struct sti_err *err)
     }
 
     return rc;
+}
+
+void console_token_start(struct console_query *q)
+{
+    const uint8_t *zero = memchr(q->data, '\0', q->data_len);
+    struct sti_err err = {0};
+    int rc;
+
+    if (!q->console->auth) {
+        rc = sti_err_set(&err, STI_E_UNSUPPORTED, "this node has no users");
+    } else if (zero == NULL) {
+        rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT,
+                         "expected a name, a zero byte and a password");
+    } else {
+        q->from.mechanism = "plain";
+        q->from.identity = (const char *)q->data;
+        q->from.secret = zero + 1;
+        q->from.secret_len = (uint32_t)(q->data + q->data_len - (zero + 1));
+        rc = console_login_start(q, &err);
+    }
+
+    if (rc != STI_OK) {
+        console_fail(q, rc, &err);
+    }
 }

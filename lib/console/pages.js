@@ -56,8 +56,8 @@ function topicPage(args, closed) {
       ['Print all records', `consume ${name} --from beginning --until-end`], ['Delete old records', `topic delete-records ${name} --before TIME`])];
   }
 
-  const buttons = [action('Send a record', 'send', args), action('Configure', 'configureTopic', args),
-    action('Purge', 'purgeTopic', args), action('Delete', 'deleteTopic', args)];
+  const buttons = [action('Send a record', 'send', args, 'write topic'), action('Configure', 'configureTopic', args, 'alter topic', 'alter_configs topic'),
+    action('Purge', 'purgeTopic', args, 'delete topic'), action('Delete', 'deleteTopic', args, 'delete topic')];
   return {title: topic, content: [heading('Topic', topic, ...buttons), summary, element('nav', '', ...tabs), ...content],
     async refresh(slow) {
       if (!slow) return;
@@ -101,7 +101,7 @@ function groupPage({group}) {
   }
 
   say(trend.note, 'as this browser has seen it');
-  const buttons = [action('Reset offsets', 'resetGroup', {group}), action('Delete', 'deleteGroup', {group})];
+  const buttons = [action('Reset offsets', 'resetGroup', {group}, 'read group'), action('Delete', 'deleteGroup', {group}, 'delete group')];
   return {title: group, content: [heading('Group', group, ...buttons), summary, causes, trend, boxes, actions],
     async refresh() {
       const answer = await ask('group', {name: group}), rows = answer.partitions, topics = [...new Set(rows.map(row => row[0]))].slice(0, 5);
@@ -216,6 +216,8 @@ function usersPage() {
 
 // A page that has never had data shows only the error.
 async function refresh(page, slow) {
+  if (session.isLocked) return;
+
   try {
     await page.refresh(slow);
     if (page.failed && !page.loaded && page === state.page) return void route(); // its search has not started
@@ -238,6 +240,8 @@ const ROUTES = [['group', groupPage, '#groups'], ['topic', topicPage, '#topics']
 
 // The part of the address behind # says what is shown, so that links, history and bookmarks work.
 async function route() {
+  if (session.isLocked) return;
+
   const args = addressArgs(), closing = new AbortController(), focused = document.activeElement, left = history.state;
   const [name, make, menu = `#${name}`] = ROUTES.find(([key]) => key in args) ?? ['', overview, ''];
 
@@ -250,6 +254,7 @@ async function route() {
   scrollTo(0, 0);
   if (!focused.isConnected) ($(focused.id) ?? page.body.querySelector('h1'))?.focus({preventScroll: true});
   showProblems(state.failure);
+  if (session.hasAuth) await pollSession().catch(() => {});
   await refresh(page, true);
 
   // After Back, continue at the link that the user has followed.
@@ -266,11 +271,11 @@ function go(args) {
 
 let wake;
 
-// A hidden tab does not poll.
+// Neither a hidden tab nor the login page polls.
 async function run() {
   for (;;) {
     const began = performance.now();
-    if (!document.hidden || !state.page) {
+    if (!session.isLocked && (!document.hidden || !state.page)) {
       state.failure = await pollCluster().catch(error => error.message);
       showProblems(state.failure);
 

@@ -109,6 +109,6 @@ export async function recordView({topic, partition, offset, keys}, decodeKey, de
     ...dataBlock('Value', value, `${file}.value`, decodeValue),
     ...headers?.length ? [element('h3', '', 'Headers'), element('pre', '', headersText(headers))] : [],
     element('h3', '', 'This record', link('Link', {topic, partition, offset, keys, open: 1}),
-      action('Send again', 'sendAgain', {topic, partition, parts: [key, value, headers]})),
+      action('Send again', 'sendAgain', {topic, partition, parts: [key, value, headers]}, 'write topic', 'idempotent_write cluster')),
     command('Print it', `consume --topic ${quoted(topic)} --partition ${partition} --from ${offset} --count 1 --format json`)];
 }

@@ -223,9 +223,9 @@ struct MHD_Response *prom_query_response(struct prom_query *query, unsigned *sta
     q->body = NULL; /* it belongs to the response now */
     (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, "application/json");
 
-    /* Only the query `login` makes the browser ask for a password. It then redirects to the page.
-     */
-    bool is_login = strcmp(q->what, "login") == 0;
+    /* A GET of `login` makes the browser ask for a password, and then redirects to the page. The
+     * login page links to it only if the auth plugin makes no tokens. */
+    bool is_login = strcmp(q->what, "login") == 0 && q->data == NULL;
     if (is_login && q->status == STI_OK) {
         *status = MHD_HTTP_SEE_OTHER;
         (void)MHD_add_response_header(response, MHD_HTTP_HEADER_LOCATION, "../");

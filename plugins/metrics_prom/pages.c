@@ -186,6 +186,7 @@ static const char type_js[] = "text/javascript; charset=utf-8";
 FILE_OF(html, html, "console.html")
 FILE_OF(css, css, "console.css")
 FILE_OF(js, js, "console.js")
+FILE_OF(session_js, js, "session.js")
 FILE_OF(actions_js, js, "actions.js")
 FILE_OF(cluster_js, js, "cluster.js")
 FILE_OF(lists_js, js, "lists.js")
@@ -202,16 +203,27 @@ static const struct route {
     const char *path;
     void (*make)(struct prom_page *page, FILE *out, const struct sti_host *host);
     bool console;
-} routes[] = {{"/metrics", page_metrics, false},      {"/live", page_live, false},
-              {"/ready", page_ready, false},          {"/in-sync", page_in_sync, false},
-              {"/version", page_version, false},      {"/", page_html, true},
-              {"/console", page_html, true},          {"/console.css", page_css, true},
-              {"/console.js", page_js, true},         {"/cluster.js", page_cluster_js, true},
-              {"/lists.js", page_lists_js, true},     {"/protobuf.js", page_protobuf_js, true},
-              {"/matches.js", page_matches_js, true}, {"/decode.js", page_decode_js, true},
-              {"/record.js", page_record_js, true},   {"/records.js", page_records_js, true},
-              {"/pages.js", page_pages_js, true},     {"/actions.js", page_actions_js, true},
-              {"/schemas.js", page_schemas_js, true}, {"/encode.js", page_encode_js, true}};
+} routes[] = {{"/metrics", page_metrics, false},
+              {"/live", page_live, false},
+              {"/ready", page_ready, false},
+              {"/in-sync", page_in_sync, false},
+              {"/version", page_version, false},
+              {"/", page_html, true},
+              {"/console", page_html, true},
+              {"/console.css", page_css, true},
+              {"/console.js", page_js, true},
+              {"/session.js", page_session_js, true},
+              {"/cluster.js", page_cluster_js, true},
+              {"/lists.js", page_lists_js, true},
+              {"/protobuf.js", page_protobuf_js, true},
+              {"/matches.js", page_matches_js, true},
+              {"/decode.js", page_decode_js, true},
+              {"/record.js", page_record_js, true},
+              {"/records.js", page_records_js, true},
+              {"/pages.js", page_pages_js, true},
+              {"/actions.js", page_actions_js, true},
+              {"/schemas.js", page_schemas_js, true},
+              {"/encode.js", page_encode_js, true}};
 
 static const char hint[] = "Pages: /, /metrics, /live, /ready, /in-sync and /version.\n";
 

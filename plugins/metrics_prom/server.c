@@ -14,6 +14,7 @@
 #include "renderer.h"
 
 enum { SMALL_BODY_BYTES = 64 * 1024 }; /* the limit on connections bounds these bodies */
+enum { LOGIN_BYTES_MAX = 16384 };      /* as for a password in a header */
 
 #define ACTION_HEADER "StreamIt-Action"
 
@@ -34,12 +35,13 @@ struct charge {
     uint64_t bytes;
 };
 
-/* An action, or a request without a body, from its headers until its response is sent. */
+/* An action, a login, or a request without a body, from its headers until its response is sent. */
 struct request {
     struct prom_query *query;  /* NULL unless it needs the broker */
     struct prom_scrape scrape; /* all zero unless it gets /metrics */
     struct charge response, upload;
     bool is_action;   /* it has passed action_refusal */
+    bool is_login;    /* its body has a password */
     bool is_answered; /* the result of its query has been handed over */
     struct buffer body;
 };
@@ -64,6 +66,11 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
 
     charge_release(&request->response);
     charge_release(&request->upload);
+
+    /* A small body may have a password. */
+    if (request->body.data != NULL) {
+        explicit_bzero(request->body.data, MIN(request->body.len, SMALL_BODY_BYTES));
+    }
     free(request->body.data);
     prom_shared_page_unref(request->scrape.result);
     prom_query_free(request->query);
@@ -322,10 +329,12 @@ static bool has_body(struct MHD_Connection *connection)
            httpd_header(connection, MHD_HTTP_HEADER_TRANSFER_ENCODING) != NULL;
 }
 
-static bool is_action(const struct prom_server *server, const char *method, const char *url)
+/* @return the name of the console's query that a POST asks for; "" for other requests */
+static const char *posted_query(const struct prom_server *server, const char *method,
+                                const char *url)
 {
-    return (server->flags & PROM_CONSOLE) != 0 && strcmp(method, "POST") == 0 && is_query(url) &&
-           console_is_action(strrchr(url, '/') + 1);
+    bool is_post = (server->flags & PROM_CONSOLE) != 0 && strcmp(method, "POST") == 0;
+    return is_post && is_query(url) ? strrchr(url, '/') + 1 : "";
 }
 
 /* Check that a browser's request comes from the console's own page. A program sends neither Origin
@@ -435,10 +444,35 @@ static enum MHD_Result action_begin(struct prom_server *server, struct MHD_Conne
     return MHD_YES;
 }
 
-/* Keep a piece of an action's body. libmicrohttpd passes no more than its Content-Length. */
+/* Accept or refuse a login by its headers. It changes nothing, so it needs no option. It needs no
+ * known host name either: after DNS rebinding, a page still lacks the password. */
+static enum MHD_Result login_begin(struct prom_server *server, struct MHD_Connection *connection,
+                                   void **context)
+{
+    /* Otherwise any page could make its visitors guess passwords. See action_refusal. */
+    if (httpd_header(connection, ACTION_HEADER) == NULL) {
+        return send_error(server, connection, MHD_HTTP_FORBIDDEN,
+                          "a login needs the header " ACTION_HEADER);
+    }
+
+    const char *length = httpd_header(connection, MHD_HTTP_HEADER_CONTENT_LENGTH);
+    uint64_t len = length == NULL ? 0 : strtoull(length, NULL, 10);
+    if (len == 0 || len > LOGIN_BYTES_MAX ||
+        httpd_header(connection, MHD_HTTP_HEADER_TRANSFER_ENCODING) != NULL) {
+        return send_error(server, connection, MHD_HTTP_BAD_REQUEST,
+                          "a login needs a body with a Content-Length of 1 to 16384 bytes");
+    }
+
+    struct request *request = xcalloc(1, sizeof(struct request));
+    request->is_login = true;
+    *context = request;
+    return MHD_YES;
+}
+
+/* Keep a piece of a body. libmicrohttpd passes no more than its Content-Length. */
 static enum MHD_Result body_add(struct request *request, const char *data, size_t *len)
 {
-    if (!request->is_action) {
+    if (!request->is_action && !request->is_login) {
         return MHD_NO;
     }
 
@@ -456,8 +490,12 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     struct request *request = *context;
     (void)version;
 
-    if (request == NULL && is_action(server, method, url)) {
+    const char *posted = posted_query(server, method, url);
+    if (request == NULL && console_is_action(posted)) {
         return action_begin(server, connection, context);
+    }
+    if (request == NULL && strcmp(posted, "login") == 0) {
+        return login_begin(server, connection, context);
     }
     if (request != NULL && *upload_data_size > 0) {
         return body_add(request, upload_data, upload_data_size);
@@ -502,7 +540,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
             return serve_query(server, connection, request);
         }
         flags = 0; /* the client is authorized for the private page */
-    } else if (request->is_action || needs_broker(server, method, url)) {
+    } else if (request->is_action || request->is_login || needs_broker(server, method, url)) {
         const struct prom_caller caller = {.foreign = foreign,
                                            .may_act = request->is_action,
                                            .as_local = counts_as_local(server, connection),

@@ -28,7 +28,7 @@ LIST = """plugins: {
     rights: ( { principal = "User:root"; operation = "all"; }, { principal = "User:anonymous"; operation = "describe"; topic = "open"; } );
   };"""
 SHOWN = HOSTILE.replace("\u202e", "\\u202e")
-TEXT_LIMIT, PAGE_LIMIT, PAINT_LIMIT_MS = 256, 225_000, 1000
+TEXT_LIMIT, PAGE_LIMIT, PAINT_LIMIT_MS = 256, 260_000, 1000
 
 EVENTS = "Array.from(document.querySelectorAll('#events summary > :last-child'), line => line.innerText)"
 

@@ -198,6 +198,16 @@ class Keyboard:
             self.page.press("Tab")
         raise AssertionError(f"the key Tab does not reach {selector} {text}")
 
+    def offered(self):
+        """The labels of the buttons that open a dialog."""
+        return self.page.run(
+            "[...document.querySelectorAll('.action')].filter(one => one.checkVisibility()).map(one => one.innerText)"
+        )
+
+    def show_forbidden(self):
+        """Show the buttons that the user has no right for, as if the right had been revoked a moment ago."""
+        self.page.run("needing = out => (out.classList.remove('forbidden'), out); showSession()")
+
     def begin(self, label, **fields):
         self.tab_to("button.action", label)
         self.page.press("Enter")
@@ -508,13 +518,16 @@ class InBrowser(SecuredNodeCase, cluster.ClusterCase):
             (None, "Delete", {"confirm": "t"}, "Deleted"),
         )
 
-        def attempt(at, label, fields):
+        def attempt(at, label, fields, is_forbidden=False):
             if at:
                 keys.open(self.first, at)
+            if at and is_forbidden:
+                self.assertEqual(keys.offered(), [], at)
+                keys.show_forbidden()
             return keys.do(label, **fields) or keys.submit()
 
         for *step, _ in steps:
-            self.assertIn("User:eve may not", attempt(*step), step)
+            self.assertIn("User:eve may not", attempt(*step, is_forbidden=True), step)
             keys.cancel()
         self.unchanged()
 

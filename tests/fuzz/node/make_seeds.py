@@ -510,6 +510,14 @@ def console():
         queries("records&topic=t&from=0"),
     )
     seed("console", "users", AUTH, login(), allow_reading(), queries("login", "users&find=a", "acls&find=t", caller=4))
+    seed(
+        "console",
+        "login",
+        AUTH,
+        login(),
+        queries("session&topic=t&group=g", "session", caller=4),
+        queries("login\0admin\0password-of-admin", caller=0),
+    )
 
 
 if __name__ == "__main__":
