@@ -70,7 +70,7 @@ class WholeSite(unittest.TestCase):
             "backup": "docs/guides/operators.html",
             "jmx": "docs/reference/METRICS.html",
             "streamit group reset": "api/commands.html",
-            "": "api/sdk.html",
+            "sti_admin_commit_offsets": "api/sdk.html",
         }
         page, url = open_site(self, self.out)
         page.open(f"{url}/index.html?q=tuning")
