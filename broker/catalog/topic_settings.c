@@ -4,8 +4,11 @@
  * shown in its order: by group, then by key. Positions are not stored.
  */
 #include <stddef.h>
+#include <string.h>
 
 #include "broker/catalog/topic_config.h"
+#include "broker/catalog/topic_forms.h"
+#include "streamit/validator.h"
 
 const char *const topic_config_append_modes[] = {"any", "conditional", "mirror", NULL};
 const char *const topic_config_cleanup_policies[] = {"delete", "compact", "compact,delete",
@@ -530,3 +533,39 @@ const int topic_setting_count = sizeof topic_settings / sizeof topic_settings[0]
 
 _Static_assert(sizeof topic_settings / sizeof topic_settings[0] <= TOPIC_SETTINGS_MAX,
                "raise TOPIC_SETTINGS_MAX");
+
+/* The settings that most users need. A form shows them first, in this order. */
+static const char *const usual_keys[] = {"retention.ms", "retention.bytes", "cleanup.policy",
+                                         "min.insync.replicas", "max.message.bytes"};
+
+struct sti_topic_setting topic_setting_form(int i)
+{
+    const struct topic_setting *row = &topic_settings[i];
+    struct sti_topic_setting form = {.config = {.struct_size = sizeof form,
+                                                .key = row->key,
+                                                .value = row->def,
+                                                .help = row->help},
+                                     .meaning = row->help,
+                                     .builtin = row->def,
+                                     .unit = row->unit,
+                                     .choices = row->words,
+                                     .is_cluster_only = row->scope == SCOPE_CLUSTER_ONLY};
+
+    if (row->type == SETTING_INT) {
+        form.min = row->min;
+        form.max = row->max;
+    }
+
+    if (strcmp(row->key, "storage") == 0) {
+        form.interface = STI_STORAGE_ID;
+    } else if (strcmp(row->key, TOPIC_CONFIG_VALIDATOR) == 0) {
+        form.interface = STI_VALIDATOR_ID;
+    }
+
+    for (uint32_t k = 0; k < sizeof usual_keys / sizeof usual_keys[0]; k++) {
+        if (strcmp(row->key, usual_keys[k]) == 0) {
+            form.rank = k + 1;
+        }
+    }
+    return form;
+}

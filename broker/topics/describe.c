@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/catalog/topic_forms.h"
 #include "broker/cluster/cluster.h"
 #include "broker/storage_moves/storage_moves.h"
 #include "broker/topics/admin.h"
@@ -276,7 +277,20 @@ int broker_describe_settings(void *self, const struct sti_request *request, cons
     uint32_t retry_after_ms;
 
     int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
-    if (rc == STI_OK && name[0] != '\0') {
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* The table alone says nothing about this cluster, so it needs no permission. */
+    if (name == NULL) {
+        for (int i = 0; i < topic_setting_count; i++) {
+            const struct sti_topic_setting form = topic_setting_form(i);
+            visit(arg, &form.config);
+        }
+        return STI_OK;
+    }
+
+    if (name[0] != '\0') {
         rc = broker_topic_name_check(name, err);
     }
     if (rc == STI_OK) {

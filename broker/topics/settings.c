@@ -11,6 +11,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/catalog/topic_forms.h"
 #include "broker/topics/admin.h"
 #include "broker/topics/validators.h"
 #include "lib/base/xalloc.h"
@@ -394,7 +395,10 @@ void broker_topic_settings_visit(const struct broker *broker, const struct catal
             config.value = config.values[STI_CONFIG_CLUSTER];
         }
         if (topic->name[0] == '\0' || topic_settings[i].scope != SCOPE_CLUSTER_ONLY) {
-            visit(arg, &config);
+            struct sti_topic_setting form = topic_setting_form(i);
+            form.config = config;
+            form.config.struct_size = sizeof form;
+            visit(arg, &form.config);
         }
     }
 }
