@@ -6,6 +6,9 @@
 import {utf8} from './decode.js';
 import {headersOf, loadRecord} from './record.js';
 
+// For the dialogs of other modules.
+export {act, checkSameTopic, choice, confirmation, dialog, field, note, numberField, previewTable, row};
+
 const RECORD_MAX = 16 << 20; // bytes, as CONSOLE_RECORD_MAX
 const RESET_TOPICS_MAX = 32; // of one request, as in actions.c
 const PREVIEW_BYTES = 400;
@@ -43,7 +46,7 @@ function confirmation(name) {
   const typed = visible(name).replaceAll('\n', '\\n').replaceAll('\t', '\\t');
   const input = field(element('span', '', 'To confirm, type ', element('b', '', typed)), 'confirm', {required: true});
 
-  input.oninput = () => input.setCustomValidity(input.value === typed ? '' : 'This is not the name.');
+  input.oninput = () => input.setCustomValidity(input.value === typed ? '' : 'This is not the same text.');
   return having(input, {confirmed: () => input.value === typed ? name : input.value});
 }
 
@@ -259,72 +262,8 @@ export const sendAgain = ({parts, ...place}) => dialog('Send this record again',
 
 // A dialog may stay open for hours, and its preview says nothing about a new topic of the same name.
 async function checkSameTopic(name, id) {
-  if ((await ask('topic', {name})).id !== id) throw new Error(`The topic ${name} was deleted and created again. Nothing was changed. Open this dialog again.`);
+  if ((await ask('topic', {name})).id !== id) throw new Error(`The topic ${name} was deleted and created again. It was not changed. Open this dialog again.`);
 }
-
-// A retention of 7 instead of 7d would delete all records, without the confirmation that a purge needs.
-function settingValue(name, text) {
-  const value = text.trim();
-  if (!/^[1-9]\d{0,2}$/.test(value)) return value;
-
-  if (name === 'retention.ms') throw new Error(`Add a unit to ${name}, such as ${value}d or ${value}ms.`);
-  if (name === 'retention.bytes') throw new Error(`Add a unit to ${name}, such as ${value}G or ${value}k.`);
-  return value;
-}
-
-export const createTopic = () => dialog('Create a topic', 'Create', async () => {
-  const name = field('Name', 'topic', {required: true});
-  const partitions = numberField('Partitions', 'partitions', {min: 1, placeholder: 'default'});
-  const replication = numberField('Replication factor', 'replication', {min: 1, placeholder: 'default'});
-  const settings = field('Settings, one on each line', 'settings', {rows: 3, placeholder: 'retention.ms=7d\ncleanup.policy=compact'}, 'textarea');
-
-  return {
-    content: [name.label, row(partitions, replication), settings.label],
-    async submit() {
-      const topic = name.value.trim(), set = Object.fromEntries(pairsOf(settings).map(([key, value]) => [`set.${key}`, settingValue(key, value)]));
-      await act('topic_create', {name: topic, partitions: partitions.value, replication: replication.value, ...set});
-      return {message: `Created the topic ${topic}.`, next: {topic}};
-    }};
-});
-
-export const configureTopic = ({topic}) => dialog(`Configure ${topic}`, 'Apply', async () => {
-  const answer = await ask('topic', {name: topic});
-  const find = field('Find a setting', 'find'), preview = element('div');
-  const partitions = numberField('partitions', 'partitions', {min: answer.count, defaultValue: answer.count, required: true});
-  partitions.label.append(element('small', '', 'Partitions cannot be removed. After adding some, a key may go to another partition.'));
-
-  const settings = answer.settings.map(([key, value, source, help]) => {
-    const input = field(key, key, source === 'topic' ? {defaultValue: value, placeholder: 'default'} : {placeholder: value});
-    input.label.append(element('small', '', help));
-    return input;
-  });
-  const fields = [partitions, ...settings.sort((x, y) => !x.value - !y.value)];
-  const changed = () => fields.filter(one => one.value.trim() !== one.defaultValue);
-  const list = element('div', 'settings', ...fields.map(one => one.label));
-
-  find.oninput = () => fields.forEach(one => { one.label.hidden = !one.name.includes(find.value.trim().toLowerCase()) && one.validity.valid; });
-  list.oninput = () => {
-    const rows = changed().map(one => [one.name, one.defaultValue || one.placeholder, one.value.trim() || 'default']);
-    preview.replaceChildren(rows.length ? previewTable(['Change', 'From', 'To'], rows) : note('An empty field uses the default. Units work: 7d, 512M.'));
-  };
-  list.oninput();
-
-  return {
-    content: [find.label, list, preview],
-    async submit() {
-      const args = {name: topic};
-      if (!changed().length) throw new Error('Nothing has been changed.');
-
-      for (const one of changed()) {
-        if (one === partitions) args.partitions = one.value;
-        else if (one.value.trim()) args[`set.${one.name}`] = settingValue(one.name, one.value);
-        else args[`reset.${one.name}`] = 1;
-      }
-      await checkSameTopic(topic, answer.id);
-      await act('topic_alter', args);
-      return {message: `Changed ${changed().map(one => one.name).join(', ')} of ${topic}.`};
-    }};
-});
 
 // Delete the records below each partition's `end`, until `view` is closed or a request fails.
 async function purge(args, partitions, view) {

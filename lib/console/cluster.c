@@ -163,23 +163,36 @@ void console_moves(struct console_query *q)
 enum { SEVERITIES = 3 };
 
 struct topics {
-    const char *find;
+    const struct console_query *query;
     size_t limit;
     bool internal; /* list internal topics even if all their partitions have leaders */
     json_t *lists[SEVERITIES];
+    json_t *ids; /* of the listed topics, by name; NULL without `match` */
     json_int_t count, found;
 };
+
+static json_t *id_of(const struct sti_topic_info *topic)
+{
+    char id[2 * sizeof topic->topic_id + 1];
+
+    for (size_t i = 0; i < sizeof topic->topic_id; i++) {
+        (void)snprintf(id + 2 * i, 3, "%02x", topic->topic_id[i]);
+    }
+    return json_string(id);
+}
 
 static void on_listed(void *arg, const struct sti_topic_info *topic)
 {
     struct topics *topics = arg;
 
-    if (!topics->internal && topic->leaderless == 0 && sti_topic_is_internal(topic->name)) {
+    /* An internal topic that is offline is listed as a problem, but never matches a pattern. */
+    bool is_problem = topic->leaderless > 0 && topics->ids == NULL;
+    if (!topics->internal && !is_problem && sti_topic_is_internal(topic->name)) {
         return;
     }
 
     topics->count++;
-    if (topics->find != NULL && strcasestr(topic->name, topics->find) == NULL) {
+    if (!console_is_wanted(topics->query, topic->name)) {
         return;
     }
 
@@ -198,6 +211,10 @@ static void on_listed(void *arg, const struct sti_topic_info *topic)
             json_pack("[o,i,i,i,i]", console_text(topic->name), (int)topic->partition_count,
                       topic->replication, (int)topic->leaderless, (int)topic->under_replicated);
         (void)json_array_append_new(list, row);
+
+        if (topics->ids != NULL) {
+            (void)json_object_set_new(topics->ids, topic->name, id_of(topic));
+        }
     }
 }
 
@@ -255,7 +272,9 @@ static bool totals_add(struct console_query *q, json_t *rows, json_t *others)
 void console_topics(struct console_query *q)
 {
     int64_t limit = console_number(q, "limit", CONSOLE_ROWS_MAX);
-    struct topics topics = {.find = console_arg(q, "find"),
+    const char *pattern = console_arg(q, "match");
+    struct topics topics = {.query = q,
+                            .ids = pattern != NULL ? json_object() : NULL,
                             .internal = console_number(q, "internal", 1) != 0,
                             .limit = limit < 0 || limit > CONSOLE_ROWS_MAX ? CONSOLE_ROWS_MAX
                                                                            : (size_t)limit};
@@ -280,10 +299,12 @@ void console_topics(struct console_query *q)
     if (rc == STI_OK) {
         json_t *others = console_number(q, "sizes", 0) != 0 ? json_object() : NULL;
         bool throttled = others != NULL && !totals_add(q, rows, others);
-        console_finish(q, json_pack("{s:I,s:I,s:o,s:o*,s:o*}", "count", topics.count, "found",
-                                    topics.found, "topics", rows, "other_leaders", others,
-                                    "throttled", throttled ? json_true() : NULL));
+        console_finish(q, json_pack("{s:I,s:I,s:o,s:o*,s:o*,s:s*,s:o*}", "count", topics.count,
+                                    "found", topics.found, "topics", rows, "other_leaders", others,
+                                    "throttled", throttled ? json_true() : NULL, "match", pattern,
+                                    "ids", topics.ids));
     } else {
+        json_decref(topics.ids);
         json_decref(rows);
         console_fail(q, rc, &err);
     }
@@ -298,14 +319,13 @@ struct topic {
 
 static json_t *settings_of(const struct sti_topic_info *info)
 {
-    static const char *const sources[] = {"default", "node", "topic", "cluster"};
     json_t *out = json_array();
 
     for (uint32_t i = 0; i < info->config_count; i++) {
         const struct sti_topic_config *config = info->config[i];
         (void)json_array_append_new(
             out, json_pack("[s,o,s,o]", config->key, console_text(config->value),
-                           NAME_OF(sources, config->source), console_text(config->help)));
+                           console_config_source(config), console_text(config->help)));
     }
     return out;
 }
@@ -333,14 +353,10 @@ static void on_topic(void *arg, const struct sti_topic_info *info)
         (void)json_array_append_new(partitions, row);
     }
 
-    char id[2 * sizeof info->topic_id + 1];
-    for (size_t i = 0; i < sizeof info->topic_id; i++) {
-        (void)snprintf(id + 2 * i, 3, "%02x", info->topic_id[i]);
-    }
-
-    topic->out = json_pack("{s:s,s:o,s:i,s:i,s:o,s:o}", "id", id, "name", console_text(info->name),
-                           "replication", info->replication, "count", (int)info->partition_count,
-                           "settings", settings_of(info), "partitions", partitions);
+    topic->out =
+        json_pack("{s:o,s:o,s:i,s:i,s:o,s:o}", "id", id_of(info), "name", console_text(info->name),
+                  "replication", info->replication, "count", (int)info->partition_count, "settings",
+                  settings_of(info), "partitions", partitions);
 }
 
 void console_topic(struct console_query *q)

@@ -88,15 +88,23 @@ function severityOf(condition, level) {
 // "Node 1", or "Nodes 1, 2", as links.
 const nodeLinks = ids => ids.length === 1 ? [link(`Node ${ids[0]}`, {node: ids[0]})] : ['Nodes ', ...joined(ids.map(node => link(node, {node})), ', ')];
 
+const forwarderGroup = instance => `streamit.forwarder.${instance}`;
+
+// True if a node reports that this is the group of a forwarder that cannot go on.
+const isStuck = group => [...state.nodes.values()].some(node => !node.down && node.answer?.conditions
+  .some(([instance, condition]) => forwarderGroup(instance) === group && condition !== 'forwarder_records_lost'));
+
 // The conditions that some nodes report. Equal ones become one problem.
 function conditionsOf(nodes) {
   const found = new Map();
   for (const {id, conditions} of nodes.map(node => node?.answer).filter(Boolean)) {
-    for (const [, condition, level, detail] of conditions) {
-      found.set(detail, {severity: severityOf(condition, level), ids: [...found.get(detail)?.ids ?? [], id]});
+    for (const [instance, condition, level, detail] of conditions) {
+      // A node may have several forwarders. The group of each shows what waits.
+      const source = condition.startsWith('forwarder_') ? [', ', link(instance, {group: forwarderGroup(instance)})] : [];
+      found.set(detail, {severity: severityOf(condition, level), source, ids: [...found.get(detail)?.ids ?? [], id]});
     }
   }
-  return Array.from(found, ([detail, {severity, ids}]) => [severity, ...nodeLinks(ids), `: ${detail}`]);
+  return Array.from(found, ([detail, {severity, source, ids}]) => [severity, ...nodeLinks(ids), ...source, `: ${detail}`]);
 }
 
 // The problems, worst first. Each is its severity, followed by texts and links.
@@ -326,12 +334,15 @@ async function loadGroups(args = {}) {
   const answers = state.denied ? await askCoordinators(args) : await askAll('groups', args), groups = new Map();
 
   for (const answer of answers) {
+    // An older node ignores the pattern, and lists all its groups.
+    if (args.match && answer.match !== args.match) having(answer, {groups: [], count: 0, incomplete: 'a node is too old to match a pattern'});
+
     const lags = new Map(Object.entries(answer.lag));  // a node of version 0.2.0 has other keys, and ignores the topic
     for (const [name, word, members, keepsRebalancing] of answer.groups) {
       if (args.topic && !lags.has(name)) continue;
       const lag = lags.get(name), isPartial = lag?.[1] < 0, samples = lag && !isPartial ? sampleLag(name, lag[0], args.topic) : [];
       groups.set(name, {name, word, members, isQueue: answer.queues?.includes(name), keepsRebalancing, lag, isPartial, samples,
-        isBehind: lag?.[0] > 0 && (!members || lag[1] >= BEHIND_S || isPartial)});
+        isBehind: lag?.[0] > 0 && (!members || lag[1] >= BEHIND_S || isPartial || isStuck(name))});
     }
   }
 

@@ -2,6 +2,7 @@
 #include "internal.h"
 
 #include <errno.h>
+#include <fnmatch.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -30,6 +31,16 @@ int64_t console_number(const struct console_query *q, const char *name, int64_t 
         return otherwise;
     }
     return number;
+}
+
+bool console_is_wanted(const struct console_query *q, const char *name)
+{
+    const char *find = console_arg(q, "find"), *pattern = console_arg(q, "match");
+
+    if (find != NULL && strcasestr(name, find) == NULL) {
+        return false;
+    }
+    return pattern == NULL || fnmatch(pattern, name, 0) == 0;
 }
 
 json_t *console_text(const char *text)
@@ -281,7 +292,7 @@ static const struct {
                 {"plugins", console_plugins}, {"transactions", console_transactions},
                 {"schema", console_schema},   {"moves", console_moves},
                 {"clients", console_clients}, {"subjects", console_subjects},
-                {"session", console_session}};
+                {"session", console_session}, {"settings", console_settings}};
 
 /* Look up the broker. It is available from when the node is ready until it drains. */
 static int find_broker(struct console *console, struct sti_err *err)

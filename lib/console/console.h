@@ -8,13 +8,15 @@
  *     name     arguments                  result
  *     cluster                             nodes, and the counts of unhealthy partitions
  *     topics   find, limit, internal,     topics, the unhealthy ones first; with `sizes` also the
- *              sizes                      totals of the partitions that the node leads
+ *              sizes, match               totals of the partitions that the node leads
  *     topic    name, from                 settings; partitions with leader, replicas, ISR, offsets
+ *     settings name                       those of a topic, or without a name those of a new one,
+ *                                         with their choices, units and defaults
  *     node     after, since, options      state, health, disks, the log lines after number `after`,
  *                                         and the samples of the load after number `since`
  *     moves                               the replicas that are being copied, and the time left
  *     clients                             the busiest clients of the cluster
- *     groups   topic, find                the groups that the node coordinates, with their lag;
+ *     groups   topic, find, match         the groups that the node coordinates, with their lag;
  *                                         with `topic` only its readers, and their lag in it
  *     group    name                       members, the offset of each partition, and causes of lag
  *     transactions                        the open ones that the node coordinates, oldest first
@@ -31,6 +33,8 @@
  *                                         With `data`: a token for that password, see logins.c
  *     session  topic, group               the caller, and its rights on these and on the cluster
  *     access                              nothing; an error without DESCRIBE of the cluster
+ *
+ * A result repeats `match`, because a node of version 0.5 ignores it and lists everything.
  *
  * An action is a query that changes something; actions.c lists them with their arguments.
  *

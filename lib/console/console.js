@@ -96,6 +96,19 @@ function duration(s) {
     : `${Math.round(s / 86400)} days`;
 }
 
+const UNLIMITED = '9223372036854775807';
+const UNITS = {ms: [[864e5, 'days'], [36e5, 'h'], [6e4, 'min'], [1e3, 's'], [1, 'ms']],
+  bytes: [[2 ** 40, 'TiB'], [1e12, 'TB'], [2 ** 30, 'GiB'], [1e9, 'GB'], [2 ** 20, 'MiB'], [1e6, 'MB'], [1024, 'KiB'], [1e3, 'kB'], [1, 'bytes']]};
+
+// The value of a setting in the largest unit that keeps it exact, such as "7 days". A form can read it again.
+function amount(value, unit) {
+  if (unit && (value === '-1' || value === UNLIMITED)) return 'no limit';
+  if (!unit || !/^[1-9]\d*$/.test(value)) return value;
+
+  const [factor, word] = UNITS[unit].find(([size]) => BigInt(value) % BigInt(size) === 0n);
+  return `${BigInt(value) / BigInt(factor)} ${word}`.replace(/^(1 (day|byte))s$/, '$1');
+}
+
 // ---- times ----
 
 // A browser may forbid the storage.
@@ -163,10 +176,13 @@ function toast(className, ...content) {
   toastTimer = setTimeout(() => $('toast').replaceChildren(), TOAST_MS);
 }
 
-// A button that opens the dialog `name` of actions.js. It is shown only if the node allows actions, and the user has
+// The modules of the dialogs that are not in actions.js.
+const DIALOGS = {createTopic: 'settings', configureTopic: 'settings', deleteTopics: 'cleanup', deleteGroups: 'cleanup'};
+
+// A button that opens the dialog `name`. It is shown only if the node allows actions, and the user has
 // one of `rights`: see session.js.
 function action(label, name, args, ...rights) {
-  const open = () => loadModule('actions').then(dialogs => dialogs[name](args), error => toast('bad', error.message));
+  const open = () => loadModule(DIALOGS[name] ?? 'actions').then(dialogs => dialogs[name](args), error => toast('bad', error.message));
   return needing(having(button(label, open), {className: `action ${name}`, ariaHasPopup: 'dialog'}), ...rights);
 }
 
@@ -395,9 +411,14 @@ function command(label, words, before = '') {
   return element('div', 'command', element('span', '', label), code, button('Copy', () => copy(code)));
 }
 
+// Marks a command that is shown only in a read-only console, because the page has a button for it.
+const orButton = (...args) => having(args, {hasButton: true});
+
 function commands(...list) {
-  const out = section('Commands', [], ...list.map(args => command(...args)));
-  out.note.append('Run these in a terminal.', element('span', 'read-only', ' This console is read-only; see the option console_actions.'));
+  const rows = list.map(args => having(command(...args), args.hasButton ? {className: 'command read-only'} : {}));
+  const out = having(section('Commands', [], ...rows), {className: list.every(args => args.hasButton) ? 'read-only' : ''});
+
+  if (list.some(args => args.hasButton)) out.note.append(element('span', 'read-only', 'This console is read-only; see the option console_actions.'));
   return out;
 }
 

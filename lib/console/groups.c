@@ -83,11 +83,10 @@ static void on_groups(struct sti_group_call *call)
     }
 
     json_t *rows = json_array(), *lag = json_object(), *queues = json_array();
-    const char *find = console_arg(q, "find");
     json_int_t found = 0;
     for (uint32_t i = 0; i < call->group_count; i++) {
         const struct sti_group_info *group = call->groups[i];
-        if (find != NULL && strcasestr(group->name, find) == NULL) {
+        if (!console_is_wanted(q, group->name)) {
             continue;
         }
         if (++found > CONSOLE_ROWS_MAX) {
@@ -107,9 +106,9 @@ static void on_groups(struct sti_group_call *call)
     }
 
     const char *incomplete = call->err.msg[0] != '\0' ? call->err.msg : NULL;
-    json_t *out =
-        json_pack("{s:I,s:o,s:o,s:o,s:i,s:s*}", "count", found, "groups", rows, "lag", lag,
-                  "queues", queues, "next_node", call->leader_hint, "incomplete", incomplete);
+    json_t *out = json_pack("{s:I,s:o,s:o,s:o,s:i,s:s*,s:s*}", "count", found, "groups", rows,
+                            "lag", lag, "queues", queues, "next_node", call->leader_hint,
+                            "incomplete", incomplete, "match", console_arg(q, "match"));
     free(call);
     console_finish(q, out);
 }

@@ -109,6 +109,13 @@ const char *console_arg(const struct console_query *q, const char *name);
 /* Get an argument as a number. @return `otherwise` if it is missing or not a number */
 int64_t console_number(const struct console_query *q, const char *name, int64_t otherwise);
 
+/* Where the value of a topic setting comes from: "default", "node", "cluster" or "topic". */
+const char *console_config_source(const struct sti_topic_config *config);
+
+/* True if a name passes the arguments `find` (a part of it, in any case) and `match` (a pattern of
+ * the shell, as in the CLI). Each may be missing. */
+bool console_is_wanted(const struct console_query *q, const char *name);
+
 /* A producer id as a JSON string, because a number of JavaScript has only 53 bits. */
 static inline json_t *console_producer_id(int64_t id)
 {
@@ -141,6 +148,7 @@ json_t *console_history_rows(const struct console_history *history, uint64_t sin
 void console_cluster(struct console_query *q);
 void console_topics(struct console_query *q);
 void console_topic(struct console_query *q);
+void console_settings(struct console_query *q);
 void console_node(struct console_query *q);
 void console_moves(struct console_query *q);
 void console_clients(struct console_query *q);

@@ -33,7 +33,8 @@ function topicsPage(args) {
 
   internal.checked = !!args.internal;
   return {title: 'Topics',
-    content: [heading('', 'Topics', action('Create a topic', 'createTopic', {}, 'create topic')), list, commands(['Create a topic', 'topic create NAME --partitions 6'])],
+    content: [heading('', 'Topics', action('Create a topic', 'createTopic', {}, 'create topic'), action('Delete by pattern', 'deleteTopics')), list,
+      commands(orButton('Create a topic', 'topic create NAME --partitions 6'))],
     async refresh(slow) {
       const answer = await load(slow, {find: hasMore ? list.wanted() : '', internal: +internal.checked});
       if (!answer) return;
@@ -90,7 +91,7 @@ function groupsPage() {
   const causes = causeList(OVERVIEW_ROWS);
 
   return {title: 'Groups',
-    content: [heading('', 'Groups'), causes, list, commands(['Read in a group', 'consume TOPIC --group GROUP'])],
+    content: [heading('', 'Groups', action('Delete by pattern', 'deleteGroups')), causes, list],
     async refresh(slow) {
       if (!slow) return;
       const {found, groups, warning} = await loadGroups({find: hasMore ? list.wanted() : ''});
@@ -167,7 +168,7 @@ function clientsPage() {
     'New producers/s:n wide', 'Last refusal:wide'], 'Find a client, user or address', {searched: 4});
 
   return {title: 'Clients',
-    content: [heading('', 'Clients'), list, commands(['List the latest refusals', 'client list --sort refusal'])],
+    content: [heading('', 'Clients'), list],
     async refresh(slow) {
       if (!slow) return;
       const {clients, has_more: hasMore, missing_nodes: missing} = await ask('clients');

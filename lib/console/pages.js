@@ -5,10 +5,31 @@
 
 const SETTING_COLUMNS = ['Setting:name', 'Value:name', 'Set by:nowrap', 'Meaning:wide'];
 
-function settingRow([name, value, source, help]) {
-  const meaning = value === '-1' ? 'unlimited' : !(value >= 1000) ? '' : name.endsWith('.ms') ? duration(value / 1000) : name.endsWith('bytes') ? bytes(Number(value)) : '';
-  return [name, [name, value > 9e18 ? {text: 'unlimited', title: value} : {text: value, more: meaning && `(${meaning})`},
-    {text: source, cls: source === 'default' ? 'dim' : ''}, {text: help, cls: 'dim'}]];
+function settingRow({key, value, source, help, warning, unit}) {
+  const text = amount(value, unit);
+  return [key, [key, {text, title: text === value ? '' : value}, {text: source, cls: source === 'default' ? 'dim' : ''},
+    warning ? {text: warning, cls: 'warn'} : {text: help, cls: 'dim'}]];
+}
+
+// The node does not describe the unit of a group's setting.
+const groupSettingRow = ([key, value, source, help]) => settingRow({key, value, source, help, unit: key.endsWith('.ms') ? 'ms' : null});
+
+// All settings of a topic; none if the user may not see them. settings.c describes their fields.
+const loadSettings = name => ask('settings', {name}).then(answer => answer.settings, error => error.status === 403 ? [] : Promise.reject(error));
+
+// The usual settings in the node's order, then those that are set, and then the rest.
+function usualFirst(settings) {
+  const place = ({rank, source}) => rank || ROWS_MAX + (source === 'default');
+  return [...settings].sort((x, y) => place(x) - place(y));
+}
+
+// What a topic keeps, for its header; '' if the user may not see the settings.
+function retentionOf(settings) {
+  const values = Object.fromEntries(settings), policy = values['cleanup.policy'];
+  if (!policy) return '';
+
+  const limits = [amount(values['retention.ms'], 'ms'), `${amount(values['retention.bytes'], 'bytes')} per partition`].filter(text => !text.startsWith('no limit'));
+  return `${policy.includes('compact') ? ' · compacted' : ''}${policy.includes('delete') ? ` · retention ${limits.join(' or ') || 'unlimited'}` : ''}`;
 }
 
 // A part of a page that schemas.js makes. That module is loaded when the part is first shown.
@@ -43,17 +64,17 @@ function topicPage(args, closed) {
   let loading = loadTopic(topic, closed), content;
 
   if (tab === 'partitions') {
-    content = [element('section', '', partitions), store, commands(['Add partitions', `topic alter ${name} --partitions TOTAL`],
+    content = [element('section', '', partitions), store, commands(orButton('Add partitions', `topic alter ${name} --partitions TOTAL`),
       ['Change replication (dry run)', `topic reassign ${name} --replication 3 --dry-run`], ['Restore preferred leaders', `topic elect-leaders ${name}`])];
   } else if (tab === 'groups') {
-    content = [groups, commands(['Read in a group', `consume ${name} --group GROUP`])];
+    content = [groups];
   } else if (tab === 'schemas') {
     content = [schemaPart('topicSubjects', args, closed)];
   } else if (tab === 'settings') {
-    content = [settings, commands(['Change a setting', `topic alter ${name} --config SETTING=VALUE`], ['Delete the topic', `topic delete ${name}`])];
+    content = [settings, commands(orButton('Change a setting', `topic alter ${name} --config SETTING=VALUE`), orButton('Delete the topic', `topic delete ${name}`))];
   } else {
-    content = [recordList(args, loading, closed), commands(['Send a record', `produce ${name} --key-separator :`, 'echo KEY:VALUE | '],
-      ['Print all records', `consume ${name} --from beginning --until-end`], ['Delete old records', `topic delete-records ${name} --before TIME`])];
+    content = [recordList(args, loading, closed), commands(orButton('Send a record', `produce ${name} --key-separator :`, 'echo KEY:VALUE | '),
+      orButton('Delete old records', `topic delete-records ${name} --before TIME`))];
   }
 
   const buttons = [action('Send a record', 'send', args, 'write topic'), action('Configure', 'configureTopic', args, 'alter topic', 'alter_configs topic'),
@@ -62,12 +83,13 @@ function topicPage(args, closed) {
     async refresh(slow) {
       if (!slow) return;
       const answer = await (loading ?? loadTopic(topic, closed)).finally(() => { loading = null; }), all = answer.partitions;
-      const unknown = all.filter(p => p.error).length, tiered = all.filter(p => p.tiers), isDefault = setting => setting[2] === 'default';
+      const unknown = all.filter(p => p.error).length, tiered = all.filter(p => p.tiers);
       say(summary, `${plural(answer.count, 'partition')} · replication ${answer.replication} · ${plural(sum(all, p => p.end - p.start), 'record')} · ${
         bytes(sum(all, p => p.bytes))}${tiered.length ? ` local, ${bytes(sum(tiered, p => p.tiers[2]))} in the object store` : ''}${
-        unknown ? `, without ${plural(unknown, 'partition')} that cannot be read` : ''}`);
-      settings.show(answer.settings.sort((x, y) => isDefault(x) - isDefault(y)).map(settingRow), 'You may not see the settings.');
-      if (tab === 'partitions') {
+        unknown ? `, without ${plural(unknown, 'partition')} that cannot be read` : ''}${retentionOf(answer.settings)}`);
+      if (tab === 'settings') {
+        settings.show(usualFirst(await loadSettings(topic)).map(settingRow), 'You may not see the settings.');
+      } else if (tab === 'partitions') {
         partitions.show(all.map(p => [p.id, [{text: p.id, href: {topic, partition: p.id}}, p.leader < 0 ? {text: 'none', badge: 'bad'} : {text: `Node ${p.leader}`, href: {node: p.leader}},
           p.isr.sort((x, y) => x - y).join(', '), {text: p.replicas.filter(id => !p.isr.includes(id)).join(', '), cls: 'warn'},
           ...[[p.end - p.start], [p.start, String], [p.end, String], [p.bytes, bytes]].map(([value, format]) => figure(p.error ? null : value, format))]]), 'No partitions.');
@@ -111,7 +133,7 @@ function groupPage({group}) {
         members = table('members', ['ID', 'Client ID:id', 'Address:wide', ...isQueue ? [] : ['Partitions:n']], {prefix: 'members.', pageRows: 25});
         boxes.replaceChildren(section('Partitions', [], partitions), section('Members', [], members), section('Settings', [], settings));
       }
-      settings.show((answer.settings ?? answer.consumer_settings ?? []).map(settingRow),
+      settings.show((answer.settings ?? answer.consumer_settings ?? []).map(groupSettingRow),
         isQueue ? 'You may not see the settings.' : 'The group has no consumer.* settings of its own that you may see.');
 
       // A sum that lacks partitions would look like progress. An empty partition needs no offset.
@@ -137,8 +159,8 @@ function groupPage({group}) {
 
       sync(actions, [{key: `${isQueue} ${topics}`}], () => commands(
         ['Change a setting', `group alter ${name} --config ${isQueue ? 'SETTING=VALUE' : 'consumer.session.timeout.ms=60s'}`],
-        ...topics.map(topic => [`Reset offsets in ${topic} (dry run)`, `group reset ${name} --topic ${quoted(topic)} --to beginning --dry-run`]),
-        ['Delete the group', `group delete ${name}`]));
+        ...topics.map(topic => orButton(`Reset offsets in ${topic} (dry run)`, `group reset ${name} --topic ${quoted(topic)} --to beginning --dry-run`)),
+        orButton('Delete the group', `group delete ${name}`)));
       await showCauses(causes, [answer]);
     }};
 }

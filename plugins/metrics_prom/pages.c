@@ -188,6 +188,8 @@ FILE_OF(css, css, "console.css")
 FILE_OF(js, js, "console.js")
 FILE_OF(session_js, js, "session.js")
 FILE_OF(actions_js, js, "actions.js")
+FILE_OF(cleanup_js, js, "cleanup.js")
+FILE_OF(settings_js, js, "settings.js")
 FILE_OF(cluster_js, js, "cluster.js")
 FILE_OF(lists_js, js, "lists.js")
 FILE_OF(decode_js, js, "decode.js")
@@ -214,6 +216,8 @@ static const struct route {
               {"/console.js", page_js, true},
               {"/session.js", page_session_js, true},
               {"/cluster.js", page_cluster_js, true},
+              {"/cleanup.js", page_cleanup_js, true},
+              {"/settings.js", page_settings_js, true},
               {"/lists.js", page_lists_js, true},
               {"/protobuf.js", page_protobuf_js, true},
               {"/matches.js", page_matches_js, true},

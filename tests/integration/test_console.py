@@ -585,7 +585,7 @@ class Page(InBrowser, harness.TestCase):
         self.command(page, "Send a record")
         self.go(page, topic="t", tab="settings")
         page.wait(
-            f"{rows('#settings')}.some(row => row[0] === 'retention.ms' && row[1].includes('days') && row[2] === 'default')"
+            f"{rows('#settings')}.some(row => row[0] === 'retention.ms' && row[1] === '7 days' && row[2] === 'default')"
         )
         self.go(page, topic="t", tab="groups")
         page.wait(f"{rows('#groups')}.some(row => row[0] === 'g')")

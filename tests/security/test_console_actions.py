@@ -273,8 +273,7 @@ ATTACK = """async urls => {
 }"""
 
 
-@unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
-class InBrowser(SecuredNodeCase, cluster.ClusterCase):
+class BrowserCase(SecuredNodeCase, cluster.ClusterCase):
     def start(self, secured=False):
         """Three nodes. Only the first allows actions. All names in .example lead to it."""
         self.all = self.cluster()
@@ -359,11 +358,22 @@ class InBrowser(SecuredNodeCase, cluster.ClusterCase):
         self.assertEqual([len(self.records("t", partition)) for partition in range(3)], [2, 2, 2])
         self.assertEqual(self.committed("g"), [2, 2, 2])
 
+    def grant(self, *words):
+        """Add a rule for eve, and wait until every node has it."""
+        self.streamit("acl", "add", "--principal", "eve", *words)
+        harness.until(
+            "all nodes have the rules",
+            lambda: len({act(node, "acls", {}, basic("admin"), method="GET") for node in self.nodes}) == 1,
+        )
+
+
+@unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
+class InBrowser(BrowserCase):
     def test_an_old_dialog_or_a_forgotten_unit_deletes_nothing(self):
         keys = self.start()
         self.populate()
         keys.open(self.first, "topic=t")
-        self.assertIn("such as 7d", keys.do("Configure", **{"retention.ms": "7"}))
+        self.assertIn("such as 7 days", keys.do("Configure", **{"retention.ms": "7"}))
 
         for label in "Purge", "Delete":
             keys.open(self.first, "topic=t")
@@ -394,9 +404,7 @@ class InBrowser(SecuredNodeCase, cluster.ClusterCase):
 
     def check_topics(self, keys):
         keys.open(self.first, "topics")
-        self.assertIn(
-            "exists", keys.do("Create", topic="t", partitions="3", replication="3", settings="retention.ms=1d")
-        )
+        self.assertIn("exists", keys.do("Create", topic="t", partitions="3", replication="3", **{"retention.ms": "1d"}))
         keys.fill(topic="orders")
         self.assertEqual(keys.submit(), "Created the topic orders.")
         self.assertEqual({row["leader"] for row in self.all.partitions("orders")}, {1, 2, 3})
@@ -419,13 +427,13 @@ class InBrowser(SecuredNodeCase, cluster.ClusterCase):
         self.assertEqual(keys.submit(), "Deleted 3 records of orders.")
         self.assertEqual([len(self.records("orders", partition)) for partition in range(3)], [0, 1, 0])
 
-        keys.begin("Configure", partitions="4", **{"retention.ms": "", "segment.bytes": "4M"})
-        self.assertEqual(keys.preview()[:2], [["partitions", "3", "4"], ["retention.ms", "86400000", "default"]])
+        keys.begin("Configure", partitions="4", **{"retention.ms": "", "max.message.bytes": "4M"})
+        self.assertEqual(keys.preview()[:2], [["partitions", "3", "4"], ["retention.ms", "1 day", "7 days (default)"]])
         self.assertIn("Changed", keys.submit())
         self.assertEqual(keys.page.run("document.activeElement.innerText"), "Configure")
         topic = self.get_json("topic", name="orders")
         own = {key: value for key, value, source, _ in topic["settings"] if source == "topic"}
-        self.assertEqual((topic["count"], own.get("retention.ms"), own["segment.bytes"]), (4, None, str(4 << 20)))
+        self.assertEqual((topic["count"], own.get("retention.ms"), own["max.message.bytes"]), (4, None, str(4 << 20)))
 
         self.assertEqual(keys.do("Delete"), "")
         keys.cancel()
@@ -489,14 +497,6 @@ class InBrowser(SecuredNodeCase, cluster.ClusterCase):
         self.assertEqual(len(keys.preview()), 3)
         self.assertEqual(keys.submit(), f"Deleted the group {group}.")
         self.assertEqual(self.get_json("group", name=group), 404)
-
-    def grant(self, *words):
-        """Add a rule for eve, and wait until every node has it."""
-        self.streamit("acl", "add", "--principal", "eve", *words)
-        harness.until(
-            "all nodes have the rules",
-            lambda: len({act(node, "acls", {}, basic("admin"), method="GET") for node in self.nodes}) == 1,
-        )
 
     def test_with_logins(self):
         keys = self.start(secured=True)

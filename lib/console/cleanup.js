@@ -1,0 +1,112 @@
+// The dialogs that delete many topics or groups. This module is loaded when one is opened.
+//
+// The pattern only makes the preview. Each name in it is then deleted with a request of its own. So nothing that
+// appears later is deleted, and the rights and the audit log apply as for a single deletion.
+
+import {act, checkSameTopic, confirmation, dialog, field, note, previewTable} from './actions.js';
+
+const NAMED_MAX = 5;
+
+function some(names) {
+  const rest = names.length - NAMED_MAX;
+  return `${names.slice(0, NAMED_MAX).join(', ')}${rest > 0 ? ` and ${count(rest)} more` : ''}`;
+}
+
+// `find(pattern)` returns {items: {name, cells, spared: why it is not deleted}, more: the number of further matches,
+// warning}. `remove(item)` deletes one.
+const cleanUp = ({noun, columns, loss, find, remove}) => dialog(`Delete ${noun}s by a pattern`, 'Preview', async view => {
+  const pattern = field('Pattern', 'pattern', {required: true, placeholder: 'test-*'}), preview = having(element('div', 'preview'), {ariaLive: 'polite'});
+  let listed, confirm; // what the user sees, or null before the preview
+
+  function show(items, ...content) {
+    listed = items;
+    confirm = items && confirmation(plural(items.length, noun));
+    having(view.ok, items ? {textContent: `Delete ${plural(items.length, noun)}`, className: 'danger'} : {textContent: 'Preview', className: ''});
+    preview.replaceChildren(...content, confirm?.label ?? '');
+    confirm?.focus();
+  }
+
+  pattern.oninput = () => show(null, note(`* stands for any text, and ? for one character. Nothing is deleted before you have seen the ${noun}s.`));
+  pattern.oninput();
+
+  async function showMatches() {
+    const asked = pattern.value, {items, more, warning} = await find(asked.trim());
+    if (asked !== pattern.value) return;
+
+    const doomed = items.filter(item => !item.spared).sort((x, y) => collator.compare(x.name, y.name));
+    const remarks = [warning, more > 0 && `${count(more)} more do not fit into one preview. Repeat this for them.`,
+      ...[...new Set(items.map(item => item.spared))].filter(Boolean)
+        .map(reason => `Left out, because they ${reason}: ${some(items.filter(item => item.spared === reason).map(item => item.name))}.`)]
+      .filter(Boolean).map(text => element('p', 'notice', text));
+
+    if (!doomed.length) show(null, element('p', '', `No ${noun} that can be deleted matches this pattern.`), ...remarks);
+    else show(doomed, element('p', '', loss(doomed)), ...remarks, previewTable(columns, doomed.map(item => [item.name, ...item.cells])));
+  }
+
+  // One failure does not stop the others. Closing the dialog does.
+  async function removeListed() {
+    const all = listed, waiting = [...all], failed = [];
+    let done = 0;
+
+    async function work() {
+      while (waiting.length && view.open) {
+        const item = waiting.shift();
+        await remove(item).then(() => done++, error => failed.push({...item, error: capital(error.message)}));
+        say(view.ok, `Deleted ${count(done)} of ${count(all.length)} …`);
+      }
+    }
+
+    pattern.readOnly = true;
+    await Promise.all(Array.from({length: REQUESTS}, work));
+    pattern.readOnly = false;
+    if (done === all.length) return {message: `Deleted ${plural(done, noun)}.`};
+
+    // The failures become the preview, so that they can be tried again.
+    failed.sort((x, y) => collator.compare(x.name, y.name));
+    show(failed, previewTable(['Not deleted:grow', 'Reason'], failed.map(item => [item.name, item.error])));
+    throw new Error(`Deleted ${count(done)} of ${plural(all.length, noun)}. Not deleted: ${some([...failed, ...waiting].map(item => item.name))}.`);
+  }
+
+  return {content: [pattern.label, preview], submit: () => listed ? removeListed() : showMatches()};
+});
+
+// The names that a pattern spares are those of the CLI: see "Patterns" in docs/guides/command-line.md.
+
+export const deleteTopics = () => cleanUp({
+  noun: 'topic',
+  columns: ['Topic', 'Partitions:n', 'Records:n', 'Size:n wide'],
+
+  loss(items) {
+    const records = plural(sum(items, item => item.records), 'record');
+    return `This deletes ${plural(items.length, 'topic')} with ${items.some(item => item.known < item.partitions) ? 'at least ' : ''}${records} permanently.`;
+  },
+
+  async find(match) {
+    const answers = await askLeaders({match, internal: 0, sizes: 1}), [{ids, found, topics}] = answers;
+    if (answers[0].match !== match) throw new Error('This node is too old to match a pattern.');
+
+    return {more: found - topics.length, items: Array.from(topicsOf(answers).values(), topic => {
+      const [, [, partitions, , , records, size]] = topicRow(topic), isInternal = /^(__|_schemas$)/.test(topic.name);
+      return {...topic, id: ids[topic.name], cells: [partitions, records, size], spared: isInternal && 'are internal'};
+    })};
+  },
+
+  async remove({name, id}) {
+    await checkSameTopic(name, id);
+    await act('topic_delete', {name, confirm: name});
+  }});
+
+export const deleteGroups = () => cleanUp({
+  noun: 'group',
+  columns: ['Group', 'Lag:n'],
+  loss: items => `This deletes ${plural(items.length, 'group')} and their offsets permanently. The records stay.`,
+
+  async find(match) {
+    const {found, groups, warning} = await loadGroups({match});
+    return {warning, more: found - groups.length, items: groups.map(group => {
+      const [, [, , , lag]] = groupRow(group);
+      return {name: group.name, cells: [lag], spared: group.name.startsWith('streamit.') ? 'belong to plugins' : group.members > 0 && 'have members'};
+    })};
+  },
+
+  remove: ({name}) => act('group_delete', {name, confirm: name})});
