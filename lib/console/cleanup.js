@@ -5,7 +5,7 @@
 
 import {act, checkSameTopic, confirmation, dialog, field, note, previewTable} from './actions.js';
 
-const NAMED_MAX = 5;
+const NAMED_MAX = 5, FORBIDDEN = 'you may not delete them';
 
 function some(names) {
   const rest = names.length - NAMED_MAX;
@@ -36,7 +36,7 @@ const cleanUp = ({noun, columns, loss, find, remove}) => dialog(`Delete ${noun}s
     const doomed = items.filter(item => !item.spared).sort((x, y) => collator.compare(x.name, y.name));
     const remarks = [warning, more > 0 && `${count(more)} more do not fit into one preview. Repeat this for them.`,
       ...[...new Set(items.map(item => item.spared))].filter(Boolean)
-        .map(reason => `Left out, because they ${reason}: ${some(items.filter(item => item.spared === reason).map(item => item.name))}.`)]
+        .map(reason => `Left out, because ${reason}: ${some(items.filter(item => item.spared === reason).map(item => item.name))}.`)]
       .filter(Boolean).map(text => element('p', 'notice', text));
 
     if (!doomed.length) show(null, element('p', '', `No ${noun} that can be deleted matches this pattern.`), ...remarks);
@@ -86,8 +86,9 @@ export const deleteTopics = () => cleanUp({
     if (answers[0].match !== match) throw new Error('This node is too old to match a pattern.');
 
     return {more: found - topics.length, items: Array.from(topicsOf(answers).values(), topic => {
-      const [, [, partitions, , , records, size]] = topicRow(topic), isInternal = /^(__|_schemas$)/.test(topic.name);
-      return {...topic, id: ids[topic.name], cells: [partitions, records, size], spared: isInternal && 'are internal'};
+      const [, [, partitions, , , records, size]] = topicRow(topic), {name} = topic;
+      const spared = /^(__|_schemas$)/.test(name) ? 'they are internal' : !Object.hasOwn(ids, name) && FORBIDDEN;
+      return {...topic, id: ids[name], cells: [partitions, records, size], spared};
     })};
   },
 
@@ -105,7 +106,8 @@ export const deleteGroups = () => cleanUp({
     const {found, groups, warning} = await loadGroups({match});
     return {warning, more: found - groups.length, items: groups.map(group => {
       const [, [, , , lag]] = groupRow(group);
-      return {name: group.name, cells: [lag], spared: group.name.startsWith('streamit.') ? 'belong to plugins' : group.members > 0 && 'have members'};
+      const reasons = [group.name.startsWith('streamit.') && 'they belong to plugins', !group.mayDelete && FORBIDDEN, group.members && 'they have members'];
+      return {name: group.name, cells: [lag], spared: reasons.find(Boolean)};
     })};
   },
 

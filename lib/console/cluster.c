@@ -167,7 +167,8 @@ struct topics {
     size_t limit;
     bool internal; /* list internal topics even if all their partitions have leaders */
     json_t *lists[SEVERITIES];
-    json_t *ids; /* of the listed topics, by name; NULL without `match` */
+    json_t *ids;     /* by name, of the listed topics that the caller may delete; needs `match` */
+    bool may_delete; /* some topic */
     json_int_t count, found;
 };
 
@@ -192,6 +193,10 @@ static void on_listed(void *arg, const struct sti_topic_info *topic)
     }
 
     topics->count++;
+    if (!topics->may_delete) {
+        topics->may_delete = console_may_delete(topics->query, STI_RESOURCE_TOPIC, topic->name);
+    }
+
     if (!console_is_wanted(topics->query, topic->name)) {
         return;
     }
@@ -212,7 +217,8 @@ static void on_listed(void *arg, const struct sti_topic_info *topic)
                       topic->replication, (int)topic->leaderless, (int)topic->under_replicated);
         (void)json_array_append_new(list, row);
 
-        if (topics->ids != NULL) {
+        if (topics->ids != NULL &&
+            console_may_delete(topics->query, STI_RESOURCE_TOPIC, topic->name)) {
             (void)json_object_set_new(topics->ids, topic->name, id_of(topic));
         }
     }
@@ -299,10 +305,12 @@ void console_topics(struct console_query *q)
     if (rc == STI_OK) {
         json_t *others = console_number(q, "sizes", 0) != 0 ? json_object() : NULL;
         bool throttled = others != NULL && !totals_add(q, rows, others);
-        console_finish(q, json_pack("{s:I,s:I,s:o,s:o*,s:o*,s:s*,s:o*}", "count", topics.count,
+        bool offers_deletion = others != NULL && topics.may_delete;
+        console_finish(q, json_pack("{s:I,s:I,s:o,s:o*,s:o*,s:o*,s:s*,s:o*}", "count", topics.count,
                                     "found", topics.found, "topics", rows, "other_leaders", others,
-                                    "throttled", throttled ? json_true() : NULL, "match", pattern,
-                                    "ids", topics.ids));
+                                    "throttled", throttled ? json_true() : NULL, "may_delete",
+                                    offers_deletion ? json_true() : NULL, "match", pattern, "ids",
+                                    topics.ids));
     } else {
         json_decref(topics.ids);
         json_decref(rows);

@@ -330,6 +330,7 @@ function sampleLag(group, records, topic = '') {
 // All groups, or the readers of args.topic: {found, groups}. They are sorted by lag, but those that are behind although
 // they have members come first. A group is {name, word, members, isQueue, isBehind, keepsRebalancing}, and has `lag`
 // [records, seconds] and its `samples` if it is known. With `isPartial`, the lag leaves partitions out, and has no samples.
+// Without args.match, `mayDelete` is set only for the first such group of each node.
 async function loadGroups(args = {}) {
   const answers = state.denied ? await askCoordinators(args) : await askAll('groups', args), groups = new Map();
 
@@ -341,8 +342,8 @@ async function loadGroups(args = {}) {
     for (const [name, word, members, keepsRebalancing] of answer.groups) {
       if (args.topic && !lags.has(name)) continue;
       const lag = lags.get(name), isPartial = lag?.[1] < 0, samples = lag && !isPartial ? sampleLag(name, lag[0], args.topic) : [];
-      groups.set(name, {name, word, members, isQueue: answer.queues?.includes(name), keepsRebalancing, lag, isPartial, samples,
-        isBehind: lag?.[0] > 0 && (!members || lag[1] >= BEHIND_S || isPartial || isStuck(name))});
+      groups.set(name, {name, word, members, isQueue: answer.queues?.includes(name), mayDelete: answer.deletable?.includes(name),
+        keepsRebalancing, lag, isPartial, samples, isBehind: lag?.[0] > 0 && (!members || lag[1] >= BEHIND_S || isPartial || isStuck(name))});
     }
   }
 

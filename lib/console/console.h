@@ -34,7 +34,8 @@
  *     session  topic, group               the caller, and its rights on these and on the cluster
  *     access                              nothing; an error without DESCRIBE of the cluster
  *
- * A result repeats `match`, because a node of version 0.5 ignores it and lists everything.
+ * A result repeats `match`, because a node of version 0.5 ignores it and lists everything. It
+ * also says which of the matches the caller may delete.
  *
  * An action is a query that changes something; actions.c lists them with their arguments.
  *

@@ -83,6 +83,8 @@ static void on_groups(struct sti_group_call *call)
     }
 
     json_t *rows = json_array(), *lag = json_object(), *queues = json_array();
+    const char *pattern = console_arg(q, "match");
+    json_t *deletable = json_array(); /* without a pattern, the page needs only one */
     json_int_t found = 0;
     for (uint32_t i = 0; i < call->group_count; i++) {
         const struct sti_group_info *group = call->groups[i];
@@ -100,15 +102,20 @@ static void on_groups(struct sti_group_call *call)
             (void)json_array_append(queues, name);
         }
 
+        bool is_needed = pattern != NULL || json_array_size(deletable) == 0;
+        if (is_needed && console_may_delete(q, STI_RESOURCE_GROUP, group->name)) {
+            (void)json_array_append(deletable, name);
+        }
+
         (void)json_array_append_new(
             rows, json_pack("[o,s,i,o*]", name, state_of(group), (int)group->member_count,
                             has_causes(group) && group->keeps_rebalancing ? json_true() : NULL));
     }
 
     const char *incomplete = call->err.msg[0] != '\0' ? call->err.msg : NULL;
-    json_t *out = json_pack("{s:I,s:o,s:o,s:o,s:i,s:s*,s:s*}", "count", found, "groups", rows,
+    json_t *out = json_pack("{s:I,s:o,s:o,s:o,s:i,s:s*,s:s*,s:o}", "count", found, "groups", rows,
                             "lag", lag, "queues", queues, "next_node", call->leader_hint,
-                            "incomplete", incomplete, "match", console_arg(q, "match"));
+                            "incomplete", incomplete, "match", pattern, "deletable", deletable);
     free(call);
     console_finish(q, out);
 }

@@ -28,17 +28,18 @@ function topicsPage(args) {
     reload();
   });
   const list = listing('topics', TOPIC_COLUMNS, 'Find a topic', {controls: [label], onFind: reload});
-  const load = topicLoader();
+  const load = topicLoader(), cleanUp = having(action('Delete by pattern', 'deleteTopics'), {hidden: true});
   let hasMore = false; // The topics do not fit into one response, so the nodes have to search.
 
   internal.checked = !!args.internal;
   return {title: 'Topics',
-    content: [heading('', 'Topics', action('Create a topic', 'createTopic', {}, 'create topic'), action('Delete by pattern', 'deleteTopics')), list,
+    content: [heading('', 'Topics', action('Create a topic', 'createTopic', {}, 'create topic'), cleanUp), list,
       commands(orButton('Create a topic', 'topic create NAME --partitions 6'))],
     async refresh(slow) {
       const answer = await load(slow, {find: hasMore ? list.wanted() : '', internal: +internal.checked});
       if (!answer) return;
 
+      cleanUp.hidden = !answer.may_delete;
       if (!hasMore && answer.count > ROWS_MAX) {
         hasMore = true;
         if (list.wanted()) return this.refresh(true);
@@ -88,14 +89,15 @@ function causeList(limit) {
 function groupsPage() {
   let hasMore = false; // The groups do not fit into one response, so the nodes have to search.
   const list = listing('groups', GROUP_COLUMNS, 'Find a group', {onFind: () => hasMore && refresh(state.page, true)});
-  const causes = causeList(OVERVIEW_ROWS);
+  const causes = causeList(OVERVIEW_ROWS), cleanUp = having(action('Delete by pattern', 'deleteGroups'), {hidden: true});
 
   return {title: 'Groups',
-    content: [heading('', 'Groups', action('Delete by pattern', 'deleteGroups')), causes, list],
+    content: [heading('', 'Groups', cleanUp), causes, list],
     async refresh(slow) {
       if (!slow) return;
       const {found, groups, warning} = await loadGroups({find: hasMore ? list.wanted() : ''});
 
+      cleanUp.hidden = !groups.some(group => group.mayDelete);
       if (!hasMore && found > groups.length) {
         hasMore = true;
         if (list.wanted()) return this.refresh(true);

@@ -26,6 +26,11 @@ static bool may(const struct console_query *q, int operation, int resource, cons
                                         &(struct sti_err){0}) == STI_OK;
 }
 
+bool console_may_delete(const struct console_query *q, int resource, const char *name)
+{
+    return may(q, STI_OP_DELETE, resource, name);
+}
+
 /* Append a text such as "delete topic" for each operation that the caller may do. */
 static void rights_add(const struct console_query *q, int resource, const char *name,
                        json_t *rights)

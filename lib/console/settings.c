@@ -118,16 +118,16 @@ void console_settings(struct console_query *q)
                         .rows = json_array()};
     struct sti_err err = {0};
 
-    int rc = broker->describe_settings(q->console->broker.self, &q->request,
-                                       form.is_new ? "" : name, on_setting, &form, &err);
-
     /* A user may be allowed to create topics, but not to see the defaults of the cluster. */
-    if (rc == STI_E_PERMISSION_DENIED && form.is_new) {
-        form.is_permitted = false;
-        rc = broker->describe_settings(q->console->broker.self, &q->request, NULL, on_setting,
-                                       &form, &err);
+    if (form.is_new) {
+        int operation = STI_OP_DESCRIBE_CONFIGS | STI_AUTHORIZE_DRY_RUN;
+        form.is_permitted = broker->authorize(q->console->broker.self, &q->request, operation,
+                                              STI_RESOURCE_CLUSTER, "", &err) == STI_OK;
+        name = form.is_permitted ? "" : NULL;
     }
 
+    int rc = broker->describe_settings(q->console->broker.self, &q->request, name, on_setting,
+                                       &form, &err);
     if (rc == STI_OK) {
         console_finish(q, json_pack("{s:o}", "settings", form.rows));
     } else {

@@ -190,7 +190,7 @@ class Keyboard:
         self.page.wait("state.page?.loaded")
 
     def tab_to(self, selector, text=""):
-        matches = f"(e => e.matches({json.dumps(selector)}) && e.innerText.startsWith({json.dumps(text)}))"
+        matches = f"(e => e.matches({json.dumps(selector)}) && e.checkVisibility() && e.innerText.startsWith({json.dumps(text)}))"
         self.page.wait(f"[...document.querySelectorAll({json.dumps(selector)})].some({matches})")
         for _ in range(200):
             if self.page.run(f"{matches}(document.activeElement)"):

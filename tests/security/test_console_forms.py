@@ -2,6 +2,7 @@
 """The console's forms in a browser, by keyboard: topic settings, deletion by a pattern, and time zones. Also what its
 pages say about events, idle groups and a site that is offline."""
 
+import subprocess
 import unittest
 
 import browser
@@ -141,7 +142,10 @@ class Forms(actions.BrowserCase):
         old = [f"old-<b>&{i}" for i in range(6)]  # with several coordinators
         for group in *old, "new", "streamit.old-":
             self.streamit("group", "reset", group, "--topic", "t", "--to", "beginning")
-        member = harness.spawn([harness.CLI, "--server", self.all.servers, "consume", "t", "--group", "old-busy"])
+        member = harness.spawn(
+            [harness.CLI, "--server", self.all.servers, "consume", "t", "--group", "old-busy"],
+            stderr=subprocess.DEVNULL,
+        )
         self.addCleanup(member.wait)
         self.addCleanup(member.terminate)
 
@@ -162,11 +166,14 @@ class Forms(actions.BrowserCase):
 
     def test_with_logins(self):
         keys = self.start(secured=True)
-        self.populate("g", "g-own")
+        self.populate("g", "g-own", "g-revoked")
         self.streamit("user", "create", "eve", "--new-password-file", self.password_file)
         self.grant("--allow", "describe", "--topic", "t*", "--group", "g*")
-        self.grant("--allow", "all", "--topic", "t-*", "--group", "g-*")
         self.log_in(keys.page, "eve", self.first.http)
+        for kind in "topics", "groups":
+            keys.open(self.first, kind)
+            self.assertEqual(keys.offered(), [])
+        self.grant("--allow", "all", "--topic", "t-*", "--group", "g-*")
 
         # She may not see the defaults of the cluster, but gets the same form.
         keys.open(self.first, "topics")
@@ -177,15 +184,19 @@ class Forms(actions.BrowserCase):
             (keys.submit(), self.own_settings("t-own")["retention.ms"]), ("Created the topic t-own.", "7200000")
         )
 
-        self.create("hidden")
+        self.create("hidden", "t-revoked")
         for kind, kept in ("topics", "t"), ("groups", "g"):
             keys.open(self.first, kind)
             keys.do("Delete by", pattern="*")
-            self.assertEqual([row[0] for row in keys.preview()], [kept, f"{kept}-own"])
+            self.assertEqual([row[0] for row in keys.preview()], [f"{kept}-own", f"{kept}-revoked"])
+            self.assertIn(f"you may not delete them: {kept}.", self.dialog_text(keys))
+
+            self.grant("--deny", "delete", f"--{kind[:-1]}", f"{kept}-revoked")
             keys.fill(confirm=f"2 {kind}")
-            self.assertEqual(keys.submit(), f"Deleted 1 of 2 {kind}. Not deleted: {kept}.")
+            self.assertEqual(keys.submit(), f"Deleted 1 of 2 {kind}. Not deleted: {kept}-revoked.")
             self.assertIn("User:eve may not", keys.preview()[0][1])
-        self.streamit("topic", "delete", "hidden")
+        for topic in "hidden", "t-revoked":
+            self.streamit("topic", "delete", topic)
 
         # These dialogs send the same requests as those for one topic or group, and no address opens them.
         self.grant("--allow", "all", "--topic", "*", "--group", "*")
