@@ -42,7 +42,7 @@ INTERNAL = """
 ## Internal, may change
 
 These metrics show how the implementation works. No guide, alert, dashboard or console page uses them, and a later
-release may change them.
+release may change them. The `# HELP` lines of `/metrics` describe them.
 
 """
 SERIES = re.compile(r"^([a-zA-Z_:][a-zA-Z0-9_:]*)(?:\{(.*)\})? (\S+)$")
@@ -92,11 +92,11 @@ def watched_names():
 
 
 def tables(found):
-    """The metrics for operators, which include the standard ones of a process, and then the internal ones."""
+    """The metrics for operators, which include the standard ones of a process, and the names of the others."""
     watched = watched_names()
     internal = {name: found[name] for name in found if name.startswith("streamit_") and name not in watched}
     public = {name: found[name] for name in found if name not in internal}
-    return table(public) + INTERNAL + table(internal)
+    return table(public) + INTERNAL + ",\n".join(f"`{name}`" for name in sorted(internal)) + "\n"
 
 
 class MetricsCase(harness.TestCase):
@@ -185,7 +185,7 @@ class Doc(MetricsCase):
             "guides/operators.md",
         ):
             with open(os.path.join(harness.ROOT, "docs", path), encoding="utf-8") as file:
-                for name in re.findall(r"\bstreamit_[a-z0-9_]+\b", file.read()):
+                for name in re.findall(r"\bstreamit_[a-z0-9_]+\b", file.read().partition(BEGIN)[0]):
                     if not name.endswith("_"):
                         self.assertIn(name, listed, path)
 
