@@ -15,6 +15,7 @@ streamit_bench_program(raw_kafka loads/librdkafka.c streamit_client PkgConfig::J
 target_sources(raw_kafka PRIVATE ../programs/cli/load_generator.c ../programs/cli/histogram.c)
 streamit_bench_program(raw_mqtt loads/mqtt.c)
 streamit_bench_program(raw_delay loads/delay.c)
+streamit_bench_program(raw_replay loads/replay.c streamit_batch)
 streamit_bench_program(raw_paced baselines/paced.c PkgConfig::ISAL)
 target_sources(raw_paced PRIVATE ../programs/cli/histogram.c)
 streamit_bench_program(raw_sleep baselines/sleep.c)
@@ -34,7 +35,7 @@ streamit_bench_program(storage storage.c streamit_batch streamit_test_host ${CMA
 # All that the scripts need besides `programs`.
 add_custom_target(bench_tools)
 add_dependencies(bench_tools fill raw_ack raw_call raw_cpu raw_delay raw_disk raw_grpc raw_kafka raw_open raw_paced
-                 raw_peer raw_produce raw_replicas raw_sleep raw_tcp raw_transactions raw_write raw_zstd)
+                 raw_peer raw_produce raw_replay raw_replicas raw_sleep raw_tcp raw_transactions raw_write raw_zstd)
 if(MICROHTTPD_FOUND)
   streamit_bench_program(raw_http baselines/http.c PkgConfig::MICROHTTPD)
 endif()

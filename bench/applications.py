@@ -17,7 +17,6 @@ import argparse
 import collections
 import contextlib
 import itertools
-import json
 import os
 import re
 import shutil
@@ -135,30 +134,11 @@ def attempt(errors, what):
         errors.append(f"bench: {what}: {error}")
 
 
-@contextlib.contextmanager
 def running_client(program, servers, topic, partitions, rate, size):
-    """Gives the process of the client. After the block, it checks that every record has arrived."""
-    args = [program, servers.bootstrap, topic, partitions, rate, size]
+    """A context with the client. measure.ask returns the latencies since its last call. After the block, the client
+    checks that every record has arrived."""
     env = {**os.environ, "APPLICATION_TLS_CA": servers.ca.file if servers.ca else ""}
-    client = harness.spawn(args, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    try:
-        yield client
-        measure.finish(client, args)
-    finally:
-        measure.end(client)
-
-
-def next_line(client):
-    line = client.stdout.readline()
-    if not line:
-        raise Failure(f"the client ended: {client.stderr.read().decode().strip()}")
-    return json.loads(line)
-
-
-def latencies(client, command=""):
-    """Since the last call."""
-    os.write(client.stdin.fileno(), f"{command}\n".encode())
-    return next_line(client)
+    return measure.conversation([program, servers.bootstrap, topic, partitions, rate, size], env)
 
 
 def one_round(servers, client, sleep_s=1, command=""):
@@ -170,9 +150,9 @@ def one_round(servers, client, sleep_s=1, command=""):
         }
 
     before, begin = cpu_s(), time.monotonic()
-    latencies(client)
+    measure.ask(client)
     time.sleep(sleep_s)
-    values = latencies(client, command)
+    values = measure.ask(client, command)
     after, seconds = cpu_s(), time.monotonic() - begin
     return {**values, **{name: (after[name] - before[name]) / seconds for name in before}}
 
@@ -204,7 +184,7 @@ def measure_row(servers, row, options, count_s=1, profile=None):
     servers.create(topic, row.partitions, servers.SYNC_CONFIG if row.commit else None)
     created_s = time.monotonic() - begin
     with running_client(options.client, servers, topic, row.partitions, row.rate, SIZE) as client:
-        first_s = next_line(client)["first_s"]
+        first_s = measure.next_line(client)["first_s"]
         servers.warm_up(lambda: time.sleep(WARM_UP_S))
         rounds = [one_round(servers, client) for _ in range(options.rounds)]
         rounds[0].update(system_calls(servers, row.rate, count_s), create_s=created_s + first_s)
@@ -266,7 +246,7 @@ def lasting_loads(servers, options):
     rate = options.mb_per_s * 1_000_000 // LASTING_SIZE
 
     with running_client(options.client, servers, topic, LASTING_PARTITIONS, rate, LASTING_SIZE) as client:
-        next_line(client)
+        measure.next_line(client)
         servers.warm_up(lambda: time.sleep(WARM_UP_S))
         yield "tls" if servers.ca else "steady", lasting_round(servers, client, options.seconds)
 

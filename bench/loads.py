@@ -221,10 +221,13 @@ class Bench:
 
     # ---- loads
 
-    def run(self, name, command, pid, limit_s=measure.RUN_S):
-        """Run a client to its end, and return its summary. With `perf`, profile it and the process `pid`."""
+    @contextlib.contextmanager
+    def profiled(self, name, pid):
+        """With `perf`, profile a node during the block."""
         if self.perf is None:
-            return measure.summary(measure.run_json(command, limit_s))
+            yield
+            return
+
         perf = harness.spawn(
             [*RECORD, os.path.join(self.perf, f"{name}.node.data"), "-p", pid],
             stdin=subprocess.DEVNULL,
@@ -233,12 +236,17 @@ class Bench:
         )
         try:
             time.sleep(0.3)
-            return measure.summary(
-                measure.run_json([*RECORD, os.path.join(self.perf, f"{name}.client.data"), "--", *command], limit_s)
-            )
+            yield
         finally:
             perf.send_signal(signal.SIGINT)
             perf.wait(30)
+
+    def run(self, name, command, pid, limit_s=measure.RUN_S):
+        """Run a client to its end, and return its summary. With `perf`, profile it and the process `pid`."""
+        if self.perf is not None:
+            command = [*RECORD, os.path.join(self.perf, f"{name}.client.data"), "--", *command]
+        with self.profiled(name, pid):
+            return measure.summary(measure.run_json(command, limit_s))
 
     def command(self, player, servers, topic, load, kind=None):
         """The command line of a producer for Kafka or StreamIt."""

@@ -108,6 +108,31 @@ def background(commands):
             end(process)
 
 
+@contextlib.contextmanager
+def conversation(args, env=None):
+    """Gives the process of a program for `ask`. After the block, its input ends, and it must end without an error."""
+    process = harness.spawn(args, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    try:
+        yield process
+        finish(process, args)
+    finally:
+        end(process)
+
+
+def next_line(process):
+    """The next line of a program's output, as an object."""
+    line = process.stdout.readline()
+    if not line:
+        raise Failure(f"the client ended: {process.stderr.read().decode().strip()}")
+    return json.loads(line)
+
+
+def ask(process, command=""):
+    """Send a line to a program, and return its answer."""
+    os.write(process.stdin.fileno(), f"{command}\n".encode())
+    return next_line(process)
+
+
 def program(name):
     return os.path.join(harness.BUILD, "bench", name)
 

@@ -92,11 +92,11 @@ def paced(rate, size, servers, topic, options):
     with servers.topic(topic, PARTITIONS):
         options.bench.prepare(int(rate * size * len(servers.addresses) * (WARM_UP_S + options.seconds)))
         with applications.running_client(options.client, servers, topic, PARTITIONS, rate, size) as client:
-            applications.next_line(client)
+            measure.next_line(client)
             time.sleep(WARM_UP_S)
 
-            applications.latencies(client)
-            return {**usage(servers, options.seconds), **applications.latencies(client)}
+            measure.ask(client)
+            return {**usage(servers, options.seconds), **measure.ask(client)}
 
 
 def one_at_a_time(servers, topic, options):

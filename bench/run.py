@@ -26,6 +26,7 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 if __name__ == "__main__" and len(sys.argv) > 1 and not sys.argv[1].startswith("-"):
     os.environ["STREAMIT_BUILD"] = sys.argv.pop(1)  # what is imported below looks for the programs there
 
+import capacity
 import figures
 import kafka_tools
 import loads
@@ -41,6 +42,7 @@ SETS = {
     "more": rows.GROUPS,
     "transactions": transactions.GROUPS,
     "kafka-tools": kafka_tools.GROUPS,
+    "capacity": capacity.GROUPS,
 }
 GROUPS = tuple(group for groups in SETS.values() for group in groups)
 RESULTS = os.path.join(HERE, "results.json")
