@@ -316,7 +316,9 @@ class Kafka(Servers):
                 "transaction.state.log.min.isr": min(count, 2),
                 "transaction.state.log.num.partitions": 1,
                 "group.initial.rebalance.delay.ms": 0,
-                "log.segment.delete.delay.ms": 0,
+                # With a delay of 0, Kafka looks for deleted logs every millisecond, which costs 0.04 cores.
+                "log.segment.delete.delay.ms": 100,
+                "log.initial.task.delay.ms": 100,
             }
             if ca:
                 settings.update(self.tls_settings(i), listeners=f"SSL://{address},CONTROLLER://{voters[i]}")
