@@ -4,8 +4,8 @@
 OLD is a build folder or an installation. NEW is a build folder, and provides the clients of both:
 `ninja -C NEW programs bench_tools`. The loads with a rate need Go. The default run takes about six minutes.
 
-In each round, each build starts three new nodes, and then a single one. A wake-up is a voluntary context switch of a
-thread of a node. A ratio is NEW / OLD within a round.
+In each round, each build starts three new nodes, then a single one, and then its `streamit dev`. A wake-up is a
+voluntary context switch of a thread of a node. A ratio is NEW / OLD within a round.
 """
 
 import argparse
@@ -25,6 +25,7 @@ if __name__ == "__main__" and len(sys.argv) > 2 and not any(word.startswith("-")
 
 import applications
 import failures
+import figures
 import loads
 import measure
 import peers
@@ -33,6 +34,7 @@ import table
 from measure import harness
 
 PARTITIONS, WARM_UP_S, SINGLE_RECORDS = 100, 1, 2000
+DEV_STARTS = 3
 FAILOVER_RATE = 1000  # records/s of 1 KB beside the probe
 SETTINGS = (
     f"At a rate, franz-go sends records with random keys into {PARTITIONS} partitions, from four producers with acks=all "
@@ -48,6 +50,8 @@ METRICS = {
     "p99": ("p99", "ms"),
     "leader_ms": ("wait after kill -9 of a leader", "ms"),
     "controller_ms": ("the same if it is the controller too", "ms"),
+    "ready_ms": ("ready", "ms"),
+    "resident_mb": ("resident memory of its node", "MB"),
 }
 
 
@@ -115,6 +119,21 @@ def failover(servers, _topic, _options):
     return {**machine, **waits}
 
 
+def dev(build):
+    """The medians of some starts. The time runs from the start of the command until it prints its ports."""
+    command, starts = [os.path.join(build, "bin", "streamit"), "dev", "--json", "--interactive", "--kafka-port", 0], []
+
+    with measure.watch() as machine:
+        for _ in range(DEV_STARTS):
+            begin = time.monotonic()
+            with measure.conversation(command) as process:
+                pid, ready_s = measure.next_line(process)["nodes"][0]["pid"], time.monotonic() - begin
+                time.sleep(figures.SETTLE_S)
+                starts.append({"ready_ms": ready_s * 1e3, "resident_mb": measure.memory_mb(pid, "VmRSS")})
+    return {**machine, **{name: table.median(starts, name) for name in starts[0]}}
+
+
+# With 0 nodes, a load starts its own.
 Load = collections.namedtuple("Load", "nodes title play metrics")
 SLOW_RATE = 200
 SLOW, SMALL, LARGE = (functools.partial(paced, *load) for load in ((SLOW_RATE, 200), (1000, 200), (20000, 1000)))
@@ -128,6 +147,7 @@ LOADS = {
     "1x1000": Load(1, "one node, 1,000/s of 200 B", SMALL, ("cores", "p99")),
     "1x20000": Load(1, "one node, 20,000/s of 1 KB", LARGE, ("cores", "p99")),
     "1xone": Load(1, "one node, one record at a time", one_at_a_time, ("p50",)),
+    "dev": Load(0, "`streamit dev`", dev, ("ready_ms", "resident_mb")),
 }
 
 
@@ -141,8 +161,8 @@ def daemon(build):
 def play_loads(folder, build, nodes, options):
     """Returns {load: values}, for the chosen loads with this number of nodes."""
     names = [name for name, load in LOADS.items() if name in options.rows and load.nodes == nodes]
-    if not names:
-        return {}
+    if not names or nodes == 0:
+        return {name: LOADS[name].play(build) for name in names}
 
     harness.DAEMON = daemon(build)
     servers = peers.StreamIt(tempfile.mkdtemp(dir=folder), nodes, options.set, delay_us=options.delay_us)
@@ -160,9 +180,9 @@ def measure_all(folder, options, errors):
     builds = [("old", options.old), ("new", options.new)]
 
     for number in range(options.rounds):
-        for nodes in (3, 1):
+        for nodes in sorted({LOADS[name].nodes for name in options.rows}, reverse=True):
             this_round = collections.defaultdict(dict)
-            with applications.attempt(errors, f"round {number + 1} of {options.rounds}, {nodes} node(s)"):
+            with applications.attempt(errors, f"round {number + 1} of {options.rounds}, {nodes or 'dev'} node(s)"):
                 for which, build in builds[::-1] if number % 2 else builds:
                     for name, values in play_loads(folder, build, nodes, options).items():
                         threads[name, which].append(values.pop("threads", {}))
