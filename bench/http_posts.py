@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """The plugin http_records beside a bare libmicrohttpd server, in about 40 seconds:
 
-    ninja -C build programs raw_http && bench/http_posts.py [SECONDS]
+    ninja -C build programs raw_http && bench/http_posts.py [SECONDS] [--write]
 
 It measures the memory and the threads for 1,000 reads that wait. Then wrk posts single records of 100 bytes over 50
 connections, for SECONDS (default 3) in each round. The bare server runs with one thread and with one for each core, and
@@ -11,18 +11,18 @@ the faster one counts. STREAMIT_BUILD selects another build.
 import contextlib
 import os
 import re
-import resource
 import shutil
 import statistics
 import sys
-import tempfile
 
 import measure  # first: it sets the path
 
 import harness
 import http_records
+import report
 
 READS, CONNECTIONS, ROUNDS = 1000, 50, 3
+SETTINGS = f"wrk posts single records of 100 B. The bare server is baselines/http.c. Medians of {ROUNDS} rounds."
 WRK_SCRIPT = 'wrk.method = "POST"; wrk.body = string.rep("x", 100); wrk.headers["Content-Type"] = "text/plain"'
 
 
@@ -42,7 +42,7 @@ def start_bare(stack, threads):
     return process.pid, f"127.0.0.1:{port}"
 
 
-def waiting_reads(node, client):
+def waiting_reads(figures, node, client):
     pid = node.process.pid
 
     def usage():
@@ -63,48 +63,49 @@ def waiting_reads(node, client):
             response = reader.receive()
             assert response.json.get("next_offset") == 1, response
 
-    print(f"{READS:,} reads that wait")
-    print(f"  {memory - memory_before:.1f} MB more, {memory:.1f} MB in all, {cpu_pct:.1f} % of a core")
-    print(f"  {threads_before} threads before, {threads} with them")
+    figures.add("more memory", memory - memory_before, "MB")
+    figures.add("more threads", threads - threads_before)
+    figures.add("CPU", cpu_pct, "% of a core")
 
 
 def load(pid, address, script, seconds):
     """Requests per second, microseconds of the server's CPU time for each, and their number."""
     before = measure.cpu_s(pid)
     command = ["wrk", "-t1", f"-c{CONNECTIONS}", f"-d{seconds}s", "-s", script, f"http://{address}/topics/bench"]
-    report = measure.run(command).decode()
-    assert "Non-2xx" not in report and "Socket errors" not in report, report
+    output = measure.run(command).decode()
+    assert "Non-2xx" not in output and "Socket errors" not in output, output
 
-    count = int(re.search(r"(\d+) requests in", report)[1])
-    return float(re.search(r"Requests/sec: *(\S+)", report)[1]), (measure.cpu_s(pid) - before) / count * 1e6, count
+    count = int(re.search(r"(\d+) requests in", output)[1])
+    return float(re.search(r"Requests/sec: *(\S+)", output)[1]), (measure.cpu_s(pid) - before) / count * 1e6, count
 
 
-def posts(servers, client, script, seconds):
+def posts(figures, servers, client, script, seconds):
     rounds = [{name: load(*server, script, seconds) for name, server in servers.items()} for _ in range(ROUNDS)]
     stored = client.values("bench", "offset=end")[1]
     assert stored >= sum(each["StreamIt"][2] for each in rounds), "records are missing"
 
-    print(f"{CONNECTIONS} connections that post single records")
     for name in servers:
         rate, cpu_us, _ = map(statistics.median, zip(*(each[name] for each in rounds)))
-        print(f"  {name:16} {rate:9,.0f} requests/s; CPU per request: {cpu_us:.1f} us")
+        figures.add(name, rate, "requests/s")
+        figures.add("its CPU per request", cpu_us, "us")
 
     ratios = [each.pop("StreamIt")[0] / max(each.values())[0] for each in rounds]
-    print(f"  ratio of the rates: {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
+    figures.add("ratio of the rates", statistics.median(ratios))
 
 
 def main():
-    seconds = int(sys.argv[1]) if len(sys.argv) > 1 else 3
+    parser = report.parser(__doc__)
+    parser.add_argument("seconds", nargs="?", type=int, default=3, metavar="SECONDS")
+    options = parser.parse_args()
     if not shutil.which("wrk"):
         sys.exit("wrk is missing: run tools/install-deps.sh bench")
 
-    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-
-    with tempfile.TemporaryDirectory(prefix="streamit-bench-") as folder, contextlib.ExitStack() as stack:
+    with measure.workplace(options.dir) as folder, contextlib.ExitStack() as stack:
+        figures = report.Report("http", "Records over HTTP", SETTINGS, folder, options.write)
         node = start_streamit(stack, folder)
         client = stack.enter_context(contextlib.closing(http_records.Client(node)))
-        waiting_reads(node, client)
+        with figures.part("reads", f"{READS:,} reads that wait"):
+            waiting_reads(figures, node, client)
         client.close()  # the next request connects again, so that no idle timeout matters
 
         script = os.path.join(folder, "post.lua")
@@ -113,7 +114,8 @@ def main():
 
         servers = {"StreamIt": (node.process.pid, http_records.address(node))}
         servers |= {f"bare, threads: {count}": start_bare(stack, count) for count in {1, os.cpu_count()}}
-        posts(servers, client, script, seconds)
+        with figures.part("posts", f"{CONNECTIONS} connections post for {options.seconds} s"):
+            posts(figures, servers, client, script, options.seconds)
 
 
 if __name__ == "__main__":

@@ -117,6 +117,8 @@ def conversation(args, env=None):
         finish(process, args)
     finally:
         end(process)
+        for pipe in process.stdin, process.stdout, process.stderr:
+            pipe.close()
 
 
 def next_line(process):

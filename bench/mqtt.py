@@ -1,5 +1,7 @@
 #!/usr/bin/python3
-"""The plugin mqtt beside Mosquitto, in about half a minute: ninja -C build programs raw_mqtt && bench/mqtt.py
+"""The plugin mqtt beside Mosquitto, in about half a minute:
+
+    ninja -C build programs raw_mqtt && bench/mqtt.py [--write]
 
 It measures the memory of 5,000 idle connections, and the rate and CPU time of 50 publishers with QoS 1. Each publisher
 has one message in flight, or 20 as Mosquitto's clients do. There is no subscriber, so Mosquitto discards the messages,
@@ -8,18 +10,18 @@ while StreamIt stores them in one partition. STREAMIT_BUILD selects another buil
 
 import contextlib
 import os
-import resource
 import shutil
 import statistics
 import sys
-import tempfile
 
 import measure  # first: it sets the path
 
 import harness
 import mqtt_wire
+import report
 
 CONNECTIONS, PUBLISHERS, ROUNDS, SECONDS = 5000, 50, 3, 2
+SETTINGS = f"QoS 1, 100 B, no subscriber: only StreamIt stores the messages. Medians of {ROUNDS} rounds of {SECONDS} s."
 
 
 def start_streamit(stack, folder):
@@ -46,7 +48,7 @@ def start_mosquitto(stack, folder):
     return process.pid, port
 
 
-def idle(name, pid, port):
+def idle(figures, name, pid, port):
     request = mqtt_wire.connect() + mqtt_wire.publish("bench", packet_id=1)
     response = mqtt_wire.ACCEPTED + mqtt_wire.puback(1)
     before = measure.memory_mb(pid, "VmRSS")
@@ -58,7 +60,8 @@ def idle(name, pid, port):
             assert clients[-1].ask(request, len(response)) == response
         cpu_pct, after = measure.idle_cpu_pct(pid, SECONDS), measure.memory_mb(pid, "VmRSS")
         assert all(client.ask(mqtt_wire.PING, 2) == mqtt_wire.PONG for client in clients)
-    print(f"  {name:9} {after - before:5.1f} MB more, {after:5.1f} MB in all, {cpu_pct:.1f} % of a core")
+    figures.add(f"{name}: more memory", after - before, "MB")
+    figures.add(f"{name}: CPU", cpu_pct, "% of a core")
 
 
 def load(pid, port, window):
@@ -69,29 +72,32 @@ def load(pid, port, window):
     return count / result["seconds"], (measure.cpu_s(pid) - before) / count * 1e6, result["cpu_s"] / count * 1e6
 
 
-def compare(servers, window):
+def compare(figures, servers, window):
     rounds = [{name: load(*server, window) for name, server in servers.items()} for _ in range(ROUNDS)]
     for name in servers:
         rate, server_us, load_us = map(statistics.median, zip(*(each[name] for each in rounds)))
-        print(f"  {name:9} {rate:9,.0f} messages/s; CPU per message: {server_us:.2f} us, publishers {load_us:.2f} us")
+        figures.add(name, rate, "messages/s")
+        figures.add("its CPU per message", server_us, "us")
+        figures.add("the publishers' CPU", load_us, "us")
 
     ratios = [each["StreamIt"][0] / each["Mosquitto"][0] for each in rounds]
-    print(f"  ratio of the rates: {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
+    figures.add("ratio of the rates", statistics.median(ratios))
 
 
 def main():
-    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    options = report.parser(__doc__).parse_args()
 
-    with tempfile.TemporaryDirectory(prefix="streamit-bench-") as folder, contextlib.ExitStack() as stack:
+    with measure.workplace(options.dir) as folder, contextlib.ExitStack() as stack:
         measure.need_disk(folder, 3e9)
+        figures = report.Report("mqtt", "MQTT", SETTINGS, folder, options.write)
         servers = {"StreamIt": start_streamit(stack, folder), "Mosquitto": start_mosquitto(stack, folder)}
-        print(f"{CONNECTIONS:,} idle connections that have published once")
-        for name, server in servers.items():
-            idle(name, *server)
+
+        with figures.part("idle", f"{CONNECTIONS:,} idle connections that have published once"):
+            for name, server in servers.items():
+                idle(figures, name, *server)
         for window in (1, 20):
-            print(f"{PUBLISHERS} publishers, each with {window} in flight")
-            compare(servers, window)
+            with figures.part(f"{window} in flight", f"{PUBLISHERS} publishers, each with {window} in flight"):
+                compare(figures, servers, window)
 
 
 if __name__ == "__main__":

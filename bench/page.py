@@ -3,6 +3,7 @@
 import html
 import os
 
+import capacity
 import measure
 import kafka_java  # in the path since measure was imported
 import kafka_tools
@@ -98,7 +99,7 @@ quotient of two cells.
 - **To all:** a load lasts a few seconds at most, and there is no real network. On a virtual machine, the host can stop
   the CPUs for milliseconds, and tail latencies then differ several times between rounds. Trust factors, not percents.
 
-{applications}{lasting}{tools}{queues}## Repeat it
+{applications}{lasting}{tools}{capacity}{queues}## Repeat it
 
     make bench BENCH_ARGS='--rows figures'
 
@@ -160,6 +161,18 @@ keeps the tools' JVM warm, so send more records to get the same figures.
 
     bench/kafka_tools.py .
 {commands}
+
+"""
+CAPACITY_TEXT = """## Full speed and synced writes
+
+At full speed, a real client is the limit on these cores. So a small program replays the same encoded requests to both
+systems, with `acks=all`, over 24 connections to 96 partitions. One record at a time goes to one partition. For synced
+writes, Kafka has `flush.messages=1`, and every replica syncs before the acknowledgement.
+
+{table}
+
+A star means that every round was disturbed. `bench/run.py build --rows capacity --write` repeats this.
+{measured}
 
 """
 QUEUES_TEXT = """## Queues
@@ -336,6 +349,20 @@ def tools_text(results):
     )
 
 
+def capacity_text(results):
+    """Empty until both systems have been measured."""
+    lines, facts = [], {}
+    for group in capacity.GROUPS:
+        rates, cpu = cells(results, group.name, "rate"), cells(results, group.name, "cpu_us")
+        if len(rates) == len(capacity.PLAYERS):
+            texts = [each[player].replace("*", "\\*") for each in (rates, cpu) for player in capacity.PLAYERS]
+            lines.append([group.rows[0].title, *texts])
+            facts[group.rows[0].title] = results[group.name]["facts"]
+
+    head = ["", "StreamIt, records/s", "Kafka", "StreamIt, CPU per record, us", "Kafka"]
+    return CAPACITY_TEXT.format(table=table.markdown(lines, head), measured=measured(facts)) if lines else ""
+
+
 def text(results):
     lines = []
     for title, unit, group, metric, _ in LINES:
@@ -350,6 +377,7 @@ def text(results):
         applications=APPLICATIONS_TEXT.format(measured=measured(applications["facts"])) if applications else "",
         lasting=lasting_text(**results[LASTING]) if LASTING in results else "",
         tools=tools_text(results),
+        capacity=capacity_text(results),
         queues=queues_text(**results[QUEUES]) if QUEUES in results else "",
     )
 

@@ -11,13 +11,11 @@
 STREAMIT_BUILD selects another build. The file is not site.py, because that is a module of Python.
 """
 
-import argparse
 import contextlib
 import glob
 import json
 import os
 import random
-import resource
 import ssl
 import subprocess
 import sys
@@ -31,6 +29,7 @@ import measure  # first: it sets the path
 import certificates
 import harness
 import kafka_java
+import report
 import sites
 from uplink import Uplink
 
@@ -40,15 +39,16 @@ MIRROR_MAKER = "org.apache.kafka:connect-mirror:4.3.2"
 DAY_S = 86400
 SETTLE_S = 63  # by then, segments are synced and closed, the audit log has its repeats, and the scrub has run
 KEEP_ALL = "broker.retention_bytes=-1"
+SETTINGS = "A site with etc/site.cfg forwards records of 500 B to its centre. Each figure is one round."
 
 
 class Bench(contextlib.ExitStack):
     """The folder, nodes and links of one figure."""
 
-    def __init__(self, args):
+    def __init__(self, parent, args, figures):
         super().__init__()
-        self.args = args
-        self.folder = self.enter_context(tempfile.TemporaryDirectory(prefix="streamit-bench-", dir=args.dir))
+        self.args, self.add = args, figures.add
+        self.folder = self.enter_context(tempfile.TemporaryDirectory(dir=parent))
 
     def link(self, **options):
         return self.enter_context(contextlib.closing(Uplink(**options)))
@@ -118,10 +118,9 @@ def narrow(bench):
 
     harness.until("all is forwarded", lambda: forwarded(site) >= count // 100 * 100, 10 * bench.args.seconds)
     seconds, stored = time.monotonic() - began, sites.total(centre, "bytes")
-    print(
-        f"  {stored / 1e6:.2f} MB stored in {seconds:.0f} s, from the first record on; sent {link.up.carried / 1e6:.2f} MB"
-    )
-    print(f"  stored / what the link can carry: {stored / seconds / NARROW_BYTES_PER_S:.2f} (target: 0.8)")
+    bench.add(f"stored in {seconds:.0f} s", stored / 1e6, "MB")
+    bench.add("sent", link.up.carried / 1e6, "MB")
+    bench.add("stored / what the link can carry (target: 0.8)", stored / seconds / NARROW_BYTES_PER_S)
 
 
 # ---- mirror
@@ -185,10 +184,10 @@ def mirror(bench):
     with bench.peak_mb(start_mirror_maker(bench, site, centre).pid) as their_mb:
         theirs = arrival_rate(centre, f"site.{sites.TOPIC}", count)
 
-    print(f"  {count:,} records of 500 bytes")
-    print(f"  forwarder     {ours:9,.0f} records/s, {our_mb[0]:4.0f} MB for the whole node")
-    print(f"  MirrorMaker 2 {theirs:9,.0f} records/s, {their_mb[0]:4.0f} MB")
-    print(f"  rate: {ours / theirs:.2f} (target: 1); memory: {our_mb[0] / their_mb[0]:.2f} (target: 0.1)")
+    bench.add(f"forwarder, {megabytes:,} MB", ours, "records/s")
+    bench.add("ratio to MirrorMaker 2 (target: 1)", ours / theirs)
+    bench.add("memory of the whole node", our_mb[0], "MB")
+    bench.add("ratio to MirrorMaker 2 (target: 0.1)", our_mb[0] / their_mb[0])
 
 
 # ---- traffic
@@ -205,8 +204,8 @@ def traffic(bench):
     first = link.up.carried + link.down.carried
     time.sleep(bench.args.seconds)
     idle_bytes = link.up.carried + link.down.carried - first
-    print(f"  {first} bytes to connect and send one record; then {idle_bytes} bytes in {bench.args.seconds} s")
-    print(f"  {idle_bytes / bench.args.seconds * DAY_S / 1e6:.2f} MB a day (target: 10)")
+    bench.add("to connect and send one record", first, "bytes")
+    bench.add(f"for {bench.args.seconds} s (target: 10)", idle_bytes / bench.args.seconds * DAY_S / 1e6, "MB a day")
 
 
 # ---- memory
@@ -222,11 +221,11 @@ def memory(bench):
     site = bench.site(link, KEEP_ALL, *ca.sets("transport_tcp"))
 
     with bench.peak_mb(site.process.pid) as peak:
-        print(f"  {measure.anonymous_mb(site.process.pid):5.1f} MB after the start")
+        bench.add("after the start", measure.anonymous_mb(site.process.pid), "MB")
         devices = bench.devices(site, ssl.create_default_context(cafile=ca.file))
-        print(f"  {measure.anonymous_mb(site.process.pid):5.1f} MB with {DEVICES:,} devices")
+        bench.add("with the devices", measure.anonymous_mb(site.process.pid), "MB")
         count = fill(site, megabytes, 500)
-        print(f"  {peak[0]:5.1f} MB at most while a backlog of {megabytes:,} MB was written")
+        bench.add(f"peak while {megabytes:,} MB were written", peak[0], "MB")
 
         link.target = target
         harness.until("records flow", lambda: forwarded(site))
@@ -235,7 +234,7 @@ def memory(bench):
             for number in random.sample(range(DEVICES), DEVICES // 10):
                 sites.publish(devices[number], [(f"sensors/{number}", b"21.5")])
             time.sleep(0.1)
-        print(f"  {peak[0]:5.1f} MB at most after {forwarded(site) * 500 / 1e6:,.0f} MB were forwarded (target: 64)")
+        bench.add(f"peak after {forwarded(site) * 500 / 1e6:,.0f} MB were forwarded (target: 64)", peak[0], "MB")
 
 
 # ---- idle
@@ -289,38 +288,44 @@ def idle(bench):
         for key, count in wake_ups(node).items():
             by_name[key[1]] = by_name.get(key[1], 0) + (count - wakes.get(key, 0)) / seconds
         changed = [os.path.basename(path) for path, stamp in written(node).items() if files.get(path) != stamp]
-        print(f"  {node.name}: {sum(by_name.values()):.1f} wake-ups a second (target: 20)")
-        print(f"    by thread: {json.dumps({name: round(rate, 1) for name, rate in by_name.items() if rate})}")
-        print(f"    files written in {seconds} s: {', '.join(changed) or 'none'} (target: none)")
+        bench.add(f"{node.name}: wake-ups (target: 20)", sum(by_name.values()), "a second")
+        bench.add(f"files written in {seconds} s (target: 0)", len(changed))
+        print(f"    wake-ups: {json.dumps({name: round(rate, 1) for name, rate in by_name.items() if rate})}")
+        print(f"    files: {', '.join(changed) or 'none'}")
         print(f"    log events: {', '.join(line['event'] for line in node.logs()[line_count:]) or 'none'}")
 
 
-FIGURES = {figure.__name__: figure for figure in (narrow, mirror, traffic, memory, idle)}
+FIGURES = {
+    "narrow": (narrow, "a link of 256 kbit/s, with a round trip of 600 ms"),
+    "mirror": (mirror, "a backlog on loopback"),
+    "traffic": (traffic, "the traffic of an idle forwarder"),
+    "memory": (memory, f"anonymous memory with {DEVICES:,} devices over TLS"),
+    "idle": (idle, f"{DEVICES:,} silent devices"),
+}
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = report.parser(__doc__)
     parser.add_argument("figures", nargs="*", metavar="FIGURE", help="what to measure (default: all)")
     parser.add_argument("--backlog-mb", type=int, help="size of the backlog (default: mirror 1000, memory 5000)")
     parser.add_argument(
         "--seconds", type=int, default=45, help="time of a measurement; idle takes a third (default: 45)"
     )
-    parser.add_argument("--dir", help="folder on the disk to use (default: that for temporary files)")
     args = parser.parse_args()
     if not set(args.figures) <= set(FIGURES):
         parser.error(f"the figures are {', '.join(FIGURES)}")
 
-    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    for name in args.figures or FIGURES:
-        print(name, flush=True)
-        try:
-            with Bench(args) as bench:
-                FIGURES[name](bench)
-        except unittest.SkipTest as reason:
-            print(f"  skipped: {reason}")
-        except measure.Failure as failure:
-            sys.exit(f"{name}: {failure}")
+    with measure.workplace(args.dir) as folder:
+        figures = report.Report("remote site", "A remote site", SETTINGS, folder, args.write)
+        for name in args.figures or FIGURES:
+            play, settings = FIGURES[name]
+            try:
+                with figures.part(name, settings), Bench(folder, args, figures) as bench:
+                    play(bench)
+            except unittest.SkipTest as reason:
+                print(f"  skipped: {reason}")
+            except measure.Failure as failure:
+                sys.exit(f"{name}: {failure}")
 
 
 if __name__ == "__main__":

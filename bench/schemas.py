@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """The plugin schema_registry on one node, in about 40 seconds:
 
-    ninja -C build programs && bench/schemas.py [SECONDS [VERSIONS [URL]]]
+    ninja -C build programs && bench/schemas.py [SECONDS [VERSIONS [URL]]] [--write]
 
 It measures a node with and without an unused registry, the memory with 1,000 subjects in use, and the time to load
 VERSIONS (default 50,000). wrk then looks up an id, and registers a schema that exists, over 50 connections for SECONDS
@@ -15,7 +15,6 @@ import re
 import shutil
 import statistics
 import sys
-import tempfile
 import time
 import urllib.request
 
@@ -23,10 +22,12 @@ import measure  # first: it sets the path
 
 import grpc_client
 import harness
+import report
 from record_batch import Record
 from registry_case import CONTENT_TYPE, Api, instances, record
 
 SUBJECTS, CONNECTIONS, STARTS = 1000, 50, 5
+SETTINGS = f"One node, and Avro records with ten fields. wrk has {CONNECTIONS} connections."
 
 
 def schema(number, count=10):
@@ -42,7 +43,7 @@ def running(folder, name, config):
         node.stop()
 
 
-def unused(folder, config):
+def unused(figures, folder, config):
     for name, each in ("without the registry", harness.CONFIG), ("with it, unused", config):
         rows = []
         for _ in range(STARTS):
@@ -50,10 +51,11 @@ def unused(folder, config):
             with running(folder, "unused", each) as node:
                 rows.append((time.monotonic() - began, measure.memory_mb(node.process.pid, "VmRSS")))
         seconds, memory = map(statistics.median, zip(*rows))
-        print(f"{name}: ready in {seconds * 1000:.0f} ms, {memory:.1f} MB")
+        figures.add(f"{name}: ready", seconds * 1000, "ms")
+        figures.add("its memory", memory, "MB")
 
 
-def load(folder, config, count):
+def load(figures, folder, config, count):
     with running(folder, "load", config) as node, grpc_client.Client(node) as client, Api(node) as api:
         client.create("_schemas", config={"cleanup.policy": "compact"})
         for number in range(0, count, 10):
@@ -67,7 +69,8 @@ def load(folder, config, count):
         began, cpu_s = time.monotonic(), measure.cpu_s(node.process.pid)
         api.get(f"/schemas/ids/{count}")
         seconds, cpu_s = time.monotonic() - began, measure.cpu_s(node.process.pid) - cpu_s
-        print(f"{count:,} versions load in {seconds:.2f} s, with {cpu_s:.2f} s of CPU time")
+        figures.add("time", seconds, "s")
+        figures.add("CPU time", cpu_s, "s")
 
 
 def rates(folder, url, seconds):
@@ -86,36 +89,47 @@ def rates(folder, url, seconds):
         "registration",
         ["-s", script, url + path],
     ):
-        report = measure.run(["wrk", "-t1", f"-c{CONNECTIONS}", f"-d{seconds}s", *words]).decode()
-        assert "Non-2xx" not in report, report
-        found[name] = float(re.search(r"Requests/sec: *(\S+)", report)[1])
+        output = measure.run(["wrk", "-t1", f"-c{CONNECTIONS}", f"-d{seconds}s", *words]).decode()
+        assert "Non-2xx" not in output, output
+        found[name] = float(re.search(r"Requests/sec: *(\S+)", output)[1])
         assert found[name] > 0, f"{url} has sent no response in {seconds} s: give it more time"
     return found
 
 
-def in_use(folder, config, seconds, other_url):
+def in_use(figures, folder, config, seconds, other_url):
     with running(folder, "used", config) as node, Api(node) as api:
         for number in range(SUBJECTS):
             api.register(f"s{number}-value", schema(number))
             api.get(f"/schemas/ids/{api.register(f's{number}-value', schema(number, 11))}")
-        print(f"{SUBJECTS:,} subjects with two versions each: {measure.memory_mb(node.process.pid, 'VmRSS'):.1f} MB")
+        figures.add("memory", measure.memory_mb(node.process.pid, "VmRSS"), "MB")
         ours = rates(folder, f"http://{api.connection.host}:{api.connection.port}", seconds)
 
     theirs = rates(folder, other_url, seconds) if other_url else {}
     for name, rate in ours.items():
-        print(f"{name}: {rate:,.0f} requests/s" + (f", {rate / theirs[name]:.1f} times the other's" if theirs else ""))
+        figures.add(name, rate, "requests/s")
+        if theirs:
+            figures.add("ratio to the other registry", rate / theirs[name])
 
 
 def main():
-    seconds, count, other_url = (sys.argv[1:] + ["3", "50000", None][len(sys.argv) - 1 :])[:3]
+    parser = report.parser(__doc__)
+    parser.add_argument("seconds", nargs="?", type=int, default=3, metavar="SECONDS")
+    parser.add_argument("versions", nargs="?", type=int, default=50000, metavar="VERSIONS")
+    parser.add_argument("url", nargs="?", metavar="URL")
+    options = parser.parse_args()
     if not shutil.which("wrk"):
         sys.exit("wrk is missing: run tools/install-deps.sh bench")
 
-    with tempfile.TemporaryDirectory(prefix="streamit-bench-") as folder:
+    with measure.workplace(options.dir) as folder:
+        figures = report.Report("schemas", "The schema registry", SETTINGS, folder, options.write)
         config = harness.with_plugins(folder, instances())
-        unused(folder, config)
-        load(folder, config, int(count))
-        in_use(folder, config, int(seconds), other_url)
+
+        with figures.part("unused", f"the median of {STARTS} starts"):
+            unused(figures, folder, config)
+        with figures.part("loading", f"loading {options.versions:,} versions"):
+            load(figures, folder, config, options.versions)
+        with figures.part("in use", f"{SUBJECTS:,} subjects with two versions each; {options.seconds} s for a rate"):
+            in_use(figures, folder, config, options.seconds, options.url)
 
 
 if __name__ == "__main__":

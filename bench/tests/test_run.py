@@ -2,8 +2,11 @@
 """The benchmark's own test: its arithmetic, its limit programs with small numbers, and, with --round, one quick
 round."""
 
+import contextlib
+import io
 import json
 import os
+import pathlib
 import re
 import shutil
 import signal
@@ -20,11 +23,13 @@ from unittest import mock
 
 BENCH = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
+import capacity
 import figures
 import loads
 import measure
 import page
 import peers
+import report
 import run
 import storage
 import table
@@ -141,6 +146,31 @@ class Arithmetic(unittest.TestCase):
         self.assertIn("| 111 | 222 | 2 of 3 |", text(busy, quiet, busy))
         self.assertIn(r"| 333\* | 444\* | 1 of 1 |", text(busy))
         self.assertNotIn("Kafka's own tools", text({"wire.mean": 111}))
+
+    def test_the_page_shows_a_capacity_only_beside_kafka(self):
+        def text(values):
+            return page.text({"replay-large": {"facts": dict(measure.machine(".")), "rounds": [values]}})
+
+        ours, theirs = {"wire.rate": 111, "wire.cpu_us": 333}, {"kafka.rate": 222, "kafka.cpu_us": 444}
+        self.assertIn("| one node, batches of 64 KB | 111 | 222 | 333 | 444 |", text({**ours, **theirs}))
+        self.assertNotIn("Full speed", text(ours))
+
+    def test_a_part_of_a_report_replaces_only_itself(self):
+        with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+            results, document = pathlib.Path(folder, "results.json"), pathlib.Path(folder, "RESULTS.md")
+            results.write_text('{"another": 555}')
+            document.write_text("666")
+            stack.enter_context(mock.patch.object(run, "RESULTS", results))
+            stack.enter_context(mock.patch.object(measure, "HERE", folder))
+            stack.enter_context(contextlib.redirect_stdout(io.StringIO()))
+
+            for part, value, write in ("a", 111, True), ("b", 222, True), ("a", 333, True), ("b", 444, False):
+                one = report.Report("name", "Title", "Settings.", folder, write)
+                with one.part(part, "load"):
+                    one.add("figure", value, "MB")
+
+            self.assertEqual(re.findall(r"^666|\d+ MB", document.read_text()), ["666", "333 MB", "222 MB"])
+            self.assertEqual(json.loads(results.read_text())["another"], 555)
 
     def test_each_load_that_lasts_has_its_own_commit_and_mark(self):
         facts = {load: {"when": "Monday", "commit": commit, "machine": "m"} for load, commit in zip("abc", "211")}
@@ -276,6 +306,8 @@ class Limits(unittest.TestCase):
             ["raw_kafka", "produce"],
             ["raw_paced", "relay", ".", "1", "1"],
             ["raw_sleep", "1"],
+            ["raw_delay", "localhost", "1", "2", "3"],
+            ["raw_replay", "t", "1", "1", "1", "1", "1", "127.0.0.1:1"],
             ["raw_ack", ".", "1", "1", "udp"],
             ["raw_s3", "get", "url"],
             ["raw_s3", "put", "url", "0"],
@@ -385,6 +417,26 @@ class Peers(unittest.TestCase):
             self.assertIn("out of memory", str(caught.exception))
 
 
+class Replay(unittest.TestCase):
+    def setUp(self):
+        self.servers = peers.StreamIt(tempfile.mkdtemp(), 1)
+        self.addCleanup(self.servers.close)
+        self.servers.create("t", 1)
+        self.command = capacity.command(self.servers, "t", capacity.LARGE, 60, 10 * 64000)
+
+    def test_it_counts_what_was_stored(self):
+        _, load, reading = map(json.loads, measure.run(self.command).splitlines())
+        self.assertEqual((load["records"], reading["read"], self.servers.end_offset("t")), (640, 704, 704))
+
+    def test_it_notices_records_of_others(self):
+        for steps, complaint in (0, "acknowledged with the wrong offset"), (1, "the log ends at the wrong offset"):
+            with self.assertRaisesRegex(measure.Failure, complaint), measure.conversation(self.command) as client:
+                measure.next_line(client)
+                for _ in range(steps):
+                    measure.ask(client)
+                measure.run(self.command)
+
+
 class Whole(unittest.TestCase):
     def setUp(self):
         self.folder = tempfile.mkdtemp()
@@ -433,6 +485,15 @@ class Whole(unittest.TestCase):
         self.assertEqual(one["idle_open_files"], 0)
         self.assertEqual(one["open_segments"], 5000)
 
+    def test_two_builds_are_compared_with_a_delay_between_the_nodes(self):
+        build = measure.harness.BUILD
+        options = ["--rows", "idle,3xone,dev", "--rounds", 1, "--seconds", 0.2, "--delay-us", 500, "--dir", self.folder]
+        out = measure.run([os.path.join(BENCH, "replication.py"), build, build, *options], 200).decode()
+
+        self.assertGreater(float(re.search(r"one record at a time: p50 +([\d.]+) ms", out)[1]), 1)
+        self.assertRegex(out, r"(?s)idle nodes: wake-ups +[1-9].*`streamit dev`: ready +[1-9]")
+        self.assertEqual((os.listdir(self.folder), self.left()), ([], []))
+
     def test_an_interrupt_leaves_nothing(self):
         process = self.start("--rows", "latency", "--rounds", "1000")
         while "latency" not in process.stderr.readline():
@@ -458,4 +519,6 @@ class Whole(unittest.TestCase):
 if __name__ == "__main__":
     whole = "--round" in sys.argv
     sys.argv = [a for a in sys.argv if a != "--round"]
-    unittest.main(verbosity=2, defaultTest=["Whole"] if whole else ["Arithmetic", "Storage", "Limits", "Peers"])
+    unittest.main(
+        verbosity=2, defaultTest=["Whole"] if whole else ["Arithmetic", "Storage", "Limits", "Peers", "Replay"]
+    )
