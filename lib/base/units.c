@@ -163,42 +163,51 @@ static bool zone(const char *at, int *out)
     return *at == '\0' && hours < 24 && minutes < 60;
 }
 
-/* ISO 8601 with a time zone: 2026-12-18T10:00:00Z, 2026-12-18 10:00+01:00, ...T10:00:00.250Z. */
+/* "10:00", "10:00:00" or "10:00:00.250". */
+static bool time_of_day(const char **at, struct tm *tm, int64_t *ms)
+{
+    if (!digits(at, 2, ':', &tm->tm_hour) || !digits(at, 2, '\0', &tm->tm_min)) {
+        return false;
+    }
+    if (**at == ':') {
+        (*at)++;
+        if (!digits(at, 2, '\0', &tm->tm_sec)) {
+            return false;
+        }
+    }
+
+    /* Digits after the third have a scale of 0, so they are accepted and ignored. */
+    if (**at == '.') {
+        (*at)++;
+        for (int scale = 100; isdigit((unsigned char)**at); (*at)++, scale /= 10) {
+            *ms += scale * (**at - '0');
+        }
+    }
+    return true;
+}
+
+/* ISO 8601: 2026-12-18T10:00:00Z, 2026-12-18 10:00+01:00, ...T10:00:00.250Z, 2026-12-18. */
 static bool iso(const char *at, int64_t *out)
 {
     struct tm tm = {.tm_sec = 0};
+    int64_t ms = 0;
 
     if (!digits(&at, 4, '-', &tm.tm_year) || !digits(&at, 2, '-', &tm.tm_mon) ||
         !digits(&at, 2, '\0', &tm.tm_mday)) {
         return false;
     }
 
-    if (*at != 'T' && *at != 't' && *at != ' ') {
-        return false;
-    }
-    at++;
-
-    if (!digits(&at, 2, ':', &tm.tm_hour) || !digits(&at, 2, '\0', &tm.tm_min)) {
-        return false;
-    }
-    if (*at == ':') {
+    bool has_time = *at == 'T' || *at == 't' || *at == ' ';
+    if (has_time) {
         at++;
-        if (!digits(&at, 2, '\0', &tm.tm_sec)) {
+        if (!time_of_day(&at, &tm, &ms)) {
             return false;
         }
     }
 
-    /* Digits after the third have a scale of 0, so they are accepted and ignored. */
-    int64_t ms = 0;
-    if (*at == '.') {
-        at++;
-        for (int scale = 100; isdigit((unsigned char)*at); at++, scale /= 10) {
-            ms += scale * (*at - '0');
-        }
-    }
-
-    int east;
-    if (!zone(at, &east)) {
+    /* The machine's zone is never used, so a script means the same moment everywhere. */
+    int east = 0;
+    if ((has_time || *at != '\0') && !zone(at, &east)) {
         return false;
     }
 

@@ -28,8 +28,10 @@ void units_text(const char *unit, int64_t value, char out[UNITS_TEXT_MAX]);
 /* Describe the valid values, for "expected ..., found ...": "a duration from 1ms to 1d (...)". */
 void units_expected(const char *unit, int64_t min, int64_t max, char out[UNITS_EXPECTED_MAX]);
 
-/* Parse a point in time to milliseconds since 1970. @return false if the text is not a time */
+/* Parse a point in time to milliseconds since 1970. A date alone is its beginning in UTC, or in the
+ * zone that follows it. A time of day needs a zone.
+ * @return false if the text is not a time */
 bool units_time(const char *text, int64_t now_ms, int64_t *out);
-#define UNITS_TIME_FORMS "@UNIX_MS, -90s, -15m, -1h, -7d or 2026-12-18T10:00:00Z"
+#define UNITS_TIME_FORMS "@UNIX_MS, -90s, -15m, -1h, -7d, 2026-12-18 or 2026-12-18T10:00:00Z"
 
 #endif /* STREAMIT_LIB_BASE_UNITS_H */
