@@ -10,6 +10,7 @@
 #include <libconfig.h>
 
 #include "kernel/config/config_text.h"
+#include "kernel/config/foreign.h"
 #include "kernel/config/option.h"
 #include "kernel/config/retired.h"
 #include "lib/base/address.h"
@@ -602,6 +603,15 @@ int kernel_config_read(apr_pool_t *pool, const char *path, const char *const *se
     apr_pool_cleanup_register(pool, &config->cfg, destroy_cfg, apr_pool_cleanup_null);
 
     if (config_read_string(&config->cfg, config->text.text) != CONFIG_TRUE) {
+        const char *kind = kernel_config_foreign_kind(config->text.text);
+        if (kind != NULL) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "%.70s is %s, but StreamIt has its own format. Start from "
+                               "etc/standalone.cfg, and see \"Broker settings\" in "
+                               "docs/guides/kafka.md",
+                               path, kind);
+        }
+
         /* libconfig counts the lines of the text in which each @include is expanded. */
         struct kernel_config_line origin =
             kernel_config_text_origin(&config->text, (unsigned)config_error_line(&config->cfg));

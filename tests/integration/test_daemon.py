@@ -61,6 +61,22 @@ class Options(harness.TestCase):
         self.assertEqual(out.status, 0, repr(out))
         self.assertFalse(os.path.exists(data))
 
+    def test_the_file_of_another_broker_is_named_by_its_content(self):
+        for text, expected in {
+            '# the "License"\r\nprocess.roles=broker\r\nlisteners=PLAINTEXT://:9092\r\n': "Kafka server.properties",
+            '\n  log.dirs = /data/*\nssl.key.password=a"b': "Kafka server.properties",
+            "redpanda:\n  data_directory: /var/lib/redpanda/data\n": "redpanda.yaml",
+            "node.id = 1;\nplugins: { };\n": "node.cfg:1: syntax error",
+            "# broker.id=1\nnot a setting": "node.cfg:2: syntax error",
+        }.items():
+            with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
+                file.write(text)
+            out = self.daemon("--config", file.name)
+            self.assertEqual(out.status, 2, repr(out))
+            self.assertIn(expected, out.err)
+            self.assertEqual("docs/guides/kafka.md" in out.err, "syntax" not in expected, out.err)
+        self.assertIn(b"# Broker settings\n", harness.read(os.path.join(harness.ROOT, "docs/guides/kafka.md")))
+
     def test_check_refuses_a_coordinator_log_of_few_segments(self):
         out = self.daemon("--config", harness.CONFIG, "--set", "broker.coordinator_log_bytes_max=16M", "--check")
         self.assertEqual(out.status, 2, repr(out))
