@@ -373,6 +373,7 @@ static int client_open(struct forwarder *fwd, struct sti_err *err)
     }
 
     fwd->gateway = sti_gateway_of(&binding);
+    fwd->gateway_self = binding.self;
     rc = fwd->gateway->open_plugin(binding.self, &plugin, &callbacks, fwd, &fwd->client, &cause);
     if (rc == STI_E_INVALID_ARGUMENT) {
         return sti_err_set(err, STI_E_CONFIG, "topics: %s", cause.msg);

@@ -20,6 +20,7 @@
 #include <sys/queue.h>
 
 #include "streamit/gateway.h"
+#include "topic_names.h"
 #include "window.h"
 
 #define FWD_ORIGIN_HEADER "streamit-origin"
@@ -29,7 +30,6 @@
 
 enum {
     FWD_SITE_MAX = 64,
-    FWD_TOPIC_MAX = 249,
     FWD_GROUP_SIZE = 128,
     FWD_BATCH_BYTES = 1000000 /* below the default limit of Kafka and of StreamIt */
 };
@@ -141,6 +141,7 @@ struct forwarder {
     const struct sti_host *host;
     const struct fwd_conf *conf;
     const struct sti_gateway *gateway;
+    void *gateway_self;
     struct sti_gateway_client *client;
     char group[FWD_GROUP_SIZE];
 
@@ -178,6 +179,7 @@ struct forwarder {
     char last_error[256]; /* of a connection to the centre */
     struct sti_err group_error;
     uint64_t lost_count, lost_us, report_us;
+    uint32_t missing_count; /* the names in the option `topics` that no topic has */
     char lost_topic[FWD_TOPIC_MAX + 1];
     struct {
         struct sti_metric *records, *bytes, *lost, *away, *waiting, *stopped;

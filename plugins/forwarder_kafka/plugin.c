@@ -5,8 +5,6 @@
 #include "forwarder.h"
 #include "streamit/option_row.h"
 
-#define NAME_CHARACTERS "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
-
 static const struct sti_option *const options[] = {
     STI_OPTION_STRING(struct fwd_conf, "to", to, NULL, 1, 4096,
                       "Kafka listeners of the centre, as HOST:PORT, with commas between them.",
@@ -48,7 +46,7 @@ static bool is_address(const char *text, size_t len)
     if (text[0] == '[') {
         return has_port && host_len > 2 && colon[-1] == ']';
     }
-    return has_port && strspn(text, NAME_CHARACTERS) == host_len;
+    return has_port && strspn(text, FWD_NAME_CHARACTERS) == host_len;
 }
 
 static int addresses_check(const char *text, struct sti_err *err)
@@ -68,7 +66,7 @@ static int addresses_check(const char *text, struct sti_err *err)
 
 static int target_check(const char *text, struct sti_err *err)
 {
-    for (const char *at = text; *(at += strspn(at, NAME_CHARACTERS)) != '\0';) {
+    for (const char *at = text; *(at += strspn(at, FWD_NAME_CHARACTERS)) != '\0';) {
         if (strncmp(at, "{site}", strlen("{site}")) != 0 &&
             strncmp(at, "{topic}", strlen("{topic}")) != 0) {
             return sti_err_set(err, STI_E_CONFIG,
@@ -79,22 +77,6 @@ static int target_check(const char *text, struct sti_err *err)
         at = strchr(at, '}') + 1;
     }
     return STI_OK;
-}
-
-/* Find the `]` of the character class that begins at `at`, or the end of the text. */
-static const char *class_end(const char *at)
-{
-    at += at[1] == '^' ? 2 : 1;
-    at += *at == ']'; /* as the first character, it stands for itself */
-
-    for (; *at != '\0' && *at != ']'; at++) {
-        if (at[0] == '\\' && at[1] != '\0') {
-            at++;
-        } else if (at[0] == '[' && at[1] == ':' && strstr(at, ":]") != NULL) {
-            at = strstr(at, ":]") + 1;
-        }
-    }
-    return at;
 }
 
 /* Look for the usual mistakes in `topics`. A list or an MQTT filter is a valid expression that
@@ -126,7 +108,7 @@ static const char *topics_mistake(const char *text)
         } else if (*at == '{') {
             at += strspn(at + 1, "0123456789,");
         } else if (*at == '[') {
-            at = class_end(at);
+            at = fwd_class_end(at);
             if (*at == '\0') {
                 return "has a [ without its ]";
             }
@@ -145,7 +127,7 @@ static int conf_check(const struct fwd_conf *conf, struct sti_err *err)
     rd_kafka_conf_t *properties;
 
     /* A slash would make the origin ambiguous, and the name may become part of a topic's. */
-    if (conf->site[strspn(conf->site, NAME_CHARACTERS)] != '\0') {
+    if (conf->site[strspn(conf->site, FWD_NAME_CHARACTERS)] != '\0') {
         return sti_err_set(err, STI_E_CONFIG,
                            "site: \"%s\" may have only letters, digits, '.', '_' and '-'",
                            conf->site);

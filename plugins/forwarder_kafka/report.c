@@ -74,9 +74,9 @@ static void away_report(struct forwarder *fwd, uint64_t waiting)
         const char *reason = fwd->last_error[0] != '\0' ? fwd->last_error : "no acknowledgement";
         (void)snprintf(detail, sizeof detail,
                        "the centre %.120s is away since %s (%" PRIu64 " s), and %" PRIu64
-                       " records wait. Last error: %s",
+                       " %s. Last error: %s",
                        fwd->conf->to, time_format(fwd, fwd->away_us, since), away_s, waiting,
-                       reason);
+                       waiting == 1 ? "record waits" : "records wait", reason);
     }
     condition_set(fwd, "forwarder_away", detail);
     sti_metric_set(fwd->metrics.away, is_away ? away_s : 0);
@@ -167,11 +167,62 @@ static void lost_report(struct forwarder *fwd)
 
     if (fwd->lost_count > 0 && fwd->now_us < fwd->lost_us + LOST_SHOWN_S * FWD_SECOND_US) {
         (void)snprintf(detail, sizeof detail,
-                       "retention has deleted %" PRIu64 " records before they were forwarded, the "
-                       "last ones at %s in topic %s: raise its retention.bytes or retention.ms",
-                       fwd->lost_count, time_format(fwd, fwd->lost_us, last), fwd->lost_topic);
+                       "retention has deleted %" PRIu64 " %s forwarded, most recently "
+                       "at %s in topic %s: raise its retention.bytes or retention.ms",
+                       fwd->lost_count,
+                       fwd->lost_count == 1 ? "record before it was" : "records before they were",
+                       time_format(fwd, fwd->lost_us, last), fwd->lost_topic);
     }
     condition_set(fwd, "forwarder_records_lost", detail);
+}
+
+/* ---- names without a topic ------------------------------------------------------------------ */
+
+struct missing {
+    const struct forwarder *fwd;
+    uint32_t count;
+    char names[FWD_TOPIC_MAX + 1]; /* as many as fit */
+    uint32_t named_count;
+};
+
+static void missing_add(void *ctx, const char *name)
+{
+    struct missing *missing = ctx;
+    const struct forwarder *fwd = missing->fwd;
+    if (fwd->gateway->has_topic(fwd->gateway_self, name)) {
+        return;
+    }
+
+    const char *separator = missing->count++ == 0 ? "" : ", ";
+    size_t len = strlen(missing->names);
+    if (len + strlen(separator) + strlen(name) < sizeof missing->names) {
+        (void)stpcpy(stpcpy(missing->names + len, separator), name);
+        missing->named_count++;
+    }
+}
+
+/* A name may be misspelled, or its topic may not be in use yet. Only the operator knows which, so
+ * this is advice: `streamit doctor` shows it, but the node stays healthy. */
+static void missing_report(struct forwarder *fwd)
+{
+    struct missing missing = {.fwd = fwd};
+    char detail[DETAIL_SIZE] = "";
+
+    fwd_topic_names(fwd->conf->topics, missing_add, &missing);
+    if (missing.count > 0) {
+        (void)snprintf(detail, sizeof detail,
+                       "in the option topics of %.100s, %s%s %s no topic yet", fwd->host->instance,
+                       missing.names, missing.named_count < missing.count ? " and others" : "",
+                       missing.count == 1 ? "matches" : "match");
+    }
+
+    fwd->host->health(fwd->host->ctx, "forwarder_topic_missing",
+                      missing.count > 0 ? STI_HEALTH_ADVICE : STI_HEALTH_OK, detail);
+    if (missing.count > fwd->missing_count) {
+        sti_log(fwd->host, STI_LOG_INFO, "forwarder_topic_missing", detail,
+                STI_F_STR("topics", missing.names));
+    }
+    fwd->missing_count = missing.count;
 }
 
 /* ---- all together --------------------------------------------------------------------------- */
@@ -206,6 +257,7 @@ void fwd_report(struct forwarder *fwd)
     stopped_report(fwd, "forwarder_record_refused", first[FWD_REFUSED], counts[FWD_REFUSED]);
     stopped_report(fwd, "forwarder_topic_refused", first[FWD_BLOCKED], counts[FWD_BLOCKED]);
     lost_report(fwd);
+    missing_report(fwd);
 
     if (fwd->group_error.code != STI_OK) {
         (void)snprintf(detail, sizeof detail, "nothing is forwarded, because group %s fails: %s",

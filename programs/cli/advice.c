@@ -195,6 +195,10 @@ const struct advice advice[] = {
      "names the client.",
      "Correct the name in the client, set broker.auto_create_topics = true, or run `streamit "
      "topic create T --partitions 1`."},
+    {"forwarder_topic_missing", false,
+     "Nothing is wrong if the topic is not in use yet: it is forwarded as soon as it exists.",
+     "If the name is misspelled, correct it and run `streamit reload`. `streamit topic list` shows "
+     "the topics."},
     {"records_dropped", false,
      "A record is dropped when a worker rejects it, or after share.delivery.count.limit "
      "deliveries.",

@@ -116,6 +116,22 @@ class Sources(ForwarderCase):
         self.assertNotIn("_schemas", described)
         self.assertEqual(read(self.centre.kafka, "_schemas"), [])
 
+    def test_a_name_that_matches_no_topic_is_advice(self):
+        def advice():
+            findings = self.cli(self.site, "doctor", "--json", status=None).json["findings"]
+            return [(row["severity"], row["what"]) for row in findings if row["name"].startswith("forwarder_")]
+
+        self.start_centre()
+        self.start_site(topics=r"sales|ordres|sensors\..*")
+        expected = [("warning", "in the option topics of forwarder_kafka, ordres matches no topic yet")]
+        harness.until(lambda: f"it is named: {advice()}", lambda: advice() == expected)
+        self.assertEqual(conditions(self.site), {})
+
+        self.create(self.site, "ordres", 1)
+        harness.until("the advice is gone", lambda: not advice())
+        (event,) = self.site.events("forwarder_topic_missing")
+        self.assertRegex(f"{event['level']} {event['topics']}", "^info .*ordres$")
+
     def test_a_missing_topic_is_named_and_stops_no_other(self):
         self.start_centre(partitions=0)
         self.create(self.centre, "shop.sensors.a", 1)

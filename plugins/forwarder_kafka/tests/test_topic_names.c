@@ -1,0 +1,63 @@
+/* test_topic_names.c -- which parts of an expression are the names of single topics. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <string.h>
+
+#include <cmocka.h>
+
+#include "../topic_names.h"
+
+enum { FOUND_SIZE = 512 };
+
+static void append(void *ctx, const char *name)
+{
+    char *found = ctx;
+    size_t len = strlen(found);
+    (void)snprintf(found + len, FOUND_SIZE - len, "%s ", name);
+}
+
+static void test_only_plain_alternatives_are_names(void **state)
+{
+    static const char *const cases[][2] = {{"sales", "sales "},
+                                           {"sales|sensors\\..*|a\\.b|c.d", "sales a.b c.d "},
+                                           {"^a$|^b\\-1$", "a b-1 "},
+                                           {"^(a|b.*|c)$", "a c "},
+                                           {"(a|b)x|c", "c "},
+                                           {"(a)|(b)", ""},
+                                           {"x(a|b|c)|[|d|]|e\\|f|g\\d|h?|i{2}", ""},
+                                           {"(?i)a|b", ""},
+                                           {"\\Qa|b|c\\E", ""},
+                                           {"|^$|a\\", ""},
+                                           {"(a|b", ""},
+                                           {"a|[b", "a "}};
+    (void)state;
+
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        char found[FOUND_SIZE] = "";
+        fwd_topic_names(cases[i][0], append, found);
+        assert_string_equal(found, cases[i][1]);
+    }
+}
+
+static void test_a_name_that_is_too_long_is_left_out(void **state)
+{
+    char expression[FWD_TOPIC_MAX + 2] = "", found[FOUND_SIZE] = "";
+    (void)state;
+
+    memset(expression, 'a', FWD_TOPIC_MAX + 1);
+    fwd_topic_names(expression, append, found);
+    assert_string_equal(found, "");
+
+    fwd_topic_names(expression + 1, append, found);
+    assert_int_equal(strlen(found), FWD_TOPIC_MAX + 1);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_only_plain_alternatives_are_names),
+                                       cmocka_unit_test(test_a_name_that_is_too_long_is_left_out)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
