@@ -170,8 +170,8 @@ static uint64_t moves_run(void *ctx)
 
     if (round.blocked > 0 || moves->reported) {
         moves->reported = round.blocked > 0;
-        (void)snprintf(detail, sizeof detail, "%u replicas cannot move: %s", round.blocked,
-                       round.first.msg);
+        (void)snprintf(detail, sizeof detail, "%u replica%s cannot move: %s", round.blocked,
+                       round.blocked == 1 ? "" : "s", round.first.msg);
         broker->host->health(broker->host->ctx, "move_blocked",
                              moves->reported ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
     }

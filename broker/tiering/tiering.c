@@ -580,7 +580,8 @@ static void round_report(const struct round *round)
 
     if (round->failing > 0 || tiering->upload_reported) {
         (void)snprintf(detail, sizeof detail,
-                       "%u partitions cannot upload; a record waits for %llu s: %s", round->failing,
+                       "%u partition%s cannot upload; a record waits for %llu s: %s",
+                       round->failing, round->failing == 1 ? "" : "s",
                        (unsigned long long)(round->lag_us / TIER_SECOND_US),
                        round->failure == NULL ? round->late.msg : round->failure->msg);
         host->health(host->ctx, "remote_upload",

@@ -314,9 +314,10 @@ static bool search_all(struct broker *broker, bool *unfinished)
     host->each(host->ctx, STI_STORAGE_ID, search_instance, &s);
     if (s.topics > 0) {
         snprintf(detail, sizeof detail,
-                 "%u topics have data but are not in the metadata, for example %.40s: restore the "
+                 "%u %s not in the metadata, for example %.40s: restore the "
                  "metadata from a backup, or remove their folders to delete the data",
-                 s.topics, s.first);
+                 s.topics, s.topics == 1 ? "topic has data but is" : "topics have data but are",
+                 s.first);
 
         if (!broker->topics->orphans.reported) {
             sti_log(host, STI_LOG_WARN, "topics_orphaned", detail, STI_F_UINT("topics", s.topics));

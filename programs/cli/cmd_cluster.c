@@ -102,9 +102,10 @@ static void cluster_text(const struct sti_admin_cluster *c, json_t *nodes)
     printf(", feature level %d\n\n", c->feature_level);
     nodes_text(c, nodes);
 
-    printf("\n%d partitions: %d offline, %d under-replicated,\n"
+    printf("\n%d partition%s: %d offline, %d under-replicated,\n"
            "%d below min.insync.replicas, %d being moved\n",
-           c->partitions, c->offline, c->under_replicated, c->below_min_insync, c->moving);
+           c->partitions, c->partitions == 1 ? "" : "s", c->offline, c->under_replicated,
+           c->below_min_insync, c->moving);
 
     if (cli_common_level(c) > c->feature_level) {
         printf(

@@ -55,8 +55,8 @@ static void *progress_main(void *arg)
         uint64_t now = cli_now_us();
         double seconds = (double)(now - last_us + 1) / 1e6;
         (void)snprintf(p->line, sizeof p->line,
-                       "%s %llu records, %.1f MB; %.0f records/s, %.1f MB/s", p->verb,
-                       (unsigned long long)records, (double)bytes / 1e6,
+                       "%s %llu record%s, %.1f MB; %.0f records/s, %.1f MB/s", p->verb,
+                       (unsigned long long)records, records == 1 ? "" : "s", (double)bytes / 1e6,
                        (double)(records - last_records) / seconds,
                        (double)(bytes - last_bytes) / 1e6 / seconds);
         draw(p, p->line);

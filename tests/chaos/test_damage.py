@@ -178,7 +178,7 @@ class DamagedFolderCase(harness.TestCase):
         self.assertEqual((offline["topic"], offline["code"]), ("victim", "DATA_LOSS"))
         where = f"position {line['position']}"
         self.assertRegex(offline["message"], rf"{file[:20]}\.log.* {where}")
-        self.assertIn("1 partitions are offline", body)
+        self.assertIn("1 partition is offline", body)
         self.assertIn("victim-0", body)
         self.assertIn(where, body)
         self.assertEqual(node.metric("streamit_partitions_offline"), 1)
@@ -379,7 +379,7 @@ class Log(DamagedFolderCase):
                     self.others_are_served(node, client)
                     self.consumer_is_told(node, first)
                     self.reads_around(node, client, first, behind)
-                self.assertIn("1 partitions are offline", self.settled(node))
+                self.assertIn("1 partition is offline", self.settled(node))
                 self.remedy_restore(node, path, good)
             self.done(node)
 
@@ -467,7 +467,7 @@ class Beside(DamagedFolderCase):
                 if harm != "another id":
                     self.is_whole(node)
                 else:
-                    self.assertIn("1 partitions are offline", self.settled(node))
+                    self.assertIn("1 partition is offline", self.settled(node))
                     with grpc_client.Client(node) as client:
                         self.others_are_served(node, client)
                         for row in (client.fetch("victim", 0, 0), client.produce("victim", 0, [b"x"])):

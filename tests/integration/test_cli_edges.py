@@ -335,7 +335,7 @@ class Terminal(Edge):
         self.cli(node, "produce", "t", data=b"one\n")
         read = ["--server", node.server, "consume", "t", "--from", "beginning"]
         seen = self.on_terminal(
-            *read, enough=lambda seen: re.search(rb"\033\[Kread 1 records, .* records/s", seen.partition(b"one")[2])
+            *read, enough=lambda seen: re.search(rb"\033\[Kread 1 record, .* records/s", seen.partition(b"one")[2])
         )
         self.assertIn(b"\r\033[Kone\r\n\r\033[K", seen, "the records replace the line, which returns below them")
         seen = self.on_terminal(*read, "--until-end", "--delimiter", ",")

@@ -43,7 +43,7 @@ class Scrub(harness.TestCase):
         harness.until("all partitions are opened", lambda: "opening_partitions" not in self.host.get("/ready")[1])
         status, body = self.host.get("/ready")
         self.assertEqual(status, 200, "the node serves")
-        self.assertIn("1 partitions are offline", body)
+        self.assertIn("1 partition is offline", body)
         with grpc_client.Client(self.host) as client:
             row = client.fetch("t", 0, BAD)
             self.assertEqual(row.error.code, grpc_client.pb.DATA_LOSS)

@@ -73,8 +73,10 @@ void broker_offline_report(struct broker *broker)
         pthread_mutex_lock(&parts->offline_mu);
         const struct broker_offline *first =
             LIST_OBJECT(list_first(&parts->offline_list), struct broker_offline, node);
-        snprintf(detail, sizeof detail, "%u partitions are offline and take no appends: %s",
-                 offline, first == NULL ? "see the log" : first->text);
+        snprintf(detail, sizeof detail, "%u %s no appends: %s", offline,
+                 offline == 1 ? "partition is offline and takes"
+                              : "partitions are offline and take",
+                 first == NULL ? "see the log" : first->text);
         pthread_mutex_unlock(&parts->offline_mu);
 
         broker->host->health(broker->host->ctx, "offline_partitions",
