@@ -45,7 +45,7 @@ CMAKE := cmake -S . -G Ninja --log-level=WARNING $(if $(STRICT),-DSTREAMIT_STRIC
 variant = $(CMAKE) -B $(BUILD)-$(1) $(2) > /dev/null && ninja -C $(BUILD)-$(1) -j $(JOBS) $(3)
 
 help: ## this list
-	@echo "StreamIt: make TARGET"
+	@echo "StreamIt: make TARGET (times are for 2 cores)"
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)$$/  \1\t\2/p' Makefile | expand -t 20
 
 build: configure ## build the programs and plugins into build/
@@ -72,12 +72,12 @@ run: configure ## build and run a node (CONFIG=etc/standalone.cfg)
 	@cat $(BUILD)/left-out.txt
 	@exec $(BUILD)/bin/streamitd --config $(CONFIG) $(EXTRAS) --first-steps
 
-test: build-all ## build everything, and run the quick tests (2 min)
+test: build-all ## build everything, and run the quick tests (2 min; 9 the first time, with the build)
 	@ctest --test-dir $(BUILD) -LE '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 	@tools/skipped.py $(BUILD)
 
 # A test with the label `release` does not exist in the build with sanitizers.
-test-slow: deps-slow build-all build-asan ## run the slow tests, and all tests with sanitizers (24 min)
+test-slow: deps-slow build-all build-asan ## run the slow tests, and all tests with sanitizers (24 min, plus the builds)
 	@ctest --test-dir $(BUILD) -L '^slow$$' -L '^release$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 	@ctest --test-dir $(BUILD)-asan -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 	@tools/skipped.py $(BUILD) $(BUILD)-asan
@@ -118,10 +118,10 @@ fuzz: deps-build deps-lint ## run the fuzzers, FUZZ_S=60 seconds each
 	@$(call variant,fuzz,-DCMAKE_C_COMPILER=clang -DSTREAMIT_FUZZ=ON,fuzzers)
 	@tests/fuzz/run.sh $(BUILD)-fuzz $(FUZZ_S)
 
-demo: build deps-python ## kill nodes of a cluster under load: no record is lost (1 min)
+demo: build deps-python ## kill nodes of a cluster under load: no record is lost (1 min, plus the build)
 	@STREAMIT_BUILD=$(BUILD) tools/demo.py
 
-demo-site: build deps-python ## cut the link of a remote site, and see it catch up (30 s)
+demo-site: build deps-python ## cut the link of a remote site, and see it catch up (30 s, plus the build)
 	@STREAMIT_BUILD=$(BUILD) tools/demo_site.py
 
 chaos: build-all ## random faults on three nodes (SEEDS=20, FIRST_SEED=1, CLIENTS='grpc kafka')
@@ -133,7 +133,7 @@ soak: build-all ## six nodes with all features, under load and faults (SOAK_MINU
 	@STREAMIT_BUILD=$(BUILD) tests/chaos/soak/run.py --minutes $(SOAK_MINUTES) --seed $(SOAK_SEED)
 
 # Other systems and perf are optional: without them their rows say so.
-bench: build-all deps-bench ## measure speed (20 min; BENCH_QUICK=1: 2 min)
+bench: build-all deps-bench ## measure speed (20 min, or 2 with BENCH_QUICK=1, plus the build)
 	@bench/run.py $(BUILD) --write $(BENCH_ARGS)
 
 bench-storage: build-all ## measure the storage engine alone
