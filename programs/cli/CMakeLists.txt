@@ -6,6 +6,7 @@ target_compile_definitions(streamit PRIVATE STREAMIT_VERSION="${PROJECT_VERSION}
 target_link_libraries(streamit PRIVATE streamit_flags lib_base streamit_engine streamit_client streamit_proto streamit_kernel PkgConfig::JANSSON
   Threads::Threads)
 target_sources(streamit PRIVATE cmd_schemas.c discovery.c)
+target_sources(streamit PRIVATE cmd_delete.c names.c selection.c)
 target_sources(streamit PRIVATE cmd_dev.c dev_nodes.c dev_ports.c dev_setup.c)
 add_custom_command(TARGET streamit POST_BUILD
   COMMAND ${CMAKE_COMMAND} -E create_symlink bin/streamit "${CMAKE_BINARY_DIR}/streamit_cli")

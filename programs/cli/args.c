@@ -279,12 +279,13 @@ char cli_short_option(const char *name)
     static const struct {
         char letter;
         const char *name;
-    } letters[] = {
-        {'c', "config"},        {'e', "until-end"}, {'f', "format"},      {'g', "group"},
-        {'h', "help"},          {'H', "header"},    {'j', "json"},        {'k', "key"},
-        {'K', "key-separator"}, {'n', "count"},     {'o', "from"},        {'p', "partition"},
-        {'p', "partitions"},    {'q', "quiet"},     {'r', "replication"}, {'s', "server"},
-        {'t', "topic"},         {'u', "user"},      {'V', "version"},     {'z', "compression"}};
+    } letters[] = {{'c', "config"},     {'e', "until-end"}, {'f', "format"},
+                   {'g', "group"},      {'h', "help"},      {'H', "header"},
+                   {'j', "json"},       {'k', "key"},       {'K', "key-separator"},
+                   {'n', "count"},      {'o', "from"},      {'p', "partition"},
+                   {'p', "partitions"}, {'q', "quiet"},     {'r', "replication"},
+                   {'s', "server"},     {'t', "topic"},     {'u', "user"},
+                   {'V', "version"},    {'y', "yes"},       {'z', "compression"}};
 
     for (size_t i = 0; i < sizeof letters / sizeof *letters; i++) {
         if (strcmp(letters[i].name, name) == 0) {

@@ -81,6 +81,11 @@ extern const struct cli_option cli_global_options[];
             "if it exists, succeed and leave it as it is"                                          \
     }
 
+/* A paragraph in the help of the commands that reset or delete a group. */
+#define CLI_NEW_COORDINATOR_HELP                                                                   \
+    "After a restart or failover of its coordinator, a queue group that had workers refuses this " \
+    "for 45 s, so that its workers can join again.\n\n"
+
 struct cli_command;
 
 /* The options for TLS and authentication; NULL: not given. */
@@ -178,8 +183,8 @@ bool cli_quantity(const struct cli *cli, const char *name, const char *unit, con
  * print a usage error and return false. */
 bool cli_start(const struct cli *cli, const char *name, const char *text, struct sti_assigned *out);
 #define CLI_START_HELP                                                                             \
-    "beginning, end, OFFSET, or a time: 2026-12-18T10:00:00Z, -90s, -15m, -1h, -7d (so long ago) " \
-    "or @UNIX_MS"
+    "beginning, end, OFFSET, or a time: 2026-12-18T10:00:00Z, 2026-12-18 (00:00 UTC), "            \
+    "2026-12-18+01:00 (00:00 in that zone), -90s, -15m, -1h, -7d (so long ago) or @UNIX_MS"
 /* Return the index of `text` in the NULL-terminated `words`, or print a usage error and return -1.
  */
 int cli_word(const struct cli *cli, const char *name, const char *text, const char *const *words);
@@ -352,6 +357,12 @@ json_t *cli_settings_json(const struct sti_admin_config *config, size_t count);
 /* Returns the reason if a setting was set, but has no effect on its topic; otherwise NULL. */
 const char *cli_no_effect(const struct sti_admin_config *config);
 
+/* ---- cmd_topics.c ---- */
+
+/* True if a change whose outcome is unknown should be sent again, as when its node was cut off just
+ * then. With --if-exists or --if-not-exists, it does not matter whether the first one was made. */
+bool cli_should_repeat(const struct cli *cli, int rc, uint64_t began_us);
+
 /* ---- cmd_transactions.c ---- */
 
 /* Wait until all partitions have the outcome of the id's last transaction, so that the next command
@@ -377,15 +388,13 @@ json_t *cli_probe_kafka(struct sti_client *client, const struct sti_admin_node *
 
 /* ---- consume_common.c ---- */
 
-/* The topic that a command reads. */
+/* A topic that a command reads. */
 struct cli_source {
     const char *topic, *group;
     bool until_end, uncommitted;
     const struct sti_assigned *until; /* with until_end: an earlier end, or NULL */
     int32_t partition_count;
-    int64_t *ends;      /* with until_end: by partition. The command frees it */
-    bool skips_offline; /* begin without the partitions that are offline, unless all are */
-    bool *skipped;      /* by partition; a skipped one has no end yet. The command frees it */
+    int64_t *ends; /* with until_end: by partition. The command frees it */
 };
 
 /* True if a partition has no leader, or if its leader has not responded. */
@@ -396,14 +405,21 @@ int cli_source_find_end(const struct cli *cli, const struct cli_source *source, 
 /* Like sti_admin_list_offset, with the isolation of the source. */
 int cli_list_offset(const struct cli *cli, const struct cli_source *source, int32_t partition,
                     int64_t at, int64_t *offset, struct sti_err *err);
-/* Fill partition_count, ends and skipped. @param partition  the only one to read; -1: all */
-int cli_source_look_up(const struct cli *cli, struct cli_source *source, int64_t partition,
-                       struct sti_err *err);
+/* Set partition_count, and allocate `ends`.
+ * @param out  returned: free it with sti_admin_description_free */
+int cli_source_describe(const struct cli *cli, struct cli_source *source,
+                        struct sti_admin_description **out, struct sti_err *err);
+/* Warn, and return true, if --until-end stops before an open transaction of the partition. Without
+ * a warning, the result would look complete. */
+bool cli_source_warn_if_open(const struct cli_source *source,
+                             const struct sti_admin_partition *partition);
+/* Fill partition_count, and `ends` for all partitions. */
+int cli_source_look_up(const struct cli *cli, struct cli_source *source, struct sti_err *err);
 /* Return the number of records, without those that --until-end excludes. */
 size_t cli_source_before_end(const struct cli_source *source, const struct sti_records *records);
-/* Find out whether the group has committed all end offsets. */
-int cli_source_caught_up(const struct cli *cli, const struct cli_source *source, bool *caught_up,
-                         struct sti_err *err);
+/* Find out whether the group has committed all end offsets of `count` sources, at least one. */
+int cli_source_caught_up(const struct cli *cli, const struct cli_source *sources, size_t count,
+                         bool *caught_up, struct sti_err *err);
 /* Pause a partition and seek back to the record after `count`, so that it is not committed. */
 int cli_rewind(struct sti_consumer *consumer, const struct sti_records *records, size_t count,
                struct sti_err *err);
@@ -421,8 +437,8 @@ int cli_find_prefix(char *prefix, struct sti_err *err);
 struct cli_decoder; /* decoder.h */
 struct cli_format;  /* a parsed --format */
 
-/* Parse "value", "json", or a pattern with %t %p %o %k %v %T %% and escapes. Returns NULL after
- * printing a usage error.
+/* Parse "value", "json", or a pattern with %t %p %o %k %v %h %h{NAME} %d %T %% and escapes.
+ * Returns NULL after printing a usage error.
  * @param delimiter  written after each record, with escapes; NULL: a newline
  * @param decoder    borrowed until the format is freed */
 struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter,

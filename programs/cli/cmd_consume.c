@@ -1,11 +1,13 @@
-/* cmd_consume.c -- `streamit consume`: prints the records of a partition or a topic.
+/* cmd_consume.c -- `streamit consume`: prints the records of topics, or of some partitions.
  *
  * Each reader is a thread with a consumer and some of the partitions. It formats records into its
  * own buffer, and writes whole records under one lock, so that lines never mix. A buffer is written
  * when it is large, or when no more records are ready.
  *
  * --until-end gets the end offsets once, before reading. A partition is finished when it reaches
- * its end offset. Without it, the readers also take the partitions that are added later.
+ * its end offset. Without it, the readers also take the partitions that are added later: they share
+ * those of a named topic, and the first reader lists the topics for new matches of the patterns.
+ * A match that is deleted is dropped with a warning. selection.h says what is read at the start.
  *
  * A partition that is offline at the start does not delay the others. Its reader checks it every
  * second, and looks up its start and end when it has a leader.
@@ -20,6 +22,7 @@
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "cli.h"
@@ -27,10 +30,11 @@
 #include "filter.h"
 #include "lib/base/buffer.h"
 #include "lib/base/xalloc.h"
-#include "parallel.h"
+#include "selection.h"
 
 enum {
-    OPT_PARTITION = CLI_OPT_OWN,
+    OPT_TOPIC = CLI_OPT_OWN,
+    OPT_PARTITION,
     OPT_PARALLEL,
     OPT_FROM,
     OPT_LAST,
@@ -48,6 +52,7 @@ enum {
     FLUSH_BYTES = 1 << 18,
     POLL_MS = 200,
     REFRESH_MS = 2000,
+    PARTITION_KEY_SIZE = 272, /* TOPIC/PARTITION */
     OFFLINE_CHECK_US = 1000000,
     COMMIT_US = 1000000,
     WARNING_US = 1000000 /* a reader warns at most this often, however many partitions fail */
@@ -55,19 +60,18 @@ enum {
 
 struct consume {
     struct cli *cli;
-    struct cli_source source;
-    int64_t partition, parallel, count;
-    int64_t last; /* start this many records before the end; -1: use `from` */
-    struct sti_assigned from, until;
+    struct selection selection;
+    int64_t parallel, count;
+    struct sti_assigned until;
     bool has_from;    /* --from was given */
     int64_t began_ms; /* wall clock */
-    int64_t *starts;  /* outside a group: the first offset to read, by partition */
     bool quiet;
     struct cli_filter *filter;
     struct cli_format *format;
     struct cli_decoder decoder;
     pthread_mutex_t mu; /* protects standard output and the fields below */
     uint64_t taken;     /* records counted against --count */
+    json_t *matches;    /* the partitions that are read because of a pattern, as TOPIC/PARTITION */
     uint64_t records, bytes;
     uint64_t first_us, last_us;
     struct histogram latency_us;
@@ -78,19 +82,26 @@ struct consume {
     struct cli_progress *below; /* the progress line, if records go to the terminal too */
 };
 
+/* A partition that a reader has from the start. */
+struct share {
+    struct selected_partition *partition;
+    enum { SHARE_OFFLINE, SHARE_READING, SHARE_FINISHED } state;
+
+    /* In the reader's first share of a named topic, the partitions that it takes when they are added:
+     * the next one, and the distance between them. Otherwise `step` is 0. */
+    int32_t next_added, step;
+};
+
 struct reader {
     struct consume *all;
     pthread_t thread;
-    struct sti_assigned *assigned;
-    size_t count;
-    int32_t next_partition,
-        step; /* its partitions that do not exist yet: the first, the distance */
     struct sti_consumer *consumer;
     struct buffer out;
-    size_t left; /* partitions that have not reached their end */
-    bool *finished;
-    int32_t *offline; /* its partitions that are not assigned yet; `left` includes them */
-    size_t offline_count;
+    struct share *shares; /* none in a group */
+    size_t share_count;
+    size_t left, offline_count; /* the shares that are not finished, and those that are offline */
+    bool is_first;
+    uint64_t added_checked_us, listed_us;
     uint64_t offline_checked_us, offline_warned_us;
     uint64_t committed_us; /* in a group: time of the last commit */
     uint64_t warned_us;
@@ -171,35 +182,49 @@ static void tally(struct consume *c, const struct sti_record *records, size_t co
     pthread_mutex_unlock(&c->mu);
 }
 
-/* Finish the partition r->assigned[i] if its position has moved to its end offset. */
-static void check_end(struct reader *r, size_t i)
+static void share_finish(struct reader *r, struct share *share)
 {
-    const struct sti_assigned *a = &r->assigned[i];
-    if (r->finished[i]) {
+    r->offline_count -= share->state == SHARE_OFFLINE;
+    r->left -= share->state != SHARE_FINISHED;
+    share->state = SHARE_FINISHED;
+}
+
+static bool share_is(const struct share *share, const char *topic, int32_t partition)
+{
+    const struct selected_partition *p = share->partition;
+    return p->index == partition && strcmp(p->source->topic, topic) == 0;
+}
+
+/* Finish a share if its position has moved to its end offset. */
+static void check_end(struct reader *r, struct share *share)
+{
+    const struct selected_partition *p = share->partition;
+    if (share->state != SHARE_READING) {
         return;
     }
 
     int64_t next;
-    if (sti_consumer_position(r->consumer, a->topic, a->partition, &next, NULL) != STI_OK) {
+    if (sti_consumer_position(r->consumer, p->source->topic, p->index, &next, NULL) != STI_OK) {
         return;
     }
 
-    if (next != a->offset && next >= r->all->source.ends[a->partition]) {
-        r->finished[i] = true;
-        r->left--;
-        (void)sti_consumer_pause(r->consumer, a->topic, a->partition, NULL);
+    if (next != p->start && next >= p->source->ends[p->index]) {
+        share_finish(r, share);
+        (void)sti_consumer_pause(r->consumer, p->source->topic, p->index, NULL);
     }
 }
 
-/* Check --until-end outside a group, for one partition or with -1 for all. Markers and aborted
- * records move a position without a result of the poll. Returns true if all partitions are
- * finished. */
-static bool reached(struct reader *r, int32_t partition)
+/* Check --until-end outside a group, for the partition of `records` or with NULL for all. Markers
+ * and aborted records move a position without a result of the poll. Returns true if all partitions
+ * are finished. */
+static bool reached(struct reader *r, const struct sti_records *records)
 {
-    bool ends = r->all->source.until_end && r->all->source.group == NULL;
-    for (size_t i = 0; ends && i < r->count; i++) {
-        if (partition < 0 || r->assigned[i].partition == partition) {
-            check_end(r, i);
+    const struct cli_source *common = &r->all->selection.common;
+    bool ends = common->until_end && common->group == NULL;
+
+    for (size_t i = 0; ends && i < r->share_count; i++) {
+        if (records == NULL || share_is(&r->shares[i], records->topic, records->partition)) {
+            check_end(r, &r->shares[i]);
         }
     }
     return ends && r->left == 0;
@@ -239,7 +264,7 @@ static void warn_or_fail(struct reader *r, const char *topic, int32_t partition,
                          const struct sti_err *err)
 {
     struct consume *c = r->all;
-    bool endless = !c->source.until_end && c->count < 0;
+    bool endless = !c->selection.common.until_end && c->count < 0;
     bool reading = r->connected && !r->ending;
 
     if (endless && reading && (err->traits & STI_TRAIT_RETRIABLE) != 0) {
@@ -292,31 +317,43 @@ static void on_rebalance(void *arg, enum sti_rebalance what, const struct sti_as
 
 static int subscribe(struct reader *r, struct sti_err *err)
 {
-    const struct consume *c = r->all;
-    struct sti_subscription subscription;
+    const struct selection *s = &r->all->selection;
 
+    /* A read that has an end takes no topic that is created later, so it gives only names. */
+    bool has_words = selection_is_left_to_group(s);
+    size_t count = has_words ? s->word_count : s->source_count;
+    const char **topics = xcalloc(count, sizeof *topics);
+    for (size_t i = 0; i < count; i++) {
+        topics[i] = has_words ? s->words[i] : s->sources[i].topic;
+    }
+
+    struct sti_subscription subscription;
     sti_subscription_init(&subscription);
-    subscription.group = c->source.group;
-    subscription.topics = &c->source.topic;
-    subscription.topic_count = 1;
-    subscription.start_offset = c->from.offset;
-    subscription.start_timestamp_ms = c->from.timestamp_ms;
+    subscription.group = s->common.group;
+    subscription.topics = topics;
+    subscription.topic_count = (uint32_t)count;
+    subscription.start_offset = s->from.offset;
+    subscription.start_timestamp_ms = s->from.timestamp_ms;
     subscription.commit_interval_ms = 0;
     subscription.on_rebalance = on_rebalance;
     subscription.arg = r;
-    return sti_consumer_subscribe(r->consumer, &subscription, err);
+
+    int rc = sti_consumer_subscribe(r->consumer, &subscription, err);
+    free(topics);
+    return rc;
 }
 
 /* Commit after an empty poll, and check whether --until-end is reached. */
 static void group_idle(struct reader *r)
 {
     struct consume *c = r->all;
+    const struct selection *s = &c->selection;
     struct sti_err err;
     bool caught_up = false;
 
     commit(r);
-    if (c->source.until_end &&
-        cli_source_caught_up(c->cli, &c->source, &caught_up, &err) != STI_OK) {
+    if (s->common.until_end &&
+        cli_source_caught_up(c->cli, s->sources, s->source_count, &caught_up, &err) != STI_OK) {
         failed(c, err.code, &err);
     }
 
@@ -380,128 +417,174 @@ static void handle(struct reader *r, const struct sti_records *records)
         cli_warn_lost(records);
     }
 
-    size_t count = cli_source_before_end(&c->source, records);
+    /* A topic that has come later has no source, but then the read has no end either. */
+    const struct cli_source *source = selection_source(&c->selection, records->topic);
+    size_t count = source == NULL ? records->count : cli_source_before_end(source, records);
     count = c->filter == NULL ? emit(r, records, 0, count) : emit_matches(r, records, count);
 
-    if (c->source.group != NULL && count < records->count &&
+    if (c->selection.common.group != NULL && count < records->count &&
         cli_rewind(r->consumer, records, count, &err) != STI_OK) {
         failed(c, err.code, &err);
     }
 
-    (void)reached(r, records->partition);
+    (void)reached(r, records);
 }
 
-/* Return true if the command itself must look for new partitions. */
-static bool follows_topic(const struct consume *c)
+/* ---- partitions that come and go ------------------------------------------------------------ */
+
+/* Return true if the command itself must look for new topics and partitions. */
+static bool follows(const struct consume *c)
 {
-    return c->source.group == NULL && c->partition < 0 && !c->source.until_end;
+    return c->selection.common.group == NULL && !c->selection.common.until_end;
 }
 
-/* Start to read this reader's share of the partitions that were added, from their beginning. */
+static int assign(struct reader *r, const char *topic, int32_t partition, int64_t offset,
+                  struct sti_err *err)
+{
+    struct sti_assigned assigned = {
+        .topic = topic, .partition = partition, .offset = offset, .timestamp_ms = -1};
+
+    output(r); /* the assignment can wait for a leader */
+    return sti_consumer_assign(r->consumer, &assigned, 1, err);
+}
+
+/* Start to read this reader's part of the partitions that were added to named topics. */
 static void assign_added(struct reader *r)
 {
     struct sti_err err;
-    int32_t count = sti_consumer_topic_partitions(r->consumer, r->all->source.topic);
-    for (; r->next_partition < count && !stopping(r->all); r->next_partition += r->step) {
-        struct sti_assigned added = {.topic = r->all->source.topic,
-                                     .partition = r->next_partition,
-                                     .offset = STI_START_BEGINNING,
-                                     .timestamp_ms = -1};
 
-        output(r); /* the assignment can wait for a leader */
-        int rc = sti_consumer_assign(r->consumer, &added, 1, &err);
+    for (struct share *share = r->shares; share < r->shares + r->share_count; share++) {
+        const char *topic = share->partition->source->topic;
+        int32_t count = share->step > 0 ? sti_consumer_topic_partitions(r->consumer, topic) : 0;
+
+        for (; share->next_added < count && !stopping(r->all); share->next_added += share->step) {
+            if (assign(r, topic, share->next_added, STI_START_BEGINNING, &err) != STI_OK) {
+                warn_or_fail(r, topic, share->next_added, &err);
+                break;
+            }
+        }
+    }
+    r->added_checked_us = cli_now_us();
+}
+
+/* Note whether a partition of a match is being read. Returns true if that is a change. */
+static bool match_set(struct consume *c, const char *topic, int32_t partition, bool is_read)
+{
+    char key[PARTITION_KEY_SIZE];
+    snprintf(key, sizeof key, "%s/%d", topic, partition);
+
+    pthread_mutex_lock(&c->mu);
+    bool was_read = json_object_get(c->matches, key) != NULL;
+    if (is_read) {
+        json_object_set_new(c->matches, key, json_true());
+    } else {
+        json_object_del(c->matches, key);
+    }
+    pthread_mutex_unlock(&c->mu);
+    return was_read != is_read;
+}
+
+/* Start to read the partitions of a match that no reader has, from their beginning. */
+static void assign_match(struct reader *r, const struct sti_admin_topic *topic)
+{
+    struct consume *c = r->all;
+    struct sti_err err;
+
+    for (int32_t p = 0; p < topic->partitions && !stopping(c); p++) {
+        if (!selection_has_partition(&c->selection, p) || !match_set(c, topic->name, p, true)) {
+            continue;
+        }
+
+        /* After an error, the next listing tries again. */
+        int rc = assign(r, topic->name, p, STI_START_BEGINNING, &err);
         if (rc != STI_OK) {
-            warn_or_fail(r, added.topic, added.partition, &err);
+            (void)match_set(c, topic->name, p, false);
+            if (rc != STI_E_UNKNOWN_TOPIC && rc != STI_E_UNKNOWN_PARTITION) {
+                warn_or_fail(r, topic->name, p, &err);
+            }
             return;
         }
     }
 }
 
-/* Get the offset --last records before the end, but not before the start of the log. */
-static int last_offset(struct consume *c, int32_t partition, int64_t *offset, struct sti_err *err)
+/* List the topics, and read what is new among the matches of the patterns. */
+static void assign_matches(struct reader *r)
 {
-    int64_t begin = 0, end = c->source.ends[partition];
-    int rc = cli_list_offset(c->cli, &c->source, partition, STI_START_BEGINNING, &begin, err);
-    if (rc == STI_OK && !c->source.until_end) {
-        rc = cli_list_offset(c->cli, &c->source, partition, STI_START_END, &end, err);
+    struct consume *c = r->all;
+    struct sti_admin_topics *list = NULL;
+    struct sti_err err;
+
+    output(r); /* the listing can wait */
+    if (sti_admin_list_topics(c->cli->client, &list, &err) != STI_OK) {
+        warn_or_fail(r, NULL, -1, &err);
     }
 
-    *offset = end - begin > c->last ? end - c->last : begin;
-    return rc;
+    for (size_t i = 0; list != NULL && i < list->count; i++) {
+        if (selection_is_match(&c->selection, list->topics[i].name)) {
+            assign_match(r, &list->topics[i]);
+        }
+    }
+
+    sti_admin_topics_free(list);
+    r->listed_us = cli_now_us();
 }
 
-/* Resolve the starting position to an offset, so that a partition without records to read is
- * finished at once. */
-static int start_offset(struct consume *c, const struct sti_assigned *from, int32_t partition,
-                        int64_t *offset, struct sti_err *err)
-{
-    if (c->last >= 0) {
-        return last_offset(c, partition, offset, err);
-    }
-
-    int64_t at = from->timestamp_ms >= 0 ? from->timestamp_ms : from->offset;
-    int rc = STI_OK;
-    *offset = from->offset;
-    if (from->timestamp_ms >= 0 || from->offset < 0) {
-        rc = cli_list_offset(c->cli, &c->source, partition, at, offset, err);
-    }
-    if (rc == STI_OK && *offset < 0) {
-        rc = cli_list_offset(c->cli, &c->source, partition, STI_START_END, offset, err);
-    }
-
-    if (rc == STI_OK && c->source.until_end && *offset > c->source.ends[partition]) {
-        /* An offset within an open transaction exists, but has nothing to read. */
-        int64_t high = -1;
-        rc = sti_admin_list_offset(c->cli->client, c->source.topic, partition, STI_START_END, &high,
-                                   err);
-        *offset = *offset <= high ? c->source.ends[partition] : *offset;
-    }
-
-    return rc;
-}
-
-/* Append a partition to r->assigned. Returns false instead if --until-end leaves nothing to read.
- * An offset past the end is passed on, so that the server reports the error. */
-static bool reader_add(struct reader *r, int32_t partition, int64_t offset)
-{
-    const struct cli_source *source = &r->all->source;
-    if (source->until_end && offset == source->ends[partition]) {
-        return false;
-    }
-
-    r->assigned[r->count++] = (struct sti_assigned){
-        .topic = source->topic, .partition = partition, .offset = offset, .timestamp_ms = -1};
-    return true;
-}
-
-/* Start to read a partition that was offline. */
-static int assign_returned(struct reader *r, int32_t partition, struct sti_err *err)
+/* Stop reading a partition if the error says that it was deleted, and only a pattern has selected
+ * it. A new topic with the same name is then a new match. Returns false for any other error. */
+static bool drop_if_deleted(struct reader *r, int rc, const char *topic, int32_t partition)
 {
     struct consume *c = r->all;
 
+    bool is_deleted = rc == STI_E_UNKNOWN_TOPIC || rc == STI_E_UNKNOWN_PARTITION;
+    if (!is_deleted || topic == NULL || c->selection.common.group != NULL ||
+        !selection_is_match(&c->selection, topic)) {
+        return false;
+    }
+
+    cli_line(stderr, "warning: %s-%d: the topic was deleted", topic, partition);
+    for (size_t i = 0; i < r->share_count; i++) {
+        if (share_is(&r->shares[i], topic, partition)) {
+            share_finish(r, &r->shares[i]);
+        }
+    }
+
+    (void)match_set(c, topic, partition, false);
+    (void)sti_consumer_unassign(r->consumer, topic, partition, NULL);
+    return true;
+}
+
+/* False if --until-end leaves nothing to read. An offset past the end is passed on, so that the
+ * server reports the error. */
+static bool has_records(const struct selected_partition *p)
+{
+    return !p->source->until_end || p->start != p->source->ends[p->index];
+}
+
+/* Start to read a partition that was offline. */
+static int assign_returned(struct reader *r, struct share *share, struct sti_err *err)
+{
+    struct consume *c = r->all;
+    struct selected_partition *p = share->partition;
+
     /* Producers may have found the new leader first, and their records are new too. */
-    struct sti_assigned from = c->from;
+    struct sti_assigned from = c->selection.from;
     if (from.offset == STI_START_END) {
         from.timestamp_ms = c->began_ms;
     }
 
-    int64_t offset = 0;
-    int rc = cli_source_find_end(c->cli, &c->source, partition, err);
-    if (rc == STI_OK) {
-        rc = start_offset(c, &from, partition, &offset, err);
-    }
+    int rc = selection_locate(&c->selection, &from, p, err);
     if (rc != STI_OK) {
         return rc;
     }
-
-    if (!reader_add(r, partition, offset)) {
-        r->left--;
+    if (!has_records(p)) {
+        share_finish(r, share);
         return STI_OK;
     }
 
-    rc = sti_consumer_assign(r->consumer, &r->assigned[r->count - 1], 1, err);
-    if (rc != STI_OK) {
-        r->count--;
+    rc = assign(r, p->source->topic, p->index, p->start, err);
+    if (rc == STI_OK) {
+        share->state = SHARE_READING;
+        r->offline_count--;
     }
     return rc;
 }
@@ -512,6 +595,11 @@ static void report_offline(struct reader *r)
     struct consume *c = r->all;
     uint64_t now = cli_now_us();
 
+    const struct share *first = r->shares;
+    while (first->state != SHARE_OFFLINE) {
+        first++;
+    }
+
     char more[48] = "";
     if (r->offline_count > 1) {
         snprintf(more, sizeof more, " (and %zu more)", r->offline_count - 1);
@@ -520,7 +608,7 @@ static void report_offline(struct reader *r)
     struct sti_err err;
     (void)sti_err_set(&err, STI_E_UNAVAILABLE,
                       "%.120s-%d%s has no leader that responds; see `streamit doctor`",
-                      c->source.topic, r->offline[0], more);
+                      first->partition->source->topic, first->partition->index, more);
 
     if (r->offline_warned_us == 0) {
         cli_line(stderr, "warning: %s. Reading the other partitions meanwhile", err.msg);
@@ -534,22 +622,30 @@ static void report_offline(struct reader *r)
 /* Assign the offline partitions that have a leader now. */
 static void check_offline(struct reader *r)
 {
-    struct consume *c = r->all;
     struct sti_admin_description *d = NULL;
     struct sti_err err;
+    int rc = STI_OK;
 
     output(r); /* the lookups can wait */
-    int rc = sti_admin_describe_topic(c->cli->client, c->source.topic, &d, &err);
-
-    for (size_t i = r->offline_count; rc == STI_OK && i > 0; i--) {
-        int32_t p = r->offline[i - 1];
-        if ((size_t)p < d->partition_count && cli_partition_is_offline(&d->partitions[p])) {
+    for (size_t i = 0; rc == STI_OK && i < r->share_count; i++) {
+        const struct selected_partition *p = r->shares[i].partition;
+        if (r->shares[i].state != SHARE_OFFLINE) {
             continue;
         }
 
-        rc = assign_returned(r, p, &err);
-        if (rc == STI_OK) {
-            r->offline[i - 1] = r->offline[--r->offline_count];
+        /* The shares of a topic follow each other, so one description serves them all. */
+        if (d == NULL || strcmp(d->name, p->source->topic) != 0) {
+            sti_admin_description_free(d);
+            d = NULL;
+            rc = sti_admin_describe_topic(r->all->cli->client, p->source->topic, &d, &err);
+        }
+
+        if (rc == STI_OK && ((size_t)p->index >= d->partition_count ||
+                             !cli_partition_is_offline(&d->partitions[p->index]))) {
+            rc = assign_returned(r, &r->shares[i], &err);
+        }
+        if (drop_if_deleted(r, rc, p->source->topic, p->index)) {
+            rc = STI_OK;
         }
     }
     sti_admin_description_free(d);
@@ -562,6 +658,23 @@ static void check_offline(struct reader *r)
     r->offline_checked_us = cli_now_us();
 }
 
+/* Do the checks that are due between two polls. */
+static void check_partitions(struct reader *r)
+{
+    uint64_t now = cli_now_us();
+    bool lists = r->is_first && r->all->selection.pattern_count > 0;
+
+    if (follows(r->all) && now - r->added_checked_us > POLL_MS * UINT64_C(1000)) {
+        assign_added(r);
+    }
+    if (follows(r->all) && lists && now - r->listed_us > REFRESH_MS * UINT64_C(1000)) {
+        assign_matches(r);
+    }
+    if (r->offline_count > 0 && now - r->offline_checked_us > OFFLINE_CHECK_US) {
+        check_offline(r);
+    }
+}
+
 static void *reader_main(void *arg)
 {
     struct reader *r = arg;
@@ -570,12 +683,12 @@ static void *reader_main(void *arg)
     struct sti_err err;
 
     /* A member of a group cannot stop at the end of its partitions: it may be assigned others. */
-    bool stops_alone = c->source.until_end && c->source.group == NULL;
+    bool stops_alone = c->selection.common.until_end && c->selection.common.group == NULL;
     while (!stopping(c) && (!stops_alone || r->left > 0)) {
         int rc = sti_consumer_poll(r->consumer, 0, &records, &err);
         if (rc == STI_E_WOULD_BLOCK) {
             output(r);
-            if (reached(r, -1)) {
+            if (reached(r, NULL)) {
                 break;
             }
 
@@ -583,7 +696,7 @@ static void *reader_main(void *arg)
             if (rc == STI_E_WOULD_BLOCK && !c->quiet && cli_reader_gone()) {
                 break; /* without records, no write would detect the closed pipe */
             }
-            if (rc == STI_E_WOULD_BLOCK && c->source.group != NULL) {
+            if (rc == STI_E_WOULD_BLOCK && c->selection.common.group != NULL) {
                 group_idle(r);
             }
         }
@@ -594,24 +707,21 @@ static void *reader_main(void *arg)
             warn_waiting(r, records.topic, records.partition, &err);
         } else if (rc != STI_E_WOULD_BLOCK) {
             output(r);
-            warn_or_fail(r, records.topic, records.partition, &err);
+            if (!drop_if_deleted(r, rc, records.topic, records.partition)) {
+                warn_or_fail(r, records.topic, records.partition, &err);
+            }
         }
 
-        if (c->source.group != NULL && cli_now_us() - r->committed_us > COMMIT_US) {
+        if (c->selection.common.group != NULL && cli_now_us() - r->committed_us > COMMIT_US) {
             commit(r);
         }
-        if (follows_topic(c)) {
-            assign_added(r);
-        }
-        if (r->offline_count > 0 && cli_now_us() - r->offline_checked_us > OFFLINE_CHECK_US) {
-            check_offline(r);
-        }
+        check_partitions(r);
     }
 
     output(r);
     r->ending = true;
 
-    if (c->source.group != NULL) {
+    if (c->selection.common.group != NULL) {
         commit(r);
     }
     return NULL;
@@ -619,68 +729,74 @@ static void *reader_main(void *arg)
 
 /* ---- starting and stopping ------------------------------------------------------------------- */
 
-static int start_load(void *ctx, size_t partition, void **result, struct sti_err *err)
+/* Give a reader each `readers`th partition, from the one at `index` on. */
+static void shares_take(struct reader *r, int32_t index, int32_t readers)
 {
-    struct consume *c = ctx;
-    (void)result;
+    struct consume *c = r->all;
+    const struct selection *s = &c->selection;
 
-    if (c->source.skips_offline && c->source.skipped[partition]) {
-        return STI_OK;
-    }
-    return start_offset(c, &c->from, (int32_t)partition, &c->starts[partition], err);
-}
+    for (size_t i = (size_t)index; i < s->partition_count; i += (size_t)readers) {
+        struct selected_partition *p = &s->partitions[i];
+        struct share *share = &r->shares[r->share_count++];
 
-static int starts_look_up(struct consume *c, struct sti_err *err)
-{
-    size_t count = (size_t)c->source.partition_count;
-    c->starts = calloc(count + 1, sizeof *c->starts);
-    if (c->starts == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
+        share->partition = p;
+        if (p->is_offline) {
+            share->state = SHARE_OFFLINE;
+        } else {
+            share->state = has_records(p) ? SHARE_READING : SHARE_FINISHED;
+        }
+        r->offline_count += share->state == SHARE_OFFLINE;
+        r->left += share->state != SHARE_FINISHED;
 
-    if (c->partition >= 0) {
-        return start_load(c, (size_t)c->partition, NULL, err);
+        if (selection_is_match(s, p->source->topic)) {
+            (void)match_set(c, p->source->topic, p->index, true);
+        } else if (s->range_count == 0 && p->index < readers) {
+            /* The first partitions of a topic have different readers, which take turns. */
+            int32_t count = p->source->partition_count;
+            share->step = MIN(readers, count);
+            share->next_added = count + p->index;
+        }
     }
-    return cli_parallel(count, start_load, NULL, c, err);
 }
 
 static int reader_open(struct consume *c, struct reader *r, int32_t index, int32_t readers,
                        struct sti_err *err)
 {
-    struct sti_consumer_config config;
-    int rc = STI_OK;
+    const struct selection *s = &c->selection;
+    size_t shares_max = s->partition_count / (size_t)readers + 1;
+
     r->all = c;
-    r->connected = c->source.partition_count > 0; /* a pattern is not looked up */
-    r->assigned = calloc((size_t)c->source.partition_count, sizeof *r->assigned);
-    r->finished = calloc((size_t)c->source.partition_count, sizeof *r->finished);
-    r->offline = calloc((size_t)c->source.partition_count, sizeof *r->offline);
-    if (r->assigned == NULL || r->finished == NULL || r->offline == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    r->is_first = index == 0;
+    r->connected = s->source_count > 0 || s->listed != NULL;
+    r->listed_us = cli_now_us();
+    r->shares = xcalloc(shares_max, sizeof *r->shares);
+    if (s->common.group == NULL) {
+        shares_take(r, index, readers);
+    }
+    if (s->common.group == NULL && s->common.until_end && r->left == 0) {
+        return STI_OK;
     }
 
-    for (int32_t p = index; c->source.group == NULL && p < c->source.partition_count;
-         p += readers) {
-        if (c->partition >= 0 && c->partition != p) {
-            continue;
-        }
-
-        if (c->source.skips_offline && c->source.skipped[p]) {
-            r->offline[r->offline_count++] = p;
-        } else {
-            (void)reader_add(r, p, c->starts[p]);
+    struct sti_assigned *assigned = xcalloc(shares_max, sizeof *assigned);
+    size_t count = 0;
+    for (size_t i = 0; i < r->share_count; i++) {
+        const struct selected_partition *p = r->shares[i].partition;
+        if (r->shares[i].state == SHARE_READING) {
+            assigned[count++] = (struct sti_assigned){.topic = p->source->topic,
+                                                      .partition = p->index,
+                                                      .offset = p->start,
+                                                      .timestamp_ms = -1};
         }
     }
-    r->left = r->count + r->offline_count;
-    r->step = readers;
-    r->next_partition = index + (int32_t)r->left * readers;
 
+    struct sti_consumer_config config;
     sti_consumer_config_init(&config);
     config.timeout_ms = c->cli->timeout_ms;
-    config.read_uncommitted = c->source.uncommitted;
-    if (r->left > 0 || c->source.group != NULL) {
-        rc = sti_consumer_new(&r->consumer, c->cli->client, &config, r->assigned, r->count, err);
-    }
-    return rc == STI_OK && c->source.group != NULL ? subscribe(r, err) : rc;
+    config.read_uncommitted = s->common.uncommitted;
+
+    int rc = sti_consumer_new(&r->consumer, c->cli->client, &config, assigned, count, err);
+    free(assigned);
+    return rc == STI_OK && s->common.group != NULL ? subscribe(r, err) : rc;
 }
 
 /* Explain on a terminal that the command waits for new records. */
@@ -690,49 +806,58 @@ static void print_hint(const struct consume *c)
         return;
     }
 
-    bool starts_at_end = c->last < 0 && c->from.timestamp_ms < 0 && c->from.offset == STI_START_END;
-    if (starts_at_end && !c->source.until_end && c->source.group == NULL) {
+    const struct selection *s = &c->selection;
+    bool starts_at_end = s->last < 0 && s->from.timestamp_ms < 0 && s->from.offset == STI_START_END;
+    if (starts_at_end && follows(c)) {
         fputs("Waiting for new records. --from beginning reads the existing ones too.\n", stderr);
     }
 }
 
-/* Warn if --until-end will find nothing, because the group is new and starts at the end. */
+/* @param group  NULL: it does not exist */
+static bool has_offsets(const struct sti_admin_group_description *group, const char *topic)
+{
+    for (size_t i = 0; group != NULL && i < group->offset_count; i++) {
+        if (group->offsets[i].committed >= 0 && strcmp(group->offsets[i].topic, topic) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Warn if --until-end will find nothing in a topic, because it is new to the group, which starts at
+ * the end. */
 static void warn_of_new_group(const struct consume *c)
 {
-    const struct cli_source *source = &c->source;
-    if (source->group == NULL || !source->until_end || source->until != NULL || c->has_from) {
+    const struct selection *s = &c->selection;
+    const char *name = s->common.group;
+    if (name == NULL || !s->common.until_end || s->common.until != NULL || c->has_from) {
         return;
     }
 
     struct sti_admin_group_description *group = NULL;
-    int rc = sti_admin_describe_group(c->cli->client, source->group, &group, &(struct sti_err){0});
-    bool is_new = rc == STI_OK || rc == STI_E_NOT_FOUND;
-    for (size_t i = 0; rc == STI_OK && i < group->offset_count; i++) {
-        if (group->offsets[i].committed >= 0 &&
-            strcmp(group->offsets[i].topic, source->topic) == 0) {
-            is_new = false;
+    int rc = sti_admin_describe_group(c->cli->client, name, &group, &(struct sti_err){0});
+    for (size_t i = 0; (rc == STI_OK || rc == STI_E_NOT_FOUND) && i < s->source_count; i++) {
+        if (!has_offsets(group, s->sources[i].topic)) {
+            cli_line(stderr,
+                     "warning: group %s has no offsets in %s, so it starts at the end. To read the "
+                     "existing records, use another group with --from beginning, or `streamit "
+                     "group reset`",
+                     name, s->sources[i].topic);
         }
     }
     sti_admin_group_description_free(group);
-
-    if (is_new) {
-        cli_line(
-            stderr,
-            "warning: group %s has no offsets in %s, so it starts at the end. To read the "
-            "existing records, use another group with --from beginning, or `streamit group reset`",
-            source->group, source->topic);
-    }
 }
 
-/* Return the number of readers to start. Without a group, each needs a partition of its own. */
+/* Return the number of readers to start. Without a group, each needs a partition of its own, but
+ * one must wait for a pattern that has no match yet. */
 static int32_t reader_count(const struct consume *c)
 {
-    if (c->source.group != NULL) {
+    if (c->selection.common.group != NULL) {
         return (int32_t)c->parallel;
     }
 
-    int64_t partitions = c->partition >= 0 ? 1 : c->source.partition_count;
-    return (int32_t)(c->parallel < partitions ? c->parallel : partitions);
+    int64_t partitions = MAX((int64_t)c->selection.partition_count, 1);
+    return (int32_t)MIN(c->parallel, partitions);
 }
 
 static int consume_run(struct consume *c)
@@ -742,16 +867,8 @@ static int consume_run(struct consume *c)
 
     cli_set_exit_summary(c->cli, "read");
     c->began_ms = (int64_t)(cli_real_us() / 1000u);
-    c->source.skips_offline = c->source.group == NULL && c->partition < 0;
 
-    /* A pattern is not looked up: the group resolves it. */
-    int rc = STI_OK;
-    if (strpbrk(c->source.topic, "*?") == NULL) {
-        rc = cli_source_look_up(c->cli, &c->source, c->partition, &err);
-    }
-    if (rc == STI_OK && c->source.group == NULL) {
-        rc = starts_look_up(c, &err);
-    }
+    int rc = selection_look_up(&c->selection, &err);
     if (rc == STI_OK) {
         warn_of_new_group(c);
     }
@@ -803,9 +920,7 @@ static int consume_run(struct consume *c)
 
     for (int32_t i = 0; i < count; i++) {
         sti_consumer_close(readers[i].consumer);
-        free(readers[i].assigned);
-        free(readers[i].finished);
-        free(readers[i].offline);
+        free(readers[i].shares);
         free(readers[i].out.data);
     }
 
@@ -865,29 +980,32 @@ static bool take_option(struct consume *c, struct texts *texts, int option, cons
     switch (option) {
     case OPT_ISOLATION:
         isolation = cli_word(c->cli, "isolation", value, isolations);
-        c->source.uncommitted = isolation == 1;
+        c->selection.common.uncommitted = isolation == 1;
         return isolation >= 0;
+    case OPT_TOPIC:
+        selection_add_topics(&c->selection, value);
+        return true;
     case OPT_PARTITION:
-        return cli_number(c->cli, "partition", value, 0, INT32_MAX, &c->partition);
+        return selection_add_partitions(&c->selection, value);
     case OPT_PARALLEL:
         return cli_number(c->cli, "parallel", value, 1, 256, &c->parallel);
     case OPT_FROM:
-        return cli_start(c->cli, "from", value, &c->from);
+        return cli_start(c->cli, "from", value, &c->selection.from);
     case OPT_LAST:
-        return cli_number(c->cli, "last", value, 0, INT64_MAX, &c->last);
+        return cli_number(c->cli, "last", value, 0, INT64_MAX, &c->selection.last);
     case OPT_GROUP:
-        c->source.group = value;
+        c->selection.common.group = value;
         return true;
     case OPT_COUNT:
         return cli_number(c->cli, "count", value, 0, INT64_MAX, &c->count);
     case OPT_FILTER:
         return cli_filter_add(c->cli, &c->filter, value);
     case OPT_UNTIL:
-        c->source.until_end = true;
-        c->source.until = &c->until;
+        c->selection.common.until_end = true;
+        c->selection.common.until = &c->until;
         return cli_start(c->cli, "until", value, &c->until);
     case OPT_UNTIL_END:
-        c->source.until_end = true;
+        c->selection.common.until_end = true;
         return true;
     case OPT_KEY_AS:
         return take_decode_as(c->cli, "key-as", value, &c->decoder.key_as);
@@ -922,10 +1040,10 @@ static bool is_before(const struct sti_assigned *a, const struct sti_assigned *b
 /* True if no topic has a record between --from and the end of the read. */
 static bool is_empty_range(const struct consume *c)
 {
-    const struct sti_assigned *from = &c->from, *until = c->source.until;
+    const struct sti_assigned *from = &c->selection.from, *until = c->selection.common.until;
 
     if (from->timestamp_ms < 0 && from->offset == STI_START_END) {
-        return c->source.until_end;
+        return c->selection.common.until_end;
     }
     if (until == NULL) {
         return false;
@@ -937,32 +1055,59 @@ static bool is_empty_range(const struct consume *c)
            (from->timestamp_ms < 0 && until->offset == from->offset);
 }
 
+/* True if a pattern has a range such as [0-9], which the servers do not know. */
+static bool has_bracket(const struct selection *s)
+{
+    for (size_t i = 0; i < s->word_count; i++) {
+        if (strchr(s->words[i], '[') != NULL) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Return true if the options are consistent; otherwise print a usage error. */
 static bool check(const struct consume *c)
 {
-    bool pattern = c->source.topic != NULL && strpbrk(c->source.topic, "*?") != NULL;
-    bool group = c->source.group != NULL;
+    const struct selection *s = &c->selection;
+    bool group = s->common.group != NULL;
 
     const char *wrong = NULL;
-    if (group && c->partition >= 0) {
+    if (group && s->range_count > 0) {
         wrong = "--partition does not go with --group, which assigns partitions";
-    } else if (group && c->last >= 0) {
+    } else if (group && c->selection.last >= 0) {
         wrong = "--last does not go with --group, which continues at its committed offsets";
-    } else if (c->has_from && c->last >= 0) {
+    } else if (c->has_from && c->selection.last >= 0) {
         wrong = "give --from or --last, not both";
-    } else if (pattern && (!group || c->source.until_end)) {
-        wrong = "a pattern as topic needs --group, and does not go with --until-end or --until";
-    } else if (c->source.until != NULL && is_before(&c->until, &c->from)) {
+    } else if (selection_is_left_to_group(s) && has_bracket(s)) {
+        wrong = "with --group, a pattern may have only the wildcards * and ?";
+    } else if (c->selection.common.until != NULL && is_before(&c->until, &c->selection.from)) {
         wrong = "--until is before --from";
     } else if (!group && is_empty_range(c)) {
         wrong = "the read would stop where it starts: give an earlier --from, or a later --until";
+    } else if (s->word_count == 0) {
+        wrong = "the name of the topic is missing";
     }
 
     if (wrong != NULL) {
         (void)cli_usage(c->cli, "%s", wrong);
-        return false;
     }
-    return cli_topic_given(c->cli);
+    return wrong == NULL;
+}
+
+/* Without --format, a record is printed with its topic if it could be from several, as grep does
+ * with files. */
+static const char *default_format(const struct consume *c)
+{
+    const struct selection *s = &c->selection;
+    if (c->cli->json) {
+        return "json";
+    }
+
+    /* Scripts that read one pattern as a group rely on getting only the values. */
+    bool is_script = s->common.group != NULL && !isatty(STDOUT_FILENO);
+    bool is_ambiguous = s->word_count > 1 || (s->pattern_count > 0 && !is_script);
+    return is_ambiguous ? "%t\t%v" : "value";
 }
 
 static int run(struct cli *cli, int argc, char **argv)
@@ -972,11 +1117,14 @@ static int run(struct cli *cli, int argc, char **argv)
     int status = CLI_FAILED, option;
 
     c->cli = cli;
-    c->partition = c->count = c->last = -1;
+    c->selection.cli = cli;
+    c->count = c->selection.last = -1;
+    c->matches = json_object();
     c->parallel = 1;
-    c->from = (struct sti_assigned){.offset = STI_START_END, .timestamp_ms = -1};
+    c->selection.from = (struct sti_assigned){.offset = STI_START_END, .timestamp_ms = -1};
     pthread_mutex_init(&c->mu, NULL);
 
+    cli->arguments = argc;
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         c->has_from = c->has_from || option == OPT_FROM;
         if (!take_option(c, &texts, option, optarg)) {
@@ -987,16 +1135,19 @@ static int run(struct cli *cli, int argc, char **argv)
     }
 
     /* A read from the end to the end would make the topic seem empty. A group has its offsets. */
-    bool ends_alone = c->source.until_end && c->source.group == NULL;
-    if ((c->source.until != NULL || ends_alone) && !c->has_from) {
-        c->from.offset = STI_START_BEGINNING;
+    bool ends_alone = c->selection.common.until_end && c->selection.common.group == NULL;
+    if ((c->selection.common.until != NULL || ends_alone) && !c->has_from) {
+        c->selection.from.offset = STI_START_BEGINNING;
     }
 
-    c->source.topic = cli->topic;
     if (option != CLI_MUST_EXIT) {
+        while (optind < argc) {
+            selection_add_topics(&c->selection, argv[optind++]);
+        }
+
         status = CLI_USAGE;
         if (check(c)) {
-            const char *usual = cli->json ? "json" : "value";
+            const char *usual = default_format(c);
             c->format = cli_format_parse(cli, texts.format != NULL ? texts.format : usual,
                                          texts.delimiter, &c->decoder);
         }
@@ -1005,7 +1156,10 @@ static int run(struct cli *cli, int argc, char **argv)
             status = cli_decoder_open(cli, &c->decoder);
         }
         if (status == CLI_OK) {
-            cli->refresh_ms = follows_topic(c) ? REFRESH_MS : 0;
+            /* Only the lookups of the library show the new partitions of a named topic. */
+            const struct selection *s = &c->selection;
+            bool may_grow = s->range_count == 0 && s->word_count > s->pattern_count;
+            cli->refresh_ms = follows(c) && may_grow ? REFRESH_MS : 0;
             status = cli_connect(cli) == CLI_OK ? consume_run(c) : CLI_FAILED;
         }
 
@@ -1015,16 +1169,16 @@ static int run(struct cli *cli, int argc, char **argv)
 
     pthread_mutex_destroy(&c->mu);
     cli_filter_free(c->filter);
-    free(c->starts);
-    free(c->source.skipped);
-    free(c->source.ends);
+    json_decref(c->matches);
+    selection_fini(&c->selection);
     free(c);
     return status;
 }
 
 static const struct cli_option consume_options[] = {
-    CLI_TOPIC_OPTIONS,
-    {"partition", "P", OPT_PARTITION, "this partition only"},
+    {"topic", "T", OPT_TOPIC, "a topic or a pattern, also just T; repeatable, or with commas"},
+    {"name", "T", OPT_TOPIC, NULL},
+    {"partition", "P", OPT_PARTITION, "only these partitions of each topic: 3, or 0,2,4-7"},
     {"from", "W", OPT_FROM, CLI_START_HELP " (default end: new records only)"},
     {"last", "N", OPT_LAST,
      "start N records before the end of each partition; aborted records and the markers of "
@@ -1041,15 +1195,16 @@ static const struct cli_option consume_options[] = {
      "the other records too"},
     {"group", "G", OPT_GROUP,
      "read as a member of this consumer group, which stores how far it has read. --from applies to "
-     "topics that are new to the group. The topic may be a pattern with * and ?"},
+     "topics that are new to the group."},
     {"isolation", "I", OPT_ISOLATION,
      "committed: skip aborted records, and read only up to the oldest open transaction; "
      "uncommitted: read all records (default committed)"},
     {"parallel", "N", OPT_PARALLEL,
      "number of parallel readers, or members of the group (default 1)"},
     {"format", "F", OPT_FORMAT,
-     "value (default), json, or a pattern: %t topic, %p partition, %o offset, %k key, %v value, %T "
-     "timestamp, %% a percent sign"},
+     "value (default), json, or a pattern: %t topic, %p partition, %o offset, %k key, %v value, %h "
+     "headers as a=1,b=2, %h{NAME} the value of one header, %d time in ISO 8601 (UTC), %T time in "
+     "milliseconds since 1970, %% a percent sign"},
     {"delimiter", "S", OPT_DELIMITER,
      "print S after each record instead of a newline; '' prints nothing"},
     CLI_REGISTRY_OPTIONS(
@@ -1063,7 +1218,13 @@ static const struct cli_option consume_options[] = {
     {0},
 };
 const struct cli_command cli_consume = {
-    "consume", "read records of a topic",
+    "consume", "read records of topics",
+    "A pattern has * and ?, as in the shell; put it in quotes. It skips internal topics. Without "
+    "--until-end, a topic that is created later is read from its beginning. Records are in order "
+    "only within a partition.\n"
+    "With several topics or a pattern, the default format is '%t\\t%v', which starts each line "
+    "with "
+    "the topic. A group with one pattern does that only on a terminal.\n\n"
     "--format and --delimiter accept the escapes \\n, \\t, \\r, \\0, \\xHH and \\\\. In JSON a key "
     "or\n"
     "value that is not UTF-8 becomes key_base64 or value_base64. On a terminal, control\n"
@@ -1084,5 +1245,6 @@ const struct cli_command cli_consume = {
     "Example:\n"
     "  streamit consume orders --from beginning --until-end --format '%p %o %k=%v'\n"
     "  streamit consume orders --from -2h --until -1h --filter value.status=PAID\n"
-    "  streamit consume orders --last 10 --until-end\n",
+    "  streamit consume orders --last 10 --until-end\n"
+    "  streamit consume 'order*' --partition 0-2 --from 2026-12-18 --until-end\n",
     run, consume_options};

@@ -241,7 +241,7 @@ static bool at_end(struct copy *c)
 {
     struct sti_err err;
     bool caught_up = false;
-    if (!has_copies(c) && cli_source_caught_up(c->cli, &c->source, &caught_up, &err) != STI_OK) {
+    if (!has_copies(c) && cli_source_caught_up(c->cli, &c->source, 1, &caught_up, &err) != STI_OK) {
         fail(c, &err);
     } else if (!caught_up && (has_copies(c) || c->assigned > 0)) {
         commit(c); /* also without copies: markers and aborted records move the positions */
@@ -340,7 +340,7 @@ static int consumer_open(struct copy *c, struct sti_err *err)
 /* Open both sides of the copy. The caller closes them, also after an error. */
 static int copy_open(struct copy *c, struct sti_err *err)
 {
-    int rc = cli_source_look_up(c->cli, &c->source, -1, err);
+    int rc = cli_source_look_up(c->cli, &c->source, err);
     if (rc != STI_OK) {
         return rc;
     }

@@ -1,4 +1,4 @@
-/* cmd_groups.c -- describes, alters, resets and deletes a group. */
+/* cmd_groups.c -- describes, alters and resets a group. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -21,9 +21,9 @@ enum {
 /* ---- group describe ---- */
 
 /* Get the group from --group, --name or the argument, and connect. Returns CLI_CONTINUE or
- * the exit status. `topic` receives --topic, and `settings` each --config; they are NULL if the
- * command has no such option. */
-static int parse_name(struct cli *cli, int argc, char **argv, const char **name, const char **topic,
+ * the exit status. `settings` receives each --config; it is NULL if the command has no such option.
+ */
+static int parse_name(struct cli *cli, int argc, char **argv, const char **name,
                       struct cli_settings *settings)
 {
     int status, option;
@@ -39,8 +39,6 @@ static int parse_name(struct cli *cli, int argc, char **argv, const char **name,
             if (!cli_setting_parse(cli, settings, optarg, true)) {
                 return CLI_USAGE;
             }
-        } else if (topic != NULL) {
-            *topic = optarg;
         } else {
             return cli_usage(cli, "unknown option --topic");
         }
@@ -252,7 +250,7 @@ static int run_describe(struct cli *cli, int argc, char **argv)
     struct sti_err err;
     const char *name;
 
-    int status = parse_name(cli, argc, argv, &name, NULL, NULL);
+    int status = parse_name(cli, argc, argv, &name, NULL);
     if (status != CLI_CONTINUE) {
         return status;
     }
@@ -340,7 +338,7 @@ static int run_alter(struct cli *cli, int argc, char **argv)
     struct sti_err err;
     const char *name;
 
-    int status = parse_name(cli, argc, argv, &name, NULL, &settings);
+    int status = parse_name(cli, argc, argv, &name, &settings);
     if (status != CLI_CONTINUE) {
         return status;
     }
@@ -638,35 +636,6 @@ static int run_reset(struct cli *cli, int argc, char **argv)
     return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
 }
 
-/* ---- group delete ---- */
-
-static int run_delete(struct cli *cli, int argc, char **argv)
-{
-    struct sti_err err;
-    const char *name, *topic = NULL;
-
-    int status = parse_name(cli, argc, argv, &name, &topic, NULL);
-    if (status != CLI_CONTINUE) {
-        return status;
-    }
-
-    int rc = topic == NULL ? sti_admin_delete_group(cli->client, name, &err)
-                           : sti_admin_delete_offsets(cli->client, name, topic, &err);
-    if (rc != STI_OK) {
-        return cli_skip_or_error(cli, name, rc, &err);
-    }
-
-    if (cli->json) {
-        cli_print_json(json_pack("{s:s,s:s*}", "name", name, "topic", topic));
-    } else if (topic != NULL) {
-        cli_line(stdout, "deleted the offsets of group %s in topic %s", name, topic);
-    } else {
-        cli_line(stdout, "deleted group %s", name);
-    }
-
-    return CLI_OK;
-}
-
 /* ---- the commands ---- */
 
 static const struct cli_option describe_group_options[] = {
@@ -714,11 +683,6 @@ const struct cli_command cli_alter_group = {
     "  streamit group alter mail --config errors.deadletterqueue.topic.name=failed\n",
     run_alter, alter_group_options};
 
-#define NEW_COORDINATOR_HELP                                                                       \
-    "After a restart or failover of its coordinator, a queue group that had workers refuses this " \
-    "for 45 s, so "                                                                                \
-    "that its workers can join again.\n\n"
-
 static const struct cli_option reset_offsets_options[] = {
     {"group", "G", OPT_GROUP,
      "the group, also just G; it must have no members, unless it is a plugin's"},
@@ -735,20 +699,6 @@ const struct cli_command cli_reset_offsets = {
     "It prints the old and the new offsets. An offset beyond the end of a partition is refused. "
     "All topics are checked before the first one is changed.\n"
     "A queue group delivers all records from there on, also those that it has "
-    "finished. " NEW_COORDINATOR_HELP "Example:\n"
+    "finished. " CLI_NEW_COORDINATOR_HELP "Example:\n"
     "  streamit group reset billing --topic orders --to -1h --dry-run\n",
     run_reset, reset_offsets_options};
-
-static const struct cli_option delete_group_options[] = {
-    {"group", "G", OPT_GROUP, "the group, also --name G or just G"},
-    {"topic", "T", OPT_ONLY_TOPIC, "delete only the offsets in this topic"},
-    {"name", "G", OPT_GROUP, NULL},
-    CLI_IF_EXISTS_OPTION,
-    {0},
-};
-const struct cli_command cli_delete_group = {
-    "group delete", "delete a group and its offsets",
-    "The group must have no members; with --topic, none that reads the topic. Its settings stay; "
-    "`group alter` removes them. " NEW_COORDINATOR_HELP "Example:\n"
-    "  streamit group delete billing\n",
-    run_delete, delete_group_options};

@@ -1,10 +1,9 @@
-/* cmd_topics.c -- creates, alters, describes and deletes topics, and deletes their records. */
+/* cmd_topics.c -- creates, alters and describes topics, and deletes their records. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #include "cli.h"
-#include "lib/base/xalloc.h"
 #include "streamit/broker.h"
 #include "streamit/move.h"
 
@@ -15,7 +14,6 @@ enum {
     OPT_DEFAULTS,
     OPT_ALLOW_DATA_LOSS,
     OPT_PARTITION,
-    OPT_NAME,
     OPT_BEFORE
 };
 
@@ -84,9 +82,7 @@ static int parse(struct cli *cli, int argc, char **argv, struct topic_args *args
     return cli_connect(cli) == CLI_OK ? CLI_CONTINUE : CLI_FAILED;
 }
 
-/* True if a change whose outcome is unknown should be sent again, as when its node was cut off just
- * then. With --if-exists or --if-not-exists, it does not matter whether the first one was made. */
-static bool should_repeat(const struct cli *cli, int rc, uint64_t began_us)
+bool cli_should_repeat(const struct cli *cli, int rc, uint64_t began_us)
 {
     bool has_time = cli_now_us() - began_us < (uint64_t)cli->timeout_ms * 1000u / 2;
     return rc == STI_E_TIMED_OUT && (cli->if_exists || cli->if_not_exists) && has_time;
@@ -139,7 +135,7 @@ static int run_create(struct cli *cli, int argc, char **argv)
         rc = sti_admin_create_topic(cli->client, args.name, (int32_t)args.partitions,
                                     (int32_t)args.replication, args.settings.rows,
                                     args.settings.count, &created, &err);
-    } while (should_repeat(cli, rc, began_us));
+    } while (cli_should_repeat(cli, rc, began_us));
     if (rc != STI_OK) {
         return cli_skip_or_error(cli, args.name, rc, &err);
     }
@@ -187,111 +183,6 @@ static int run_alter(struct cli *cli, int argc, char **argv)
 
     warn_of_settings(cli, &args);
     return CLI_OK;
-}
-
-/* Delete one topic, and append the outcome to `results`. Prints everything but JSON. */
-static int delete_topic(const struct cli *cli, const char *name, json_t *results)
-{
-    struct sti_err err;
-    json_t *result = json_pack("{s:o}", "name", cli_json_name(name));
-    json_array_append_new(results, result);
-
-    uint64_t began_us = cli_now_us();
-    int rc;
-    do {
-        rc = sti_admin_delete_topic(cli->client, name, &err);
-    } while (should_repeat(cli, rc, began_us));
-
-    bool skipped = rc == STI_E_UNKNOWN_TOPIC && cli->if_exists;
-    if (skipped) {
-        json_object_set_new(result, "skipped", json_true());
-    } else if (rc != STI_OK) {
-        json_object_set_new(result, "error", json_string(sti_status_name(rc)));
-        (void)cli_error(rc, &err);
-        return rc;
-    }
-
-    if (!cli->json) {
-        cli_line(stdout, skipped ? "skipped: topic %s does not exist" : "deleted topic %s", name);
-    }
-    return STI_OK;
-}
-
-static bool is_topic_name(const char *name)
-{
-    size_t len = strspn(name, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-");
-    return name[len] == '\0' && len > 0 && len <= STI_TOPIC_NAME_MAX && strcmp(name, ".") != 0 &&
-           strcmp(name, "..") != 0;
-}
-
-static int delete_topics(struct cli *cli, const char *const *names, size_t count)
-{
-    if (count == 0) {
-        return cli_usage(cli, "the name of the topic is missing");
-    }
-
-    /* An invalid name may be a mistyped option, which was meant to prevent the deletion. */
-    for (size_t i = 0; i < count; i++) {
-        if (!is_topic_name(names[i])) {
-            struct sti_err err;
-            int rc =
-                sti_err_set(&err, STI_E_INVALID_ARGUMENT,
-                            "\"%.100s\" is not a valid topic name; nothing was deleted", names[i]);
-            return cli_error(rc, &err);
-        }
-    }
-
-    if (cli_connect(cli) != CLI_OK) {
-        return CLI_FAILED;
-    }
-
-    json_t *results = json_array();
-    int status = CLI_OK;
-    for (size_t i = 0; i < count; i++) {
-        int rc = delete_topic(cli, names[i], results);
-        if (rc != STI_OK) {
-            status = CLI_FAILED;
-        }
-
-        /* Each further topic would fail in the same way, perhaps after a whole timeout. */
-        bool affects_all =
-            rc == STI_E_UNAVAILABLE || rc == STI_E_TIMED_OUT || rc == STI_E_UNAUTHENTICATED;
-        if (affects_all && i + 1 < count) {
-            cli_line(stderr, "The topics after %s were not deleted.", names[i]);
-            break;
-        }
-    }
-
-    if (cli->json && count > 1) {
-        cli_print_json(json_pack("{s:O}", "topics", results));
-    } else if (cli->json && status == CLI_OK) {
-        cli_print_json(json_incref(json_array_get(results, 0)));
-    }
-
-    json_decref(results);
-    return status;
-}
-
-static int run_delete(struct cli *cli, int argc, char **argv)
-{
-    const char **names = xcalloc((size_t)argc, sizeof *names);
-    size_t count = 0;
-    int status, option;
-
-    cli->arguments = argc;
-    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
-        names[count++] = optarg;
-    }
-
-    if (option != CLI_MUST_EXIT) {
-        while (optind < argc) {
-            names[count++] = argv[optind++];
-        }
-        status = delete_topics(cli, names, count);
-    }
-
-    free(names);
-    return status;
 }
 
 /* ---- describing ---- */
@@ -683,20 +574,6 @@ const struct cli_command cli_describe_topic = {
     "Example:\n"
     "  streamit topic describe orders\n",
     run_describe, describe_topic_options};
-
-static const struct cli_option delete_topic_options[] = {
-    {"topic", "T", OPT_NAME, "a topic, also --name T or just T; repeatable"},
-    {"name", "T", OPT_NAME, NULL},
-    CLI_IF_EXISTS_OPTION,
-    {0},
-};
-const struct cli_command cli_delete_topic = {
-    "topic delete", "delete topics and all their records",
-    "If one topic is refused, the others are still deleted, and the exit status is 1. With several "
-    "topics, the JSON result has a list \"topics\".\n\n"
-    "Example:\n"
-    "  streamit topic delete orders returns --if-exists\n",
-    run_delete, delete_topic_options};
 
 static const struct cli_option delete_records_options[] = {
     CLI_TOPIC_OPTIONS,

@@ -202,6 +202,7 @@ static const struct rule {
 
     {"topic delete", "", offer_topics, NULL},
     {"topic list", "", offer_topics, NULL},
+    {"consume", "", offer_topics, NULL},
     {"watch", "", offer_topics, NULL},
     {"group", "", offer_groups, NULL},
     {"transaction", "", offer_transactions, NULL},
@@ -305,7 +306,8 @@ static void offer_value(const struct completion *c, int code)
 static void offer_argument(const struct completion *c)
 {
     const struct cli_command *command = c->cli->command;
-    bool takes_many = command == &cli_delete_topic || command == &cli_watch || command == &cli_dump;
+    bool takes_many = command == &cli_delete_topic || command == &cli_delete_group ||
+                      command == &cli_consume || command == &cli_watch || command == &cli_dump;
     if (c->help || (c->arguments > 0 && !takes_many)) {
         return;
     }

@@ -17,24 +17,23 @@ int cli_list_offset(const struct cli *cli, const struct cli_source *source, int3
         cli->client, source->topic, partition, at, offset, err);
 }
 
-/* --until-end stops before an open transaction. Without a warning, the result would look complete.
- * @param partition  the only one to read; -1: all */
-static void warn_of_open_transaction(const struct cli_source *source,
-                                     const struct sti_admin_description *d, int64_t partition)
+bool cli_source_warn_if_open(const struct cli_source *source, const struct sti_admin_partition *p)
 {
-    for (size_t i = 0; i < d->partition_count; i++) {
-        const struct sti_admin_partition *p = &d->partitions[i];
-        bool is_read = partition < 0 || partition == p->partition;
-        bool has_open_transaction = p->last_stable >= 0 && p->last_stable < p->high_watermark;
-        bool ends_earlier = source->until != NULL && source->ends[i] < p->last_stable;
-        if (is_read && has_open_transaction && !ends_earlier) {
-            cli_line(stderr,
-                     "warning: %s-%d: --until-end stops before an open transaction; see "
-                     "`streamit transaction list --topic %s`",
-                     source->topic, p->partition, source->topic);
-            return;
-        }
+    if (!source->until_end || source->uncommitted) {
+        return false;
     }
+
+    bool has_open_transaction = p->last_stable >= 0 && p->last_stable < p->high_watermark;
+    bool ends_earlier = source->until != NULL && source->ends[p->partition] < p->last_stable;
+    if (!has_open_transaction || ends_earlier) {
+        return false;
+    }
+
+    cli_line(stderr,
+             "warning: %s-%d: --until-end stops before an open transaction; see "
+             "`streamit transaction list --topic %s`",
+             source->topic, p->partition, source->topic);
+    return true;
 }
 
 bool cli_partition_is_offline(const struct sti_admin_partition *partition)
@@ -79,58 +78,40 @@ static int end_load(void *ctx, size_t partition, void **result, struct sti_err *
     const struct end_lookup *lookup = ctx;
     (void)result;
 
-    if (lookup->source->skips_offline && lookup->source->skipped[partition]) {
-        return STI_OK;
-    }
     return cli_source_find_end(lookup->cli, lookup->source, (int32_t)partition, err);
 }
 
-/* Return a new array that says which partitions to begin without. */
-static bool *find_skipped(const struct sti_admin_description *d)
+int cli_source_describe(const struct cli *cli, struct cli_source *source,
+                        struct sti_admin_description **out, struct sti_err *err)
 {
-    bool *skipped = xcalloc(d->partition_count + 1, sizeof *skipped);
-    size_t count = 0;
-
-    for (size_t i = 0; i < d->partition_count; i++) {
-        skipped[i] = cli_partition_is_offline(&d->partitions[i]);
-        count += skipped[i];
-    }
-
-    /* With nothing else to read, the lookups may as well wait. They report the exact error. */
-    if (count == d->partition_count) {
-        memset(skipped, 0, count * sizeof *skipped);
-    }
-    return skipped;
-}
-
-int cli_source_look_up(const struct cli *cli, struct cli_source *source, int64_t partition,
-                       struct sti_err *err)
-{
-    struct sti_admin_description *d = NULL;
-    int rc = sti_admin_describe_topic(cli->client, source->topic, &d, err);
+    *out = NULL;
+    int rc = sti_admin_describe_topic(cli->client, source->topic, out, err);
     if (rc != STI_OK) {
         return rc;
     }
 
-    source->partition_count = (int32_t)d->partition_count;
-    source->ends = xcalloc(d->partition_count + 1, sizeof *source->ends);
-    if (source->skips_offline) {
-        source->skipped = find_skipped(d);
+    source->partition_count = (int32_t)(*out)->partition_count;
+    source->ends = xcalloc((*out)->partition_count + 1, sizeof *source->ends);
+    return STI_OK;
+}
+
+int cli_source_look_up(const struct cli *cli, struct cli_source *source, struct sti_err *err)
+{
+    struct sti_admin_description *d;
+    int rc = cli_source_describe(cli, source, &d, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    if (partition >= source->partition_count) {
-        rc = sti_err_set(err, STI_E_UNKNOWN_PARTITION,
-                         "topic %s has %d partitions; there is no partition %d", source->topic,
-                         source->partition_count, (int)partition);
-    } else if (partition >= 0) {
-        rc = cli_source_find_end(cli, source, (int32_t)partition, err);
-    } else if (source->until_end) {
+    if (source->until_end) {
         struct end_lookup lookup = {.cli = cli, .source = source};
         rc = cli_parallel(d->partition_count, end_load, NULL, &lookup, err);
     }
 
-    if (rc == STI_OK && source->until_end && !source->uncommitted) {
-        warn_of_open_transaction(source, d, partition);
+    for (size_t i = 0; rc == STI_OK && i < d->partition_count; i++) {
+        if (cli_source_warn_if_open(source, &d->partitions[i])) {
+            break;
+        }
     }
     sti_admin_description_free(d);
     return rc;
@@ -150,17 +131,11 @@ size_t cli_source_before_end(const struct cli_source *source, const struct sti_r
     return count;
 }
 
-int cli_source_caught_up(const struct cli *cli, const struct cli_source *source, bool *caught_up,
-                         struct sti_err *err)
+/* True if the group has committed all end offsets of a source. */
+static bool has_committed_ends(const struct sti_admin_group_description *group,
+                               const struct cli_source *source)
 {
-    struct sti_admin_group_description *group;
     int32_t left = 0;
-
-    *caught_up = false;
-    int rc = sti_admin_describe_group(cli->client, source->group, &group, err);
-    if (rc != STI_OK) {
-        return rc == STI_E_NOT_FOUND ? STI_OK : rc; /* NOT_FOUND: no member has joined yet */
-    }
 
     /* A partition that ends at offset 0 needs no committed offset. */
     for (int32_t p = 0; p < source->partition_count; p++) {
@@ -182,8 +157,26 @@ int cli_source_caught_up(const struct cli *cli, const struct cli_source *source,
         }
     }
 
+    return left == 0;
+}
+
+int cli_source_caught_up(const struct cli *cli, const struct cli_source *sources, size_t count,
+                         bool *caught_up, struct sti_err *err)
+{
+    struct sti_admin_group_description *group;
+
+    *caught_up = false;
+    int rc = sti_admin_describe_group(cli->client, sources[0].group, &group, err);
+    if (rc != STI_OK) {
+        return rc == STI_E_NOT_FOUND ? STI_OK : rc; /* NOT_FOUND: no member has joined yet */
+    }
+
     /* The offsets of a queue group are not this consumer's. Its join will be refused. */
-    *caught_up = left == 0 && sti_admin_group_queue(group) == NULL;
+    *caught_up = sti_admin_group_queue(group) == NULL;
+    for (size_t i = 0; *caught_up && i < count; i++) {
+        *caught_up = has_committed_ends(group, &sources[i]);
+    }
+
     sti_admin_group_description_free(group);
     return STI_OK;
 }

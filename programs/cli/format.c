@@ -1,6 +1,7 @@
 /* format.c -- formats a record for consume: as its value, as a JSON object, or by a pattern. */
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "cli.h"
@@ -39,6 +40,17 @@ static char *unescaped(const struct cli *cli, const char *name, const char *text
     return copy;
 }
 
+/* Return the end of the placeholder whose % is at `at`, or NULL if %h{NAME} lacks its }. */
+static const char *placeholder_end(const char *at, const char *end)
+{
+    if (at[1] != 'h' || at + 2 == end || at[2] != '{') {
+        return at + 2;
+    }
+
+    const char *close = memchr(at, '}', (size_t)(end - at));
+    return close == NULL ? NULL : close + 1;
+}
+
 /* Return true if a pattern has placeholders and all are known; otherwise print a usage error. */
 static bool pattern_check(const struct cli *cli, const char *pattern, size_t len)
 {
@@ -49,11 +61,18 @@ static bool pattern_check(const struct cli *cli, const char *pattern, size_t len
         return false;
     }
 
-    for (; p != NULL; p = memchr(p + 2, '%', (size_t)(end - p) - 2)) {
-        if (p + 1 == end || p[1] == '\0' || strchr("tpokvT%", p[1]) == NULL) {
+    for (; p != NULL; p = memchr(p, '%', (size_t)(end - p))) {
+        if (p + 1 == end || p[1] == '\0' || strchr("tpokvhdT%", p[1]) == NULL) {
             (void)cli_usage(
-                cli, "--format: unknown %%%.1s, expected one of %%t %%p %%o %%k %%v %%T %%%%",
+                cli,
+                "--format: unknown %%%.1s, expected one of %%t %%p %%o %%k %%v %%h %%d %%T %%%%",
                 p + 1);
+            return false;
+        }
+
+        p = placeholder_end(p, end);
+        if (p == NULL) {
+            (void)cli_usage(cli, "--format: %%h{NAME} lacks its closing }");
             return false;
         }
     }
@@ -260,6 +279,72 @@ static void record_json(const struct cli_format *format, struct buffer *out, con
     json_decref(object);
 }
 
+/* Append all headers as kcat does: a=1,b=NULL. */
+static void headers_add(const struct cli_format *format, struct buffer *out,
+                        const struct sti_record *record)
+{
+    if (record->header_count == 0) {
+        return;
+    }
+
+    const uint8_t *pos = record->headers, *end = pos + record->headers_len, *value;
+    const char *name, *separator = "";
+    uint32_t name_len;
+    int64_t value_len;
+    while (pos < end &&
+           sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
+        cli_buffer_add(out, separator, strlen(separator));
+        separator = ",";
+
+        data_add(format, out, (const uint8_t *)name, name_len);
+        cli_buffer_add(out, "=", 1);
+        if (value_len < 0) {
+            cli_buffer_add(out, "NULL", strlen("NULL"));
+        } else {
+            data_add(format, out, value, (size_t)value_len);
+        }
+    }
+}
+
+/* Append the value of the last header with this name, as Kafka's lastHeader gives it, or nothing. */
+static void header_add(const struct cli_format *format, struct buffer *out,
+                       const struct sti_record *record, const char *wanted, size_t wanted_len)
+{
+    if (record->header_count == 0) {
+        return;
+    }
+
+    const uint8_t *pos = record->headers, *end = pos + record->headers_len, *value, *last = NULL;
+    const char *name;
+    uint32_t name_len;
+    int64_t value_len, last_len = -1;
+    while (pos < end &&
+           sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
+        if (name_len == wanted_len && memcmp(name, wanted, wanted_len) == 0) {
+            last = value;
+            last_len = value_len;
+        }
+    }
+
+    if (last_len > 0) {
+        data_add(format, out, last, (size_t)last_len);
+    }
+}
+
+/* Append a timestamp as 2026-12-18T10:00:00.000Z, or "-" if the record has none. */
+static void time_add(struct buffer *out, int64_t timestamp_ms)
+{
+    time_t seconds = (time_t)(timestamp_ms / 1000);
+    struct tm utc;
+    char text[48] = "-";
+
+    if (timestamp_ms >= 0 && gmtime_r(&seconds, &utc) != NULL) {
+        size_t len = strftime(text, sizeof text, "%Y-%m-%dT%H:%M:%S", &utc);
+        snprintf(text + len, sizeof text - len, ".%03dZ", (int)(timestamp_ms % 1000));
+    }
+    cli_buffer_add(out, text, strlen(text));
+}
+
 static void record_pattern(const struct cli_format *format, struct buffer *out, const char *topic,
                            int32_t partition, const struct sti_record *record)
 {
@@ -278,6 +363,7 @@ static void record_pattern(const struct cli_format *format, struct buffer *out, 
             return;
         }
 
+        next = placeholder_end(p, end);
         number[0] = '\0';
         switch (p[1]) {
         case 't':
@@ -292,6 +378,17 @@ static void record_pattern(const struct cli_format *format, struct buffer *out, 
         case 'T':
             snprintf(number, sizeof number, "%lld", (long long)record->timestamp);
             break;
+        case 'd':
+            time_add(out, record->timestamp);
+            break;
+        case 'h':
+            if (next == p + 2) {
+                headers_add(format, out, record);
+            } else {
+                header_add(format, out, record, p + strlen("%h{"),
+                           (size_t)(next - p) - strlen("%h{}"));
+            }
+            break;
         case 'k':
             part_add(format, out, topic, partition, record, true);
             break;
@@ -304,7 +401,7 @@ static void record_pattern(const struct cli_format *format, struct buffer *out, 
         }
 
         cli_buffer_add(out, number, strlen(number));
-        p += 2;
+        p = next;
     }
 }
 

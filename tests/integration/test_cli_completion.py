@@ -54,7 +54,9 @@ class Candidates(harness.TestCase):
 
         for line, expected in {
             "consume ": {"orders"},
-            "consume orders ": set(),
+            "consume orders ": {"orders"},
+            "produce orders ": set(),
+            "group delete a ": {"billing"},
             "consume --count ": set(),
             "topic create ": set(),
             "topic delete a ": {"orders"},
