@@ -1190,7 +1190,7 @@ static const struct cli_option consume_options[] = {
     {"until", "W", OPT_UNTIL,
      "like --until-end, but stop each partition before this offset, or before its first record at "
      "or after this time. --from then defaults to beginning"},
-    {"filter", "CONDITION", OPT_FILTER,
+    {"filter", "FILTER", OPT_FILTER,
      "print and count only the records that match; repeatable, and all must match. A group commits "
      "the other records too"},
     {"group", "G", OPT_GROUP,
@@ -1231,13 +1231,12 @@ const struct cli_command cli_consume = {
     "characters in records are escaped, except for newlines and tabs.\n"
     "A key or value that cannot be decoded is printed unchanged. The reason is in a warning,\n"
     "or in JSON in key_error or value_error.\n"
-    "A condition begins with key, value, header.NAME, key.FIELD or value.FIELD. Then comes\n"
-    "=TEXT (equals), !=TEXT, or ~TEXT (contains, ignoring the case of A to Z). TEXT may be in "
-    "JSON's quotes. FIELD is a path\n"
-    "in the JSON as it is shown, such as items.0.price; without the index, any element may match.\n"
-    "\" && \" joins conditions. A text or name that looks like an expression is refused, for "
-    "example one with |, parentheses, or the words and, or, not. Put it in JSON's quotes: "
-    "'value.\"first name\"~\"a or b\"'.\n"
+    "A filter compares FIELD, key, value, key.FIELD or header.NAME with =, !=, <, <=, >, >= or\n"
+    "~ (contains, ignoring the case of A to Z). FIELD is a path in the value's JSON, such as\n"
+    "items.0.price; without the index, any element may match. A word or a quoted text alone is\n"
+    "found in the key, the value and the headers. Join these with and, or, not and parentheses.\n"
+    "Put a text or name that looks like an expression in JSON's quotes: "
+    "'\"first name\" ~ \"a or b\"'.\n"
     "With --count or --until-end, an outage of --timeout-ms is an error. Otherwise the command\n"
     "warns and keeps trying.\n"
     "A summary follows on standard error; with --json it is the last line of standard output.\n"
@@ -1245,6 +1244,7 @@ const struct cli_command cli_consume = {
     "Example:\n"
     "  streamit consume orders --from beginning --until-end --format '%p %o %k=%v'\n"
     "  streamit consume orders --from -2h --until -1h --filter value.status=PAID\n"
+    "  streamit consume orders --until-end --filter 'total > 490 and (vip = true or key = a7)'\n"
     "  streamit consume orders --last 10 --until-end\n"
     "  streamit consume 'order*' --partition 0-2 --from 2026-12-18 --until-end\n",
     run, consume_options};

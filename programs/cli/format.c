@@ -6,6 +6,7 @@
 
 #include "cli.h"
 #include "decoder.h"
+#include "json_text.h"
 #include "lib/base/buffer.h"
 #include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
@@ -190,13 +191,27 @@ static void data_add(const struct cli_format *format, struct buffer *out, const 
     }
 }
 
+/* Append a key or value. A terminal gets "Chloé" for "Chlo\u00e9"; programs get the same bytes. */
+static void shown_add(const struct cli_format *format, struct buffer *out, const uint8_t *data,
+                      size_t len)
+{
+    struct buffer shown = {0};
+
+    if (format->terminal && json_text_unescape(data, len, &shown)) {
+        data_add(format, out, shown.data, shown.len);
+        free(shown.data);
+    } else {
+        data_add(format, out, data, len);
+    }
+}
+
 /* Append the key or the value. If it cannot be decoded, warn and append its bytes. */
 static void part_add(const struct cli_format *format, struct buffer *out, const char *topic,
                      int32_t partition, const struct sti_record *record, bool is_key)
 {
     if (!cli_decoder_is_active(format->decoder, record)) {
-        data_add(format, out, is_key ? record->key : record->value,
-                 is_key ? record->key_len : record->value_len);
+        shown_add(format, out, is_key ? record->key : record->value,
+                  is_key ? record->key_len : record->value_len);
         return;
     }
 
@@ -207,7 +222,7 @@ static void part_add(const struct cli_format *format, struct buffer *out, const 
                  (long long)record->offset, is_key ? "key" : "value", part.err.msg);
     }
 
-    data_add(format, out, part.data, part.len);
+    shown_add(format, out, part.data, part.len);
     free(part.json.data);
 }
 

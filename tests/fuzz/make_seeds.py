@@ -204,6 +204,17 @@ def replica():
         )
 
 
+def filters():
+    value = rb'{"a":[1,2.5,{"b":null}],"id":18446744073709551615,"s":"Chlo\u00e9 \ud83d\ude00 \ud83d a\/b"}'
+    for name, text in (
+        ("words", 'Chloé or "\\"s\\": \\"x" and not key=k'),
+        ("numbers", "(a >= 2.5 || id < 18446744073709551616) && a.2.b != null"),
+        ("texts", 'value."s"~a/b and s > "A" and header.h = New York and value.a=[1, 2]'),
+        ("refused", "a = 1 b = 2"),
+    ):
+        seed("filter", name, text.encode() + b"\0" + value)
+
+
 def config():
     seed("offset_header", "largest", b"9223372036854775807")
     seed("offset_header", "overflow", b"9223372036854775808")
@@ -647,6 +658,7 @@ class Seeds(harness.TestCase):
         replica()
         requests()
         answers()
+        filters()
         config()
         auth()
         tokens()

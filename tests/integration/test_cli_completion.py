@@ -58,6 +58,7 @@ class Candidates(harness.TestCase):
             "produce orders ": set(),
             "group delete a ": {"billing"},
             "consume --count ": set(),
+            "consume --filter k": {"key=", "key."},
             "topic create ": set(),
             "topic delete a ": {"orders"},
             "group reset ": {"billing"},

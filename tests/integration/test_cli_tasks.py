@@ -2,10 +2,10 @@
 """Everyday tasks on the command line: lists, ranges, filters, resets and traces (guides/command-line.md)."""
 
 import json
+import os
 import shlex
 import subprocess
 
-import filters
 import grpc_client
 import harness
 from cluster import ClusterCase
@@ -101,7 +101,7 @@ class OneNode(CliTaskCase):
             self.assertEqual(self.offsets(f"--until end {options}"), expected, conditions)
 
         self.assertEqual(self.do("consume t --until end --filter key.id=7").err.count("it is not JSON"), 1)
-        for wrong in "key", "status=PAID", "header=x", "value.=x", "key!~x", "=", "key==x", "key=~x", "value.n>=3":
+        for wrong in "key", "header=x", "key==x":
             self.assertIn("--filter: expected", self.do(f"consume t --filter {wrong}", status=2).err)
 
         found = self.do("consume t --until-end --format %o --filter value.to.city=Berlin")
@@ -112,12 +112,24 @@ class OneNode(CliTaskCase):
         self.assertEqual(self.offsets("--group g --from beginning --filter key=k10 --count 1"), [1])
         self.assertEqual(self.committed("g"), {"t-0": 2})
 
-    def test_a_filter_is_understood_or_refused(self):
-        self.send("t", filters.RECORDS)
-        for text, expected in filters.ACCEPTED.items():
-            self.assertEqual(self.offsets(f"--until-end --filter {shlex.quote(text)}"), expected, text)
-        for text, position in filters.refusals():
-            self.assertIn(position, self.do(f"consume t --until-end --filter {shlex.quote(text)}", status=2).err, text)
+    def test_filters_with_comparisons_and_escapes(self):
+        """programs/cli/tests/test_expression.c has the details of the language."""
+        values = [json.dumps({"total": total, "name": name}) for total, name in ((490, "Chloé"), (491, "A"), (7, "B"))]
+        self.send("t", [{"value": value} for value in values])
+
+        self.assertEqual(self.offsets("--until-end --filter 'total > 490 or \"Chloé\"'"), [0, 1])
+        self.assertEqual(self.offsets("--until-end --filter 'name = A or name = B' --filter 'not total > 9'"), [2])
+        self.assertIn("has the field value.sum", self.do("consume t -e --filter 'total < 9 or not sum > 1'").err)
+        self.assertIn("at position 15, found the end", self.do("consume t --filter '(name = Köln 1'", status=2).err)
+
+        # A program gets the bytes, and a person the letter.
+        self.assertEqual(self.do("consume t -e --filter Chloé").out, values[0] + "\n")
+        leader, follower = harness.terminal()
+        self.addCleanup(os.close, leader)
+        self.addCleanup(os.close, follower)
+        words = [harness.CLI, "--server", self.server.server, "consume", "t", "-e", "--filter", "Chloé"]
+        subprocess.run(words, stdout=follower, stderr=subprocess.DEVNULL, timeout=harness.WAIT_S, check=True)
+        self.assertIn('"name": "Chloé"', os.read(leader, 1000).decode())
 
     def test_a_filter_reads_nested_arrays_only_once(self):
         # Reading each level again would take minutes.
