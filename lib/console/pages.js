@@ -331,7 +331,7 @@ $('zone').onchange = () => {
 };
 
 addEventListener('keydown', event => {
-  const box = document.querySelector('#find, #text');
+  const box = document.querySelector('#find, #filter');
   if (event.key !== '/' || !box || event.target.closest('input, textarea, select, dialog')) return;
   event.preventDefault();
   box.focus();

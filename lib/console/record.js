@@ -58,11 +58,11 @@ export function download(parts, file) {
 // @return texts and elements; null if it is not JSON
 function formatted(text) {
   try {
-    if (typeof JSON.parse(text) !== 'object') return null;
+    if (typeof JSON.parse(text) !== 'object') return [unescaped(text)];
   } catch {
     return null;
   }
-  const tokens = text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s"{}[\],:]+/g), colors = tokens.length < 20000;
+  const tokens = unescaped(text).match(/"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s"{}[\],:]+/g), colors = tokens.length < 20000;
   let depth = 0;
   const line = change => `\n${'  '.repeat(Math.min(depth += change, 20))}`;
   const out = tokens.map((token, i) => token === '{' || token === '[' ? token + line(1) : token === '}' || token === ']' ? line(-1) + token

@@ -8,9 +8,11 @@
  * between two steps, and a search ends when its caller stops asking. With `keys=int`, `key` is
  * a decimal number, and matches binary integers.
  *
- * The node decodes no schema. If a filter has met a key or value with a schema id, the result names
- * one in `schema_id`. The page then asks with `whole`: such a part passes the filter, and the step
- * returns many records as `record` does, for the page to decode and filter.
+ * The node decodes no record, so the page applies its filter itself. It asks with `whole`: the step
+ * then returns many records as `record` does. `key` and `contains` only leave out records that
+ * cannot match. A record passes `contains` if it has that text in any case, or may show it after
+ * decoding. With `whole`, a part with a schema id also passes `key` and `text`. Without it, the
+ * result names such an id in `schema_id`; pages of version 0.5 need that, and `text`.
  *
  * `record` returns the bytes of one record, in pieces.
  *
@@ -36,9 +38,9 @@ enum {
     STEP_BYTES = 8 << 20,                 /* of stored batches */
     FETCH_BYTES = 1 << 20,                /* one batch may be larger, up to the topic's limit */
     INFLATED_BYTES = STI_BATCH_SMALL_MAX, /* a batch that decompresses to more is skipped */
-    TEXT_BYTES = 256,                     /* of `text`; it bounds the worst case of memmem */
-    SHOWN_BYTES = 256,                    /* of a key or a value in a list */
-    PIECE_BYTES = 256 << 10               /* of each part of a whole record */
+    TEXT_BYTES = 256,       /* of a text to find; it bounds the worst case of memmem */
+    SHOWN_BYTES = 256,      /* of a key or a value in a list */
+    PIECE_BYTES = 256 << 10 /* of each part of a whole record */
 };
 
 struct records {
@@ -51,8 +53,10 @@ struct records {
     struct sti_list_offsets_row seek_row;
     struct sti_list_offsets_row *seek_rows[1];
     struct sti_batch_iter iter;
-    const char *key, *text; /* NULL: any */
-    size_t key_len, text_len, limit;
+    const char *key, *text;    /* NULL: any */
+    char contains[TEXT_BYTES]; /* in lower case */
+    size_t key_len, text_len, contains_len, limit;
+    bool contains_slash, contains_non_ascii;
     bool last, whole, key_is_integer;
     int32_t schema_id; /* 0: none was seen */
     size_t whole_bytes;
@@ -177,8 +181,60 @@ static bool defer_to_page(struct records *work, const uint8_t *data, size_t len)
     return work->whole;
 }
 
+static void lower_case_copy(char *out, const uint8_t *data, size_t len)
+{
+    for (size_t i = 0; i < len; i++) {
+        out[i] = (char)(data[i] >= 'A' && data[i] <= 'Z' ? data[i] + ('a' - 'A') : data[i]);
+    }
+}
+
+/* Search for `contains` in pieces that overlap, so that memmem can do the work. */
+static bool has_text_in_any_case(const struct records *work, const uint8_t *data, size_t len)
+{
+    char piece[16 * TEXT_BYTES];
+
+    for (size_t at = 0; at < len; at += sizeof piece - TEXT_BYTES) {
+        size_t piece_len = MIN(len - at, sizeof piece);
+        lower_case_copy(piece, data + at, piece_len);
+        if (memmem(piece, piece_len, work->contains, work->contains_len) != NULL) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* True if an escape of JSON may stand for a character of `contains`. */
+static bool has_escape(const struct records *work, const uint8_t *data, size_t len)
+{
+    const uint8_t *at = len > 0 ? memchr(data, '\\', len) : NULL;
+
+    for (size_t i = at != NULL ? (size_t)(at - data) : len; i + 1 < len; i++) {
+        if (data[i] != '\\') {
+            continue;
+        }
+
+        bool is_ascii = len - i > 4 && memcmp(data + i, "\\u00", 4) == 0 && data[i + 4] < '8';
+        if (is_ascii || (data[i + 1] == 'u' && work->contains_non_ascii) ||
+            (data[i + 1] == '/' && work->contains_slash)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static bool may_contain(struct records *work, const uint8_t *data, size_t len)
+{
+    return defer_to_page(work, data, len) || has_text_in_any_case(work, data, len) ||
+           has_escape(work, data, len);
+}
+
 static bool matches(struct records *work, const struct sti_record *record)
 {
+    if (work->contains_len > 0 && !may_contain(work, record->key, record->key_len) &&
+        !may_contain(work, record->value, record->value_len) &&
+        !has_text_in_any_case(work, record->headers, record->headers_len)) {
+        return false;
+    }
     if (work->key == NULL && work->text == NULL) {
         return true;
     }
@@ -541,7 +597,8 @@ static int find_ends(struct console_query *q, struct ends *ends, struct sti_err 
     if (has_integer_key(q) && console_number(q, "key", 0) != console_number(q, "key", 1)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the key to find is not a 64-bit integer");
     }
-    if (json_string_length(json_object_get(q->args, "text")) > TEXT_BYTES) {
+    if (json_string_length(json_object_get(q->args, "text")) > TEXT_BYTES ||
+        json_string_length(json_object_get(q->args, "contains")) > TEXT_BYTES) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the text to find has more than %d bytes",
                            TEXT_BYTES);
     }
@@ -592,6 +649,22 @@ static void range_set(struct records *work)
     work->next = work->from;
 }
 
+/* find_ends has checked the length of the text. */
+static void contains_set(struct records *work)
+{
+    const char *text = console_arg(work->query, "contains");
+    if (text == NULL) {
+        return;
+    }
+
+    work->contains_len = strlen(text);
+    lower_case_copy(work->contains, (const uint8_t *)text, work->contains_len);
+    for (const char *at = text; *at != '\0'; at++) {
+        work->contains_slash = work->contains_slash || *at == '/';
+        work->contains_non_ascii = work->contains_non_ascii || (uint8_t)*at >= 0x80;
+    }
+}
+
 void console_records(struct console_query *q)
 {
     struct ends ends = {.partition = console_number(q, "partition", 0), .leader = -1};
@@ -623,6 +696,7 @@ void console_records(struct console_query *q)
     work->text_len = work->text == NULL ? 0 : strlen(work->text);
     work->whole = console_number(q, "whole", 0) != 0;
     work->last = !work->whole && console_number(q, "last", 0) != 0;
+    contains_set(work);
     range_set(work);
     work->fair_task.client_key = client_key_of(&q->request);
     work->fair_task.task.run = begin;

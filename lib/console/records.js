@@ -4,14 +4,14 @@
 // ---- searching records ----
 
 const PAGE = 50 /* records */, REQUESTS = 4 /* at a time */, SEARCH_MS = 60000 /* then it pauses */, RETRIES = 5;
-const FIRST_WINDOW = 1000; // offsets of a partition that a backward search, or following, reads first
+const FOLLOWED = 1000; // offsets at the end of a partition that following reads first
 
 // A search in ranges {id, low, high} of partitions, which `time` and `until` narrow.
 // A node does one short step for each request; see records.c.
 class Search {
-  constructor({topic, key, keys, text, filter}, decode, ranges, backward) {
-    const limit = Math.min(PAGE, Math.max(5, Math.ceil(2 * PAGE / ranges.length))), window = key || text || filter ? FIRST_WINDOW : limit;
-    having(this, {args: {topic, key, keys, text, filter}, decode, backward, limit, skipped: 0});
+  constructor({topic, keys, filter}, decode, ranges, backward) {
+    const limit = Math.min(PAGE, Math.max(5, Math.ceil(2 * PAGE / ranges.length))), window = filter ? 4 * PAGE : limit;
+    having(this, {args: {topic, keys, filter}, decode, backward, limit, skipped: 0});
     this.cursors = ranges.map(range => ({...range, end: range.high, size: range.high - range.low, window, found: [], used: 0, steps: 0, failures: 0}));
   }
 
@@ -33,25 +33,15 @@ class Search {
     return out;
   }
 
-  // From now on the page decodes and compares the records. It throws if the filter is invalid.
-  async matchHere() {
+  // The page decodes and compares the records. It throws if the filter is invalid.
+  async loadMatcher() {
     const {Matcher} = await loadModule('matches');
     this.matcher ??= new Matcher(this);
   }
 
-  // A node compares bytes. That is much faster, and is enough until it meets a record with a schema.
   async request(args, signal) {
-    const needsPage = this.matcher || args.filter || (args.text && args.keys === 'int');
-    if (!needsPage) {
-      const answer = await ask('records', args, signal);
-      if (!answer.schema_id) return answer;
-
-      const {lacksRegistry} = await this.decode(unhex(answer.schema_id.toString(16).padStart(10, '0')), {isPreview: true});
-      if (lacksRegistry) return answer;
-    }
-
-    await this.matchHere();
-    return this.matcher.read(args, signal);
+    if (args.filter) await this.loadMatcher();
+    return this.matcher ? this.matcher.read(args, signal) : ask('records', args, signal);
   }
 
   // End a range before its first record at or after `until`.
@@ -133,29 +123,56 @@ function lazyDecoder(topic, closed) {
   };
 }
 
+// JSON as people should see it: "Chlo\u00e9" becomes "Chloé". programs/cli/json_text.h has the rule.
+function unescaped(text) {
+  if (!/^[ \t\n\r]*["{[]/.test(text)) return text;
+
+  return text.replace(/\\u[dD][89abAB][\da-fA-F]{2}\\u[dD][c-fC-F][\da-fA-F]{2}|\\u[\da-fA-F]{4}|\\[\\/]/g, escape => {
+    const character = JSON.parse(`"${escape}"`);
+    return /[\0-\x1f"\\\p{Surrogate}]/u.test(character) ? escape : character;
+  });
+}
+
+// The format of a text without a schema. Of a long one, only the words at its start are known.
+function formatOfText(text, isWhole) {
+  if (/[\0-\x08\x0e-\x1a\x1c-\x1f]/.test(text)) return 'binary';
+  if (!/^\s*[{[]/.test(text)) return 'text';
+  if (!isWhole) return /^[\s\d{}[\],:.+eE-]*[a-z\\]{0,5}$/.test(text.replace(/"(\\.|[^"\\])*"?|true|false|null/g, '')) ? 'JSON' : 'text';
+
+  try {
+    JSON.parse(text);
+    return 'JSON';
+  } catch {
+    return 'text';
+  }
+}
+
+const previewBytes = ([, text, digits]) => text === null ? unhex(digits) : new TextEncoder().encode(text);
+
 // The start of a key or value: [length, text], or [length, null, hex digits], or null.
 // `label`, if there is one, gets the name of the format.
 function preview(part, decode, label = element('span')) {
   if (!part) return element('span', 'data dim', 'null');
 
-  const [length, text, digits] = part;
-  const data = text === null ? unhex(digits) : new TextEncoder().encode(text);
-  const out = text === null || data[0] === 0 ? element('span', 'data dim', hex(data)) : element('span', 'data', text);
+  const [length, text] = part, data = previewBytes(part), isBinary = text === null || data[0] === 0;
+  const out = isBinary ? element('span', 'data dim', hex(data)) : element('span', 'data', unescaped(text));
 
-  say(label, text === null || data[0] === 0 ? 'bytes' : 'text');
+  say(label, isBinary ? 'binary' : formatOfText(text, data.length === length));
   decode(data, {length, isPreview: true}).then(({text: json, format, reason}) => {
     if (format) say(having(label, {className: 'data info', title: format}), format.split(',')[0].replace('JSON', 'JSON Schema'));
     if (reason) having(out, {className: 'data warn', title: visible(reason)});
-    else if (format) say(having(out, {className: 'data', title: format}), json);
+    else if (format) say(having(out, {className: 'data', title: format}), unescaped(json));
   });
   return out;
 }
 
-function recordLine({topic, keys}, decode, {partition, row: [offset, at, key, value]}) {
+// Its method showValue(cells) puts columns in the place of the value, or with null shows the value again.
+function recordLine({topic, keys}, decode, record) {
+  const {partition, row: [offset, at, key, value]} = record;
   const decodeKey = (data, options) => decode(data, {...options, isInteger: keys === 'int'});
-  const body = element('div'), format = element('span', 'data dim');
+  const body = element('div'), format = element('span', 'data dim'), start = preview(value, decode, format);
   const out = element('details', '', element('summary', '', element('span', 'data dim', stamp(at)), element('span', 'data n', partition),
-    element('span', 'data n', offset), preview(key, decodeKey), preview(value, decode, format),
+    element('span', 'data n', offset), preview(key, decodeKey), start,
     element('span', 'data dim n wide', value ? bytes(value[0]) : ''), format), body);
   out.ontoggle = async () => {
     if (!out.open) return body.replaceChildren();
@@ -168,10 +185,47 @@ function recordLine({topic, keys}, decode, {partition, row: [offset, at, key, va
       body.replaceChildren(element('p', 'bad', error.message));
     }
   };
-  return out;
+  return having(out, {record, showValue: cells => out.firstChild.children[4].replaceWith(cells ?? start)});
 }
 
 // ---- the records of a topic ----
+
+// The filter of an address. Its arguments `key` and `text` are short forms that take any text.
+function filterOf({filter = '', key, text}) {
+  const isWord = /^[\w.:@/-]+$/.test(key) && key !== 'null';
+  const others = [key && `key = ${isWord ? key : JSON.stringify(key)}`, text && JSON.stringify(text)].filter(Boolean);
+  return filter.trim() && others.length ? [`(${filter})`, ...others].join(' and ') : others.join(' and ') || filter.trim();
+}
+
+// Parse a list such as 0,2,5-7 for a topic with `total` partitions. @return a test for the number of a partition
+function partitionTest(text, total) {
+  const ranges = (text?.trim() ? text.split(',') : []).map(item => {
+    const [, first, last = first] = /^\s*(\d+)\s*(?:-\s*(\d+)\s*)?$/.exec(item) ?? [];
+    if (!(Number(first) <= Number(last))) throw new Error(`Partitions: expected numbers or ranges such as 0,2,5-7, found "${item}".`);
+    if (last >= total) throw new Error(`The topic has only ${plural(total, 'partition')}, counted from 0.`);
+    return [first, last].map(Number);
+  });
+  return id => !ranges.length || ranges.some(([first, last]) => id >= first && id <= last);
+}
+
+// The box for the fields that are shown as columns. Its method draw() fills the lines that are new in `list`.
+function columnChooser(args, decode, list, title) {
+  const box = having(element('input'), {id: 'columns', type: 'search', value: args.columns ?? '', placeholder: 'status, customer.city', autocomplete: 'off', spellcheck: false});
+  const problem = having(element('span', 'bad'), {role: 'alert'});
+  let columns;
+
+  const choose = () => loadModule('columns').then(({Columns}) => {
+    (columns ??= new Columns(args, decode, list, title)).choose(box.value);
+    say(problem, '');
+  }).catch(error => say(problem, error.message));
+  box.onchange = box.onsearch = () => {
+    remember({columns: box.value.trim()});
+    choose();
+  };
+
+  if (args.columns) choose();
+  return having(element('div', 'chooser', problem, element('label', '', 'Columns ', box)), {draw: () => columns?.draw()});
+}
 
 function searchForm(args) {
   const field = (label, tag, id, properties, ...options) => {
@@ -180,23 +234,21 @@ function searchForm(args) {
   };
   const words = {type: 'search', autocomplete: 'off', spellcheck: false};
   const fields = [
-    field('Key is', 'input', 'key', {...words, value: args.key ?? '', placeholder: 'the exact key'}),
+    field('Filter', 'input', 'filter', {...words, value: args.filter, placeholder: 'a word, or: total > 490 and (status = PAID or key = order-17)',
+      title: 'A word or a "quoted text" is found in keys, values and headers.\nCompare FIELD, key, value, key.FIELD or header.NAME with = != < <= > >= or ~ (contains).\nJoin with and, or, not and parentheses.'}),
     field('Keys as', 'select', 'keys', {value: args.keys === 'int' ? 'int' : ''}, ['', 'text or schema'], ['int', 'integers']),
-    field('Contains', 'input', 'text', {...words, value: args.text ?? '', placeholder: 'in key, value, headers', title: 'Case-sensitive. To ignore case, use the filter value~TEXT.'}),
-    field('Filter', 'input', 'where', {...words, value: args.filter ?? '', placeholder: 'value.status=PAID',
-      title: 'key, value, key.FIELD, value.FIELD or header.NAME, then =, != or ~ (contains, in any case) and a text. Join conditions with " && ". Put a text with operators in double quotes.'}),
-    field('Partition', 'input', 'partition', {type: 'number', min: 0, max: 999999, value: args.partition ?? '', placeholder: 'all'}),
+    field('Partitions', 'input', 'partition', {size: 10, autocomplete: 'off', value: args.partition ?? '', placeholder: 'all, or 0,2,5-7'}),
     field('Start at', 'select', 'start', {value: args.time ? 'time' : args.offset ? 'offset' : args.start === 'oldest' ? 'oldest' : ''},
       ['', 'the newest'], ['oldest', 'the oldest'], ['offset', 'an offset'], ['time', 'a time']),
     field('Offset', 'input', 'offset', {type: 'number', min: 0, max: 1e15, value: args.offset ?? 0}),
     field(zoneLabel('Time'), 'input', 'time', {type: 'datetime-local', step: 1, value: localTime(Number(args.time ?? Date.now() - 900000)).slice(0, 19)}),
     field(zoneLabel('Before'), 'input', 'until', {type: 'datetime-local', step: 1, value: localTime(Number(args.until)).slice(0, 19)})];
-  const [key, keys, text, filter, partition, start, offset, when, until] = fields.map(([input]) => input);
+  const [filter, keys, partition, start, offset, when, until] = fields.map(([input]) => input);
   const range = () => {
     const starts = {time: {time: parseTime(when.value) || 0}, offset: {offset: offset.value || 0}};
     return {...starts[start.value] ?? {start: start.value}, until: parseTime(until.value) || null};
   };
-  const search = follow => go({topic: args.topic, key: key.value, keys: keys.value, text: text.value, filter: filter.value,
+  const search = follow => go({topic: args.topic, filter: filter.value, keys: keys.value, columns: $('columns').value.trim(),
     partition: partition.value, ...follow ? {follow: 1} : range()});
   start.onchange = () => [offset, when].forEach(input => { input.parentNode.hidden = input.disabled = start.value !== input.id; });
   start.onchange();
@@ -210,17 +262,31 @@ function searchForm(args) {
 }
 
 // `loading` is the promise of the topic. The search ends when `closed` aborts.
-function recordList(args, loading, closed) {
-  const {topic, key, text, filter, follow} = args, filtered = key || text || filter, backward = !!follow || !(args.time || args.offset || args.start === 'oldest');
+function recordList(address, loading, closed) {
+  const args = {...address, filter: filterOf(address)};
+  const {topic, filter: filtered, follow} = args, backward = !!follow || !(args.time || args.offset || args.start === 'oldest');
   const [list, status, gaps, progress] = [['div', 'records'], ['span', 'status'], ['div', 'gaps'], ['progress', 'progress']].map(([tag, id]) => having(element(tag), {id}));
   const uncommitted = having(element('p', 'dim', '', link('open transaction', {transactions: 1}), '.'), {id: 'uncommitted', hidden: true});
   const decode = lazyDecoder(topic, closed);
-  let search, ranges, running, want = PAGE;
+  const titles = ['Time', 'Partition', 'Offset', 'Key', 'Value', 'Size', 'Format'].map(name => element('span', /Part|Off|Size/.test(name) ? 'n' : '', name));
+  const chooser = columnChooser(args, decode, list, titles[4]);
+  let search, ranges, running, isChosen, want = PAGE;
   const cancel = having(button('Cancel', () => running.abort()), {id: 'cancel'}), more = having(button('', () => run()), {id: 'more'});
   const save = having(button('Export', () => exportAll().catch(showError)), {id: 'export', title: 'Download all matches as lines of JSON'});
-  const showError = error => say(having(status, {className: 'bad'}), error.message);
-  const show = records => sync(list, records, record => having(recordLine(args, decode, record), {open: !!args.open && record.key === `${args.partition} ${args.offset}`}));
-  const rangesOf = ({partitions}, low) => partitions.filter(p => !args.partition || p.id === Number(args.partition))
+  const showError = ({message, at}) => {
+    say(having(status, {className: 'bad'}), message);
+    if (at === undefined || closed.aborted) return;
+
+    // A mistake in the filter: put the cursor there.
+    status.append(' ', link('Search for it as a text', {...addressArgs(), key: null, text: null, filter: JSON.stringify(args.filter)}));
+    having($('filter'), {ariaInvalid: 'true'}).focus();
+    $('filter').setSelectionRange(at, at);
+  };
+  const show = records => {
+    sync(list, records, record => having(recordLine(args, decode, record), {open: !!args.open && record.key === `${args.partition} ${args.offset}`}));
+    chooser.draw();
+  };
+  const rangesOf = ({partitions}, low) => partitions.filter(p => isChosen(p.id))
     .map(p => ({id: p.id, error: p.error, low: Math.min(p.end, Math.max(p.start, low(p))), high: p.end}));
   const showGaps = ({cursors, skipped, problem, matcher}) => {
     const errors = new Map();
@@ -296,7 +362,7 @@ function recordList(args, loading, closed) {
       const paused = document.hidden || list.querySelector('[open]');
       say(status, paused ? 'Paused while a record is open.' : `Following: the newest ${filtered ? 'matches' : 'records'} appear at the top.`);
       if (paused) continue;
-      search = new Search(args, decode, rangesOf(loaded = await loadTopic(topic, closed).catch(() => loaded), p => ends.get(p.id) ?? p.end - FIRST_WINDOW), true);
+      search = new Search(args, decode, rangesOf(loaded = await loadTopic(topic, closed).catch(() => loaded), p => ends.get(p.id) ?? p.end - FOLLOWED), true);
       const highs = search.cursors.map(c => c.high);
       records = [...await search.run(PAGE, closed, () => {}), ...records].slice(0, PAGE);
       search.cursors.forEach((c, i) => c.error || ends.set(c.id, Math.min(highs[i], c.stable ?? Infinity)));
@@ -311,15 +377,15 @@ function recordList(args, loading, closed) {
     const timeOf = ms => ms ? Math.max(0, Number(ms) || 0) : null;
     if (args.time && args.until && timeOf(args.until) <= timeOf(args.time)) throw new Error('"Before" must be later than the time to start at.');
 
+    isChosen = partitionTest(args.partition, loaded.count);
     ranges = rangesOf(loaded, () => Number(args.offset) || 0).map(range => ({...range, time: timeOf(args.time), until: timeOf(args.until)}));
     search = new Search(args, decode, ranges, backward);
-    if (filter) await search.matchHere();
+    if (filtered) await search.loadMatcher();
 
     if (closed.aborted) return;
-    if (!ranges.length) say(status, `The topic has only ${plural(loaded.count, 'partition')}, counted from 0.`);
-    else if (follow) keepFollowing(loaded);
+    if (follow) keepFollowing(loaded);
     else run();
   }, () => {}).catch(showError);
-  return element('section', '', searchForm(args), element('div', 'status', progress, cancel, having(status, {className: 'dim'}), save), gaps, uncommitted,
-    element('div', 'columns', ...['Time', 'Partition', 'Offset', 'Key', 'Value', 'Size', 'Format'].map(name => element('span', /Part|Off|Size/.test(name) ? 'n' : '', name))), list, more);
+  return element('section', '', searchForm(args), element('div', 'status', progress, cancel, having(status, {className: 'dim'}), save, chooser), gaps, uncommitted,
+    element('div', 'columns', ...titles), list, more);
 }

@@ -195,6 +195,8 @@ FILE_OF(lists_js, js, "lists.js")
 FILE_OF(decode_js, js, "decode.js")
 FILE_OF(protobuf_js, js, "protobuf.js")
 FILE_OF(matches_js, js, "matches.js")
+FILE_OF(filter_js, js, "filter.js")
+FILE_OF(columns_js, js, "columns.js")
 FILE_OF(record_js, js, "record.js")
 FILE_OF(records_js, js, "records.js")
 FILE_OF(pages_js, js, "pages.js")
@@ -221,6 +223,8 @@ static const struct route {
               {"/lists.js", page_lists_js, true},
               {"/protobuf.js", page_protobuf_js, true},
               {"/matches.js", page_matches_js, true},
+              {"/filter.js", page_filter_js, true},
+              {"/columns.js", page_columns_js, true},
               {"/decode.js", page_decode_js, true},
               {"/record.js", page_record_js, true},
               {"/records.js", page_records_js, true},

@@ -222,6 +222,8 @@ class Data(ConsoleRequests, harness.TestCase):
             ({"text": "shop"}, [7]),
             ({"key": "k12", "text": "shop"}, []),
             ({"key": "K12"}, []),
+            ({"contains": "E 250."}, [250]),
+            ({"contains": "SHOP"}, [7]),
             ({"time": 10**12 + 295}, range(295, 300)),
             ({"time": 10**13}, []),
             ({"from": 298, "limit": 1}, [298, 299]),
@@ -535,11 +537,10 @@ class Page(InBrowser, harness.TestCase):
         check("50 records, newest first", range(399, 349, -1))
         page.run("$('more').click()")
         check("100 records, newest first", range(399, 299, -1))
-        page.run("$('key').focus()")
-        page.call("Input.insertText", text="k7")
+        self.find(page, "key=k7")
         page.press("Enter")
         check("4 records found, newest first. Searched 400 of 400", [307, 207, 107, 7])
-        self.assertEqual(page.run("[location.hash, $('more').hidden]"), ["#topic=t&key=k7", True])
+        self.assertEqual(page.run("[location.hash, $('more').hidden]"), ["#topic=t&filter=key%3Dk7", True])
         self.go(page, topic="t", start="oldest")
         check("50 records, oldest first", range(50))
         self.go(page, topic="t", partition=1, offset=47)

@@ -11,7 +11,6 @@ import unittest
 
 import browser
 import console_case
-import filters
 import harness
 import random_protobuf
 from console_case import BLOCKS, HOSTILE, RECORDS, InBrowser, produce
@@ -225,7 +224,7 @@ class Page(InBrowser, ConsoleSchemaCase):
         schema_id = random_protobuf.Messages(self.folder, random.Random(0)).register(self.registry)[0]
         page = self.show([framed(schema_id, b"\2\2"), framed(schema_id, b"\2\2\x18\5")])
 
-        for condition, offset in ("value.fieldNo3=0", 0), ("value.fieldNo3!=0", 1):
+        for condition, offset in ("value.fieldNo3=0", 0), ("value.fieldNo3!=0", 1), ("fieldNo3 > 4", 1):
             self.go(page, topic="t", filter=condition)
             self.assertEqual(self.shown(page, "Searched", column=2), [str(offset)])
             self.assertEqual([line["offset"] for line in self.consume("--filter", condition)], [offset])
@@ -239,22 +238,6 @@ class Page(InBrowser, ConsoleSchemaCase):
 
         self.assertEqual(json.loads(self.opened(page, 0, "sends no descriptor")), {"1": 5})
         self.assertEqual(self.consume()[0]["value"], {"1": 5})
-
-    def test_a_filter_is_understood_or_refused(self):
-        self.begin()
-        page = self.show([one["value"].encode() for one in filters.RECORDS])
-        for text, expected in filters.ACCEPTED.items():
-            self.go(page, topic="t", filter=text)
-            self.assertEqual(sorted(map(int, self.shown(page, "Searched", column=2))), expected, text)
-        for text, position in filters.refusals():
-            self.go(page, topic="t", filter=text)
-            self.shown(page, position)
-
-        # The field for the key takes any text.
-        self.go(page, topic="t", key="(a or b)", filter="value.s=OR")
-        self.assertEqual(self.shown(page, "Searched"), [])
-        self.go(page, topic="t", time=START_MS, until=START_MS)
-        self.shown(page, "must be later")
 
     def test_a_search_finds_what_is_shown(self):
         self.begin()
@@ -284,6 +267,7 @@ class Page(InBrowser, ConsoleSchemaCase):
             ({"key": "k17"}, [17]),
             ({"filter": f"value.id={(1 << 60) + 9}"}, [9]),
             ({"filter": "value.note~BERL"}, [7]),
+            ({"filter": f"berlin or id > {(1 << 60) + 4998} and not status = PAID"}, [4999, 7]),
             ({"filter": 'value.status="NEW" && key="k8"'}, [8]),
             ({"filter": "value.a.b.n=2"}, [5000]),
             ({"filter": "header.h=web && value=null"}, [5001]),
@@ -301,9 +285,11 @@ class Page(InBrowser, ConsoleSchemaCase):
         del printed[5000]["value_error"]  # the console expects no schema id
         self.assertEqual(self.export(page), [printed[offset] for offset in reversed(expected)])
 
-        for wrong in "status", "value.id==1", "value.id>=1", "value.id = 1":
-            self.go(page, topic="t", filter=wrong)
-            self.shown(page, "Filter: expected")
+        self.go(page, topic="t", filter="key = k7", columns="status,id,key")
+        page.wait(f"{RECORDS}[0]?.[4] === 'status NEWid {(1 << 60) + 7}key \"k7\"'")
+
+        self.go(page, topic="t", time=START_MS, until=START_MS)
+        self.shown(page, "must be later")
 
         self.go(page, topic="t", filter="value.state=PAID", offset=4990)
         page.wait("$('gaps').innerText.includes('has the field value.state')")

@@ -1,0 +1,179 @@
+#!/usr/bin/env tests/python
+"""The records table of the web console: its filter, formats, columns and partitions."""
+
+import json
+import os
+import unittest
+
+import browser
+import harness
+from console_case import BLOCKS, HOSTILE, RECORDS, ConsoleRequests, InBrowser, produce
+from grpc_client import pb
+
+EXAMPLES = os.path.join(os.path.dirname(__file__), "..", "lib", "filter_examples.txt")
+
+# For each [word, text, record]: how the value is shown, or else the verdict, with the position of a refusal.
+RUN_EXAMPLES = """import('./filter.js').then(({parseFilter}) => %s.map(([word, text, record]) => {
+  if (word === 'shown') return unescaped(record.value.text);
+  try {
+    return parseFilter(text).matches(record) ? 'yes' : 'no';
+  } catch (error) {
+    return `refused ${/at position (\\d+)/.exec(error.message)[1]}`;
+  }
+}))"""
+CELLS = """Array.from($('records').children, line => line.querySelector('.cells')
+  && Array.from(line.querySelector('.cells').children, cell => cell.lastChild.data ?? ''))"""
+NULL = {"key": {"text": None}, "value": {"text": None}, "headers": []}
+
+
+def examples():
+    """Yield the arguments of each example for RUN_EXAMPLES, and its result."""
+    record = NULL
+    for line in harness.read(EXAMPLES).decode().splitlines():
+        if not line or line.startswith("#"):
+            continue
+
+        word, text = line.split()[0], line.partition("`")[2][:-1]
+        if word == "record":
+            record = NULL
+        elif word.endswith(("key", "value")):
+            record = record | {word.removeprefix("decoded-"): {"text": text, "format": word.startswith("decoded")}}
+        elif word == "header":
+            record = record | {"headers": [*record["headers"], (*text.split("=", 1), None)[:2]]}
+        elif word == "refused":
+            yield [word, text.replace("^", ""), record], f"refused {text.index('^') + 1}"
+        else:
+            yield [word, text, record], text if word == "shown" else word
+
+
+class FilterCase(ConsoleRequests, harness.TestCase):
+    def setUp(self):
+        super().setUp()
+        self.host = self.node().start()
+        self.cli(self.host, "topic", "create", "t", "--partitions", 5)
+
+    def store(self, *values, partition=0):
+        produce(self.host, "t", partition, [pb.Record(value=value) for value in values])
+
+
+class Node(FilterCase):
+    def passed(self, contains):
+        return [row[0] for row in self.get(self.host, "records", topic="t", whole=1, contains=contains)[1]["records"]]
+
+    def test_only_records_that_cannot_match_are_left_out(self):
+        self.store(b"other", b"A/b", rb'"\u0061/b"', rb'"a\/b"', rb'"\u00e9"', b"\0\0\0\0\1", b"\\")
+        self.assertEqual(self.passed("a/B"), [1, 2, 3, 5])
+        self.assertEqual(self.passed("é"), [2, 4, 5])
+        self.assertEqual(self.get(self.host, "records", topic="t", contains="x" * 257)[0], 400)
+
+    def test_a_text_is_found_at_any_place_of_a_long_value(self):
+        places = range(3500, 4500, 50)
+        self.store(*(b"." * place + b"N" * 256 for place in places))
+        self.assertEqual(self.passed("n" * 256), list(range(len(places))))
+
+
+@unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
+class Page(InBrowser, FilterCase):
+    def enter(self, page, text):
+        """Replace the text of the box that has the focus, and press Enter."""
+        page.run("document.activeElement.select()")
+        page.call("Input.insertText", text=text)
+        page.press("Enter")
+
+    def focus(self, page, name):
+        """Press Tab until the element with this id has the focus."""
+        for _ in range(80):
+            if page.run("document.activeElement.id") == name:
+                return
+            page.press("Tab")
+        self.fail(f"no way to {name}")
+
+    def test_the_examples(self):
+        cases = list(examples())
+        self.assertGreater(len(cases), 200)
+
+        # The same limits as in test_expression.c.
+        for text, expected in (
+            ("not " * 100 + "a=1", "no"),
+            ("not " * 101 + "a=1", "refused 401"),
+            ("(" * 100_000, "refused 101"),
+            ("(a=1) or " * 14_000 + "a=1", "no"),
+            ("é" * 131_070 + "=1", "no"),
+            ("é" * 131_071 + "=1", "refused 131073"),
+        ):
+            cases.append((["limit", text, NULL], expected))
+
+        results = self.page(self.host, "topic=t").run(RUN_EXAMPLES % json.dumps([case for case, _ in cases]))
+        wrong = [(case[:2], got) for (case, expected), got in zip(cases, results, strict=True) if got != expected]
+        self.assertEqual(wrong, [])
+
+    def test_a_search_by_keyboard(self):
+        orders = [{"total": 490, "name": "Chloé 😀"}, {"total": 491, "name": "New York"}, {"total": 7, "name": "B"}]
+        self.store(*(json.dumps(order).encode() for order in orders))
+        produce(self.host, "t", 0, [pb.Record(key=b"(a or b)", value=b"{}")])
+        page = self.page(self.host, "topic=t")
+        self.assertEqual(self.shown(page, "4 records")[3], '{"total": 490, "name": "Chloé 😀"}')
+
+        page.press("/")
+        for text, expected in ("total > 490 or name = B", "21"), ("chloé", "0"), ("😀", "0"), ("not total", "3"):
+            self.enter(page, text)
+            self.assertEqual("".join(self.shown(page, "Searched 4 of 4", column=2)), expected, text)
+
+        self.enter(page, "new york")
+        self.shown(page, "at position 5,")
+        self.assertEqual(page.run("[document.activeElement.id, $('filter').selectionStart]"), ["filter", 4])
+        self.tab_to(page, "Search for it as a text")
+        self.assertEqual(self.shown(page, "Searched", column=2), ["1"])
+
+        # The short forms of an address take any text.
+        self.go(page, topic="t", key="(a or b)", text="{}", filter="total = 7 or not total > 0")
+        self.assertEqual(self.shown(page, "Searched", column=2), ["3"])
+
+        self.go(page, topic="t", partition=0, offset=0, open=1)
+        page.wait(f'{BLOCKS}[0]?.includes(\'"name": "Chloé 😀"\')')
+        self.assertEqual(page.complaints(), [])
+
+    def test_formats_columns_and_partitions(self):
+        first = {"note": "x" * 300, "id": 2**63 - 1, "to": {"city": HOSTILE}, "items": [{"n": 1}, {"n": 2}]}
+        record = pb.Record(key=b'{"shop": 7}', value=json.dumps(first).encode())
+        record.headers.add(key="via", value=b"web")
+        produce(self.host, "t", 0, [record])
+        self.store(b'{"id": null}', b"[INFO] " + b"x" * 300, b"{oops", b"\xff", b"\x08\x01")
+
+        page = self.page(self.host, "topic=t&start=oldest")
+        self.assertEqual(self.shown(page, "6 records", column=6), ["JSON", "JSON", "text", "text", "binary", "binary"])
+
+        self.focus(page, "columns")
+        self.enter(page, "id, to.city, items.n, key.shop, header.via")
+        cells = [str(2**63 - 1), HOSTILE.replace("\u202e", "\\u202e"), "1, 2", "7", "web"]
+        expected = json.dumps([cells, ["null", "", "", "", ""], None, None, None, None])
+        has_columns = f"$('records') && JSON.stringify({CELLS}) === JSON.stringify({expected})"
+        page.wait(has_columns)
+        self.assertEqual(page.run(RECORDS)[3][4], "{oops")
+
+        # The columns are in the address, and stay there after a search.
+        page.run("$('search').click()")
+        narrow = self.page(self.host, page.run("location.hash.slice(1)"), width=390)
+        narrow.wait(has_columns)
+        self.assertEqual(narrow.run("[document.documentElement.scrollWidth, document.images.length]"), [390, 0])
+        narrow.call("Page.close")
+
+        self.focus(page, "columns")
+        self.enter(page, "id, to city")
+        page.wait("document.querySelector('.chooser .bad').innerText.includes('expected a comma')")
+        self.enter(page, ",")
+        page.wait("!document.querySelector('#records .cells')")
+
+        for partition in range(1, 5):
+            self.store(b"p", partition=partition)
+        self.focus(page, "partition")
+        self.enter(page, "1, 3-4")
+        self.assertEqual(sorted(self.shown(page, "3 records", column=1)), ["1", "3", "4"])
+        for wrong, message in ("1,5", "only 5 partitions"), ("3-1", 'found "3-1"'), ("1,x", 'found "x"'):
+            self.enter(page, wrong)
+            self.shown(page, message)
+        self.assertEqual(page.complaints(), [])
+
+
+if __name__ == "__main__":
+    harness.main()
