@@ -553,6 +553,7 @@ static int services_create(struct kernel_node *node, struct sti_err *err)
 
     s->audit = kernel_audit_new(&audit, s->executor, s->log);
 
+    kernel_executor_set_urgent(s->urgent_executor);
     kernel_strand_init(s->urgent_executor, &s->urgent);
 
     kernel_executor_measure(

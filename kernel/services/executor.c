@@ -38,6 +38,7 @@ struct kernel_executor {
     uint32_t thread_count, idle, running, threads_max;
     bool waking; /* a woken or new thread has not checked the queue yet */
     bool stopping;
+    bool urgent; /* see kernel_executor_set_urgent; constant */
     pthread_t *threads;
     _Atomic uint64_t tasks_run;
     struct sti_histogram *wait_us, *run_us; /* of the measured tasks; constant */
@@ -280,6 +281,11 @@ void kernel_executor_measure(struct kernel_executor *ex, struct sti_histogram *w
     ex->run_us = run_us;
 }
 
+void kernel_executor_set_urgent(struct kernel_executor *ex)
+{
+    ex->urgent = true;
+}
+
 /* Return the child for a storage instance, or `ex` if there is none. `instance` may be NULL. */
 static struct kernel_executor *child_find(struct kernel_executor *ex, const char *instance)
 {
@@ -515,26 +521,37 @@ void kernel_strand_post(struct sti_strand *strand, struct sti_task *task)
     }
 }
 
-bool kernel_strand_try_run(struct sti_strand *strand, struct sti_task *task)
+/* Reserve an idle strand for the calling thread. strand_run_claimed must follow.
+ * @return false if the strand is queued or running */
+static bool strand_claim(struct strand *s)
 {
-    struct strand *s = strand_of(strand);
     struct sti_task *expected = IDLE;
-    if (!atomic_compare_exchange_strong_explicit(&s->inbox, &expected, BUSY, memory_order_acq_rel,
-                                                 memory_order_relaxed)) {
-        return false;
-    }
+    return atomic_compare_exchange_strong_explicit(&s->inbox, &expected, BUSY, memory_order_acq_rel,
+                                                   memory_order_relaxed);
+}
 
+static void strand_run_claimed(struct strand *s, struct sti_task *task)
+{
     bool alive = strand_run_task(s, task);
     if (!alive) {
-        return true;
+        return;
     }
 
     /* Tasks that were posted meanwhile go to the executor: the caller's thread runs only one. */
-    expected = BUSY;
+    struct sti_task *expected = BUSY;
     if (!atomic_compare_exchange_strong_explicit(&s->inbox, &expected, IDLE, memory_order_acq_rel,
                                                  memory_order_relaxed)) {
         strand_queue(s);
     }
+}
+
+bool kernel_strand_try_run(struct sti_strand *strand, struct sti_task *task)
+{
+    if (!strand_claim(strand_of(strand))) {
+        return false;
+    }
+
+    strand_run_claimed(strand_of(strand), task);
     return true;
 }
 
@@ -614,6 +631,24 @@ static void timer_wait(struct kernel_executor *ex)
     pthread_cond_clockwait(&ex->timer_wake, &ex->timer_mu, CLOCK_MONOTONIC, &ts);
 }
 
+/* Run the task of an urgent timer on the timer thread. One in PROBE_EVERY is measured, like a task
+ * that was posted at its due time. */
+static void timer_run_urgent(struct strand *s, struct sti_timer *timer)
+{
+    const struct kernel_executor *owner = s->executor;
+    uint64_t due_us = timer->due_us;
+
+    if (owner->wait_us == NULL || atomic_load(&owner->tasks_run) % PROBE_EVERY != 0) {
+        strand_run_claimed(s, &timer->task);
+        return;
+    }
+
+    uint64_t begin_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
+    strand_run_claimed(s, &timer->task);
+    sti_histogram_record(owner->wait_us, begin_us - due_us);
+    sti_histogram_record(owner->run_us, kernel_clock_us(STI_CLOCK_MONOTONIC) - begin_us);
+}
+
 static void *timer_main(void *arg)
 {
     struct kernel_executor *ex = arg;
@@ -629,12 +664,23 @@ static void *timer_main(void *arg)
         struct sti_strand *strand = timer->strand;
         heap_remove(ex, timer);
 
-        /* Post under the lock. After a failed cancel, the caller may then rely on the task being
-         * posted, and end the strand after it. From here on the timer belongs to its task. */
-        if (strand != NULL) {
-            kernel_strand_post(strand, &timer->task);
-        } else {
+        /* The woken thread often arms a timer at once, so it should not find the lock taken. */
+        if (strand == NULL) {
+            pthread_mutex_unlock(&ex->timer_mu);
             kernel_executor_post(ex, &timer->task);
+            pthread_mutex_lock(&ex->timer_mu);
+            continue;
+        }
+
+        /* Post the task, or claim its strand, under the lock. After a failed cancel, the caller may
+         * then rely on the task coming before its own next one, and end the strand in that. From
+         * here on the timer belongs to its task. */
+        if (strand_of(strand)->executor->urgent && strand_claim(strand_of(strand))) {
+            pthread_mutex_unlock(&ex->timer_mu);
+            timer_run_urgent(strand_of(strand), timer);
+            pthread_mutex_lock(&ex->timer_mu);
+        } else {
+            kernel_strand_post(strand, &timer->task);
         }
     }
     pthread_mutex_unlock(&ex->timer_mu);

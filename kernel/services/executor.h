@@ -18,7 +18,8 @@
  * A disk that hangs keeps every thread that touches it. So each separate disk has a child executor
  * of the same size, for its storage instance and for the strands that name it (strand_set_disk).
  *
- * Timers are in a heap. One thread sleeps until the earliest is due, and posts its task.
+ * Timers are in a heap. One thread sleeps until the earliest is due, and posts its task. An urgent
+ * task never blocks, so the timer thread runs it itself if its strand is idle.
  *
  * Invariants. A strand is queued or running exactly when its inbox is not IDLE. A timer is in the
  * heap exactly when its position word is not zero. No lock is held while a task runs.
@@ -46,6 +47,10 @@ struct kernel_executor_stats {
  * in microseconds. One burst of a strand counts as one task. Call this before the first post. */
 void kernel_executor_measure(struct kernel_executor *executor, struct sti_histogram *wait_us,
                              struct sti_histogram *run_us);
+
+/* Declare that no task of this executor blocks. Call this before the first timer is armed for one of
+ * its strands. */
+void kernel_executor_set_urgent(struct kernel_executor *executor);
 
 /* Create an executor and start its first thread.
  * @param threads_max  1 to 1024

@@ -299,6 +299,67 @@ static void test_many_timers_cancel_anywhere(void **state)
     free(timers);
 }
 
+/* A task that notes its thread. */
+struct witness {
+    struct sti_timer timer;
+    pthread_t thread;
+    int rank; /* its place among the witnesses that have run */
+};
+
+static void witness_run(struct sti_task *task)
+{
+    static int count;
+    struct witness *witness = (struct witness *)(void *)task;
+
+    witness->thread = pthread_self();
+    witness->rank = count++;
+    gate_open();
+}
+
+static struct witness before, after;
+
+/* Let the timer `after` expire while the strand is busy with this task. */
+static void expire_meanwhile(struct sti_task *task)
+{
+    struct kernel_executor_stats stats = {.timers = 1};
+
+    kernel_timer_arm(executor, &after.timer, 0);
+    while (stats.timers > 0) {
+        kernel_executor_stats(executor, &stats);
+    }
+    witness_run(task);
+}
+
+static void test_the_timer_thread_runs_only_urgent_tasks(void **state)
+{
+    static struct sti_strand strand;
+    (void)state;
+
+    for (int urgent = 0; urgent < 2; urgent++) {
+        struct kernel_executor *single;
+        assert_int_equal(kernel_executor_new(&single, 1, NULL), STI_OK);
+        if (urgent) {
+            kernel_executor_set_urgent(single);
+        }
+        kernel_strand_init(single, &strand);
+
+        struct witness idle = {.timer = {.task.run = witness_run, .strand = &strand}};
+        kernel_timer_arm(executor, &idle.timer, 0);
+        gate_wait(1);
+
+        /* A timer never overtakes a running task of its strand. */
+        before = (struct witness){.timer.task.run = expire_meanwhile};
+        after = (struct witness){.timer = {.task.run = witness_run, .strand = &strand}};
+        kernel_strand_post(&strand, &before.timer.task);
+        gate_wait(2);
+        assert_int_equal(after.rank, before.rank + 1);
+
+        assert_true(pthread_equal(after.thread, before.thread));
+        assert_int_equal(pthread_equal(idle.thread, before.thread) == 0, urgent);
+        kernel_executor_free(single);
+    }
+}
+
 struct blocker {
     struct sti_task task;
 };
@@ -473,6 +534,7 @@ int main(void)
         cmocka_unit_test(test_last_task_frees_its_strand),
         cmocka_unit_test(test_timers_fire_in_order_and_cancel),
         cmocka_unit_test(test_many_timers_cancel_anywhere),
+        cmocka_unit_test(test_the_timer_thread_runs_only_urgent_tasks),
         cmocka_unit_test(test_threads_grow_when_tasks_block),
         cmocka_unit_test(test_free_runs_what_is_queued),
         cmocka_unit_test(test_clients_are_served_round_robin),

@@ -314,6 +314,7 @@ struct test_host *test_host_new(const char *data_dir, uint32_t threads_max)
         abort();
     }
 
+    kernel_executor_set_urgent(th->urgent_executor);
     kernel_strand_init(th->urgent_executor, &th->urgent);
     pthread_mutex_init(&th->mu, NULL);
     th->node = (struct sti_node){.struct_size = sizeof(struct sti_node),
