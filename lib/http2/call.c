@@ -695,10 +695,28 @@ static int send_message(struct h2_call *call, struct message *message)
     }
 
     message->task.run = run_message;
-    if (!net_post(&call->conn->base, &message->task)) {
+    if (net_on_loop(&call->conn->base) && call->entered) {
+        run_message(&message->task);
+    } else if (!net_post(&call->conn->base, &message->task)) {
         message_free(message);
     }
     return STI_OK;
+}
+
+bool h2_call_try_enter(struct h2_call *call)
+{
+    if (!net_try_enter(&call->conn->base)) {
+        return false;
+    }
+
+    call->entered = true;
+    return true;
+}
+
+void h2_call_leave(struct h2_call *call)
+{
+    call->entered = false;
+    net_leave(&call->conn->base);
 }
 
 int h2_call_send(struct h2_call *call, struct sti_slice *slices, size_t count)

@@ -203,6 +203,11 @@ void h2_call_open(struct h2_call *call);
  * @return STI_OK; STI_E_NO_MEMORY: the slices still belong to the caller
  * @thread any */
 int h2_call_send(struct h2_call *call, struct sti_slice *slices, size_t count);
+/* Put these around one h2_call_send of at most NET_GUEST_BYTES_MAX, to send it on the calling thread
+ * if the loop sleeps (net_try_enter). Call h2_call_leave only after true. It may run `sent`, but no
+ * other event. @thread any */
+bool h2_call_try_enter(struct h2_call *call);
+void h2_call_leave(struct h2_call *call);
 /* End the call after all queued messages, with a last message if count > 0; `sent` does not run for
  * that message. If the call was already finished, the slices are only released. For a dialed call
  * this ends only the request, and `status` is ignored.

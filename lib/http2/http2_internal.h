@@ -153,6 +153,7 @@ struct h2_call {
     bool open;       /* the user has called h2_call_open */
     bool refused;    /* the user has finished the call in `begin` */
     bool named;      /* the user has called h2_call_set_client */
+    bool entered;    /* a guest of the loop uses the call: see h2_call_try_enter */
     bool headers_sent;
     bool last_queued; /* the end of the stream is in the output, or has been sent */
     uint64_t deadline_us;

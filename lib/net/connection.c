@@ -280,13 +280,29 @@ void net_schedule_flush(struct net_conn *conn)
     }
 }
 
-/* The epoll events for input. */
-static uint32_t input_events(const struct net_conn *conn)
+/* The events that epoll must watch. */
+static uint32_t wanted_events(const struct net_conn *conn)
 {
+    uint32_t output = conn->blocked ? EPOLLOUT : 0;
+
     if (!net_conn_may_read(conn)) {
-        return conn->close_on_eof ? EPOLLRDHUP : 0;
+        return output | (conn->close_on_eof ? EPOLLRDHUP : 0);
     }
-    return list_is_linked(&conn->gather.node) ? 0 : EPOLLIN;
+    return output | (list_is_linked(&conn->gather.node) ? 0 : EPOLLIN);
+}
+
+void net_conn_send(struct net_conn *conn)
+{
+    list_remove(&conn->flush_node);
+
+    /* Only the loop closes a connection. `blocked` keeps it from flushing a failed output again. */
+    if (!net_out_flush(conn)) {
+        conn->closing = conn->blocked = true;
+    }
+
+    if (conn->closing || conn->resumed || wanted_events(conn) != conn->events) {
+        net_schedule_flush(conn);
+    }
 }
 
 void net_conn_flush(struct net_conn *conn)
@@ -306,7 +322,7 @@ void net_conn_flush(struct net_conn *conn)
         return;
     }
 
-    uint32_t events = input_events(conn) | (conn->blocked ? EPOLLOUT : 0);
+    uint32_t events = wanted_events(conn);
     if (!conn->open || events == conn->events) {
         return;
     }

@@ -9,6 +9,11 @@
  * before it reads `sleeping`. Both are sequentially consistent, so no wake-up is lost. The eventfd
  * is edge-triggered and never read.
  *
+ * Waking a thread costs more than sending a small message. So another thread may enter a sleeping
+ * loop as its guest, and send on one connection itself. A guest holds `guest_mu`, and has seen
+ * `sleeping` set while it held it. The loop touches none of its own fields from setting `sleeping`
+ * until it has cleared it and passed through that lock. It thus waits for at most one such send.
+ *
  * While the broker has a quota of request time, the loop measures each read, task and flush, and
  * charges it to the client of the connection. The broker then throttles that client's requests. A
  * refusal takes time too, so a client that goes on regardless is muted: epoll ignores its input.
@@ -242,17 +247,26 @@ static void check_timeouts(struct net_loop *loop)
     loop->check_us = MAX(loop->check_us, loop->now_us + CHECK_MIN_US);
 }
 
-/* The timeout for epoll_wait, in ms; -1 for none. */
-static int wait_ms(struct net_loop *loop)
+/* When the loop must wake up if no event arrives; UINT64_MAX: never. */
+static uint64_t wake_up_us(const struct net_loop *loop)
 {
-    uint64_t now_us = loop->now_us, until_us = MIN(loop->check_us, loop->make_room_us);
+    uint64_t until_us = MIN(loop->check_us, loop->make_room_us);
     if (atomic_load(&loop->net->pool.bytes) > 0) {
-        until_us = MIN(until_us, now_us + POOL_TRIM_US);
+        until_us = MIN(until_us, loop->now_us + POOL_TRIM_US);
     }
     if (loop->cpu.percent > 0) { /* the metric must return to 0 */
         until_us = MIN(until_us, loop->cpu.at_us + NET_CPU_PERIOD_US);
     }
 
+    LIST_FOR_EACH (conn, &loop->gathering, struct net_conn, gather.node) {
+        until_us = MIN(until_us, conn->gather.until_us);
+    }
+    return until_us;
+}
+
+/* The timeout for epoll_wait, in ms; -1 for none. */
+static int timeout_ms(uint64_t now_us, uint64_t until_us)
+{
     if (until_us == UINT64_MAX) {
         return -1;
     }
@@ -329,28 +343,23 @@ static void run_gathering(struct net_loop *loop)
     }
 }
 
-static bool has_work(const struct net_loop *loop)
+static bool has_posted_work(const struct net_loop *loop)
 {
-    if (!list_is_empty(&loop->flushes) || !list_is_empty(&loop->handshakes) ||
-        loop->deferred != NULL) {
-        return true;
-    }
-
-    /* Work from other threads. */
     return atomic_load(&loop->posted) != NULL || atomic_load(&loop->signals) != 0 ||
            atomic_load(&loop->stop_requested) != loop->stop_phase;
 }
 
-/* Wait for an event, but at most `ms`, and not beyond the end of a pause. The timeout of epoll_wait
- * is too coarse for that. */
-static void wait_for_gathering(struct net_loop *loop, int ms)
+static bool has_work(const struct net_loop *loop)
+{
+    return !list_is_empty(&loop->flushes) || !list_is_empty(&loop->handshakes) ||
+           loop->deferred != NULL || has_posted_work(loop);
+}
+
+/* Wait for an event, but not beyond `until_us`. The timeout of epoll_wait is too coarse for the end
+ * of a pause. */
+static void wait_exactly(const struct net_loop *loop, uint64_t until_us)
 {
     uint64_t now_us = sti_now_us(loop->net->host);
-    uint64_t until_us = ms < 0 ? UINT64_MAX : now_us + (uint64_t)ms * 1000;
-
-    LIST_FOR_EACH (conn, &loop->gathering, struct net_conn, gather.node) {
-        until_us = MIN(until_us, conn->gather.until_us);
-    }
 
     if (until_us > now_us) {
         struct timespec timeout = {.tv_sec = (time_t)((until_us - now_us) / 1000000),
@@ -359,24 +368,37 @@ static void wait_for_gathering(struct net_loop *loop, int ms)
     }
 }
 
+/* Sleep until there are events, posted work or a timeout. @return as epoll_wait */
+static int sleep_for_events(struct net_loop *loop, struct epoll_event *events)
+{
+    uint64_t until_us = loop->sleeps_until_us = wake_up_us(loop);
+    int ms = timeout_ms(loop->now_us, until_us);
+    bool gathers = !list_is_empty(&loop->gathering);
+
+    /* From here on, a guest may use the loop's fields. */
+    atomic_store(&loop->sleeping, true);
+
+    if (has_posted_work(loop)) {
+        ms = 0;
+    } else if (gathers) {
+        wait_exactly(loop, until_us);
+        ms = 0;
+    }
+    int count = epoll_wait(loop->epoll_fd, events, EVENTS_MAX, ms);
+
+    /* No new guest can enter. Wait for the present one. */
+    atomic_store(&loop->sleeping, false);
+    pthread_mutex_lock(&loop->guest_mu);
+    pthread_mutex_unlock(&loop->guest_mu);
+    return count;
+}
+
 /* @return the number of events, or -1 after a signal */
 static int wait_for_events(struct net_loop *loop, struct epoll_event *events)
 {
-    int ms = 0;
+    int count = has_work(loop) ? epoll_wait(loop->epoll_fd, events, EVENTS_MAX, 0)
+                               : sleep_for_events(loop, events);
 
-    if (!has_work(loop)) {
-        int timeout_ms = wait_ms(loop);
-        atomic_store(&loop->sleeping, true);
-        ms = has_work(loop) ? 0 : timeout_ms;
-    }
-
-    if (ms != 0 && !list_is_empty(&loop->gathering)) {
-        wait_for_gathering(loop, ms);
-        ms = 0;
-    }
-
-    int count = epoll_wait(loop->epoll_fd, events, EVENTS_MAX, ms);
-    atomic_store(&loop->sleeping, false);
     loop->now_us = sti_now_us(loop->net->host);
     return count;
 }
@@ -464,6 +486,50 @@ void net_loop_pass(struct net_loop *loop)
         net_pool_trim(&net->pool, loop->now_us, false);
     }
 }
+
+/* ---- guests ---------------------------------------------------------------------------------- */
+
+bool net_try_enter(struct net_conn *conn)
+{
+    struct net_loop *loop = conn->loop;
+
+    if (!atomic_load(&loop->sleeping) || pthread_mutex_trylock(&loop->guest_mu) != 0) {
+        return false;
+    }
+
+    /* A guest must not overtake a posted task, and its time would count for no quota. */
+    bool is_idle = atomic_load(&loop->sleeping) && !has_work(loop) && !loop->measures;
+    if (!is_idle || !conn->open || conn->closed || conn->closing || conn->out != NULL) {
+        pthread_mutex_unlock(&loop->guest_mu);
+        return false;
+    }
+
+    loop->guest_home = net_current_loop;
+    loop->now_us = sti_now_us(loop->net->host);
+    net_current_loop = loop;
+    return true;
+}
+
+void net_leave(struct net_conn *conn)
+{
+    struct net_loop *loop = conn->loop;
+    STI_ASSERT(net_on_loop(conn));
+
+    if (list_is_linked(&conn->flush_node)) {
+        net_conn_send(conn);
+    }
+
+    /* The loop has chosen its timeout before it could know what the guest would do. */
+    bool wakes = has_work(loop) || wake_up_us(loop) < loop->sleeps_until_us;
+    net_current_loop = loop->guest_home;
+    pthread_mutex_unlock(&loop->guest_mu);
+
+    if (wakes) {
+        net_loop_wake(loop);
+    }
+}
+
+/* ---- the thread ------------------------------------------------------------------------------ */
 
 static uint64_t thread_cpu_us(void)
 {

@@ -33,6 +33,7 @@ static bool loop_init(struct net *net, unsigned index)
     loop->index = index;
     loop->check_us = UINT64_MAX;
     loop->deferred_end = &loop->deferred;
+    pthread_mutex_init(&loop->guest_mu, NULL);
     loop->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
     loop->wake_fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
     return loop->epoll_fd >= 0 && loop->wake_fd >= 0 &&
@@ -74,6 +75,7 @@ void net_unref(struct net *net)
             if (net->loops[i].wake_fd >= 0) {
                 (void)close(net->loops[i].wake_fd);
             }
+            pthread_mutex_destroy(&net->loops[i].guest_mu);
         }
 
         net_pool_trim(&net->pool, 0, true);

@@ -7,9 +7,9 @@
  * parts fit together.
  *
  * Threads. A connection stays on one loop, except for net_conn_move. All its callbacks and tasks
- * run on that loop's thread and must not block. A function that takes a connection may be called
+ * run on that loop's thread, or on its guest, and must not block. A function that takes a connection may be called
  * only on that thread, unless it is tagged `@thread any`. No such function runs a callback before
- * it returns. Other threads reach a connection with net_post.
+ * it returns. Other threads reach a connection with net_post, or with net_try_enter.
  *
  * References. The loop holds a reference to a connection until after `closed`. Work that can
  * outlast the connection holds its own. A reference also keeps the memory of the struct net, so the
@@ -313,11 +313,27 @@ void net_resume_reading(struct net_conn *conn);
  * @thread any */
 bool net_post(struct net_conn *conn, struct net_task *task);
 
+/* The size of a message up to which sending it costs less than waking the loop. */
+enum { NET_GUEST_BYTES_MAX = 16 << 10 };
+
+/* Stand in for the loop of `conn` as its guest, to send one small message without waking it. This
+ * succeeds only if the loop sleeps, and the connection is open and has sent all its output. It never
+ * waits. Until net_leave, the calling thread counts as the loop's, for this connection only. It must
+ * not block, because the loop waits for it. The caller needs a reference to the connection.
+ * @return false if the caller must use net_post instead
+ * @thread any */
+bool net_try_enter(struct net_conn *conn);
+
+/* Send what the guest has scheduled, and give the loop back. Unlike other functions, this one runs
+ * callbacks: `fill`, and the marks of what it sends. The loop is woken for all else, such as a full
+ * socket, input that was resumed, an earlier timeout, or the end of the connection. */
+void net_leave(struct net_conn *conn);
+
 /* Run a task after the events and the posted tasks of this pass, but before the flush. A protocol
  * uses this to collect several responses into one message. */
 void net_defer(struct net_conn *conn, struct net_task *task);
 
-/* True if the calling thread is the loop of `conn`. @thread any */
+/* True if the calling thread is the loop of `conn`, or its guest. @thread any */
 bool net_on_loop(const struct net_conn *conn);
 
 /* The time of the host's monotonic clock at the start of this pass. */

@@ -124,9 +124,12 @@ struct net_loop {
     atomic_uint conn_count;    /* the length of `conns` */
     atomic_uint assigned;      /* conn_count, plus the connections that are on their way here */
     atomic_int stop_requested; /* enum net_stop */
-    /* Only the loop's thread uses the fields below. */
-    int stop_phase;     /* the last value of stop_requested that the loop has acted on */
-    bool accept_paused; /* epoll ignores the listener until the next check */
+    pthread_mutex_t guest_mu;  /* held from net_try_enter to net_leave */
+    /* Only the loop's thread uses the fields below, or its guest while it sleeps. */
+    struct net_loop *guest_home; /* net_current_loop of the guest, before it entered */
+    uint64_t sleeps_until_us;    /* when the thread wakes up if no event arrives */
+    int stop_phase;              /* the last value of stop_requested that the loop has acted on */
+    bool accept_paused;          /* epoll ignores the listener until the next check */
     uint64_t now_us;
     uint64_t check_us;  /* the earliest time at which a timeout can expire */
     uint64_t rested_us; /* a new timeout causes no check before this time */
@@ -201,6 +204,8 @@ bool net_conn_may_read(const struct net_conn *conn);
 void net_conn_event(struct net_conn *conn, uint32_t events);
 /* Read if `resumed` is set, and send. Then close the connection, or update its epoll events. */
 void net_conn_flush(struct net_conn *conn);
+/* The part of a flush that a guest may do: send. Anything else stays scheduled for the loop. */
+void net_conn_send(struct net_conn *conn);
 /* Check all timeouts of the connection. @return the time of the next check */
 uint64_t net_conn_check(struct net_conn *conn);
 /* Call `abort`, flush the connection and close it. */

@@ -143,12 +143,21 @@ static bool send_message(struct link *link)
 static void flush(struct peerconn_link *base)
 {
     struct link *link = link_of(base);
+    struct h2_call *entered = NULL;
 
     pthread_mutex_lock(&base->mu);
-    if (link->sending_bytes == 0 && !link->ended) {
+    if (link->queue != NULL && link->sending_bytes == 0 && !link->ended) {
+        /* A heartbeat or a few records leave on this thread, instead of waking the loop. */
+        if (base->unsent <= NET_GUEST_BYTES_MAX && h2_call_try_enter(link->call)) {
+            entered = link->call;
+        }
         (void)send_message(link);
     }
     pthread_mutex_unlock(&base->mu);
+
+    if (entered != NULL) {
+        h2_call_leave(entered); /* on_sent takes the lock */
+    }
 }
 
 static void close_link(struct peerconn_link *base)

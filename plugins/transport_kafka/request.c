@@ -288,6 +288,27 @@ static void on_posted(struct net_task *task)
     advance(request);
 }
 
+/* Send a small response on the thread that has completed it, if the loop sleeps. The responses of a
+ * connection with several requests are left to the loop, which sends them together.
+ * @return false if the request must be posted */
+static bool respond_as_guest(struct kafka_request *request)
+{
+    struct kafka_conn *conn = request->conn;
+
+    bool is_small_response = request->step == NULL && request->out_bytes <= NET_GUEST_BYTES_MAX;
+    if (!is_small_response || !net_try_enter(&conn->base)) {
+        return false;
+    }
+
+    bool is_alone = conn->active == 1;
+    if (is_alone) {
+        on_posted(&request->task);
+    }
+
+    net_leave(&conn->base);
+    return is_alone;
+}
+
 /* Continue the request on the loop, or free it if the loop has stopped. @thread any */
 static void post(struct kafka_request *request)
 {
@@ -296,7 +317,7 @@ static void post(struct kafka_request *request)
     request->task.run = on_posted;
     net_conn_ref(base);
 
-    if (!net_post(base, &request->task)) {
+    if (!respond_as_guest(request) && !net_post(base, &request->task)) {
         if (request->orphaned && has_work_left(request)) {
             kafka_conn_log_drop(request->conn, "the node is stopping");
         }

@@ -126,6 +126,21 @@ bool frames_release(struct request *request)
     return false;
 }
 
+bool frames_release_as_guest(struct request *request)
+{
+    struct net_conn *base = &request->conn->base;
+
+    net_conn_ref(base); /* sending frees the request, with its reference */
+    bool entered = net_try_enter(base);
+    if (entered) {
+        on_released(&request->task);
+        net_leave(base);
+    }
+
+    net_conn_unref(base);
+    return entered;
+}
+
 /* ---- input ----------------------------------------------------------------------------------- */
 
 static void on_funded(struct net_waiter *waiter)

@@ -46,4 +46,8 @@ extern const struct net_protocol frames_protocol;
 /* Respond to a held request from the calling thread. @return false if the loop has stopped */
 bool frames_release(struct request *request);
 
+/* The same as a guest of the loop. @return false if net_try_enter has failed; the request is still
+ * held then */
+bool frames_release_as_guest(struct request *request);
+
 #endif /* STREAMIT_LIB_NET_TESTS_FRAMES_H */

@@ -186,6 +186,125 @@ static void test_responses_keep_their_order(void **state)
     expect_text(a, "second");
 }
 
+/* The loop falls asleep soon after its last event. */
+static void release_as_guest(struct request *request)
+{
+    while (!frames_release_as_guest(request)) {
+        (void)sched_yield();
+    }
+}
+
+static void enter(struct net_conn *conn)
+{
+    while (!net_try_enter(conn)) {
+        (void)sched_yield();
+    }
+}
+
+static void test_a_guest_sends_before_it_returns(void **state)
+{
+    (void)state;
+    serve((struct net_conf){0});
+    struct client *client = connect_from(1);
+
+    release_as_guest(hold(client, "held", 4));
+    assert_int_equal(sem_trywait(&frames.events[FRAMES_IDLE]), 0);
+    assert_null(net_current_loop);
+    expect_text(client, "held");
+    expect_echo(client);
+}
+
+static void test_the_loop_sends_what_a_guest_could_not(void **state)
+{
+    (void)state;
+    serve((struct net_conf){0});
+    struct client *client = connect_from(1);
+
+    /* The responses behind the first one exceed the buffers of the socket. */
+    struct request *first = hold(client, "h", 1);
+    send_request(client, "f", 1);
+    send_request(client, "f", 1);
+    struct request *last = hold(client, "held", 4);
+
+    release_as_guest(first);
+    assert_false(frames_release_as_guest(last)); /* a guest must not add to waiting output */
+    assert_true(frames_release(last));
+
+    expect_text(client, "h");
+    expect_bytes(client, pattern, FRAMES_FILE_BYTES);
+    expect_bytes(client, pattern, FRAMES_FILE_BYTES);
+    expect_text(client, "held");
+}
+
+static void test_the_loop_learns_of_the_timeouts_of_a_guest(void **state)
+{
+    (void)state;
+    serve((struct net_conf){.idle_ms = 1});
+    struct client *client = connect_from(1);
+    struct request *held = hold(client, "held", 4);
+
+    /* After its first check, the loop sleeps without a timeout. */
+    struct net_conn *conn = frames.opened;
+    for (bool checked = false; !checked; (void)sched_yield()) {
+        enter(conn);
+        checked = conn->loop->check_us == UINT64_MAX;
+        net_leave(conn);
+    }
+
+    release_as_guest(held);
+    expect_text(client, "held");
+    expect_closed(client);
+}
+
+static void test_only_the_loop_closes_a_connection(void **state)
+{
+    (void)state;
+    serve((struct net_conf){0});
+    struct client *client = connect_from(1);
+    struct net_conn *conn = frames.opened;
+
+    net_conn_ref(conn);
+    enter(conn);
+    net_conn_drain(conn); /* `fill` then returns NET_FILL_LAST */
+    net_leave(conn);
+
+    expect_closed(client);
+    await_event(FRAMES_CLOSED);
+    assert_false(net_try_enter(conn));
+    net_conn_unref(conn);
+}
+
+static void *echo_main(void *arg)
+{
+    const struct client *client = arg;
+    uint8_t frame[] = {0, 0, 0, 1, 'x'};
+
+    while (send(client->fd, frame, sizeof frame, MSG_NOSIGNAL) > 0 &&
+           recv(client->fd, frame, sizeof frame, MSG_WAITALL) > 0) {
+    }
+    return NULL;
+}
+
+/* ThreadSanitizer checks that they never use the loop at the same time. */
+static void test_guests_and_a_busy_loop_take_turns(void **state)
+{
+    pthread_t thread;
+    (void)state;
+
+    serve((struct net_conf){0});
+    struct client *client = connect_from(1), *busy = connect_from(1);
+    assert_int_equal(pthread_create(&thread, NULL, echo_main, busy), 0);
+
+    for (int i = 0; i < 1000; i++) {
+        struct request *held = hold(client, "held", 4);
+        assert_true(frames_release_as_guest(held) || frames_release(held));
+        expect_text(client, "held");
+    }
+
+    assert_int_equal(shutdown(busy->fd, SHUT_RDWR), 0);
+    assert_int_equal(pthread_join(thread, NULL), 0);
+}
+
 static void test_invalid_input_closes_the_connection(void **state)
 {
     (void)state;
@@ -556,6 +675,9 @@ static void test_tls(void **state)
     assert_true(frames_release(held));
     expect_bytes(client, large, sizeof large);
     expect_bytes(client, pattern, 8000);
+
+    release_as_guest(hold(client, "held", 4));
+    expect_text(client, "held");
 
     struct client *plain = connect_socket(1);
     send_request(plain, "x", 1);
@@ -1068,6 +1190,11 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_teardown(test_responses_keep_their_order, stop),
+        cmocka_unit_test_teardown(test_a_guest_sends_before_it_returns, stop),
+        cmocka_unit_test_teardown(test_the_loop_sends_what_a_guest_could_not, stop),
+        cmocka_unit_test_teardown(test_the_loop_learns_of_the_timeouts_of_a_guest, stop),
+        cmocka_unit_test_teardown(test_only_the_loop_closes_a_connection, stop),
+        cmocka_unit_test_teardown(test_guests_and_a_busy_loop_take_turns, stop),
         cmocka_unit_test_teardown(test_invalid_input_closes_the_connection, stop),
         cmocka_unit_test_teardown(test_pieces_of_memory_and_files, stop),
         cmocka_unit_test_teardown(test_idle_connection_is_evicted, stop),
