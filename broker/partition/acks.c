@@ -334,8 +334,10 @@ void broker_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, i
     if (moved && waiting) {
         broker_acks_resolve(part);
     }
+
+    /* Like the thread of an inline append, this one serves a cheap fetch itself. */
     if (fetches) {
-        broker_wake_fetches(part, BROKER_WAKE_RECORDS);
+        broker_wake_fetches(part, BROKER_WAKE_INLINE);
     }
 }
 

@@ -49,7 +49,7 @@
 #include "broker/requests/fetch.h"
 
 enum {
-    /* The most partitions of a fetch that an appending thread may serve. */
+    /* The most partitions of a fetch that the thread which moves a high watermark may serve. */
     INLINE_PARTITIONS_MAX = 16,
     /* What a read of only empty batches counts as, at least. */
     SKIP_BYTES_MIN = 4096,
@@ -338,7 +338,7 @@ struct sti_task *broker_fetch_on_change(struct broker_reader *reader,
         return NULL;
     }
 
-    /* The appending thread serves a cheap fetch itself, which saves a switch of threads. */
+    /* The waking thread serves a cheap fetch itself, which saves a switch of threads. */
     if (may_inline && f->copied == 0 && broker_fetch_work(f) <= INLINE_PARTITIONS_MAX) {
         f->fair_task.task.run = fetch_task_run;
         return &f->fair_task.task;
