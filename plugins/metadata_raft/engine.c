@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "internal.h"
+#include "lib/base/period.h"
 #include "lib/metadata_log/file.h"
 
 enum { CLOSE_MS = 10000, INFLIGHT_MAX = 1024 };
@@ -211,7 +212,7 @@ static void announce_commit(struct quorum *quorum)
 
 static void step(struct quorum *quorum, uint64_t now_us)
 {
-    quorum->step_us = now_us + QUORUM_STEP_US;
+    quorum->step_us = period_next_us(now_us, QUORUM_STEP_US);
     quorum_links_step(quorum, now_us);
     quorum_bootstrap_step(quorum, now_us);
     quorum_proposals_step(quorum, now_us);

@@ -224,6 +224,8 @@ static int fsm_apply(struct raft_fsm *raft_fsm, const struct raft_buffer *buf, v
     struct cursor in = cursor_of_bytes(buf->base, buf->len);
     struct entry_header header = entry_header_get(&in);
 
+    STI_DEBUG_ASSERT(!quorum->is_inline); /* see inline_message_run */
+
     *result = NULL;
     if (header.term > quorum->applied_term) {
         quorum->applied_term = header.term;

@@ -143,11 +143,18 @@ struct quorum_call {
     struct sti_peer_call call;
     struct quorum_event event; /* posted when the call has ended, unless `run` is NULL */
     struct quorum_link *link;
+    int32_t node_id; /* of the link, for other threads */
     int status;
     uint8_t *response; /* owned */
     size_t response_len;
     uint64_t first, last, term; /* for a group of proposals: their numbers and term */
     bool resend;
+};
+
+/* The result of a heartbeat, which is sent as the response to the heartbeat's call. */
+struct quorum_result {
+    uint64_t to;           /* the Raft id of the heartbeat's sender */
+    struct buffer message; /* empty until C-Raft sends the result */
 };
 
 /* ---- proposals ------------------------------------------------------------------------------- */
@@ -244,6 +251,8 @@ struct quorum {
     struct quorum_starts starts;
     struct buffer parts; /* the received parts of a large message */
     uint64_t parts_from;
+    bool is_inline;               /* the strand runs on the thread that has received a message */
+    struct quorum_result *result; /* NULL unless that message is a heartbeat that accepts one */
 
     pthread_mutex_t mu;
     pthread_cond_t changed;

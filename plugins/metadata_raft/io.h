@@ -82,6 +82,9 @@ struct quorum_io {
 /* Initialize `io`. The caller then sets `send`, `done` and `ctx`. */
 void quorum_io_init(struct quorum_io *io, const struct sti_host *host, struct quorum_log *raft_log,
                     struct sti_strand *disk, struct quorum_stored *stored);
+/* True if an encoded message is an AppendEntries without entries, or the result of any
+ * AppendEntries. @thread any */
+bool quorum_message_is_heartbeat(struct cursor in);
 /* Deliver a message from member `from` to C-Raft. A malformed message is dropped. */
 void quorum_io_receive(struct quorum_io *io, raft_id from, const uint8_t *data, size_t len);
 /* Let C-Raft check its timeouts. */

@@ -3,14 +3,16 @@
  *   hello    exchanges the identities of both nodes. The request also has the sender's start
  *            (16), and a byte that is 1 if it has no leader. The response has addresses and a
  *            report (restored.c). An empty node may refuse another one (bootstrap.c)
- *   message  a message of C-Raft: from (8), to (8), flags (1: first part, 2: last part), bytes
+ *   message  a message of C-Raft: from (8), to (8), flags (1: first part, 2: last part, 4: the
+ *            response may be a message too), bytes. A heartbeat has flag 4, so that it and its
+ *            result need only one call. A node that does not know the flag ignores it
  *   join     asks to make the sender a member; carries its identity
  *   propose  an entry to append, after a byte that is 1 if its commands free space
  *
  * A link belongs to an address, and the hello shows which member is there. So a node is found again
  * after its address, disk or Raft id has changed.
  *
- * A node sends only on links that it has dialed. A new or restarted node may not know the members
+ * A node calls only on links that it has dialed. A new or restarted node may not know the members
  * yet, so it also dials the sender of a hello, and the addresses in a response. It repeats its
  * hellos until it reaches the leader.
  *
@@ -30,11 +32,15 @@
 enum {
     PART_FIRST = 1,
     PART_LAST = 2,
+    PART_WHOLE = PART_FIRST | PART_LAST,
+    ACCEPTS_RESULT = 4,
     PART_BYTES = 120 * 1024, /* replication accepts a message_bytes_max of 128 KiB */
     PARTS_MAX = 1 << 30,
     NAMED_US = 10000000,
     MESSAGE_TIMEOUT_FACTOR = 10 /* a part of a snapshot may take long */
 };
+
+static void receive_result(const struct quorum_call *call);
 
 static const struct sti_peer *peer_of(const struct quorum *quorum)
 {
@@ -77,6 +83,10 @@ static void call_done(struct sti_peer_call *peer_call, int status, const struct 
     }
 
     if (call->event.run == NULL) {
+        if (status == STI_OK &&
+            sti_slices_len(peer_call->response, peer_call->response_count) > 0) {
+            receive_result(call);
+        }
         quorum_call_free(call);
         quorum_work_end(quorum);
         return;
@@ -105,6 +115,7 @@ static bool call_slices(struct quorum *quorum, struct quorum_link *link, const c
 
     call->event = (struct quorum_event){.quorum = quorum, .run = run};
     call->link = link;
+    call->node_id = link->node_id;
     call->call = (struct sti_peer_call){.struct_size = sizeof call->call,
                                         .timeout_ms = (uint32_t)quorum->conf->election_timeout_ms *
                                                       (run == NULL ? MESSAGE_TIMEOUT_FACTOR : 1u),
@@ -144,6 +155,13 @@ struct quorum_link *quorum_link_of(struct quorum *quorum, uint64_t raft_id)
     return NULL;
 }
 
+static void put_head(const struct quorum *quorum, raft_id to, unsigned flags, struct buffer *out)
+{
+    buffer_put64(out, quorum->self.raft_id);
+    buffer_put64(out, to);
+    buffer_put8(out, (uint8_t)flags);
+}
+
 /* C-Raft retransmits lost messages. */
 void quorum_send(void *ctx, raft_id to, const struct buffer *message)
 {
@@ -155,13 +173,27 @@ void quorum_send(void *ctx, raft_id to, const struct buffer *message)
     }
 
     struct quorum_link *link = quorum_link_of(quorum, to);
-    for (size_t at = 0, end = 0; link != NULL && end < message->len; at = end) {
+    if (link == NULL) {
+        return;
+    }
+
+    /* The result of a heartbeat that is being handled goes into the response to its call. */
+    bool is_heartbeat = quorum_message_is_heartbeat(cursor_of_bytes(message->data, message->len));
+    struct quorum_result *result = quorum->result;
+    if (is_heartbeat && result != NULL && result->to == to && result->message.len == 0) {
+        put_head(quorum, to, PART_WHOLE, &result->message);
+        buffer_put(&result->message, message->data, message->len);
+        return;
+    }
+
+    for (size_t at = 0, end = 0; end < message->len; at = end) {
         struct buffer head = QUORUM_BUFFER;
         end = message->len - at > PART_BYTES ? at + PART_BYTES : message->len;
-        buffer_put64(&head, quorum->self.raft_id);
-        buffer_put64(&head, to);
-        buffer_put8(&head,
-                    (uint8_t)((at == 0 ? PART_FIRST : 0) | (end == message->len ? PART_LAST : 0)));
+
+        unsigned flags = is_heartbeat && quorum_leads(quorum) ? ACCEPTS_RESULT : 0;
+        flags |= at == 0 ? PART_FIRST : 0;
+        flags |= end == message->len ? PART_LAST : 0;
+        put_head(quorum, to, flags, &head);
 
         struct sti_slice slices[] = {sti_slice_borrow(head.data, head.len),
                                      sti_slice_borrow(message->data + at, end - at)};
@@ -232,7 +264,7 @@ static void on_message(struct quorum *quorum, int32_t sender, struct cursor *in)
         member->heard_us = quorum->heard_us;
     }
 
-    if (parts == (PART_FIRST | PART_LAST)) {
+    if ((parts & PART_WHOLE) == PART_WHOLE) {
         quorum_io_receive(&quorum->io, from, in->at, in->left);
         return;
     }
@@ -428,30 +460,117 @@ static void incoming_run(struct quorum *quorum, struct quorum_event *event)
     free(incoming);
 }
 
-/* Copy an incoming call, and post it to the urgent strand. @thread any */
+/* Copy a request or a response. @return NULL if memory has run out */
+static struct incoming *incoming_new(int32_t from_node, const struct sti_slice *slices,
+                                     uint32_t count)
+{
+    struct cursor in = cursor_of_slices(slices, count);
+    size_t len = (size_t)in.left;
+
+    struct incoming *incoming = malloc(sizeof *incoming + len);
+    if (incoming != NULL) {
+        *incoming = (struct incoming){.from_node = from_node, .len = len};
+        (void)cursor_copy(&in, incoming->bytes, len);
+    }
+    return incoming;
+}
+
+/* A heartbeat or a result that is handled on the thread that has received it. */
+struct inline_message {
+    struct sti_task task;
+    struct quorum *quorum;
+    struct incoming *incoming; /* NULL once it has been handled */
+    struct quorum_result *result;
+};
+
+/* The receiving thread also answers the controller's pings, so it must not apply commands, which can
+ * take long. It leaves a message alone unless the whole log has been applied. */
+static void inline_message_run(struct sti_task *task)
+{
+    struct inline_message *message = STI_CONTAINER_OF(task, struct inline_message, task);
+    struct quorum *quorum = message->quorum;
+
+    if (!quorum->running || raft_last_applied(&quorum->raft) != raft_last_index(&quorum->raft)) {
+        return;
+    }
+
+    quorum->is_inline = true;
+    quorum->result = message->result;
+    incoming_run(quorum, &message->incoming->event);
+    message->incoming = NULL;
+    quorum->result = NULL;
+
+    quorum_run_due_work(quorum);
+    quorum->is_inline = false;
+}
+
+/* Pass a Raft message to the urgent strand. An idle cluster exchanges only heartbeats and their
+ * results, and waking another thread would cost more than they do. So they are handled at once, if
+ * the strand is idle.
+ * @param result  out: gets the result of a heartbeat whose sender accepts that; may be NULL
+ * @thread any */
+static void receive_message(struct quorum *quorum, struct incoming *incoming,
+                            struct quorum_result *result)
+{
+    const struct sti_host *host = quorum->host;
+    struct inline_message message = {
+        .task.run = inline_message_run, .quorum = quorum, .incoming = incoming};
+
+    struct cursor in = cursor_of_bytes(incoming->bytes, incoming->len);
+    uint64_t from = cursor_get64(&in);
+    (void)cursor_get64(&in); /* on_message checks the receiver */
+    uint8_t flags = cursor_get8(&in);
+
+    if (result != NULL && (flags & ACCEPTS_RESULT) != 0) {
+        result->to = from;
+        message.result = result;
+    }
+
+    quorum_work_begin(quorum);
+    if ((flags & PART_WHOLE) == PART_WHOLE && quorum_message_is_heartbeat(in)) {
+        (void)host->strand_try_run(host->ctx, host->urgent, &message.task);
+    }
+    if (message.incoming != NULL) {
+        quorum_post(quorum, &incoming->event, incoming_run);
+    }
+    quorum_work_end(quorum);
+}
+
+/* Handle the result of a heartbeat, which has arrived as the response to its call. */
+static void receive_result(const struct quorum_call *call)
+{
+    struct incoming *incoming =
+        incoming_new(call->node_id, call->call.response, call->call.response_count);
+
+    if (incoming != NULL) { /* C-Raft tolerates lost messages */
+        receive_message(call->event.quorum, incoming, NULL);
+    }
+}
+
+/* Copy an incoming call, and pass it to the urgent strand. @thread any */
 static void handle(void *ctx, struct sti_peer_incoming *call)
 {
     struct quorum *quorum = ctx;
-    struct cursor request = cursor_of_slices(call->request, call->request_count);
-    size_t len = (size_t)request.left;
 
-    struct incoming *incoming = malloc(sizeof *incoming + len);
+    struct incoming *incoming = incoming_new(call->from_node, call->request, call->request_count);
     if (incoming == NULL) {
         peer_of(quorum)->respond(call, STI_E_NO_MEMORY, NULL, NULL, 0);
         return;
     }
 
-    incoming->call = call;
-    incoming->from_node = call->from_node;
-    incoming->len = len;
-    (void)cursor_copy(&request, incoming->bytes, len);
-
-    /* Raft sends its results as messages of their own, so the call can complete now. */
-    if (strcmp(call->method, "message") == 0) {
-        incoming->call = NULL;
-        peer_of(quorum)->respond(call, STI_OK, NULL, NULL, 0);
+    if (strcmp(call->method, "message") != 0) {
+        incoming->call = call;
+        quorum_post(quorum, &incoming->event, incoming_run);
+        return;
     }
-    quorum_post(quorum, &incoming->event, incoming_run);
+
+    /* A result that is not ready now follows as a message of its own, so the call need not wait. */
+    struct quorum_result result = {.message = QUORUM_BUFFER};
+    receive_message(quorum, incoming, &result);
+
+    struct sti_slice slice = sti_slice_borrow(result.message.data, result.message.len);
+    peer_of(quorum)->respond(call, STI_OK, NULL, &slice, slice.len > 0 ? 1 : 0);
+    quorum_buffer_fini(&result.message);
 }
 
 int quorum_serve(struct quorum *quorum, struct sti_err *err)

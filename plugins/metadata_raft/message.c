@@ -358,6 +358,18 @@ static void guard_rejection(struct quorum_io *io, raft_id from,
     }
 }
 
+bool quorum_message_is_heartbeat(struct cursor in)
+{
+    uint8_t type = cursor_get8(&in);
+    if (type != RAFT_APPEND_ENTRIES) {
+        return type == RAFT_APPEND_ENTRIES_RESULT;
+    }
+
+    /* The version, the term and three positions in the log precede the number of entries. */
+    (void)cursor_get_bytes(&in, 1 + 4 * sizeof(uint64_t));
+    return cursor_get32(&in) == 0;
+}
+
 void quorum_io_receive(struct quorum_io *io, raft_id from, const uint8_t *data, size_t len)
 {
     STI_ASSERT_ON_STRAND(io->host->urgent);

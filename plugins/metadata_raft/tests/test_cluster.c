@@ -72,6 +72,62 @@ static struct cluster *formed(unsigned count, unsigned listed, unsigned voters)
     return cluster;
 }
 
+/* Stands between an instance and its peer plugin, and counts the calls. */
+static struct {
+    struct sti_peer vtable;
+    const struct sti_peer *real;
+    unsigned calls;
+    bool hides_flag; /* like a leader that does not accept results in responses */
+} spy;
+
+static int spy_call(struct sti_peer_connection *connection, struct sti_peer_call *call,
+                    struct sti_err *err)
+{
+    enum { FLAGS_POS = 16, PARTS = 3 };
+
+    spy.calls++;
+    if (spy.hides_flag && strcmp(call->method, "message") == 0) {
+        ((uint8_t *)(uintptr_t)call->request[0].data)[FLAGS_POS] &= PARTS;
+    }
+    return spy.real->call(connection, call, err);
+}
+
+/* Run for `ms`. @return the calls that this node has made meanwhile */
+static unsigned run_spied(struct node *node, uint64_t ms)
+{
+    struct quorum *quorum = node->metadata;
+
+    spy.real = sti_peer_of(&quorum->peer);
+    spy.vtable = *spy.real;
+    spy.vtable.call = spy_call;
+    spy.calls = 0;
+
+    quorum->peer.vtable = &spy.vtable.iface;
+    cluster_run(node->cluster, ms);
+    quorum->peer.vtable = &spy.real->iface;
+    return spy.calls;
+}
+
+static void test_a_heartbeat_and_its_result_are_one_call(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(3, 3, 3);
+    cluster_run(cluster, 1000);
+    struct node *leader = cluster_leader(cluster);
+    uint64_t term = leader->leads;
+
+    /* 100 heartbeats. A result is a call only if the follower's strand was busy. */
+    assert_in_range(run_spied(&cluster->nodes[leader->id % 3], 5000), 0, 10);
+    assert_int_equal(leader->leads, term);
+
+    /* A leader without results would step down. */
+    spy.hides_flag = true;
+    assert_in_range(run_spied(leader, 5000), 180, 220);
+    spy.hides_flag = false;
+    assert_int_equal(leader->leads, term);
+    cluster_free(cluster);
+}
+
 /* Nodes that are not listed get a copy, and no vote before one is free. */
 static void test_members(void **state)
 {
@@ -1107,6 +1163,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_first_start),
         cmocka_unit_test(test_commands_in_few_entries_cause_a_snapshot),
+        cmocka_unit_test(test_a_heartbeat_and_its_result_are_one_call),
         cmocka_unit_test(test_members),
         cmocka_unit_test(test_join_with_slow_handshakes),
         cmocka_unit_test(test_removed_standby_notices),
