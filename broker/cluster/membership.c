@@ -31,6 +31,7 @@
 #include "broker/cluster/cluster.h"
 #include "broker/common/note.h"
 #include "lib/base/address.h"
+#include "lib/base/period.h"
 #include "lib/base/xalloc.h"
 #include "streamit/gateway.h"
 #include "streamit/internal/control.pb-c.h"
@@ -711,7 +712,9 @@ static uint64_t membership_run(void *ctx)
     if (registered && !m->joined && !atomic_load(&m->leaving)) {
         join(broker);
     }
-    return now + (atomic_load(&m->leaving) && !m->handed_over ? FAST_CHECK_US : CHECK_US);
+
+    bool hands_over = atomic_load(&m->leaving) && !m->handed_over;
+    return hands_over ? now + FAST_CHECK_US : period_next_us(now, CHECK_US);
 }
 
 /* A power failure is recorded before the node is ready. If the process were killed later, the next

@@ -365,11 +365,18 @@ static uint64_t heartbeat_interval_us(const struct isr *isr)
     return HEARTBEAT_TICKS * isr_tick_us(isr);
 }
 
-/* Arm the timer for one interval after `from_us`, unless it is armed. @locks fetcher->mu held */
+/* Have the timer fire at most one interval after `from_us`. @locks fetcher->mu held */
 static void heartbeat_arm(struct isr_fetcher *fetcher, uint64_t from_us)
 {
     STI_ASSERT_LOCKED(&fetcher->mu);
     struct isr *isr = fetcher->node->isr;
+
+    /* A timer that would fire while the leader may still delay this fetch is moved. So an idle
+     * channel wakes no thread for it, and a busy one seldom touches it. */
+    uint64_t delayed_until_us = from_us + (uint64_t)isr->conf->fetch_wait_ms * 1000u;
+    if (fetcher->heartbeat_armed && fetcher->heartbeat_timer.due_us <= delayed_until_us) {
+        fetcher->heartbeat_armed = !isr_cancel(isr, &fetcher->heartbeat_timer);
+    }
 
     if (!fetcher->heartbeat_armed) {
         fetcher->heartbeat_armed = true;
