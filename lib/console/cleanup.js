@@ -3,13 +3,20 @@
 // The pattern only makes the preview. Each name in it is then deleted with a request of its own. So nothing that
 // appears later is deleted, and the rights and the audit log apply as for a single deletion.
 
-import {act, checkSameTopic, confirmation, dialog, field, note, previewTable} from './actions.js';
+import {act, checkSameTopic, confirmation, dialog, field, note} from './actions.js';
 
 const NAMED_MAX = 5, FORBIDDEN = 'you may not delete them';
 
 function some(names) {
   const rest = names.length - NAMED_MAX;
   return `${names.slice(0, NAMED_MAX).join(', ')}${rest > 0 ? ` and ${count(rest)} more` : ''}`;
+}
+
+// All rows in a box that scrolls, because nobody checks hundreds of names in pages of eight.
+function fullTable(columns, rows) {
+  const out = table('preview', columns, {pageRows: rows.length, isSortable: false});
+  out.show(rows.map((cells, i) => [i, cells]));
+  return having(out, {className: 'long', tabIndex: 0, role: 'group', ariaLabel: 'Preview'});
 }
 
 // `find(pattern)` returns {items: {name, cells, spared: why it is not deleted}, more: the number of further matches,
@@ -40,7 +47,7 @@ const cleanUp = ({noun, columns, loss, find, remove}) => dialog(`Delete ${noun}s
       .filter(Boolean).map(text => element('p', 'notice', text));
 
     if (!doomed.length) show(null, element('p', '', `No ${noun} that can be deleted matches this pattern.`), ...remarks);
-    else show(doomed, element('p', '', loss(doomed)), ...remarks, previewTable(columns, doomed.map(item => [item.name, ...item.cells])));
+    else show(doomed, element('p', '', loss(doomed)), ...remarks, fullTable(columns, doomed.map(item => [item.name, ...item.cells])));
   }
 
   // One failure does not stop the others. Closing the dialog does.
@@ -63,7 +70,7 @@ const cleanUp = ({noun, columns, loss, find, remove}) => dialog(`Delete ${noun}s
 
     // The failures become the preview, so that they can be tried again.
     failed.sort((x, y) => collator.compare(x.name, y.name));
-    show(failed, previewTable(['Not deleted:grow', 'Reason'], failed.map(item => [item.name, item.error])));
+    show(failed, fullTable(['Not deleted:grow', 'Reason'], failed.map(item => [item.name, item.error])));
     throw new Error(`Deleted ${count(done)} of ${plural(all.length, noun)}. Not deleted: ${some([...failed, ...waiting].map(item => item.name))}.`);
   }
 

@@ -90,21 +90,30 @@ const nodeLinks = ids => ids.length === 1 ? [link(`Node ${ids[0]}`, {node: ids[0
 
 const forwarderGroup = instance => `streamit.forwarder.${instance}`;
 
-// True if a node reports that this is the group of a forwarder that cannot go on.
-const isStuck = group => [...state.nodes.values()].some(node => !node.down && node.answer?.conditions
-  .some(([instance, condition]) => forwarderGroup(instance) === group && condition !== 'forwarder_records_lost'));
+// What the running nodes report about the forwarder with this group, as problems. Lost records do not stop it.
+const forwarderProblems = group => conditionsOf([...state.nodes.values()].filter(node => !node.down && !node.error),
+  (instance, condition) => forwarderGroup(instance) === group && condition !== 'forwarder_records_lost');
 
-// The conditions that some nodes report. Equal ones become one problem.
-function conditionsOf(nodes) {
+// Each node of a site counts the records that wait in its own share of the partitions. Their sum is what matters.
+function awayText(details) {
+  const waiting = /\d+(?= records wait)/, total = sum(details, detail => Number(waiting.exec(detail)));
+  return details[0].replace(waiting, count(total)).replace(/ \(after \d+ms in state .*/, '');
+}
+
+// The conditions that some nodes report. Equal ones become one problem, and so does the absence of one centre.
+function conditionsOf(nodes, isWanted = () => true) {
   const found = new Map();
   for (const {id, conditions} of nodes.map(node => node?.answer).filter(Boolean)) {
-    for (const [instance, condition, level, detail] of conditions) {
+    for (const [instance, condition, level, detail] of conditions.filter(row => isWanted(...row))) {
+      const isAway = condition === 'forwarder_away', key = isAway ? instance : detail, {ids = [], details = []} = found.get(key) ?? {};
+
       // A node may have several forwarders. The group of each shows what waits.
       const source = condition.startsWith('forwarder_') ? [', ', link(instance, {group: forwarderGroup(instance)})] : [];
-      found.set(detail, {severity: severityOf(condition, level), source, ids: [...found.get(detail)?.ids ?? [], id]});
+      found.set(key, {severity: severityOf(condition, level), source, isAway, ids: [...ids, id], details: [...details, detail]});
     }
   }
-  return Array.from(found, ([detail, {severity, source, ids}]) => [severity, ...nodeLinks(ids), ...source, `: ${detail}`]);
+  return Array.from(found.values(), ({severity, source, isAway, ids, details}) =>
+    [severity, ...nodeLinks(ids), ...source, `: ${inZone(isAway ? awayText(details) : details[0])}`]);
 }
 
 // The problems, worst first. Each is its severity, followed by texts and links.
@@ -196,7 +205,7 @@ function eventText({first: {node, line}, lines}) {
     return [link(`Node ${node}`, {node}), ` started${joins ? ' and joined the cluster' : ''}.`, joins && controller ? ' It became the controller.' : ''];
   }
   if (line.event !== 'node_fenced') {
-    const message = line.event.startsWith('topic_') && line.operation && line.code === 'OK' ? line.event.replace('_', ' ') : line.message;
+    const message = line.event.startsWith('topic_') && line.operation && line.code === 'OK' ? line.event.replace('_', ' ') : inZone(line.message);
     const began = clock(lines[0].ms), since = began === clock(lines.at(-1).ms) ? '' : ` since ${began}`;
     const nodes = state.cluster?.nodes.length > 1 ? named('', id => link(id, {node: id})) : [], own = nodes.length === 1 && message.startsWith('this node ');
     return [...own ? [link(`Node ${node}`, {node}), message.slice(9)] : [capital(message)], element('span', 'dim', lines.length > 1 ? ` (${lines.length} times${since})` : '',
@@ -343,7 +352,7 @@ async function loadGroups(args = {}) {
       if (args.topic && !lags.has(name)) continue;
       const lag = lags.get(name), isPartial = lag?.[1] < 0, samples = lag && !isPartial ? sampleLag(name, lag[0], args.topic) : [];
       groups.set(name, {name, word, members, isQueue: answer.queues?.includes(name), mayDelete: answer.deletable?.includes(name),
-        keepsRebalancing, lag, isPartial, samples, isBehind: lag?.[0] > 0 && (!members || lag[1] >= BEHIND_S || isPartial || isStuck(name))});
+        keepsRebalancing, lag, isPartial, samples, isBehind: lag?.[0] > 0 && (!members || lag[1] >= BEHIND_S || isPartial || forwarderProblems(name).length > 0)});
     }
   }
 

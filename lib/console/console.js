@@ -1,5 +1,5 @@
 'use strict';
-// The web console: requests, and the parts that pages are made of. Only actions.js changes anything.
+// The web console: requests, and the parts that pages are made of. Only `act` of actions.js changes anything.
 // The scripts are loaded in this order: console.js, session.js, cluster.js, records.js, lists.js, pages.js.
 //
 // Names, keys and values come from clients. They reach the page through textContent and through
@@ -142,6 +142,9 @@ function clock(ms) {
   const [day, rest] = localTime(ms).split('T');
   return day && `${localTime(Date.now()).startsWith(day) ? '' : `${day} `}${rest.slice(0, 8)} ${zone(ms)}`;
 }
+
+// A message of a node, with its times in the chosen zone.
+const inZone = text => text.replace(/\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ/g, at => clock(Date.parse(at)) || at);
 
 // ---- elements ----
 
@@ -374,6 +377,9 @@ function listing(id, columns, label, {controls = [], onFind, pageRows = 25, sear
   });
   return having(element('section', '', element('div', 'head search', find, note, ...controls), list), {show, wanted});
 }
+
+// The text of an empty list. Rights can hide something only on a node with users.
+const noneOf = things => `There are no ${things}${session.hasAuth === false ? '' : ' that you may see'}.`;
 
 // A cell with a number that may be unknown.
 const figure = (value, format = count) => ({text: value == null ? '' : format(value), sort: value ?? -1});

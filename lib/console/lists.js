@@ -45,7 +45,7 @@ function topicsPage(args) {
         if (list.wanted()) return this.refresh(true);
       }
 
-      list.show(answer.topics.sort((x, y) => !x.leaderless - !y.leaderless || collator.compare(x.name, y.name)).map(topicRow), 'There are no topics that you may see.',
+      list.show(answer.topics.sort((x, y) => !x.leaderless - !y.leaderless || collator.compare(x.name, y.name)).map(topicRow), noneOf('topics'),
         answer.found > ROWS_MAX ? `Search to find the other ${count(answer.found - ROWS_MAX)}.` : '');
     }};
 }
@@ -61,7 +61,7 @@ function trendCell(samples, isBehind, isEmpty) {
   const early = recent.slice(0, recent.length / 2), late = recent.slice(early.length);
   const cell = {text: isEmpty ? 'no members' : '', line: sparkPath(samples), cls: 'dim', sort: 0};
   if (!isBehind) return {...cell, text: cell.text || 'keeps up'};
-  if (recent.length < 3) return cell;
+  if (recent.length < 3) return {...cell, text: cell.text || 'behind'};
 
   const change = recent.at(-1) - recent[0];
   if (Math.min(...late) > Math.max(...early)) return {...cell, text: 'rising', cls: 'warn', sort: change};
@@ -103,7 +103,7 @@ function groupsPage() {
         if (list.wanted()) return this.refresh(true);
       }
 
-      list.show(groups.map(groupRow), 'There are no groups that you may see.',
+      list.show(groups.map(groupRow), noneOf('groups'),
         warning + (found > groups.length ? `Search to find the other ${count(found - groups.length)}.` : ''));
       causes.show(groups);
     }};
@@ -166,7 +166,7 @@ function clientRow(client) {
 }
 
 function clientsPage() {
-  const list = listing('clients', ['Client ID:id', 'User:wide', 'Address:nowrap wide', 'Software:wide', 'Connections:n wide', 'Requests/s:n', 'In:n', 'Out:n',
+  const list = listing('clients', ['Client ID:id', 'User:id wide', 'Address:nowrap wide', 'Software:wide', 'Connections:n wide', 'Requests/s:n', 'In:n', 'Out:n',
     'New producers/s:n wide', 'Last refusal:wide'], 'Find a client, user or address', {searched: 4});
 
   return {title: 'Clients',
@@ -233,7 +233,7 @@ function overview() {
 
     tiles.topics.show(count(answer.count), `${isPartial ? '≥ ' : ''}${bytes(sum(all, topic => topic.size))}`);
     say(topics.note, all.length > OVERVIEW_ROWS ? `${all[0].leaderless ? 'offline and ' : ''}busiest of ${count(all.length)}` : '');
-    topics.show(all.map(topicRow), 'There are no topics that you may see.');
+    topics.show(all.map(topicRow), noneOf('topics'));
   }
 
   function showGroups({found, groups: all, warning}) {
@@ -241,7 +241,7 @@ function overview() {
 
     tiles.groups.show(count(found), `${count(active.length)} active${late ? `, ${count(late)} behind` : ''}`, late && 'warn');
     say(groups.note, [all.length > OVERVIEW_ROWS && 'furthest behind', warning && 'incomplete'].filter(Boolean).join(', '));
-    groups.show(all.slice(0, OVERVIEW_ROWS).map(groupRow), 'There are no groups that you may see.');
+    groups.show(all.slice(0, OVERVIEW_ROWS).map(groupRow), noneOf('groups'));
     causes.show(all);
   }
 

@@ -17,9 +17,12 @@ const groupSettingRow = ([key, value, source, help]) => settingRow({key, value, 
 // All settings of a topic; none if the user may not see them. settings.c describes their fields.
 const loadSettings = name => ask('settings', {name}).then(answer => answer.settings, error => error.status === 403 ? [] : Promise.reject(error));
 
-// The usual settings in the node's order, then those that are set, and then the rest.
+// Every topic has its own `storage`, which is rarely of interest.
+const isChosen = ({source, value, fallback}) => source === 'topic' && value !== fallback;
+
+// The usual settings in the node's order, then those that differ from their default, and then the rest.
 function usualFirst(settings) {
-  const place = ({rank, source}) => rank || ROWS_MAX + (source === 'default');
+  const place = setting => setting.rank || ROWS_MAX + !isChosen(setting);
   return [...settings].sort((x, y) => place(x) - place(y));
 }
 
@@ -108,7 +111,7 @@ function groupPage({group}) {
   const summary = element('p', 'dim', '\u00a0'), actions = element('div'), boxes = element('div', '', section('Partitions', []));
   const causes = having(element('div'), {id: 'causes'}), settings = table('settings', SETTING_COLUMNS);
   const trend = having(chart('Lag', ['records'], n => count(Math.round(n))), {id: 'trend', hidden: true}), name = operand('group', group);
-  const partitionCounts = new Map(); // by topic
+  const stuck = having(element('div'), {id: 'stuck'}), partitionCounts = new Map(); // by topic
   let partitions, members, isQueue;
 
   // The partitions that a description does not list: those without an offset, in a topic that no member subscribes to.
@@ -122,9 +125,9 @@ function groupPage({group}) {
     return unlisted;
   }
 
-  say(trend.note, 'as this browser has seen it');
+  say(trend.note, 'recorded while this browser shows the group');
   const buttons = [action('Reset offsets', 'resetGroup', {group}, 'read group'), action('Delete', 'deleteGroup', {group}, 'delete group')];
-  return {title: group, content: [heading('Group', group, ...buttons), summary, causes, trend, boxes, actions],
+  return {title: group, content: [heading('Group', group, ...buttons), summary, stuck, causes, trend, boxes, actions],
     async refresh() {
       const answer = await ask('group', {name: group}), rows = answer.partitions, topics = [...new Set(rows.map(row => row[0]))].slice(0, 5);
       if (isQueue !== !!answer.settings) {
@@ -134,7 +137,7 @@ function groupPage({group}) {
         boxes.replaceChildren(section('Partitions', [], partitions), section('Members', [], members), section('Settings', [], settings));
       }
       settings.show((answer.settings ?? answer.consumer_settings ?? []).map(groupSettingRow),
-        isQueue ? 'You may not see the settings.' : 'The group has no consumer.* settings of its own that you may see.');
+        isQueue ? 'You may not see the settings.' : noneOf('consumer.* settings for this group'));
 
       // A sum that lacks partitions would look like progress. An empty partition needs no offset.
       const lag = sum(rows, row => lagOf(row) ?? 0), isCut = answer.count > rows.length;
@@ -161,20 +164,24 @@ function groupPage({group}) {
         ['Change a setting', `group alter ${name} --config ${isQueue ? 'SETTING=VALUE' : 'consumer.session.timeout.ms=60s'}`],
         ...topics.map(topic => orButton(`Reset offsets in ${topic} (dry run)`, `group reset ${name} --topic ${quoted(topic)} --to beginning --dry-run`)),
         orButton('Delete the group', `group delete ${name}`)));
+      const notices = forwarderProblems(group).map(([, ...parts]) => element('p', 'notice', ...parts));
+      sync(stuck, notices.map(p => ({key: p.textContent, p})), ({p}) => p);
       await showCauses(causes, [answer]);
     }};
 }
 
 function transactionsPage() {
   const list = listing('transactions', ['Transactional ID', 'State:nowrap', 'Age:n', 'Timeout:n wide', 'Partitions'], 'Find a transaction');
+  const help = commands(['Describe one', 'transaction describe ID'], ['Abort one', 'transaction abort ID']);
   return {title: 'Transactions',
-    content: [heading('', 'Open transactions'), list, commands(['Describe one', 'transaction describe ID'], ['Abort one', 'transaction abort ID'])],
+    content: [heading('', 'Open transactions'), list, help],
     async refresh() {
       const {found, rows, warning} = await loadTransactions();
+      help.hidden = !rows.length;
       const remark = `${warning}${found > ROWS_MAX ? `These are the oldest of ${count(found)}. ` : ''}${state.denied ? 'Only those of this node are listed.' : ''}`;
       list.show(rows.slice(0, ROWS_MAX).map(([ms, id, word, , timeout, n, first]) => [id, [id, word, {...figure(ms / 1000, duration), cls: ms >= 60000 ? 'warn' : ''},
         figure(timeout / 1000, duration), {text: first.map(row => row.join('-')).join(', '), more: n > first.length && `and ${count(n - first.length)} more`}]]),
-      'There are none that you may see.', remark);
+      noneOf('open transactions'), remark);
     }};
 }
 
@@ -183,17 +190,18 @@ function nodePage(args) {
   const topics = table('topics', ['Topic', 'Partitions:n', 'Records:n', 'Size:n'], {prefix: '', pageRows: 10});
   const options = table('options', ['Option', 'Value']), led = section('Partitions that it leads', [], topics);
   const plugins = table('plugins', ['Instance', 'Plugin:wide', 'Version:nowrap', 'Advertised address', 'Needs a restart']);
+  const known = element('div', '', load, element('div', 'pair', led, section('Options that are set', [], options)), section('Plugins', [], plugins));
   const loadTopics = topicLoader(async topicArgs => [await ask('topics', topicArgs)]);
 
   return {title: `Node ${id}`,
-    content: [heading('Node', `${id}`), element('section', '', row), moves, load, element('div', 'pair', led, section('Options that are set', [], options)),
-      section('Plugins', [], plugins), events,
+    content: [heading('Node', `${id}`), element('section', '', row), moves, known, events,
       commands(['Prepare for maintenance', `node drain ${id}`], ['End the maintenance', `node undrain ${id}`], ['Remove it permanently', `node remove ${id}`])],
     async refresh(slow) {
       requireCluster();
       const info = state.cluster.nodes.find(node => node.id === id), node = state.nodes.get(id);
       if (!info) throw new Error(`The cluster has no node ${args.node}.`);
 
+      known.hidden = !!node?.down && !node.answer; // it went down before this page was opened
       row.show([nodeRow(info)]);
       load.show([id]);
       events.show();

@@ -56,7 +56,7 @@ export function subjectList(args, closed) {
       list.show(subjects.map(([name, type, versions, id]) => {
         const topic = topicOf(name);
         return [name, [subjectCell(name), topic ? {text: topic, href: {topic}} : '', typeName(type), figure(versions), figure(id, String)]];
-      }), 'There are no subjects that you may see.', more ? 'Search to find the others.' : '');
+      }), noneOf('subjects'), more ? 'Search to find the others.' : '');
     }};
 }
 

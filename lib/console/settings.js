@@ -38,7 +38,7 @@ function parse({key, unit, min, max}, text) {
 // A value from the node, as people write it. The default of a new topic may have a suffix, such as 7d.
 const shown = (setting, value) => amount(/^\d+[a-z]$/i.test(value) ? parse(setting, value) : value, setting.unit) || 'none';
 
-// The field of a setting. It is empty unless the topic has its own value. `before` and `fallback` are for the preview.
+// The field of a setting. It is empty unless the topic has its own value. `own` and `fallback` are for the preview.
 function settingField(setting) {
   const {key, value, source, choices, help, warning} = setting, own = source === 'topic' ? amount(value, setting.unit) : '';
   const fallback = setting.fallback == null ? 'default' : `${shown(setting, setting.fallback)} (default)`;
@@ -54,15 +54,15 @@ function settingField(setting) {
   }
 
   // The placeholder is gone while the field has a value.
-  const reminder = own && setting.fallback != null ? ` Default here: ${shown(setting, setting.fallback)}.` : '';
+  const reminder = own && !choices && setting.fallback != null ? ` An empty field means ${shown(setting, setting.fallback)}.` : '';
   input.label.append(element('small', '', help + reminder, warning ? element('span', 'warn', ` ${warning}`) : ''));
   return having(input, {value: own, setting, own, fallback});
 }
 
-// The usual settings and those that the topic has, and the others on request.
+// The usual settings and those that differ from their default, and the others on request.
 // @return {list: its element, changed(): the fields that the user has changed, args(): those changes for a request}
 function settingsForm(settings, ...first) {
-  const fields = usualFirst(settings).map(settingField), isUsual = one => one.setting.rank || one.own;
+  const fields = usualFirst(settings).map(settingField), isUsual = one => one.setting.rank || isChosen(one.setting);
   const others = fields.filter(one => !isUsual(one)), changed = () => fields.filter(one => one.value.trim() !== one.own);
   const more = having(element('details', '', element('summary', '', `${count(others.length)} more settings`),
     element('div', '', ...others.map(one => one.label))), {hidden: !others.length});

@@ -508,7 +508,7 @@ class Page(InBrowser, harness.TestCase):
 
         self.go(page, groups=1)
         harness.until("both groups fall behind", lag_rises)
-        for lags, word in ([9, 7, 4, 0], "falling"), ([1, 9, 2, 8], "steady"), ([1, 9], ""):
+        for lags, word in ([9, 7, 4, 0], "falling"), ([1, 9, 2, 8], "steady"), ([1, 9], "behind"):
             self.assertEqual(page.run(f"trendCell({lags}.map((lag, i) => [6 * i, lag]), true).text"), word)
 
         self.find(page, "fa")

@@ -264,9 +264,20 @@ class Pages(InBrowser, forwarder_case.ForwarderCase):
         self.assertRegex(
             page.run("$('problems').innerText"), r"^Warning\sNode 1, forwarder_kafka: the centre \S+ is away"
         )
-        page.wait(f"{rows('#groups')}[0][3] === '7' && {rows('#groups')}[0][5] !== 'keeps up'")
+        page.wait(f"{rows('#groups')}[0][3] === '7' && /^(behind|rising|steady)$/.test({rows('#groups')}[0][5])")
         self.assertEqual(page.run(rows("#groups"))[0][0], forwarder_case.GROUP)
 
+        self.tab_to(page, "forwarder_kafka")
+        page.wait(r"/away since (\S+ )?[\d:]+ UTC.*7 records wait/.test($('stuck')?.innerText)")
+
+        # The nodes of a site have one problem together.
+        merged = page.run(
+            """const {answer} = state.nodes.get(1);
+            conditionsOf([{answer}, {answer: {...answer, id: 2}}]).map(([, ...parts]) => element('p', '', ...parts).innerText)"""
+        )
+        self.assertRegex("|".join(merged), r"^Nodes 1, 2, forwarder_kafka: [^|]* 14 records wait[^|]*$")
+
+        self.go(page, groups=1)
         self.centre.start()
         page.wait(f"$('state').innerText === 'healthy' && {rows('#groups')}[0][3] === '0'")
         self.go(page, events=1)
