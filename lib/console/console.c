@@ -335,6 +335,15 @@ static void dispatch(struct console_query *q)
         i++;
     }
 
+    /* The time to match a name grows with the length of the pattern. */
+    const char *pattern = console_arg(q, "match");
+    if (pattern != NULL && strlen(pattern) > STI_TOPIC_NAME_MAX) {
+        (void)sti_err_set(&q->err, STI_E_INVALID_ARGUMENT, "a pattern may have at most %d bytes",
+                          STI_TOPIC_NAME_MAX);
+        console_fail(q, q->err.code, &q->err);
+        return;
+    }
+
     q->node_id = (int32_t)console_number(q, "node", host->node->node_id);
     if (i == count) {
         console_fail(q, STI_E_NOT_FOUND, NULL);

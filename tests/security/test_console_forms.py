@@ -38,6 +38,7 @@ class Data(ConsoleRequests, harness.TestCase):
         for pattern, names in ("*", ["t"]), ("?", ["t"]), ("T", []), ("[s-u]", ["t"]), ("t?", []):
             answer = self.get(node, "topics", match=pattern, internal=0)[1]
             self.assertEqual(([row[0] for row in answer["topics"]], list(answer["ids"])), (names, names), pattern)
+        self.assertEqual(self.get(node, "groups", match="*" * 250)[0], 400)
 
 
 @unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")

@@ -449,7 +449,10 @@ def console():
         queries(
             "cluster",
             "topics&find=t&limit=5&internal=0&sizes=1",
+            "topics&match=[s-u]*&sizes=1",
             "topic&name=t&from=1",
+            "settings&name=t",
+            "settings",
             "node&node=1&after=0&since=0&options=1",
             "access",
         ),
@@ -482,7 +485,7 @@ def console():
         join(3, member_id=""),
         sync(),
         kafka("OffsetCommit", generation_id_or_member_epoch=LATEST),
-        queries("groups&topic=t", "group&name=g"),
+        queries("groups&topic=t", "groups&match=?", "group&name=g"),
     )
     actions = (
         "topic_create&name=t&partitions=2&replication=1&set.retention.ms=1d",
