@@ -91,7 +91,7 @@ const nodeLinks = ids => ids.length === 1 ? [link(`Node ${ids[0]}`, {node: ids[0
 const forwarderGroup = instance => `streamit.forwarder.${instance}`;
 
 // What the running nodes report about the forwarder with this group, as problems. Lost records do not stop it.
-const forwarderProblems = group => conditionsOf([...state.nodes.values()].filter(node => !node.down && !node.error),
+const forwarderProblems = group => reportedProblems([...state.nodes.values()].filter(node => !node.down && !node.error),
   (instance, condition) => forwarderGroup(instance) === group && condition !== 'forwarder_records_lost');
 
 // Each node of a site counts the records that wait in its own share of the partitions. Their sum is what matters.
@@ -101,7 +101,7 @@ function awayText(details) {
 }
 
 // The conditions that some nodes report. Equal ones become one problem, and so does the absence of one centre.
-function conditionsOf(nodes, isWanted = () => true) {
+function reportedProblems(nodes, isWanted = () => true) {
   const found = new Map();
   for (const {id, conditions} of nodes.map(node => node?.answer).filter(Boolean)) {
     for (const [instance, condition, level, detail] of conditions.filter(row => isWanted(...row))) {
@@ -118,7 +118,7 @@ function conditionsOf(nodes, isWanted = () => true) {
 
 // The problems, worst first. Each is its severity, followed by texts and links.
 function problemsOf(failure) {
-  if (failure) return [[CRITICAL, `No data: ${failure}`], ...conditionsOf([state.nodes.get('')])];
+  if (failure) return [[CRITICAL, `No data: ${failure}`], ...reportedProblems([state.nodes.get('')])];
   if (state.denied) return [];
 
   const cluster = state.cluster, list = [];
@@ -141,7 +141,7 @@ function problemsOf(failure) {
 
   const running = cluster.nodes.map(({id}) => ({id, ...state.nodes.get(id)})).filter(node => !node.down);
   for (const {id, error} of running.filter(node => node.error)) list.push([CRITICAL, ...nodeLinks([id]), ` does not answer: ${error}`]);
-  list.push(...conditionsOf(running.filter(node => !node.error)));
+  list.push(...reportedProblems(running.filter(node => !node.error)));
 
   ofTopics(WARNING, cluster.under_replicated, 'a replica that is not in sync', 4);
   ofNodes(NOTICE, 'draining');

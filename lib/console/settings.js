@@ -8,7 +8,7 @@ import {act, checkSameTopic, choice, dialog, field, note, numberField, previewTa
 // duration, because it may mean months.
 const SPELLINGS = {
   ms: [[/^(w|weeks?)$/i, 7 * 864e5], [/^(d|days?)$/i, 864e5], [/^(h|hours?)$/i, 36e5], [/^(m|[Mm]in(ute)?s?)$/, 6e4],
-    [/^(s|sec(ond)?s?)$/i, 1e3], [/^(ms|milliseconds?)$/i, 1]],
+    [/^(s|secs?|seconds?)$/i, 1e3], [/^(ms|milliseconds?)$/i, 1]],
   bytes: [[/^(b|bytes?)$/i, 1], ...[...'kMGT'].flatMap((letter, i) =>
     [[RegExp(`^${letter}(iB?)?$`, 'i'), 1024 ** (i + 1)], [RegExp(`^${letter}B$`, 'i'), 1000 ** (i + 1)]])]};
 const EXAMPLES = {ms: n => `${n} days or ${n} ms`, bytes: n => `${n} GiB or ${n} bytes`};

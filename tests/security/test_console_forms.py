@@ -8,7 +8,7 @@ import unittest
 import browser
 import forwarder_case
 import harness
-import test_console_actions as actions
+from console_actions import BrowserCase, Keyboard
 from console_case import ConsoleRequests, InBrowser, produce, rows
 from grpc_client import Client, pb
 
@@ -42,7 +42,7 @@ class Data(ConsoleRequests, harness.TestCase):
 
 
 @unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
-class Forms(actions.BrowserCase):
+class Forms(BrowserCase):
     def own_settings(self, topic):
         settings = self.get_json("topic", name=topic)["settings"]
         return {key: value for key, value, source, _ in settings if source == "topic" and key != "storage"}
@@ -220,7 +220,7 @@ class Pages(InBrowser, forwarder_case.ForwarderCase):
         local = ["2025-01-15 06:30:00.000 UTC-3:30", "2025-07-15 07:30:00.000 UTC-2:30"]
         self.assertEqual(self.shown(page, "2 records", column=0), local)
 
-        keys = actions.Keyboard(page)
+        keys = Keyboard(page)
         keys.tab_to("#zone")
         page.call("Input.dispatchKeyEvent", type="char", text="U")
         page.wait("$('records').innerText.includes('2025-07-15 10:00:00.000 UTC')")
@@ -241,13 +241,15 @@ class Pages(InBrowser, forwarder_case.ForwarderCase):
         page.wait("$('events').innerText.includes('t4')")
         text = page.run(
             """isUtc = true;
-            const lines = state.lines.filter(({line}) => /^t\\d$/.test(line.topic)).map((one, i) => ({...one, ms: 1e12 + 6e4 * i}));
+            const lines = state.lines.filter(({line}) => /^t\\d$/.test(line.topic))
+                .map((one, i) => ({...one, ms: 1e12 + 6e4 * i}));
             eventsOf(lines).map(event => element('p', '', clock(event.first.ms), ' ', ...eventText(event)).innerText)"""
         )
         self.assertEqual(
             text,
             [
-                "2001-09-09 01:50:40 UTC Topic created (5 times since 2001-09-09 01:46:40 UTC) · topic t4, t3, t2 and 2 more"
+                "2001-09-09 01:50:40 UTC Topic created (5 times since 2001-09-09 01:46:40 UTC)"
+                " · topic t4, t3, t2 and 2 more"
             ],
         )
 
@@ -274,7 +276,8 @@ class Pages(InBrowser, forwarder_case.ForwarderCase):
         # The nodes of a site have one problem together.
         merged = page.run(
             """const {answer} = state.nodes.get(1);
-            conditionsOf([{answer}, {answer: {...answer, id: 2}}]).map(([, ...parts]) => element('p', '', ...parts).innerText)"""
+            reportedProblems([{answer}, {answer: {...answer, id: 2}}])
+                .map(([, ...parts]) => element('p', '', ...parts).innerText)"""
         )
         self.assertRegex("|".join(merged), r"^Nodes 1, 2, forwarder_kafka: [^|]* 14 records wait[^|]*$")
 
