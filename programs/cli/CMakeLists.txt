@@ -11,6 +11,7 @@ target_sources(streamit PRIVATE cmd_delete.c names.c selection.c)
 add_library(cli_expression STATIC expression_parse.c expression_match.c json_text.c)
 target_link_libraries(cli_expression PUBLIC streamit_flags lib_base streamit_batch PkgConfig::JANSSON)
 target_link_libraries(streamit PRIVATE cli_expression)
+target_sources(streamit PRIVATE group_shift.c)
 target_sources(streamit PRIVATE cmd_dev.c dev_nodes.c dev_ports.c dev_setup.c)
 add_custom_command(TARGET streamit POST_BUILD
   COMMAND ${CMAKE_COMMAND} -E create_symlink bin/streamit "${CMAKE_BINARY_DIR}/streamit_cli")

@@ -4,6 +4,7 @@
 #include <sys/param.h>
 
 #include "cli.h"
+#include "group_shift.h"
 #include "lib/base/xalloc.h"
 #include "streamit/lag.h"
 #include "streamit/queues.h"
@@ -13,6 +14,9 @@ enum {
     OPT_PARTITION,
     OPT_TO,
     OPT_TO_GROUP,
+    OPT_SHIFT_BY,
+    OPT_SKIP,
+    OPT_EXPECT,
     OPT_DRY_RUN,
     OPT_ONLY_TOPIC,
     OPT_CONFIG
@@ -383,6 +387,8 @@ struct reset {
     const char *to_group;   /* NULL: use the position in `to` */
     struct sti_assigned to; /* without a topic: all topics */
     bool dry_run;
+    bool is_relative; /* --shift-by or --skip: only `shift` is used */
+    struct cli_shift shift;
 
     /* NULL if the group is new, or the user may not describe it */
     struct sti_admin_group_description *before;
@@ -561,7 +567,7 @@ static int reset(struct reset *r, struct sti_err *err)
 static int reset_parse(struct cli *cli, int argc, char **argv, struct reset *r)
 {
     int64_t partition = -1;
-    bool has_to = false;
+    bool has_to = false, has_shift = false;
     int status, option;
 
     /* Under the old name of the command, the argument is the topic. */
@@ -575,6 +581,13 @@ static int reset_parse(struct cli *cli, int argc, char **argv, struct reset *r)
             r->to_group = optarg;
         } else if (option == OPT_DRY_RUN) {
             r->dry_run = true;
+        } else if (option == OPT_SKIP) {
+            r->shift.skips = true;
+        } else if (option == OPT_EXPECT) {
+            r->shift.expect = optarg;
+        } else if (option == OPT_SHIFT_BY) {
+            has_shift = true;
+            valid = cli_number(cli, "shift-by", optarg, -INT64_MAX, INT64_MAX, &r->shift.by);
         } else if (option == OPT_TO) {
             has_to = true;
             valid = cli_start(cli, "to", optarg, &r->to);
@@ -599,13 +612,20 @@ static int reset_parse(struct cli *cli, int argc, char **argv, struct reset *r)
     if (r->group == NULL) {
         return cli_usage(cli, "%s is missing", cli->alias ? "--group" : "the name of the group");
     }
-    if (has_to == (r->to_group != NULL)) {
-        return cli_usage(cli, "%s",
-                         has_to ? "give --to or --to-group, not both" : "--to is missing");
+
+    int targets = has_to + (r->to_group != NULL) + has_shift + r->shift.skips;
+    if (targets != 1) {
+        return cli_usage(cli, "%s --to, --to-group, --shift-by and --skip",
+                         targets == 0 ? "--to is missing; give one of" : "give only one of");
+    }
+
+    r->is_relative = has_shift || r->shift.skips;
+    if (r->shift.expect != NULL && !r->is_relative) {
+        return cli_usage(cli, "--expect needs --shift-by or --skip");
     }
 
     /* An old script whose variable for the topic is empty must not reset all topics. */
-    if (cli->alias && has_to && !cli_topic_given(cli)) {
+    if (cli->alias && r->to_group == NULL && !cli_topic_given(cli)) {
         return CLI_USAGE;
     }
 
@@ -627,6 +647,14 @@ static int run_reset(struct cli *cli, int argc, char **argv)
     int status = reset_parse(cli, argc, argv, &r);
     if (status != CLI_CONTINUE) {
         return status;
+    }
+
+    if (r.is_relative) {
+        r.shift.group = r.group;
+        r.shift.topic = r.to.topic;
+        r.shift.partition = r.to.partition;
+        r.shift.dry_run = r.dry_run;
+        return cli_group_shift(cli, &r.shift);
     }
 
     int rc = reset(&r, &err);
@@ -691,14 +719,25 @@ static const struct cli_option reset_offsets_options[] = {
     {"partition", "P", OPT_PARTITION, "only this partition (default: all of the topic)"},
     {"to", "W", OPT_TO, CLI_START_HELP},
     {"to-group", "G", OPT_TO_GROUP, "instead of --to: copy the offsets of this group"},
+    {"shift-by", "N", OPT_SHIFT_BY,
+     "instead of --to: add N to each committed offset, within the range of its log; a negative N "
+     "goes back"},
+    {"skip", NULL, OPT_SKIP,
+     "instead of --to: skip the next committed record of one partition, and print it"},
     {"dry-run", NULL, OPT_DRY_RUN, "change nothing; print the offsets"},
+    {"expect", "ID", OPT_EXPECT,
+     "with --shift-by or --skip: change nothing unless the old and new offsets are those of the "
+     "dry run that printed ID"},
     {0},
 };
 const struct cli_command cli_reset_offsets = {
     "group reset", "change where a group continues to read",
     "It prints the old and the new offsets. An offset beyond the end of a partition is refused. "
     "All topics are checked before the first one is changed.\n"
+    "--shift-by counts offsets, which include compacted records and the markers of transactions. "
+    "It leaves a partition without a committed offset unchanged.\n"
     "A queue group delivers all records from there on, also those that it has "
     "finished. " CLI_NEW_COORDINATOR_HELP "Example:\n"
-    "  streamit group reset billing --topic orders --to -1h --dry-run\n",
+    "  streamit group reset billing --topic orders --to -1h --dry-run\n"
+    "  streamit group reset billing --topic orders --shift-by -10 --dry-run\n",
     run_reset, reset_offsets_options};
