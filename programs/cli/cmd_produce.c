@@ -568,7 +568,7 @@ static bool take_option(struct produce *p, int option, char *value)
     return ok;
 }
 
-static int schema_encode(void *arg, uint32_t id, json_t *value, struct buffer *out,
+static int schema_encode(void *arg, const struct registry_value *value, struct buffer *out,
                          struct sti_err *err)
 {
     const struct produce *p = arg;
@@ -576,7 +576,7 @@ static int schema_encode(void *arg, uint32_t id, json_t *value, struct buffer *o
     struct registry *registry;
 
     int rc = cli_decoder_registry(&p->decoder, &module, &registry, err);
-    return rc == STI_OK ? module->encode(registry, id, value, out, err) : rc;
+    return rc == STI_OK ? module->encode(registry, value, out, err) : rc;
 }
 
 /* Get the latest id of a subject. "latest" stands for the topic's subject. */
@@ -650,7 +650,7 @@ static int schemas_open(struct produce *p)
 {
     bool has_schema = p->schemas[INPUT_KEY] != NULL || p->schemas[INPUT_VALUE] != NULL;
 
-    /* The registry of a profile is for all topics, so only the option implies Avro. */
+    /* The registry of a profile is for all topics, so only the option implies a schema. */
     if (!has_schema && p->input.form != INPUT_JSON) {
         if (cli_profile_apply(p->cli) != CLI_OK) {
             return CLI_FAILED;
@@ -776,8 +776,8 @@ static const struct cli_option produce_options[] = {
      "a value that is TEXT becomes null, which deletes the key in a compacted topic"},
     {"header", "NAME=VALUE", OPT_HEADER, "add a header to each record; can be repeated"},
     {"value-schema", "S", OPT_VALUE_SCHEMA,
-     "send JSON values as Avro. S is a schema id, a subject, or latest for the subject "
-     "TOPIC-value"},
+     "encode JSON values as Avro, Protobuf or JSON Schema. S is a schema id, a subject, or latest "
+     "for the subject TOPIC-value"},
     {"key-schema", "S", OPT_KEY_SCHEMA, "like --value-schema, for keys and TOPIC-key"},
     CLI_REGISTRY_OPTIONS("the schema registry (default: that of the profile, or else the cluster's "
                          "own; '' for none). Without a schema or "
@@ -808,8 +808,11 @@ const struct cli_command cli_produce = {
     "--format json keeps keys, headers, null values and timestamps. To copy a topic, use\n"
     "`streamit copy`.\n"
     "The bytes of a line are not changed: the \\r of a DOS file belongs to the record.\n"
-    "But if the cluster's own registry has the subject TOPIC-value, JSON objects are sent as "
-    "Avro.\n"
+    "But if the cluster's own registry has the subject TOPIC-value, JSON objects are encoded "
+    "with it.\n"
+    "Protobuf uses the first message of the schema. With --format json, \"value_message\" and "
+    "\"key_message\" name another one, as `consume` does. JSON is not validated against a JSON "
+    "Schema.\n"
     "The command stops at the first record that fails, or when records wait for --timeout-ms and\n"
     "none is acknowledged.\n"
     "A summary follows on standard error; with --json it is the last line of standard output.\n\n"

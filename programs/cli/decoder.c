@@ -352,3 +352,17 @@ void cli_decode(const struct cli_decoder *decoder, const struct sti_record *reco
         out->len = out->json.len;
     }
 }
+
+char *cli_decoded_message(const struct cli_decoder *decoder, const struct sti_record *record,
+                          bool is_key, uint32_t schema_id)
+{
+    const uint8_t *data = is_key ? record->key : record->value;
+    size_t len = is_key ? record->key_len : record->value_len;
+    const struct registry_module *module;
+    struct registry *registry;
+
+    if (cli_decoder_registry(decoder, &module, &registry, &(struct sti_err){0}) != STI_OK) {
+        return NULL;
+    }
+    return module->message_name(registry, schema_id, data + PREFIX_BYTES, len - PREFIX_BYTES);
+}

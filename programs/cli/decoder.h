@@ -70,5 +70,9 @@ bool cli_decoder_is_active(const struct cli_decoder *decoder, const struct sti_r
 /* Decode the key or the value of a record. It may wait for the registry. @thread any */
 void cli_decode(const struct cli_decoder *decoder, const struct sti_record *record, bool is_key,
                 struct cli_decoded *out);
+/* Name the Protobuf message of a key or value that cli_decode has decoded with `schema_id`.
+ * @return as registry_module.message_name */
+char *cli_decoded_message(const struct cli_decoder *decoder, const struct sti_record *record,
+                          bool is_key, uint32_t schema_id);
 
 #endif /* STREAMIT_CLI_DECODER_H */

@@ -255,10 +255,17 @@ static void decoded_member_add(const struct cli_format *format, struct buffer *o
         json_member(object, is_key ? "key" : "value", part.data, part.len);
     }
 
-    /* With this member, `produce` encodes the JSON again. */
+    /* With these members, `produce` encodes the JSON again. */
     if (part.schema_id >= 0) {
         json_object_set_new(object, is_key ? "key_schema_id" : "value_schema_id",
                             json_integer(part.schema_id));
+
+        char *name = cli_decoded_message(format->decoder, record, is_key, (uint32_t)part.schema_id);
+        if (name != NULL) {
+            json_object_set_new(object, is_key ? "key_message" : "value_message",
+                                cli_json_name(name));
+        }
+        free(name);
     }
     if (part.err.code != STI_OK) {
         char *reason = xcheck(escape_copy(part.err.msg)); /* it may end within a character */

@@ -48,14 +48,15 @@ void input_close(struct input *in)
     lines_close(&in->lines);
 }
 
-/* ---- Avro ---------------------------------------------------------------------------------- */
+/* ---- schemas ------------------------------------------------------------------------------- */
 
 static const struct {
-    const char *name, *base64, *schema_id, *error;
-} parts[INPUT_PARTS] = {{"key", "key_base64", "key_schema_id", "key_error"},
-                        {"value", "value_base64", "value_schema_id", "value_error"}};
+    const char *name, *base64, *schema_id, *message, *error;
+} parts[INPUT_PARTS] = {
+    {"key", "key_base64", "key_schema_id", "key_message", "key_error"},
+    {"value", "value_base64", "value_schema_id", "value_message", "value_error"}};
 
-static int json_encode(struct input *in, enum input_part part, uint32_t id, json_t *value,
+static int json_encode(struct input *in, enum input_part part, const struct registry_value *value,
                        const void **data, size_t *len, struct sti_err *err)
 {
     const struct input_options *o = in->options;
@@ -66,7 +67,7 @@ static int json_encode(struct input *in, enum input_part part, uint32_t id, json
     }
 
     out->len = 0;
-    int rc = o->encode(o->arg, id, value, out, err);
+    int rc = o->encode(o->arg, value, out, err);
     if (rc == STI_E_UNSUPPORTED && o->form == INPUT_JSON) {
         return sti_err_wrap(err, rc, "%s", parts[part].schema_id);
     }
@@ -79,7 +80,7 @@ static int json_encode(struct input *in, enum input_part part, uint32_t id, json
     return STI_OK;
 }
 
-/* If the part has a schema, replace its text by Avro. */
+/* If the part has a schema, replace its text by the encoded value. */
 static int text_encode(struct input *in, enum input_part part, const void **data, size_t *len,
                        struct sti_err *err)
 {
@@ -92,7 +93,9 @@ static int text_encode(struct input *in, enum input_part part, const void **data
     json_error_t why;
     json_t *value =
         json_loadb(*data, *len, JSON_DECODE_ANY | JSON_REJECT_DUPLICATES | JSON_ALLOW_NUL, &why);
+    struct registry_value given = {.schema_id = id, .text = *data, .text_len = *len};
     if (value == NULL && part == INPUT_KEY) {
+        given.text = NULL;
         value = json_stringn(*data, *len); /* a key such as order-17 needs no quotes */
     }
     if (value == NULL) {
@@ -100,15 +103,16 @@ static int text_encode(struct input *in, enum input_part part, const void **data
                            parts[part].name, why.text);
     }
 
-    int rc = json_encode(in, part, id, value, data, len, err);
+    given.json = value;
+    int rc = json_encode(in, part, &given, data, len, err);
 
     /* The key 17 may be a string too. If it is not, the first error is the clearer one. */
     if (rc != STI_OK && part == INPUT_KEY && (json_is_number(value) || json_is_boolean(value))) {
-        json_t *string = json_stringn(*data, *len);
-        if (json_encode(in, part, id, string, data, len, &(struct sti_err){0}) == STI_OK) {
+        struct registry_value string = {.schema_id = id, .json = json_stringn(*data, *len)};
+        if (json_encode(in, part, &string, data, len, &(struct sti_err){0}) == STI_OK) {
             rc = STI_OK;
         }
-        json_decref(string);
+        json_decref(string.json);
     }
 
     json_decref(value);
@@ -179,9 +183,10 @@ static int text_record(struct input *in, const uint8_t *line, size_t len,
 /* ---- JSON ---------------------------------------------------------------------------------- */
 
 static const char *const record_members[] = {
-    "topic",           "partition", "offset",       "timestamp", "key",
-    "key_base64",      "value",     "value_base64", "headers",   "key_schema_id",
-    "value_schema_id", "key_error", "value_error",  NULL};
+    "topic",       "partition",     "offset",          "timestamp",
+    "key",         "key_base64",    "value",           "value_base64",
+    "headers",     "key_schema_id", "value_schema_id", "key_error",
+    "value_error", "key_message",   "value_message",   NULL};
 static const char *const header_members[] = {"name", "name_base64", "value", "value_base64", NULL};
 
 /* Refuse unknown members, so that a misspelled one is not silently ignored. */
@@ -316,6 +321,42 @@ static int json_number(const json_t *object, const char *name, int64_t min, int6
                        min == 0 ? " from 0" : "");
 }
 
+/* Return the position after the JSON string that begins at `pos`. The line is valid JSON. */
+static size_t string_end(const uint8_t *line, size_t pos)
+{
+    for (pos++; line[pos] != '"'; pos++) {
+        pos += line[pos] == '\\';
+    }
+    return pos + 1;
+}
+
+/* Find the text of a member of the line. It stays NULL if the name is written with escapes. */
+static void member_text_find(const struct input *in, const char *name, struct registry_value *out)
+{
+    const uint8_t *line = in->line;
+    size_t name_len = strlen(name), start = 0;
+    bool is_wanted = false; /* the last string was the name */
+    int depth = 0;
+
+    for (size_t pos = 0; pos < in->line_len; pos++) {
+        if (line[pos] == '"') {
+            size_t end = string_end(line, pos);
+            is_wanted = end - pos == name_len + 2 && memcmp(line + pos + 1, name, name_len) == 0;
+            pos = end - 1;
+        } else if (depth == 1 && line[pos] == ':' && is_wanted) {
+            start = pos + 1;
+        } else if (depth == 1 && start > 0 && (line[pos] == ',' || line[pos] == '}')) {
+            out->text = line + start;
+            out->text_len = pos - start;
+            return;
+        } else if (line[pos] == '{' || line[pos] == '[') {
+            depth++;
+        } else if (line[pos] == '}' || line[pos] == ']') {
+            depth--;
+        }
+    }
+}
+
 /* Get the key or the value of a JSON line. */
 static int json_part(struct input *in, enum input_part part, const void **data, size_t *len,
                      struct sti_err *err)
@@ -342,7 +383,17 @@ static int json_part(struct input *in, enum input_part part, const void **data, 
     if (id == 0 || is_bytes || is_null) {
         return json_bytes(in, line, parts[part].name, data, len, err);
     }
-    return json_encode(in, part, id, value, data, len, err);
+
+    const json_t *message = json_object_get(line, parts[part].message);
+    if (message != NULL && !json_is_string(message)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%s\" must be a string",
+                           parts[part].message);
+    }
+
+    struct registry_value given = {
+        .schema_id = id, .message = json_string_value(message), .json = value};
+    member_text_find(in, parts[part].name, &given);
+    return json_encode(in, part, &given, data, len, err);
 }
 
 /* Return true if the object is the summary that `consume --json` prints last. */
@@ -360,6 +411,8 @@ static int json_record(struct input *in, const uint8_t *line, size_t len,
     json_t *o = json_loadb((const char *)line, len, JSON_REJECT_DUPLICATES | JSON_ALLOW_NUL, &why);
 
     in->document = o;
+    in->line = line;
+    in->line_len = len;
     in->bytes = malloc(len + 1);
     if (in->bytes == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %zu bytes", len);

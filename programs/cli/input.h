@@ -14,6 +14,7 @@
 
 #include "lib/base/buffer.h"
 #include "lines.h"
+#include "registry/registry.h"
 #include "streamit/client.h"
 
 enum input_form { INPUT_LINES, INPUT_JSON, INPUT_WHOLE };
@@ -31,10 +32,11 @@ struct input_options {
     size_t header_count;
     const char *key; /* of every line of text; NULL: none */
 
-    /* A part with a schema id is JSON, and is sent as Avro. A JSON line may have its own ids. */
+    /* A part with a schema id is JSON, and is encoded with it. A JSON line may have its own ids. */
     uint32_t schema_ids[INPUT_PARTS]; /* 0: none */
     /* Like registry_module.encode. It is needed if there are ids, and gets `arg`. */
-    int (*encode)(void *arg, uint32_t id, json_t *value, struct buffer *out, struct sti_err *err);
+    int (*encode)(void *arg, const struct registry_value *value, struct buffer *out,
+                  struct sti_err *err);
     /* Optional. It is called once, for the first value of a line of text that looks like JSON.
      * @return the id for this value and all later ones, or 0 */
     uint32_t (*find_value_schema)(void *arg);
@@ -45,6 +47,8 @@ struct input {
     const struct input_options *options; /* borrowed */
     struct lines lines;
     size_t record_max;
+    const uint8_t *line; /* the text of `document` */
+    size_t line_len;
     json_t *document; /* the last record points into this, `headers` and `bytes` */
     struct sti_record_header *headers;
     uint8_t *bytes; /* decoded from Base64 */

@@ -1,8 +1,8 @@
 /* fuzz_decoders.c -- fuzzes the decoders of `streamit consume --schema-registry`.
  *
  * The first line of the input is an Avro schema. The rest is decoded with it and as JSON, and is
- * encoded with it. For Protobuf, two bytes give the length of a descriptor, and a record follows.
- * Each result must be a reason, or one line of valid JSON.
+ * encoded with it. For Protobuf, two bytes give the length of a descriptor. A record follows,
+ * which is decoded, and then encoded again. Each result must be a reason, or one line of valid JSON.
  */
 #include <string.h>
 
@@ -30,6 +30,23 @@ static void check(struct decoding *dec)
     *out = (struct buffer){0};
 }
 
+/* A schema may be nonsense, so the encoder may refuse what was decoded with it. */
+static void protobuf_encoder_check(const struct proto_schema *schema, const struct buffer *json)
+{
+    struct buffer message = {0}, out = {0};
+    json_t *value =
+        json_loadb((const char *)json->data, json->len, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
+
+    if (value != NULL && encode_protobuf(schema, NULL, value, &message, NULL) == STI_OK) {
+        struct decoding dec = decoding_begin(message.data, message.len, &out);
+        decode_protobuf(&dec, schema);
+        check(&dec);
+    }
+
+    free(message.data);
+    json_decref(value);
+}
+
 static void protobuf_check(struct cursor in)
 {
     static char text[BASE64_LEN(UINT16_MAX)];
@@ -45,6 +62,7 @@ static void protobuf_check(struct cursor in)
         struct buffer out = {0};
         struct decoding dec = decoding_begin(in.at, in.left, &out);
         decode_protobuf(&dec, schema);
+        protobuf_encoder_check(schema, &out);
         check(&dec);
     }
 

@@ -14,12 +14,14 @@ from pathlib import Path
 from unittest import mock
 
 import certificates
+import encode_examples
 import harness
 import random_protobuf
 import schema_registry
 from decode_examples import (
     EVENT,
     INVALID,
+    JSON,
     LIST,
     LONGS,
     MONEY,
@@ -189,6 +191,54 @@ class Decode(harness.TestCase):
             self.consume("--format", "%k%v", "--delimiter", "").out_bytes, b"".join(2 * v for v in values) * 2
         )
 
+    def test_a_corrected_record_is_what_apaches_library_writes(self):
+        prefix = self.frame(avro(encode_examples.ORDER), b"")
+        self.produce([prefix + encode_examples.avro_order()])
+
+        printed = self.consume("--format", "json", "--schema-registry", self.registry.url).out
+        self.send(printed.replace("EUO", "EUR"), "--format", "json")
+        self.assertEqual(self.stored()[1], prefix + encode_examples.avro_order(currency="EUR"))
+
+    def test_protobuf_is_encoded_as_by_googles_library(self):
+        self.registry = self.enterContext(schema_registry.Registry())
+        protobuf = encode_examples.Protobuf(self.folder)
+        ids = protobuf.register(self.registry)
+        values = [framed(schema_id, protobuf.sample(parts_max=1)[0]) for schema_id in ids * 30]
+        self.produce(values)
+
+        self.send(self.consume("--format", "json", "--schema-registry", self.registry.url).out, "--format", "json")
+        for encoded, original in zip(self.stored()[len(values) :], values, strict=True):
+            self.assertEqual(encoded[:5], original[:5])
+            protobuf.check(self, encoded[5:], original[5:])
+
+        def send(value, name="shop.orders.Order", schema_id=ids[0], **more):
+            line = {"value": value, "value_schema_id": schema_id, "value_message": name}
+            return self.send(json.dumps(line), "--format", "json", **more)
+
+        for value in encode_examples.ACCEPTED:
+            send(value)
+        self.send('{"hiddenByTheNestedItem": true}', "--value-schema", ids[0])
+
+        strict = self.registry.register("t-value", encode_examples.STRICT)
+        for value, reason in encode_examples.REFUSED:
+            self.assertIn(reason, send(value, status=1).err)
+        for value, reason in encode_examples.STRICT_REFUSED:
+            self.assertIn(reason, send(value, "M", strict, status=1).err)
+        for name in "Order", "shop.orders.State", "shop.common.Item":
+            self.assertIn(f"has no message {name}", send({}, name, status=1).err)
+
+        expected = [*map(protobuf.order, encode_examples.ACCEPTED), b"\0\x08\1"]
+        self.assertEqual(self.stored()[2 * len(values) :], [framed(ids[0], data) for data in expected])
+
+    def test_json_schema_keeps_the_digits_of_numbers(self):
+        prefix, text = self.frame(JSON, b""), r'{"value":19.99,"n":[1.10,{"key":"\",}"}]}'
+        self.produce([prefix + text.encode()], [prefix + b"1e2"])
+
+        self.send(self.consume("--format", "json", "--schema-registry", self.registry.url).out, "--format", "json")
+        self.send(text.replace(":", ": "), "--value-schema", "1", "--key", "k", "--key-schema", "1")
+        expected = b"".join(prefix + key + prefix + text.encode() for key in (b"1e2", b"1e2", b'"k"'))
+        self.assertEqual(self.consume("--format", "%k%v", "--delimiter", "").out_bytes, expected)
+
     def test_json_that_people_write(self):
         order = record("Order", sum=MONEY, at=logical("long", "timestamp-millis"), id=["int", "string"], ids=LONGS)
         order["fields"] += [
@@ -249,7 +299,7 @@ class Decode(harness.TestCase):
             (avro(LIST), '{"next":' * 300 + "null" + "}" * 300, "exceeds"),
             (avro(doubling), "{}", "exceeds"),
             (avro("string"), "word", "not JSON"),
-            (PROTOBUF, "{}", "only Avro"),
+            (PROTOBUF, "{}", "sends no Protobuf descriptor"),
         ):
             schema_id = self.frame(document, b"")[4]
             self.assertIn(reason, self.send(text, "--value-schema", str(schema_id), status=1).err)

@@ -182,12 +182,12 @@ class Messages:
         self.fill(message, 0)
         return message
 
-    def sample(self):
+    def sample(self, parts_max=2):
         """@return what follows the schema id in a record, and its JSON value"""
         name, indexes = self.rng.choice([("Item", b"\0"), ("Order.Item", b"\4\2\0")] + 8 * [("Order", b"\2\2")])
 
         # Two messages in a row are one merged message.
-        parts = [self.message(f"shop.orders.{name}") for _ in range(self.rng.randint(1, 2))]
+        parts = [self.message(f"shop.orders.{name}") for _ in range(self.rng.randint(1, parts_max))]
         data = b"".join(part.SerializeToString() for part in parts)
         merged = parts[0].FromString(data)
         shown = json.loads(json_format.MessageToJson(merged, descriptor_pool=self.pool))

@@ -1,5 +1,6 @@
 # The module for commands that use a schema registry. It is no plugin of a node, so it is not in their folder.
-add_library(cli_decoders STATIC avro.c avro_encode.c decoding.c descriptors.c logical.c protobuf.c)
+add_library(cli_decoders STATIC avro.c avro_encode.c decoding.c descriptors.c encoding.c logical.c protobuf.c
+  protobuf_encode.c)
 target_link_libraries(cli_decoders PUBLIC streamit_flags lib_base streamit_batch PkgConfig::AVRO PkgConfig::JANSSON)
 
 add_library(streamit-registry MODULE registry.c rest.c)

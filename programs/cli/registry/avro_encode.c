@@ -6,12 +6,10 @@
  * A default is in the schema's own notation: a union does not name its branch, and each character
  * of a string is one byte. Defaults can multiply without any output, so the steps are counted.
  */
-#include <endian.h>
-#include <math.h>
-#include <stdarg.h>
 #include <string.h>
 
 #include "avro_types.h"
+#include "encoding.h"
 #include "lib/base/escape.h"
 
 enum { STEPS_MAX = 4 << 20, ENCODED_BYTES_MAX = 8 << 20, NAMES_PER_STEP = 16, BYTES_PER_STEP = 64 };
@@ -20,34 +18,11 @@ struct encoding {
     const struct writer_schema *schema;
     struct buffer *out;
     size_t steps;
-    int depth;
     bool in_default;
-    const char *path[DECODING_DEPTH_MAX]; /* for errors: the field of each level, or NULL */
-    struct sti_err *err;
+    struct encoding_path path;
 };
 
 static int value_encode(struct encoding *enc, struct type type, const char *name, json_t *value);
-
-/* Set an error that names the current field. */
-STI_PRINTF(2, 3) static int refuse(const struct encoding *enc, const char *format, ...)
-{
-    char reason[160], path[72] = "";
-    va_list args;
-
-    va_start(args, format);
-    (void)vsnprintf(reason, sizeof reason, format, args);
-    va_end(args);
-
-    for (int i = 0; i < enc->depth; i++) {
-        size_t len = strlen(path);
-        if (enc->path[i] != NULL && len + 1 < sizeof path) {
-            (void)snprintf(path + len, sizeof path - len, "%s%.40s", len > 0 ? "." : "field ",
-                           enc->path[i]);
-        }
-    }
-    return sti_err_set(enc->err, STI_E_INVALID_ARGUMENT, "%s%s%s", path,
-                       path[0] != '\0' ? ": " : "", reason);
-}
 
 static int mismatch(const struct encoding *enc, struct type type, const json_t *value)
 {
@@ -55,20 +30,14 @@ static int mismatch(const struct encoding *enc, struct type type, const json_t *
     const char *expected = logical != NULL ? logical : type_name(type);
     bool is_base64 = logical == NULL && (is_avro_bytes(type.avro) || is_avro_fixed(type.avro));
 
-    char found[48] = "";
-    if (json_dumpb(value, found, sizeof found - 1,
-                   JSON_ENCODE_ANY | JSON_COMPACT | JSON_REAL_PRECISION(15)) >= sizeof found) {
-        (void)snprintf(found, sizeof found, "the value");
-    }
-    return refuse(enc, "%s does not fit the type %.60s%s", found, expected,
-                  is_base64 ? " (in Base64)" : "");
+    return encoding_mismatch(&enc->path, value, expected, is_base64);
 }
 
 /* ---- scalars: these write nothing and return false if the value does not fit ---------------- */
 
 static void long_write(struct buffer *out, int64_t value)
 {
-    buffer_put_uvarint(out, (uint64_t)value << 1 ^ (value < 0 ? UINT64_MAX : 0));
+    buffer_put_uvarint(out, encoding_zigzag(value));
 }
 
 static void sized_write(struct buffer *out, const void *data, size_t len)
@@ -88,27 +57,6 @@ static bool integer_encode(struct buffer *out, struct type type, const json_t *v
     }
 
     long_write(out, number);
-    return true;
-}
-
-static bool real_encode(struct buffer *out, bool is_float, const json_t *value)
-{
-    const char *word = json_is_string(value) ? json_string_value(value) : "";
-    double number = json_number_value(value);
-
-    if (strcmp(word, "NaN") == 0 || strcmp(word + (word[0] == '-'), "Infinity") == 0) {
-        number = strtod(word, NULL);
-    } else if (!json_is_number(value) || (is_float && isinf((float)number))) {
-        return false;
-    }
-
-    union real_bits real = {.real64 = number};
-    if (is_float) {
-        real.real32 = (float)number;
-    }
-
-    uint64_t bits = htole64(is_float ? real.bits32 : real.bits64);
-    buffer_put(out, &bits, is_float ? 4 : 8);
     return true;
 }
 
@@ -186,7 +134,7 @@ static bool scalar_encode(struct encoding *enc, struct type type, const json_t *
         return integer_encode(enc->out, type, value);
     case AVRO_FLOAT:
     case AVRO_DOUBLE:
-        return real_encode(enc->out, is_avro_float(type.avro), value);
+        return encoding_put_real(enc->out, is_avro_float(type.avro), value);
     case AVRO_BYTES:
     case AVRO_FIXED:
         return bytes_encode(enc, type, value);
@@ -244,10 +192,11 @@ static int record_encode(struct encoding *enc, struct type type, json_t *object)
     while (has_field(enc, type, json_object_iter_key(at))) {
         at = json_object_iter_next(object, at);
         if (at == NULL || enc->steps > STEPS_MAX) {
-            return refuse(enc, "a field is not in %.60s", type_name(type));
+            return encoding_refuse(&enc->path, "a field is not in %.60s", type_name(type));
         }
     }
-    return refuse(enc, "%.60s has no field \"%.40s\"", type_name(type), json_object_iter_key(at));
+    return encoding_refuse(&enc->path, "%.60s has no field \"%.40s\"", type_name(type),
+                           json_object_iter_key(at));
 }
 
 /* Write an array or a map as one block. */
@@ -367,8 +316,8 @@ static int union_encode(struct encoding *enc, struct type type, json_t *value)
 
     /* Records are not tried one after the other: two events often have the same fields. */
     if (containers > 1 && !enc->in_default) {
-        return refuse(enc, "name the branch of the union, such as {\"%.60s\": ...}",
-                      type_name(type_child(enc->schema, type, container)));
+        return encoding_refuse(&enc->path, "name the branch of the union, such as {\"%.60s\": ...}",
+                               type_name(type_child(enc->schema, type, container)));
     }
     if (containers > 0) {
         return branch_encode(enc, type, container, value);
@@ -389,15 +338,16 @@ static int union_encode(struct encoding *enc, struct type type, json_t *value)
 static int value_encode(struct encoding *enc, struct type type, const char *name, json_t *value)
 {
     enc->steps++;
-    if (enc->depth == DECODING_DEPTH_MAX || enc->steps > STEPS_MAX ||
+    if (enc->path.depth == DECODING_DEPTH_MAX || enc->steps > STEPS_MAX ||
         enc->out->len > ENCODED_BYTES_MAX) {
-        return refuse(enc, "the data exceeds 200 levels, 4 million values or 8 MiB");
+        return encoding_refuse(&enc->path,
+                               "the data exceeds 200 levels, 4 million values or 8 MiB");
     }
 
     int rc = STI_OK;
-    enc->path[enc->depth++] = name;
+    enc->path.names[enc->path.depth++] = name;
     if (value == NULL) {
-        rc = refuse(enc, "it is missing, and has no default");
+        rc = encoding_refuse(&enc->path, "it is missing, and has no default");
     } else if (is_avro_union(type.avro)) {
         rc = union_encode(enc, type, value);
     } else if (is_container_for(type, value)) {
@@ -406,14 +356,14 @@ static int value_encode(struct encoding *enc, struct type type, const char *name
     } else if (!scalar_encode(enc, type, value)) {
         rc = mismatch(enc, type, value);
     }
-    enc->depth--;
+    enc->path.depth--;
     return rc;
 }
 
 int encode_avro(const struct writer_schema *schema, json_t *value, struct buffer *out,
                 struct sti_err *err)
 {
-    struct encoding enc = {.schema = schema, .out = out, .err = err};
+    struct encoding enc = {.schema = schema, .out = out, .path.err = err};
 
     int rc = value_encode(&enc, schema->root, NULL, value);
     return out->failed ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : rc;

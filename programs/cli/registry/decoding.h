@@ -1,4 +1,4 @@
-/* decoding.h -- turns Avro, Protobuf and JSON into one line of JSON, and JSON into Avro.
+/* decoding.h -- turns Avro, Protobuf and JSON into one line of JSON, and back.
  *
  * Records and schemas are untrusted. Every decoded value writes at least one byte, and the output
  * has a limit that follows from the size of the input. So that limit bounds time and memory.
@@ -65,7 +65,7 @@ void decoding_put_base64(struct decoding *dec, const uint8_t *data, size_t len);
 /* Check a JSON document, and remove its white space. Numbers keep all their digits. */
 void decode_json(struct decoding *dec);
 
-/* ---- descriptors.c and protobuf.c ---- */
+/* ---- descriptors.c, protobuf.c and protobuf_encode.c ---- */
 
 struct proto_schema;
 
@@ -79,6 +79,14 @@ int proto_schema_new(const json_t *texts, struct proto_schema **out, size_t *byt
 void proto_schema_free(struct proto_schema *schema);
 /* Decode a list of message indexes, and the message. */
 void decode_protobuf(struct decoding *dec, const struct proto_schema *schema);
+/* Read only the message indexes.
+ * @return the message's full name, which lives as long as `schema`; NULL if it is not known */
+const char *decode_protobuf_name(struct decoding *dec, const struct proto_schema *schema);
+/* Append a list of message indexes, and the message. `value` is borrowed, and not changed.
+ * @param message  its full name; NULL: the first message of the schema
+ * @return as encode_avro; STI_E_UNSUPPORTED: the registry has sent no descriptor */
+int encode_protobuf(const struct proto_schema *schema, const char *message, json_t *value,
+                    struct buffer *out, struct sti_err *err);
 
 /* ---- avro.c and avro_encode.c ---- */
 
@@ -106,6 +114,9 @@ void logical_put_integer(struct decoding *dec, const json_t *type, int64_t value
 void logical_put_bytes(struct decoding *dec, const json_t *type, const uint8_t *data, size_t len);
 /* The reverse of logical_put_integer. @return false if the value does not fit the type */
 bool logical_parse_integer(const json_t *type, const json_t *value, int64_t *out);
+/* Parse a time of RFC 3339 into seconds since 1970, and the nanoseconds after them.
+ * @return false if the value is no such time */
+bool logical_parse_timestamp(const json_t *value, int64_t *seconds, int64_t *nanos);
 /* The reverse of logical_put_bytes, into an empty buffer. A decimal is padded to `size` bytes.
  * @return false if the value does not fit the type */
 bool logical_parse_bytes(const json_t *type, const json_t *value, size_t size, struct buffer *out);

@@ -19,7 +19,8 @@ enum { ANY_NAME = 1, ANY_MEMBER = 2, ENUM_VALUE_NUMBER = 2, OPTION_MAP_ENTRY = 7
 enum { FILE_PACKAGE = 2, FILE_MESSAGE = 4, FILE_ENUM = 5, FILE_SYNTAX = 12 };
 enum { MESSAGE_NESTED = 3, MESSAGE_ENUM = 4, MESSAGE_OPTIONS = 7 };
 enum { FIELD_NUMBER = 3, FIELD_LABEL, FIELD_KIND, FIELD_TYPE, FIELD_ONEOF = 9, FIELD_JSON_NAME };
-enum { FIELD_PROTO3_OPTIONAL = 17, LABEL_REPEATED = 3 };
+enum { FIELD_OPTIONS = 8, FIELD_PROTO3_OPTIONAL = 17, OPTION_PACKED = 2 };
+enum { LABEL_REQUIRED = 2, LABEL_REPEATED = 3 };
 
 struct proto_schema {
     struct proto_type *types, *root;
@@ -123,6 +124,11 @@ const struct proto_field *proto_field_find(const struct proto_type *type, int32_
     }
     return low < type->field_count && type->fields[low].number == number ? &type->fields[low]
                                                                          : NULL;
+}
+
+const char *proto_scalar_name(enum proto_kind kind)
+{
+    return scalar_names[kind];
 }
 
 size_t proto_camel_case(char *text, size_t len)
@@ -255,11 +261,16 @@ static void field_read(struct proto_schema *schema, struct proto_type *type, str
     name_read(schema, in, FIELD_TYPE, type_name);
     struct wire_field oneof = member_of(schema, in, FIELD_ONEOF);
     uint64_t kind = member_of(schema, in, FIELD_KIND).value;
+    uint64_t label = member_of(schema, in, FIELD_LABEL).value;
+    struct wire_field options = member_of(schema, in, FIELD_OPTIONS);
+    struct wire_field packed = member_of(schema, wire_content(&options), OPTION_PACKED);
 
     struct proto_field *field =
         field_add(schema, type, json_name[0] != '\0' ? json_name : name, type_name);
     field->number = (int32_t)member_of(schema, in, FIELD_NUMBER).value;
-    field->is_repeated = member_of(schema, in, FIELD_LABEL).value == LABEL_REPEATED;
+    field->is_repeated = label == LABEL_REPEATED;
+    field->is_required = label == LABEL_REQUIRED;
+    field->is_packed = packed.number != 0 ? packed.value != 0 : type->is_proto3;
     field->kind = kind < PROTO_KIND_COUNT ? (enum proto_kind)kind : PROTO_UNKNOWN;
     field->oneof = oneof.number != 0 ? (uint32_t)oneof.value + 1 : 0;
     field->has_presence =

@@ -6,7 +6,7 @@
 #include <string.h>
 #include <time.h>
 
-#include "decoding.h"
+#include "encoding.h"
 #include "lib/base/base64.h"
 
 enum { DAY_S = 86400, DECIMAL_BYTES_MAX = 64, DECIMAL_DIGITS_MAX = 160, UUID_LEN = 36 };
@@ -167,13 +167,6 @@ void logical_put_bytes(struct decoding *dec, const json_t *type, const uint8_t *
 
 /* ---- parsing -------------------------------------------------------------------------------- */
 
-/* The text of a string. It is empty for other values, and if it has a zero byte. */
-static const char *text_of(const json_t *value)
-{
-    const char *text = json_string_value(value);
-    return text != NULL && strlen(text) == json_string_length(value) ? text : "";
-}
-
 /* Parse a date, a time of day or both. @return the rest of the text; NULL if it is invalid */
 static const char *seconds_parse(const char *text, bool has_date, bool has_time, int64_t *seconds)
 {
@@ -192,11 +185,12 @@ static const char *seconds_parse(const char *text, bool has_date, bool has_time,
     return parts.tm_mday == day ? text : NULL;
 }
 
-static bool time_parse(const struct time_type *type, const char *text, int64_t *out)
+/* Parse a time into its seconds, and the rest in the unit of its type. */
+static bool time_split(const struct time_type *type, const char *text, int64_t *seconds,
+                       int64_t *fraction)
 {
-    int64_t seconds, fraction = 0;
-
-    text = seconds_parse(text, type->has_date, true, &seconds);
+    *fraction = 0;
+    text = seconds_parse(text, type->has_date, true, seconds);
     if (text == NULL) {
         return false;
     }
@@ -205,7 +199,7 @@ static bool time_parse(const struct time_type *type, const char *text, int64_t *
         text++;
         for (int64_t unit = type->per_second / 10; unit > 0 && isdigit((uint8_t)*text);
              unit /= 10) {
-            fraction += (*text++ - '0') * unit;
+            *fraction += (*text++ - '0') * unit;
         }
         text += strspn(text, "0");
     }
@@ -218,8 +212,24 @@ static bool time_parse(const struct time_type *type, const char *text, int64_t *
         return false;
     }
 
+    *seconds -= zone.tm_gmtoff;
+    return true;
+}
+
+bool logical_parse_timestamp(const json_t *value, int64_t *seconds, int64_t *nanos)
+{
+    static const struct time_type type = {"", 1000000000, 9, true, true};
+    return time_split(&type, encoding_text(value), seconds, nanos);
+}
+
+static bool time_parse(const struct time_type *type, const char *text, int64_t *out)
+{
+    int64_t seconds, fraction;
+    if (!time_split(type, text, &seconds, &fraction)) {
+        return false;
+    }
+
     /* The product alone must not overflow for the earliest time. */
-    seconds -= zone.tm_gmtoff;
     if (seconds < 0) {
         seconds++;
         fraction -= type->per_second;
@@ -238,14 +248,14 @@ bool logical_parse_integer(const json_t *type, const json_t *value, int64_t *out
     }
 
     if (logical_is(type, "date")) {
-        const char *rest = seconds_parse(text_of(value), true, false, out);
+        const char *rest = seconds_parse(encoding_text(value), true, false, out);
         *out /= DAY_S;
         return rest != NULL && *rest == '\0';
     }
 
     for (size_t i = 0; i < sizeof time_types / sizeof *time_types; i++) {
         if (logical_is(type, time_types[i].name)) {
-            return time_parse(&time_types[i], text_of(value), out);
+            return time_parse(&time_types[i], encoding_text(value), out);
         }
     }
     return false;
@@ -358,10 +368,10 @@ bool logical_parse_bytes(const json_t *type, const json_t *value, size_t size, s
 {
     if (logical_is(type, "decimal")) {
         return json_is_number(value) ? decimal_number_parse(type, value, size, out)
-                                     : decimal_parse(type, text_of(value), size, out);
+                                     : decimal_parse(type, encoding_text(value), size, out);
     }
     if (logical_is(type, "uuid") && json_string_length(value) == UUID_LEN) {
-        return uuid_parse(text_of(value), out);
+        return uuid_parse(encoding_text(value), out);
     }
     if (logical_is(type, "duration") && json_is_object(value)) {
         return duration_parse(value, out);

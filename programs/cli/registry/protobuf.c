@@ -16,11 +16,6 @@
 /* A group has no length, so each level reads all levels within it again. */
 enum { GROUP_DEPTH_MAX = 16, NANOS_MAX = 999999999 };
 
-/* The years 1 to 9999, and 10,000 years. */
-#define TIMESTAMP_S_MIN (-62135596800LL)
-#define TIMESTAMP_S_MAX 253402300799LL
-#define DURATION_S_MAX  315576000000LL
-
 struct printer {
     struct decoding *dec;
     const struct proto_schema *schema;
@@ -93,7 +88,7 @@ struct cursor wire_content(const struct wire_field *field)
     return cursor_of_bytes(field->data, has_content(field->wire) ? field->value : 0);
 }
 
-static enum wire_type wire_of(enum proto_kind kind)
+enum wire_type wire_of(enum proto_kind kind)
 {
     switch (kind) {
     case PROTO_DOUBLE:
@@ -117,11 +112,6 @@ static enum wire_type wire_of(enum proto_kind kind)
 
 /* ---- the fields of a message ---------------------------------------------------------------- */
 
-static bool is_message(const struct proto_field *declared)
-{
-    return declared->kind == PROTO_MESSAGE || declared->kind == PROTO_GROUP;
-}
-
 /* As in Google's parsers, a field with the wrong wire type is an unknown field. */
 static const struct proto_field *declaration_of(const struct proto_type *type,
                                                 const struct wire_field *field)
@@ -132,7 +122,7 @@ static const struct proto_field *declaration_of(const struct proto_type *type,
     }
 
     bool is_packed = declared->is_repeated && field->wire == WIRE_BYTES;
-    bool is_group = is_message(declared) && field->wire == WIRE_GROUP;
+    bool is_group = proto_is_message(declared) && field->wire == WIRE_GROUP;
     return field->wire == wire_of(declared->kind) || is_packed || is_group ? declared : NULL;
 }
 
@@ -346,7 +336,7 @@ static void single_put(struct printer *p, const struct proto_field *declared, st
 
     if (declared == NULL || declared->kind == PROTO_UNKNOWN) {
         unknown_put(p, last);
-    } else if (is_message(declared)) {
+    } else if (proto_is_message(declared)) {
         message_put(p, declared->type, member);
     } else if (declared->kind == PROTO_STRING) {
         decoding_put_string(p->dec, last.data, last.value);
@@ -387,7 +377,7 @@ static void array_put(struct printer *p, const struct proto_field *declared, str
     decoding_put(p->dec, "]");
 }
 
-static bool is_valid_entry(const struct proto_type *entry)
+bool proto_is_valid_entry(const struct proto_type *entry)
 {
     if (entry->field_count != 2 || entry->fields[0].number != 1 || entry->fields[1].number != 2) {
         return false;
@@ -427,7 +417,7 @@ static void map_put(struct printer *p, const struct proto_type *entry, struct fi
 
 static void member_put(struct printer *p, const struct proto_field *declared, struct fields member)
 {
-    if (declared != NULL && declared->is_map && is_valid_entry(declared->type)) {
+    if (declared != NULL && declared->is_map && proto_is_valid_entry(declared->type)) {
         map_put(p, declared->type, member);
     } else if (declared != NULL ? declared->is_repeated : member.count > 1) {
         array_put(p, declared, member);
@@ -637,9 +627,10 @@ static const struct proto_type *nested_of(struct decoding *dec, const struct pro
     return type->nested[index];
 }
 
-void decode_protobuf(struct decoding *dec, const struct proto_schema *schema)
+/* A path of indexes selects a message of the schema. The empty path means the first one. */
+static const struct proto_type *indexes_read(struct decoding *dec,
+                                             const struct proto_schema *schema)
 {
-    /* A path of indexes selects a message of the schema. The empty path means the first one. */
     const struct proto_type *type = proto_root(schema);
     uint64_t count = (uint64_t)decoding_get_long(dec);
     if (count == 0) {
@@ -648,6 +639,18 @@ void decode_protobuf(struct decoding *dec, const struct proto_schema *schema)
     for (uint64_t i = 0; i < count && decoding_ok(dec); i++) {
         type = nested_of(dec, type, decoding_get_long(dec));
     }
+    return type;
+}
+
+const char *decode_protobuf_name(struct decoding *dec, const struct proto_schema *schema)
+{
+    const struct proto_type *type = indexes_read(dec, schema);
+    return type != NULL && decoding_ok(dec) ? type->name + 1 : NULL;
+}
+
+void decode_protobuf(struct decoding *dec, const struct proto_schema *schema)
+{
+    const struct proto_type *type = indexes_read(dec, schema);
     if (!decoding_ok(dec)) {
         return;
     }

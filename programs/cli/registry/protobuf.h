@@ -1,8 +1,13 @@
-/* protobuf.h -- Protobuf's wire format, and the types that descriptors.c reads for protobuf.c. */
+/* protobuf.h -- Protobuf's wire format, and the types that descriptors.c reads from a schema. */
 #ifndef STREAMIT_CLI_PROTOBUF_H
 #define STREAMIT_CLI_PROTOBUF_H
 
 #include "decoding.h"
+
+/* The years 1 to 9999, and 10,000 years. */
+#define TIMESTAMP_S_MIN (-62135596800LL)
+#define TIMESTAMP_S_MAX 253402300799LL
+#define DURATION_S_MAX  315576000000LL
 
 enum wire_type { WIRE_VARINT, WIRE_FIXED64, WIRE_BYTES, WIRE_GROUP, WIRE_GROUP_END, WIRE_FIXED32 };
 
@@ -51,7 +56,8 @@ struct proto_field {
     uint32_t oneof; /* from 1; 0: none */
     int32_t slot;   /* the lowest number in its oneof, or else its own */
     enum proto_kind kind;
-    bool is_repeated, is_map;
+    bool is_repeated, is_map, is_required;
+    bool is_packed;    /* if it is a repeated number, all items are written in one field */
     bool has_presence; /* it is in a oneof, or declared as optional */
     char *type_name;
     const struct proto_type *type; /* NULL for a scalar, and if the registry has not sent it */
@@ -80,6 +86,13 @@ struct wire_field {
     const struct proto_field *declared; /* NULL: it is not in the schema */
 };
 
+static inline bool proto_is_message(const struct proto_field *declared)
+{
+    return declared->kind == PROTO_MESSAGE || declared->kind == PROTO_GROUP;
+}
+
+/* The wire type of one value. That of a group is given as WIRE_BYTES. */
+enum wire_type wire_of(enum proto_kind kind);
 /* Read the next field. @return false at the end, and after invalid data, which fails the cursor */
 bool wire_next(struct cursor *in, struct wire_field *field);
 /* The content of bytes or a group. It is empty for a number. */
@@ -93,6 +106,10 @@ const struct proto_type *proto_type_find(const struct proto_schema *schema, cons
                                          size_t len);
 /* @return NULL if `type` is NULL, or has no such number */
 const struct proto_field *proto_field_find(const struct proto_type *type, int32_t number);
+/* True if a type has the key and the value that the entry of a map needs. */
+bool proto_is_valid_entry(const struct proto_type *entry);
+/* @return a name such as "sint32"; NULL for a message, a group and an enum */
+const char *proto_scalar_name(enum proto_kind kind);
 /* Change snake_case to lowerCamelCase in place. @return the new length */
 size_t proto_camel_case(char *text, size_t len);
 

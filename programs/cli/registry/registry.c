@@ -315,28 +315,64 @@ static int registry_decode(struct registry *registry, uint32_t id, const uint8_t
     return rc;
 }
 
-static int registry_encode(struct registry *registry, uint32_t id, json_t *value,
+static char *registry_message_name(struct registry *registry, uint32_t id, const uint8_t *data,
+                                   size_t len)
+{
+    const char *name = NULL;
+
+    pthread_mutex_lock(&registry->mu);
+    const struct schema *schema = schema_get(registry, id);
+    if (schema->kind == SCHEMA_PROTOBUF && len > 0 && data[0] != 0) {
+        struct decoding dec = decoding_begin(data, len, NULL);
+        name = decode_protobuf_name(&dec, schema->protobuf);
+    }
+
+    char *copy = name != NULL ? xstrdup(name) : NULL;
+    pthread_mutex_unlock(&registry->mu);
+    return copy;
+}
+
+/* Append JSON without its white space. */
+static int encode_json(const struct registry_value *value, struct buffer *out, struct sti_err *err)
+{
+    char *dumped = NULL;
+    struct decoding dec = decoding_begin(value->text, value->text_len, out);
+
+    if (value->text == NULL) {
+        dumped = xcheck(json_dumps(value->json, JSON_ENCODE_ANY));
+        dec = decoding_begin((const uint8_t *)dumped, strlen(dumped), out);
+    }
+    if (decoding_ok(&dec)) {
+        decode_json(&dec);
+    }
+    free(dumped);
+
+    const char *reason = decoding_end(&dec);
+    return reason == NULL ? STI_OK : sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s", reason);
+}
+
+static int registry_encode(struct registry *registry, const struct registry_value *value,
                            struct buffer *out, struct sti_err *err)
 {
     int rc;
 
     buffer_put8(out, 0);
-    buffer_put32(out, id);
+    buffer_put32(out, value->schema_id);
 
     pthread_mutex_lock(&registry->mu);
-    const struct schema *schema = schema_get(registry, id);
-    if (schema->kind == SCHEMA_AVRO) {
-        rc = encode_avro(schema->avro, value, out, err);
-    } else if (schema->kind == SCHEMA_FAILED) {
+    const struct schema *schema = schema_get(registry, value->schema_id);
+    if (schema->kind == SCHEMA_FAILED) {
         rc = sti_err_set(err, schema->failure.code, "%s", schema->failure.msg);
+    } else if (schema->kind == SCHEMA_PROTOBUF) {
+        rc = encode_protobuf(schema->protobuf, value->message, value->json, out, err);
+    } else if (schema->kind == SCHEMA_AVRO) {
+        rc = encode_avro(schema->avro, value->json, out, err);
     } else {
-        rc = sti_err_set(
-            err, STI_E_UNSUPPORTED,
-            "only Avro can be encoded; to copy records, consume them with --schema-registry ''");
+        rc = encode_json(value, out, err);
     }
     pthread_mutex_unlock(&registry->mu);
 
-    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "schema %u", id);
+    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "schema %u", value->schema_id);
 }
 
 static int registry_latest(struct registry *registry, const char *subject, uint32_t *id,
@@ -414,6 +450,11 @@ static void registry_close(struct registry *registry)
     free(registry);
 }
 
-const struct registry_module registry_module = {STREAMIT_VERSION, registry_open,   registry_close,
-                                                registry_decode,  registry_encode, registry_latest,
-                                                registry_call};
+const struct registry_module registry_module = {.version = STREAMIT_VERSION,
+                                                .open = registry_open,
+                                                .close = registry_close,
+                                                .decode = registry_decode,
+                                                .message_name = registry_message_name,
+                                                .encode = registry_encode,
+                                                .latest = registry_latest,
+                                                .call = registry_call};

@@ -38,6 +38,17 @@ struct registry_call {
     const json_t *body;  /* or NULL */
 };
 
+/* A key or value to encode. All members are borrowed. */
+struct registry_value {
+    uint32_t schema_id;
+    const char *message; /* the full name of a Protobuf message; NULL: the first of the schema */
+    json_t *json;
+
+    /* The text of `json`, or NULL. JSON Schema stores it, so that numbers keep their digits. */
+    const uint8_t *text;
+    size_t text_len;
+};
+
 /* @return what is wrong with the URL of a registry, as a constant; NULL if it is valid */
 static inline const char *registry_url_check(const char *url)
 {
@@ -62,8 +73,13 @@ struct registry_module {
     int (*decode)(struct registry *registry, uint32_t id, const uint8_t *data, size_t len,
                   struct buffer *json, struct sti_err *err);
 
-    /* Append a borrowed value as Avro, after a zero and the schema id. Otherwise like `decode`. */
-    int (*encode)(struct registry *registry, uint32_t id, json_t *value, struct buffer *out,
+    /* Name the Protobuf message in bytes that `decode` has accepted.
+     * @return the caller frees it; NULL for the first message, and for other formats @thread any */
+    char *(*message_name)(struct registry *registry, uint32_t id, const uint8_t *data, size_t len);
+
+    /* Append a zero, the schema id, and the value in the format of that schema. A value is not
+     * validated against a JSON Schema. Otherwise like `decode`. */
+    int (*encode)(struct registry *registry, const struct registry_value *value, struct buffer *out,
                   struct sti_err *err);
 
     /* Request the id of the latest version of a subject.
