@@ -3,16 +3,15 @@
 // Only a button opens a dialog, and only its submit button acts. No address does either, because other pages can link
 // to any address. actions.c has the requests.
 
-import {utf8} from './decode.js';
-import {headersOf, loadRecord} from './record.js';
+import {Decoder, utf8} from './decode.js';
+import {formatted, loadRecord, recordOf, sourceOf} from './record.js';
 
 // For the dialogs of other modules.
 export {act, checkSameTopic, choice, confirmation, dialog, field, note, numberField, previewTable, row};
 
 const RECORD_MAX = 16 << 20; // bytes, as CONSOLE_RECORD_MAX
 const RESET_TOPICS_MAX = 32; // of one request, as in actions.c
-const PREVIEW_BYTES = 400;
-const DEAD_LETTER_PREFIXES = ['__dlq.errors.', '__connect.errors.']; // headers from queue groups and from Kafka Connect
+const PREVIEW_BYTES = 400, EDITED_MAX = 1 << 20;
 
 // ---- requests ----
 
@@ -54,15 +53,6 @@ function previewTable(columns, rows) {
   const out = table('preview', columns, {pageRows: 8, isSortable: false});
   out.show(rows.map((cells, i) => [i, cells]), 'Nothing.');
   return out;
-}
-
-// The lines of a textarea as pairs [name, value].
-function pairsOf(area) {
-  return area.value.split('\n').filter(line => line.trim()).map(line => {
-    const at = line.indexOf('=');
-    if (at < 1) throw new Error(`Expected NAME=VALUE in the ${area.name}, not "${line}".`);
-    return [line.slice(0, at).trim(), line.slice(at + 1)];
-  });
 }
 
 // Open a dialog. `prepare(view)` loads what it needs, and returns {content, submit}. `submit` acts, and returns
@@ -134,12 +124,85 @@ async function dialog(title, verb, prepare, isDangerous = false) {
 
 const encode = text => new TextEncoder().encode(text);
 
-function bytesOf(input, format) {
-  if (format === 'text') return encode(input.value);
+// Bytes as text, in which \xHH stands for a byte that `special` matches or that cannot be shown.
+function escaped(data, special) {
+  const text = utf8(data), codes = bytes => hex(bytes, '').replace(/../g, '\\x$&');
+  const unsafe = new RegExp(`${UNSAFE.source}|\\\\(?=x|N$)|${special}`, 'g'), safe = part => part.replace(unsafe, one => codes(encode(one)));
+  return text === null ? Array.from(data, byte => byte > 127 || byte === 92 ? codes([byte]) : safe(String.fromCharCode(byte))).join('') : safe(text);
+}
 
-  const digits = input.value.replace(/\s/g, '');
-  if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) throw new Error(`The ${input.name} must be pairs of hex digits.`);
-  return unhex(digits);
+const unescaped = text => Uint8Array.from(text.split(/\\x([\da-f]{2})/i).flatMap((piece, i) => [...i % 2 ? unhex(piece) : encode(piece)]));
+
+function headersField(headers = []) {
+  const text = headers.map(([name, value]) => `${escaped(name, '[\\s=]')}=${value ? escaped(value, '\\n') : '\\N'}`).join('\n');
+  const input = field('Headers', 'headers', {rows: Math.min(5, headers.length + 2), value: text, placeholder: 'NAME=VALUE, one on each line'}, 'textarea');
+  input.label.append(element('small', '', '\\xHH is one byte, and the value \\N is null.'));
+
+  const data = () => input.value.split('\n').filter(line => line.trim()).map(line => {
+    const [, name, value] = /^([^=]*)=(.*)$/s.exec(line) ?? [];
+    if (name == null) throw new Error(`Expected NAME=VALUE in the headers, not "${line}".`);
+    return [unescaped(name.trim()), value === '\\N' ? null : unescaped(value)];
+  });
+  return having(input, {data});
+}
+
+// The field for a key or a value. Its property `format` is the choice of how the text becomes bytes.
+function partField(name) {
+  const isKey = name === 'key', input = isKey ? field('Key', name) : field('Value', name, {rows: 9}, 'textarea'), encoders = new Map();
+  const format = choice(`${capital(name)} as`, `${name}_format`,
+    [['text', 'text'], ['escaped', 'text with \\xHH'], ['hex', 'hex digits'], ['null', isKey ? 'null' : 'null (tombstone)']]);
+  let original, shown; // the record's part, and the text that the field got for it
+
+  // Until the user types, the field shows the original in the chosen format, if that format can show it.
+  function showOriginal() {
+    const {data, json, isLarge} = original;
+    if (isLarge) return having(input, {placeholder: `${bytes(data.length)} are too many to edit here. Unless you type, they are sent unchanged.`});
+
+    const forms = {hex: () => hex(data), escaped: () => escaped(data, isKey ? '\\n' : '\\r')};
+    input.value = forms[format.value]?.() ?? json ?? (original.isText ? utf8(data) : input.value);
+    shown = input.value;
+  }
+
+  having(format, {required: !isKey, onchange() {
+    having(input, {disabled: format.value === 'null', placeholder: encoders.get(format.value)?.example ?? (isKey && !original?.data ? 'none' : '')});
+    if (original?.data && input.value === shown) showOriginal();
+  }});
+
+  return having(input, {
+    format,
+
+    // Add the formats of a schema; see encodersOf.
+    offer(list = []) {
+      for (const one of list) {
+        if (!encoders.has(one.label)) format.add(new Option(visible(one.label), one.label), format.length - 4);
+        encoders.set(one.label, one);
+      }
+    },
+
+    // Begin with bytes or null. If they have a schema, `json` is what the encoder `label` needs.
+    edit(data, json, label) {
+      const text = data && utf8(data), isText = text !== null && visible(text) === text && !(isKey && text.includes('\n'));
+      const plain = text === null || data[0] === 0 ? 'hex' : 'escaped';
+      format.value = label ?? (isText || (isKey && !data) ? 'text' : plain);
+      if (!data && !isKey) format.value = 'null';
+
+      original = {data, json, isText, format: format.value, isLarge: (json ?? data)?.length > EDITED_MAX / (isText || json ? 1 : 8)};
+      shown = '';
+      format.onchange();
+    },
+
+    isUnchanged: () => input.value === shown && (original.format === format.value || (original.isLarge && !input.disabled)),
+
+    data() {
+      if (input.isUnchanged()) return original.data;
+      if (input.disabled || (isKey && !input.value)) return null;
+      if (!format.value) throw new Error(`Choose a format for the ${name}.`);
+      if (format.value !== 'hex') return (encoders.get(format.value)?.encode ?? {text: encode, escaped: unescaped}[format.value])(input.value);
+
+      const digits = input.value.replace(/\s/g, '');
+      if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) throw new Error(`The ${name} must be pairs of hex digits.`);
+      return unhex(digits);
+    }});
 }
 
 // The name or value of a header, after its length as a zigzag varint.
@@ -150,8 +213,9 @@ function withLength(data) {
   return [Uint8Array.of(...length, n), data ?? ''];
 }
 
-// Key, value and the pairs of `headers` are bytes or null. @return the message for the user
-async function produce(topic, wanted, {key, value, headers}) {
+// `fields` are those for the key, the value and the headers. @return the message for the user
+async function produce(topic, wanted, fields) {
+  const [key, value, headers] = fields.map(one => one.data());
   const body = new Blob([key ?? '', value ?? '', ...headers.flat().flatMap(withLength)]);
   if (body.size > RECORD_MAX) throw new Error('The console sends records of at most 16 MiB. Use streamit produce.');
 
@@ -164,68 +228,60 @@ let draft = {};
 
 export const send = ({topic}) => dialog(`Send a record to ${topic}`, 'Send', async () => {
   const {topicSchemas} = await loadModule('encode'), schemas = await topicSchemas(topic, state.page.closing.signal);
-  const key = field('Key', 'key', {placeholder: 'none'});
-  const value = field('Value', 'value', {rows: 7}, 'textarea');
-  const headers = field('Headers', 'headers', {rows: 2, placeholder: 'NAME=VALUE, one on each line'}, 'textarea');
+  const [key, value] = ['key', 'value'].map(partField), headers = headersField();
   const partition = numberField('Partition', 'partition', {placeholder: 'automatic'});
 
   // If there is a schema that the console cannot write, the user must choose a format.
-  const formats = schema => [...schema ? [schema.encode ? ['avro', `Avro, schema ${schema.id}`] : ['', 'choose …']] : [], ['text', 'text'], ['hex', 'hex digits']];
-  const keyFormat = choice('Key as', 'key_format', formats(schemas.key));
-  const valueFormat = having(choice('Value as', 'value_format', [...formats(schemas.value), ['null', 'null (tombstone)']]), {required: true});
-  const fields = [key, value, headers, partition, keyFormat, valueFormat];
+  for (const one of [key, value].filter(({name}) => schemas[name])) {
+    const {encoders} = schemas[one.name];
+    one.offer(encoders);
+    if (!encoders.length) one.format.add(new Option('choose …', ''), 0);
+    one.format.selectedIndex = 0;
+  }
 
   // A format that was chosen before the topic had this schema is not kept.
+  const fields = [key, value, headers, partition, key.format, value.format];
   const about = ['key', 'value'].map(part => schemas[part]?.about).filter(Boolean);
   if (draft.topic === topic) fields.slice(0, draft.about === `${about}` ? 6 : 4).forEach((one, i) => { one.value = draft.fields[i].value; });
   draft = {topic, fields, about: `${about}`};
-
-  valueFormat.onchange = () => having(value, {disabled: valueFormat.value === 'null', placeholder: valueFormat.value === 'avro' ? schemas.value.example : ''});
-  valueFormat.onchange();
-
-  const dataOf = (input, {value: format}) => {
-    if (!format) throw new Error(`Choose a format for the ${input.name}.`);
-    return format === 'avro' ? schemas[input.name].encode(input.value) : bytesOf(input, format);
-  };
+  for (const one of [key, value]) one.format.onchange();
 
   return {
-    content: [...about.map(note), key.label, value.label, headers.label, row(partition, keyFormat, valueFormat)],
-    async submit() {
-      const record = {
-        key: key.value ? dataOf(key, keyFormat) : null,
-        value: value.disabled ? null : dataOf(value, valueFormat),
-        headers: pairsOf(headers).map(pair => pair.map(encode))};
-      return {message: await produce(topic, partition.value, record)};
-    }};
+    content: [...about.map(note), key.label, value.label, headers.label, row(partition, key.format, value.format)],
+    submit: async () => ({message: await produce(topic, partition.value, [key, value, headers])})};
 });
 
-const recordOf = ([key, value, headers]) => ({key, value, headers: headersOf(headers)});
+// Put a key or value into its field, as JSON if it has a schema. A user gets only the schemas of a topic's own subjects,
+// so for a dead letter there are two `decoders` to try. @return why it is not shown as JSON; '' if there is no reason
+async function startEditing(input, data, decoders) {
+  const {encodersOf} = await loadModule('encode');
+  let problem = '';
 
-// What a dead letter is about: {topic, partition, offset, record: the copy in it}. Null for any other record.
-function sourceOf(record) {
-  const header = wanted => {
-    const value = record.headers.findLast(([name]) => utf8(name) === wanted)?.[1];
-    return value && utf8(value);
-  };
-  const prefix = DEAD_LETTER_PREFIXES.find(one => header(`${one}topic`));
-  if (!prefix) return null;
+  for (const decoder of data ? decoders : []) {
+    try {
+      const decoded = await decoder.decode(data, {});
+      if (decoded.reason && !decoded.lacksRegistry) throw new Error(decoded.reason);
+      if (!decoded.id) break;
 
-  const [topic, partition, offset] = ['topic', 'partition', 'offset'].map(name => header(prefix + name));
-  return {topic, partition, offset, record: {...record, headers: record.headers.filter(([name]) => !utf8(name)?.startsWith(prefix))}};
-}
+      const encoders = await encodersOf(input.name, decoded, decoder), isIndented = input.rows && decoded.text.length < EDITED_MAX / 4;
+      const pieces = isIndented && formatted(decoded.text) || [decoded.text.replace(/[\r\n]/g, '')];
+      input.offer(encoders);
+      input.edit(data, element('div', '', ...pieces).textContent, encoders[0].label);
+      return '';
+    } catch (error) {
+      problem ||= `The ${input.name} cannot be edited as JSON. ${capital(error.message)}.`;
+    }
+  }
 
-function excerpt(data) {
-  if (!data?.length) return data ? 'empty' : 'null';
-
-  const text = utf8(data) ?? hex(data.subarray(0, PREVIEW_BYTES));
-  return text.length > PREVIEW_BYTES ? `${text.slice(0, PREVIEW_BYTES)} … (${bytes(data.length)})` : text;
+  input.edit(data);
+  return problem;
 }
 
 // `parts` is the result of loadRecord.
-export const sendAgain = ({parts, ...place}) => dialog('Send this record again', 'Send', async view => {
-  const source = sourceOf(recordOf(parts));
+export const sendAgain = ({parts, ...place}) => dialog('Correct and send again', 'Send', async view => {
+  const source = sourceOf(recordOf(parts)), closed = state.page.closing.signal;
   let record = source?.record ?? recordOf(parts);
-  let about = 'Key, value and headers are sent byte for byte, with a new timestamp.';
+  let about = 'The copy gets a new timestamp, and this record stays.';
 
   if (source) {
     const {topic, partition, offset} = source;
@@ -239,22 +295,35 @@ export const sendAgain = ({parts, ...place}) => dialog('Send this record again',
     }
   }
 
-  const target = source ?? place;
-  const topic = field('To the topic', 'topic', {value: target.topic, required: true});
-  const partition = numberField('Partition', 'partition', {value: target.partition, placeholder: 'automatic'});
-  topic.oninput = () => { partition.value = topic.value === target.topic ? target.partition : ''; };
+  const target = source ?? place, decoders = [...new Set([target.topic, place.topic])].map(name => new Decoder(name, closed));
+  const [key, value] = ['key', 'value'].map(partField), headers = headersField(record.headers);
+  const problems = await Promise.all([key, value].map(one => startEditing(one, record[one.name], decoders)));
 
-  const headers = record.headers.slice(0, ROWS_MAX).map(pair => pair.map(excerpt).join(': ')).join('\n') || 'none';
-  const blocks = [['Key', excerpt(record.key)], ['Value', excerpt(record.value)], ['Headers', headers]]
-    .map(([title, text]) => element('div', '', element('h3', '', title), element('pre', '', text)));
+  const topic = field('To the topic', 'topic', {value: target.topic, required: true}), hint = having(note(''), {hidden: true});
+  const partition = numberField('Partition', 'partition', {value: target.partition, placeholder: 'automatic'});
+
+  // Another key belongs to another partition, unless the user has chosen one.
+  topic.oninput = key.oninput = () => { partition.value = topic.value === target.topic && key.isUnchanged() ? target.partition : ''; };
+  partition.oninput = () => { key.oninput = null; };
+
+  // A bad record often lacks the schema that the consumers of its topic expect.
+  topic.onchange = async () => {
+    const name = topic.value.trim(), schemas = await (await loadModule('encode')).topicSchemas(name, closed);
+    for (const one of [key, value]) one.offer(schemas[one.name]?.encoders);
+
+    const label = schemas.value?.encoders[0]?.label, isLacking = label && record.value && record.value[0] !== 0;
+    if (name === topic.value.trim()) say(having(hint, {hidden: !isLacking}), `The topic ${name} has a schema, but this value has none. To encode JSON with it, choose "${label}".`);
+  };
+  await topic.onchange();
 
   return {
-    content: [note(about), row(topic, partition), ...blocks],
+    content: [note(`${about} What you do not change is sent byte for byte.`), ...problems.filter(Boolean).map(text => element('p', 'notice', text)),
+      row(topic, partition), key.label, value.label, row(key.format, value.format), having(hint, {className: 'notice'}), headers.label],
     async submit() {
       // The node might create a topic whose name is mistyped.
       const name = topic.value.trim();
       await ask('topic', {name});
-      return {message: await produce(name, partition.value, record), keepsPage: true};
+      return {message: await produce(name, partition.value, [key, value, headers]), keepsPage: true};
     }};
 });
 
@@ -345,17 +414,99 @@ async function reset(topics, args) {
   return all;
 }
 
-function resetTable(before, after) {
-  const offsets = new Map(before.partitions.map(([topic, partition, offset]) => [`${topic} ${partition}`, offset]));
+// @return a function that finds the offset of a partition in rows [topic, partition, offset]
+function offsetsOf({partitions}) {
+  const offsets = new Map(partitions.map(([topic, partition, offset]) => [`${topic} ${partition}`, offset]));
+  return (topic, partition) => offsets.get(`${topic} ${partition}`);
+}
 
-  return previewTable(['Topic', 'Partition:n', 'Now:n', 'New:n', 'Effect'], after.partitions.map(([topic, partition, offset]) => {
-    const old = offsets.get(`${topic} ${partition}`);
-    let effect = '';
-    if (offset === old) effect = {text: 'none', cls: 'dim'};
-    else if (offset < old) effect = `reads ${count(old - offset)} again`;
-    else if (old >= 0) effect = {text: `skips ${count(offset - old)}`, cls: 'warn'};
-    return [topic, partition, old == null ? '' : committed(old), offset, effect];
+// `moves` are {topic, partition, old, offset}. Those of a shift also have the range of their log, and may lack `offset`.
+function movesTable(moves) {
+  return previewTable(['Topic', 'Partition:n', 'Now:n', 'New:n', 'Effect'], moves.map(({topic, partition, old, offset, start = 0, end = old, remark = ''}) => {
+    let effect = {text: ''};
+    if (offset == null || offset === old) effect = {text: 'none', cls: 'dim'};
+    else if (offset < old) effect = {text: `reads ${count(Math.min(old, end) - offset)} again`};
+    else if (old >= 0) effect = {text: `skips ${count(offset - Math.max(old, start))}`, cls: 'warn'};
+    return [topic, partition, old == null ? '' : committed(old), offset ?? '', {...effect, text: effect.text + remark}];
   }));
+}
+
+// A shift or a skip is a reset of each partition to an offset of its own; see programs/cli/group_shift.c.
+// @return {topic, partition, old, start, end} for each selected partition
+async function loadRanges(topics, {name, partition}) {
+  const [group, starts, ends] = await Promise.all([ask('group', {name}), ...['beginning', 'end'].map(to => reset(topics, {name, partition, to, preview: 1}))]);
+  if ([group, starts].some(one => one.count > one.partitions.length)) throw new Error(`For more than ${count(ROWS_MAX)} partitions, use streamit group reset.`);
+
+  const oldOf = offsetsOf(group), endOf = offsetsOf(ends);
+  const ranges = starts.partitions.map(([topic, id, start]) => ({topic, partition: id, start, old: oldOf(topic, id) ?? -1, end: endOf(topic, id)}));
+  if (ranges.every(({old}) => old < 0)) throw new Error('The group has no committed offset there. Reset it to an offset instead.');
+  return ranges;
+}
+
+function shifted(range, by) {
+  if (range.old < 0) return range;
+
+  const wanted = range.old + by, offset = Math.max(range.start, Math.min(range.end, wanted));
+  return {...range, offset, remark: offset === wanted ? '' : `; limited to the ${offset > wanted ? 'beginning' : 'end'}`};
+}
+
+// Compaction leaves gaps, and transactions leave markers and aborted records, so the next record may come later.
+async function nextRecord({topic, partition, old, start}, view) {
+  for (let from = Math.max(old, start); view.open;) {
+    const {records, next, end, skipped} = await ask('records', {topic, partition, from, limit: 1});
+    if (skipped) throw new Error('The next batch is too large for the console. Use streamit group reset --skip.');
+    if (records.length) return {topic, partition, offset: records[0][0]};
+    if (next >= end) break;
+    from = next;
+  }
+  throw new Error(`${topic}-${partition} has no committed record from offset ${old} on, so there is nothing to skip.`);
+}
+
+async function excerpt(title, data, decoder) {
+  const text = data ? (await decoder.decode(data, {isPreview: true})).text ?? utf8(data) ?? hex(data.subarray(0, PREVIEW_BYTES)) : 'null';
+  return element('div', '', element('h3', '', title), element('pre', '', text.length > PREVIEW_BYTES ? `${text.slice(0, PREVIEW_BYTES)} …` : text));
+}
+
+// Move the offsets as the preview has shown. Moves that an earlier attempt has made are not repeated.
+async function applyMoves(moves, topics, args) {
+  const now = new Map((await loadRanges(topics, args)).map(range => [`${range.topic} ${range.partition}`, range]));
+  const changes = moves.filter(({old, offset}) => offset != null && offset !== old);
+
+  for (const {topic, partition, old, offset, wasSent} of changes) {
+    const range = now.get(`${topic} ${partition}`), isInPlace = range?.old === old || (wasSent && range?.old === offset);
+    if (!isInPlace || offset < range.start || offset > range.end) {
+      throw having(new Error(`The offsets of ${topic}-${partition} have changed since the preview, so it was not applied. Preview again.`), {isStale: true});
+    }
+  }
+
+  for (const [done, move] of changes.entries()) {
+    move.wasSent = true;
+    await reset([move.topic], {name: args.name, partition: move.partition, to: 'offset', at: move.offset}).catch(error => {
+      throw done ? new Error(`Only ${done} of ${changes.length} offsets were moved. Submit again to move the rest. ${capital(error.message)}`) : error;
+    });
+  }
+  return changes.length;
+}
+
+// @return {content: the preview, apply(): makes the change, and returns the number of offsets}
+async function planReset(topics, args, by, view) {
+  if (args.to !== 'shift' && args.to !== 'skip') {
+    const [before, after] = await Promise.all([ask('group', {name: args.name}), reset(topics, {...args, preview: 1})]), oldOf = offsetsOf(before);
+    const moves = after.partitions.map(([topic, partition, offset]) => ({topic, partition, offset, old: oldOf(topic, partition)}));
+    return {content: [movesTable(moves), shortened(after), args.to === 'end' ? note('Records that arrive before the reset are skipped too.') : ''],
+      apply: async () => (await reset(topics, args)).count};
+  }
+
+  const ranges = await loadRanges(topics, args), plan = (moves, ...more) => ({content: [movesTable(moves), ...more], apply: () => applyMoves(moves, topics, args)});
+  if (args.to === 'shift') return plan(ranges.map(range => shifted(range, by)), note('Offsets also count compacted records and the markers of transactions.'));
+
+  // The next records of the other partitions are probably good ones.
+  if (ranges.length > 1) throw new Error('Choose the topic and the partition of the record to skip.');
+
+  const place = await nextRecord(ranges[0], view), [key, value] = await loadRecord(place, () => view.open);
+  const decoder = new Decoder(place.topic, state.page.closing.signal);
+  return plan([{...ranges[0], start: place.offset, offset: place.offset + 1, remark: `: the record at ${place.offset}`}],
+    await excerpt('Its key', key, decoder), await excerpt('Its value', value, decoder));
 }
 
 export const resetGroup = ({group}) => dialog(`Reset the offsets of ${group}`, 'Preview', async view => {
@@ -365,35 +516,43 @@ export const resetGroup = ({group}) => dialog(`Reset the offsets of ${group}`, '
   const all = answer.count > answer.partitions.length ? `the first ${topics.length} topics` : 'all topics';
   const topic = choice('Topic', 'topic', [...topics.length > 1 ? [['', all]] : [], ...topics.map(name => [name, name])]);
   const partition = numberField('Partition', 'partition', {placeholder: 'all'});
-  const to = choice('Reset to', 'to', [['beginning', 'the beginning'], ['end', 'the end'], ['time', 'a time'], ['offset', 'an offset']]);
+  const to = choice('New position', 'to', [['beginning', 'the beginning'], ['end', 'the end'], ['time', 'a time'], ['offset', 'an offset'],
+    ['shift', 'shift by …'], ['skip', 'skip the next record']]);
   const when = field(zoneLabel('Time'), 'time', {type: 'datetime-local', step: 1, required: true, value: localTime(Date.now() - 3600000).slice(0, 19)});
   const offset = numberField('Offset', 'offset', {required: true});
-  const inputs = [row(topic, partition), row(to, when, offset)], preview = having(element('div'), {ariaLive: 'polite'});
+  const shift = numberField('Offsets (negative: back)', 'shift', {min: -1e15, max: 1e15, required: true});
+  const inputs = [row(topic, partition), row(to, when, offset, shift)], preview = having(element('div'), {ariaLive: 'polite'});
 
   // The user must have seen the preview of exactly these values.
-  const values = () => [topic, partition, to, when, offset].map(one => one.value).join(' ');
-  let previewed;
+  const values = () => [topic, partition, to, when, offset, shift].map(one => one.value).join(' ');
+  let previewed, plan;
 
   view.oninput = () => {
     previewed = null;
     preview.replaceChildren(note('Nothing changes before you have seen the new offsets.'));
     having(view.ok, {textContent: 'Preview', className: ''});
-    for (const one of [when, offset]) one.label.hidden = one.disabled = to.value !== one.name;
+    for (const one of [when, offset, shift]) one.label.hidden = one.disabled = to.value !== one.name;
   };
   view.oninput();
 
   return {
-    content: [membersNotice(answer), ...inputs, preview],
+    content: [membersNotice(answer), answer.settings ? note('A queue group delivers all records from the new offset on, also those that it has finished.') : '', ...inputs, preview],
     async submit() {
       const chosen = topic.value ? [topic.value] : topics, asked = values();
       const args = {name: group, partition: partition.value, to: to.value, at: {time: parseTime(when.value), offset: offset.value}[to.value]};
-      if (previewed === asked) return {message: `Reset ${plural((await reset(chosen, args)).count, 'offset')} of ${group}.`};
+      if (previewed === asked) {
+        const changed = await plan.apply().catch(error => {
+          if (error.isStale) view.oninput();
+          throw error;
+        });
+        return {message: `Reset ${plural(changed, 'offset')} of ${group}.`};
+      }
 
-      const [before, after] = await Promise.all([ask('group', {name: group}), reset(chosen, {...args, preview: 1})]);
+      plan = await planReset(chosen, args, Number(shift.value), view);
       if (asked !== values()) return null;
 
       previewed = asked;
-      preview.replaceChildren(resetTable(before, after), shortened(after), to.value === 'end' ? note('Records that arrive before the reset are skipped too.') : '');
+      preview.replaceChildren(...plan.content);
       having(view.ok, {textContent: 'Reset the offsets', className: 'danger'});
       return null;
     }};

@@ -279,6 +279,7 @@ function jsonValue(data, out, isWhole) {
 }
 
 // Decode what follows the schema id. `isWhole` is false if `data` is only the start of it. It throws the reason.
+// @return {text}, for Protobuf with {indexes, message}
 function decodePayload(schema, data, isWhole, isPreview) {
   const input = new Input(data), out = new Output(isPreview ? PREVIEW_MAX : DECODED_MAX);
 
@@ -296,9 +297,9 @@ function decodePayload(schema, data, isWhole, isPreview) {
   } catch (error) {
     const isShortened = isPreview && (!isWhole || out.text.length > out.limit);
     if (!isShortened || !(error instanceof Truncated)) throw error;
-    return `${out.text}…`;
+    isWhole = false;
   }
-  return isWhole ? out.text : `${out.text}…`;
+  return {text: isWhole ? out.text : `${out.text}…`, indexes: out.indexes, message: out.message};
 }
 
 // Decodes the records of one list. It loads their schemas one at a time, until `closed` aborts.
@@ -339,7 +340,7 @@ export class Decoder {
   }
 
   // `data` is the start of `length` bytes.
-  // @return {text, format, id, caveat}, {reason, lacksRegistry}, or {} if there is nothing to decode
+  // @return {text, format, id, caveat, indexes, message}, {reason, lacksRegistry}, or {} if there is nothing to decode
   async decode(data, {length = data.length, isInteger, isPreview}) {
     if (isInteger) {
       if ([1, 2, 4, 8].includes(length)) return {text: `${signed(data)}`, format: 'integer'};
@@ -351,9 +352,9 @@ export class Decoder {
 
     try {
       const schema = await this.schema(id), name = FORMAT_NAMES[schema.type];
-      const text = decodePayload(schema, data.subarray(5), data.length === length, isPreview);
+      const decoded = decodePayload(schema, data.subarray(5), data.length === length, isPreview);
       const caveat = schema.protobuf?.root === null ? 'The registry sends no descriptor, so fields have numbers and guessed types' : null;
-      return {text, id, caveat, format: `${name}, schema ${id}`};
+      return {...decoded, id, caveat, format: `${name}, schema ${id}`};
     } catch (error) {
       return {reason: `Not decoded with schema ${id}: ${error.message}`, lacksRegistry: !!this.unconfigured};
     }

@@ -1,10 +1,10 @@
-// Encodes JSON as Avro, for the form that sends a record. This module is loaded when that form is opened.
+// Encodes JSON with a schema, for the forms that send a record. This module is loaded when one of them is opened.
 //
-// It accepts what `streamit produce` accepts (programs/cli/registry/avro_encode.c): the JSON that decode.js writes, a
-// missing field that has a default, and a union without the name of its branch. Nothing is dropped or cut silently.
+// For Avro it accepts what `streamit produce` accepts (programs/cli/registry/avro_encode.c): the JSON that decode.js
+// writes, a missing field that has a default, and a union without the name of its branch. Nothing is dropped or cut silently.
 
-import {avroSchema, checkDepth, Decoder, isChoice, SCALE_MAX, TIME_TYPE} from './decode.js';
-import {askSubjects, typeName} from './schemas.js';
+import {avroSchema, checkDepth, Decoder, FORMAT_NAMES, isChoice, SCALE_MAX, TIME_TYPE} from './decode.js';
+import {askSubjects} from './schemas.js';
 
 const STEPS_MAX = 1 << 20, BYTES_MAX = 8 << 20; // Defaults can multiply without any input.
 const RECENT_PARTITIONS = 4, RECENT_RECORDS = 20;
@@ -42,18 +42,18 @@ function parseJson(text) {
   return next(0);
 }
 
-const isObject = value => typeof value === 'object' && value !== null && Object.getPrototypeOf(value) === null;
-const numberText = value => value instanceof Digits ? value.text : typeof value === 'number' ? `${value}` : null;
+export const isObject = value => typeof value === 'object' && value !== null && Object.getPrototypeOf(value) === null;
+export const numberText = value => value instanceof Digits ? value.text : typeof value === 'number' ? `${value}` : null;
 
 // ---- scalars: each function returns null if the value does not fit ----
 
-function varint(value) {
+export function uvarint(bits) {
   const out = [];
-  let bits = BigInt(value) << 1n ^ BigInt(value) >> 63n;
   for (; bits > 127; bits >>= 7n) out.push(Number(bits & 127n) | 128);
   return [...out, Number(bits)];
 }
 
+export const varint = value => uvarint(BigInt(value) << 1n ^ BigInt(value) >> 63n);
 const sized = data => [varint(data.length), data];
 
 // Parse a date and a time of day in UTC. Date.parse would turn February 30 into a day in March.
@@ -62,7 +62,7 @@ function secondsOf(date, clockTime) {
   return !Number.isNaN(ms) && new Date(ms).toISOString().startsWith(text) ? BigInt(ms / 1000) : null;
 }
 
-function timeOf({logical}, text) {
+export function timeOf({logical}, text) {
   if (logical === 'date') {
     const seconds = /^\d{4}-\d\d-\d\d$/.test(text) ? secondsOf(text, '00:00:00') : null;
     return seconds && seconds / 86400n;
@@ -125,7 +125,7 @@ function binaryOf(schema, value, isDefault) {
 }
 
 // @return arrays of bytes, or null
-function scalarOf(schema, value, isDefault, isRoot) {
+export function scalarOf(schema, value, isDefault, isRoot) {
   switch (schema.type) {
     case 'null': return value === null ? [] : null;
     case 'boolean': return typeof value === 'boolean' ? [[+value]] : null;
@@ -154,7 +154,7 @@ function rankOf({type, logical}) {
   return type === 'double' ? 1 : 0;
 }
 
-class Encoder {
+export class Encoder {
   constructor() { having(this, {parts: [], length: 0, steps: 0, path: []}); }
 
   refuse(reason) {
@@ -232,34 +232,37 @@ class Encoder {
   }
 }
 
-// @return a zero, the schema id, and the Avro of a value
-function encodeValue(id, root, value) {
-  const encoder = new Encoder();
-  encoder.write(unhex(id.toString(16).padStart(10, '0')));
-  encoder.value(root, null, value, false);
-
-  const data = new Uint8Array(encoder.length);
+export function concat(parts) {
+  const data = new Uint8Array(sum(parts, part => part.length));
   let at = 0;
-  for (const part of encoder.parts) {
+  for (const part of parts) {
     data.set(part, at);
     at += part.length;
   }
   return data;
 }
 
-// `part` is "key" or "value". A key such as order-17 or 17 needs no quotes to be a string.
-function encodeText(part, id, root, text) {
+function avroOf(root, value) {
+  const encoder = new Encoder();
+  encoder.value(root, null, value, false);
+  return concat(encoder.parts);
+}
+
+// `part` is "key" or "value", and `write(value, text)` encodes it. `isString(text)` says whether a key such as order-17
+// or 17 is a string without its quotes. @return a zero, the schema id, and the encoded text
+function encodeText(part, id, text, write, isString) {
   const attempt = (what, run) => {
     try {
       return run();
     } catch (error) {
-      if (part === 'key' && !/^\s*["{[]/.test(text) && scalarOf(root.branches?.at(-1) ?? root, text)) return null;
+      if (part === 'key' && !/^\s*["{[]/.test(text) && isString?.(text)) return null;
       throw new Error(`The ${part} ${what}: ${error.message}`);
     }
   };
 
   const parsed = attempt('is not JSON', () => [parseJson(text)]);
-  return (parsed && attempt(`does not fit schema ${id}`, () => encodeValue(id, root, parsed[0]))) ?? encodeValue(id, root, text);
+  const data = (parsed && attempt(`does not fit schema ${id}`, () => write(parsed[0], text))) ?? write(text);
+  return concat([unhex(id.toString(16).padStart(10, '0')), data]);
 }
 
 // ---- the schemas of a topic ----
@@ -271,10 +274,25 @@ function exampleOf(root) {
   return visible(fields ? `{${fields.join(',\n ')}}` : sketch(root));
 }
 
-// `schemas` are the texts of a schema and of its references. @return {id, example, encode(text)}
+// `schemas` are the texts of a schema and of its references. @return {example, encode(text)}
 export function avroEncoder(part, id, schemas) {
-  const root = avroSchema(schemas, parseJson);
-  return {id, example: exampleOf(root), encode: text => encodeText(part, id, root, text)};
+  const root = avroSchema(schemas, parseJson), isString = text => scalarOf(root.branches?.at(-1) ?? root, text);
+  return {example: exampleOf(root), encode: text => encodeText(part, id, text, value => avroOf(root, value), isString)};
+}
+
+// @return [{label, example, encode(text)}]. Protobuf has one for the message `indexes`, and then for each one of the file.
+export async function encodersOf(part, {id, indexes}, decoder) {
+  const {type, schemas, protobuf} = await decoder.schema(id), label = `${FORMAT_NAMES[type]}, schema ${id}`;
+  if (type === 'AVRO') return [{label, ...avroEncoder(part, id, schemas)}];
+
+  // The text is stored, so that numbers keep their digits. It is not validated against the schema.
+  const compact = (_, text) => new TextEncoder().encode(text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|[^\s"]+/g).join(''));
+  if (!protobuf) return [{label, encode: text => encodeText(part, id, text, compact)}];
+  if (!protobuf.root?.nested.length) throw new Error(`the registry sends no descriptor of a message for schema ${id}`);
+
+  const {messageEncoder} = await loadModule('protobuf_encode'), paths = protobuf.root.nested.slice(0, 50).map((_, i) => [i]);
+  return [indexes ?? [0], ...paths].map(path => messageEncoder(protobuf, path))
+    .map(({name, example, encode}) => ({label: `${label}, ${name}`, example, encode: text => encodeText(part, id, text, encode)}));
 }
 
 // The last records of some partitions, newest first. A user who may only write gets none.
@@ -286,35 +304,35 @@ async function recentRecords(topic, closed) {
 }
 
 // An outside registry is not asked for subjects, and a subject need not be named after its topic. So records are the
-// other source of an id. @return {id, source}, {problem}, or null if there is no schema
+// other source of an id. @return {id, indexes, source}, {problem}, or null if there is no schema
 async function schemaOfRecords(records, column, decoder) {
   for (const [length, text, digits] of records.map(record => record[column]).filter(Boolean)) {
-    const {id, reason, lacksRegistry} = await decoder.decode(text === null ? unhex(digits) : new TextEncoder().encode(text), {length, isPreview: true});
-    if (id) return {id, source: 'the newest record that has one'};
+    const {id, indexes, reason, lacksRegistry} = await decoder.decode(text === null ? unhex(digits) : new TextEncoder().encode(text), {length, isPreview: true});
+    if (id) return {id, indexes, source: 'the newest record that has one'};
     if (reason) return lacksRegistry || column === KEY ? null : {problem: reason}; // integer keys often look like ids
   }
   return null;
 }
 
-// @return {key, value}. Each is null without a schema, or else {about: a sentence}, for Avro with all of avroEncoder
+// @return {key, value}. Each is null without a schema, or else {about: a sentence, encoders: as encodersOf}
 export async function topicSchemas(topic, closed) {
   const decoder = new Decoder(topic, closed);
   let recent;
 
   async function find(part, column) {
     const subject = `${topic}-${part}`, latest = await askSubjects({topic, subject}, closed);
-    const found = latest.reason ? await schemaOfRecords(await (recent ??= recentRecords(topic, closed)), column, decoder)
-      : {id: latest.id, source: `version ${latest.version} of ${subject}`};
+    const sample = async () => schemaOfRecords(await (recent ??= recentRecords(topic, closed)), column, decoder);
+    const found = latest.reason ? await sample() : {id: latest.id, source: `version ${latest.version} of ${subject}`};
     if (!found) return null;
     if (found.problem) throw new Error(found.problem);
 
-    const {id, source} = found, {type, schemas} = await decoder.schema(id);
-    if (type !== 'AVRO') return {about: `The ${part}s have schema ${id} (${typeName(type)}), but the console can write only Avro. Their consumers may fail at text.`};
-
-    return {...avroEncoder(part, id, schemas), about: `Write the ${part} as JSON. It is sent as Avro with schema ${id}, from ${source}.`};
+    // Only records say which message of a Protobuf schema the topic has.
+    const {type} = await decoder.schema(found.id), newest = type === 'PROTOBUF' && await sample().catch(() => null);
+    const encoders = await encodersOf(part, newest?.id === found.id ? newest : found, decoder);
+    return {encoders, about: `Write the ${part} as JSON. It is sent as ${FORMAT_NAMES[type]} with schema ${found.id}, from ${found.source}.`};
   }
 
   const [key, value] = await Promise.all([['key', KEY], ['value', VALUE]].map(([part, column]) =>
-    find(part, column).catch(error => ({about: `The ${part}s may have a schema, but it is not available. ${capital(error.message)}.`}))));
+    find(part, column).catch(error => ({encoders: [], about: `The ${part}s may have a schema, but it is not available. ${capital(error.message)}.`}))));
   return {key, value};
 }

@@ -100,8 +100,9 @@ export class Matcher {
 // ---- the export ----
 
 // Members of a line of `streamit consume --format json`. Decoded JSON is copied as text, so numbers keep their digits.
-function membersText(name, {data, text, format, id, reason}) {
-  if (format) return `"${name}":${text.replace(/[\r\n]/g, '')}${id ? `,"${name}_schema_id":${id}` : ''}`;
+function membersText(name, {data, text, format, id, message, reason}) {
+  const named = message ? `,"${name}_message":${JSON.stringify(message)}` : '';
+  if (format) return `"${name}":${text.replace(/[\r\n]/g, '')}${id ? `,"${name}_schema_id":${id}` : ''}${named}`;
 
   const plain = data && utf8(data), members = data && plain === null ? {[`${name}_base64`]: base64(data)} : {[name]: plain};
   return JSON.stringify({...members, [`${name}_error`]: reason}).slice(1, -1);

@@ -7,7 +7,7 @@ const FIELDS_MAX = 200000 /* of a record */, GROUP_DEPTH_MAX = 16, ITEMS_MAX = 5
 
 // ---- the wire format ----
 
-const VARINT = 0, FIXED64 = 1, BYTES = 2, GROUP = 3, GROUP_END = 4, FIXED32 = 5;
+export const VARINT = 0, FIXED64 = 1, BYTES = 2, GROUP = 3, GROUP_END = 4, FIXED32 = 5;
 const ABSENT = {wire: BYTES, bits: 0n, data: new Uint8Array()};
 
 function readNumber(input, wire) {
@@ -64,7 +64,7 @@ const KINDS = ['', 'double', 'float', 'int64', 'uint64', 'int32', 'fixed64', 'fi
   'bytes', 'uint32', 'enum', 'sfixed32', 'sfixed64', 'sint32', 'sint64'];
 const WIRES = {double: FIXED64, fixed64: FIXED64, sfixed64: FIXED64, float: FIXED32, fixed32: FIXED32, sfixed32: FIXED32,
   '': BYTES, string: BYTES, bytes: BYTES, message: BYTES};
-const wireOf = kind => WIRES[kind] ?? VARINT;
+export const wireOf = kind => WIRES[kind] ?? VARINT;
 
 // The name, the form of the JSON, and the fields, which are numbered from 1. A star means repeated.
 const BUILTINS = [
@@ -84,7 +84,7 @@ const BUILTINS = [
   ['type.LatLng', 'object', {latitude: 'double', longitude: 'double'}],
   ['type.Money', 'object', {currencyCode: 'string', units: 'int64', nanos: 'int32'}]];
 
-const camelCase = text => text.replace(/_+([a-z]?)/g, (_, letter) => letter.toUpperCase());
+export const camelCase = text => text.replace(/_+([a-z]?)/g, (_, letter) => letter.toUpperCase());
 const opened = part => readFields([part], {fields: 0});
 const declare = types => Object.entries(types)
   .map(([name, type], i) => ({name, number: i + 1, kind: '', typeName: type.replace('*', ''), isRepeated: type[0] === '*'}));
@@ -100,6 +100,9 @@ const describeField = fields => ({
   name: nameOf(fields, 10) || camelCase(nameOf(fields, 1)),
   number: int32(lastOf(fields, 3).bits),
   isRepeated: lastOf(fields, 4).bits === 3n,
+  isRequired: lastOf(fields, 4).bits === 2n,
+  isGroup: lastOf(fields, 5).bits === 10n,
+  isPacked: allOf(opened(lastOf(fields, 8)), 2).at(-1)?.bits,
   kind: KINDS[lastOf(fields, 5).bits] ?? '',
   typeName: nameOf(fields, 6),
   isOptional: lastOf(fields, 17).bits !== 0n,
@@ -186,16 +189,19 @@ export class ProtobufSchema {
     field.isMap = field.isRepeated && (form === 'entry' || lacksOption);
   }
 
+  // `out` also gets the `indexes` of the message, and unless their path is empty, its name as `message`.
   decode(input, out, isWhole) {
     // A path of indexes selects a message of the schema. The empty path means the first one.
     const length = Number(input.zigzag());
     if (length < 0 || length > SCOPES_MAX) throw new Error('the message indexes are invalid');
 
+    const indexes = length ? Array.from({length}, () => input.zigzag()) : [0];
     let type = this.root;
-    for (const index of length ? Array.from({length}, () => input.zigzag()) : [0]) {
+    for (const index of indexes) {
       type &&= type.nested[index];
       if (this.root && !type) throw new Error('the schema has no message with this index');
     }
+    having(out, {indexes, message: length ? type?.name.slice(1) : null});
     new Printer(this.types, out).message(type, [{data: input.take(input.left), isCut: !isWhole}]);
   }
 }
@@ -239,7 +245,7 @@ function declarationOf(type, {number, wire}) {
   return wire === wireOf(declared.kind) || isPacked || isGroup ? declared : null;
 }
 
-const isValidEntry = ({fields}) => fields.size === 2 && fields.has(2) && /int|fixed|bool|string/.test(fields.get(1)?.kind);
+export const isValidEntry = ({fields}) => fields.size === 2 && fields.has(2) && /int|fixed|bool|string/.test(fields.get(1)?.kind);
 const partsOf = (members, number) => members.find(member => member.declared?.number === number)?.parts ?? [];
 const last = parts => parts.at(-1) ?? ABSENT;
 

@@ -3,6 +3,7 @@
 import {utf8} from './decode.js';
 
 const INDENTED_MAX = 1 << 18; // characters of decoded JSON; a few bytes can decode to a million lines
+const DEAD_LETTER_PREFIXES = ['__dlq.errors.', '__streamit.errors.', '__connect.errors.']; // of queue groups, libstreamit and Kafka Connect
 
 // A piece of a record. Each one counts as a fetch of its batch, so a quota may refuse it for a while.
 async function loadPiece(args, wanted) {
@@ -47,6 +48,21 @@ export function headersOf(data) {
 
 const headersText = data => headersOf(data).map(pair => pair.map(part => part ? utf8(part) ?? hex(part) : 'null').join(': ')).join('\n');
 
+export const recordOf = ([key, value, headers]) => ({key, value, headers: headersOf(headers)});
+
+// What a dead letter is about: {topic, partition, offset, record: the copy in it}. Null for any other record.
+export function sourceOf(record) {
+  const header = wanted => {
+    const value = record.headers.findLast(([name]) => utf8(name) === wanted)?.[1];
+    return value && utf8(value);
+  };
+  const prefix = DEAD_LETTER_PREFIXES.find(one => header(`${one}topic`));
+  if (!prefix) return null;
+
+  const [topic, partition, offset] = ['topic', 'partition', 'offset'].map(name => header(prefix + name));
+  return {topic, partition, offset, record: {...record, headers: record.headers.filter(([name]) => !utf8(name)?.startsWith(prefix))}};
+}
+
 // Save texts or bytes as a file.
 export function download(parts, file) {
   const href = URL.createObjectURL(new Blob(parts, {type: 'application/octet-stream'}));
@@ -56,7 +72,7 @@ export function download(parts, file) {
 
 // Indent JSON without converting it, so that long numbers keep their digits.
 // @return texts and elements; null if it is not JSON
-function formatted(text) {
+export function formatted(text) {
   try {
     if (typeof JSON.parse(text) !== 'object') return [unescaped(text)];
   } catch {
@@ -104,11 +120,16 @@ export async function recordView({topic, partition, offset, keys}, decodeKey, de
   const [key, value, headers] = await loadRecord({topic, partition, offset}, wanted);
   const file = `${topic}-${partition}-${offset}`;
 
+  // A dead letter goes back to its source, so the right to write there is enough.
+  const source = sourceOf(recordOf([key, value, headers]));
+  const mayReturn = source && may('write topic', await rightsOn({topic: source.topic}).catch(() => []));
+  const rights = mayReturn ? [] : ['write topic', 'idempotent_write cluster'];
+
   return [
     ...dataBlock('Key', key, `${file}.key`, decodeKey),
     ...dataBlock('Value', value, `${file}.value`, decodeValue),
     ...headers?.length ? [element('h3', '', 'Headers'), element('pre', '', headersText(headers))] : [],
     element('h3', '', 'This record', link('Link', {topic, partition, offset, keys, open: 1}),
-      action('Send again', 'sendAgain', {topic, partition, parts: [key, value, headers]}, 'write topic', 'idempotent_write cluster')),
+      action('Send again', 'sendAgain', {topic, partition, parts: [key, value, headers]}, ...rights)),
     command('Print it', `consume --topic ${quoted(topic)} --partition ${partition} --from ${offset} --count 1 --format json`)];
 }

@@ -9,6 +9,7 @@ ${console_dir}/session.js;\
 ${console_dir}/cleanup.js;${console_dir}/settings.js;\
 ${console_dir}/cluster.js;${console_dir}/lists.js;${console_dir}/decode.js;${console_dir}/record.js;\
 ${console_dir}/filter.js;${console_dir}/columns.js;\
+${console_dir}/protobuf_encode.js;\
 ${console_dir}/protobuf.js;${console_dir}/matches.js;${console_dir}/records.js;${console_dir}/pages.js;\
 ${console_dir}/actions.js;${console_dir}/schemas.js;${console_dir}/encode.js")
 streamit_plugin(metrics_prom plugin.c server.c console_http.c renderer.c

@@ -194,6 +194,7 @@ FILE_OF(cluster_js, js, "cluster.js")
 FILE_OF(lists_js, js, "lists.js")
 FILE_OF(decode_js, js, "decode.js")
 FILE_OF(protobuf_js, js, "protobuf.js")
+FILE_OF(protobuf_encode_js, js, "protobuf_encode.js")
 FILE_OF(matches_js, js, "matches.js")
 FILE_OF(filter_js, js, "filter.js")
 FILE_OF(columns_js, js, "columns.js")
@@ -222,6 +223,7 @@ static const struct route {
               {"/settings.js", page_settings_js, true},
               {"/lists.js", page_lists_js, true},
               {"/protobuf.js", page_protobuf_js, true},
+              {"/protobuf_encode.js", page_protobuf_encode_js, true},
               {"/matches.js", page_matches_js, true},
               {"/filter.js", page_filter_js, true},
               {"/columns.js", page_columns_js, true},

@@ -11,6 +11,7 @@ import unittest
 
 import browser
 import console_case
+import encode_examples
 import harness
 import random_protobuf
 from console_case import BLOCKS, HOSTILE, RECORDS, InBrowser, produce
@@ -215,9 +216,42 @@ class Page(InBrowser, ConsoleSchemaCase):
         produce(self.host, "t", 0, *([pb.Record(value=framed(schema_id, data))] for schema_id, data, _ in cases))
 
         page = self.page(self.host, "topic=t")
-        for line, (_, _, expected) in zip(self.export(page), cases, strict=True):
+        for line, (_, data, expected) in zip(self.export(page), cases, strict=True):
             self.assertEqual(line.get("value_error") or line["value"], expected)
+            self.assertEqual(
+                line.get("value_message"), encode_examples.NAMES[data[: data[0] // 2 + 1]] if data[0] else None
+            )
         page.wait(f"{RECORDS}.every(row => row[4][0] === '{{')")
+
+    def test_protobuf_is_encoded_as_by_googles_library(self):
+        self.begin()
+        protobuf = encode_examples.Protobuf(self.folder)
+        ids = protobuf.register(self.registry)
+        strict = self.registry.register("t-value", encode_examples.STRICT)
+        page = self.page(self.host, "topic=t")
+
+        def encode(schema_id, indexes, value):
+            """The bytes after the schema id, or the error."""
+            result = page.run(
+                f"""(async ([id, indexes, text]) => {{
+                  const [{{encodersOf}}, {{Decoder}}] = await Promise.all(['encode', 'decode'].map(loadModule));
+                  window.decoder ??= new Decoder('t');
+                  return [...(await encodersOf('value', {{id, indexes}}, decoder))[0].encode(text)];
+                }})({json.dumps([schema_id, indexes, json.dumps(value)])}).catch(error => error.message)"""
+            )
+            return result if isinstance(result, str) else bytes(result[5:])
+
+        paths = {b"\0": [0], b"\2\2": [1], b"\4\2\0": [1, 0]}
+        for schema_id in ids * 30:
+            data, value = protobuf.sample(parts_max=1)
+            protobuf.check(self, encode(schema_id, paths[protobuf.split(data)[0]], value), data)
+
+        for value in encode_examples.ACCEPTED:
+            self.assertEqual(encode(ids[0], [1], value), protobuf.order(value))
+        for value, reason in encode_examples.REFUSED:
+            self.assertIn(reason, encode(ids[0], [1], value))
+        for value, reason in encode_examples.STRICT_REFUSED:
+            self.assertIn(reason, encode(strict, [0], value))
 
     def test_a_filter_finds_the_zeros_that_protobuf_leaves_out(self):
         self.begin()

@@ -110,12 +110,13 @@ class Page(InBrowser, ConsoleRequests, harness.TestCase):
         self.assertIn("Sent to", self.send(page, value="word", value_format="text"))
         page.wait(f"{RECORDS}.map(row => row[6]).join() === 'text,Avro'")
 
-        # Text was chosen for another schema. Now the user has to choose again.
+        # Text was chosen for another schema, so that choice is not kept.
         self.api.purge("t-value")
-        self.api.register("t-value", 'syntax = "proto3"; message M {}', schemaType="PROTOBUF")
-        page.run("document.querySelector('.action.send').click()")
-        page.wait("document.querySelector('dialog')?.innerText.includes('(Protobuf)')")
-        self.assertFalse(page.run("document.querySelector('dialog form').checkValidity()"))
+        schema_id = self.api.register(
+            "t-value", 'syntax = "proto3"; message M { sint32 n = 1; }', schemaType="PROTOBUF"
+        )
+        self.assertIn("Sent to", self.send(page, key="", value='{"n": -1}'))
+        self.assertTrue(self.stored().endswith(framed(schema_id, b"\0\x08\1")))
         self.assertEqual(page.complaints(), [])
 
     def test_what_the_command_line_prints_is_encoded_to_the_same_bytes(self):

@@ -3,6 +3,7 @@ streamit_scripts(security client_login client_tls cluster command_line open_node
 streamit_scripts(security console_actions effect quotas LABELS integration security kafka)
 streamit_scripts(security console_forms LABELS integration security kafka)
 streamit_scripts(security identity LABELS integration security kafka threads)
+streamit_scripts(security console_resend LABELS integration security)
 streamit_test(security_oidc LABELS integration security kafka COMMAND test_oidc.py Tokens)
 streamit_test(security_oidc_provider LABELS integration security kafka COMMAND test_oidc.py Keys Cluster)
 streamit_test(security_users LABELS integration security COMMAND test_client.py Commands)
