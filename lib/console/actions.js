@@ -131,7 +131,7 @@ function escaped(data, special) {
   return text === null ? Array.from(data, byte => byte > 127 || byte === 92 ? codes([byte]) : safe(String.fromCharCode(byte))).join('') : safe(text);
 }
 
-const unescaped = text => Uint8Array.from(text.split(/\\x([\da-f]{2})/i).flatMap((piece, i) => [...i % 2 ? unhex(piece) : encode(piece)]));
+const parseEscaped = text => Uint8Array.from(text.split(/\\x([\da-f]{2})/i).flatMap((piece, i) => [...i % 2 ? unhex(piece) : encode(piece)]));
 
 function headersField(headers = []) {
   const text = headers.map(([name, value]) => `${escaped(name, '[\\s=]')}=${value ? escaped(value, '\\n') : '\\N'}`).join('\n');
@@ -141,7 +141,7 @@ function headersField(headers = []) {
   const data = () => input.value.split('\n').filter(line => line.trim()).map(line => {
     const [, name, value] = /^([^=]*)=(.*)$/s.exec(line) ?? [];
     if (name == null) throw new Error(`Expected NAME=VALUE in the headers, not "${line}".`);
-    return [unescaped(name.trim()), value === '\\N' ? null : unescaped(value)];
+    return [parseEscaped(name.trim()), value === '\\N' ? null : parseEscaped(value)];
   });
   return having(input, {data});
 }
@@ -197,7 +197,7 @@ function partField(name) {
       if (input.isUnchanged()) return original.data;
       if (input.disabled || (isKey && !input.value)) return null;
       if (!format.value) throw new Error(`Choose a format for the ${name}.`);
-      if (format.value !== 'hex') return (encoders.get(format.value)?.encode ?? {text: encode, escaped: unescaped}[format.value])(input.value);
+      if (format.value !== 'hex') return (encoders.get(format.value)?.encode ?? {text: encode, escaped: parseEscaped}[format.value])(input.value);
 
       const digits = input.value.replace(/\s/g, '');
       if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) throw new Error(`The ${name} must be pairs of hex digits.`);
@@ -521,7 +521,7 @@ export const resetGroup = ({group}) => dialog(`Reset the offsets of ${group}`, '
   const when = field(zoneLabel('Time'), 'time', {type: 'datetime-local', step: 1, required: true, value: localTime(Date.now() - 3600000).slice(0, 19)});
   const offset = numberField('Offset', 'offset', {required: true});
   const shift = numberField('Offsets (negative: back)', 'shift', {min: -1e15, max: 1e15, required: true});
-  const inputs = [row(topic, partition), row(to, when, offset, shift)], preview = having(element('div'), {ariaLive: 'polite'});
+  const inputs = [row(topic, partition), row(to, when, offset, shift)], preview = having(element('div', 'preview'), {ariaLive: 'polite'});
 
   // The user must have seen the preview of exactly these values.
   const values = () => [topic, partition, to, when, offset, shift].map(one => one.value).join(' ');

@@ -4,7 +4,9 @@
 import base64
 import json
 import subprocess
+import unittest
 
+import browser
 import cluster
 import encode_examples
 import harness
@@ -25,6 +27,7 @@ def bytes_in(line, name):
     return None if line[name] is None else line[name].encode()
 
 
+@unittest.skipUnless(browser.PROGRAM, "no Chromium here: apt-get install chromium-headless-shell")
 class Resend(BrowserCase):
     def cluster(self, *args, **more):
         self.registry = self.enterContext(Registry())
