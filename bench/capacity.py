@@ -17,7 +17,7 @@ from table import Group, Limit, Row
 
 PLAYERS = ("wire", "kafka")
 ROUNDS, SECONDS = 3, 2
-WARM_UP_S, WARM_UP_BYTES = 0.4, 50e6  # of each load, in each turn of the warm-up
+WARM_UP_BYTES = 50e6  # of each load, in each turn of the warm-up
 REQUEST_BATCHES = 4
 
 
@@ -31,9 +31,10 @@ class Replay:
     in_flight: int = 5
     synced: bool = False
     bytes_max: float = 300e6  # of the values on all nodes together; this ends a load before its time
+    warm_up_s: float = 0.3  # in each turn
 
 
-SMALL = Replay("small", "batches of 200 B")
+SMALL = Replay("small", "batches of 200 B", warm_up_s=2)  # a JVM compiles what it has called many times
 LARGE = Replay("large", "batches of 64 KB", batch_records=64, size=1000, bytes_max=2e9)
 SYNCED = Replay("synced", "batches of 200 B, synced", synced=True, bytes_max=100e6)
 SINGLE = Replay("synced-single", "one record at a time, synced", partitions=1, in_flight=1, synced=True, bytes_max=20e6)
@@ -84,7 +85,7 @@ def warm_up(bench, servers):
     """Once for each server, with all loads."""
     with contextlib.ExitStack() as stack:
         commands = [
-            command(servers, stack.enter_context(new_topic(servers, load)), load, WARM_UP_S, WARM_UP_BYTES)
+            command(servers, stack.enter_context(new_topic(servers, load)), load, load.warm_up_s, WARM_UP_BYTES)
             for load in LOADS
         ]
         servers.warm_up(lambda: [measure.run(args) for args in commands])
