@@ -442,7 +442,7 @@ static json_t *build(struct kernel_log *log, int level, const char *component, c
     return line;
 }
 
-/* `03:38:16.123456 info  storage_mmap segment_rolled: a new segment begins  topic="t" offset=5` */
+/* `03:38:16.123456Z info  storage_mmap segment_rolled: a new segment begins  topic="t" offset=5` */
 static char *render_text(json_t *line)
 {
     static const char *const head[] = {"time", "level", "component", "event", "message"};
@@ -462,7 +462,7 @@ static char *render_text(json_t *line)
     }
 
     const char *clock_part = strchr(part[0], 'T');
-    fprintf(stream, "%.15s %-5s %s %s: %s", clock_part == NULL ? "" : clock_part + 1, part[1],
+    fprintf(stream, "%.16s %-5s %s %s: %s", clock_part == NULL ? "" : clock_part + 1, part[1],
             part[2], part[3], part[4]);
 
     /* jansson keeps the order of insertion, so the fields printed above come first. */
@@ -909,7 +909,7 @@ void kernel_log_fatal(const struct kernel_log *log, const char *event, const cha
         fatal_add_field(&line, json, "event", event);
         fatal_add_field(&line, json, "message", msg);
     } else {
-        fatal_add(&line, " error kernel ");
+        fatal_add(&line, "Z error kernel ");
         fatal_add(&line, event);
         fatal_add(&line, ": ");
         fatal_add(&line, msg);

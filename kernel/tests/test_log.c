@@ -194,7 +194,7 @@ static void test_object_text_and_level(void **state)
     kernel_log_event(log_, STI_LOG_ERROR, "broke", "it broke", STI_F_STR("why", "x y"),
                      STI_F_INT("n", 3));
     read_all(buf, sizeof buf);
-    assert_string_equal(buf, "22:13:20.123456 error kernel broke: it broke  why=\"x y\" n=3\n");
+    assert_string_equal(buf, "22:13:20.123456Z error kernel broke: it broke  why=\"x y\" n=3\n");
 
     close_log();
 }
