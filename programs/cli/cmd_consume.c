@@ -1195,7 +1195,7 @@ static const struct cli_option consume_options[] = {
      "the other records too"},
     {"group", "G", OPT_GROUP,
      "read as a member of this consumer group, which stores how far it has read. --from applies to "
-     "topics that are new to the group."},
+     "topics that are new to the group"},
     {"isolation", "I", OPT_ISOLATION,
      "committed: skip aborted records, and read only up to the oldest open transaction; "
      "uncommitted: read all records (default committed)"},
