@@ -21,10 +21,11 @@ import sbom
 
 ROOT = Path(__file__).resolve().parent.parent
 
-# Not those that use an outside service, which a test of an application does not have.
-PLUGINS = """auth_acl coordinator_range coordinator_sticky http_records metadata_local metadata_raft metrics_prom
-    objects_folder peer_grpc replication_isr replication_none storage_memory storage_mmap transport_grpc transport_kafka
-    transport_http transport_tcp mqtt schema_registry validator_json""".split()
+# Not those that use an outside service, which a test of an application does not have. A forwarder's centre can be a
+# second cluster of the test.
+PLUGINS = """auth_acl coordinator_range coordinator_sticky forwarder_kafka http_records metadata_local metadata_raft
+    metrics_prom mqtt objects_folder peer_grpc replication_isr replication_none schema_registry storage_memory
+    storage_mmap transport_grpc transport_http transport_kafka transport_tcp validator_json""".split()
 
 PROTOBUF_PARSER = "lib/streamit/schema_registry_protobuf"
 REGISTRY_CLIENT = "lib/streamit-registry.so"  # the command line loads it at run time
