@@ -70,6 +70,12 @@ external:
 schemaRegistry:
   enabled: false
 
+# Records over HTTP on port 8086, and MQTT on port 1883, with the same protection as the schema registry.
+httpRecords:
+  enabled: false
+mqtt:
+  enabled: false
+
 # An S3 bucket for tiered topics. Further options go into config.plugins.objects_s3.
 tieredStorage:
   enabled: false

@@ -58,6 +58,18 @@ plugins:
     port: 8085
     {{- if include "streamit.https" . }}{{ toYaml $tls | nindent 4 }}{{ end }}
   {{- end }}
+  {{- if (.Values.httpRecords).enabled }}
+  http_records: {}
+  records_http:
+    file: transport_http.so
+    handler: http_records
+    port: 8086
+    {{- if include "streamit.https" . }}{{ toYaml $tls | nindent 4 }}{{ end }}
+  {{- end }}
+  {{- if (.Values.mqtt).enabled }}
+  mqtt: {}
+  mqtt_tcp: {{ merge (dict "file" "transport_tcp.so" "protocol" "mqtt" "port" 1883) $tls | toJson }}
+  {{- end }}
   {{- if .Values.auth.secretName }}
   auth_acl:
     superusers: [ {{ .Values.auth.superuser | quote }} ]

@@ -60,6 +60,19 @@ app.kubernetes.io/component: node
 {{ if and .Values.tls.secretName (eq .Values.tls.mode "require") }}true{{ end }}
 {{- end }}
 
+{{/* The ports for clients that a value turns on, as YAML: each name with its number. */}}
+{{- define "streamit.optionalPorts" }}
+{{- if (.Values.schemaRegistry).enabled }}
+registry: 8085
+{{- end }}
+{{- if (.Values.httpRecords).enabled }}
+records: 8086
+{{- end }}
+{{- if (.Values.mqtt).enabled }}
+mqtt: 1883
+{{- end }}
+{{- end }}
+
 {{/* What all pods have in common. */}}
 {{- define "streamit.pod" -}}
 automountServiceAccountToken: false

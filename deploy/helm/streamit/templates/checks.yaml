@@ -32,7 +32,7 @@
 {{- end }}
 
 {{- /* With another client port, each pod would become ready, and the rollout would cut off all clients. */}}
-{{- range list "transport_kafka" "transport_kafka_external" "transport_grpc" "peer_grpc" "metrics_prom" "registry_http" }}
+{{- range list "transport_kafka" "transport_kafka_external" "transport_grpc" "peer_grpc" "metrics_prom" "registry_http" "records_http" "mqtt_tcp" }}
 {{- if hasKey (dig "plugins" . dict $config) "port" }}
 {{- fail (printf "config.plugins.%s.port cannot be set: the Services and the NetworkPolicy have fixed ports" .) }}
 {{- end }}

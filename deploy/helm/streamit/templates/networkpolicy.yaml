@@ -14,7 +14,7 @@ spec:
     - from:
         - podSelector:
             matchLabels: {{- include "streamit.selectorLabels" . | nindent 14 }}
-    - ports: [ { port: 8080 }, { port: 9092 }{{ if (.Values.schemaRegistry).enabled }}, { port: 8085 }{{ end }} ]
+    - ports: [ { port: 8080 }, { port: 9092 }{{ range include "streamit.optionalPorts" . | fromYaml }}, { port: {{ . }} }{{ end }} ]
       from: {{ toJson .Values.networkPolicy.clients }}
     - ports: [ { port: 9090 } ]
       from: {{ toJson .Values.networkPolicy.http }}

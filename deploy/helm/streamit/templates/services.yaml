@@ -31,9 +31,9 @@ spec:
     - { name: clients, port: 8080 }
     - { name: console, port: 9090 }
     - { name: kafka, port: 9092 }
-    {{- if (.Values.schemaRegistry).enabled }}
+    {{- range $portName, $port := include "streamit.optionalPorts" . | fromYaml }}
     # By name, so that during a rollout only the pods that have the port get requests.
-    - { name: registry, port: 8085, targetPort: registry }
+    - { name: {{ $portName }}, port: {{ $port }}, targetPort: {{ $portName }} }
     {{- end }}
 {{- if .Values.external.enabled }}
 {{- range $n := until (int .Values.replicas) }}

@@ -102,8 +102,8 @@ spec:
             - { name: nodes, containerPort: 8081 }
             - { name: metrics, containerPort: 9090 }
             - { name: kafka, containerPort: 9092 }
-            {{- if (.Values.schemaRegistry).enabled }}
-            - { name: registry, containerPort: 8085 }
+            {{- range $portName, $port := include "streamit.optionalPorts" . | fromYaml }}
+            - { name: {{ $portName }}, containerPort: {{ $port }} }
             {{- end }}
             {{- if .Values.external.enabled }}
             - { name: external, containerPort: 9094 }
