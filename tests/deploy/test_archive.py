@@ -6,6 +6,7 @@ import json
 import os
 import platform
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -13,6 +14,7 @@ import unittest
 
 import containers
 import harness
+import shipped_plugins
 from wheels import make_wheel
 
 FROM_SYSTEM = re.compile(r"lib(c|m|dl|pthread|resolv|rt|stdc\+\+|gcc_s)\.so")
@@ -26,8 +28,10 @@ for program in bin/streamit bin/streamit-mirror bin/streamit-conform; do $progra
 for plugin in "$PWD"/lib/streamit/*.so; do bin/streamit plugin check "$plugin"; done
 lib/streamit/schema_registry_protobuf --version
 
+{add_plugins} -i etc/standalone.cfg
 {node} 2> node.log &
 retry bin/streamit topic create --name single
+PATH=$PWD/bin:$PATH {use_plugins}
 kill $!; wait $!
 
 {cluster} > cluster.log &
@@ -49,6 +53,10 @@ with streamit.Cluster(3) as cluster:
     cluster.leader("t").kill()
     assert cluster.cli("consume", "--topic", "t", "--from", "beginning", "--count", "1").strip() == "kept"
 '
+
+export PYTHONPATH=/tmp/site PATH=/tmp/site/bin:$PATH HOME=/tmp
+streamit dev {options} &
+{use_plugins}
 """
 # With this variable, expat prints the salt of its hash tables to stderr. That uses all of expat_compat.c.
 PARSE_XML = """import ctypes, os, sys
@@ -67,13 +75,19 @@ def make_archive(folder):
     return archive
 
 
+def run_steps(root, steps, **commands):
+    """Run them as an ordinary user in the file system `root`."""
+    script = steps.format(use_plugins=shlex.join(shipped_plugins.command()), **commands)
+    containers.run_inside(root, script, user="1234", network=False)
+
+
 def run_archive(root):
-    """Follow the archive's README as an ordinary user in the file system `root`."""
+    """Follow the archive's README."""
     make_archive(root)
     readme = harness.read(os.path.join(harness.ROOT, "deploy/archive/README.md.in")).decode()
     node, cluster = re.findall(r"^```sh\n(.*)\n```", readme, re.M)
     (show,) = re.findall(r"`(.*?)` shows it", readme)
-    containers.run_inside(root, STEPS.format(show=show, node=node, cluster=cluster), user="1234", network=False)
+    run_steps(root, STEPS, show=show, node=node, cluster=cluster, add_plugins=shipped_plugins.sed())
 
 
 class Unpacked(harness.TestCase):
@@ -132,7 +146,8 @@ class OldGlibc(harness.TestCase):
         root, old = self.path("machine"), self.path("old")
         create = ("micromamba", "create", "--yes", "--quiet", "--no-pyc", "--channel", "conda-forge", "--prefix")
         containers.sh(*create, old, "sysroot_linux-64=2.34", "libstdcxx-ng=11.4.0", "libgcc-ng=11.4.0")
-        containers.sh(*create, f"{root}/usr", "python=3.9", "pip", "bash", "coreutils", "diffutils", "tar", "gzip")
+        tools = "bash", "coreutils", "diffutils", "gzip", "sed", "tar"
+        containers.sh(*create, f"{root}/usr", "python=3.9", "pip", *tools)
 
         # The loader searches /lib64, so our programs do not find the libraries of these tools in /usr/lib.
         os.rename(f"{old}/x86_64-conda-linux-gnu/sysroot/lib64", f"{root}/lib64")
@@ -148,7 +163,8 @@ class OldGlibc(harness.TestCase):
 
         run_archive(root)
         make_wheel(root)
-        containers.run_inside(root, WHEEL_STEPS, user="1234", network=False)
+        options = [f"--set={name}={value}" for name, value in shipped_plugins.dev_options().items()]
+        run_steps(root, WHEEL_STEPS, options=shlex.join(options))
 
 
 if __name__ == "__main__":

@@ -18,12 +18,14 @@ import certificates
 import containers
 import harness
 import kube
+import shipped_plugins
 
 CHART = os.path.join(harness.ROOT, "deploy/helm/streamit")
 DOMAIN = "streamit.shop.svc.cluster.local"
 SHOP = "/api/v1/namespaces/shop"
 PODS = [f"streamit-{n}" for n in range(5)]
 PARTITIONS = 10
+SERVICES = {"schemaRegistry": {"enabled": True}, "httpRecords": {"enabled": True}, "mqtt": {"enabled": True}}
 SECURE = {
     "tls": {"secretName": "tls"},
     "auth": {
@@ -33,7 +35,7 @@ SECURE = {
     "zones": {"enabled": True},
     "external": {"enabled": True, "host": "localhost"},
     "monitoring": {"enabled": True},
-    "schemaRegistry": {"enabled": True},
+    **SERVICES,
 }
 
 
@@ -163,7 +165,7 @@ class Rendered(ChartCase):
                 "plugins": {"second": {"file": "transport_kafka.so", "port": 0}},
                 "topics": [{"name": "a", "partitions": 6, "config": ["cleanup.policy=compact"]}, {"name": "b"}],
             },
-            schemaRegistry={"enabled": True},
+            **SERVICES,
             tieredStorage={"enabled": True, "endpoint": "https://localhost", "bucket": "records", "secretName": "s3"},
         )
         config = objects["StatefulSet", "streamit"]["spec"]["template"]["metadata"]["annotations"]["streamit/config"]
@@ -223,22 +225,32 @@ class Rendered(ChartCase):
         self.assertEqual([name for kind, name in selected if kind == "Service"], ["streamit"])
         self.assertIn({"targetLabel": "job", "replacement": "streamit"}, monitor["endpoints"][0]["relabelings"])
 
-    def test_the_schema_registry_is_one_value(self):
-        self.assertNotRegex(str(self.render()), "8085|registry_http")
-        self.assertEqual(self.render(schemaRegistry=None), self.render(), "as after --reuse-values")
-
+    def test_the_registry_http_and_mqtt_are_one_value_each(self):
         clients = [{"podSelector": {"matchLabels": {"team": "shop"}}}]
-        objects = self.render(**SECURE, networkPolicy={"clients": clients})
-        rules = objects["NetworkPolicy", "streamit"]["spec"]["ingress"]
-        self.assertEqual([rule["from"] for rule in rules if {"port": 8085} in rule.get("ports", [])], [clients])
+        default = self.render()
+        self.assertEqual(self.render(**dict.fromkeys(SERVICES)), default, "as after --reuse-values")
 
-        pod = objects["StatefulSet", "streamit"]["spec"]["template"]
-        (port,) = [port for port in objects["Service", "streamit-bootstrap"]["spec"]["ports"] if port["port"] == 8085]
-        self.assertIn({"name": port["targetPort"], "containerPort": 8085}, pod["spec"]["containers"][0]["ports"])
-        self.assertRegex(pod["metadata"]["annotations"]["streamit/config"], 'registry_http: {[^}]*tls = "require"')
+        for value, listener, number, accepts_both in [
+            ("schemaRegistry", "registry_http", 8085, False),
+            ("httpRecords", "records_http", 8086, False),
+            ("mqtt", "mqtt_tcp", 1883, True),
+        ]:
+            self.assertNotRegex(str(default), rf"\b{number}\b|{listener}")
 
-        accepting = self.render(schemaRegistry={"enabled": True}, tls={"secretName": "tls", "mode": "accept"})
-        self.assertNotRegex(str(accepting), "registry_http: {[^}]*tls")
+            enabled = {value: {"enabled": True}}
+            objects = self.render(**enabled, tls=SECURE["tls"], networkPolicy={"clients": clients})
+            rules = objects["NetworkPolicy", "streamit"]["spec"]["ingress"]
+            self.assertEqual([rule["from"] for rule in rules if {"port": number} in rule.get("ports", [])], [clients])
+
+            pod = objects["StatefulSet", "streamit"]["spec"]["template"]
+            (port,) = [
+                row for row in objects["Service", "streamit-bootstrap"]["spec"]["ports"] if row["port"] == number
+            ]
+            self.assertIn({"name": port["targetPort"], "containerPort": number}, pod["spec"]["containers"][0]["ports"])
+            self.assertRegex(pod["metadata"]["annotations"]["streamit/config"], listener + ': {[^}]*tls = "require"')
+
+            accepting = self.render(**enabled, tls={"secretName": "tls", "mode": "accept"})
+            self.assertEqual(bool(re.search(listener + ": {[^}]*tls", str(accepting))), accepts_both)
 
     def test_the_peer_port_is_closed_to_others(self):
         rules = self.render()["NetworkPolicy", "streamit"]["spec"]["ingress"]
@@ -477,6 +489,12 @@ class Installed(ChartCase):
 
         self.kubelet.down = set()
         self.wait_endpoints(PODS)
+
+    def test_the_registry_http_mqtt_and_the_forwarder_work(self):
+        self.values = {"minReadySeconds": 1, **SERVICES}
+        self.upgrade(config={"plugins": {"forwarder_kafka": shipped_plugins.forwarder()}})
+        _, output = self.execute(PODS[0], *shipped_plugins.command([8085, 8086, 1883]))
+        self.assertIn(shipped_plugins.PASSED, output)
 
     def test_a_default_cluster_is_secured_in_two_upgrades(self):
         self.values = {"minReadySeconds": 1}

@@ -5,6 +5,7 @@ If $STREAMIT_IMAGE_STORE names a folder, the layers stay there for the next run:
 
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -15,6 +16,7 @@ import unittest
 import containers
 import harness
 import kafka_java
+import shipped_plugins
 from packages import install
 
 HERE = os.path.dirname(os.path.abspath(__file__))
@@ -161,6 +163,14 @@ class Image(harness.TestCase):
         root = self.buildah("mount", self.buildah("from", "--pull=never", IMAGE))
         environment = {**os.environ, "STREAMIT_IMAGE": root}
         subprocess.run([sys.executable, f"{HERE}/test_compose.py"], env=environment, check=True)
+
+    def test_the_registry_http_mqtt_and_the_forwarder_work(self):
+        configure = f"{shipped_plugins.sed(has_registry=True)} /etc/streamit/dev.cfg > /tmp/node.cfg"
+        node = ["sh", "-ec", f"{configure}; exec streamitd --config /tmp/node.cfg"]
+        start = shlex.join(["podman", "run", "--detach", "--name=node", IMAGE, *node])
+        use = shlex.join(["podman", "exec", "node", *shipped_plugins.command()])
+        output = self.with_podman("sh", "-ec", f"{start}; {use} || {{ podman logs node; false; }}")
+        self.assertIn(shipped_plugins.PASSED, output)
 
     def test_a_failed_start_is_not_reported_as_ready(self):
         # cat waits until no process is left that could print.

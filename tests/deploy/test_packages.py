@@ -5,6 +5,7 @@ removed and purged."""
 import glob
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import time
@@ -12,6 +13,7 @@ import unittest
 
 import containers
 import harness
+import shipped_plugins
 
 TOOLS = ("debootstrap", "systemd-nspawn", "dh", "chrpath")
 BOOT_S = 600
@@ -47,11 +49,17 @@ streamitd --config /usr/share/doc/streamit/examples/broker1.cfg --check
 ls /usr/share/bash-completion/completions/streamit /usr/share/zsh/vendor-completions/_streamit
 ls /usr/share/fish/vendor_completions.d/streamit.fish
 
-: the plugin for S3
-/usr/lib/streamit/schema_registry_protobuf --version
+: the registry with its Protobuf parser, HTTP, MQTT and the forwarder work in the sandbox of the unit
+rm /run/systemd/system/streamit.service.d/test.conf
+systemctl daemon-reload
+{add_plugins} -i /etc/streamit/streamit.cfg
+systemctl restart streamit
+grep -x 'Seccomp:.2' "/proc/$(systemctl show -P MainPID streamit)/status"
+{use_plugins}
+
+: the plugins for outside services
 streamit plugin check /usr/lib/streamit/objects_s3.so
 streamit plugin check /usr/lib/streamit/auth_oidc.so
-streamit plugin check /usr/lib/streamit/forwarder_kafka.so
 streamit plugin check /usr/lib/streamit/validator_schema_id.so
 
 : removal and purge keep the data
@@ -118,7 +126,8 @@ class Packages(harness.TestCase):
             "apt-get install -y --no-install-recommends systemd-sysv /packages/streamit-s3_*.deb /packages/streamit-oidc_*.deb /packages/streamit-schema-id_*.deb "
             "/packages/streamit-mirror_*.deb /packages/streamit-forwarder_*.deb",
         )
-        self.write("steps", STEPS)
+        use_plugins = shlex.join(shipped_plugins.command())
+        self.write("steps", STEPS.format(add_plugins=shipped_plugins.sed(), use_plugins=use_plugins))
         self.write("etc/hosts", "127.0.0.1 localhost\n")
         self.write("etc/systemd/system/steps.service", SERVICE)
         boot = [

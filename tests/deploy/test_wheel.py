@@ -15,6 +15,7 @@ from unittest import mock
 
 import harness
 import imports
+import shipped_plugins
 from wheels import make_wheel
 
 # The forked child has all descriptors of pytest, and outlives it until its input ends.
@@ -117,6 +118,19 @@ class Installed(WheelTest):
         urls = cluster.schema_registry_url.split(",")
         self.assertEqual([post(f"{url}/subjects/s/versions", schema)["id"] for url in urls], [1, 1])
         self.assertEqual(post(f"{cluster.nodes[1].records_url}/topics/t", "hello")["offset"], 0)
+
+    def test_the_registry_http_mqtt_and_the_forwarder_work(self):
+        kafka_port, mqtt_port = harness.reserve_port(), harness.reserve_port()
+        (node,) = self.cluster(1, options=shipped_plugins.dev_options(kafka_port, mqtt_port)).nodes
+
+        ports = [url.rpartition(":")[2] for url in (node.schema_registry_url, node.records_url)]
+        environment = {
+            "PATH": f"{self.site}/bin:{os.defpath}",
+            "PYTHONPATH": self.site,
+            "STREAMIT_SERVER": node.grpc_server,
+        }
+        output = subprocess.check_output(shipped_plugins.command([*ports, mqtt_port]), env=environment, text=True)
+        self.assertIn(shipped_plugins.PASSED, output)
 
     def test_the_command_uses_the_registry(self):
         cluster = self.cluster(1)
