@@ -73,9 +73,9 @@ def unsubscribe(*filters, properties=None):
 
 
 class Connection:
-    def __init__(self, address, tls=None):
+    def __init__(self, address, tls=None, timeout_s=harness.WAIT_S):
         host, _, port = address.rpartition(":")
-        self.socket = socket.create_connection((host, int(port)), harness.WAIT_S)
+        self.socket = socket.create_connection((host, int(port)), timeout_s)
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_hostname=host)
         self.file = self.socket.makefile("rb")
@@ -102,6 +102,10 @@ class Connection:
 
         length, shift, digit = 0, 0, 128
         while digit & 128:
-            digit = self.file.read(1)[0]
+            if not (byte := self.file.read(1)):
+                return None
+            digit = byte[0]
             length, shift = length | (digit & 127) << shift, shift + 7
-        return first[0], self.file.read(length)
+
+        body = self.file.read(length)
+        return (first[0], body) if len(body) == length else None

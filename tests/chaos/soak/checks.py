@@ -17,6 +17,8 @@ class Stream:
     """The records of one producer in one partition, numbered from 0 in the order of the sends. No fault lasts as long
     as a producer retries, so each record must be stored unless its transaction is aborted. Any thread may call."""
 
+    repeats = False  # may a record be stored twice?
+
     def __init__(self, name, report, keys=None):
         """`keys`: the topic is compacted, and record N + keys has the key of record N."""
         self.name, self.report, self.keys = name, report, keys
@@ -62,6 +64,31 @@ class Stream:
         return [number for number in range(first, min(end, len(self.offsets))) if number not in self.aborted]
 
 
+class RetriedStream(Stream):
+    """A stream without idempotence: HTTP, MQTT or a forwarder. A retry may store a record again, also after later
+    ones. But the first copies are in order, and `offsets` has the lowest offset of each record."""
+
+    repeats = True
+
+    def __init__(self, name, report, owners):
+        """The streams of one partition share the dictionary `owners`, which gets the record at each offset."""
+        super().__init__(name, report)
+        self.owners = owners
+
+    def locate(self, client, number, offset):
+        """`offset` is None if the protocol has none."""
+        with self.lock:
+            if number >= len(self.offsets):
+                self.report("never sent", self.name, f"{client} got record {number}")
+            elif offset is not None:
+                if self.offsets[number] == UNKNOWN or offset < self.offsets[number]:
+                    self.offsets[number] = offset
+
+                owner = self.owners.setdefault(offset, (self.name, number))
+                if owner != (self.name, number):
+                    self.report("two records", self.name, f"offset {offset}: {owner}; {client}: record {number}")
+
+
 class Cursor:
     """How far one reader has got in each stream."""
 
@@ -76,7 +103,7 @@ class Cursor:
         due = self.next.get(stream, 0)
         if number > due:
             self.expect(stream, number)
-        elif number < due and not self.repeats:
+        elif number < due and not (self.repeats or stream.repeats):
             stream.report("repeated or out of order", stream.name, f"{self.name} got record {number} after {due - 1}")
 
         self.next[stream] = max(due, number + 1)
@@ -114,6 +141,25 @@ class QueueCursor(Cursor):
 
     def missing(self, stream, end):
         return [number for number, state in enumerate(self.states[stream][:end].ljust(end, b"\0")) if not state]
+
+
+class SchemaIds:
+    """A schema keeps its id, and an id its schema, also after a deletion. Any thread may call."""
+
+    def __init__(self, report):
+        self.report = report
+        self.ids, self.names = {}, {}  # by name, and by id
+
+    def observe(self, client, name, schema_id):
+        """The registry has paired these two. One of them is None if it has not found the other."""
+        if name is None or schema_id is None:
+            self.report("lost", "schemas", f"{client} lacks {name or f'the id {schema_id}'}")
+            return
+
+        if self.ids.setdefault(name, schema_id) != schema_id:
+            self.report("id changed", "schemas", f"{name}: {self.ids[name]}; {client}: {schema_id}")
+        if self.names.setdefault(schema_id, name) != name:
+            self.report("id repeated", "schemas", f"{schema_id}: {self.names[schema_id]}; {client}: {name}")
 
 
 class Progress:

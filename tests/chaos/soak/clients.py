@@ -21,7 +21,8 @@ import kafka_queue
 from client_driver import Driver
 from cluster_load import ENDLESS
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
-from deployment import PASSWORD, USER
+from deployment import GATEWAY_TOPIC, PASSWORD, SHARED_TOPIC, USER
+from gateways import Gateways
 
 TOPICS = {
     "plain": [],
@@ -30,7 +31,7 @@ TOPICS = {
     "transactional": [],
     "queue": [],
 }
-SHARED_TOPIC = "shared"  # keeps the state of short-lived producers and groups until that expires
+READ_TOPICS = [*TOPICS, GATEWAY_TOPIC]
 KAFKA_GROUP, DRIVER_GROUP, QUEUE_GROUP = "readers", "g", "workers"
 PARTITIONS = range(3)
 BURST, SIZE, PERIOD_S = 10, 200, 0.5  # each producer sends BURST records of SIZE bytes to each partition in a period
@@ -190,6 +191,9 @@ class Clients:
         self.committed = {}  # the sum of each group's offsets after the latest event
         self.churned = 0
 
+        self.gateways = Gateways(self)
+        self.streams.update(self.gateways.streams)
+
     def kafka_config(self, options):
         return {
             "bootstrap.servers": self.deployment.cluster.kafka,
@@ -214,24 +218,27 @@ class Clients:
         return thread
 
     def start(self):
-        for topic, settings in {**TOPICS, SHARED_TOPIC: []}.items():
+        for topic, settings in {**TOPICS, SHARED_TOPIC: [], GATEWAY_TOPIC: []}.items():
             self.deployment.cli("topic", "create", topic, "--partitions", len(PARTITIONS), "--replication=3", *settings)
         self.deployment.cli("group", "alter", QUEUE_GROUP, "--config=share.auto.offset.reset=earliest")
-        self.deployment.start_mirror(TOPICS, [KAFKA_GROUP, DRIVER_GROUP])
+        self.deployment.start_mirror(READ_TOPICS, [KAFKA_GROUP, DRIVER_GROUP])
+        self.deployment.start_site()
 
         for topic, producer in itertools.product(TOPICS, PRODUCERS):
             self.writers.append(self._thread(f"{producer.library} producer of {topic}", self._produce, producer, topic))
         for name, visit in ("librdkafka churn", self._visit_kafka), ("command line churn", self._visit_cli):
             self.writers.append(self._thread(name, self._churn, name, visit))
         self.writers.append(self._thread("changes of settings", self._change_settings))
+        self.writers += [self._thread(name, run) for name, run in self.gateways.threads().items()]
 
         for cursor, topics, run in (
-            (self.reference, TOPICS, self._read_kafka),
-            (checks.Cursor("libstreamit reader"), TOPICS, self._read_driver),
-            (checks.Cursor("standby reader"), TOPICS, functools.partial(self._read_kafka, standby=True)),
+            (self.reference, READ_TOPICS, self._read_kafka),
+            (checks.Cursor("libstreamit reader"), READ_TOPICS, self._read_driver),
+            (checks.Cursor("standby reader"), READ_TOPICS, functools.partial(self._read_kafka, standby=True)),
             (checks.Cursor("librdkafka group", repeats=True), ["plain"], self._read_kafka),
             (checks.Cursor("libstreamit group", repeats=True), ["plain"], self._read_driver),
             (self.queue, ["queue"], self._work),
+            (checks.Cursor("HTTP reader"), [GATEWAY_TOPIC], self.gateways.read_http),
         ):
             self.cursors[cursor] = topics
             for topic, partition in itertools.product(topics, PARTITIONS):
@@ -289,10 +296,14 @@ class Clients:
         library, first, index = value.split(".")
         return self.streams[topic, partition, library], int(first) + int(index)
 
-    def _read(self, cursor, topic, partition, offset, value):
+    def read(self, cursor, topic, partition, offset, value):
         stream, number = self._identify(topic, partition, value)
         if number >= cursor.next.get(stream, 0):
             self.progress.made(f"{cursor.name} of {topic}-{partition}")
+
+            # The site acknowledges its records by itself. Only their arrival shows that the forwarder continues.
+            if cursor is self.reference and stream is self.streams.get((topic, partition, "site")):
+                self.progress.made(f"forwarder to {topic}-{partition}")
         cursor.read(stream, number, offset)
 
     def _consumer(self, group=None, standby=False, **more):
@@ -322,7 +333,7 @@ class Clients:
 
             while not self.stop_reading.is_set():
                 for record in self._poll(consumer):
-                    self._read(cursor, *record)
+                    self.read(cursor, *record)
 
     def _read_driver(self, cursor, topics):
         driver = self.driver()
@@ -339,7 +350,7 @@ class Clients:
             for kind, *words in driver.take():
                 assert kind != "lost", words
                 if kind == "record":
-                    self._read(cursor, words[0], int(words[1]), int(words[2]), words[3])
+                    self.read(cursor, words[0], int(words[1]), int(words[2]), words[3])
 
     def _work(self, cursor, topics):
         def identify(job):
@@ -371,7 +382,7 @@ class Clients:
         start = self.checkpoints[0][1]
         self.checkpoints.append((now, ends))
 
-        offsets = dict.fromkeys(itertools.product(TOPICS, PARTITIONS), 0)
+        offsets = dict.fromkeys(itertools.product(READ_TOPICS, PARTITIONS), 0)
         for (topic, partition, _), stream in self.streams.items():
             if stream in start:
                 offsets[topic, partition] = max(offsets[topic, partition], stream.offsets[start[stream] - 1] + 1)
@@ -495,6 +506,7 @@ class Clients:
             harness.until("all is read", lambda: not any(cursor.missing(*rest) for cursor, *rest in due), timeout=60)
         for cursor, stream, end in due:
             cursor.expect(stream, end)
+        self.gateways.check_every_node(all_schemas=True)
 
         if left := re.findall(r"\S+-churn-\d+", self.deployment.cli("topic", "list")):
             self.report("not deleted", "short-lived topics", " ".join(left))

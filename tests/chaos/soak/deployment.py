@@ -1,4 +1,4 @@
-"""Six nodes in three zones, a standby and its mirror; and the events that happen to them."""
+"""Six nodes in three zones, a standby and its mirror, and a remote site; and the events that happen to them."""
 
 import errno
 import itertools
@@ -23,6 +23,19 @@ ZONES = "abc"
 OUTAGE_S = checks.STALL_S + 5  # a client that only waits for the end of a fault must fail the test
 REPAIR_AFTER_S = 2 * OUTAGE_S
 USER, PASSWORD = "app", "password-of-the-soak-test"
+SHARED_TOPIC = "shared"  # keeps the state of short-lived producers and groups until that expires
+GATEWAY_TOPIC = "gateways"  # gets the records of HTTP, MQTT and the site
+
+REGISTRY_PORT, RECORDS_PORT, MQTT_PORT = 7085, 7086, 7083
+GATEWAYS = """
+  schema_registry: { };
+  http_records: { };
+  mqtt: { };
+  registry_http: { file = "transport_http.so"; handler = "schema_registry"; };
+  transport_http: { handler = "http_records"; };
+  transport_tcp: { protocol = "mqtt"; };
+"""
+GATEWAY_PORTS = {"registry_http": REGISTRY_PORT, "transport_http": RECORDS_PORT, "transport_tcp": MQTT_PORT}
 
 # All other options have their defaults.
 RETENTION = [
@@ -52,6 +65,7 @@ class Deployment:
         self.store = os.path.join(folder, "store")
         self.mirror = None
         self.links = links.Links()
+        self.zone_cut_off = None
 
         self.cluster = cluster.Cluster(folder, brokers=6, sets=[METADATA_RETENTION], proxied=True)
         self.cluster.options = self.login("admin")
@@ -62,6 +76,8 @@ class Deployment:
 
         self.standby = harness.Node(folder, "standby")
         self._configure(self.standby, self.ca.node(1000, "localhost,127.0.0.1"))
+
+        self.site = harness.Node(folder, "site", config=os.path.join(harness.ROOT, "etc", "site.cfg"))
 
     def _write(self, name, text):
         path = os.path.join(self.folder, name)
@@ -80,7 +96,10 @@ class Deployment:
 
     def _place(self, node, zone):
         node.config = harness.with_store(self.folder, node.config)
-        self._configure(node, self.ca.node(node.id, node.host), "peer_grpc")
+        node.config = harness.with_plugins(self.folder, GATEWAYS, node.config)
+        for listener, port in GATEWAY_PORTS.items():
+            node.sets += [f"plugins.{listener}.host={node.host}", f"plugins.{listener}.port={port}"]
+        self._configure(node, self.ca.node(node.id, node.host), "peer_grpc", *GATEWAY_PORTS)
         node.sets += [f"broker.rack={zone}", f"broker.repair_after_ms={REPAIR_AFTER_S}s"]
 
         self.zones[node.id] = zone
@@ -103,6 +122,13 @@ class Deployment:
             "sasl.username": USER,
             "sasl.password": PASSWORD,
         }
+
+    def _kafka_properties(self):
+        """The path of a file with `kafka_login`."""
+        return self._write("kafka.properties", "".join(f"{key}={value}\n" for key, value in self.kafka_login().items()))
+
+    def is_cut_off(self, node):
+        return self.zones[node.id] == self.zone_cut_off
 
     def connect(self, address):
         """A Kafka connection that has logged in. Raises OSError if the node does not serve."""
@@ -134,14 +160,23 @@ class Deployment:
             self.cli("acl", "add", "--principal", USER, "--allow=all", *everything, server=server)
 
     def start_mirror(self, topics, groups):
-        properties = "".join(f"{key}={value}\n" for key, value in self.kafka_login().items())
-        source = ["--from", self.cluster.kafka, "--from-config", self._write("mirror.properties", properties)]
+        source = ["--from", self.cluster.kafka, "--from-config", self._kafka_properties()]
         target = ["--server", self.standby.server, "--replication", 1, *self.login("admin")]
         selection = ["--topics", "|".join(topics), "--groups", "|".join(groups)]
         self.mirror = mirrors.Mirror(os.path.join(self.folder, "mirror"), [*source, *target, *selection])
 
         for topic in topics:
             self.mirror.until(topic, lambda: self.cluster.ask("topic", "describe", topic, server=self.standby.server))
+
+    def start_site(self):
+        forwarder = {
+            "to": self.cluster.kafka,
+            "target": GATEWAY_TOPIC,
+            "properties": f"file:{self._kafka_properties()}",
+        }
+        self.site.sets += [f"plugins.forwarder_kafka.{key}={value}" for key, value in forwarder.items()]
+        self.site.sets += ["plugins.transport_tcp.host=127.0.0.1", "plugins.transport_tcp.port=0"]
+        self.site.start()
 
     def wait_healthy(self):
         """Wait until the cluster can lose any zone."""
@@ -162,7 +197,7 @@ class Deployment:
 
     def check_processes(self):
         assert self.mirror.process.poll() is None, self.mirror.result()
-        for node in *self.cluster.running, self.standby:
+        for node in *self.cluster.running, self.standby, self.site:
             assert not node.complaints(), f"{node.name}: {node.first_complaint()}"
             assert node.process.poll() is None, f"{node.name} has ended with {node.process.returncode}"
             node.forget_log()
@@ -170,8 +205,9 @@ class Deployment:
     def close(self):
         if self.mirror:
             self.mirror.kill()
-        if self.standby.process:
-            self.standby.kill()
+        for node in self.standby, self.site:
+            if node.process:
+                node.kill()
         self.cluster.close()
 
     # ---- events: each returns what it has happened to
@@ -197,10 +233,11 @@ class Deployment:
 
     def cut_zone(self):
         """Clients still reach the nodes of the zone."""
-        zone = self.rng.choice(ZONES)
+        zone = self.zone_cut_off = self.rng.choice(ZONES)
         self.links.call("cut", zone)
         time.sleep(OUTAGE_S)
         self.links.call("heal")
+        self.zone_cut_off = None
         return f"zone {zone}"
 
     def fail_disk(self):

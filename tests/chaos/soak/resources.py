@@ -8,7 +8,7 @@ import statistics
 
 MIB = 1 << 20
 STEADY, OTHERS = "node 1 (never restarted)", "other nodes (mean)"
-COLORS = {STEADY: "#d9480f", OTHERS: "#1c7ed6", "standby": "#2f9e44", "mirror": "#ae3ec9"}
+COLORS = {STEADY: "#d9480f", OTHERS: "#1c7ed6", "standby": "#2f9e44", "mirror": "#ae3ec9", "site": "#e8a200"}
 GRAY = "#808890"  # readable on light and dark pages
 METADATA, INTERNAL, DATA, OTHER = "disk: metadata", "disk: internal topics", "disk: topics", "disk: other files"
 WAIT = "longest wait of a client"
@@ -58,9 +58,11 @@ def sample(deployment):
         for resource in "memory", "descriptors", DATA, INTERNAL, METADATA, OTHER:
             values[resource, source] = statistics.fmean([each[resource] for each in usages if resource in each] or [0])
 
-    mirror = process_usage(deployment.mirror.process)
-    for resource in "memory", "descriptors":
-        values[resource, "mirror"] = mirror.get(resource, 0)
+    # The site keeps its records by size, so its disk grows for longer than a run.
+    for source, process in ("mirror", deployment.mirror.process), ("site", deployment.site.process):
+        usage = process_usage(process)
+        for resource in "memory", "descriptors":
+            values[resource, source] = usage.get(resource, 0)
 
     values["disk: object store", "cluster"] = sum(disk_usage(deployment.store).values())
     return values
@@ -102,7 +104,7 @@ def chart(samples, note):
         "<title>Resources during the soak test</title>",
     ]
     for index, (source, color) in enumerate(COLORS.items()):
-        out.append(f'<text x="{40 + index * PANEL_WIDTH // 2}" y="16" fill="{color}">&#9632; {source}</text>')
+        out.append(f'<text x="{40 + index * width // len(COLORS)}" y="16" fill="{color}">&#9632; {source}</text>')
 
     for index, resource in enumerate(resources):
         x, y = 40 + index % 2 * PANEL_WIDTH, 56 + index // 2 * PANEL_HEIGHT

@@ -93,6 +93,7 @@ class Soak:
         took_s = self.elapsed_s() - began_s
 
         self.clients.reread()
+        self.clients.gateways.check_every_node()
         self.clients.wait_groups_mirrored()
         time.sleep(max(0, began_s + EVENT_S - self.elapsed_s()))
         self.deployment.check_processes()
@@ -124,7 +125,8 @@ class Soak:
 
         summary = (
             f"Seed {self.seed}: {self.events} events, {self.clients.records():,} records, "
-            f"{self.clients.churned:,} short-lived topics, {len(self.violations)} violations."
+            f"{len(self.clients.gateways.schema_ids.ids):,} schemas, {self.clients.churned:,} short-lived topics, "
+            f"{len(self.violations)} violations."
         )
         if results is None:
             summary += f" Plateau not judged: that takes {checks.PLATEAU_MIN_S // 60} minutes."

@@ -1,6 +1,7 @@
 #!/usr/bin/env tests/python
 """Each check of the soak test accepts a sound history, and names what is wrong with another."""
 
+import itertools
 import unittest
 from xml.etree import ElementTree
 
@@ -77,6 +78,50 @@ class Records(SoakCheckCase):
         self.assert_reported()
         cursor.accept(stream, 2)
         self.assert_reported("accepted twice")
+
+
+class RetriedRecords(SoakCheckCase):
+    def read(self, numbers, acknowledged=()):
+        """Three records are sent, and a reader gets `numbers` from offset 0 on. `acknowledged` are their offsets."""
+        stream, cursor = checks.RetriedStream("t-0", self.report, {}), checks.Cursor("reader")
+        for number, offset in itertools.zip_longest(stream.send(3), acknowledged):
+            stream.locate("producer", number, offset)
+
+        for offset, number in enumerate(numbers):
+            cursor.read(stream, number, offset)
+        cursor.expect(stream, 3)
+        return stream
+
+    def test_a_retry_may_store_a_record_again(self):
+        stream = self.read([0, 0, 1, 0, 2], acknowledged=[1, 2, 4])
+        self.assertEqual(list(stream.offsets), [0, 2, 4])
+        self.assert_reported()
+
+    def test_the_first_copies_are_complete_and_in_order(self):
+        for numbers in [0, 0, 2], [0, 2, 1, 2], [0, 1, 1]:
+            self.read(numbers)
+            self.assert_reported("lost")
+        self.read(range(4))
+        self.assert_reported("never sent")
+
+    def test_another_copy_does_not_replace_the_acknowledged_one(self):
+        self.read([0, 1, 2], acknowledged=[1])
+        self.assert_reported("two records")
+
+
+class Schemas(SoakCheckCase):
+    def test_names_and_ids_stay_paired(self):
+        ids = checks.SchemaIds(self.report)
+        for name, schema_id, rules in [
+            ("a", 1, []),
+            ("a", 1, []),
+            ("b", 1, ["id repeated"]),
+            ("a", 2, ["id changed"]),
+            ("a", None, ["lost"]),
+            (None, 1, ["lost"]),
+        ]:
+            ids.observe("client", name, schema_id)
+            self.assert_reported(*rules)
 
 
 class Progress(SoakCheckCase):
