@@ -12,6 +12,7 @@ import shutil
 import sys
 
 import harness
+import plugin_data
 from data_folders import FOLDERS, SETS, SNAPSHOTS, Folders
 
 
@@ -19,14 +20,34 @@ def archives(kind):
     return sorted(os.path.join(FOLDERS, name) for name in os.listdir(FOLDERS) if name.endswith(f"-{kind}.tar.xz"))
 
 
+def add_plugins(folder, node, more=""):
+    node.config = harness.with_plugins(folder, plugin_data.INSTANCES + more, node.config)
+
+
 class Open(Folders):
+    def check(self, servers, leader, written):
+        super().check(servers, leader, written)
+        if "plugins" in written:
+            plugin_data.check(self, leader("mixed"), written["plugins"])
+
+    def write_on(self, servers, leader, written):
+        super().write_on(servers, leader, written)
+        if "plugins" in written:
+            plugin_data.write_on(self, leader("mixed"), written["plugins"])
+
     def test_standalone(self):
         """The folder of a node that was stopped."""
         for path in archives("standalone"):
             with self.subTest(path=path):
                 node = self.node(os.path.basename(path), sets=SETS)
                 written = self.extract(path, node)
-                node.start()
+                if "plugins" in written:
+                    centre, forwarder = plugin_data.start_centre(self)
+                    add_plugins(self.folder, node, forwarder)
+                    plugin_data.forward(self, node.start(), centre, "new")
+                else:
+                    node.start()
+
                 self.check(node, lambda _, node=node: node, written)
                 self.write_on(node, lambda _, node=node: node, written)
                 node.restart()
@@ -49,17 +70,23 @@ class Open(Folders):
     def folder_of_a_node(self, path):
         nodes = self.cluster(sets=SETS)
         written = self.extract(path, nodes[1])
+        topics = list(written["settings"])
+        if "plugins" in written:
+            topics += plugin_data.TOPICS
+            for node in nodes.nodes.values():
+                add_plugins(self.folder, node)
+
         config = self.path("recover.cfg")
         with open(config, "w", encoding="utf-8") as file:
             file.write(f'node: {{ node_id = 1; data_dir = "{nodes[1].data_dir}"; }};\n')
         self.cli(None, "cluster", "recover", "--config", config)
         nodes.start(1)
         nodes.wait_formed()
-        for topic in [*written["settings"], "__consumer_offsets"]:
+        for topic in [*topics, "__consumer_offsets"]:
             harness.until(f"node 1 leads {topic}", lambda topic=topic: self.led_by_force(nodes, topic))
         nodes.start(2, 3)
         nodes.wait_formed()
-        for topic in written["settings"]:
+        for topic in topics:
             nodes.wait_in_sync(topic)
 
         def leader(topic):
@@ -68,7 +95,7 @@ class Open(Folders):
         self.check(nodes.servers, leader, written)
         self.write_on(nodes.servers, leader, written)
         nodes[1].restart()
-        for topic in written["settings"]:
+        for topic in topics:
             nodes.wait_in_sync(topic)
         self.check(nodes.servers, leader, written)
         nodes.close()
@@ -80,14 +107,21 @@ class Write(Folders):
     """Runs only with --write."""
 
     def test_standalone(self):
-        node = self.node(sets=SETS + SNAPSHOTS[0]).start()
-        written = self.write(node, lambda _: node, 1, node.restart)
+        node = self.node(sets=SETS + SNAPSHOTS[0])
+        centre, forwarder = plugin_data.start_centre(self)
+        add_plugins(self.folder, node, forwarder)
+
+        written = self.write(node.start(), lambda _: node, 1, node.restart)
+        written["plugins"] = plugin_data.write(self, node)
+        plugin_data.forward(self, node, centre, "old")
         self.assertEqual(node.stop(), 0)
         self.archive("standalone", node, written)
 
     def test_cluster(self):
-        nodes = self.cluster(sets=SETS + SNAPSHOTS[1]).start()
-        nodes.wait_formed()
+        nodes = self.cluster(sets=SETS + SNAPSHOTS[1])
+        for node in nodes.nodes.values():
+            add_plugins(self.folder, node)
+        nodes.start().wait_formed()
 
         def restart():
             for node in nodes.nodes.values():
@@ -95,7 +129,8 @@ class Write(Folders):
                 nodes.wait_in_sync("mixed")
 
         written = self.write(nodes.servers, lambda topic: nodes.leader(topic, 0), 3, restart)
-        for topic in written["settings"]:
+        written["plugins"] = plugin_data.write(self, nodes[1])
+        for topic in *written["settings"], *plugin_data.TOPICS:
             nodes.wait_in_sync(topic)
         nodes.close()
         self.archive("cluster", nodes[1], written)
