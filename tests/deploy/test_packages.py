@@ -54,7 +54,8 @@ rm /run/systemd/system/streamit.service.d/test.conf
 systemctl daemon-reload
 {add_plugins} -i /etc/streamit/streamit.cfg
 systemctl restart streamit
-grep -x 'Seccomp:.2' "/proc/$(systemctl show -P MainPID streamit)/status"
+filters=$(grep Seccomp_filters "/proc/$(systemctl show -P MainPID streamit)/status")
+test "$filters" != "$(grep Seccomp_filters /proc/self/status)"
 {use_plugins}
 
 : the plugins for outside services
