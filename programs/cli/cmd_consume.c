@@ -1244,7 +1244,7 @@ const struct cli_command cli_consume = {
     "Example:\n"
     "  streamit consume orders --from beginning --until-end --format '%p %o %k=%v'\n"
     "  streamit consume orders --from -2h --until -1h --filter value.status=PAID\n"
-    "  streamit consume orders --until-end --filter 'total > 490 and (vip = true or key = a7)'\n"
+    "  streamit consume orders --until-end --filter 'total > 490 or vip = true'\n"
     "  streamit consume orders --last 10 --until-end\n"
     "  streamit consume 'order*' --partition 0-2 --from 2026-12-18 --until-end\n",
     run, consume_options};
