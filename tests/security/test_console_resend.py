@@ -131,7 +131,7 @@ class Resend(BrowserCase):
         member.wait()
 
         self.assertEqual(keys.submit(), "Reset 1 offset of g.")
-        self.assertEqual(self.committed("g")[3], 6)
+        self.assertIn(["t", 2, 6], [row[:3] for row in self.get_json("group", name="g")["partitions"]])
         self.assertIn("nothing to skip", keys.do("Reset", topic="t", partition="2", to="skip"))
 
     def check_bytes(self, keys):
