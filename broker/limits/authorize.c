@@ -440,6 +440,28 @@ int broker_authorize_partition(struct broker *broker, const struct sti_request *
     return rc;
 }
 
+/* Decide as broker_is_authorized does. `reason` gets the text of the auth plugin, also with STI_OK. */
+static int dry_run(struct broker *broker, const struct sti_request *request, int operation,
+                   int resource, const char *name, struct sti_err *reason)
+{
+    if (is_private(broker, request, operation, resource, name)) {
+        return sti_err_set(reason, STI_E_PERMISSION_DENIED, "the topic belongs to a plugin");
+    }
+
+    request = request_to_check(broker, request);
+    if (request == NULL) {
+        return sti_err_set(reason, STI_OK, "this node has no users");
+    }
+
+    struct sti_request marked = REQUEST_OF(request->principal);
+    marked.flags = STI_REQUEST_DRY_RUN;
+    marked.client_id = request->client_id;
+    marked.peer = request->peer;
+    marked.listener = request->listener;
+    return decide(broker, &marked, operation, resource, name, reason) ? STI_OK
+                                                                      : STI_E_PERMISSION_DENIED;
+}
+
 int broker_authorize_resource(void *self, const struct sti_request *request, int operation,
                               int resource, const char *name, struct sti_err *err)
 {
@@ -449,8 +471,5 @@ int broker_authorize_resource(void *self, const struct sti_request *request, int
     if ((operation & STI_AUTHORIZE_DRY_RUN) == 0) {
         return broker_authorize_action(self, request, operation, resource, name, NULL, err);
     }
-
-    return broker_is_authorized(self, request, operation & ~STI_AUTHORIZE_DRY_RUN, resource, name)
-               ? STI_OK
-               : sti_err_set(err, STI_E_PERMISSION_DENIED, "it would be refused");
+    return dry_run(self, request, operation & ~STI_AUTHORIZE_DRY_RUN, resource, name, err);
 }

@@ -4,7 +4,7 @@
  * prefixes whose length occurs in a rule. So it takes the same time with 10 rules as with
  * 10,000. It reads a name only as far as the longest rule, because a listing checks all names.
  * Only the questions about some topic walk over the rules of a client: IDEMPOTENT_WRITE, which a
- * producer needs once, and CREATE of the name "".
+ * producer needs once, and a dry run for the name "".
  *
  * A rule from Kafka's API has a mark in its entry if it would otherwise allow more than in Kafka.
  * Another mark makes a rule for the cluster full (STI_ACL_FULL). So an entry never changes its
@@ -29,6 +29,10 @@ struct verdict {
     uint32_t allowed, denied;
     uint32_t denied_by_marked; /* the part of `denied` that comes from rules with the mark */
     uint32_t allowed_by_full;  /* the part of `allowed` that comes from full rules */
+
+    /* For a dry run: an operation, and a rule that allows it and one that denies it, or NULL. */
+    uint32_t explained;
+    const struct acl_rule *allowed_by, *denied_by;
 };
 
 static bool is_internal(int resource, const char *name)
@@ -376,7 +380,7 @@ static bool rule_matches(const struct acl_rule *rule, const char *principal,
 
 static void apply_rule(const struct acl_rule *rule, struct verdict *verdict)
 {
-    uint32_t bits = own_operations(&rule->acl);
+    uint32_t bits = own_operations(&rule->acl), allowed_before = verdict->allowed;
 
     if (rule->acl.deny) {
         verdict->denied |= bits;
@@ -388,6 +392,16 @@ static void apply_rule(const struct acl_rule *rule, struct verdict *verdict)
     if (rule->full) {
         verdict->allowed_by_full |= kafka_operations(&rule->acl);
         verdict->allowed |= verdict->allowed_by_full;
+    }
+
+    if ((verdict->allowed & ~allowed_before & verdict->explained) != 0) {
+        verdict->allowed_by = rule;
+    }
+
+    /* A marked rule comes first, because only that one reaches clients without a password. */
+    if (rule->acl.deny && (bits & verdict->explained) != 0 &&
+        (verdict->denied_by == NULL || rule->kafka)) {
+        verdict->denied_by = rule;
     }
 }
 
@@ -436,12 +450,13 @@ struct client {
     bool anonymous, has_password;
     bool is_open;               /* anonymous = "allow": it needs no rule that allows */
     struct acl_address address; /* set only if a rule has a host */
+    uint32_t explained;         /* as in struct verdict; 0 unless it is a dry run */
 };
 
 static struct verdict verdict_of(const struct acl_state *state, const struct client *client,
                                  int resource, const char *name)
 {
-    struct verdict verdict = {0}, as_in_kafka = {0};
+    struct verdict verdict = {.explained = client->explained}, as_in_kafka = verdict;
 
     collect(state, client->principal, &client->address, resource, name, &verdict);
     if (client->all != NULL) {
@@ -461,6 +476,9 @@ static struct verdict verdict_of(const struct acl_state *state, const struct cli
     }
 
     verdict.denied |= as_in_kafka.denied_by_marked;
+    if (verdict.denied_by == NULL && (as_in_kafka.denied_by_marked & client->explained) != 0) {
+        verdict.denied_by = as_in_kafka.denied_by;
+    }
 
     /* The right to create topics comes from the cluster, so that a deny rule there takes it. */
     if (client->is_open) {
@@ -525,6 +543,41 @@ static uint32_t bit_of(int operation)
     return is_known && operation != STI_OP_ALL ? 1u << operation : 0;
 }
 
+/* @return STI_OK, STI_E_PERMISSION_DENIED */
+static int verdict_status(const struct verdict *verdict, uint32_t bit, bool needs_full,
+                          struct sti_err *err)
+{
+    if ((verdict->denied & bit) != 0) {
+        return sti_err_set(err, STI_E_PERMISSION_DENIED, "a rule denies it");
+    }
+    if ((verdict->allowed & bit) == 0) {
+        return sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule allows it");
+    }
+    if (needs_full && (verdict->allowed_by_full & bit) == 0) {
+        return sti_err_set(err, STI_E_PERMISSION_DENIED, "the rule for the cluster is not full");
+    }
+    return STI_OK;
+}
+
+/* Name the rule that has led to `status`, in the words of the audit log. */
+static void verdict_explain(const struct verdict *verdict, int status, struct sti_err *err)
+{
+    const struct acl_rule *rule = status == STI_OK ? verdict->allowed_by : verdict->denied_by;
+    if (rule == NULL) {
+        if (status == STI_OK) {
+            (void)sti_err_set(err, status, "it needs no rule");
+        }
+        return;
+    }
+
+    const struct sti_acl *acl = &rule->acl;
+    const char *host = principal_qualifier(acl->principal, "");
+    (void)sti_err_set(err, status, "rule: %s %.*s%s%s %s %s%s%s", acl->deny ? "deny" : "allow",
+                      (int)principal_len(acl->principal), acl->principal,
+                      host[0] == '\0' ? "" : " from ", host, sti_operation_word(acl->operation),
+                      sti_resource_name(acl->resource), acl->name[0] == '\0' ? "" : " ", acl->name);
+}
+
 int acl_authorize(void *self, const struct sti_request *request, int operation, int resource,
                   const char *name, struct sti_err *err)
 {
@@ -538,10 +591,11 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
     bool is_user = acl_is(principal, ACL_USER);
     bool is_cert = acl_is(principal, ACL_CERT);
     bool is_provided = acl_is_provided(principal);
+    bool is_dry_run = (request->flags & STI_REQUEST_DRY_RUN) != 0;
 
     /* Superusers come before the rules, so no deny rule can lock them out. */
     if ((is_user || is_cert || is_provided) && acl_is_superuser(conf, principal)) {
-        return STI_OK;
+        return is_dry_run ? sti_err_set(err, STI_OK, "it is a superuser") : STI_OK;
     }
 
     /* No rule allows changing a user, because a superuser's password could then be replaced. */
@@ -567,7 +621,8 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
     struct client client = {.principal = principal,
                             .anonymous = anonymous,
                             .has_password = is_user && !anonymous,
-                            .is_open = is_open};
+                            .is_open = is_open,
+                            .explained = is_dry_run ? bit_of(operation) : 0};
 
     /* Kafka's rules name a certificate as "User:" with its subject. */
     char named[ACL_KIND_LEN + STI_PRINCIPAL_MAX + 1];
@@ -597,21 +652,24 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
         client.address = acl_peer_address(request->peer);
     }
 
-    if (needs_no_user ||
-        (is_user && acl_user_find(shard->state, principal + ACL_KIND_LEN) != NULL)) {
+    bool has_access =
+        needs_no_user || (is_user && acl_user_find(shard->state, principal + ACL_KIND_LEN) != NULL);
+    if (has_access) {
         verdict = verdict_of(shard->state, &client, resource, name);
 
         /* As in Kafka, CREATE on the cluster also allows a client to create topics. */
         if (operation == STI_OP_CREATE && resource == STI_RESOURCE_TOPIC &&
             !is_internal(resource, name)) {
             struct verdict cluster = verdict_of(shard->state, &client, STI_RESOURCE_CLUSTER, "");
-            verdict.allowed |= cluster.allowed & ~cluster.denied & BIT(CREATE);
+            if ((cluster.allowed & ~cluster.denied & ~verdict.allowed & BIT(CREATE)) != 0) {
+                verdict.allowed |= BIT(CREATE);
+                verdict.allowed_by = cluster.allowed_by;
+            }
         }
 
-        /* No topic can have an empty name. The console asks for it before it offers to create one. */
-        if (operation == STI_OP_CREATE && resource == STI_RESOURCE_TOPIC && name[0] == '\0' &&
-            may_somewhere(shard->state, &client, BIT(CREATE))) {
-            verdict.allowed |= BIT(CREATE);
+        bool is_any_name = is_dry_run && name[0] == '\0' && resource == STI_RESOURCE_TOPIC;
+        if (is_any_name && may_somewhere(shard->state, &client, bit_of(operation))) {
+            verdict = (struct verdict){.allowed = bit_of(operation)};
         }
 
         /* As in Kafka, a writer gets a producer id whatever the rules for the cluster say. */
@@ -620,16 +678,14 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
             verdict = (struct verdict){.allowed = BIT(IDEMPOTENT_WRITE)};
         }
     }
-    pthread_mutex_unlock(&shard->mu);
 
-    if ((verdict.denied & bit_of(operation)) != 0) {
-        return sti_err_set(err, STI_E_PERMISSION_DENIED, "a rule denies it");
+    int rc = verdict_status(&verdict, bit_of(operation), needs_full, err);
+    if (is_dry_run && has_access) {
+        verdict_explain(&verdict, rc, err); /* the lock keeps its rules valid */
+    } else if (is_dry_run) {
+        (void)sti_err_set(err, rc,
+                          anonymous ? "anonymous clients are refused" : "no such user exists");
     }
-    if ((verdict.allowed & bit_of(operation)) == 0) {
-        return sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule allows it");
-    }
-    if (needs_full && (verdict.allowed_by_full & bit_of(operation)) == 0) {
-        return sti_err_set(err, STI_E_PERMISSION_DENIED, "the rule for the cluster is not full");
-    }
-    return STI_OK;
+    pthread_mutex_unlock(&shard->mu);
+    return rc;
 }

@@ -1059,7 +1059,8 @@ static inline bool sti_broker_limits_time(const struct sti_binding *binding)
 }
 
 /* Since 0.25. Add this to the operation of `authorize` to ask whether it would be allowed, for
- * example to hide a button. Nothing is audited or counted, so the result must not guard any data. */
+ * example to hide a button. Nothing is audited or counted, so the result must not guard any data.
+ * `err` gets the reason, also with STI_OK. It may name a rule: see STI_REQUEST_DRY_RUN. */
 #define STI_AUTHORIZE_DRY_RUN 0x100
 
 #ifdef __cplusplus

@@ -54,6 +54,11 @@ static inline int sti_request_delays(const struct sti_request *request)
     return request != NULL && (request->flags & STI_REQUEST_DELAY) != 0;
 }
 
+/* The broker sets this for sti_auth.authorize if the result guards nothing (STI_AUTHORIZE_DRY_RUN).
+ * The plugin should then give its reason in `err` also with STI_OK, and name the rule. The name ""
+ * of a topic asks whether the operation is allowed for some name. A plugin may ignore it. */
+#define STI_REQUEST_DRY_RUN 0x2u
+
 #ifdef __cplusplus
 }
 #endif
