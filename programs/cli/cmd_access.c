@@ -1,7 +1,8 @@
-/* cmd_access.c -- users and their rights: login, user create|delete|list, acl add|remove|list. */
+/* cmd_access.c -- users and their rights: login, user create|delete|list, acl add|remove|list|check. */
 #include <stdlib.h>
 #include <string.h>
 
+#include "call.h"
 #include "cli.h"
 #include "lib/base/principal.h"
 #include "lib/base/secret.h"
@@ -513,6 +514,45 @@ static int run_acl_list(struct cli *cli, int argc, char **argv)
     return status;
 }
 
+static int run_acl_check(struct cli *cli, int argc, char **argv)
+{
+    static const struct cli_column columns[] = {{"OPERATION", "operation", 0},
+                                                {"ALLOWED", "allowed", 0},
+                                                {"REASON", "reason", 0},
+                                                {NULL, NULL, 0}};
+    Streamit__V1__CheckAclsRequest request = STREAMIT__V1__CHECK_ACLS_REQUEST__INIT;
+    char principal[PRINCIPAL_SIZE] = "";
+    int status = CLI_CONTINUE, option;
+
+    while (status == CLI_CONTINUE && (option = cli_next_option(cli, argc, argv, &status)) >= 0) {
+        char **text = option == OPT_HOST ? &request.host : &request.topic;
+        if (option == OPT_PRINCIPAL) {
+            status = parse_principal(cli, optarg, principal);
+        } else if ((*text)[0] != '\0') {
+            status = cli_usage(cli, "--topic and --host can each be given only once");
+        } else {
+            *text = optarg;
+        }
+    }
+
+    if (status != CLI_CONTINUE) {
+        return status;
+    }
+    if (principal[0] == '\0' || request.topic[0] == '\0') {
+        return cli_usage(cli, "expected --principal and --topic");
+    }
+
+    request.principal = principal;
+    json_t *response = cli_call(cli, "CheckAcls", &request.base, STI_CALL_IDEMPOTENT);
+    if (response == NULL) {
+        return CLI_FAILED;
+    }
+
+    json_t *rows = json_incref(json_object_get(response, "decisions"));
+    json_decref(response);
+    return print_rows(cli, "decisions", rows, columns);
+}
+
 /* ---- the commands ---- */
 
 #define SUPERUSERS_HELP "Only superusers may use this command.\n\n"
@@ -620,3 +660,17 @@ const struct cli_command cli_acl_list = {"acl list", "list the rules",
                                          LISTS_HELP "Example:\n"
                                                     "  streamit acl list --principal alice\n",
                                          run_acl_list, acl_list_options};
+
+static const struct cli_option acl_check_options[] = {
+    {"principal", "P", OPT_PRINCIPAL, "User:NAME or just NAME, Cert:NAME, or Oidc:NAME"},
+    {"topic", "T", OPT_RESOURCE + STI_ADMIN_ACL_TOPIC, "the topic; it need not exist"},
+    {"host", "ADDRESS", OPT_HOST,
+     "the client's IP address (default: a rule for a host applies only if it denies)"},
+    {0},
+};
+const struct cli_command cli_acl_check = {
+    "acl check", "show what a principal may do on a topic, and by which rule",
+    "The node decides as for a real request. If several rules allow or deny an operation, it names "
+    "one of them. " LISTS_HELP "Example:\n"
+    "  streamit acl check --principal alice --topic orders\n",
+    run_acl_check, acl_check_options};

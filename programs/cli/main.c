@@ -68,6 +68,7 @@ const struct cli_entry cli_commands[] = {
     {&cli_acl_add, NULL, NULL},
     {&cli_acl_remove, NULL, NULL},
     {&cli_acl_list, NULL, NULL},
+    {&cli_acl_check, NULL, NULL},
     {&cli_quota_set, "Quotas", NULL},
     {&cli_quota_list, NULL, NULL},
     {&cli_quota_remove, NULL, NULL},

@@ -79,6 +79,7 @@ CALLS = {
     "AddAcls": ({"acls": ACLS}, "create", "allow Cert:* all topic *"),
     "RemoveAcls": ({"acls": ACLS}, "delete", "allow Cert:* all topic *"),
     "ListAcls": ({}, "describe", None),
+    "CheckAcls": ({"principal": "User:admin", "topic": "own"}, "describe", None),
     "AlterQuota": ({"name": "User:eve", "producer_byte_rate": -1}, "alter_configs", "quota principal User:eve"),
     "ListQuotas": ({}, "describe_configs", None),
 }

@@ -219,7 +219,16 @@ class Commands(LoginCase):
         os.symlink(self.ca.file, self.path("ca.pem"))
         script = "".join(
             self.cli(None, *name.split(), "--help").out.split("Example:\n")[1].split("\n\n")[0] + "\n"
-            for name in ("login", "user create", "user list", "acl add", "acl list", "acl remove", "user delete")
+            for name in (
+                "login",
+                "user create",
+                "user list",
+                "acl add",
+                "acl list",
+                "acl check",
+                "acl remove",
+                "user delete",
+            )
         )
         guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "applications.md")).decode()
         self.file("app.py", re.search(r"## TLS and login.*?```python\n(.*?)```", guide, re.S)[1])

@@ -131,6 +131,7 @@ const struct rpc_method rpc_methods[] = {
     ACCESS("AddAcls", STI_ACCESS_ADD_ACLS, true),
     ACCESS("RemoveAcls", STI_ACCESS_REMOVE_ACLS, true),
     ACCESS("ListAcls", STI_ACCESS_LIST_ACLS, false),
+    UNARY(RPC_API "CheckAcls", "CheckAcls", rpc_check_acls_handle, .broker = true),
     ACCESS("AlterQuota", STI_ACCESS_SET_QUOTA, true),
     ACCESS("ListQuotas", STI_ACCESS_LIST_QUOTAS, false),
     UNARY("/grpc.health.v1.Health/Check", "HealthCheck", rpc_health_check_handle, .broker = false),

@@ -343,6 +343,7 @@ void rpc_delete_group_handle(struct rpc_call *rpc);
 void rpc_delete_offsets_handle(struct rpc_call *rpc);
 void rpc_login_handle(struct rpc_call *rpc);
 void rpc_access_handle(struct rpc_call *rpc);
+void rpc_check_acls_handle(struct rpc_call *rpc);
 void rpc_health_check_handle(struct rpc_call *rpc);
 
 void rpc_init_producer_handle(struct rpc_call *rpc);

@@ -2,6 +2,7 @@
 #include <math.h>
 #include <string.h>
 
+#include "lib/base/topic_rights.h"
 #include "rpc.h"
 #include "streamit/v1/streamit.pb-c.h"
 
@@ -301,4 +302,42 @@ void rpc_access_handle(struct rpc_call *rpc)
     if (rc != STI_OK) {
         refuse(rpc, rc, &err);
     }
+}
+
+/* ---- CheckAcls ---- */
+
+void rpc_check_acls_handle(struct rpc_call *rpc)
+{
+    RPC_REQUEST(CheckAclsRequest, check_acls_request)
+
+    const struct topic_question question = {request->principal, request->topic, request->host};
+    struct topic_right rights[TOPIC_RIGHTS];
+    struct sti_err err = {0};
+
+    int rc = topic_rights_find(&rpc->api->broker, &rpc->request, &question, rights, &err);
+    if (rc != STI_OK) {
+        refuse(rpc, rc, &err);
+        return;
+    }
+
+    Streamit__V1__CheckAclsResponse response = STREAMIT__V1__CHECK_ACLS_RESPONSE__INIT;
+    Streamit__V1__AclDecision decisions[TOPIC_RIGHTS], *pointers[TOPIC_RIGHTS];
+    struct rpc_list texts = {.arena = &rpc->arena};
+    for (size_t i = 0; i < TOPIC_RIGHTS; i++) {
+        streamit__v1__acl_decision__init(&decisions[i]);
+        decisions[i].operation = rpc_list_text(&texts, sti_operation_word(rights[i].operation));
+        decisions[i].allowed = rights[i].allowed;
+        decisions[i].reason = rpc_list_text(&texts, rights[i].reason.msg);
+        pointers[i] = &decisions[i];
+    }
+
+    if (texts.no_memory) {
+        refuse(rpc, STI_E_NO_MEMORY, &err);
+        return;
+    }
+
+    response.decisions = pointers;
+    response.n_decisions = TOPIC_RIGHTS;
+    rpc_respond(rpc, &response.base);
+    rpc_unref(rpc);
 }
