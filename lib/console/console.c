@@ -292,7 +292,8 @@ static const struct {
                 {"plugins", console_plugins}, {"transactions", console_transactions},
                 {"schema", console_schema},   {"moves", console_moves},
                 {"clients", console_clients}, {"subjects", console_subjects},
-                {"session", console_session}, {"settings", console_settings}};
+                {"session", console_session}, {"quotas", console_users},
+                {"rights", console_rights},   {"settings", console_settings}};
 
 /* Look up the broker. It is available from when the node is ready until it drains. */
 static int find_broker(struct console *console, struct sti_err *err)

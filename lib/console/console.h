@@ -29,6 +29,8 @@
  *     schema   topic, id                  a schema from the registry, see schemas.c
  *     users    find                       the users
  *     acls     find                       the ACL rules
+ *     quotas   find                       the quotas that are stored in the cluster
+ *     rights   principal, topic, host     what that client may do on the topic, and by which rule
  *     login                               the caller's principal; an error if not authenticated.
  *                                         With `data`: a token for that password, see logins.c
  *     session  topic, group               the caller, and its rights on these and on the cluster

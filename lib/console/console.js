@@ -180,7 +180,8 @@ function toast(className, ...content) {
 }
 
 // The modules of the dialogs that are not in actions.js.
-const DIALOGS = {createTopic: 'settings', configureTopic: 'settings', deleteTopics: 'cleanup', deleteGroups: 'cleanup'};
+const DIALOGS = {createTopic: 'settings', configureTopic: 'settings', deleteTopics: 'cleanup', deleteGroups: 'cleanup',
+  ...Object.fromEntries(['createUser', 'setPassword', 'deleteUser', 'addRules', 'removeRule', 'checkRights', 'setQuota', 'removeQuota'].map(name => [name, 'users']))};
 
 // A button that opens the dialog `name`. It is shown only if the node allows actions, and the user has
 // one of `rights`: see session.js.
@@ -260,15 +261,16 @@ function sync(parent, items, make) {
 }
 
 // A cell is a text, or {text, more, href, title, cls, sort: the value to sort by, badge: its color, line: a sparkPath,
-// part: a progress from 0 to 1}.
+// part: a progress from 0 to 1, buttons: the arguments of `action` for each}.
 function setCell(td, cell) {
-  const {text, more, cls = '', href, title = '', badge, line, part} = typeof cell === 'object' ? cell : {text: cell};
+  const {text, more, cls = '', href, title = '', badge, line, part, buttons = []} = typeof cell === 'object' ? cell : {text: cell};
   td.className = cls;
   td.title = visible(title);
 
   if (href) td.replaceChildren(link(text, href));
   else td.replaceChildren(badge ? element('span', `badge ${badge}`, text) : visible(text));
 
+  td.append(...buttons.map(args => action(...args)));
   if (more) td.append(element('span', 'dim', ` ${more}`));
   if (line) td.append(shape('svg', {viewBox: '0 0 60 16', 'aria-hidden': true}, shape('path', {class: 'area', d: `${line}V16H0Z`}), shape('path', {d: line})));
   if (part != null) td.append(having(element('progress'), {value: part, ariaHidden: 'true'}));
@@ -321,7 +323,7 @@ function table(id, columns, {prefix, pageRows = 50, isSortable = true} = {}) {
     const [first, second] = cls.split(' ').includes('n') ? [`-${key}`, key] : [key, `-${key}`];
     set(get('sort') === first ? second : first, 1);
   };
-  const titles = heads.map(head => element('th', head.cls, isSortable ? button(head.name, () => sortBy(head)) : head.name));
+  const titles = heads.map(head => element('th', head.cls, isSortable && head.name ? button(head.name, () => sortBy(head)) : head.name));
 
   const previous = button('Previous', () => set(get('sort'), page - 1)), next = button('Next', () => set(get('sort'), Math.min(pages, page + 1)));
   const pager = element('div', 'pager', range, previous, next);

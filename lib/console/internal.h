@@ -164,10 +164,15 @@ void console_session(struct console_query *q);
 void console_schema(struct console_query *q);
 void console_subjects(struct console_query *q);
 void console_records(struct console_query *q); /* also for `record` */
-void console_users(struct console_query *q);   /* also for `acls` */
+void console_users(struct console_query *q);   /* also for `acls` and `quotas` */
+void console_rights(struct console_query *q);
 
 /* Check an action and its arguments, and run it. */
 void console_act(struct console_query *q);
 void console_produce(struct console_query *q);
+void console_user_create(struct console_query *q);
+void console_user_delete(struct console_query *q);
+void console_rules_change(struct console_query *q);
+void console_quota_set(struct console_query *q);
 
 #endif /* STREAMIT_LIB_CONSOLE_INTERNAL_H */

@@ -35,24 +35,24 @@ function retentionOf(settings) {
   return `${policy.includes('compact') ? ' · compacted' : ''}${policy.includes('delete') ? ` · retention ${limits.join(' or ') || 'unlimited'}` : ''}`;
 }
 
-// A part of a page that schemas.js makes. That module is loaded when the part is first shown.
-function schemaPart(name, args, closed) {
+// A part of a page that the function `name` of a module makes. The module is loaded when the part is first shown.
+function lazyPart(file, name, args, closed) {
   const box = element('div', '', element('section', 'dim', 'Loading …'));
   let part;
   return having(box, {async refresh(slow) {
-    const module = await loadModule('schemas');
+    const module = await loadModule(file);
     if (!part) box.replaceChildren(...(part = module[name](args, closed)).content);
     if (slow) await part.refresh();
   }});
 }
 
 function schemasPage(args, closed) {
-  const part = schemaPart('subjectList', args, closed);
+  const part = lazyPart('schemas', 'subjectList', args, closed);
   return {title: 'Schemas', content: [heading('', 'Schemas'), part], refresh: part.refresh};
 }
 
 function subjectPage(args, closed) {
-  const part = schemaPart('subjectView', args, closed);
+  const part = lazyPart('schemas', 'subjectView', args, closed);
   return {title: args.subject, content: [heading('Subject', args.subject), part], refresh: part.refresh};
 }
 
@@ -72,7 +72,7 @@ function topicPage(args, closed) {
   } else if (tab === 'groups') {
     content = [groups];
   } else if (tab === 'schemas') {
-    content = [schemaPart('topicSubjects', args, closed)];
+    content = [lazyPart('schemas', 'topicSubjects', args, closed)];
   } else if (tab === 'settings') {
     content = [settings, commands(orButton('Change a setting', `topic alter ${name} --config SETTING=VALUE`), orButton('Delete the topic', `topic delete ${name}`))];
   } else {
@@ -226,20 +226,9 @@ function eventsPage() {
   }};
 }
 
-function usersPage() {
-  const users = table('users', ['User', 'Role'], {prefix: 'users.'}), rules = table('acls', ['Principal', 'Effect:nowrap', 'Operation', 'Resource'], {prefix: ''});
-  const find = finder('Find a name', () => refresh(true).catch(() => {}));
-  const boxes = [section('Users', [], users), section('ACL rules', [], rules)];
-  async function refresh(slow) {
-    if (!slow) return;
-    const answers = await Promise.all(['users', 'acls'].map(what => ask(what, {find: find.value.trim()})));
-    answers.forEach(({found, rows}, i) => say(boxes[i].note, rows.length < found ? `${count(rows.length)} of ${count(found)}` : count(found)));
-    users.show(answers[0].rows.map(([name, superuser]) => [name, [name, superuser ? 'superuser' : {text: 'user', cls: 'dim'}]]), 'No users.');
-    rules.show(answers[1].rows.map(row => [JSON.stringify(row), [row[0].replace('\t', ' from '), {text: row[1], cls: row[1] === 'deny' ? 'bad' : 'good'}, row[2], `${row[3]} ${row[4]}`]]), 'No rules.');
-  }
-  return {title: 'Users', refresh, content: [heading('', 'Users', find), ...boxes, commands(['Create a user', 'user create NAME'],
-    ['Allow it to read', 'acl add --principal NAME --allow read --topic TOPIC --group GROUP'], ['Allow it to write', 'acl add --principal NAME --allow write --topic TOPIC'],
-    ['Remove a rule', 'acl remove --principal NAME --allow write --topic TOPIC'], ['Delete a user', 'user delete NAME'])]};
+function usersPage(args, closed) {
+  const part = lazyPart('users', 'userLists', args, closed);
+  return {title: 'Users', content: [heading('', 'Users', finder('Find a name', () => refresh(state.page, true))), part], refresh: part.refresh};
 }
 
 // ---- addresses and the clock ----

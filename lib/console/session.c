@@ -55,7 +55,7 @@ void console_session(struct console_query *q)
         rights_add(q, STI_RESOURCE_GROUP, group, rights);
     }
 
-    /* A new topic has no name yet. auth_acl allows creating "" if it allows some name. */
+    /* A new topic has no name yet. In a dry run, "" stands for some name. */
     if (topic != NULL) {
         rights_add(q, STI_RESOURCE_TOPIC, topic, rights);
     } else if (may(q, STI_OP_CREATE, STI_RESOURCE_TOPIC, "")) {

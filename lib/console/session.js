@@ -61,7 +61,8 @@ function showSession() {
 
   // A certificate or a proxy logs in with every request, and the page cannot end that.
   const other = session.user ? 'Change user' : 'Log in';
-  say(having($('login'), {hidden: !session.hasAuth}), session.token ? 'Log out' : other);
+  $('account').hidden = !session.hasAuth;
+  say($('login'), session.token ? 'Log out' : other);
 }
 
 // Ask for the user, and for the rights on the cluster and on the topic or group in the address.

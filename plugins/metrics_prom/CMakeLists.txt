@@ -5,7 +5,7 @@ endif()
 set(console_dir "${PROJECT_SOURCE_DIR}/lib/console")
 set_source_files_properties(pages.c PROPERTIES COMPILE_DEFINITIONS "PROM_CONSOLE_DIR=\"${console_dir}\""
   OBJECT_DEPENDS "${console_dir}/console.html;${console_dir}/console.css;${console_dir}/console.js;\
-${console_dir}/session.js;\
+${console_dir}/session.js;${console_dir}/users.js;\
 ${console_dir}/cleanup.js;${console_dir}/settings.js;\
 ${console_dir}/cluster.js;${console_dir}/lists.js;${console_dir}/decode.js;${console_dir}/record.js;\
 ${console_dir}/filter.js;${console_dir}/columns.js;\

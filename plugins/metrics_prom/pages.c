@@ -186,6 +186,7 @@ static const char type_js[] = "text/javascript; charset=utf-8";
 FILE_OF(html, html, "console.html")
 FILE_OF(css, css, "console.css")
 FILE_OF(js, js, "console.js")
+FILE_OF(users_js, js, "users.js")
 FILE_OF(session_js, js, "session.js")
 FILE_OF(actions_js, js, "actions.js")
 FILE_OF(cleanup_js, js, "cleanup.js")
@@ -218,6 +219,7 @@ static const struct route {
               {"/console.css", page_css, true},
               {"/console.js", page_js, true},
               {"/session.js", page_session_js, true},
+              {"/users.js", page_users_js, true},
               {"/cluster.js", page_cluster_js, true},
               {"/cleanup.js", page_cleanup_js, true},
               {"/settings.js", page_settings_js, true},

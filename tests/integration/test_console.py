@@ -163,6 +163,9 @@ class Data(ConsoleRequests, harness.TestCase):
             "clients",
             "users",
             "acls",
+            "quotas",
+            "rights",
+            "session",
         ):
             status, answer = self.get(node, what, {"Host": "page.example"})
             self.assertEqual(status, 403, what)
@@ -692,10 +695,10 @@ class Page(InBrowser, harness.TestCase):
         )
         page = self.page(node, "users", admin)
         page.wait(f"{rows('#users')}.length === 2")
-        self.assertEqual(page.run(rows("#users")), [["admin", "superuser"], ["eve", "user"]])
-        self.assertEqual(page.run(rows("#acls")), [["User:eve", "allow", "read", "topic own"]])
+        self.assertEqual([row[:2] for row in page.run(rows("#users"))], [["admin", "superuser"], ["eve", "user"]])
+        page.wait(f"{rows('#acls')}[0].join() === 'User:eve,allow,read,topic own,'")
         page = self.page(node, "users", eve)
-        page.wait("$('error').innerText.includes('only superusers may')")
+        page.wait("$('no-users')?.innerText === 'You may not list users and rules.'")
         self.go(page)
         page.wait(f"{rows('#topics')}[0][0] === 'own'")
         self.assertEqual(page.run(f"[{rows('#topics')}.length, $('problems').innerText]"), [1, ""])

@@ -20,6 +20,11 @@ ACTIONS = {
     "topic_purge": {"name": "t", "confirm": "t", "partition": 0, "before": 0},
     "group_reset": {"name": "g", "topics": "t", "to": "end"},
     "group_delete": {"name": "g", "confirm": "g"},
+    "user_create": {"name": "mallory"},
+    "user_delete": {"name": "eve", "confirm": "eve"},
+    "acl_add": {"name": "User:*", "rule.0": "allow,all,topic,*"},
+    "acl_remove": {"name": "User:eve", "rule.0": "allow,read,topic,t"},
+    "quota_set": {"name": "*", "producer_byte_rate": 1},
     "topic_delete": {"name": "t", "confirm": "t"},
 }
 

@@ -512,6 +512,17 @@ def console():
         kafka("EndTxn"),
         queries("records&topic=t&from=0"),
     )
+    changes = (
+        "user_create&name=eve\0a long password",
+        "user_create&name=eve&replace=1\0another password",
+        "acl_add&name=User:eve\t10.0.0.0/8&rule.0=allow,read,topic,t*&rule.1=deny,write,transactional id,x",
+        "rights&principal=User:eve&topic=t&host=10.0.0.1",
+        "acl_remove&name=User:eve\t10.0.0.0/8&rule.0=allow,read,topic,t*",
+        "quota_set&name=app&of_client_id=1&producer_byte_rate=1M&consumer_byte_rate=0&request_percentage=0.5",
+        "quotas&find=a",
+        "user_delete&name=eve&confirm=eve",
+    )
+    seed("console", "changes-of-users", AUTH, login(), queries(*changes, caller=16 | 4))
     seed("console", "users", AUTH, login(), allow_reading(), queries("login", "users&find=a", "acls&find=t", caller=4))
     seed(
         "console",
