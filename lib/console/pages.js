@@ -60,6 +60,7 @@ function topicPage(args, closed) {
   const {topic, tab = 'records'} = args, name = operand('topic', topic), summary = element('p', 'dim', '\u00a0');
   const tabs = ['records', 'partitions', 'groups', 'schemas', 'settings'].map(word =>
     having(link(capital(word), {topic, tab: word === 'records' ? '' : word}), {id: `tab-${word}`, ariaCurrent: word === tab ? 'page' : null}));
+  for (const [i, right] of [[0, 'read topic'], [3, 'read topic'], [4, 'describe_configs topic']]) if (!tabs[i].ariaCurrent) needing(tabs[i], right);
   const partitions = table('partitions', ['Partition', 'Leader:nowrap', 'In sync', 'Not in sync', 'Records:n', 'First offset:n wide', 'Next offset:n wide', 'Size:n wide'], {prefix: ''});
   const settings = listing('settings', SETTING_COLUMNS, 'Find a setting', {pageRows: ROWS_MAX}), groups = listing('groups', GROUP_COLUMNS, 'Find a group');
   const tiers = table('tiers', ['Partition', 'First local offset:n', 'Uploaded up to:n', 'Size in the store:n'], {prefix: 'tiers.'});
@@ -228,7 +229,9 @@ function eventsPage() {
 
 function usersPage(args, closed) {
   const part = lazyPart('users', 'userLists', args, closed);
-  return {title: 'Users', content: [heading('', 'Users', finder('Find a name', () => refresh(state.page, true))), part], refresh: part.refresh};
+  return {title: 'Users', refresh: part.refresh, content: [heading('', 'Users', finder('Find a name', () => refresh(state.page, true))), part,
+    commands(orButton('Create a user', 'user create NAME'), orButton('Allow it to read', 'acl add --principal NAME --allow read --topic TOPIC --group GROUP'),
+      orButton('Set a quota', 'quota set --principal NAME producer_byte_rate=10M'))]};
 }
 
 // ---- addresses and the clock ----

@@ -1,7 +1,9 @@
 # Real daemons with security switched on.
 streamit_scripts(security client_login client_tls cluster command_line open_node authorization secrets tls_peers LABELS integration security)
 streamit_scripts(security console_actions effect quotas LABELS integration security kafka)
-streamit_scripts(security console_forms console_login LABELS integration security kafka)
+streamit_scripts(security console_forms LABELS integration security kafka)
+streamit_test(security_console_login LABELS integration security COMMAND test_console_login.py Requests)
+streamit_test(security_console_login_browser LABELS integration security kafka slow COMMAND test_console_login.py InBrowser)
 streamit_scripts(security identity LABELS integration security kafka threads)
 streamit_scripts(security console_resend LABELS integration security)
 streamit_test(security_oidc LABELS integration security kafka COMMAND test_oidc.py Tokens)
