@@ -131,5 +131,5 @@ export async function recordView({topic, partition, offset, keys}, decodeKey, de
     ...headers?.length ? [element('h3', '', 'Headers'), element('pre', '', headersText(headers))] : [],
     element('h3', '', 'This record', link('Link', {topic, partition, offset, keys, open: 1}),
       action('Send again', 'sendAgain', {topic, partition, parts: [key, value, headers]}, ...rights)),
-    command('Print it', `consume --topic ${quoted(topic)} --partition ${partition} --from ${offset} --count 1 --format json`)];
+    having(command('Print it', `consume --topic ${quoted(topic)} --partition ${partition} --from ${offset} --count 1 --format json`), {className: 'command read-only'})];
 }
