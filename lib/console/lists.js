@@ -72,7 +72,7 @@ function trendCell(samples, isBehind, isEmpty) {
 function groupRow({name, word, members, isQueue, lag, isPartial, samples, isBehind}) {
   return [name, [{text: name, href: {group: name}, more: isQueue && 'queue'}, {text: word, badge: {stable: 'good', empty: 'dim'}[word] ?? 'warn'},
     figure(members), lag ? figure(lag[0], n => `${isPartial ? 'at least ' : ''}${count(n)}`) : {text: 'not known', cls: 'dim', sort: -1},
-    {...behind(lag?.[1]), ...members ? {} : {cls: 'dim'}}, lag && !isPartial ? trendCell(samples, isBehind, !members) : {text: '', sort: 0}]];
+    {...behind(lag?.[1]), ...members ? {} : {cls: 'dim'}}, lag && !isPartial ? trendCell(samples, isBehind, !members) : {text: members ? '' : 'no members', cls: 'dim', sort: 0}]];
 }
 
 // A box for up to `limit` causes of lag. Its method show(groups) does not wait, because a leader may hang.

@@ -152,7 +152,7 @@ class Forms(BrowserCase):
 
         keys.open(self.first, "groups")
         keys.page.wait(f"{rows('#groups')}.some(row => row[0] === 'old-busy' && row[2] === '1')")
-        self.assertIn(["new", "no members"], [row[::5] for row in keys.page.run(rows("#groups"))])
+        keys.page.wait(f"{rows('#groups')}.some(row => [row[0], row[3], row[5]].join() === 'new,0,no members')")
 
         self.assertEqual((keys.do("Delete by", pattern="*old-*"), [row[0] for row in keys.preview()]), ("", old))
         self.assertIn("have members: old-busy.", self.dialog_text(keys))
