@@ -165,6 +165,14 @@ static void authorize(const struct sti_acl *ask, const char *peer)
     bool got =
         acl_authorize(acl, &request, ask->operation, ask->resource, ask->name, NULL) == STI_OK;
 
+    /* A dry run decides in the same way, and always has a reason. */
+    struct sti_request dry = request;
+    struct sti_err reason = {0};
+    dry.flags = STI_REQUEST_DRY_RUN;
+    int rc = acl_authorize(acl, &dry, ask->operation, ask->resource, ask->name, &reason);
+    bool is_any_name = ask->resource == STI_RESOURCE_TOPIC && ask->name[0] == '\0';
+    FUZZ_EXPECT(((rc == STI_OK) == got || is_any_name) && reason.msg[0] != '\0');
+
     bool describes = ask->operation == STI_OP_DESCRIBE;
     bool needs_full =
         ask->resource == STI_RESOURCE_ACL || (ask->resource == STI_RESOURCE_USER && describes);
