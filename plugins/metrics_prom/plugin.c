@@ -201,9 +201,9 @@ static const struct sti_option *const prom_options[] = {
                     "Without authentication, records are shown to clients on this machine only, "
                     "unless remote_records is set."),
     STI_OPTION_BOOL(CONF, "console_actions", console_actions, "false",
-                    "Let the console send records, and change or delete topics and groups, with "
-                    "the rights of its user. Without a login, only clients that may see records "
-                    "can act."),
+                    "Let the console send records, and change or delete topics, groups, users, "
+                    "rules and quotas, with the rights of its user. Without a login, only clients "
+                    "that may see records can act."),
     STI_OPTION_BOOL(CONF, "remote_records", remote_records, "false",
                     "On a node without authentication, the console also shows records to other "
                     "machines, such as the host of a container. They must use an IP address, "
