@@ -335,9 +335,11 @@ void broker_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, i
         broker_acks_resolve(part);
     }
 
-    /* Like the thread of an inline append, this one serves a cheap fetch itself. */
+    /* Like the thread of an inline append, this one serves a cheap fetch itself. But a refused
+     * change of the ISR ends in an urgent task, and heartbeats must not wait for a fetch. */
     if (fetches) {
-        broker_wake_fetches(part, BROKER_WAKE_INLINE);
+        bool is_urgent = strand_is_current(part->broker->host->urgent);
+        broker_wake_fetches(part, is_urgent ? BROKER_WAKE_RECORDS : BROKER_WAKE_INLINE);
     }
 }
 

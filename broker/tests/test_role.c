@@ -309,6 +309,63 @@ static void test_a_watermark_that_stays(void **state)
     assert_int_equal(end.row.offset, 5);
 }
 
+/* Moves the high watermark of t-0, and notes the thread that then completes a fetch. */
+static struct {
+    struct sti_task task;
+    struct fixture *fix;
+    int64_t offset;
+    pthread_t thread, fetch_thread;
+    struct flag done;
+} mover;
+
+static void mover_run(struct sti_task *task)
+{
+    struct fake_replication_partition part = fake_replication_partition(mover.fix->fr, "t", 0);
+    (void)task;
+
+    mover.thread = pthread_self();
+    part.ops->set_high_watermark(part.ctx, part.role.generation, mover.offset, 1, 0);
+    flag_raise(&mover.done);
+}
+
+static void note_fetch_thread(struct sti_fetch *call)
+{
+    mover.fetch_thread = pthread_self();
+    flag_raise(&((struct fetch_call *)call->user)->done);
+}
+
+/* A refused change of the ISR moves the watermark in an urgent task. A fetch calls the auth plugin,
+ * storage and a transport, and heartbeats must not wait for those. */
+static void test_an_urgent_task_serves_no_fetch(void **state)
+{
+    struct fixture *fix = mover.fix = with_topic(state, NULL, NULL);
+    FAKE_SET(fix->fr, hold, true);
+
+    for (unsigned urgent = 0; urgent < 2; urgent++) {
+        struct fetch_call fetch;
+
+        fix_produce(fix, "t", 0, 1);
+        fetch_init(&fetch, 60000);
+        fetch_add(&fetch, "t", 0, mover.offset++);
+        fetch.call.done = note_fetch_thread;
+        fetch_send(fix, &fetch);
+        fix_wait_delayed(fix, 1);
+
+        mover.task.run = mover_run;
+        if (urgent) {
+            fix->host.strand_post(fix->host.ctx, fix->host.urgent, &mover.task);
+        } else {
+            mover_run(&mover.task);
+        }
+
+        flag_wait(&mover.done, urgent + 1);
+        fetch_wait(&fetch);
+        assert_int_equal(fetch.rows[0].next_offset, mover.offset);
+        assert_int_equal(pthread_equal(mover.thread, mover.fetch_thread) == 0, urgent);
+        fetch_fini(&fetch);
+    }
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 int main(void)
@@ -323,6 +380,7 @@ int main(void)
         TEST(offsets_and_leader),
         TEST(a_new_leader_waits),
         TEST(a_watermark_that_stays),
+        TEST(an_urgent_task_serves_no_fetch),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
