@@ -39,7 +39,8 @@
  * Fairness. One append or one tick can wake all fetches of a client. So if a fetch, or the other
  * fetches of its client, have more than BROKER_FETCH_PARTITIONS_FREE partitions, it begins and
  * continues in the fair queue. So does one that reads the same records again, after it has waited
- * for min_bytes. Reads that must wait for the disk use another fair queue.
+ * for min_bytes. Reads that must wait for the disk use another fair queue. One small fetch skips
+ * the queue each time a high watermark moves: see broker_fetch_on_change.
  *
  * Lifetime. `refs` counts the owner, the timeout, and each call of fetch_delay in progress.
  */

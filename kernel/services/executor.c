@@ -664,7 +664,7 @@ static void *timer_main(void *arg)
         struct sti_strand *strand = timer->strand;
         heap_remove(ex, timer);
 
-        /* The woken thread often arms a timer at once, so it should not find the lock taken. */
+        /* Post to the pool without the lock: the woken thread often arms a timer at once. */
         if (strand == NULL) {
             pthread_mutex_unlock(&ex->timer_mu);
             kernel_executor_post(ex, &timer->task);

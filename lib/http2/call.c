@@ -2,7 +2,7 @@
  *
  * A request from any thread is a task in the call or in its message, so posting it allocates
  * nothing. The task holds a reference to the call until the loop has run it. For a call that has
- * closed, it has no effect.
+ * closed, it has no effect. A guest of the loop runs the task of its message itself.
  *
  * Every call ends in call_close, which may run inside a callback of nghttp2 (session.c).
  */

@@ -4,7 +4,8 @@
  * An endpoint (struct h2) runs on the loops of lib/net. A connection and its calls belong to one
  * loop, and all callbacks of struct h2_events run on that loop's thread. A function tagged `@thread
  * any` may also be called from a callback, and never runs a callback itself. Its requests reach the
- * loop in order, except that h2_call_abort and h2_call_read may overtake a message.
+ * loop in order, except that h2_call_abort and h2_call_read may overtake a message. Only
+ * h2_call_leave differs: it may run `sent` on the calling thread.
  *
  * Payload does not pass through nghttp2: it goes from the socket into the buffer of its message,
  * and from a slice or a file to the socket. Messages are received only as fast as the user calls
@@ -203,9 +204,9 @@ void h2_call_open(struct h2_call *call);
  * @return STI_OK; STI_E_NO_MEMORY: the slices still belong to the caller
  * @thread any */
 int h2_call_send(struct h2_call *call, struct sti_slice *slices, size_t count);
-/* Put these around one h2_call_send of at most NET_GUEST_BYTES_MAX, to send it on the calling thread
- * if the loop sleeps (net_try_enter). Call h2_call_leave only after true. It may run `sent`, but no
- * other event. @thread any */
+/* Put these around one h2_call_send of at most NET_GUEST_BYTES_MAX, to send it on the calling
+ * thread if the loop sleeps (net_try_enter). Call h2_call_leave only if h2_call_try_enter has
+ * returned true. It may run `sent`, but no other event. @thread any */
 bool h2_call_try_enter(struct h2_call *call);
 void h2_call_leave(struct h2_call *call);
 /* End the call after all queued messages, with a last message if count > 0; `sent` does not run for

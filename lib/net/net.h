@@ -7,9 +7,10 @@
  * parts fit together.
  *
  * Threads. A connection stays on one loop, except for net_conn_move. All its callbacks and tasks
- * run on that loop's thread, or on its guest, and must not block. A function that takes a connection may be called
+ * run on that loop's thread and must not block. A function that takes a connection may be called
  * only on that thread, unless it is tagged `@thread any`. No such function runs a callback before
- * it returns. Other threads reach a connection with net_post, or with net_try_enter.
+ * it returns. Other threads reach a connection with net_post, or act for a sleeping loop between
+ * net_try_enter and net_leave. Such a thread is the loop's guest, and may run `fill` and marks.
  *
  * References. The loop holds a reference to a connection until after `closed`. Work that can
  * outlast the connection holds its own. A reference also keeps the memory of the struct net, so the
@@ -316,10 +317,11 @@ bool net_post(struct net_conn *conn, struct net_task *task);
 /* The size of a message up to which sending it costs less than waking the loop. */
 enum { NET_GUEST_BYTES_MAX = 16 << 10 };
 
-/* Stand in for the loop of `conn` as its guest, to send one small message without waking it. This
- * succeeds only if the loop sleeps, and the connection is open and has sent all its output. It never
- * waits. Until net_leave, the calling thread counts as the loop's, for this connection only. It must
- * not block, because the loop waits for it. The caller needs a reference to the connection.
+/* Become the guest of the loop of `conn`, to send one small message without waking the loop. This
+ * succeeds only if the loop sleeps and measures no request time, and the connection is open and has
+ * sent all its output. It never waits. Until net_leave, the calling thread counts as the loop's,
+ * for this connection only. It must not block, because the loop waits for it. The caller needs a
+ * reference to the connection, and at net_leave must hold no lock that `fill` or a mark takes.
  * @return false if the caller must use net_post instead
  * @thread any */
 bool net_try_enter(struct net_conn *conn);

@@ -1,8 +1,8 @@
 /* link.c -- implements a link as one bidirectional gRPC stream on its own connection.
  *
- * The core calls this file from any thread, and lib/http2 from the connection's event loop. Only
- * one message is sent at a time; frames that are queued meanwhile share the next one. Slices are
- * passed on by reference in both directions, without a copy.
+ * The core calls this file from any thread, and lib/http2 from the connection's event loop; on_sent
+ * may also run inside `flush`. Only one message is sent at a time; frames that are queued meanwhile
+ * share the next one. Slices are passed on by reference in both directions, without a copy.
  *
  * Only one message is read at a time. When peerconn_link_can_read is false, flow control therefore
  * stops the sender.

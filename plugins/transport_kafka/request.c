@@ -3,7 +3,8 @@
  * A request belongs either to the loop or to its handler. The handler gives it back with end_step.
  * Inside a step on the loop that only sets a flag, and `advance` goes on when the step has
  * returned. So steps never nest, and a request that needs no other thread costs no task. From
- * anywhere else, end_step posts a task.
+ * anywhere else, end_step posts a task, or sends a small response itself as the loop's guest. The
+ * request may then be freed before end_step returns.
  */
 #include <stdlib.h>
 #include <sys/param.h>

@@ -51,8 +51,8 @@ struct kafka_request {
      * call that ends the step. That call waits for it, so it never runs after a `done` has
      * returned. It may make that call itself. */
     void (*cancel)(struct kafka_request *request);
-    /* Optional: the response has been sent or dropped. Runs on the loop, unless that has
-     * stopped. */
+    /* Optional: the response has been sent or dropped. It may run inside kafka_respond, on any
+     * thread, so it must take no lock under which the broker runs a `done`. */
     void (*release)(struct kafka_request *request);
 
     /* The rest is private. */
