@@ -2,6 +2,7 @@
 #   docker compose up --build -d        (or docker-compose)
 #   docker compose exec controller1 streamit cluster describe
 # Nothing asks for a password, so the ports are published on 127.0.0.1 only.
+# remote_records lets the console show records to a browser on the host. Remove it if you publish its port to the network.
 # gRPC clients on the host connect to localhost:8080,localhost:8081,localhost:8082.
 # Other containers of this network connect to broker1:8080, broker2:8080 and broker3:8080.
 # Kafka clients connect to 127.0.0.1:9092,127.0.0.1:9192,127.0.0.1:9292, or in this network to broker1:9092 and so on.
@@ -24,6 +25,7 @@ services:
     command:
       - --config=/etc/streamit/compose.cfg
       - --set=node.node_id=1
+      - --set=plugins.metrics_prom.remote_records=true
       - --set=plugins.transport_host.advertised_port=8080
       - --set=plugins.transport_kafka_host.advertised_port=9092
 
@@ -36,6 +38,7 @@ services:
     command:
       - --config=/etc/streamit/compose.cfg
       - --set=node.node_id=2
+      - --set=plugins.metrics_prom.remote_records=true
       - --set=plugins.transport_host.advertised_port=8081
       - --set=plugins.transport_kafka_host.advertised_port=9192
 
@@ -48,6 +51,7 @@ services:
     command:
       - --config=/etc/streamit/compose.cfg
       - --set=node.node_id=3
+      - --set=plugins.metrics_prom.remote_records=true
       - --set=plugins.transport_host.advertised_port=8082
       - --set=plugins.transport_kafka_host.advertised_port=9292
 
@@ -60,6 +64,7 @@ services:
     command:
       - --config=/etc/streamit/compose.cfg
       - --set=node.node_id=4
+      - --set=plugins.metrics_prom.remote_records=true
       - --set=broker.controller_only=true
       - --set=plugins.transport_host.advertised_port=8083
 

@@ -85,6 +85,11 @@ class File(unittest.TestCase):
         )
         self.assertEqual({port.split(":")[0] for service in found.values() for port in service["ports"]}, {"127.0.0.1"})
 
+    def test_the_file_that_publishes_the_console_also_opens_its_records(self):
+        for name in "broker1", "broker2", "broker3", "controller1":
+            self.assertIn("--set=plugins.metrics_prom.remote_records=true", services()[name]["command"])
+        self.assertNotIn(b"remote_records", harness.read(os.path.join(harness.ROOT, "deploy/docker/compose.cfg")))
+
 
 class EntryPoint(unittest.TestCase):
     def run_with(self, *words):
