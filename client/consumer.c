@@ -605,8 +605,8 @@ static int start_offset(struct sti_consumer *c, const struct sti_assigned *from,
 
     if (rc == STI_OK && (from->partition < 0 || from->partition >= count)) {
         rc = sti_err_set(err, STI_E_UNKNOWN_PARTITION,
-                         "topic %s has %d partitions; there is no partition %d", from->topic, count,
-                         from->partition);
+                         "topic %s has %d partition%s; there is no partition %d", from->topic,
+                         count, count == 1 ? "" : "s", from->partition);
     }
 
     bool stable = !c->config.read_uncommitted;

@@ -61,9 +61,9 @@ int producer_choose_partition(const struct sti_producer_topic *topic, int32_t wa
                               const struct sti_producer_record *record, struct sti_err *err)
 {
     if (wanted < STI_PARTITION_ANY || wanted >= topic->usable) {
-        return sti_err_set(err, STI_E_UNKNOWN_PARTITION,
-                           "topic %s has %d partitions; there is no partition %d",
-                           topic->topic->name, topic->usable, wanted);
+        return sti_err_set(
+            err, STI_E_UNKNOWN_PARTITION, "topic %s has %d partition%s; there is no partition %d",
+            topic->topic->name, topic->usable, topic->usable == 1 ? "" : "s", wanted);
     }
 
     if (wanted >= 0) {

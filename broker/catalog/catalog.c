@@ -301,8 +301,9 @@ static int apply_alter(struct catalog_image *next, const Streamit__Internal__Alt
     if (c->partitions != 0 && c->partitions < topic->partition_count) {
         return sti_err_set(
             err, STI_E_INVALID_ARGUMENT,
-            "topic %s has %d partitions, which cannot become %d: partitions can only be added",
-            topic->name, topic->partition_count, c->partitions);
+            "topic %s has %d partition%s, which cannot become %d: partitions can only be added",
+            topic->name, topic->partition_count, topic->partition_count == 1 ? "" : "s",
+            c->partitions);
     }
 
     /* The replicas were placed for the counts that the topic had at the time of the proposal. */

@@ -933,8 +933,8 @@ int catalog_check_move(const struct catalog_image *image, const struct catalog_t
     }
     if (count < minimum) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "%s-%d: %zu replicas are fewer than min.insync.replicas = %lu",
-                           topic->name, partition, count, minimum);
+                           "%s-%d: %zu %s fewer than min.insync.replicas = %lu", topic->name,
+                           partition, count, count == 1 ? "replica is" : "replicas are", minimum);
     }
 
     for (size_t i = 0; i < count; i++) {

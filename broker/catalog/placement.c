@@ -370,8 +370,9 @@ static int selection_check(const struct catalog_image *image,
                            selection->topic);
     }
     if (*topic != NULL && selection->partition >= (*topic)->partition_count) {
-        return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "topic %s has %d partitions",
-                           (*topic)->name, (*topic)->partition_count);
+        return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "topic %s has %d partition%s",
+                           (*topic)->name, (*topic)->partition_count,
+                           (*topic)->partition_count == 1 ? "" : "s");
     }
     if (selection->replica_count > CATALOG_REPLICATION_MAX ||
         selection->replication > CATALOG_REPLICATION_MAX) {

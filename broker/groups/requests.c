@@ -680,8 +680,9 @@ static int delete_begin(struct group_shard *shard, struct sti_group_call *call, 
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
     if (group->member_count > 0) {
-        return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has %u members: stop them first",
-                           call->group, group->member_count);
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "group %.80s has %u member%s: stop its consumers first", call->group,
+                           group->member_count, group->member_count == 1 ? "" : "s");
     }
     if (group_check_stable(group, err) != STI_OK) {
         return err->code;

@@ -225,8 +225,8 @@ static bool is_stuck(const struct group_shard *shard, struct sti_err *err)
     }
 
     sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
-                "%s-%d: %u replicas are in sync, min.insync.replicas is %d; try again", part->topic,
-                part->index, synced, min);
+                "%s-%d: %u %s in sync, min.insync.replicas is %d; try again", part->topic,
+                part->index, synced, synced == 1 ? "replica is" : "replicas are", min);
     return true;
 }
 

@@ -131,11 +131,11 @@ static int check_min_replicas(struct broker_batch *batch, struct sti_err *err)
     if (batch->data != NULL && (batch->data->replicas < batch->replicas_min ||
                                 batch->data->replicas_synced < batch->replicas_synced_min)) {
         sti_err_set(err, STI_E_REPLICAS_LOST,
-                    "%s-%d: appended at %lld, but stored on only %d replicas and synced on %d; "
+                    "%s-%d: appended at %lld, but stored on only %d replica%s and synced on %d; "
                     "required: %d and %d",
                     batch->part->topic, batch->part->index, (long long)batch->data->base_offset,
-                    batch->data->replicas, batch->data->replicas_synced, batch->replicas_min,
-                    batch->replicas_synced_min);
+                    batch->data->replicas, batch->data->replicas == 1 ? "" : "s",
+                    batch->data->replicas_synced, batch->replicas_min, batch->replicas_synced_min);
         return STI_E_REPLICAS_LOST;
     }
     return STI_OK;

@@ -782,9 +782,10 @@ static int check_role_and_isr(const struct broker_partition *part,
 
     /* As in Kafka, min.insync.replicas binds only producers that wait for all replicas. */
     if (batches->acks == STI_ACKS_QUORUM && part->role->isr_count < min) {
-        return sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
-                           "%s-%d: %u replicas are in sync, min.insync.replicas is %lld",
-                           part->topic, part->index, part->role->isr_count, (long long)min);
+        return sti_err_set(
+            err, STI_E_NOT_ENOUGH_REPLICAS, "%s-%d: %u %s in sync, min.insync.replicas is %lld",
+            part->topic, part->index, part->role->isr_count,
+            part->role->isr_count == 1 ? "replica is" : "replicas are", (long long)min);
     }
 
     return STI_OK;

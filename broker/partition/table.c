@@ -86,8 +86,8 @@ int broker_lookup(struct broker *broker, const char *name, const uint8_t topic_i
     }
 
     return sti_err_set(err, STI_E_UNKNOWN_PARTITION,
-                       "topic %s has %d partitions; there is no partition %d", name, count,
-                       partition);
+                       "topic %s has %d partition%s; there is no partition %d", name, count,
+                       count == 1 ? "" : "s", partition);
 }
 
 struct broker_topic *broker_topic_get(struct broker *broker, const char *name)

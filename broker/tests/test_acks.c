@@ -141,7 +141,7 @@ static void test_floors(void **state)
     produce_wait(&p);
     assert_string_equal(
         p.rows[0].err.msg,
-        "t-0: appended at 0, but stored on only 1 replicas and synced on 0; required: 0 and 1");
+        "t-0: appended at 0, but stored on only 1 replica and synced on 0; required: 0 and 1");
 
     ends(&p, STI_E_REPLICAS_LOST);
     produce_init(&p, STI_ACKS_QUORUM);
@@ -174,7 +174,7 @@ static void test_min_insync(void **state)
     fix_role(fix, "t", 0, 1, 1);
     start(fix, &p, STI_ACKS_QUORUM);
     produce_wait(&p);
-    assert_string_equal(p.rows[0].err.msg, "t-0: 1 replicas are in sync, min.insync.replicas is 2");
+    assert_string_equal(p.rows[0].err.msg, "t-0: 1 replica is in sync, min.insync.replicas is 2");
 
     ends(&p, STI_E_NOT_ENOUGH_REPLICAS);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 0);

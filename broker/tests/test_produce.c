@@ -68,10 +68,10 @@ static void test_unknown_places(void **state)
     refused(fix, &p, STI_E_UNKNOWN_TOPIC, "topic nope does not exist");
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 1, 1, 10, 0);
-    refused(fix, &p, STI_E_UNKNOWN_PARTITION, "topic t has 1 partitions; there is no partition 1");
+    refused(fix, &p, STI_E_UNKNOWN_PARTITION, "topic t has 1 partition; there is no partition 1");
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", -1, 1, 10, 0);
-    refused(fix, &p, STI_E_UNKNOWN_PARTITION, "topic t has 1 partitions; there is no partition -1");
+    refused(fix, &p, STI_E_UNKNOWN_PARTITION, "topic t has 1 partition; there is no partition -1");
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 0);
     p.rows[0].topic_id[3] = 9;

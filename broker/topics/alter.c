@@ -198,8 +198,9 @@ static int partitions_check(struct broker *broker, struct sti_topic_change *call
               : call->partitions < catalog->partition_count) {
         int rc = sti_err_set(
             err, STI_E_INVALID_ARGUMENT,
-            "topic %s has %d partitions, which cannot become %d: partitions can only be added",
-            call->name, catalog->partition_count, call->partitions);
+            "topic %s has %d partition%s, which cannot become %d: partitions can only be added",
+            call->name, catalog->partition_count, catalog->partition_count == 1 ? "" : "s",
+            call->partitions);
         return broker_topic_set_error_part(call, STI_TOPIC_PART_PARTITIONS, rc);
     }
 

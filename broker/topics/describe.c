@@ -376,8 +376,8 @@ int broker_find_leader(void *self, const struct sti_request *request, const char
         broker_retry_after(request, rc == STI_E_UNAVAILABLE ? BROKER_RETRY_AFTER_MS : 0);
     } else if (partition < 0 || partition >= topic->partition_count) {
         rc = sti_err_set(err, STI_E_UNKNOWN_PARTITION,
-                         "topic %s has %d partitions; there is no partition %d", name,
-                         topic->partition_count, partition);
+                         "topic %s has %d partition%s; there is no partition %d", name,
+                         topic->partition_count, topic->partition_count == 1 ? "" : "s", partition);
     } else if (topic->partitions[partition].leader < 0) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d has no leader now", name, partition);
     } else {

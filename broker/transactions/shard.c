@@ -22,10 +22,11 @@ static int check_serving(struct txn_shard *shard, bool writes, int32_t *leader, 
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(shard->base.part);
     return (int64_t)snapshot.isr_count >= snapshot.min_insync
                ? STI_OK
-               : sti_err_set(err, STI_E_UNAVAILABLE,
-                             CATALOG_TRANSACTIONS_TOPIC
-                             "-%d: %u replicas are in sync, min.insync.replicas is %d",
-                             shard->base.index, snapshot.isr_count, snapshot.min_insync);
+               : sti_err_set(
+                     err, STI_E_UNAVAILABLE,
+                     CATALOG_TRANSACTIONS_TOPIC "-%d: %u %s in sync, min.insync.replicas is %d",
+                     shard->base.index, snapshot.isr_count,
+                     snapshot.isr_count == 1 ? "replica is" : "replicas are", snapshot.min_insync);
 }
 
 static void respond(struct txn_request *request)

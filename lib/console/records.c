@@ -609,8 +609,8 @@ static int find_ends(struct console_query *q, struct ends *ends, struct sti_err 
         return rc;
     }
     if (ends->partition < 0 || ends->partition >= ends->count) {
-        return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "topic %s has %u partitions", topic,
-                           ends->count);
+        return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "topic %s has %u partition%s", topic,
+                           ends->count, ends->count == 1 ? "" : "s");
     }
     if (ends->leader < 0 || (ends->leader == self && ends->end < 0)) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the partition has no leader that is ready");

@@ -424,8 +424,8 @@ static int describe_topic(struct run *run, struct sti_err *err)
     sti_admin_description_free(d);
     if (bench->consumers > run->partitions) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "topic %s has %d partitions, too few for %d consumers", bench->topic,
-                           run->partitions, (int)bench->consumers);
+                           "topic %s has %d partition%s, too few for %d consumers", bench->topic,
+                           run->partitions, run->partitions == 1 ? "" : "s", (int)bench->consumers);
     }
     if (bench->kind == BENCH_CONSUME && run->to_read == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s is empty", bench->topic);

@@ -262,8 +262,8 @@ static int partition_check(const struct produce *p, int64_t partition, struct st
     int32_t count = sti_producer_topic_partitions(p->handle);
     return partition < count ? STI_OK
                              : sti_err_set(err, STI_E_UNKNOWN_PARTITION,
-                                           "topic %s has %d partitions; there is no partition %d",
-                                           p->topic, count, (int)partition);
+                                           "topic %s has %d partition%s; there is no partition %d",
+                                           p->topic, count, count == 1 ? "" : "s", (int)partition);
 }
 
 static void produce_input(struct produce *p)

@@ -182,7 +182,7 @@ class Mistakes(Produce):
         unknown = self.refused(
             "UNKNOWN_PARTITION", "--format", "json", "--keep-partitions", data=b'{"value":"v","partition":1}\n'
         )
-        self.assertIn("standard input: line 1: topic t has 1 partitions", unknown)
+        self.assertIn("standard input: line 1: topic t has 1 partition;", unknown)
         for stored, (options, data, expected) in enumerate(cases, 1):
             self.assertIn(f"standard input: {expected}", self.refused("INVALID_ARGUMENT", *options, data=data))
             self.assertEqual(len(self.rows()), stored)

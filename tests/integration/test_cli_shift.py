@@ -85,7 +85,7 @@ class Shift(harness.TestCase):
         harness.until("the member has joined", lambda: self.do("group describe g --json").json["members"])
         for move in "--skip", "--shift-by 1", "--skip --dry-run":
             refusal = self.do(f"group reset g --topic t --partition 0 {move}", status=1)
-            self.assertIn("stop them first", self.error(refusal, "PRECONDITION"))
+            self.assertIn("stop its consumers first", self.error(refusal, "PRECONDITION"))
         self.assertEqual(self.committed()["t-0"], 5)
 
     def test_a_skip_passes_markers_and_aborted_records(self):

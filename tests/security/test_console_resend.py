@@ -126,7 +126,7 @@ class Resend(BrowserCase):
         member = harness.spawn(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         self.addCleanup(member.kill)
         harness.until("the member has joined", lambda: self.get_json("group", name="g")["members"])
-        self.assertIn("stop them first", keys.submit())
+        self.assertIn("stop its consumers first", keys.submit())
         member.terminate()
         member.wait()
 

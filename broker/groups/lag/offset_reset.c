@@ -367,8 +367,9 @@ static int reset_check(const struct group_shard *shard, const char *name,
     }
 
     if (*group != NULL && (*group)->member_count > 0 && !may_remove_members(*group)) {
-        return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has %u members: stop them first",
-                           name, (*group)->member_count);
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "group %.80s has %u member%s: stop its consumers first", name,
+                           (*group)->member_count, (*group)->member_count == 1 ? "" : "s");
     }
     return group_check_stable(*group, err);
 }
