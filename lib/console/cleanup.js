@@ -37,6 +37,9 @@ const cleanUp = ({noun, columns, loss, find, remove}) => dialog(`Delete ${noun}s
   pattern.oninput();
 
   async function showMatches() {
+    // An empty argument is not sent, and a node would then list everything.
+    if (!pattern.value.trim()) throw new Error('Enter a pattern, such as test-*.');
+
     const asked = pattern.value, {items, more, warning} = await find(asked.trim());
     if (asked !== pattern.value) return;
 

@@ -154,6 +154,9 @@ class Forms(BrowserCase):
         keys.page.wait(f"{rows('#groups')}.some(row => row[0] === 'old-busy' && row[2] === '1')")
         keys.page.wait(f"{rows('#groups')}.some(row => [row[0], row[3], row[5]].join() === 'new,0,no members')")
 
+        self.assertIn("Enter a pattern", keys.do("Delete by", pattern=" "))
+        keys.cancel()
+
         self.assertEqual((keys.do("Delete by", pattern="*old-*"), [row[0] for row in keys.preview()]), ("", old))
         self.assertIn("have members: old-busy.", self.dialog_text(keys))
         self.assertIn("belong to plugins: streamit.old-.", self.dialog_text(keys))
