@@ -7,7 +7,7 @@ import {act, checkSameTopic, confirmation, dialog, field, note} from './actions.
 
 const NAMED_MAX = 5, FORBIDDEN = 'you may not delete them';
 
-function some(names) {
+function firstNames(names) {
   const rest = names.length - NAMED_MAX;
   return `${names.slice(0, NAMED_MAX).join(', ')}${rest > 0 ? ` and ${count(rest)} more` : ''}`;
 }
@@ -19,7 +19,7 @@ function fullTable(columns, rows) {
   return having(out, {className: 'long', tabIndex: 0, role: 'group', ariaLabel: 'Preview'});
 }
 
-// `find(pattern)` returns {items: {name, cells, spared: why it is not deleted}, more: the number of further matches,
+// `find(pattern)` returns {items: {name, cells, skipReason: why it is not deleted}, more: the number of further matches,
 // warning}. `remove(item)` deletes one.
 const cleanUp = ({noun, columns, loss, find, remove}) => dialog(`Delete ${noun}s by a pattern`, 'Preview', async view => {
   const pattern = field('Pattern', 'pattern', {required: true, placeholder: 'test-*'}), preview = having(element('div', 'preview'), {ariaLive: 'polite'});
@@ -43,14 +43,14 @@ const cleanUp = ({noun, columns, loss, find, remove}) => dialog(`Delete ${noun}s
     const asked = pattern.value, {items, more, warning} = await find(asked.trim());
     if (asked !== pattern.value) return;
 
-    const doomed = items.filter(item => !item.spared).sort((x, y) => collator.compare(x.name, y.name));
+    const selected = items.filter(item => !item.skipReason).sort((x, y) => collator.compare(x.name, y.name));
     const remarks = [warning, more > 0 && `${count(more)} more do not fit into one preview. Repeat this for them.`,
-      ...[...new Set(items.map(item => item.spared))].filter(Boolean)
-        .map(reason => `Left out, because ${reason}: ${some(items.filter(item => item.spared === reason).map(item => item.name))}.`)]
+      ...[...new Set(items.map(item => item.skipReason))].filter(Boolean)
+        .map(reason => `Left out, because ${reason}: ${firstNames(items.filter(item => item.skipReason === reason).map(item => item.name))}.`)]
       .filter(Boolean).map(text => element('p', 'notice', text));
 
-    if (!doomed.length) show(null, element('p', '', `No ${noun} that can be deleted matches this pattern.`), ...remarks);
-    else show(doomed, element('p', '', loss(doomed)), ...remarks, fullTable(columns, doomed.map(item => [item.name, ...item.cells])));
+    if (!selected.length) show(null, element('p', '', `No ${noun} that can be deleted matches this pattern.`), ...remarks);
+    else show(selected, element('p', '', loss(selected)), ...remarks, fullTable(columns, selected.map(item => [item.name, ...item.cells])));
   }
 
   // One failure does not stop the others. Closing the dialog does.
@@ -74,13 +74,13 @@ const cleanUp = ({noun, columns, loss, find, remove}) => dialog(`Delete ${noun}s
     // The failures become the preview, so that they can be tried again.
     failed.sort((x, y) => collator.compare(x.name, y.name));
     show(failed, fullTable(['Not deleted:grow', 'Reason'], failed.map(item => [item.name, item.error])));
-    throw new Error(`Deleted ${count(done)} of ${plural(all.length, noun)}. Not deleted: ${some([...failed, ...waiting].map(item => item.name))}.`);
+    throw new Error(`Deleted ${count(done)} of ${plural(all.length, noun)}. Not deleted: ${firstNames([...failed, ...waiting].map(item => item.name))}.`);
   }
 
   return {content: [pattern.label, preview], submit: () => listed ? removeListed() : showMatches()};
 });
 
-// The names that a pattern spares are those of the CLI: see "Patterns" in docs/guides/command-line.md.
+// The names that a pattern skips are those of the CLI: see "Patterns" in docs/guides/command-line.md.
 
 export const deleteTopics = () => cleanUp({
   noun: 'topic',
@@ -97,8 +97,8 @@ export const deleteTopics = () => cleanUp({
 
     return {more: found - topics.length, items: Array.from(topicsOf(answers).values(), topic => {
       const [, [, partitions, , , records, size]] = topicRow(topic), {name} = topic;
-      const spared = /^(__|_schemas$)/.test(name) ? 'they are internal' : !Object.hasOwn(ids, name) && FORBIDDEN;
-      return {...topic, id: ids[name], cells: [partitions, records, size], spared};
+      const skipReason = /^(__|_schemas$)/.test(name) ? 'they are internal' : !Object.hasOwn(ids, name) && FORBIDDEN;
+      return {...topic, id: ids[name], cells: [partitions, records, size], skipReason};
     })};
   },
 
@@ -117,7 +117,7 @@ export const deleteGroups = () => cleanUp({
     return {warning, more: found - groups.length, items: groups.map(group => {
       const [, [, , , lag]] = groupRow(group);
       const reasons = [group.name.startsWith('streamit.') && 'they belong to plugins', !group.mayDelete && FORBIDDEN, group.members && 'they have members'];
-      return {name: group.name, cells: [lag], spared: reasons.find(Boolean)};
+      return {name: group.name, cells: [lag], skipReason: reasons.find(Boolean)};
     })};
   },
 

@@ -194,7 +194,8 @@ static void on_listed(void *arg, const struct sti_topic_info *topic)
 
     topics->count++;
     if (!topics->may_delete) {
-        topics->may_delete = console_may_delete(topics->query, STI_RESOURCE_TOPIC, topic->name);
+        topics->may_delete =
+            console_may(topics->query, STI_OP_DELETE, STI_RESOURCE_TOPIC, topic->name);
     }
 
     if (!console_is_wanted(topics->query, topic->name)) {
@@ -218,7 +219,7 @@ static void on_listed(void *arg, const struct sti_topic_info *topic)
         (void)json_array_append_new(list, row);
 
         if (topics->ids != NULL &&
-            console_may_delete(topics->query, STI_RESOURCE_TOPIC, topic->name)) {
+            console_may(topics->query, STI_OP_DELETE, STI_RESOURCE_TOPIC, topic->name)) {
             (void)json_object_set_new(topics->ids, topic->name, id_of(topic));
         }
     }

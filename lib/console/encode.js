@@ -306,8 +306,8 @@ async function recentRecords(topic, closed) {
 // An outside registry is not asked for subjects, and a subject need not be named after its topic. So records are the
 // other source of an id. @return {id, indexes, source}, {problem}, or null if there is no schema
 async function schemaOfRecords(records, column, decoder) {
-  for (const [length, text, digits] of records.map(record => record[column]).filter(Boolean)) {
-    const {id, indexes, reason, lacksRegistry} = await decoder.decode(text === null ? unhex(digits) : new TextEncoder().encode(text), {length, isPreview: true});
+  for (const part of records.map(record => record[column]).filter(Boolean)) {
+    const {id, indexes, reason, lacksRegistry} = await decoder.decode(previewBytes(part), {length: part[0], isPreview: true});
     if (id) return {id, indexes, source: 'the newest record that has one'};
     if (reason) return lacksRegistry || column === KEY ? null : {problem: reason}; // integer keys often look like ids
   }

@@ -103,7 +103,7 @@ static void on_groups(struct sti_group_call *call)
         }
 
         bool is_needed = pattern != NULL || json_array_size(deletable) == 0;
-        if (is_needed && console_may_delete(q, STI_RESOURCE_GROUP, group->name)) {
+        if (is_needed && console_may(q, STI_OP_DELETE, STI_RESOURCE_GROUP, group->name)) {
             (void)json_array_append(deletable, name);
         }
 

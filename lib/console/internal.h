@@ -109,9 +109,9 @@ const char *console_arg(const struct console_query *q, const char *name);
 /* Get an argument as a number. @return `otherwise` if it is missing or not a number */
 int64_t console_number(const struct console_query *q, const char *name, int64_t otherwise);
 
-/* True if the caller may delete this topic or group. It is not audited, so it only decides what the
- * page offers. @thread any */
-bool console_may_delete(const struct console_query *q, int resource, const char *name);
+/* True if the caller has this right. It is not audited, so it only decides what the page offers.
+ * @thread any */
+bool console_may(const struct console_query *q, int operation, int resource, const char *name);
 
 /* Where the value of a topic setting comes from: "default", "node", "cluster" or "topic". */
 const char *console_config_source(const struct sti_topic_config *config);

@@ -19,16 +19,11 @@ static const uint32_t operations[] = {
     [STI_RESOURCE_USER] = OP(CREATE) | OP(DELETE) | OP(ALTER) | OP(DESCRIBE),
     [STI_RESOURCE_ACL] = OP(CREATE) | OP(DELETE) | OP(DESCRIBE)};
 
-static bool may(const struct console_query *q, int operation, int resource, const char *name)
+bool console_may(const struct console_query *q, int operation, int resource, const char *name)
 {
     return console_broker(q)->authorize(q->console->broker.self, &q->request,
                                         operation | STI_AUTHORIZE_DRY_RUN, resource, name,
                                         &(struct sti_err){0}) == STI_OK;
-}
-
-bool console_may_delete(const struct console_query *q, int resource, const char *name)
-{
-    return may(q, STI_OP_DELETE, resource, name);
 }
 
 /* Append a text such as "delete topic" for each operation that the caller may do. */
@@ -36,7 +31,8 @@ static void rights_add(const struct console_query *q, int resource, const char *
                        json_t *rights)
 {
     for (int operation = STI_OP_READ; operation <= STI_OP_IDEMPOTENT_WRITE; operation++) {
-        if ((operations[resource] >> operation & 1u) != 0 && may(q, operation, resource, name)) {
+        if ((operations[resource] >> operation & 1u) != 0 &&
+            console_may(q, operation, resource, name)) {
             (void)json_array_append_new(rights, json_sprintf("%s %s", sti_operation_word(operation),
                                                              sti_resource_name(resource)));
         }
@@ -58,7 +54,7 @@ void console_session(struct console_query *q)
     /* A new topic has no name yet. In a dry run, "" stands for some name. */
     if (topic != NULL) {
         rights_add(q, STI_RESOURCE_TOPIC, topic, rights);
-    } else if (may(q, STI_OP_CREATE, STI_RESOURCE_TOPIC, "")) {
+    } else if (console_may(q, STI_OP_CREATE, STI_RESOURCE_TOPIC, "")) {
         (void)json_array_append_new(rights, json_string("create topic"));
     }
 

@@ -9,6 +9,7 @@
 
 #include "streamit/broker_settings.h"
 
+/* The broker begins the help of a setting that does nothing with these words. */
 #define NO_EFFECT "No effect"
 
 struct form {
@@ -120,9 +121,7 @@ void console_settings(struct console_query *q)
 
     /* A user may be allowed to create topics, but not to see the defaults of the cluster. */
     if (form.is_new) {
-        int operation = STI_OP_DESCRIBE_CONFIGS | STI_AUTHORIZE_DRY_RUN;
-        form.is_permitted = broker->authorize(q->console->broker.self, &q->request, operation,
-                                              STI_RESOURCE_CLUSTER, "", &err) == STI_OK;
+        form.is_permitted = console_may(q, STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_CLUSTER, "");
         name = form.is_permitted ? "" : NULL;
     }
 
