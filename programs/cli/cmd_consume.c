@@ -83,11 +83,11 @@ struct consume {
 };
 
 /* A partition that a reader has from the start. */
-struct share {
+struct assignment {
     struct selected_partition *partition;
-    enum { SHARE_OFFLINE, SHARE_READING, SHARE_FINISHED } state;
+    enum { ASSIGNMENT_OFFLINE, ASSIGNMENT_READING, ASSIGNMENT_FINISHED } state;
 
-    /* In the reader's first share of a named topic, the partitions that it takes when they are added:
+    /* In the reader's first assignment of a named topic, the partitions that it takes when they are added:
      * the next one, and the distance between them. Otherwise `step` is 0. */
     int32_t next_added, step;
 };
@@ -97,9 +97,10 @@ struct reader {
     pthread_t thread;
     struct sti_consumer *consumer;
     struct buffer out;
-    struct share *shares; /* none in a group */
-    size_t share_count;
-    size_t left, offline_count; /* the shares that are not finished, and those that are offline */
+    struct assignment *assignments; /* none in a group */
+    size_t assignment_count;
+    size_t left,
+        offline_count; /* the assignments that are not finished, and those that are offline */
     bool is_first;
     uint64_t added_checked_us, listed_us;
     uint64_t offline_checked_us, offline_warned_us;
@@ -182,24 +183,24 @@ static void tally(struct consume *c, const struct sti_record *records, size_t co
     pthread_mutex_unlock(&c->mu);
 }
 
-static void share_finish(struct reader *r, struct share *share)
+static void assignment_finish(struct reader *r, struct assignment *assignment)
 {
-    r->offline_count -= share->state == SHARE_OFFLINE;
-    r->left -= share->state != SHARE_FINISHED;
-    share->state = SHARE_FINISHED;
+    r->offline_count -= assignment->state == ASSIGNMENT_OFFLINE;
+    r->left -= assignment->state != ASSIGNMENT_FINISHED;
+    assignment->state = ASSIGNMENT_FINISHED;
 }
 
-static bool share_is(const struct share *share, const char *topic, int32_t partition)
+static bool assignment_is(const struct assignment *assignment, const char *topic, int32_t partition)
 {
-    const struct selected_partition *p = share->partition;
+    const struct selected_partition *p = assignment->partition;
     return p->index == partition && strcmp(p->source->topic, topic) == 0;
 }
 
-/* Finish a share if its position has moved to its end offset. */
-static void check_end(struct reader *r, struct share *share)
+/* Finish an assignment if its position has moved to its end offset. */
+static void check_end(struct reader *r, struct assignment *assignment)
 {
-    const struct selected_partition *p = share->partition;
-    if (share->state != SHARE_READING) {
+    const struct selected_partition *p = assignment->partition;
+    if (assignment->state != ASSIGNMENT_READING) {
         return;
     }
 
@@ -209,7 +210,7 @@ static void check_end(struct reader *r, struct share *share)
     }
 
     if (next != p->start && next >= p->source->ends[p->index]) {
-        share_finish(r, share);
+        assignment_finish(r, assignment);
         (void)sti_consumer_pause(r->consumer, p->source->topic, p->index, NULL);
     }
 }
@@ -222,9 +223,10 @@ static bool reached(struct reader *r, const struct sti_records *records)
     const struct cli_source *common = &r->all->selection.common;
     bool ends = common->until_end && common->group == NULL;
 
-    for (size_t i = 0; ends && i < r->share_count; i++) {
-        if (records == NULL || share_is(&r->shares[i], records->topic, records->partition)) {
-            check_end(r, &r->shares[i]);
+    for (size_t i = 0; ends && i < r->assignment_count; i++) {
+        if (records == NULL ||
+            assignment_is(&r->assignments[i], records->topic, records->partition)) {
+            check_end(r, &r->assignments[i]);
         }
     }
     return ends && r->left == 0;
@@ -453,13 +455,16 @@ static void assign_added(struct reader *r)
 {
     struct sti_err err;
 
-    for (struct share *share = r->shares; share < r->shares + r->share_count; share++) {
-        const char *topic = share->partition->source->topic;
-        int32_t count = share->step > 0 ? sti_consumer_topic_partitions(r->consumer, topic) : 0;
+    for (struct assignment *assignment = r->assignments;
+         assignment < r->assignments + r->assignment_count; assignment++) {
+        const char *topic = assignment->partition->source->topic;
+        int32_t count =
+            assignment->step > 0 ? sti_consumer_topic_partitions(r->consumer, topic) : 0;
 
-        for (; share->next_added < count && !stopping(r->all); share->next_added += share->step) {
-            if (assign(r, topic, share->next_added, STI_START_BEGINNING, &err) != STI_OK) {
-                warn_or_fail(r, topic, share->next_added, &err);
+        for (; assignment->next_added < count && !stopping(r->all);
+             assignment->next_added += assignment->step) {
+            if (assign(r, topic, assignment->next_added, STI_START_BEGINNING, &err) != STI_OK) {
+                warn_or_fail(r, topic, assignment->next_added, &err);
                 break;
             }
         }
@@ -542,9 +547,9 @@ static bool drop_if_deleted(struct reader *r, int rc, const char *topic, int32_t
     }
 
     cli_line(stderr, "warning: %s-%d: the topic was deleted", topic, partition);
-    for (size_t i = 0; i < r->share_count; i++) {
-        if (share_is(&r->shares[i], topic, partition)) {
-            share_finish(r, &r->shares[i]);
+    for (size_t i = 0; i < r->assignment_count; i++) {
+        if (assignment_is(&r->assignments[i], topic, partition)) {
+            assignment_finish(r, &r->assignments[i]);
         }
     }
 
@@ -561,10 +566,10 @@ static bool has_records(const struct selected_partition *p)
 }
 
 /* Start to read a partition that was offline. */
-static int assign_returned(struct reader *r, struct share *share, struct sti_err *err)
+static int assign_returned(struct reader *r, struct assignment *assignment, struct sti_err *err)
 {
     struct consume *c = r->all;
-    struct selected_partition *p = share->partition;
+    struct selected_partition *p = assignment->partition;
 
     /* Producers may have found the new leader first, and their records are new too. */
     struct sti_assigned from = c->selection.from;
@@ -577,13 +582,13 @@ static int assign_returned(struct reader *r, struct share *share, struct sti_err
         return rc;
     }
     if (!has_records(p)) {
-        share_finish(r, share);
+        assignment_finish(r, assignment);
         return STI_OK;
     }
 
     rc = assign(r, p->source->topic, p->index, p->start, err);
     if (rc == STI_OK) {
-        share->state = SHARE_READING;
+        assignment->state = ASSIGNMENT_READING;
         r->offline_count--;
     }
     return rc;
@@ -595,8 +600,8 @@ static void report_offline(struct reader *r)
     struct consume *c = r->all;
     uint64_t now = cli_now_us();
 
-    const struct share *first = r->shares;
-    while (first->state != SHARE_OFFLINE) {
+    const struct assignment *first = r->assignments;
+    while (first->state != ASSIGNMENT_OFFLINE) {
         first++;
     }
 
@@ -627,13 +632,13 @@ static void check_offline(struct reader *r)
     int rc = STI_OK;
 
     output(r); /* the lookups can wait */
-    for (size_t i = 0; rc == STI_OK && i < r->share_count; i++) {
-        const struct selected_partition *p = r->shares[i].partition;
-        if (r->shares[i].state != SHARE_OFFLINE) {
+    for (size_t i = 0; rc == STI_OK && i < r->assignment_count; i++) {
+        const struct selected_partition *p = r->assignments[i].partition;
+        if (r->assignments[i].state != ASSIGNMENT_OFFLINE) {
             continue;
         }
 
-        /* The shares of a topic follow each other, so one description serves them all. */
+        /* The assignments of a topic follow each other, so one description serves them all. */
         if (d == NULL || strcmp(d->name, p->source->topic) != 0) {
             sti_admin_description_free(d);
             d = NULL;
@@ -642,7 +647,7 @@ static void check_offline(struct reader *r)
 
         if (rc == STI_OK && ((size_t)p->index >= d->partition_count ||
                              !cli_partition_is_offline(&d->partitions[p->index]))) {
-            rc = assign_returned(r, &r->shares[i], &err);
+            rc = assign_returned(r, &r->assignments[i], &err);
         }
         if (drop_if_deleted(r, rc, p->source->topic, p->index)) {
             rc = STI_OK;
@@ -730,31 +735,31 @@ static void *reader_main(void *arg)
 /* ---- starting and stopping ------------------------------------------------------------------- */
 
 /* Give a reader each `readers`th partition, from the one at `index` on. */
-static void shares_take(struct reader *r, int32_t index, int32_t readers)
+static void assignments_take(struct reader *r, int32_t index, int32_t readers)
 {
     struct consume *c = r->all;
     const struct selection *s = &c->selection;
 
     for (size_t i = (size_t)index; i < s->partition_count; i += (size_t)readers) {
         struct selected_partition *p = &s->partitions[i];
-        struct share *share = &r->shares[r->share_count++];
+        struct assignment *assignment = &r->assignments[r->assignment_count++];
 
-        share->partition = p;
+        assignment->partition = p;
         if (p->is_offline) {
-            share->state = SHARE_OFFLINE;
+            assignment->state = ASSIGNMENT_OFFLINE;
         } else {
-            share->state = has_records(p) ? SHARE_READING : SHARE_FINISHED;
+            assignment->state = has_records(p) ? ASSIGNMENT_READING : ASSIGNMENT_FINISHED;
         }
-        r->offline_count += share->state == SHARE_OFFLINE;
-        r->left += share->state != SHARE_FINISHED;
+        r->offline_count += assignment->state == ASSIGNMENT_OFFLINE;
+        r->left += assignment->state != ASSIGNMENT_FINISHED;
 
         if (selection_is_match(s, p->source->topic)) {
             (void)match_set(c, p->source->topic, p->index, true);
         } else if (s->range_count == 0 && p->index < readers) {
             /* The first partitions of a topic have different readers, which take turns. */
             int32_t count = p->source->partition_count;
-            share->step = MIN(readers, count);
-            share->next_added = count + p->index;
+            assignment->step = MIN(readers, count);
+            assignment->next_added = count + p->index;
         }
     }
 }
@@ -763,25 +768,25 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
                        struct sti_err *err)
 {
     const struct selection *s = &c->selection;
-    size_t shares_max = s->partition_count / (size_t)readers + 1;
+    size_t assignments_max = s->partition_count / (size_t)readers + 1;
 
     r->all = c;
     r->is_first = index == 0;
     r->connected = s->source_count > 0 || s->listed != NULL;
     r->listed_us = cli_now_us();
-    r->shares = xcalloc(shares_max, sizeof *r->shares);
+    r->assignments = xcalloc(assignments_max, sizeof *r->assignments);
     if (s->common.group == NULL) {
-        shares_take(r, index, readers);
+        assignments_take(r, index, readers);
     }
     if (s->common.group == NULL && s->common.until_end && r->left == 0) {
         return STI_OK;
     }
 
-    struct sti_assigned *assigned = xcalloc(shares_max, sizeof *assigned);
+    struct sti_assigned *assigned = xcalloc(assignments_max, sizeof *assigned);
     size_t count = 0;
-    for (size_t i = 0; i < r->share_count; i++) {
-        const struct selected_partition *p = r->shares[i].partition;
-        if (r->shares[i].state == SHARE_READING) {
+    for (size_t i = 0; i < r->assignment_count; i++) {
+        const struct selected_partition *p = r->assignments[i].partition;
+        if (r->assignments[i].state == ASSIGNMENT_READING) {
             assigned[count++] = (struct sti_assigned){.topic = p->source->topic,
                                                       .partition = p->index,
                                                       .offset = p->start,
@@ -920,7 +925,7 @@ static int consume_run(struct consume *c)
 
     for (int32_t i = 0; i < count; i++) {
         sti_consumer_close(readers[i].consumer);
-        free(readers[i].shares);
+        free(readers[i].assignments);
         free(readers[i].out.data);
     }
 
@@ -1223,8 +1228,7 @@ const struct cli_command cli_consume = {
     "--until-end, a topic that is created later is read from its beginning. Records are in order "
     "only within a partition.\n"
     "With several topics or a pattern, the default format is '%t\\t%v', which starts each line "
-    "with "
-    "the topic. A group with one pattern does that only on a terminal.\n\n"
+    "with the topic. A group with one pattern does that only on a terminal.\n\n"
     "--format and --delimiter accept the escapes \\n, \\t, \\r, \\0, \\xHH and \\\\. In JSON a key "
     "or\n"
     "value that is not UTF-8 becomes key_base64 or value_base64. On a terminal, control\n"

@@ -1,10 +1,10 @@
 /* cmd_delete.c -- `topic delete` and `group delete`, for names and patterns.
  *
- *     words -> plan: a row for each name, and for each match -> confirmation -> one call for each row
+ *     names and patterns -> targets -> confirmation -> one call for each target
  *
  * A name is deleted without a question. A pattern can match more than the user has in mind, so it
- * needs --yes or an answer on the terminal. Exactly the rows that were shown are then deleted, and
- * nothing that was created meanwhile. A row that is refused does not stop the others.
+ * needs --yes or an answer on the terminal. Only the names that were shown are then deleted,
+ * and no match that appears later. A target that is refused does not stop the others.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -34,7 +34,7 @@ struct deletion_kind {
     int (*erase)(const struct deletion *d, const char *name, struct sti_err *err);
 };
 
-struct row {
+struct target {
     const char *name; /* borrowed from the arguments, or from `existing` */
     bool is_matched;  /* only a pattern has selected it */
 };
@@ -48,8 +48,8 @@ struct deletion {
     bool dry_run, yes;
 
     json_t *existing; /* by name: a remark for the preview, or ""; NULL: nothing was listed */
-    struct row *rows;
-    size_t row_count;
+    struct target *targets;
+    size_t target_count;
     bool has_pattern;
 
     json_t *results, *unmatched; /* arrays, for --json */
@@ -64,12 +64,12 @@ static bool is_pattern(const struct deletion *d, const char *word)
     return cli_is_pattern(word) && json_object_get(d->existing, word) == NULL;
 }
 
-/* Add a row, unless the name is among those that are `planned`. */
-static void row_add(struct deletion *d, json_t *planned, const char *name, bool is_matched)
+/* Add a target, unless the name is among those that are `planned`. */
+static void target_add(struct deletion *d, json_t *planned, const char *name, bool is_matched)
 {
     if (json_object_get(planned, name) == NULL) {
         json_object_set_new_nocheck(planned, name, json_true());
-        d->rows[d->row_count++] = (struct row){.name = name, .is_matched = is_matched};
+        d->targets[d->target_count++] = (struct target){.name = name, .is_matched = is_matched};
     }
 }
 
@@ -98,7 +98,7 @@ static void plan_pattern(struct deletion *d, json_t *planned, const char *patter
     json_object_foreach(d->existing, name, remark)
     {
         if (d->kind->selects(pattern, name)) {
-            row_add(d, planned, name, true);
+            target_add(d, planned, name, true);
             has_match = true;
         }
     }
@@ -108,7 +108,7 @@ static void plan_pattern(struct deletion *d, json_t *planned, const char *patter
     }
 }
 
-/* Fill d->rows. */
+/* Fill d->targets. */
 static int plan(struct deletion *d, struct sti_err *err)
 {
     /* Plain names need no list, so they can be deleted while some coordinators are unavailable. */
@@ -126,10 +126,10 @@ static int plan(struct deletion *d, struct sti_err *err)
     }
 
     json_t *planned = json_object();
-    d->rows = xcalloc(d->word_count + json_object_size(d->existing), sizeof *d->rows);
+    d->targets = xcalloc(d->word_count + json_object_size(d->existing), sizeof *d->targets);
     for (size_t i = 0; i < d->word_count; i++) {
         if (!is_pattern(d, d->words[i])) {
-            row_add(d, planned, d->words[i], false);
+            target_add(d, planned, d->words[i], false);
         }
     }
     for (size_t i = 0; i < d->word_count; i++) {
@@ -145,7 +145,7 @@ static int plan(struct deletion *d, struct sti_err *err)
 
 /* ---- preview and confirmation ---- */
 
-/* Say what a row deletes, such as "topic orders". @return `phrase` */
+/* Say what a target deletes, such as "topic orders". @return `phrase` */
 static const char *phrase_of(const struct deletion *d, const char *name, char phrase[PHRASE_SIZE])
 {
     if (d->topic != NULL) {
@@ -165,25 +165,25 @@ static void print_preview(const struct deletion *d, FILE *out, const char *name)
              remark != NULL ? remark : " (not found)");
 }
 
-/* Show the rows on standard error, and ask if there is a terminal.
+/* Show the targets on standard error, and ask if there is a terminal.
  * @return STI_OK, STI_E_CANCELLED (the user has declined), STI_E_PRECONDITION (no terminal) */
 static int confirm(const struct deletion *d, struct sti_err *err)
 {
-    const char *noun = d->row_count == 1 ? d->kind->noun : d->kind->plural;
+    const char *noun = d->target_count == 1 ? d->kind->noun : d->kind->plural;
 
     (void)fflush(stdout);
-    for (size_t i = 0; i < d->row_count; i++) {
-        print_preview(d, stderr, d->rows[i].name);
+    for (size_t i = 0; i < d->target_count; i++) {
+        print_preview(d, stderr, d->targets[i].name);
     }
 
     if (!isatty(STDIN_FILENO) || !isatty(STDERR_FILENO)) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "nothing was deleted: a pattern needs --yes, and selects %zu %s",
-                           d->row_count, noun);
+                           d->target_count, noun);
     }
 
     fprintf(stderr, "Delete %s%zu %s? This cannot be undone. [y/N] ",
-            d->topic != NULL ? "these offsets of " : "", d->row_count, noun);
+            d->topic != NULL ? "these offsets of " : "", d->target_count, noun);
 
     char answer[64] = "";
     if (fgets(answer, sizeof answer, stdin) == NULL) {
@@ -197,25 +197,25 @@ static int confirm(const struct deletion *d, struct sti_err *err)
 
 /* ---- deleting ---- */
 
-/* Delete a row, or in a dry run check that it exists. Prints everything but JSON.
+/* Delete a target, or in a dry run check that it exists. Prints everything but JSON.
  * @return STI_OK, also if it was skipped; or its error */
-static int row_delete(struct deletion *d, const struct row *row)
+static int target_delete(struct deletion *d, const struct target *target)
 {
     struct sti_err err;
     int rc = STI_OK;
     if (!d->dry_run) {
-        rc = d->kind->erase(d, row->name, &err);
-    } else if (json_object_get(d->existing, row->name) == NULL) {
+        rc = d->kind->erase(d, target->name, &err);
+    } else if (json_object_get(d->existing, target->name) == NULL) {
         rc = sti_err_set(&err, d->kind->missing, "%s %.200s does not exist", d->kind->noun,
-                         row->name);
+                         target->name);
     }
 
-    json_t *result = json_pack("{s:o}", "name", cli_json_name(row->name));
+    json_t *result = json_pack("{s:o}", "name", cli_json_name(target->name));
     json_array_append_new(d->results, result);
 
     /* A match may have been deleted meanwhile, or have no offsets in the topic. */
     bool is_missing = rc == STI_E_NOT_FOUND || rc == STI_E_UNKNOWN_TOPIC;
-    if (is_missing && (d->cli->if_exists || (row->is_matched && rc == d->kind->missing))) {
+    if (is_missing && (d->cli->if_exists || (target->is_matched && rc == d->kind->missing))) {
         json_object_set_new(result, "skipped", json_true());
         if (!d->cli->json) {
             cli_line(stdout, "skipped: %s", err.msg);
@@ -225,8 +225,8 @@ static int row_delete(struct deletion *d, const struct row *row)
 
     if (rc != STI_OK) {
         json_object_set_new(result, "error", json_string(sti_status_name(rc)));
-        if (d->row_count > 1 && strstr(err.msg, row->name) == NULL) {
-            (void)sti_err_wrap(&err, rc, "%s %.100s", d->kind->noun, row->name);
+        if (d->target_count > 1 && strstr(err.msg, target->name) == NULL) {
+            (void)sti_err_wrap(&err, rc, "%s %.100s", d->kind->noun, target->name);
         }
         d->status = cli_error(rc, &err);
         return rc;
@@ -236,43 +236,43 @@ static int row_delete(struct deletion *d, const struct row *row)
     if (d->cli->json && d->topic != NULL) {
         json_object_set_new(result, "topic", cli_json_name(d->topic));
     } else if (!d->cli->json && d->dry_run) {
-        print_preview(d, stdout, row->name);
+        print_preview(d, stdout, target->name);
     } else if (!d->cli->json) {
-        cli_line(stdout, "deleted %s", phrase_of(d, row->name, phrase));
+        cli_line(stdout, "deleted %s", phrase_of(d, target->name, phrase));
     }
     return STI_OK;
 }
 
-static void rows_delete(struct deletion *d)
+static void targets_delete(struct deletion *d)
 {
     size_t tried = 0, left = 0;
     bool stops = false;
 
     /* After an interrupt, the output must still say what is gone. */
-    if (d->row_count > 1) {
+    if (d->target_count > 1) {
         cli_enable_graceful_stop();
     }
 
-    while (tried < d->row_count && !stops && !cli_interrupted) {
-        int rc = row_delete(d, &d->rows[tried++]);
+    while (tried < d->target_count && !stops && !cli_interrupted) {
+        int rc = target_delete(d, &d->targets[tried++]);
         left += rc != STI_OK;
 
-        /* Each further row would fail in the same way, perhaps after a whole timeout. */
+        /* Each further target would fail in the same way, perhaps after a whole timeout. */
         stops = rc == STI_E_UNAVAILABLE || rc == STI_E_TIMED_OUT || rc == STI_E_UNAUTHENTICATED;
     }
 
-    for (size_t i = tried; i < d->row_count; i++) {
+    for (size_t i = tried; i < d->target_count; i++) {
         json_array_append_new(d->results,
-                              json_pack("{s:o,s:s}", "name", cli_json_name(d->rows[i].name),
+                              json_pack("{s:o,s:s}", "name", cli_json_name(d->targets[i].name),
                                         "error", sti_status_name(STI_E_CANCELLED)));
     }
 
     (void)fflush(stdout);
-    if (tried > 0 && tried < d->row_count) {
+    if (tried > 0 && tried < d->target_count) {
         cli_line(stderr, "The %s after %s were not deleted.", d->kind->plural,
-                 d->rows[tried - 1].name);
-    } else if (left > 0 && d->row_count > 1 && !d->dry_run) {
-        cli_line(stderr, "%zu of %zu %s could not be deleted.", left, d->row_count,
+                 d->targets[tried - 1].name);
+    } else if (left > 0 && d->target_count > 1 && !d->dry_run) {
+        cli_line(stderr, "%zu of %zu %s could not be deleted.", left, d->target_count,
                  d->kind->plural);
     }
 }
@@ -319,14 +319,14 @@ static int deletion_run(struct deletion *d)
     }
 
     int rc = plan(d, &err);
-    if (rc == STI_OK && d->has_pattern && d->row_count > 0 && !d->dry_run && !d->yes) {
+    if (rc == STI_OK && d->has_pattern && d->target_count > 0 && !d->dry_run && !d->yes) {
         rc = confirm(d, &err);
     }
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
 
-    rows_delete(d);
+    targets_delete(d);
     if (d->cli->json) {
         print_json(d);
     }
@@ -369,7 +369,7 @@ static int run(struct cli *cli, int argc, char **argv, const struct deletion_kin
     json_decref(d.unmatched);
     json_decref(d.results);
     json_decref(d.existing);
-    free(d.rows);
+    free(d.targets);
     free(d.words);
     return status;
 }
@@ -491,9 +491,8 @@ static int run_groups(struct cli *cli, int argc, char **argv)
 #define YES_HELP     "delete what a pattern matches without a question"
 #define PATTERN_HELP                                                                               \
     "A pattern has * and ?, as in the shell; put it in quotes. The command prints its matches "    \
-    "and "                                                                                         \
-    "asks before it deletes. Without a terminal, it needs --yes. A pattern that matches nothing "  \
-    "is an error, except with --if-exists. "
+    "and asks before it deletes. Without a terminal, it needs --yes. A pattern that matches "      \
+    "nothing is an error, except with --if-exists. "
 
 static const struct cli_option delete_topic_options[] = {
     {"topic", "T", OPT_NAME, "a topic or a pattern, also --name T or just T; repeatable"},

@@ -22,8 +22,9 @@ bool cli_pattern_selects_topic(const char *pattern, const char *topic)
 
 bool cli_pattern_selects_group(const char *pattern, const char *group)
 {
-    bool is_plugins = strncmp(group, STI_PLUGIN_GROUP_PREFIX, strlen(STI_PLUGIN_GROUP_PREFIX)) == 0;
-    return !is_plugins && fnmatch(pattern, group, 0) == 0;
+    bool is_internal =
+        strncmp(group, STI_PLUGIN_GROUP_PREFIX, strlen(STI_PLUGIN_GROUP_PREFIX)) == 0;
+    return !is_internal && fnmatch(pattern, group, 0) == 0;
 }
 
 bool cli_is_topic_name(const char *text)
