@@ -415,6 +415,8 @@ static int plan_apply(struct plan *plan, size_t *done, struct sti_err *err)
 {
     int rc = plan_check(plan, err);
 
+    /* Half a shift cannot be completed by repeating it, so the first interrupt lets it finish. */
+    cli_enable_graceful_stop();
     for (*done = 0; rc == STI_OK && *done < plan->count;) {
         rc = move_apply(plan, &plan->moves[*done], err);
         *done += rc == STI_OK;

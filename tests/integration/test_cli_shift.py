@@ -1,6 +1,7 @@
 #!/usr/bin/env tests/python
 """`streamit group reset --shift-by` and `--skip` move a group from where it is."""
 
+import signal
 import subprocess
 
 import harness
@@ -51,6 +52,19 @@ class Shift(harness.TestCase):
         # Records that retention has deleted are not skipped by the shift.
         self.do("topic delete-records t --partition 0 --before 8")
         self.assertIn("skipping offset 8\n", self.do("group reset g --topic t --partition 0 --shift-by 5").out)
+
+    def test_an_interrupt_leaves_no_half_shift(self):
+        self.do("topic create t --partitions 100")
+        self.do("produce t --key-separator :", data=b"".join(b"%d:\n" % i for i in range(2000)))
+        self.do("group reset g --topic t --to beginning")
+
+        words = "group reset g --shift-by 1".split()
+        shift = harness.spawn([harness.CLI, "--server", self.server.server, *words], stdout=subprocess.PIPE)
+        harness.until("the shift has begun", lambda: any(self.committed().values()))
+        shift.send_signal(signal.SIGINT)
+
+        self.assertEqual(len(shift.communicate(timeout=harness.WAIT_S)[0].splitlines()), 100)
+        self.assertEqual(set(self.committed().values()), {1})
 
     def test_only_the_previewed_offsets_are_applied(self):
         self.populate()
