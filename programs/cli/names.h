@@ -1,7 +1,8 @@
 /* names.h -- the names and patterns with which a command selects topics or groups.
  *
  * A pattern has the wildcards of the shell, and must match the whole name. To read or delete what
- * belongs to the broker or to a plugin, a user must give its name: no pattern selects it.
+ * belongs to the broker or to a plugin, a user must give its name: no pattern selects it. Only
+ * the pattern that a group follows is not matched here, but by the broker.
  */
 #ifndef STREAMIT_CLI_NAMES_H
 #define STREAMIT_CLI_NAMES_H
