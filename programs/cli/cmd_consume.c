@@ -87,8 +87,8 @@ struct assignment {
     struct selected_partition *partition;
     enum { ASSIGNMENT_OFFLINE, ASSIGNMENT_READING, ASSIGNMENT_FINISHED } state;
 
-    /* In the reader's first assignment of a named topic, the partitions that it takes when they are added:
-     * the next one, and the distance between them. Otherwise `step` is 0. */
+    /* In the reader's first assignment of a named topic, the partitions that it takes when they are
+     * added: the next one, and the distance between them. Otherwise `step` is 0. */
     int32_t next_added, step;
 };
 
@@ -99,8 +99,7 @@ struct reader {
     struct buffer out;
     struct assignment *assignments; /* none in a group */
     size_t assignment_count;
-    size_t left,
-        offline_count; /* the assignments that are not finished, and those that are offline */
+    size_t left, offline_count; /* the assignments that are not finished, and the offline ones */
     bool is_first;
     uint64_t added_checked_us, listed_us;
     uint64_t offline_checked_us, offline_warned_us;
