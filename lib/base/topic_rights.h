@@ -37,7 +37,8 @@ static inline int topic_question_check(const struct topic_question *question, st
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "principal: expected one client, such as User:alice or Cert:app");
     }
-    if (question->topic[0] == '\0' || strchr(question->topic, '*') != NULL) {
+    if (question->topic[0] == '\0' || strchr(question->topic, '*') != NULL ||
+        strlen(question->topic) > STI_TOPIC_NAME_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic: expected the name of one topic");
     }
     if (question->host[0] != '\0' && inet_pton(AF_INET, question->host, &address) != 1 &&

@@ -117,7 +117,8 @@ class Requests(SecuredNodeCase):
 
         question = {"principal": "User:eve", "topic": "t"}
         self.assertEqual(self.ask(node, "rights", basic("eve"), **question), 403)
-        for change in {"principal": "User:*"}, {"principal": "U:" + "x" * 300}, {"topic": ""}, {"host": "10.0.0.0/8"}:
+        too_long = {"principal": "U:" + "x" * 300}, {"topic": "x" * 300}
+        for change in {"principal": "User:*"}, {"topic": ""}, {"host": "10.0.0.0/8"}, *too_long:
             self.assertEqual(self.ask(node, "rights", basic("admin"), **{**question, **change}), 400, change)
 
     def test_bad_arguments_change_nothing(self):
