@@ -26,18 +26,22 @@ export async function shownRecord([keyData, valueData, headers], decode, hasInte
 // ---- searching ----
 
 // With these arguments, a node leaves out records that cannot match; see records.c. That is much faster than loading all.
-// Fields give no hint: the page can only warn of a misspelled one if it gets records.
 function hintsOf(required, hasIntegerKey) {
   const hints = {};
 
-  for (const {subject, path, operator, given, text, isOrdering} of required) {
+  for (const {subject, path, operator, given, json, text, isOrdering, sawField} of required) {
     const isLiteral = !isOrdering && given !== 'null' && !/[\0-\x1f"\\\ufffd]/.test(text);
-    if (!isLiteral || (path && subject !== 'header')) continue;
+    if (!isLiteral) continue;
+
+    // A field gives a hint only after a record has had it, or the page could not warn of a misspelled name. It must be
+    // compared with a string, because a number or an object has many spellings.
+    const equalsString = operator === '=' && (json === undefined || typeof json === 'string');
+    if (path && subject !== 'header' && !(sawField && equalsString)) continue;
 
     // Where a node compares the key exactly, it must have only one spelling.
     const isExactKey = hasIntegerKey ? /^-?\d{1,19}$/.test(given) && BigInt.asIntN(64, BigInt(given)) === BigInt(given) : /^[^"{[]/.test(given);
     const mayBeInteger = hasIntegerKey && subject !== 'value' && subject !== 'header';
-    if (subject === 'key' && operator === '=' && isExactKey && text.length <= HINT_MAX) hints.key = text;
+    if (subject === 'key' && !path && operator === '=' && isExactKey && text.length <= HINT_MAX) hints.key = text;
     else if (!mayBeInteger && text.length > (hints.contains?.length ?? 0)) hints.contains = [...text].slice(0, HINT_MAX).join('');
   }
   return hints;
@@ -55,7 +59,7 @@ function previewOf({data}) {
 export class Matcher {
   constructor({args: {keys, filter: source}, decode}) {
     const filter = source ? parseFilter(source) : {matches: () => true, comparisons: [], required: []};
-    having(this, {decode, filter, isInteger: keys === 'int', hints: hintsOf(filter.required, keys === 'int')});
+    having(this, {decode, filter, isInteger: keys === 'int'});
   }
 
   // The fields that were looked for in JSON, but never found.
@@ -82,7 +86,8 @@ export class Matcher {
 
   // Like ask('records'). The answer has a `problem` if a record was left out that could not be read.
   async read(args, signal) {
-    const answer = await ask('records', {...args, ...this.hints, filter: null, whole: 1, last: 0}, signal);
+    const hints = hintsOf(this.filter.required, this.isInteger);
+    const answer = await ask('records', {...args, ...hints, filter: null, whole: 1, last: 0}, signal);
     const records = [], deadline = performance.now() + STEP_MS;
 
     for (const row of answer.records) {

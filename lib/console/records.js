@@ -104,6 +104,8 @@ class Search {
 const hex = (data, between = ' ') => Array.from(data, byte => byte.toString(16).padStart(2, '0')).join(between);
 
 function unhex(digits) {
+  if (Uint8Array.fromHex) return Uint8Array.fromHex(digits); // faster, but older browsers lack it
+
   const data = new Uint8Array(digits.length / 2), digit = at => (digits.charCodeAt(at) & 15) + 9 * (digits.charCodeAt(at) >> 6);
   for (let i = 0; i < data.length; i++) data[i] = 16 * digit(2 * i) + digit(2 * i + 1);
   return data;

@@ -3,6 +3,7 @@
 
 import json
 import os
+import re
 import unittest
 
 import browser
@@ -132,6 +133,19 @@ class Page(InBrowser, FilterCase):
         self.go(page, topic="t", partition=0, offset=0, open=1)
         page.wait(f'{BLOCKS}[0]?.includes(\'"name": "Chloé 😀"\')')
         self.assertEqual(page.complaints(), [])
+
+    def test_the_node_narrows_a_search_for_a_field(self):
+        # A search starts with the newest 200 records, so the matches come in later steps.
+        self.store(b'{"s": "RARE"}', rb'{"s": "R\u0041RE"}', b'{"s": "rare", "n": 2e1}', *[b'{"s": "", "n": 1}'] * 300)
+        page = self.page(self.host, "topic=t")
+
+        for text, expected in ("s = RARE", "10"), ("n = 20", "2"), ("s != RARE and n > 1", "2"), ("z = NONE", ""):
+            self.go(page, topic="t", filter=text)
+            self.assertEqual("".join(self.shown(page, "Searched 303 of 303", column=2)), expected, text)
+        self.assertIn("has the field value.z", page.run("$('gaps').innerText"))
+
+        urls = " ".join(event["request"]["url"] for event in page.events("Network.requestWillBeSent"))
+        self.assertEqual(set(re.findall(r"contains=(\w+)", urls)), {"RARE"})
 
     def test_formats_columns_and_partitions(self):
         first = {"note": "x" * 300, "id": 2**63 - 1, "to": {"city": HOSTILE}, "items": [{"n": 1}, {"n": 2}]}
