@@ -89,7 +89,7 @@ const rate = value => value == null ? '' : `${bytes(value)}/s`;
 const count = value => value.toLocaleString('en');
 const decimal = value => value > 0 && value < 10 ? value.toFixed(1) : count(Math.round(value));
 const time = us => us == null ? '' : scaled(us, 1000, [' µs', ' ms', ' s']);
-const capital = text => text.charAt(0).toUpperCase() + text.slice(1);
+const capital = text => text.replace(/^[a-z](?![a-z]*[\d_.-]\w)/, letter => letter.toUpperCase()); // not a name such as retention.ms
 const plural = (n, one, many = `${one}s`) => `${count(n)} ${n === 1 ? one : many}`;
 function duration(s) {
   return s < 60 ? `${Math.round(s)} s` : s < 3600 ? `${Math.round(s / 60)} min` : s < 172800 ? `${Math.round(s / 3600)} h`
