@@ -197,7 +197,11 @@ class Parser {
     while (!this.sees(OPERAND_END)) this.take(/[ \t-\r]+|[^]/y);
 
     const mistake = mistakeIn(this.source.slice(start, this.at));
-    if (mistake >= 0) having(this, {at: start + mistake}).fail('plain text');
+    if (mistake < 0) return;
+
+    // Other languages write a == 1 and a = 'b'.
+    const habit = mistake === 0 && {'=': 'a value after a single =', "'": 'double quotes'}[this.source[start]];
+    having(this, {at: start + mistake}).fail(habit || 'plain text');
   }
 
   comparison() {

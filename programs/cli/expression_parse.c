@@ -259,6 +259,11 @@ static bool parse_plain(struct parser *parser)
         end = is_one_of(*end, SPACES) ? after_spaces(end) : end + 1;
     }
 
+    /* Other languages write a == 1 and a = 'b'. */
+    if (is_one_of(*parser->at, "='")) {
+        return fail(parser, *parser->at == '=' ? "a value after a single =" : "double quotes");
+    }
+
     parser->at += plain_len(parser->at, (size_t)(end - parser->at));
     return parser->at == end || fail(parser, "plain text");
 }

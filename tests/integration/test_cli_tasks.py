@@ -120,6 +120,7 @@ class OneNode(CliTaskCase):
         self.assertEqual(self.offsets("--until-end --filter 'total > 490 or \"Chloé\"'"), [0, 1])
         self.assertEqual(self.offsets("--until-end --filter 'name = A or name = B' --filter 'not total > 9'"), [2])
         self.assertIn("has the field value.sum", self.do("consume t -e --filter 'total < 9 or not sum > 1'").err)
+        self.assertIn("after a single =", self.do("consume t --filter 'total == 7'", status=2).err)
         self.assertIn("at position 15, found the end", self.do("consume t --filter '(name = Köln 1'", status=2).err)
 
         # A program gets the bytes, and a person the letter.
