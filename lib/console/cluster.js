@@ -108,12 +108,12 @@ function reportedProblems(nodes, isWanted = () => true) {
       const isAway = condition === 'forwarder_away', key = isAway ? instance : detail, {ids = [], details = []} = found.get(key) ?? {};
 
       // A node may have several forwarders. The group of each shows what waits.
-      const source = condition.startsWith('forwarder_') ? [', ', link(instance, {group: forwarderGroup(instance)})] : [];
+      const source = condition.startsWith('forwarder_') ? [link(instance, {group: forwarderGroup(instance)}), ' on '] : [];
       found.set(key, {severity: severityOf(condition, level), source, isAway, ids: [...ids, id], details: [...details, detail]});
     }
   }
   return Array.from(found.values(), ({severity, source, isAway, ids, details}) =>
-    [severity, ...nodeLinks(ids), ...source, `: ${inZone(isAway ? awayText(details) : details[0])}`]);
+    [severity, ...source, ...nodeLinks(ids), `: ${inZone(isAway ? awayText(details) : details[0])}`]);
 }
 
 // The problems, worst first. Each is its severity, followed by texts and links.

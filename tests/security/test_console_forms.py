@@ -268,7 +268,7 @@ class Pages(InBrowser, forwarder_case.ForwarderCase):
         forwarder_case.produce(self.site.kafka, "sales", forwarder_case.numbered(3, 10))
         page.wait("$('problems').innerText.includes('7 records wait')")
         self.assertRegex(
-            page.run("$('problems').innerText"), r"^Warning\sNode 1, forwarder_kafka: the centre \S+ is away"
+            page.run("$('problems').innerText"), r"^Warning\sforwarder_kafka on Node 1: the centre \S+ is away"
         )
         page.wait(f"{rows('#groups')}[0][3] === '7' && /^(behind|rising|steady)$/.test({rows('#groups')}[0][5])")
         self.assertEqual(page.run(rows("#groups"))[0][0], forwarder_case.GROUP)
@@ -282,7 +282,7 @@ class Pages(InBrowser, forwarder_case.ForwarderCase):
             reportedProblems([{answer}, {answer: {...answer, id: 2}}])
                 .map(([, ...parts]) => element('p', '', ...parts).innerText)"""
         )
-        self.assertRegex("|".join(merged), r"^Nodes 1, 2, forwarder_kafka: [^|]* 14 records wait[^|]*$")
+        self.assertRegex("|".join(merged), r"^forwarder_kafka on Nodes 1, 2: [^|]* 14 records wait[^|]*$")
 
         self.go(page, groups=1)
         self.centre.start()
