@@ -101,6 +101,8 @@ class Forms(BrowserCase):
             [["retention.ms", "36 h", "no limit"], ["retention.bytes", "1 GiB", "no limit (default)"]],
         )
         self.assertIn("exceeds the replication", keys.submit())
+        messages = ["retention.ms: no", "t-0 has", "metadata_raft: no", "no leader", "failed. So"]
+        self.assertEqual([text[0] for text in page.run(f"{messages}.map(capital)")], list("rtmNF"))
         keys.fill(**{"min.insync.replicas": "3"})
         self.assertEqual(keys.submit(), "Changed retention.ms, retention.bytes, min.insync.replicas of t.")
         page.wait("$('page').innerText.includes('retention unlimited')")
