@@ -35,7 +35,7 @@ ORDER = {
     ],
 }
 ORDERS = ((b"Ada", b"green tea", 2, 2), (b"Kenji", b"teapot", 1, 1), (b"Marta", b"cup", 6, 0))
-WIDTH, OVERVIEW_HEIGHT, RECORDS_HEIGHT = 1200, 511, 460
+WIDTH, OVERVIEW_HEIGHT, RECORDS_HEIGHT = 1340, 539, 460
 CHART_S = 120  # of load, during which the page records the lag
 
 
