@@ -306,7 +306,7 @@ class OneNode(OffsetsCase):
         self.assertIn("NOT_FOUND", self.cli(self.host, *delete, options=self.credentials, status=1).err)
         self.allow(("read", "topic", "t"))
         member.lead()
-        self.assertIn("stop its consumers first", self.cli(self.host, *delete, options=self.credentials, status=1).err)
+        self.assertIn("stop them first", self.cli(self.host, *delete, options=self.credentials, status=1).err)
 
     def test_librdkafka_shares_partitions_eagerly_and_cooperatively(self):
         self.start(NO_DELAY, t=2)
