@@ -16,9 +16,11 @@
 #include <string.h>
 
 #include "isr.h"
+#include "lib/base/period.h"
 
 enum {
     INLINE_RESULTS_MAX = 16,
+    WAIT_PERIODS = 5, /* in fetch_wait_ms; by default each is 100 ms, like those of Raft */
     /* The limits of a response and of one partition in it, unless the link needs more. */
     USUAL_BYTES = 4 << 20,
     USUAL_PARTITION_BYTES = 1 << 20,
@@ -740,7 +742,11 @@ static void fetch_delay(struct isr_responder *responder, uint64_t session,
         uint64_t now_us = sti_now_us(isr->host);
         measure_link(responder, now_us);
         responder->waiting = incoming;
-        responder->deadline_us = now_us + (uint64_t)isr->conf->fetch_wait_ms * 1000u;
+
+        /* Round the deadline down, so that the timers of all idle channels share their wake-ups. */
+        uint64_t wait_us = (uint64_t)isr->conf->fetch_wait_ms * 1000u;
+        uint64_t period_us = wait_us / WAIT_PERIODS;
+        responder->deadline_us = period_next_us(now_us + wait_us - period_us, period_us);
 
         /* The timer is not moved for each fetch. If it fires early, it arms itself again. */
         if (!responder->armed) {
