@@ -124,6 +124,9 @@ def figure_lines(results):
     ]
 
 
+MACHINE_STATES = "The machine: the highest values of any round"
+
+
 def tables(results):
     """(title, lines, head) of each table that has lines."""
     found = [(group, results[group.name]) for group in GROUPS if group.name in results]
@@ -143,7 +146,7 @@ def tables(results):
         ),
         ("The machine", [list(machine) for machine in machines], ["machine", "kernel", "file system"]),
         (
-            "The machine: the highest values of any round",
+            MACHINE_STATES,
             [line for group, result in found for line in table.machine_lines(group.name, result["rounds"])],
             table.MACHINE_HEAD,
         ),
@@ -161,10 +164,10 @@ def tables(results):
 
 
 def section(results):
+    """For RESULTS.md. Its figures name the disturbed rounds; what disturbed them is in results.json."""
+    stored = [one for one in tables(results) if one[0] != MACHINE_STATES]
     return (
-        "\n\n".join(
-            [BEGIN, *(f"## {title}\n\n{table.markdown(lines, head)}" for title, lines, head in tables(results)), END]
-        )
+        "\n\n".join([BEGIN, *(f"## {title}\n\n{table.markdown(lines, head)}" for title, lines, head in stored), END])
         + "\n"
     )
 
