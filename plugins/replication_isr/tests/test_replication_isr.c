@@ -881,11 +881,14 @@ static void part_done(struct sti_replica_part *op, int status, const struct sti_
     part->status = status;
     part->done++;
 
-    for (uint32_t i = 0; i < op->slice_count; i++) {
-        for (uint64_t at = 0; at < op->slices[i].len; at += ENTRY) {
-            int64_t offset = op->offset + part->records++;
-            assert_memory_equal(op->slices[i].data + at, &offset, sizeof offset);
-        }
+    /* The network splits a response anywhere, also within a record. */
+    struct cursor records = cursor_of_slices(op->slices, op->slice_count);
+    while (records.left > 0) {
+        uint8_t entry[ENTRY];
+        int64_t offset = op->offset + part->records++;
+
+        assert_true(cursor_copy(&records, entry, sizeof entry));
+        assert_memory_equal(entry, &offset, sizeof offset);
     }
 }
 
