@@ -93,6 +93,9 @@ struct topic_setting {
 extern const struct topic_setting topic_settings[];
 extern const int topic_setting_count;
 
+/* Describe row number `i` to a tool that builds a form from it. Any thread. */
+struct sti_topic_setting topic_setting_form(int i);
+
 /* Returns the setting with this key, or NULL. */
 const struct topic_setting *topic_setting_find(const char *key);
 

@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "broker/catalog/topic_config.h"
-#include "broker/catalog/topic_forms.h"
 #include "streamit/validator.h"
 
 const char *const topic_config_append_modes[] = {"any", "conditional", "mirror", NULL};
@@ -541,10 +540,7 @@ static const char *const usual_keys[] = {"retention.ms", "retention.bytes", "cle
 struct sti_topic_setting topic_setting_form(int i)
 {
     const struct topic_setting *row = &topic_settings[i];
-    struct sti_topic_setting form = {.config = {.struct_size = sizeof form,
-                                                .key = row->key,
-                                                .value = row->def,
-                                                .help = row->help},
+    struct sti_topic_setting form = {.struct_size = sizeof form,
                                      .meaning = row->help,
                                      .builtin = row->def,
                                      .unit = row->unit,

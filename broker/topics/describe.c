@@ -7,7 +7,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/catalog/topic_forms.h"
 #include "broker/cluster/cluster.h"
 #include "broker/storage_moves/storage_moves.h"
 #include "broker/topics/admin.h"
@@ -285,7 +284,11 @@ int broker_describe_settings(void *self, const struct sti_request *request, cons
     if (name == NULL) {
         for (int i = 0; i < topic_setting_count; i++) {
             const struct sti_topic_setting form = topic_setting_form(i);
-            visit(arg, &form.config);
+            visit(arg, &(struct sti_topic_config){.struct_size = sizeof(struct sti_topic_config),
+                                                  .key = topic_settings[i].key,
+                                                  .value = form.builtin,
+                                                  .help = form.meaning,
+                                                  .setting = &form});
         }
         return STI_OK;
     }

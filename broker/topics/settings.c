@@ -11,7 +11,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "broker/catalog/topic_forms.h"
 #include "broker/topics/admin.h"
 #include "broker/topics/validators.h"
 #include "lib/base/xalloc.h"
@@ -395,10 +394,9 @@ void broker_topic_settings_visit(const struct broker *broker, const struct catal
             config.value = config.values[STI_CONFIG_CLUSTER];
         }
         if (topic->name[0] == '\0' || topic_settings[i].scope != SCOPE_CLUSTER_ONLY) {
-            struct sti_topic_setting form = topic_setting_form(i);
-            form.config = config;
-            form.config.struct_size = sizeof form;
-            visit(arg, &form.config);
+            const struct sti_topic_setting form = topic_setting_form(i);
+            config.setting = &form;
+            visit(arg, &config);
         }
     }
 }

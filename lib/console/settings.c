@@ -7,8 +7,6 @@
 
 #include <inttypes.h>
 
-#include "streamit/broker_settings.h"
-
 /* The broker begins the help of a setting that does nothing with these words. */
 #define NO_EFFECT "No effect"
 
@@ -42,9 +40,9 @@ static json_t *choices_of(const struct form *form, const struct sti_topic_settin
 }
 
 /* @return the value that applies if the topic has none of its own, or NULL if it is not known */
-static json_t *default_of(const struct form *form, const struct sti_topic_setting *setting)
+static json_t *default_of(const struct form *form, const struct sti_topic_config *config)
 {
-    const char *const *values = setting->config.values;
+    const char *const *values = config->values;
 
     if (!form->is_permitted) {
         return NULL;
@@ -57,7 +55,7 @@ static json_t *default_of(const struct form *form, const struct sti_topic_settin
     }
 
     /* A default may depend on the replication, which a new topic does not have yet. */
-    return console_text(form->is_new ? setting->builtin : values[STI_CONFIG_DEFAULT]);
+    return console_text(form->is_new ? config->setting->builtin : values[STI_CONFIG_DEFAULT]);
 }
 
 static bool has_no_effect(const char *help)
@@ -68,7 +66,7 @@ static bool has_no_effect(const char *help)
 static void on_setting(void *arg, const struct sti_topic_config *config)
 {
     const struct form *form = arg;
-    const struct sti_topic_setting *setting = sti_topic_setting_of(config);
+    const struct sti_topic_setting *setting = config->setting;
 
     if (setting == NULL || setting->is_cluster_only) {
         return;
@@ -83,7 +81,7 @@ static void on_setting(void *arg, const struct sti_topic_config *config)
     json_t *row =
         json_pack("{s:s,s:o,s:s,s:o*,s:s,s:s*,s:s*,s:o*,s:i}", "key", config->key, "value",
                   console_text(config->value), "source", console_config_source(config), "fallback",
-                  default_of(form, setting), "help", setting->meaning, "warning",
+                  default_of(form, config), "help", setting->meaning, "warning",
                   is_overridden ? config->help : NULL, "unit", setting->unit, "choices",
                   choices_of(form, setting), "rank", (int)setting->rank);
 

@@ -505,6 +505,21 @@ enum sti_config_source {
     STI_CONFIG_CLUSTER = 3 /* the cluster's default for all topics */
 };
 
+/* What a tool needs to build a form for a topic setting. Its pointers stay valid while the broker is
+ * loaded. */
+struct sti_topic_setting {
+    uint32_t struct_size;
+    uint32_t rank;              /* from 1 among the settings that most users need; others: 0 */
+    const char *meaning;        /* the help, also if that of the value says "No effect" */
+    const char *builtin;        /* the default as a user would write it, or "auto" */
+    const char *unit;           /* of a whole number: "ms" or "bytes"; otherwise NULL */
+    const char *const *choices; /* all valid values, terminated by NULL; or NULL */
+    const char *interface;      /* the value names an instance with this interface; or NULL */
+    int64_t min, max;           /* of a whole number; otherwise both are 0 */
+    uint32_t is_cluster_only;   /* 1: a single topic cannot have it */
+    uint32_t reserved;          /* 0 */
+};
+
 struct sti_topic_config {
     uint32_t struct_size;
     int32_t source; /* enum sti_config_source */
@@ -515,6 +530,7 @@ struct sti_topic_config {
     const char *help;
     /* The value at each source, by enum sti_config_source; NULL: it has none. */
     const char *values[4];
+    const struct sti_topic_setting *setting; /* only in a visit of describe_settings; else NULL */
 };
 
 struct sti_topic_info {
@@ -910,7 +926,8 @@ struct sti_broker {
                           struct sti_err *err);
     /* Visit all settings of a topic, or with the name "" the defaults of all topics. Unlike
      * describe_topic, this includes the settings that only exist for Kafka's tools and are not set,
-     * and it reads no partition.
+     * and it reads no partition. With the name NULL it needs no permission, and each setting has
+     * its built-in default, whatever the node and the cluster have chosen.
      * @return as describe_topic; STI_E_INVALID_ARGUMENT (not a valid name) */
     int (*describe_settings)(void *self, const struct sti_request *request, const char *name,
                              void (*visit)(void *arg, const struct sti_topic_config *config),
