@@ -109,6 +109,10 @@ class DeadNode(ClusterCase):
             self.cli(cluster[1], "topic", "create", topic, "--replication", 1, "--config", "storage=storage_memory")
             self.cli(cluster[1], "topic", "reassign", topic, "--replicas", replicas, "--wait")
             self.cli(cluster.servers, "produce", topic, "--size", 10000, "--count", 700)
+
+        # The controller plans with the latest check of each disk, which must be newer than these records.
+        free = 'streamit_disk_free_bytes{storage="storage_memory"}'
+        harness.until("the records count", lambda: all(cluster[i].metric(free) < 10 << 20 for i in (1, 2, 3)))
         dead.kill()
 
         finding = harness.until("doctor reports it", lambda: self.findings(cluster[1]).get("repair_waits:no_room"))
