@@ -133,11 +133,17 @@ class Page:
         return result["result"].get("value")
 
     def wait(self, script):
-        """Wait until an expression is true."""
-        harness.until(
-            lambda: f"{script}\n{self.run('document.body.innerText')}\n{self.complaints()}",
-            lambda: self.run(f"!!({script})"),
-        )
+        """Wait until an expression is true, also in a page that replaces this one meanwhile."""
+
+        def is_true():
+            try:
+                return self.run(f"!!({script})")
+            except AssertionError as error:
+                if "Inspected target navigated" not in str(error):
+                    raise
+                return False
+
+        harness.until(lambda: f"{script}\n{self.run('document.body.innerText')}\n{self.complaints()}", is_true)
 
     def press(self, key, **more):
         """Press a key, as "Tab" or "Enter"."""
