@@ -449,11 +449,11 @@ struct sti_host {
     /* End a strand. Only its last task may call this, and nothing may be posted afterwards. The
      * executor then no longer touches the strand, so the task may free its memory. */
     void (*strand_fini)(void *ctx, struct sti_strand *strand);
-    /* The node's strand for urgent tasks, such as heartbeats and session deadlines. It has a thread
-     * of its own, so its tasks run within milliseconds even when every executor thread waits for a
-     * disk. Use it with strand_post, and as the `strand` of a timer. Its tasks must never block: no
-     * file I/O, and no lock that is held over I/O. The kernel owns it: never call strand_fini on
-     * it. From start on. */
+    /* The node's strand for urgent tasks, such as heartbeats and session deadlines. Its tasks run
+     * within milliseconds even when every executor thread waits for a disk. Use it with
+     * strand_post, and as the `strand` of a timer. A task may run on the timer thread, so it must
+     * never block: no file I/O, and no lock that is held over I/O. The kernel owns the strand:
+     * never call strand_fini on it. From start on. */
     struct sti_strand *urgent;
 
     /* Post timer->task at `due_us` (monotonic) or soon after. An armed timer must not be armed
