@@ -24,6 +24,8 @@ import verdict
 RESULTS = jvm.WORK / "results"
 # Several JVMs share a large class, in batches of this many methods.
 BATCH_METHODS_MAX = 12
+# A test with a known race fails the suite if it has failed this often with one build.
+RACE_ATTEMPTS_MAX = 4
 
 
 class TestClass(collections.namedtuple("TestClass", "area version name")):
@@ -103,9 +105,21 @@ class Suite:
         """An unexpected result stays too: repeating it by default would hide a fault that occurs by chance."""
         return self.stored(test)["build"] != self.build
 
+    def may_have_lost_race(self, test):
+        """Whether a test with a known race gets another attempt. A race in a test explains no crash of a node."""
+        result = self.stored(test)
+        if test not in self.expected.races or self.is_due(test) or result["attempts"] >= RACE_ATTEMPTS_MAX:
+            return False
+        return bool(self.problems(test)) and all(run["status"] != "broken" for run in result["runs"])
+
     def store(self, test, runs, log, seconds=0):
-        earlier = [] if self.is_due(test) else self.stored(test).get("earlier", []) + self.problems(test)
-        result = {"build": self.build, "seconds": round(seconds), "runs": runs, "earlier": earlier}
+        attempts, earlier = 1, []
+        if not self.is_due(test):
+            attempts += self.stored(test)["attempts"]
+            earlier = self.stored(test)["earlier"] + self.problems(test)
+
+        result = {"build": self.build, "seconds": round(seconds), "runs": runs}
+        result.update(attempts=attempts, earlier=earlier)
         write_json(RESULTS / f"{test}.json", result)
 
         log_file = RESULTS / f"{test}.log"
@@ -131,6 +145,13 @@ class Suite:
             worker.start()
         for worker in workers:
             worker.join()
+
+    def repeat_races(self, tests):
+        """Repeat each failed test with a known race while no other test runs: most need a busy machine to fail."""
+        for test, owner_and_method in tests.items():
+            for _ in range(RACE_ATTEMPTS_MAX):
+                if self.may_have_lost_race(test):
+                    self.run([owner_and_method], jobs=1)
 
     def work(self, batches):
         """Use a JVM for as many batches as possible: its start costs more than most tests."""
@@ -225,6 +246,7 @@ def main():
         is_due = suite.problems if args.unexpected else suite.is_due
         allowed = [test for test in tests if not expected.exclusion(test)]
         suite.run([tests[test] for test in allowed if args.again or is_due(test)], args.jobs)
+        suite.repeat_races(tests)
     return 0 if suite.report(tests) else 1
 
 

@@ -19,7 +19,8 @@ import verdict
 
 ROWS = "Only prose.\n| Fetch | It waits less. | A reason. |\n| Produce | It waits more. | A reason. |\n"
 EXPECTED = verdict.Expectations(
-    "inside: a counter\n  A.counts\nrow: waits less\n  A.waits[2]\nnot run: it dials\n  A.dial*\n", ROWS
+    "inside: a counter\n  A.counts\nrow: waits less\n  A.waits[2]\nnot run: it dials\n  A.dial*\nrace: 1 ms\n  A.races",
+    ROWS,
 )
 
 
@@ -50,7 +51,7 @@ class Verdict(unittest.TestCase):
         for text in (*bad_rows, "flaky: often", "inside:", "  A.b", "inside: x\n  A.*", "inside: x\n  A.b\n  A.b"):
             with self.subTest(text), self.assertRaises(ValueError):
                 verdict.Expectations(text, ROWS)
-        self.assertEqual(EXPECTED.unknown({"A.waits"}), ["A.counts", "A.dial*"])
+        self.assertEqual(EXPECTED.unknown({"A.waits"}), ["A.counts", "A.dial*", "A.races"])
 
     def test_the_real_list_names_real_rows_and_excludes_the_test_that_dials_outside(self):
         dials = "PlaintextAdminIntegrationTest.testAdminClientHandlingBadIPWithoutTimeout"
@@ -99,6 +100,33 @@ class Results(unittest.TestCase):
         self.suite.report({"A.a": (self.OWNER, "a")})
         self.assertIn("Before it was repeated: A.a[1] failed", sys.stdout.getvalue())
         self.assertTrue((run.RESULTS / "A.a.log").exists())
+
+    def repeat_races(self, method, *statuses):
+        """The attempts of the test have these statuses. Returns how many were made, and whether the suite passes."""
+        remaining, tests = list(statuses), {f"A.{method}": (self.OWNER, method)}
+
+        def attempt(selected, jobs):
+            self.assertEqual((selected, jobs), ([(self.OWNER, method)], 1))
+            self.run_batch([method], [(method, remaining.pop(0))])
+
+        attempt([(self.OWNER, method)], 1)
+        with mock.patch.object(self.suite, "run", attempt):
+            self.suite.repeat_races(tests)
+            self.suite.repeat_races(tests)  # as if the command were run again
+        return len(statuses) - len(remaining), self.suite.report(tests)
+
+    def test_a_known_race_is_repeated_alone_until_it_passes(self):
+        self.assertEqual(self.repeat_races("races", "failed", "failed", "passed", "failed"), (3, True))
+        self.assertEqual(sys.stdout.getvalue().count("Before it was repeated: A.races[1] failed"), 2)
+
+    def test_a_known_race_that_always_fails_fails_the_suite(self):
+        self.assertEqual(self.repeat_races("races", *["failed"] * 4, "passed"), (4, False))
+
+    def test_a_known_race_does_not_excuse_a_crash(self):
+        self.assertEqual(self.repeat_races("races", "failed", "broken", "passed"), (2, False))
+
+    def test_another_test_is_not_repeated_like_a_race(self):
+        self.assertEqual(self.repeat_races("a", "failed", "passed"), (1, False))
 
     def test_a_crash_of_shared_nodes_fails_the_tests_that_have_passed(self):
         self.run_batch(["a"], [("a", "passed"), ("", "broken")])

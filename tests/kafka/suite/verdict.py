@@ -8,7 +8,7 @@ import collections
 import fnmatch
 import re
 
-KINDS = ("inside", "wording", "row")
+REASONS = ("inside", "wording", "row", "not run", "race")
 COLUMNS = {
     "passed": "passed",
     "inside": "need Kafka's internals",
@@ -24,6 +24,7 @@ class Expectations:
     def __init__(self, text, differences):
         self.failures = {}  # the kind of the reason, by "Class.method" or "Class.method[variant]"
         self.exclusions = {}  # the reason, by a pattern of tests
+        self.races = set()  # the tests that can fail by chance, as "Class.method"
         rows = [line for line in differences.splitlines() if line.startswith("| ")]
 
         kind = reason = None
@@ -34,12 +35,14 @@ class Expectations:
 
             if not line.startswith(" "):
                 kind, _, reason = entry.partition(": ")
-                if kind not in (*KINDS, "not run") or not reason:
-                    raise ValueError(f"line {number}: expected inside, wording, row or not run, a colon, and a reason")
+                if kind not in REASONS or not reason:
+                    raise ValueError(f"line {number}: expected one of {', '.join(REASONS)}, a colon, and a reason")
                 if kind == "row" and sum(reason in row for row in rows) != 1:
                     raise ValueError(f"line {number}: not exactly one row of KAFKA_DIFFERENCES.md has '{reason}'")
             elif kind == "not run":
                 self.exclusions[entry] = reason
+            elif kind == "race":
+                self.races.add(entry)
             elif kind is None or entry in self.failures or not re.fullmatch(r"\w+\.\w+(\[\d+\])?", entry):
                 raise ValueError(f"line {number}: '{entry}' must be one test, listed once, below its reason")
             else:
@@ -52,7 +55,8 @@ class Expectations:
     def unknown(self, tests):
         """The entries that name none of these tests."""
         failures = [entry for entry in self.failures if entry.partition("[")[0] not in tests]
-        return failures + [pattern for pattern in self.exclusions if not fnmatch.filter(tests, pattern)]
+        exclusions = [pattern for pattern in self.exclusions if not fnmatch.filter(tests, pattern)]
+        return failures + exclusions + sorted(self.races.difference(tests))
 
     def judge(self, test, runs):
         """Return the counts of the runs by column, and a line for each thing that fails the suite."""
