@@ -38,7 +38,8 @@ static const struct {
     [DEV_CONSOLE] = {"metrics_prom", 9090, NULL, NULL},
     [DEV_RECORDS] = {"transport_http", 8082, "--http-port", "http_records"},
     [DEV_REGISTRY] = {"registry_http", 8081, "--registry-port", "schema_registry"},
-    [DEV_PEER] = {"peer_grpc", 8083, NULL, NULL}};
+    /* Kafka Connect, which often runs on the same machine, listens on 8083. */
+    [DEV_PEER] = {"peer_grpc", 8084, NULL, NULL}};
 
 const char *dev_format(struct dev *dev, const char *fmt, ...)
 {
