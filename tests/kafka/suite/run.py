@@ -24,8 +24,8 @@ import verdict
 RESULTS = jvm.WORK / "results"
 # Several JVMs share a large class, in batches of this many methods.
 BATCH_METHODS_MAX = 12
-# A test with a known race fails the suite if it has failed this often with one build.
-RACE_ATTEMPTS_MAX = 4
+# With one build, a test with a known race is repeated after this many failures at most.
+RACE_REPEATS_MAX = 3
 
 
 class TestClass(collections.namedtuple("TestClass", "area version name")):
@@ -108,18 +108,18 @@ class Suite:
     def may_have_lost_race(self, test):
         """Whether a test with a known race gets another attempt. A race in a test explains no crash of a node."""
         result = self.stored(test)
-        if test not in self.expected.races or self.is_due(test) or result["attempts"] >= RACE_ATTEMPTS_MAX:
+        if test not in self.expected.races or self.is_due(test) or result.get("repeats", 0) >= RACE_REPEATS_MAX:
             return False
         return bool(self.problems(test)) and all(run["status"] != "broken" for run in result["runs"])
 
     def store(self, test, runs, log, seconds=0):
-        attempts, earlier = 1, []
+        repeats, earlier = 0, []
         if not self.is_due(test):
-            attempts += self.stored(test)["attempts"]
-            earlier = self.stored(test)["earlier"] + self.problems(test)
+            previous, problems = self.stored(test), self.problems(test)
+            repeats = previous.get("repeats", 0) + bool(problems)
+            earlier = previous["earlier"] + problems
 
-        result = {"build": self.build, "seconds": round(seconds), "runs": runs}
-        result.update(attempts=attempts, earlier=earlier)
+        result = {"build": self.build, "seconds": round(seconds), "runs": runs, "repeats": repeats, "earlier": earlier}
         write_json(RESULTS / f"{test}.json", result)
 
         log_file = RESULTS / f"{test}.log"
@@ -149,7 +149,7 @@ class Suite:
     def repeat_races(self, tests):
         """Repeat each failed test with a known race while no other test runs: most need a busy machine to fail."""
         for test, owner_and_method in tests.items():
-            for _ in range(RACE_ATTEMPTS_MAX):
+            for _ in range(RACE_REPEATS_MAX):
                 if self.may_have_lost_race(test):
                     self.run([owner_and_method], jobs=1)
 
