@@ -151,7 +151,7 @@ static int parse_args(int argc, char **argv, struct args *args)
         return -1;
     }
     if (optind < argc) {
-        return usage("unexpected argument");
+        return usage("unexpected argument; a configuration file needs --config FILE");
     }
 
     if (args->config_path == NULL) {

@@ -77,6 +77,12 @@ class Options(harness.TestCase):
             self.assertEqual("docs/guides/kafka.md" in out.err, "syntax" not in expected, out.err)
         self.assertIn(b"# Broker settings\n", harness.read(os.path.join(harness.ROOT, "docs/guides/kafka.md")))
 
+    def test_a_file_without_its_option_gets_a_hint(self):
+        """Kafka's start script takes its file in this way."""
+        out = self.daemon("server.properties")
+        self.assertEqual(out.status, 1, repr(out))
+        self.assertIn("a configuration file needs --config FILE", out.err)
+
     def test_check_refuses_a_coordinator_log_of_few_segments(self):
         out = self.daemon("--config", harness.CONFIG, "--set", "broker.coordinator_log_bytes_max=16M", "--check")
         self.assertEqual(out.status, 2, repr(out))
