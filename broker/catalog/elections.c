@@ -658,6 +658,7 @@ static int report_check(const struct catalog_image *image, const struct catalog_
     if (rc != STI_OK) {
         return rc;
     }
+    STI_ASSERT(*topic != NULL);
 
     /* A late report of an earlier process says nothing about the present log. */
     bool has_replica = catalog_replica_index(&(*topic)->partitions[c->partition], c->node_id) >= 0;

@@ -6,6 +6,8 @@
  * a will which was already on its way. The user is part of the key, so no user can end the
  * connection of another.
  */
+#include <assert.h>
+
 #include "session.h"
 
 enum connect_flags {
@@ -102,6 +104,7 @@ static void put_limits(struct writer *out, const struct session *session)
         mqtt_put_property(out, &(struct property){.id = SESSION_EXPIRY, .number = 0});
     }
     if (session->has_assigned_id) {
+        assert(session->client != NULL);
         const struct bytes id = bytes_of((const char *)session->client->data);
         mqtt_put_property(out, &(struct property){.id = ASSIGNED_CLIENT_ID, .value = id});
     }

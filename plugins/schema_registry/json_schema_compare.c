@@ -12,6 +12,7 @@
  */
 #define PCRE2_CODE_UNIT_WIDTH 8
 
+#include <assert.h>
 #include <ctype.h>
 #include <pcre2.h>
 #include <stdlib.h>
@@ -29,6 +30,7 @@ static const struct jsc_node *follow_refs(const struct jsc_node *node)
 {
     while (node->kind == JSC_REF) {
         node = node->parts.list[0];
+        assert(node != NULL); /* the parser resolves every reference */
     }
     return node;
 }

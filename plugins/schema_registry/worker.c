@@ -353,8 +353,9 @@ static int node_get(struct parsing *parsing, uint32_t index, uint32_t depth, str
     }
 
     if (parsed->schema == NULL) {
+        (void)sti_err_set(parsing->err, STI_E_INVALID_ARGUMENT, "%s", parsed->error);
         parsed_release(worker, parsed);
-        return sti_err_set(parsing->err, STI_E_INVALID_ARGUMENT, "%s", parsed->error);
+        return STI_E_INVALID_ARGUMENT;
     }
     *out = parsed;
     return STI_OK;
