@@ -236,14 +236,15 @@ static void op_finish(struct quorum_io *io, struct quorum_op *op, int status)
 }
 
 /* With a slow disk, a candidate or voter would time out before its messages are sent. So its timer
- * starts when they are sent. */
+ * starts when they are sent. A node that has refused its vote keeps its timer: otherwise a
+ * candidate that cannot win could keep the better node from standing, term after term. */
 static void restart_election_timer(struct quorum_io *io)
 {
     struct raft *raft = io->base.data;
     raft_time now = io->base.time(&io->base);
 
     io->vote_sync_ms = now - io->vote_ms;
-    if (raft_state(raft) != RAFT_LEADER) {
+    if (raft_state(raft) != RAFT_LEADER && io->vote != 0) {
         quorum_raft_restart_timer(raft, now);
     }
 }

@@ -559,24 +559,25 @@ static void test_late_pre_vote_starts_no_election(void **state)
     cluster_free(cluster);
 }
 
-static unsigned votes_sent;
+static unsigned votes_sent, votes_requested;
 
 static void count_votes(void *ctx, raft_id to, const struct buffer *message)
 {
     (void)ctx;
     (void)to;
     votes_sent += message->data[0] == RAFT_REQUEST_VOTE_RESULT;
+    votes_requested += message->data[0] == RAFT_REQUEST_VOTE;
 }
 
-static void receive_vote_request(struct quorum *quorum, struct quorum_event *event)
+/* A candidate of the next term asks for the vote. Its log ends at `last_index`. */
+static void request_vote(struct quorum *quorum, raft_index last_index)
 {
-    (void)event;
     raft_id candidate = quorum->self.raft_id + 1;
     struct raft_message message = {.type = RAFT_REQUEST_VOTE};
     message.request_vote = (struct raft_request_vote){.version = 2,
                                                       .term = quorum->io.term + 1,
                                                       .candidate_id = candidate,
-                                                      .last_log_index = quorum->io.next - 1,
+                                                      .last_log_index = last_index,
                                                       .last_log_term = quorum->io.last_term,
                                                       .disrupt_leader = true};
     struct buffer bytes = QUORUM_BUFFER;
@@ -584,6 +585,43 @@ static void receive_vote_request(struct quorum *quorum, struct quorum_event *eve
     quorum_message_put(&quorum->io, &message, &bytes);
     quorum_io_receive(&quorum->io, candidate, bytes.data, bytes.len);
     quorum_buffer_fini(&bytes);
+}
+
+static void receive_vote_request(struct quorum *quorum, struct quorum_event *event)
+{
+    (void)event;
+    request_vote(quorum, quorum->io.next - 1);
+}
+
+static void receive_vote_request_of_short_log(struct quorum *quorum, struct quorum_event *event)
+{
+    (void)event;
+    request_vote(quorum, quorum->io.next - 2);
+}
+
+/* A candidate that lacks an entry tries again before this node's timeout. It can never win, so this
+ * node must stand all the same. */
+static void test_a_refused_candidate_delays_no_election(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(3, 3, 3);
+    struct node *leader = cluster_leader(cluster), *rival = follower(cluster, 2);
+    struct quorum *quorum = follower(cluster, 1)->metadata;
+    struct quorum_event event;
+
+    cluster_run(cluster, 200);
+    cluster_cut(leader, true);
+    node_kill(rival);
+    quorum->io.send = count_votes;
+    votes_requested = 0;
+
+    for (int i = 0; i < 5; i++) {
+        quorum_post(quorum, &event, receive_vote_request_of_short_log);
+        cluster_run(cluster, 300);
+        assert_int_equal(quorum->io.vote, 0);
+    }
+    assert_true(votes_requested > 0);
+    cluster_free(cluster);
 }
 
 /* After a power failure, the node could vote again in the same term. The second request arrives
@@ -598,6 +636,7 @@ static void test_a_vote_is_sent_only_when_it_is_durable(void **state)
 
     cluster_run(cluster, 200);
     quorum->io.send = count_votes;
+    votes_sent = 0;
     uint64_t start_us = virtual_host_now_us(cluster->vh);
 
     for (uint64_t i = 1; i <= 2; i++) {
@@ -1176,6 +1215,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_fast_failover),
         cmocka_unit_test(test_elections_succeed_on_slow_disks),
         cmocka_unit_test(test_an_election_follows_soon_after_a_stall),
+        cmocka_unit_test(test_a_refused_candidate_delays_no_election),
         cmocka_unit_test(test_the_voters_lead_in_turn),
         cmocka_unit_test(test_a_long_message_is_split),
         cmocka_unit_test(test_proposals_leave_room_on_the_link_to_the_leader),
