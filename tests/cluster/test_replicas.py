@@ -192,8 +192,14 @@ class Replicas(LoadCase):
         self.cli(cluster.servers, "produce", "big", "--size", 1000, "--count", 1000, "--batch-bytes", 50000)
         self.cli(cluster.servers, "topic", "reassign", "big", "--replicas", "1,3")
         harness.until("node 3 has the records", lambda: len(cluster.partitions("big")[0]["isr"]) == 2)
-        refused = self.cli(cluster.servers, "produce", "big", "--whole-file", data=os.urandom(300000), status=1)
-        self.assertIn("message_bytes_max", refused.err)
+
+        # The CLI reads the limit from the description of the topic. A client that does not is refused by the leader.
+        refused = self.cli(cluster[1], "produce", "big", "--whole-file", data=os.urandom(300000), status=1)
+        self.assertIn("longer than the largest message, 192512 bytes", refused.err)
+        row = pb.ProducePartition(topic="big", records=[pb.Record(value=os.urandom(300000))])
+        with Client(cluster[1]) as client:
+            response = client.api.Produce(pb.ProduceRequest(partitions=[row]), timeout=harness.WAIT_S)
+        self.assertIn("the limit is 192512: raise message_bytes_max", response.partitions[0].error.message)
 
     def test_every_node_accepts_a_record_beyond_the_share_of_its_client(self):
         cluster = self.cluster()
