@@ -354,8 +354,16 @@ class Flood(QuotaCase):
         self.check("consumer_byte_rate", 50000, lambda user: user.fetch())
 
     def test_controller_mutation_rate(self):
-        numbers = itertools.count()
-        self.check("controller_mutation_rate", 5, lambda user: user.create(f"t{next(numbers)}"))
+        """A refused name is sent again. New names at this rate would reach the limit of the audit log instead."""
+        numbers, refused = itertools.count(), {}
+
+        def create(user):
+            name = refused.pop(user, None) or f"t{next(numbers)}"
+            if not (created := user.create(name)):
+                refused[user] = name
+            return created
+
+        self.check("controller_mutation_rate", 5, create)
 
     def test_request_percentage(self):
         """The CPU time includes work of the node that belongs to no client, so it is only printed."""
