@@ -438,7 +438,12 @@ static void reader_run(struct client *c)
         /* A power failure of the only node may lose markers that were not acknowledged. */
         bool continues =
             fetched->leader_epoch == last.leader_epoch || (sim->node_count > 1 && !sim->loses);
-        if (continues && fetched->high_watermark >= last.high_watermark &&
+
+        /* The offset is at least the log start, which a deletion raises before it is confirmed. */
+        bool has_lost_deletion = fetched->leader_epoch != last.leader_epoch &&
+                                 last.last_stable == last.log_start &&
+                                 fetched->log_start < last.log_start;
+        if (continues && !has_lost_deletion && fetched->high_watermark >= last.high_watermark &&
             fetched->last_stable >= 0 && fetched->last_stable < last.last_stable) {
             sim_fail(sim, "%s: the last stable offset goes back from %lld to %lld", c->link.name,
                      (long long)last.last_stable, (long long)fetched->last_stable);

@@ -193,7 +193,8 @@ static void check_batches(struct replica *r, const struct buffer *aborted)
     free(range.records);
 }
 
-/* @return false if compaction has changed the log while it was read, so that nothing was checked */
+/* @return false if compaction or retention has changed the log while it was read, so that nothing
+ *         was checked */
 static bool check_replica(struct sim *sim, const struct sim_node *node, enum simtxn_log log)
 {
     const struct simtxn_partition of = simtxn_partitions[log];
@@ -214,7 +215,10 @@ static bool check_replica(struct sim *sim, const struct sim_node *node, enum sim
     read_batches(&r);
 
     int rc = broker_aborted_find(part, part->log, r.state.log_start, r.state.written_end, &aborted);
-    bool unchanged = version == atomic_load(&part->transactions.version);
+    struct sti_storage_state now = {.struct_size = sizeof now};
+    sim_disk_storage->state(r.store, &now);
+    bool unchanged =
+        version == atomic_load(&part->transactions.version) && now.log_start == r.state.log_start;
     broker_partition_unref(part);
 
     if (unchanged && rc != STI_OK) {
