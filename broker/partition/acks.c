@@ -394,6 +394,16 @@ static int64_t replicated_start(const struct broker_partition *part)
     return broker_start_is_unknown(part) ? 0 : broker_log_start(part);
 }
 
+/* The high watermark for replication. After a power failure, that of a tiered leader can lie below
+ * its log start, which is in the cluster state. Followers could then not trim their logs to that
+ * start, and so never join the ISR. Only committed records are deleted.
+ * @locks part->mu held */
+static int64_t replicated_high_watermark(const struct broker_partition *part)
+{
+    int64_t deleted = MIN(replicated_start(part), broker_log_end(part));
+    return MAX(broker_high_watermark(part), deleted);
+}
+
 struct sti_replication_role broker_replication_role(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -417,7 +427,7 @@ struct sti_replication_role broker_replication_role(struct broker_partition *par
                                        .log_start = replicated_start(part),
                                        .written_end = broker_log_end(part),
                                        .synced_end = atomic_load(&part->offsets.synced_end),
-                                       .high_watermark = broker_high_watermark(part),
+                                       .high_watermark = replicated_high_watermark(part),
                                        .durable_ends = atomic_load(&part->live.acks_need_sync)};
     pthread_mutex_unlock(&part->mu);
     return out;

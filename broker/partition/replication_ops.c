@@ -689,11 +689,16 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
 
     pthread_mutex_lock(&part->mu);
     bool current = generation == part->offsets.generation && !part->leads;
-    int64_t high = broker_high_watermark(part);
-    int64_t start = MIN(offset, high);
     bool behind = current && offset > broker_log_end(part);
-    bool tiered = broker_has_remote(part); /* each replica then trims by itself */
-    bool trims = current && !tiered && start > broker_local_start(part);
+    bool tiered = broker_has_remote(part);
+
+    /* A tiered replica trims only below its remote snapshot, and checks again when it gets one. */
+    int64_t start = MIN(offset, broker_high_watermark(part));
+    if (tiered) {
+        const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
+        start = snapshot == NULL ? -1 : MIN(MIN(start, snapshot->end), broker_log_start(part));
+    }
+    bool trims = current && start > broker_local_start(part);
 
     if (current) {
         part->offsets.leader_start = MAX(part->offsets.leader_start, offset);

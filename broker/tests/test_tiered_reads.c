@@ -24,7 +24,7 @@ static struct store {
         uint8_t *data;
         size_t len;
     } objects[OBJECTS];
-    unsigned count, gets, waiting, waiting_max;
+    unsigned count, gets, waiting, waiting_max, waiting_pages;
     uint64_t delay_us;
 } store;
 
@@ -79,6 +79,7 @@ static void store_respond(struct sti_task *task)
 
     free(request);
     store.waiting--;
+    store.waiting_pages -= strstr(call->key, ".page") != NULL;
     int status = call->slices != NULL   ? object_put(call)
                  : call->buffer != NULL ? object_get(call)
                  : call->visit != NULL  ? objects_list(call)
@@ -95,6 +96,7 @@ static int store_call(void *self, struct sti_objects_call *call, struct sti_err 
     assert_non_null(request);
     *request = (struct store_request){.timer.task.run = store_respond, .call = call};
     store.waiting++;
+    store.waiting_pages += strstr(call->key, ".page") != NULL;
     store.waiting_max = MAX(store.waiting_max, store.waiting);
     store.host->timer_arm(store.host->ctx, &request->timer,
                           sti_now_us(store.host) + store.delay_us);
@@ -824,12 +826,21 @@ static void test_deleted_records_stay_deleted_without_tiering(void **state)
 }
 
 static void (*fake_role)(struct sti_replication_partition *, const struct sti_replication_role *);
-static int64_t reported_start;
+static int64_t reported_start, reported_high_watermark;
 
 static void on_role(struct sti_replication_partition *part, const struct sti_replication_role *role)
 {
     reported_start = role->log_start;
     fake_role(part, role);
+}
+
+/* The fake plugin would move the high watermark of a leader at once. */
+static void on_role_without_progress(struct sti_replication_partition *part,
+                                     const struct sti_replication_role *role)
+{
+    (void)part;
+    reported_start = role->log_start;
+    reported_high_watermark = role->high_watermark;
 }
 
 static void test_a_follower_confirms_a_deletion_when_its_log_is_trimmed(void **state)
@@ -856,11 +867,90 @@ static void test_a_follower_confirms_a_deletion_when_its_log_is_trimmed(void **s
     assert_int_equal(reported_start, 3);
 }
 
+/* The state after a power failure: the log start is 3 in the cluster state, but the replica has
+ * lost its trim and its high watermark. */
+static void create_with_old_watermark(struct fixture *fix)
+{
+    fake_role = fix->fr->vtable.role;
+    fix->fr->vtable.role = on_role;
+    assert_int_equal(fix_create(fix, "t", 1, "remote.storage.enable", "true"), STI_OK);
+    for (int i = 0; i < 5; i++) {
+        produce(fix, "t", 0, 100, past_ms(fix));
+    }
+
+    FAKE_SET(fix->fs, trim_status, STI_E_IO);
+    assert_int_equal(delete_before(fix, "t", 3), STI_E_TIMED_OUT);
+    (void)fix_role_begin(fix, "t", 0, 2, 2);
+    run_s(1);
+
+    struct broker_partition *part = partition_of(fix, 0);
+    atomic_store(&part->offsets.high_watermark, 0);
+    broker_partition_unref(part);
+    FAKE_SET(fix->fs, trim_status, STI_OK);
+}
+
+/* Otherwise no follower could trim its log and join the ISR, and the watermark would never move. */
+static void test_a_leader_begins_with_a_watermark_at_its_log_start(void **state)
+{
+    struct fixture *fix = *state;
+
+    create_with_old_watermark(fix);
+    fix->fr->vtable.role = on_role_without_progress;
+    (void)fix_role_begin(fix, "t", 0, 1, 2);
+    run_s(1);
+
+    assert_int_equal(reported_start, 3);
+    assert_int_equal(reported_high_watermark, 3);
+}
+
+static void test_a_follower_trims_its_log_when_the_watermark_arrives(void **state)
+{
+    struct fixture *fix = *state;
+
+    create_with_old_watermark(fix);
+    struct fake_replication_partition follower = fake_replication_partition(fix->fr, "t", 0);
+    follower.ops->set_high_watermark(follower.ctx, follower.role.generation, 3, 1, 0);
+    follower.ops->set_log_start(follower.ctx, follower.role.generation, 3);
+    run_s(1);
+
+    assert_int_equal(reported_start, 3);
+}
+
+/* The next leader may collect a page while a slow request of this one is on its way to it. */
+static void test_a_deposed_leader_reports_no_lost_page(void **state)
+{
+    struct fixture *fix = *state;
+    struct broker_tiering *tiering = ((struct broker *)fix->self)->tiering;
+
+    tiering->page_objects = 2;
+    create_remote(fix, "old", 1, 12, 100, past_ms(fix));
+
+    store.delay_us = 10 * SECOND_US;
+    for (struct object *at = store.objects; at < store.objects + store.count; at++) {
+        if (strstr(at->key, ".page") != NULL) {
+            at->key[0] = '-';
+        }
+    }
+    assert_int_equal(fix_alter(fix, "old", -1, "retention.bytes", "1"), STI_OK);
+    for (int i = 0; i < 60 && store.waiting_pages == 0; i++) {
+        run_s(1);
+    }
+    assert_int_equal(store.waiting_pages, 1);
+
+    (void)fix_role_begin(fix, "old", 0, 2, 2);
+    run_s(30);
+    assert_int_equal(store.waiting_pages, 0);
+    assert_int_equal(atomic_load(&tiering->alarm_until_us[TIER_ALARM_CORRUPTION]), 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(test_a_load_outlives_its_fetch_until_it_is_read),
         TEST(test_a_slow_consumer_reads_ahead),
+        TEST(test_a_leader_begins_with_a_watermark_at_its_log_start),
+        TEST(test_a_follower_trims_its_log_when_the_watermark_arrives),
+        TEST(test_a_deposed_leader_reports_no_lost_page),
         TEST(test_an_upload_needs_no_replicated_abort),
         TEST(test_an_upload_needs_no_replicated_commit),
         TEST(test_a_log_continues_the_remote_log_only_with_the_same_epoch),

@@ -566,12 +566,24 @@ static bool needs_page(const struct tier_publish *publish, const struct tier_obj
 
 static void objects_drop(struct tier_io *io);
 
+/* True if the partition has got another leader epoch or remote log since this job began. */
+static bool is_deposed(const struct tier_publish *publish)
+{
+    struct broker_remote_view now;
+    return !broker_remote_view(publish->part, false, &now) ||
+           now.generation != publish->view.generation ||
+           now.leader_epoch != publish->view.leader_epoch;
+}
+
 static void first_page_downloaded(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     struct tier_manifest *manifest = &publish->manifest;
 
-    if (io->status == STI_E_DATA_LOSS) {
+    if (io->status == STI_E_DATA_LOSS && is_deposed(publish)) {
+        /* The next leader may have garbage-collected the page during a slow request. */
+        io->status = sti_err_set(&io->err, STI_E_STALE_EPOCH, "the leader has changed");
+    } else if (io->status == STI_E_DATA_LOSS) {
         tier_report_corruption(io, publish->part->topic, publish->part->index,
                                remote_of(publish)->start, manifest->objects[0].end);
         publish->lost_page_end = manifest->objects[0].end;
