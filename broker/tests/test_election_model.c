@@ -8,7 +8,7 @@
  * The invariants are those of docs/reference/DURABILITY.md:
  *   - A new leader has every acknowledged record. Only an unclean election may lose one: if two
  *     replicas have lost such records since the ISR was last large enough, or if a record that had
- *     a single copy is gone.
+ *     a single in-sync copy is gone.
  *   - Once all nodes and disks work, the partition gets a leader. It needs an operator only if the
  *     last replica that had all records has lost its disk.
  *   - No repair begins or is cancelled without a leader.
@@ -278,8 +278,14 @@ static bool loss_is_allowed(const struct world *w)
         return true;
     }
 
+    /* A replica outside the ISR may happen to have the record. It must win, unless the leader has a
+     * later record there: that one could just as well be the acknowledged one. */
+    const struct log *elected = &w->logs[partition(w)->leader];
+    uint8_t lost = kept_by(w, partition(w)->leader);
+    bool has_later_record = elected->epochs[lost] > w->acknowledged.epochs[lost];
+
     for (int32_t node = 0; node < NODES; node++) {
-        if (kept_by(w, node) > kept_by(w, partition(w)->leader)) {
+        if (kept_by(w, node) > lost && !has_later_record) {
             return false;
         }
     }
