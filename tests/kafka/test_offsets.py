@@ -91,13 +91,13 @@ class Offsets(OffsetsCase):
         answer = self.wire.call("OffsetFetch", version, group_id="g", topics=topics, **fields)
         return answer["error_code"], [p["error_code"] for t in answer["topics"] for p in t["partitions"]]
 
-    def test_without_a_coordinator_the_partitions_have_an_error_that_aiokafka_retries(self):
-        self.assertEqual(self.first_fetch(3), (Error.COORDINATOR_NOT_AVAILABLE, [Error.NOT_COORDINATOR] * 2))
+    def test_without_a_coordinator_the_errors_are_those_that_java_2_and_aiokafka_retry(self):
+        self.assertEqual(self.first_fetch(3), (Error.NOT_COORDINATOR, [Error.NOT_COORDINATOR] * 2))
 
     def test_without_a_coordinator_stable_offsets_have_an_error_that_librdkafka_retries(self):
         self.assertEqual(
             self.first_fetch(7, require_stable=True),
-            (Error.COORDINATOR_NOT_AVAILABLE, [Error.UNSTABLE_OFFSET_COMMIT] * 2),
+            (Error.NOT_COORDINATOR, [Error.UNSTABLE_OFFSET_COMMIT] * 2),
         )
 
     def test_what_is_stored_and_deleted(self):

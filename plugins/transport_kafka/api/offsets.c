@@ -447,6 +447,14 @@ static void fetch_restore_names(struct kafka_request *request)
     }
 }
 
+/* The error of a group. Like Kafka, avoid COORDINATOR_NOT_AVAILABLE: it ends older Java consumers,
+ * and aiokafka gives up after it. */
+static int16_t fetch_error(const struct sti_group_call *call)
+{
+    int16_t code = kafka_group_call_error(call);
+    return (int16_t)(loses_coordinator(code) ? KAFKA_NOT_COORDINATOR : code);
+}
+
 /* The error of a partition that makes a client ask again, after `code` for its group. */
 static int16_t fetch_retry_code(const struct sti_group_call *call, int16_t code)
 {
@@ -456,8 +464,8 @@ static int16_t fetch_retry_code(const struct sti_group_call *call, int16_t code)
     }
 
     /* aiokafka reads only the errors of partitions. It resets the offset of a partition that is not
-     * listed, and gives up after COORDINATOR_NOT_AVAILABLE. */
-    return (int16_t)(loses_coordinator(code) ? KAFKA_NOT_COORDINATOR : code);
+     * listed. */
+    return code;
 }
 
 static void fetch_respond(struct kafka_request *request)
@@ -478,7 +486,7 @@ static void fetch_respond(struct kafka_request *request)
     if (call->status == STI_E_STALE_EPOCH || call->status == STI_E_UNKNOWN_EPOCH) {
         out->error_code = KAFKA_STALE_MEMBER_EPOCH;
     } else {
-        out->error_code = (int16_t)(succeeds ? KAFKA_NONE : kafka_group_call_error(call));
+        out->error_code = (int16_t)(succeeds ? KAFKA_NONE : fetch_error(call));
     }
 
     /* From version 2 on, Kafka lists no partitions for a group that has an error. We list them if
