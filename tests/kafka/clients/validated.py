@@ -11,7 +11,8 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 
 def avro(field):
-    schema = {"type": "record", "name": "Order", "fields": [{"name": field, "type": "int"}]}
+    """Each field makes a new version of the schema. The default keeps it compatible with the others."""
+    schema = {"type": "record", "name": "Order", "fields": [{"name": field, "type": "int", "default": 0}]}
     serializer = AvroSerializer(
         SchemaRegistryClient({"url": sys.argv[2]}),
         json.dumps(schema),
