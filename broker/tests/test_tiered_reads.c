@@ -843,23 +843,29 @@ static void on_role_without_progress(struct sti_replication_partition *part,
     reported_high_watermark = role->high_watermark;
 }
 
+/* Make this node a follower of "t", whose log start is 3. Its disk has refused to trim the log. */
+static void create_untrimmed_follower(struct fixture *fix)
+{
+    fake_role = fix->fr->vtable.role;
+    fix->fr->vtable.role = on_role;
+    assert_int_equal(fix_create(fix, "t", 1, "remote.storage.enable", "true"), STI_OK);
+    for (int i = 0; i < 5; i++) {
+        produce(fix, "t", 0, 100, past_ms(fix));
+    }
+
+    FAKE_SET(fix->fs, trim_status, STI_E_IO);
+    assert_int_equal(delete_before(fix, "t", 3), STI_E_TIMED_OUT);
+    assert_int_equal(reported_start, 3);
+
+    (void)fix_role_begin(fix, "t", 0, 2, 2);
+    run_s(1);
+}
+
 static void test_a_follower_confirms_a_deletion_when_its_log_is_trimmed(void **state)
 {
     struct fixture *fix = *state;
 
-    fake_role = fix->fr->vtable.role;
-    fix->fr->vtable.role = on_role;
-    assert_int_equal(fix_create(fix, "d", 1, "remote.storage.enable", "true"), STI_OK);
-    for (int i = 0; i < 5; i++) {
-        produce(fix, "d", 0, 100, past_ms(fix));
-    }
-
-    FAKE_SET(fix->fs, trim_status, STI_E_IO);
-    assert_int_equal(delete_before(fix, "d", 3), STI_E_TIMED_OUT);
-    assert_int_equal(reported_start, 3);
-
-    (void)fix_role_begin(fix, "d", 0, 2, 2);
-    run_s(1);
+    create_untrimmed_follower(fix);
     assert_int_equal(reported_start, 0);
 
     FAKE_SET(fix->fs, trim_status, STI_OK);
@@ -871,17 +877,7 @@ static void test_a_follower_confirms_a_deletion_when_its_log_is_trimmed(void **s
  * lost its trim and its high watermark. */
 static void create_with_old_watermark(struct fixture *fix)
 {
-    fake_role = fix->fr->vtable.role;
-    fix->fr->vtable.role = on_role;
-    assert_int_equal(fix_create(fix, "t", 1, "remote.storage.enable", "true"), STI_OK);
-    for (int i = 0; i < 5; i++) {
-        produce(fix, "t", 0, 100, past_ms(fix));
-    }
-
-    FAKE_SET(fix->fs, trim_status, STI_E_IO);
-    assert_int_equal(delete_before(fix, "t", 3), STI_E_TIMED_OUT);
-    (void)fix_role_begin(fix, "t", 0, 2, 2);
-    run_s(1);
+    create_untrimmed_follower(fix);
 
     struct broker_partition *part = partition_of(fix, 0);
     atomic_store(&part->offsets.high_watermark, 0);
