@@ -319,7 +319,7 @@ class Failover(cluster.ClusterCase):
         # Only the client that keeps sending loses its routes, and its next request restores them.
         harness.until("a response names no leader", lambda: retry(stuck) == [-1])
         self.assertEqual([retry(java), named_leader(moved), retry(stuck)], [[leader.id]] * 3)
-        self.assertIn("producer_at_follower", [line["event"] for line in follower.logs()])
+        follower.wait_log("producer_at_follower")
 
     def check_hints(self, nodes, leader):
         """A follower names the leader and its address."""

@@ -23,6 +23,7 @@ import os
 import pty
 import random
 import re
+import select
 import shutil
 import signal
 import socket
@@ -52,6 +53,7 @@ FULL = os.environ.get("STREAMIT_TEST_FULL") == "1"
 OBEY_MODES = (
     ["setpriv", "--bounding-set=-dac_override"] if os.geteuid() == 0 else []
 )  # a prefix: root then cannot write everywhere
+PIPE_BYTES = 16 * os.sysconf("SC_PAGESIZE")  # the capacity of a pipe; see pipe(7)
 COMPLAINT = re.compile(rb"Sanitizer|runtime error:|assertion failed|STI_ASSERT")
 
 
@@ -196,6 +198,50 @@ def spawn(args, **kwargs):
     return process
 
 
+class LogReader(threading.Thread):
+    """Copies a daemon's stderr to a file, and gives each line to a function. The thread ends with the pipe."""
+
+    def __init__(self, pipe, path, on_line):
+        super().__init__(daemon=True)
+        os.set_blocking(pipe.fileno(), False)
+        self._pipe = pipe
+        self._copy = open(path, "ab", buffering=0)
+        self._on_line = on_line
+        self._partial = b""
+        self._lock = threading.Lock()
+
+    def run(self):
+        readable = select.poll()
+        readable.register(self._pipe, select.POLLIN)
+        while readable.poll() and self.catch_up():
+            pass
+
+        with self._lock:
+            self._pipe.close()
+            self._copy.close()
+            if self._partial:
+                self._on_line(self._partial)
+
+    def catch_up(self):
+        """Take what the daemon has written so far, on any thread. Returns False at the end of the pipe.
+
+        A test that has received a response thus sees the lines that were logged before it, however late this thread
+        runs."""
+        with self._lock:
+            try:
+                data = b"" if self._pipe.closed else os.read(self._pipe.fileno(), PIPE_BYTES)
+            except BlockingIOError:
+                return True
+            if not data:
+                return False
+
+            self._copy.write(data)
+            *lines, self._partial = (self._partial + data).split(b"\n")
+            for line in lines:
+                self._on_line(line + b"\n")
+            return True
+
+
 class Node:
     """One daemon: may be started, killed and started again over the same data folder."""
 
@@ -236,23 +282,24 @@ class Node:
         self.starts += 1
         self.first_line = len(self._lines)
         self.process = spawn(self.args(), stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
-        self._reader = threading.Thread(target=self._read, args=(self.process.stderr,), daemon=True)
+        self._reader = LogReader(self.process.stderr, self.log_file, self._add_line)
         self._reader.start()
         if wait:
             self.wait_ready()
         return self
 
-    def _read(self, stream):
-        with open(self.log_file, "ab") as copy:
-            for line in stream:
-                copy.write(line)
-                copy.flush()
-                self._lines.append(line)
-                if b'"event":"ready"' in line.replace(b": ", b":"):
-                    self.ready_event = json.loads(line)
-                    self.listeners = dict(self.ready_event["listeners"])
-                    self._ready.set()
-        stream.close()
+    def _add_line(self, line):
+        self._lines.append(line)
+        if b'"event":"ready"' in line.replace(b": ", b":"):
+            self.ready_event = json.loads(line)
+            self.listeners = dict(self.ready_event["listeners"])
+            self._ready.set()
+
+    def _lines_from(self, first):
+        """A copy of the log, up to the last line that the daemon has written."""
+        if self._reader:
+            self._reader.catch_up()
+        return self._lines[first:]
 
     def wait_started(self):
         """Wait until the daemon is ready or has ended. Returns True if it became ready."""
@@ -337,7 +384,7 @@ class Node:
         return self.start()
 
     def log_text(self):
-        return b"".join(self._lines[-200:]).decode(errors="replace")
+        return b"".join(self._lines_from(-200)).decode(errors="replace")
 
     def forget_log(self):
         """Free the memory of the log lines so far. The log file keeps them."""
@@ -356,11 +403,11 @@ class Node:
 
     def logs(self):
         """The log as objects. A line that is no JSON object is an error of the daemon, so it fails here."""
-        return [json.loads(line) for line in list(self._lines)]
+        return [json.loads(line) for line in self._lines_from(0)]
 
     def events(self, event, since=0, **fields):
         """The log lines with this event and these fields, from line number `since` on."""
-        lines = [json.loads(line) for line in self._lines[since:] if event.encode() in line]
+        lines = [json.loads(line) for line in self._lines_from(since) if event.encode() in line]
         return [line for line in lines if {"event": event, **fields}.items() <= line.items()]
 
     def wait_log(self, event, since=0, **fields):
