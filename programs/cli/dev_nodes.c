@@ -17,6 +17,7 @@
 
 enum {
     POLL_MS = 5,
+    FILE_POLL_MS = 1,       /* for a node's ready file, which appears after about 10 ms */
     CALL_TIMEOUT_MS = 2000, /* of a call that is repeated; it delays the reaction to a signal */
     EXIT_CANNOT_RUN = 127
 };
@@ -225,8 +226,8 @@ static const char *find_obstacle(const struct dev *dev, const struct sti_admin_c
 }
 
 /* Sleep between two checks of `awaited`, unless the wait must end. `err` has the reason to wait. */
-static int wait_step(struct dev *dev, const struct dev_node *awaited, uint64_t deadline_us,
-                     struct sti_err *err)
+static int wait_step(struct dev *dev, const struct dev_node *awaited, unsigned sleep_ms,
+                     uint64_t deadline_us, struct sti_err *err)
 {
     if (dev_is_cancelled(dev)) {
         return sti_err_set(err, STI_E_CANCELLED, "the start was interrupted");
@@ -245,7 +246,7 @@ static int wait_step(struct dev *dev, const struct dev_node *awaited, uint64_t d
                             dev->cli->timeout_ms);
     }
 
-    (void)usleep(POLL_MS * 1000);
+    (void)usleep(sleep_ms * 1000);
     return STI_OK;
 }
 
@@ -269,7 +270,7 @@ static int wait_in_sync(struct dev *dev, const struct dev_node *node, uint64_t d
         if (rc == STI_OK || rc == STI_E_UNAUTHENTICATED || rc == STI_E_PERMISSION_DENIED) {
             break;
         }
-        rc = wait_step(dev, node, deadline_us, err);
+        rc = wait_step(dev, node, POLL_MS, deadline_us, err);
     }
 
     sti_client_free(client);
@@ -292,7 +293,7 @@ int dev_start(struct dev *dev, const struct dev_node *only, struct sti_err *err)
     for (struct dev_node *node = dev->nodes; node < end; node++) {
         while (rc == STI_OK && node->pid != 0 && access(node->ready_file, F_OK) != 0) {
             (void)sti_err_set(err, STI_E_UNAVAILABLE, "it does not accept connections");
-            rc = wait_step(dev, node, deadline_us, err);
+            rc = wait_step(dev, node, FILE_POLL_MS, deadline_us, err);
         }
 
         if (rc == STI_OK && node->pid != 0 && node->other_ports == NULL) {

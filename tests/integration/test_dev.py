@@ -9,12 +9,22 @@ import re
 import signal
 import socket
 import subprocess
+import sys
 from pathlib import Path
 
 import guides
 import harness
 
 READ_ALL = ("--from", "beginning", "--until-end")
+
+# A prefix for a command: it gets a network of its own, where all ports are free.
+LOOPBACK_UP = """
+import fcntl, os, socket, struct, sys
+SIOCSIFFLAGS, IFF_UP = 0x8914, 1
+fcntl.ioctl(socket.socket(), SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
+os.execvp(sys.argv[1], sys.argv[1:])
+"""
+OWN_NETWORK = ("unshare", "--net", "--map-root-user", sys.executable, "-c", LOOPBACK_UP)
 
 
 def has_ended(pid):
@@ -43,11 +53,13 @@ class Dev(harness.TestCase):
         super().setUp()
         self.tmp = self.path("the user's files")
         os.mkdir(self.tmp)
+        self.prefix = ()  # what stands before the command
 
     def spawn(self, *arguments):
         proxy = f"http://127.0.0.1:{harness.reserve_port()}"
+        command = [*self.prefix, harness.CLI, "dev", "--kafka-port=0", f"--timeout-ms={harness.WAIT_S}s"]
         process = harness.spawn(
-            [harness.CLI, "dev", "--kafka-port=0", f"--timeout-ms={harness.WAIT_S}s", *map(str, arguments)],
+            [*command, *arguments],
             env={**os.environ, "TMPDIR": self.tmp, "http_proxy": proxy, "no_proxy": ""},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -191,6 +203,17 @@ class Dev(harness.TestCase):
         self.assertIn('found "jump"', send("jump"))
         self.finish(dev)
 
+    def test_the_usual_ports_leave_that_of_kafka_connect_free(self):
+        if subprocess.run([*OWN_NETWORK, "true"], capture_output=True, check=False).returncode != 0:
+            self.skipTest("this user cannot create a network namespace")
+        self.prefix = OWN_NETWORK
+        dev, state = self.start("--interactive", "--nodes", 2, "--kafka-port", 9092)
+
+        # Kafka Connect listens on 8083.
+        ports = [sorted(map(int, re.findall(r"127\.0\.0\.1:(\d+)", json.dumps(node)))) for node in state["nodes"]]
+        self.assertEqual(ports, [[8080, 8081, 8082, 8084, 9090, 9092], [8180, 8181, 8182, 8184, 9190, 9192]])
+        self.finish(dev)
+
     def test_a_port_in_use_is_named(self):
         with socket.create_server(("127.0.0.1", 0)) as other:
             port = other.getsockname()[1]
@@ -261,6 +284,12 @@ class Dev(harness.TestCase):
 
         # A plugin that only sends datagrams has such a socket too.
         self.assertIn("warning: node 1 listens on udp:0.0.0.0:", self.finish(self.spawn("--interactive", plugin, udp)))
+
+    def test_ports_are_found_without_netlink(self):
+        library = f"{harness.BUILD}/tests/libno_netlink.so"
+        self.prefix = ("env", f"LD_PRELOAD={library}", "ASAN_OPTIONS=verify_asan_link_order=0")
+        self.test_every_port_is_printed_and_only_on_localhost()
+        self.test_a_port_is_open_to_the_network_only_on_request()
 
     def test_wrong_options_are_named(self):
         for option, status, message in (

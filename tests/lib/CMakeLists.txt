@@ -5,12 +5,14 @@ target_include_directories(streamit_test_host PUBLIC "${CMAKE_CURRENT_SOURCE_DIR
 add_subdirectory(faultfs)
 add_subdirectory(plugins)
 
-# It is loaded before the sanitizers, so it is built without them.
-add_library(hanging_resolver MODULE hanging_resolver.c)
-target_link_libraries(hanging_resolver PRIVATE streamit_flags ${CMAKE_DL_LIBS})
-target_compile_options(hanging_resolver PRIVATE -fno-sanitize=all)
-target_link_options(hanging_resolver PRIVATE -fno-sanitize=all)
-set_target_properties(hanging_resolver PROPERTIES LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
+# Libraries for LD_PRELOAD are loaded before the sanitizers, so they are built without them.
+foreach(name hanging_resolver no_netlink)
+  add_library(${name} MODULE ${name}.c)
+  target_link_libraries(${name} PRIVATE streamit_flags ${CMAKE_DL_LIBS})
+  target_compile_options(${name} PRIVATE -fno-sanitize=all)
+  target_link_options(${name} PRIVATE -fno-sanitize=all)
+  set_target_properties(${name} PROPERTIES LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
+endforeach()
 
 # The order of writes and syncs. As an object, it also serves the libraries that are linked after it.
 add_library(streamit_file_trace OBJECT file_trace.c)
