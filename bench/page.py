@@ -60,8 +60,8 @@ machine.
 
 {table}
 
-\\* The machine disturbed **every** round of this figure: the host stopped the CPUs, other programs ran, Kafka was
-still compiling, or files had left the page cache. Do not rely on it for a comparison.
+A star marks a figure whose rounds were **all** disturbed: the host stopped the CPUs, other programs ran,
+Kafka was still compiling, or files had left the page cache. Do not rely on it for a comparison.
 
 The two librdkafka columns compare **the servers**: the client and the protocol are the same. To compare **each system
 with its fastest client**, take the better of its two columns. An empty cell has no valid measurement.
@@ -78,8 +78,8 @@ quotient of two cells.
   Kafka's start and failover are measured once.
 - One node has one partition and `acks=1`. Three nodes have six partitions, `acks=all` and `min.insync.replicas=2`.
   There is no TLS and no compression, and no system syncs a record to disk before it acknowledges it.
-- StreamIt runs with the files in `etc/`. Kafka {kafka} has its defaults and a heap of 1 GB. Redis has
-  `appendfsync everysec`. NATS stores in files.
+- StreamIt runs with the files in `etc/`. Kafka {kafka} has a heap of 1 GB, and its defaults except for the settings in
+  `bench/peers.py`. Redis has `appendfsync everysec`. NATS stores in files.
 - Before each measurement on this page, Kafka gets the load until its compilers use less than 0.05 cores for each node,
   but at most for a minute for each node. Its CPU time excludes compilation.
 - Batches hold up to 1 MB. Kafka's clients have `linger.ms=5` at full speed, 1 at a fixed rate, and 0 for single
@@ -90,7 +90,8 @@ quotient of two cells.
 
 - **To Kafka:** three JVMs and a client compete for the same cores. Expect Kafka to do much better on three machines.
   Its failover is mostly a session timeout of 9 s, which you can lower. StreamIt sees the closed connections of a killed
-  process at once; it needs a timeout too when a machine fails.
+  process at once; it needs a timeout too when a machine fails. The figures from before 2027-01-04 are of StreamIt 0.4
+  and 0.5, and one of our settings adds about 0.04 cores for each node to Kafka's CPU time in them.
 - **To NATS and Redis:** they get a command for each record, over one connection, from a small client of ours. The
   others get batches. On some days, the whole machine stalls for over 10 ms during the loads of Redis. That makes its
   p99 several times longer.
