@@ -24,7 +24,7 @@ import verdict
 RESULTS = jvm.WORK / "results"
 # Several JVMs share a large class, in batches of this many methods.
 BATCH_METHODS_MAX = 12
-# With one build, a test with a known race is repeated after this many failures at most.
+# How often a test with a known race is repeated at most, for one build.
 RACE_REPEATS_MAX = 3
 
 
