@@ -89,8 +89,11 @@ class Uplink:
         arrival = threading.Thread(target=self._deliver, args=(travelling, sink), daemon=True)
         arrival.start()
         is_dead = False
+
+        # A sender stops when the receiver has closed the connection. What is still in the buffer of our socket, which
+        # can grow to megabytes, must not occupy the link then.
         with contextlib.suppress(OSError):
-            while data := source.recv(CHUNK_BYTES if self.bytes_per_s < 1e6 else 1 << 16):
+            while arrival.is_alive() and (data := source.recv(CHUNK_BYTES if self.bytes_per_s < 1e6 else 1 << 16)):
                 way.occupy(len(data), self.bytes_per_s)
                 is_dead = is_dead or way.is_cut
                 if not is_dead:
