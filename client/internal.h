@@ -361,17 +361,17 @@ uint8_t *client_gather(grpc_byte_buffer *buffer, size_t *len);
 /* The last known coordinator of a group or a transactional id; all zero if it is not known.
  * @locks client->mu */
 struct client_coordinator {
-    struct client_conn *conn; /* NULL: not known; any server can name it */
+    struct client_conn *conn;  /* NULL: not known; any server can name it */
+    struct client_conn *asked; /* the last server that was asked to name it; NULL: none yet */
     /* A server that timed out. Hints that name it are ignored, because other nodes learn late that
      * it has failed. */
     struct client_conn *silent;
     uint64_t silent_until_us; /* hints are ignored until this time */
 };
 
-/* Return the coordinator if it is known, otherwise client_conn_any(client, after). */
+/* Return the coordinator if it is known. Otherwise the servers take turns to be asked for it. */
 struct client_conn *client_coordinator_conn(struct sti_client *client,
-                                            struct client_coordinator *coordinator,
-                                            const struct client_conn *after);
+                                            struct client_coordinator *coordinator);
 /* Update the coordinator after a response or a `failure` of the server `from`.
  * @return true if another server is now known to be the coordinator */
 bool client_coordinator_update(struct sti_client *client, struct client_coordinator *coordinator,

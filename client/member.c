@@ -137,8 +137,7 @@ static void poll_fire(struct client_timer *timer, bool cancelled)
     if (out != NULL) {
         uint64_t response_us =
             heartbeat_us(m) / 2 > RESPONSE_US ? heartbeat_us(m) / 2 : RESPONSE_US;
-        struct client_conn *conn =
-            client_coordinator_conn(c->client, &m->coordinator, m->call.connect.conn);
+        struct client_conn *conn = client_coordinator_conn(c->client, &m->coordinator);
 
         memset(&m->call, 0, sizeof m->call);
         m->call.done = poll_done;

@@ -53,13 +53,25 @@ static void request_unlink(struct client_request *req)
 /* ---- coordinators ---------------------------------------------------------------------------- */
 
 struct client_conn *client_coordinator_conn(struct sti_client *client,
-                                            struct client_coordinator *coordinator,
-                                            const struct client_conn *after)
+                                            struct client_coordinator *coordinator)
 {
     pthread_mutex_lock(&client->mu);
     struct client_conn *conn = coordinator->conn;
+    const struct client_conn *asked = coordinator->asked;
     pthread_mutex_unlock(&client->mu);
-    return conn != NULL ? conn : client_conn_any(client, after);
+
+    if (conn != NULL) {
+        return conn;
+    }
+
+    /* Continue after the last server that was asked, not after the one that it has named. A node
+     * that is cut off keeps naming the former coordinator, and could be asked again and again. */
+    conn = client_conn_any(client, asked);
+
+    pthread_mutex_lock(&client->mu);
+    coordinator->asked = conn;
+    pthread_mutex_unlock(&client->mu);
+    return conn;
 }
 
 bool client_coordinator_update(struct sti_client *client, struct client_coordinator *coordinator,
@@ -290,7 +302,7 @@ static void attempt(struct client_request *req)
         if (req->topic != NULL) {
             req->conn = client_topic_leader(req->topic, req->partition);
         } else if (req->coordinator != NULL) {
-            req->conn = client_coordinator_conn(req->client, req->coordinator, req->conn);
+            req->conn = client_coordinator_conn(req->client, req->coordinator);
         } else {
             req->conn = client_conn_any(req->client, req->conn);
         }

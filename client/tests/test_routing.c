@@ -88,6 +88,38 @@ static void test_a_silent_server_is_left_for_a_leader_that_once_failed(void **st
     assert_false(client_topic_leader_moved(&topic, 0, &former, NULL));
 }
 
+/* Two nodes of a zone are cut off from the cluster, but not from the client. One was the
+ * coordinator, and the other still names it. */
+static void test_an_outdated_hint_does_not_hide_the_other_servers(void **state)
+{
+    struct sti_client_config config;
+    struct sti_client *client;
+    (void)state;
+
+    sti_client_config_init(&config);
+    config.servers = "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3";
+    assert_int_equal(sti_client_new(&client, &config, NULL), STI_OK);
+
+    struct client_conn *former = client->conns, *outdated = former->next, *healthy = outdated->next;
+    struct client_failure refusal = {.leader_hint = ""}, hint = {.leader_hint = "127.0.0.1:1"};
+    (void)sti_err_set(&refusal.err, STI_E_UNAVAILABLE, "this node has lost contact");
+    (void)sti_err_set(&hint.err, STI_E_COORDINATOR_MOVED, "node 1 is the coordinator");
+
+    struct client_coordinator coordinator = {.conn = former};
+    struct client_conn *const expected[] = {former, outdated, former};
+    for (size_t i = 0; i < sizeof expected / sizeof *expected; i++) {
+        struct client_conn *conn = client_coordinator_conn(client, &coordinator);
+        assert_ptr_equal(conn, expected[i]);
+
+        const struct client_failure *failure = conn == former ? &refusal : &hint;
+        client_conn_record_status(conn, failure->err.code);
+        (void)client_coordinator_update(client, &coordinator, conn, failure);
+    }
+
+    assert_ptr_equal(client_coordinator_conn(client, &coordinator), healthy);
+    sti_client_free(client);
+}
+
 struct attempt {
     struct client_connect connect;
     sem_t ended;
@@ -161,6 +193,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_send_during_a_reconnect_loses_no_partition),
         cmocka_unit_test(test_a_silent_server_is_left_for_a_leader_that_once_failed),
+        cmocka_unit_test(test_an_outdated_hint_does_not_hide_the_other_servers),
         cmocka_unit_test(test_a_channel_that_has_given_up_is_replaced),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
