@@ -89,7 +89,9 @@ static void on_raft_log_created(struct quorum *quorum, struct quorum_event *even
     struct creation *creation = STI_CONTAINER_OF(event, struct creation, event);
     const struct sti_host *host = quorum->host;
 
-    if (creation->status == STI_OK && !quorum->closing) {
+    if (quorum->closing) {
+        quorum_stored_fini(&quorum->stored); /* C-Raft will not start, and so not load it */
+    } else if (creation->status == STI_OK) {
         creation->status = quorum_start_raft(quorum, &creation->err);
     }
 
