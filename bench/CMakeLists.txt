@@ -32,10 +32,18 @@ target_sources(raw_transactions PRIVATE ../programs/cli/histogram.c)
 streamit_bench_program(planner planner.c streamit_broker)
 streamit_bench_program(storage storage.c streamit_batch streamit_test_host ${CMAKE_DL_LIBS})
 
+# A library for LD_PRELOAD is loaded before the sanitizers, so it is built without them.
+add_library(slow_disk MODULE loads/slow_disk.c)
+target_link_libraries(slow_disk PRIVATE streamit_flags)
+target_compile_options(slow_disk PRIVATE -fno-sanitize=all)
+target_link_options(slow_disk PRIVATE -fno-sanitize=all)
+set_target_properties(slow_disk PROPERTIES LIBRARY_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}/bench")
+
 # All that the scripts need besides `programs`.
 add_custom_target(bench_tools)
 add_dependencies(bench_tools fill raw_ack raw_call raw_cpu raw_delay raw_disk raw_grpc raw_kafka raw_open raw_paced
-                 raw_peer raw_produce raw_replay raw_replicas raw_sleep raw_tcp raw_transactions raw_write raw_zstd)
+                 raw_peer raw_produce raw_replay raw_replicas raw_sleep raw_tcp raw_transactions raw_write raw_zstd
+                 slow_disk)
 if(MICROHTTPD_FOUND)
   streamit_bench_program(raw_http baselines/http.c PkgConfig::MICROHTTPD)
 endif()

@@ -20,7 +20,6 @@ import itertools
 import os
 import re
 import shutil
-import subprocess
 import sys
 import tempfile
 import time
@@ -28,6 +27,7 @@ import time
 if __name__ == "__main__" and len(sys.argv) > 1 and not sys.argv[1].startswith("-"):
     os.environ["STREAMIT_BUILD"] = sys.argv.pop(1)  # what is imported below looks for the programs there
 
+import franz
 import measure
 import page
 import peers
@@ -36,9 +36,7 @@ import table
 from measure import Failure, Skipped, harness
 
 import certificates  # in the path since measure was imported
-import packages
 
-CLIENT = "github.com/twmb/franz-go@v1.22.4"
 RATE, SIZE = 5000, 200
 ROWS = "1x1,1x100,1x1000,1x10000,1x100-commit,3x1,3x100,3x1000,3x10000,3x100-commit,3x1000@10000"
 WARM_UP_S = 2
@@ -107,20 +105,6 @@ def row_list(text):
     return [Row(m[0], int(m[1]), int(m[2]), bool(m[3]), int(m[4] or RATE)) for m in matches]
 
 
-def build_client():
-    source = os.path.join(measure.HERE, "loads", "application.go")
-    folder = packages.install(
-        "application",
-        ["go", "mod", "init", "application"],
-        ["cp", source, "."],
-        ["go", "get", CLIENT],
-        ["go", "mod", "tidy"],
-    )
-    shutil.copy(source, folder)
-    subprocess.run(["go", "build", "-buildvcs=false"], cwd=folder, env={**os.environ, "CGO_ENABLED": "0"}, check=True)
-    return os.path.join(folder, "application")
-
-
 # ---- measuring
 
 
@@ -132,29 +116,6 @@ def attempt(errors, what):
         yield
     except (Failure, Skipped, AssertionError, OSError) as error:
         errors.append(f"bench: {what}: {error}")
-
-
-def running_client(program, servers, topic, partitions, rate, size):
-    """A context with the client. measure.ask returns the latencies since its last call. After the block, the client
-    checks that every record has arrived."""
-    env = {**os.environ, "APPLICATION_TLS_CA": servers.ca.file if servers.ca else ""}
-    return measure.conversation([program, servers.bootstrap, topic, partitions, rate, size], env)
-
-
-def one_round(servers, client, sleep_s=1, command=""):
-    def cpu_s():
-        return {
-            "cores": servers.cpu_s(),
-            "compiler_cores": servers.compiler_s(),
-            "client_cores": measure.cpu_s(client.pid),
-        }
-
-    before, begin = cpu_s(), time.monotonic()
-    measure.ask(client)
-    time.sleep(sleep_s)
-    values = measure.ask(client, command)
-    after, seconds = cpu_s(), time.monotonic() - begin
-    return {**values, **{name: (after[name] - before[name]) / seconds for name in before}}
 
 
 def perf(servers, seconds, *args):
@@ -183,10 +144,10 @@ def measure_row(servers, row, options, count_s=1, profile=None):
     topic = row.name.replace("@", "-")
     servers.create(topic, row.partitions, servers.SYNC_CONFIG if row.commit else None)
     created_s = time.monotonic() - begin
-    with running_client(options.client, servers, topic, row.partitions, row.rate, SIZE) as client:
+    with franz.running_client(options.client, servers, topic, row.partitions, row.rate, SIZE) as client:
         first_s = measure.next_line(client)["first_s"]
         servers.warm_up(lambda: time.sleep(WARM_UP_S))
-        rounds = [one_round(servers, client) for _ in range(options.rounds)]
+        rounds = [franz.one_round(servers, client) for _ in range(options.rounds)]
         rounds[0].update(system_calls(servers, row.rate, count_s), create_s=created_s + first_s)
         if profile:
             perf(servers, 1, "record", "-g", "-o", f"{profile}.{row.name}")
@@ -226,7 +187,7 @@ def lasting_round(servers, client, sleep_s, command=""):
     """A round, with what the disk and the hypervisor did meanwhile."""
     with measure.watch() as machine:
         begin = time.monotonic()
-        values = one_round(servers, client, sleep_s, command)
+        values = franz.one_round(servers, client, sleep_s, command)
         seconds = time.monotonic() - begin
     return {**values, **machine, "seconds": seconds, "rate": values["records"] * LASTING_SIZE / 1e6 / seconds}
 
@@ -245,7 +206,7 @@ def lasting_loads(servers, options):
     servers.create(topic, LASTING_PARTITIONS)
     rate = options.mb_per_s * 1_000_000 // LASTING_SIZE
 
-    with running_client(options.client, servers, topic, LASTING_PARTITIONS, rate, LASTING_SIZE) as client:
+    with franz.running_client(options.client, servers, topic, LASTING_PARTITIONS, rate, LASTING_SIZE) as client:
         measure.next_line(client)
         servers.warm_up(lambda: time.sleep(WARM_UP_S))
         yield "tls" if servers.ca else "steady", lasting_round(servers, client, options.seconds)
@@ -425,7 +386,7 @@ def arguments():
 
 def main():
     options = arguments()
-    options.client = build_client()
+    options.client = franz.build_client()
     with measure.workplace(options.dir) as folder:
         facts = dict(measure.machine(folder))
         results, errors = measure_lasting(folder, options) if options.lasting else measure_all(folder, options)

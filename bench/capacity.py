@@ -62,9 +62,9 @@ def command(servers, topic, load, seconds, bytes_max):
     return [measure.program("raw_replay"), topic, load.batch_records, load.size, *limits, *connections]
 
 
-def replay(bench, player, servers, topic, load):
+def replay(bench, player, servers, topic, load, seconds=SECONDS):
     """Measure one load. The first requests and the reading are not part of it."""
-    seconds, bytes_max = (0.1, 5e6) if bench.plan.quick else (SECONDS, load.bytes_max)
+    seconds, bytes_max = (0.1, 5e6) if bench.plan.quick else (seconds, load.bytes_max)
     args = command(servers, topic, load, seconds, bytes_max)
 
     with measure.conversation(args) as client:
@@ -81,12 +81,12 @@ def replay(bench, player, servers, topic, load):
 
 
 @functools.cache
-def warm_up(bench, servers):
-    """Once for each server, with all loads."""
+def warm_up(bench, servers, loads=LOADS):
+    """Once for each server, with all these loads."""
     with contextlib.ExitStack() as stack:
         commands = [
             command(servers, stack.enter_context(new_topic(servers, load)), load, load.warm_up_s, WARM_UP_BYTES)
-            for load in LOADS
+            for load in loads
         ]
         servers.warm_up(lambda: [measure.run(args) for args in commands])
 

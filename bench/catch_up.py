@@ -25,6 +25,7 @@ import confluent_kafka
 if __name__ == "__main__" and len(sys.argv) > 1 and not sys.argv[1].startswith("-"):
     os.environ["STREAMIT_BUILD"] = os.path.abspath(sys.argv.pop(1))  # the harness looks for the programs there
 
+import measure
 from measure import harness
 
 PARTITIONS, RECORDS, SIZE = 16, 400, 15000  # records in each partition; each is a batch
@@ -152,7 +153,7 @@ def main():
     args = parser.parse_args()
 
     with multiprocessing.Pool(1) as pool, tempfile.TemporaryDirectory(dir=args.dir) as folder:
-        node = harness.Node(folder)
+        node = harness.Node(folder, sets=measure.ONROLL)
         node.start()
         try:
             compare(node, pool, args.mb_per_s * 10**6)

@@ -27,7 +27,9 @@ WRK_SCRIPT = 'wrk.method = "POST"; wrk.body = string.rep("x", 100); wrk.headers[
 
 
 def start_streamit(stack, folder):
-    node = harness.Node(folder, config=harness.with_plugins(folder, http_records.instances())).start()
+    node = harness.Node(
+        folder, sets=measure.ONROLL, config=harness.with_plugins(folder, http_records.instances())
+    ).start()
     stack.callback(node.kill)
     for topic in "idle", "bench":
         measure.run([harness.CLI, "--server", node.server, "topic", "create", topic, "--partitions", 1])

@@ -34,8 +34,10 @@ QUANTILES = {"p50": 0.5, "p95": 0.95, "p99": 0.99, "p999": 0.999}
 class Plan:
     """How much is done; `quick` proves that everything works, and its figures mean nothing."""
 
-    def __init__(self, quick):
+    def __init__(self, quick, seconds=2, beside=None, players=None):
         self.quick = quick
+        # These three are for durable.py: the time of a load, another build folder, and the only players that run.
+        self.seconds, self.beside, self.players = 0.2 if quick else seconds, beside, players
         self.small = 20_000 if quick else 3_000_000  # records of 100 B
         self.large = 4_000 if quick else 500_000  # records of 1 KB
         self.read = 4_000 if quick else 2_000_000  # records of 1 KB in the page cache
@@ -106,7 +108,7 @@ class Bench:
 
     def node(self, sets=(), kept=False):
         """A node of its own, not started yet. It is removed at the end of the round, or of the group."""
-        node = harness.Node(self.folder, f"node{next(self._names)}", sets=list(sets))
+        node = harness.Node(self.folder, f"node{next(self._names)}", sets=[*measure.ONROLL, *sets])
         stack = self._group if kept else self._round
         stack.callback(shutil.rmtree, node.data_dir, ignore_errors=True)
         stack.callback(lambda: node.process and node.kill())
@@ -189,11 +191,11 @@ class Bench:
             seen["compiler_cores"] = max(0, kafka.compiler_s() - before) / (time.monotonic() - begin)
         self.put(player, **seen)
 
-    def in_turns(self, players, play):
+    def in_turns(self, players, play, ours=("native", "wire")):
         """Call play(player) for each. The order is reversed in every other round. A peer that is missing or fails is
         skipped."""
         for player in players[::-1] if self.number % 2 else players:
-            if player in ("native", "wire"):
+            if player in ours:
                 play(player)
             elif self.perf is None:
                 try:

@@ -28,6 +28,8 @@ CORES = os.cpu_count()
 PRIORITY = -15
 PF_KTHREAD = 0x200000  # in the flags of /proc/PID/stat
 RUN_S = 90  # of any one process
+# For nodes that stand beside peers and bare programs which sync nothing. durable.py measures the default, `commit`.
+ONROLL = ("broker.flush_policy=onroll",)
 
 
 class Failure(Exception):

@@ -27,7 +27,7 @@ SETTINGS = f"QoS 1, 100 B, no subscriber: only StreamIt stores the messages. Med
 def start_streamit(stack, folder):
     port = measure.free_port()
     plugins = f'mqtt: {{ }}; transport_tcp: {{ protocol = "mqtt"; port = {port}; }};'
-    node = harness.Node(folder, config=harness.with_plugins(folder, plugins)).start()
+    node = harness.Node(folder, sets=measure.ONROLL, config=harness.with_plugins(folder, plugins)).start()
     stack.callback(node.kill)
     measure.run([harness.CLI, "--server", node.server, "topic", "create", "bench", "--partitions", 1])
     return node.process.pid, port

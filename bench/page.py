@@ -4,6 +4,7 @@ import html
 import os
 
 import capacity
+import durable
 import measure
 import kafka_java  # in the path since measure was imported
 import kafka_tools
@@ -54,7 +55,8 @@ PAGE = """<!-- bench/page.py writes this page. -->
 # Performance
 
 StreamIt beside Apache Kafka, NATS JetStream and Redis streams, with records of 1 KB. All servers and clients share one
-machine.
+machine. The other systems acknowledge a record before it is on disk. So unless a figure says otherwise, StreamIt has
+`flush.policy=onroll`, which does the same. [Its default](#the-default-a-sync-before-each-acknowledgement) waits for a sync.
 
 ![Bar charts of the figures in the table below](performance.svg)
 
@@ -72,13 +74,24 @@ quotient of two cells.
 
 {facts}
 
+## The default: a sync before each acknowledgement
+
+One node of StreamIt with `flush.policy=commit`, beside a Kafka that syncs nothing. For the slow disk, a library adds
+2 ms to each sync. At a fixed rate, the client is that of [Many partitions](#many-partitions), and the topic has 100
+partitions unless the row says otherwise. CPU time is that of the server's threads, without the kernel's write-back.
+The bare program has no network; it syncs after each batch, or after as many as the client has in flight.
+
+{durable}
+`bench/run.py build --rows durable --write` repeats this.
+
 ## Settings
 
 - A figure in the table above is the median of three to eleven rounds, including disturbed ones. The systems take turns.
   Kafka's start and failover are measured once.
 - One node has one partition and `acks=1`. Three nodes have six partitions, `acks=all` and `min.insync.replicas=2`.
   There is no TLS and no compression, and no system syncs a record to disk before it acknowledges it.
-- StreamIt runs with the files in `etc/`. Kafka {kafka} has a heap of 1 GB, and its defaults except for the settings in
+- StreamIt runs with the files in `etc/`, except for its flush policy.
+  Kafka {kafka} has a heap of 1 GB, and its defaults except for the settings in
   `bench/peers.py`. Redis has `appendfsync everysec`. NATS stores in files.
 - Before each measurement on this page, Kafka gets the load until its compilers use less than 0.05 cores for each node,
   but at most for a minute for each node. Its CPU time excludes compilation.
@@ -364,6 +377,24 @@ def capacity_text(results):
     return CAPACITY_TEXT.format(table=table.markdown(lines, head), measured=measured(facts)) if lines else ""
 
 
+def durable_text(results):
+    """The figures of the default. Those of onroll and of another build are only in RESULTS.md."""
+    lines, facts = [], {}
+    for group in (group for group in durable.GROUPS if group.name in results):
+        rounds = results[group.name]["rounds"]
+        for row in group.rows:
+            measured_limits = [limit for limit in row.limits if any(limit.name in r for r in rounds)]
+            for limit in (limit for limit in measured_limits if limit.text != durable.OTHER_BUILD):
+                _, beside, ratio, disturbed = table.compare(row, limit, rounds, {})
+                star = "\\*" if len(disturbed.split()) == len(rounds) else ""
+                own = f"{table.number(table.median(rounds, row.name))} {row.unit}"
+                lines.append([row.title, own, f"{limit.text}: {beside}", ratio.split()[0] + star])
+                facts[group.name] = results[group.name]["facts"]
+
+    text = table.markdown(lines, ["", "StreamIt", "beside", "ratio"]) + "\n\n" if lines else ""
+    return text + measured(facts)
+
+
 def text(results):
     lines = []
     for title, unit, group, metric, _ in LINES:
@@ -375,6 +406,7 @@ def text(results):
         table=table.markdown(lines, ["", *PLAYERS.values()]),
         facts=measured({title: results[group]["facts"] for title, _, group, _, _ in LINES if group in results}),
         kafka=kafka_java.VERSION,
+        durable=durable_text(results),
         applications=APPLICATIONS_TEXT.format(measured=measured(applications["facts"])) if applications else "",
         lasting=lasting_text(**results[LASTING]) if LASTING in results else "",
         tools=tools_text(results),

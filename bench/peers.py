@@ -257,12 +257,16 @@ class StreamIt(Servers):
     LOG_FOLDERS, TOPIC_CONFIG = "*/storage_mmap", {}
     SYNC_CONFIG = {"flush.policy": "commit"}
 
-    def __init__(self, folder, count, sets=(), ca=None, delay_us=0):
-        """`delay_us`: of each direction between the nodes."""
+    def __init__(self, folder, count, sets=(), ca=None, delay_us=0, daemon=None, prefix=()):
+        """`sets` may override measure.ONROLL. `delay_us`: of each direction between the nodes. `daemon`: that of
+        another build. `prefix`: what stands before its command line."""
         os.makedirs(folder, exist_ok=True)
+        sets = [*measure.ONROLL, *sets]
         self.folder, self.ca = folder, ca
         self.cluster = Cluster(folder, sets=sets, proxied=delay_us > 0) if count > 1 else None
         self.nodes = self.cluster.nodes if self.cluster else {1: harness.Node(folder, sets=sets)}
+        for node in self.nodes.values():
+            node.daemon, node.prefix = daemon or node.daemon, [*prefix, *node.prefix]
         if ca:
             instances = ["transport_kafka", "peer_grpc"] if self.cluster else ["transport_kafka"]
             for i, node in self.nodes.items():

@@ -26,6 +26,7 @@ if __name__ == "__main__" and len(sys.argv) > 2 and not any(word.startswith("-")
 import applications
 import failures
 import figures
+import franz
 import loads
 import measure
 import peers
@@ -95,7 +96,7 @@ def idle(servers, topic, options):
 def paced(rate, size, servers, topic, options):
     with servers.topic(topic, PARTITIONS):
         options.bench.prepare(int(rate * size * len(servers.addresses) * (WARM_UP_S + options.seconds)))
-        with applications.running_client(options.client, servers, topic, PARTITIONS, rate, size) as client:
+        with franz.running_client(options.client, servers, topic, PARTITIONS, rate, size) as client:
             measure.next_line(client)
             time.sleep(WARM_UP_S)
 
@@ -286,7 +287,7 @@ def arguments():
 def main():
     options, errors = arguments(), []
     if any(LOADS[name].play in (SLOW, SMALL, LARGE) for name in options.rows):
-        options.client = applications.build_client()
+        options.client = franz.build_client()
 
     with measure.workplace(options.dir) as folder:
         beside = re.search(r"\d+\.\d+\.\S+", measure.run([daemon(options.old), "--version"]).decode())[0]

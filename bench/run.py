@@ -27,6 +27,7 @@ if __name__ == "__main__" and len(sys.argv) > 1 and not sys.argv[1].startswith("
     os.environ["STREAMIT_BUILD"] = sys.argv.pop(1)  # what is imported below looks for the programs there
 
 import capacity
+import durable
 import figures
 import kafka_tools
 import loads
@@ -43,6 +44,7 @@ SETS = {
     "transactions": transactions.GROUPS,
     "kafka-tools": kafka_tools.GROUPS,
     "capacity": capacity.GROUPS,
+    "durable": durable.GROUPS,
 }
 GROUPS = tuple(group for groups in SETS.values() for group in groups)
 RESULTS = os.path.join(HERE, "results.json")
@@ -238,7 +240,11 @@ def arguments():
         help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md",
     )
     parser.add_argument("--json", metavar="FILE", help="merge every value of every round into this file")
-    parser.add_argument("--profile", action="store_true", help="measure each group once more under perf")
+    perf = parser.add_mutually_exclusive_group()
+    perf.add_argument("--profile", action="store_true", help="measure each group once more under perf")
+    perf.add_argument(
+        "--perf", metavar="FOLDER", help="record StreamIt with perf in every round, and keep the last recordings here"
+    )
     parser.add_argument("--no-kafka", action="store_true", help="skip Apache Kafka")
     parser.add_argument("--priority", action="store_true", help="on a busy machine: go before others (root)")
     parser.add_argument(
@@ -247,7 +253,26 @@ def arguments():
         default=os.environ.get("BENCH_QUICK") == "1",
         help="prove that it works (BENCH_QUICK=1); the figures mean nothing",
     )
+
+    synced = parser.add_argument_group("for the groups of --rows durable")
+    synced.add_argument("--seconds", type=float, default=2, help="of a load in each round (default: %(default)s)")
+    synced.add_argument("--beside", metavar="BUILD", help="compare with another build of StreamIt")
+    synced.add_argument(
+        "--players",
+        type=lambda text: text.split(","),
+        metavar="PLAYER,...",
+        help=f"only these of {','.join(durable.PLAYERS)}",
+    )
+
     options = parser.parse_args()
+    if options.seconds <= 0:
+        parser.error("--seconds: more than 0")
+    if not set(options.players or ()) <= set(durable.PLAYERS):
+        parser.error(f"--players: choose from {','.join(durable.PLAYERS)}")
+    if options.beside and not os.access(os.path.join(options.beside, "bin", "streamitd"), os.X_OK):
+        parser.error(f"--beside: {options.beside} has no bin/streamitd")
+    if options.write and (options.perf or options.players):
+        parser.error("--write: the documents need all players, and figures without perf")
     if options.rounds is not None and options.rounds < 1:
         parser.error("--rounds: at least 1")
     if options.quick:
@@ -257,7 +282,12 @@ def arguments():
 
 def measure_all(folder, groups, options):
     """Returns the results, and the errors of the groups that failed. The other groups go on."""
-    bench, results, errors = loads.Bench(folder, loads.Plan(options.quick), not options.no_kafka), {}, []
+    plan = loads.Plan(options.quick, options.seconds, options.beside, options.players)
+    bench, results, errors = loads.Bench(folder, plan, not options.no_kafka), {}, []
+    if options.perf:
+        os.makedirs(options.perf, exist_ok=True)
+        bench.perf = os.path.abspath(options.perf)
+
     for group in groups:
         try:
             measure.need_disk(folder, 1e9 if options.quick else 8e9)

@@ -65,12 +65,13 @@ def control(nodes, command):
     )
 
 
-def measure(build, replicated, keep=None):
+def measure(build, replicated, policy, keep=None):
     """The instructions of all nodes together, for one batch."""
     with tempfile.TemporaryDirectory(prefix="streamit-bench-") as folder, contextlib.ExitStack() as stack:
         three = cluster.Cluster(folder, sets=cluster.PATIENT) if replicated else None
         nodes = list(three.nodes.values()) if three else [harness.Node(folder)]
         for node in nodes:
+            node.sets = [*node.sets, f"broker.flush_policy={policy}"]
             node.daemon = os.path.join(build, "bin", "streamitd")
             node.prefix = ["valgrind", "-q", "--tool=callgrind", f"--callgrind-out-file={folder}/{node.name}.counts"]
             stack.callback(node.start(wait=False).stop)
@@ -102,10 +103,12 @@ def main():
     parser.add_argument("old", help="a build folder or an installation")
     parser.add_argument("new", help="another one")
     parser.add_argument("--keep", metavar="FOLDER", help="where to copy the profiles of NEW, for callgrind_annotate")
+    parser.add_argument("--policy", default="onroll", help="flush.policy in both builds (default: %(default)s)")
     args = parser.parse_args()
 
     for name, replicated in ("one node", False), ("three nodes", True):
-        old, new = measure(args.old, replicated), measure(args.new, replicated, args.keep)
+        old = measure(args.old, replicated, args.policy)
+        new = measure(args.new, replicated, args.policy, args.keep)
         print(f"{name}: {old:,.0f} -> {new:,.0f} instructions for a batch, ratio {new / old:.3f}", flush=True)
 
 

@@ -1,6 +1,7 @@
 /* disk.c -- measures the limits of the disk: a sync, and a sequential read of uncached files.
  *
- *     raw_disk sync FOLDER COUNT SIZE     {"sync_p50_us":N,"sync_p99_us":N,"write_sync_p50_us":N}
+ *     raw_disk sync FOLDER COUNT SIZE     {"sync_p50_us":N,"sync_p99_us":N,"write_sync_p50_us":N,
+ *                                          "mb_per_s":N}
  *     raw_disk read FILE...               {"bytes":N,"seconds":S,"mb_per_s":N,"cached_pct":N}
  *     raw_disk drop FILE...               {"bytes":N,"cached_pct":N}
  *     raw_disk cached FILE...             {"bytes":N,"cached_pct":N}
@@ -38,6 +39,7 @@ static void sync_run(const char *folder, size_t count, size_t size)
     /* Ignore a failure to preallocate: the write then allocates the space. */
     (void)fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, (off_t)(count * size));
 
+    double first = raw_now_s();
     for (size_t i = 0; i < count; i++) {
         double begin = raw_now_s();
         if (pwrite(fd, data, size, (off_t)(i * size)) != (ssize_t)size) {
@@ -54,10 +56,12 @@ static void sync_run(const char *folder, size_t count, size_t size)
         both[i] = (end - begin) * 1e6;
     }
 
+    double mb_per_s = (double)(count * size) / (raw_now_s() - first) / 1e6;
     raw_sort(sync, count);
     raw_sort(both, count);
-    (void)printf("{\"sync_p50_us\":%.1f,\"sync_p99_us\":%.1f,\"write_sync_p50_us\":%.1f}\n",
-                 sync[count / 2], sync[count * 99 / 100], both[count / 2]);
+    (void)printf("{\"sync_p50_us\":%.1f,\"sync_p99_us\":%.1f,\"write_sync_p50_us\":%.1f,"
+                 "\"mb_per_s\":%.3f}\n",
+                 sync[count / 2], sync[count * 99 / 100], both[count / 2], mb_per_s);
     (void)close(fd);
     free(sync);
     free(both);

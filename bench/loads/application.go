@@ -1,4 +1,4 @@
-// A load in the shape of an application, with franz-go: application SERVERS TOPIC PARTITIONS RATE SIZE
+// A load in the shape of an application, with franz-go: application SERVERS TOPIC PARTITIONS RATE SIZE PRODUCERS
 //
 // It writes a first record to each partition, and starts a group of consumers. Then it prints a line, and producers
 // send RATE records per second with random keys, in an open loop. For each line of standard input, it prints the
@@ -30,11 +30,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-const producers, consumers = 4, 4
+const consumers = 4
 
 var (
 	servers, topic         = strings.Split(os.Args[1], ","), os.Args[2]
 	partitions, rate, size = number(3), number(4), number(5)
+	producers              = number(6)
 	ctx                    = context.Background()
 	origin                 = time.Now()
 
@@ -136,7 +137,7 @@ func startGroup() {
 
 // Returns the number of records that were sent.
 func produce(stop *atomic.Bool) (sent int) {
-	var clients [producers]*kgo.Client
+	clients := make([]*kgo.Client, producers)
 	for i := range clients {
 		clients[i] = connect()
 	}

@@ -24,6 +24,7 @@ from unittest import mock
 BENCH = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
 import capacity
+import durable
 import figures
 import loads
 import measure
@@ -155,6 +156,12 @@ class Arithmetic(unittest.TestCase):
         self.assertIn("| one node, batches of 64 KB | 111 | 222 | 333 | 444 |", text({**ours, **theirs}))
         self.assertNotIn("Full speed", text(ours))
 
+    def test_the_page_shows_the_default_in_syncs_and_without_the_other_build(self):
+        values = {"slow.p50_ms": 12, "slow.sync_ms": 2, "other_slow.p50_ms": 777}
+        text = page.text({"durable-tx": {"facts": dict(measure.machine(".")), "rounds": [values]}})
+        self.assertIn("| a transaction: p50, slow disk | 12.0 ms | one sync: 2.00 | 6.00 |", text)
+        self.assertNotIn("777", text)
+
     def test_a_part_of_a_report_replaces_only_itself(self):
         with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
             results, document = pathlib.Path(folder, "results.json"), pathlib.Path(folder, "RESULTS.md")
@@ -275,6 +282,10 @@ class Limits(unittest.TestCase):
         self.assertIn("ack_us", measure.raw("raw_paced", "onroll", self.folder, 20000, 100, 2000))
         self.assertIn("cpu_cores", measure.raw("raw_paced", "relay", self.folder, 20000, 100, 2000))
         self.assertEqual(os.listdir(self.folder), [])
+
+    def test_the_slow_disk_delays_each_sync(self):
+        bench = loads.Bench(self.folder, loads.Plan(quick=True))
+        self.assertGreaterEqual(durable.bare_syncs(bench, "slow", 5, 1024)["sync_p50_us"], 2000)
 
     def test_a_cold_read_reads_all_of_it_and_says_what_was_cached(self):
         got = measure.raw("raw_disk", "read", self.file, self.file)

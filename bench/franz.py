@@ -1,0 +1,50 @@
+"""Builds and drives loads/application.go: producers and a group of consumers with franz-go, at a fixed rate."""
+
+import os
+import shutil
+import subprocess
+import time
+
+import measure
+
+import packages  # in the path since measure was imported
+
+CLIENT = "github.com/twmb/franz-go@v1.22.4"
+PRODUCERS = 4
+
+
+def build_client():
+    source = os.path.join(measure.HERE, "loads", "application.go")
+    folder = packages.install(
+        "application",
+        ["go", "mod", "init", "application"],
+        ["cp", source, "."],
+        ["go", "get", CLIENT],
+        ["go", "mod", "tidy"],
+    )
+    shutil.copy(source, folder)
+    subprocess.run(["go", "build", "-buildvcs=false"], cwd=folder, env={**os.environ, "CGO_ENABLED": "0"}, check=True)
+    return os.path.join(folder, "application")
+
+
+def running_client(program, servers, topic, partitions, rate, size, producers=PRODUCERS):
+    """A context with the client. measure.ask returns the latencies since its last call. After the block, the client
+    checks that every record has arrived."""
+    env = {**os.environ, "APPLICATION_TLS_CA": servers.ca.file if servers.ca else ""}
+    return measure.conversation([program, servers.bootstrap, topic, partitions, rate, size, producers], env)
+
+
+def one_round(servers, client, sleep_s=1, command=""):
+    def cpu_s():
+        return {
+            "cores": servers.cpu_s(),
+            "compiler_cores": servers.compiler_s(),
+            "client_cores": measure.cpu_s(client.pid),
+        }
+
+    before, begin = cpu_s(), time.monotonic()
+    measure.ask(client)
+    time.sleep(sleep_s)
+    values = measure.ask(client, command)
+    after, seconds = cpu_s(), time.monotonic() - begin
+    return {**values, "seconds": seconds, **{name: (after[name] - before[name]) / seconds for name in before}}
