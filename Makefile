@@ -133,7 +133,7 @@ soak: build-all ## six nodes with all features, under load and faults (SOAK_MINU
 	@STREAMIT_BUILD=$(BUILD) tests/chaos/soak/run.py --minutes $(SOAK_MINUTES) --seed $(SOAK_SEED)
 
 # Other systems and perf are optional: without them their rows say so.
-bench: build-all deps-bench ## measure speed (20 min, or 2 with BENCH_QUICK=1, plus the build)
+bench: build-all deps-bench ## measure speed (32 min, or 3 with BENCH_QUICK=1, plus the build)
 	@bench/run.py $(BUILD) --write $(BENCH_ARGS)
 
 bench-storage: build-all ## measure the storage engine alone

@@ -56,7 +56,7 @@ PAGE = """<!-- bench/page.py writes this page. -->
 
 StreamIt beside Apache Kafka, NATS JetStream and Redis streams, with records of 1 KB. All servers and clients share one
 machine. The other systems acknowledge a record before it is on disk. So unless a figure says otherwise, StreamIt has
-`flush.policy=onroll`, which does the same. [Its default](#the-default-a-sync-before-each-acknowledgement) waits for a sync.
+`flush.policy=onroll`, which does the same. [Its default](#the-default-flush-policy) waits for a sync.
 
 ![Bar charts of the figures in the table below](performance.svg)
 
@@ -74,7 +74,7 @@ quotient of two cells.
 
 {facts}
 
-## The default: a sync before each acknowledgement
+## The default flush policy
 
 One node of StreamIt with `flush.policy=commit`, beside a Kafka that syncs nothing. For the slow disk, a library adds
 2 ms to each sync. At a fixed rate, the client is that of [Many partitions](#many-partitions), and the topic has 100
@@ -90,9 +90,8 @@ The bare program has no network; it syncs after each batch, or after as many as 
   Kafka's start and failover are measured once.
 - One node has one partition and `acks=1`. Three nodes have six partitions, `acks=all` and `min.insync.replicas=2`.
   There is no TLS and no compression, and no system syncs a record to disk before it acknowledges it.
-- StreamIt runs with the files in `etc/`, except for its flush policy.
-  Kafka {kafka} has a heap of 1 GB, and its defaults except for the settings in
-  `bench/peers.py`. Redis has `appendfsync everysec`. NATS stores in files.
+- StreamIt runs with the files in `etc/`, and with `onroll`. Kafka {kafka} has a heap of 1 GB, and its defaults except
+  for the settings in `bench/peers.py`. Redis has `appendfsync everysec`. NATS stores in files.
 - Before each measurement on this page, Kafka gets the load until its compilers use less than 0.05 cores for each node,
   but at most for a minute for each node. Its CPU time excludes compilation.
 - Batches hold up to 1 MB. Kafka's clients have `linger.ms=5` at full speed, 1 at a fixed rate, and 0 for single
