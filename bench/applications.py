@@ -75,8 +75,7 @@ LASTING_SETTINGS = (
     "`tls` encrypts the connections of clients and replication. `catch-up` continues `steady`: the files are evicted from the "
     f"page cache, and another consumer reads them from the start, for at most {CATCH_UP_S} s. The latencies are those of the group."
 )
-LASTING_METRICS = {
-    **page.LASTING_METRICS,
+LASTING_MACHINE = {
     "client_cores": "client, cores",
     "steal_pct": "steal, %",
     "late_pct": "sleeper late, %",
@@ -85,6 +84,7 @@ LASTING_METRICS = {
     "read_mb": "disk reads, MB",
     "written_mb": "disk writes, MB",
 }
+LASTING_METRICS = {**page.LASTING_METRICS, **LASTING_MACHINE}
 
 
 def list_of(*choices):
@@ -260,7 +260,7 @@ def ratios(rounds, beside):
     return {metric: value / divisors[metric] for metric, value in medians(rounds).items() if divisors.get(metric)}
 
 
-def report(results):
+def report(results, row_ratios=ROW_RATIOS):
     """The lines and the head of the table."""
     lines = []
     for name, systems in results.items():
@@ -270,7 +270,7 @@ def report(results):
                 lines.append((name, f"StreamIt / {SYSTEMS[system]}", ratios(systems["streamit"], rounds)))
     lines += [
         (f"{a} / {b}", SYSTEMS[system], ratios(rounds, results[b][system]))
-        for a, b in ROW_RATIOS
+        for a, b in row_ratios
         for system, rounds in results.get(a, {}).items()
         if system in results.get(b, {})
     ]
@@ -306,7 +306,8 @@ def write_lasting(results, facts):
         "<!-- written by bench/applications.py, loads that last -->",
         "## Loads that last",
         LASTING_SETTINGS,
-        table.markdown(*page.lasting_table(rows, LASTING_METRICS)),
+        "[Performance](../docs/PERFORMANCE.md#loads-that-last) has the figures. This is what the machine did meanwhile:",
+        table.markdown(*page.lasting_table(rows, LASTING_MACHINE)),
         measured,
         "<!-- end of the loads that last -->",
     ]
@@ -321,7 +322,7 @@ def write(results, facts):
                 BEGIN,
                 "## Applications with many partitions",
                 SETTINGS,
-                table.markdown(*report(rows)),
+                table.markdown(*report(rows, row_ratios=())),
                 measured,
                 END,
             ]

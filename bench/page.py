@@ -82,7 +82,7 @@ partitions unless the row says otherwise. CPU time is that of the server's threa
 The bare program has no network; it syncs after each batch, or after as many as the client has in flight.
 
 {durable}
-`bench/run.py build --rows durable --write` repeats this.
+A star means that every round was disturbed. `bench/run.py build --rows durable --write` repeats this.
 
 ## Settings
 
@@ -377,7 +377,7 @@ def capacity_text(results):
 
 
 def durable_text(results):
-    """The figures of the default. Those of onroll and of another build are only in RESULTS.md."""
+    """The figures of the default. Those of onroll and of another build are only in results.json."""
     lines, facts = [], {}
     for group in (group for group in durable.GROUPS if group.name in results):
         rounds = results[group.name]["rounds"]
@@ -387,7 +387,7 @@ def durable_text(results):
                 _, beside, ratio, disturbed = table.compare(row, limit, rounds, {})
                 star = "\\*" if len(disturbed.split()) == len(rounds) else ""
                 own = f"{table.number(table.median(rounds, row.name))} {row.unit}"
-                lines.append([row.title, own, f"{limit.text}: {beside}", ratio.split()[0] + star])
+                lines.append([row.title, own, f"{limit.text}: {beside}", ratio + star])
                 facts[group.name] = results[group.name]["facts"]
 
     text = table.markdown(lines, ["", "StreamIt", "beside", "ratio"]) + "\n\n" if lines else ""

@@ -129,10 +129,9 @@ def figure_lines(results):
 MACHINE_STATES = "The machine: the highest values of any round"
 
 
-def tables(results):
-    """(title, lines, head) of each table that has lines."""
+def tables(results, facts=("commit", "when", "seconds")):
+    """(title, lines, head) of each table that has lines. `facts` are shown for each group."""
     found = [(group, results[group.name]) for group in GROUPS if group.name in results]
-    facts = ["commit", "when", "seconds"]
     machines = dict.fromkeys(
         tuple(result["facts"][name] for name in ("machine", "kernel", "file system")) for _, result in found
     )
@@ -166,8 +165,11 @@ def tables(results):
 
 
 def section(results):
-    """For RESULTS.md. Its figures name the disturbed rounds; what disturbed them is in results.json."""
-    stored = [one for one in tables(results) if one[0] != MACHINE_STATES]
+    """For RESULTS.md. Its figures name the disturbed rounds; what disturbed them is in results.json. The groups of
+    durable.py are only in PERFORMANCE.md."""
+    on_page = {group.name for group in durable.GROUPS}
+    shown = {name: result for name, result in results.items() if name not in on_page}
+    stored = [one for one in tables(shown, ("commit", "when")) if one[0] != MACHINE_STATES]
     return (
         "\n\n".join([BEGIN, *(f"## {title}\n\n{table.markdown(lines, head)}" for title, lines, head in stored), END])
         + "\n"

@@ -159,7 +159,7 @@ class Arithmetic(unittest.TestCase):
     def test_the_page_shows_the_default_in_syncs_and_without_the_other_build(self):
         values = {"slow.p50_ms": 12, "slow.sync_ms": 2, "other_slow.p50_ms": 777}
         text = page.text({"durable-tx": {"facts": dict(measure.machine(".")), "rounds": [values]}})
-        self.assertIn("| a transaction: p50, slow disk | 12.0 ms | one sync: 2.00 | 6.00 |", text)
+        self.assertIn("| a transaction: p50, slow disk | 12.0 ms | one sync: 2.00 | 6.00 (6.00 .. 6.00) |", text)
         self.assertNotIn("777", text)
 
     def test_a_part_of_a_report_replaces_only_itself(self):
