@@ -1,6 +1,58 @@
 #!/usr/bin/env tests/python
 """Histories in which other systems have lost acknowledged records, played with three nodes under load.
-docs/reference/DURABILITY.md lists them."""
+
+They come from public tests and bug reports. Cases with transactions are left out, and some are repeated in other files:
+
+  Kafka 0.8: the last in-sync replica continues alone, then dies; the others do not have what it acknowledged
+      test_a_leader_dies_that_was_alone
+      test_failover.py: Failover.test_too_few_replicas
+  Kafka: the last in-sync replica restarts with fewer records than before, and becomes the leader
+      test_the_last_replica_loses_power
+  Kafka, Redpanda: one node loses what it had not synced, and the loss spreads to all
+      test_an_unsynced_end_is_lost
+  NATS: all nodes lose power at once
+      test_all_lose_power
+  NATS: one node loses power while another one is paused
+      test_one_loses_power_while_another_is_paused
+  NATS: bits flip in the files of a minority
+      test_refetch.py: Refetch.test_flipped_bits
+      test_replicas.py: Replicas.test_damaged
+      test_damage.py: Log.test_a_reader_finds_damage
+  NATS: a node with corrupt metadata deletes topics on all nodes
+      test_refetch.py: Metadata.test_damaged_log
+      test_the_metadata_of_one_node_is_gone
+  NATS: a topic is forgotten after many kills
+      test_kill_points.py: KillPoints.test_every_point_and_random_moments
+      test_what_was_answered_about_topics_stays
+  NATS: nodes are added and removed while others crash or lose their network
+      test_members_change_while_others_fail
+  Redpanda: a retry is stored twice
+      test_lost_acks.py: LostAcknowledgements.test_each_record_is_stored_once_in_order
+      test_idempotence.py: Retries.test_every_batch_again_after_a_kill
+  Redpanda: one offset has different records on different nodes, or at different times
+      test_cluster.py: Chaos.test_seed
+  Redpanda: an acknowledged record is only in the memory of a node that is replaced
+      test_what_was_answered_about_topics_stays
+  Bufstream: acknowledged records are lost although nothing fails
+      test_nothing_fails
+  Redis-Raft: an election without traffic, two in a row, and one while a snapshot is sent
+      test_a_snapshot_during_an_election
+      test_leaders_die_in_a_row
+  NATS: a restart during recovery
+      test_crash.c: in_recovery_at_every_point
+      test_cluster.py: Chaos.test_seed
+  Iggy: the node has forgotten a producer, and stores its retry as new
+      test_idempotence.py: Retries.test_errors
+  Kafka: logs remain different after two quick elections
+      test_leaders_die_in_a_row
+  Kafka: a follower deletes its log because its position no longer exists on the leader
+      test_replication_isr.c: test_behind_the_start
+  Redpanda: a failed write or sync later counts as successful
+      test_io_errors.py: Poison.test_a_failed_sync_is_never_called_success_later
+  Iggy: an index is trusted more than the log
+      test_corruption.c: test_indexes
+      test_damage.py: Beside.test_indexes_and_small_files
+"""
 
 import os
 import random
