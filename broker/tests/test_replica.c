@@ -948,6 +948,45 @@ static int hold_sync(struct sti_storage_partition *store, struct sti_storage_syn
     return STI_OK;
 }
 
+/* Storage would block the thread of such an append. */
+static void test_appends_await_the_sync_of_a_truncation(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call p;
+
+    assert_int_equal(fix_alter(fix, "t", -1, "flush.policy", "commit"), STI_OK);
+    FAKE_SET(fix->fs, auto_sync, true);
+    elect(fix, 0);
+    produce_init(&p, STI_ACKS_LEADER);
+    produce_add(&p, "t", 0, 10, 10, 0);
+    produce_send(fix, &p);
+    produce_wait(&p);
+    produce_fini(&p);
+
+    elect(fix, 1);
+    fix->fs->vtable.sync = hold_sync;
+    struct fake_replication_partition follower = part_of(fix, 0);
+    assert_int_equal(truncate_to(&follower, 0, 0), STI_OK);
+    flag_wait(&sync_held, 1);
+
+    /* The strand is free meanwhile: it changes the role and a setting, and the append stays queued. */
+    unsigned appends = fake_storage_get(fix->fs, &fix->fs->appends);
+    elect(fix, 0);
+    produce_init(&p, STI_ACKS_LEADER);
+    produce_add(&p, "t", 0, 5, 10, 0);
+    produce_send(fix, &p);
+    assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "100000"), STI_OK);
+    fake_storage_wait(fix->fs, &fix->fs->configures, 4);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), appends);
+
+    sync_held = (struct flag){0};
+    held_sync->done(held_sync, STI_OK, NULL);
+    produce_wait(&p);
+    assert_int_equal(p.rows[0].status, STI_OK);
+    assert_int_equal(p.rows[0].base_offset, 0);
+    produce_fini(&p);
+}
+
 /* Let t-0 follow a leader that has none of its records. */
 static void lose_all_records(struct fixture *fix)
 {
@@ -1342,6 +1381,7 @@ int main(void)
         TEST(a_failed_truncation_publishes_its_effect),
         TEST(truncation_beside_appends),
         TEST(late_events),
+        TEST(appends_await_the_sync_of_a_truncation),
         TEST(log_start),
         TEST(a_new_log_begins),
         TEST(a_new_log_begins_within_a_batch),

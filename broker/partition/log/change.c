@@ -4,9 +4,12 @@
  *   2. Lower the checkpoints that describe committed records.
  *   3. Let storage change the log.
  *   4. Publish the new offsets.
+ *   5. With flush.policy=commit, keep appends paused until a truncation is synced.
  *
  * The table `steps` names the exceptions.
  */
+#include <stdlib.h>
+
 #include "broker/partition/internal.h"
 
 enum { FAILOVER_MS = 5000 }; /* the most time between the records that a failover removes */
@@ -145,6 +148,54 @@ static void publish_offsets(struct broker_partition *part)
     broker_replication_notify(part);
 }
 
+/* The sync of a truncation. It has references to the log and its partition, and pauses appends. */
+struct truncation_sync {
+    struct sti_storage_sync op;
+    struct broker_log *log;
+};
+
+/* A failure poisons the log, which storage reports with an event. */
+static void truncation_synced(struct sti_storage_sync *op, int status, const struct sti_err *err)
+{
+    struct truncation_sync *sync = STI_CONTAINER_OF(op, struct truncation_sync, op);
+    struct broker_log *log = sync->log;
+    struct broker_partition *part = log->part;
+    (void)status;
+    (void)err;
+
+    free(sync);
+    broker_disk_call_end(log->disk, BROKER_DISK_SYNC);
+    broker_log_resume_appends(part, BROKER_PAUSE_SYNC);
+    broker_log_put(log); /* the broker may be freed after this */
+    broker_partition_unref(part);
+}
+
+/* Step 5. Storage writes nothing behind a truncation before that is synced, so the next append would
+ * block its thread. A failover truncates many logs at once, and these syncs can be shared. */
+static void sync_truncation(struct broker_partition *part)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    if (!atomic_load(&part->live.acks_need_sync) || !broker_is_durable(&part->storage)) {
+        return;
+    }
+
+    struct truncation_sync *sync = xmalloc(sizeof *sync);
+    *sync =
+        (struct truncation_sync){.op = {.struct_size = sizeof sync->op, .done = truncation_synced},
+                                 .log = broker_log_ref(part->log)};
+    broker_partition_ref(part);
+
+    pthread_mutex_lock(&part->mu);
+    broker_log_pause_appends(part, NULL, BROKER_PAUSE_SYNC);
+    pthread_mutex_unlock(&part->mu);
+
+    broker_disk_call_begin(sync->log->disk, BROKER_DISK_SYNC);
+    int rc = sync->log->vt->sync(sync->log->store, &sync->op);
+    if (rc != STI_OK) {
+        truncation_synced(&sync->op, rc, NULL);
+    }
+}
+
 int broker_log_change(struct broker_partition *part, const struct broker_log_change *change,
                       struct sti_err *err)
 {
@@ -191,6 +242,10 @@ int broker_log_change(struct broker_partition *part, const struct broker_log_cha
         part->append.next_offset = state.written_end;
         pthread_mutex_unlock(&part->mu);
         broker_producers_opened(part, &state);
+    }
+
+    if (change->kind == BROKER_TRUNCATE && state.written_end != end) {
+        sync_truncation(part);
     }
 
     return rc;

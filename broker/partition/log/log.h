@@ -37,6 +37,7 @@ enum broker_pause_reason {
     BROKER_PAUSE_DESCRIBE, /* a client lists the producers; the number of these is limited */
     BROKER_PAUSE_MOVE, /* a move waits for its target, so waiting appends do not show a hung disk */
     BROKER_PAUSE_SWITCH, /* a move stores which copy counts; only the move may end this pause */
+    BROKER_PAUSE_SYNC,   /* a truncation is being synced */
     BROKER_PAUSE_REASONS
 };
 
