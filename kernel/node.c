@@ -27,7 +27,7 @@
 
 /* ---- options of group `node` --------------------------------------------------------------- */
 
-enum { PATH_BYTES_MAX = 4000, THREADS_MIN = 16, THREADS_PER_CORE = 2, THREADS_MAX = 1024 };
+enum { PATH_BYTES_MAX = 4000, THREADS_MIN = 32, THREADS_PER_CORE = 2, THREADS_MAX = 1024 };
 enum { MEMORY_BYTES_MIN = 32 << 20 };
 
 static const char *const variables_words[] = {"ignore", "report", "apply", NULL};
@@ -60,7 +60,7 @@ const struct sti_option *const kernel_node_options[] = {
     STI_OPTION_INT(CONF, "executor_threads", executor_threads, "0", 0, THREADS_MAX, NULL,
                    "Limit on the threads that run appends, disk reads and other work; threads are "
                    "started as needed. Each storage instance with a `folder` has as many again. 0: "
-                   "two per core, at least 16."),
+                   "two per core, at least 32."),
     STI_OPTION_INT(CONF, "memory_bytes_max", memory_bytes_max, "0", 0, INT64_C(1) << 50, "bytes",
                    "Memory that is divided among the memory pools, at least 32M. 0: half of the "
                    "memory of the cgroup, or of the machine."),

@@ -207,17 +207,37 @@ static int unknown_topic(struct sti_err *err)
     return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "the topic was deleted in the meantime");
 }
 
+/* True if the replicas of `draft` sync their records, and those of `topic` may not have. */
+static bool begins_syncs(const struct catalog_image *image, const struct catalog_topic *topic,
+                         const struct catalog_topic *draft)
+{
+    bool default_syncs = catalog_default_syncs(image);
+    if (!catalog_replicas_sync(draft, default_syncs)) {
+        return false;
+    }
+    if (!catalog_replicas_sync(topic, default_syncs)) {
+        return true;
+    }
+
+    /* The default yields on storage that cannot sync, and the cluster state does not say which
+     * storage can. */
+    const char *from = catalog_setting(topic, "storage", NULL);
+    const char *to = catalog_setting(draft, "storage", NULL);
+    bool moves = from == NULL || to == NULL ? from != to : strcmp(from, to) != 0;
+    return moves && !catalog_syncs_commits(topic);
+}
+
 /* Update the partitions of a draft, whose settings may differ from those of `topic`. */
 static void draft_reapply_rules(const struct catalog_image *image,
                                 const struct catalog_topic *topic, struct catalog_topic *draft)
 {
     struct catalog_partition *all = (struct catalog_partition *)(uintptr_t)draft->partitions;
-    bool begins_syncs = catalog_syncs_commits(draft) && !catalog_syncs_commits(topic);
+    bool begins = begins_syncs(image, topic, draft);
     bool bans_unclean = catalog_allows_unclean(topic) && !catalog_allows_unclean(draft);
 
     for (int32_t i = 0; i < draft->partition_count; i++) {
         const struct catalog_partition previous = all[i];
-        if (begins_syncs && i < topic->partition_count) {
+        if (begins && i < topic->partition_count) {
             /* The records that were acknowledged so far may be only in the page cache. */
             all[i].unsynced = catalog_replica_mask(all[i].replica_count);
         }
@@ -573,6 +593,7 @@ int catalog_apply(const struct catalog_image *image, uint64_t index, const void 
     } else {
         next->term = MAX(next->term, c->term);
         *verdict = apply(image, next, c, err);
+        catalog_begin_default_syncs(image, next);
 
         /* The command itself may have raised the level. */
         rc = level_check(next->level, err);

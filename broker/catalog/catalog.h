@@ -42,7 +42,6 @@ enum {
     CATALOG_LEVEL_FOLLOWER_READS = 5, /* followers serve consumers */
     CATALOG_LEVEL_KEPT_OBJECTS = 5,   /* manifests are set aside, and uploads can be stopped */
     CATALOG_LEVEL_FOUR_QUOTAS = 5,    /* stored quotas of time and of topic changes */
-    CATALOG_LEVEL_SHARED_JOURNAL = 5, /* partitions share the sync of a journal */
     CATALOG_LEVEL_QUEUES = 5,         /* queue groups, and the settings of groups */
     CATALOG_LEVEL_LAST_COPIES = 6,    /* an unclean election keeps may_lack_records */
     CATALOG_LEVEL_MIXED_GROUPS = 6,   /* classic members and those of KIP-848 share a group */
@@ -52,9 +51,11 @@ enum {
     CATALOG_LEVEL_GATEWAY = 6,        /* the peer method "gateway" */
     CATALOG_LEVEL_KEPT_DRAINS = 6,    /* a drain gives no leader to another drained node */
     CATALOG_LEVEL_REPAIR = 6, /* automatic moves, and moves that end while a replica is down */
-    CATALOG_LEVEL_SYNCED_MOVES = 7, /* a move drops replicas only after the others have synced */
-    CATALOG_LEVEL_NEXT_LEADER = 7,  /* a leader that gives up is followed by the next replica */
-    CATALOG_LEVEL = 7               /* the highest level that this release supports */
+    CATALOG_LEVEL_SYNCED_MOVES = 7,   /* a move drops replicas only after the others have synced */
+    CATALOG_LEVEL_NEXT_LEADER = 7,    /* a leader that gives up is followed by the next replica */
+    CATALOG_LEVEL_SHARED_JOURNAL = 8, /* small appends share the sync of one journal */
+    CATALOG_LEVEL_DEFAULT_SYNCS = 8,  /* elections rely on the default flush.policy */
+    CATALOG_LEVEL = 8                 /* the highest level that this release supports */
 };
 
 /* True if the cluster has finalized `level`, so that its formats and rules may be used. */
@@ -178,6 +179,7 @@ struct catalog_isr {
     uint32_t count;
     const int32_t *lost; /* nodes that leave the ISR because they lack acknowledged records */
     uint32_t lost_count;
+    bool unsynced; /* the leader does not wait for syncs */
 };
 
 /* Change the ISR of partitions. The verdict comes from the first change that is refused; the other
@@ -230,6 +232,7 @@ struct catalog_register {
     uint32_t known_count;
     uint32_t empty_count;
     const uint8_t *const *empty; /* IDs of topics whose storage is not durable */
+    bool empty_unlisted;         /* there are such topics, but too many for `empty` */
     enum catalog_node_end end;   /* how the previous process ended */
     uint64_t seen;               /* index of the image on which the registration is based */
 };
@@ -350,8 +353,12 @@ int catalog_check_tiering(const struct catalog_image *image, const struct catalo
 
 /* The effective min.insync.replicas of a topic, for a partition with `replicas` replicas. */
 uint32_t catalog_min_insync(const struct catalog_topic *topic, uint32_t replicas);
-/* True if the topic has flush.policy=commit, or a setting of Kafka that requires it. */
+/* True if the topic or the cluster's defaults store flush.policy=commit, or a setting of Kafka that
+ * requires it. Every node then syncs, whatever its version and its options. */
 bool catalog_syncs_commits(const struct catalog_topic *topic);
+/* True if every node that takes partitions has registered `commit` as its default flush.policy.
+ * Before CATALOG_LEVEL_DEFAULT_SYNCS, this can be false on one node and true on another. */
+bool catalog_nodes_sync(const struct catalog_image *image);
 /* True if the topic has unclean.leader.election.enable. */
 bool catalog_allows_unclean(const struct catalog_topic *topic);
 /* Returns the set of a partition's replicas whose nodes are up. */

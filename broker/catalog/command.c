@@ -100,6 +100,7 @@ Streamit__Internal__Listener **catalog_node_message(const struct catalog_node *n
     m->controller_only = node->controller_only;
     m->secured = node->secured;
     m->refuses = node->refuses;
+    m->syncs = node->syncs;
     m->fenced = node->fenced;
     m->draining = node->draining;
     m->leaving = node->leaving;
@@ -304,6 +305,7 @@ uint8_t *catalog_encode_isr(const struct catalog_isr *changes, uint32_t count, s
         entry->n_incarnations = changes[i].incarnations == NULL ? 0 : changes[i].count;
         entry->incarnations = (uint64_t *)(uintptr_t)changes[i].incarnations;
         entry->n_lost = changes[i].lost_count;
+        entry->unsynced = changes[i].unsynced;
         entry->lost = numbers(changes[i].lost);
     }
 
@@ -372,6 +374,7 @@ uint8_t *catalog_encode_register(const struct catalog_register *reg, size_t *len
     m.seen = reg->seen;
     m.n_empty = reg->empty_count;
     m.empty = empty;
+    m.empty_unlisted = reg->empty_unlisted;
     uint8_t *data = pack(KIND(REGISTER_NODE), &m, 0, len);
 
     free(listeners);

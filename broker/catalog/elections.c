@@ -27,6 +27,11 @@
  * sets, but are marked as `restarted`, and the rules above skip them. If no other replica can lead,
  * the controller compares the logs (cluster/log_election.c).
  *
+ * After a power failure, a replica stays in its set only if it has synced every acknowledged record.
+ * That holds if the topic stores flush.policy=commit, or has no stored policy while every node has
+ * registered `commit` as its default. When either begins to hold, the replicas are marked as
+ * `unsynced`, each until it next joins the ISR.
+ *
  * A move drops replicas in two steps. First the replicas that stay must be in sync. Then each of
  * them must report that it has synced its log (partition/move_sync.c), because those that are
  * dropped may have the only copies that survive a power failure.
@@ -83,6 +88,61 @@ bool catalog_syncs_commits(const struct catalog_topic *topic)
            (messages != NULL && strtoll(messages, NULL, 10) < INT64_MAX);
 }
 
+bool catalog_nodes_sync(const struct catalog_image *image)
+{
+    if (image->nodes == NULL) {
+        return false;
+    }
+
+    /* Fenced nodes count too: they may return with the same options. */
+    for (uint32_t i = 0; i < image->nodes->count; i++) {
+        const struct catalog_node *node = image->nodes->nodes[i];
+        if (!node->syncs && !node->controller_only) {
+            return false;
+        }
+    }
+    return true;
+}
+
+bool catalog_default_syncs(const struct catalog_image *image)
+{
+    return catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS) && catalog_nodes_sync(image);
+}
+
+bool catalog_replicas_sync(const struct catalog_topic *topic, bool default_syncs)
+{
+    bool has_default = catalog_setting(topic, "flush.policy", NULL) == NULL;
+    return catalog_syncs_commits(topic) || (default_syncs && has_default);
+}
+
+static bool unsynced_change(void *ctx, const struct catalog_image *image,
+                            struct catalog_topic *topic, struct catalog_partition *p)
+{
+    (void)ctx;
+    (void)image;
+    (void)topic;
+
+    /* A new partition epoch rejects an ISR from a leader that has not waited for syncs. */
+    p->unsynced = catalog_replica_mask(p->replica_count);
+    return true;
+}
+
+void catalog_begin_default_syncs(const struct catalog_image *image, struct catalog_image *next)
+{
+    if (!catalog_default_syncs(next) || catalog_default_syncs(image)) {
+        return;
+    }
+
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *old;
+    while ((old = catalog_next(image, &at)) != NULL) {
+        const struct catalog_topic *topic = catalog_find_id(next, old->id);
+        if (topic != NULL && catalog_replicas_sync(topic, true) && !catalog_syncs_commits(topic)) {
+            catalog_change_topic(next, topic, -1, unsynced_change, NULL);
+        }
+    }
+}
+
 bool catalog_allows_unclean(const struct catalog_topic *topic)
 {
     return setting_is(topic, "unclean.leader.election.enable", "true");
@@ -97,8 +157,7 @@ uint32_t catalog_min_insync_of(const struct catalog_topic *topic, const struct c
 struct catalog_rules catalog_rules_of(const struct catalog_topic *topic,
                                       const struct catalog_partition *p)
 {
-    return (struct catalog_rules){.min_insync = catalog_min_insync_of(topic, p),
-                                  .commit = catalog_syncs_commits(topic)};
+    return (struct catalog_rules){.min_insync = catalog_min_insync_of(topic, p)};
 }
 
 uint32_t catalog_replicas_up(const struct catalog_image *image, const struct catalog_partition *p)
@@ -507,8 +566,13 @@ static bool isr_change(void *ctx, const struct catalog_image *image, struct cata
     const struct catalog_rules rules = catalog_rules_of(topic, p);
     uint32_t leaving = p->isr & ~change->isr;
 
-    /* With flush.policy=commit, a replica joins the ISR only after it has synced its log. */
-    p->unsynced &= ~(change->isr & ~p->isr);
+    /* With flush.policy=commit, a replica joins the ISR only after it has synced its log. But a
+     * leader whose replica has not yet moved out of memory waits for no sync. */
+    bool waits_for_syncs =
+        !change->entry->unsynced || !catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS);
+    if (waits_for_syncs) {
+        p->unsynced &= ~(change->isr & ~p->isr);
+    }
     p->isr = change->isr;
     p->restarted &= ~p->isr;
     p->eligible &= ~p->isr;

@@ -59,7 +59,7 @@ struct catalog_partition {
      * that stay are in sync. */
     uint32_t syncing;
     /* Replicas that may not have synced records that were acknowledged before flush.policy=commit
-     * was set. After a power failure they may lack records. */
+     * held on all nodes. After a power failure they may lack records. */
     uint32_t unsynced;
     /* In-sync or eligible replicas whose node has crashed and started again. Its data folder may be
      * a snapshot, so they lead only after the controller has compared the logs. */
@@ -116,6 +116,7 @@ struct catalog_node {
     bool controller_only; /* the node gets no partitions */
     bool secured;         /* anonymous clients may not alter the cluster through this node */
     bool refuses; /* the node refuses clients: it has no auth plugin, but another node is secured */
+    bool syncs;   /* its default flush.policy is commit, and its default storage can sync */
     uint8_t disk_id[16];
     uint64_t incarnation; /* identifies the current process of the node */
     uint64_t changed;     /* index of the last command that registered, fenced or unfenced it */

@@ -27,6 +27,7 @@ static struct catalog_listener *node_from_message(const Streamit__Internal__Node
                                  .controller_only = m->controller_only,
                                  .secured = m->secured,
                                  .refuses = m->refuses,
+                                 .syncs = m->syncs,
                                  .incarnation = m->incarnation,
                                  .changed = m->changed,
                                  .level = m->level,
@@ -70,8 +71,9 @@ struct start {
     const Streamit__Internal__RegisterNode *c; /* its list `empty` is sorted */
     bool unknown; /* a new disk or an old copy of the data folder: all its replicas are lost */
     bool same_disk;
-    bool compare_logs; /* the cluster has finalized CATALOG_LEVEL_COMPARE_LOGS */
-    bool recovered;    /* this is the first registration after `streamit cluster recover` */
+    bool compare_logs;  /* the cluster has finalized CATALOG_LEVEL_COMPARE_LOGS */
+    bool default_syncs; /* the earlier process has synced the topics without a flush.policy */
+    bool recovered;     /* this is the first registration after `streamit cluster recover` */
 };
 
 static int compare_ids(const void *a, const void *b)
@@ -110,7 +112,8 @@ static Streamit__Internal__ReplicaState start_state(const struct start *start,
     }
 
     /* The page cache survives the end of a process, but not a power failure. */
-    bool synced = catalog_rules_of(topic, p).commit && (p->unsynced >> replica & 1u) == 0;
+    bool synced =
+        catalog_replicas_sync(topic, start->default_syncs) && (p->unsynced >> replica & 1u) == 0;
     if (start->c->end == STREAMIT__INTERNAL__NODE_END__POWER_LOST && !synced) {
         return STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL;
     }
@@ -268,6 +271,7 @@ int catalog_apply_register(const struct catalog_image *image, struct catalog_ima
 
     start.same_disk = same_disk;
     start.compare_logs = catalog_level_finalized(image, CATALOG_LEVEL_COMPARE_LOGS);
+    start.default_syncs = catalog_default_syncs(image) && !c->empty_unlisted;
     start.recovered = image->recovered;
 
     /* Topics that are older than the first registration come from a standalone node. */
@@ -381,6 +385,18 @@ int catalog_apply_node(const struct catalog_image *image, struct catalog_image *
     return STI_OK;
 }
 
+/* A node of a lower level drops `syncs` from its state, and from the snapshots that it sends. So the
+ * nodes may disagree about it. Clear it everywhere; each node then registers it again. */
+static void forget_syncs(struct catalog_image *next)
+{
+    for (uint32_t i = 0; next->nodes != NULL && i < next->nodes->count; i++) {
+        const struct catalog_node *old = next->nodes->nodes[i];
+        struct catalog_node node = *old;
+        node.syncs = false;
+        catalog_image_put_node(next, old, &node);
+    }
+}
+
 int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__FinalizeLevel *c,
                         struct sti_err *err)
 {
@@ -403,6 +419,12 @@ int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__Fi
     if (c->level < next->level) {
         return sti_err_set(err, STI_E_PRECONDITION, "feature level %u cannot follow %u", c->level,
                            next->level);
+    }
+
+    bool begins_default_syncs = c->level >= CATALOG_LEVEL_DEFAULT_SYNCS &&
+                                !catalog_level_finalized(next, CATALOG_LEVEL_DEFAULT_SYNCS);
+    if (begins_default_syncs && next->lowest_level < CATALOG_LEVEL_DEFAULT_SYNCS) {
+        forget_syncs(next);
     }
 
     next->level = c->level; /* catalog_apply fails if this node does not support the level */

@@ -9,7 +9,7 @@
 static inline uint32_t catalog_storage_needs(const struct topic_config *values)
 {
     return (topic_config_compacts(values) ? CATALOG_STORAGE_COMPACT : 0u) |
-           (values->flush_policy != STI_FLUSH_ONROLL ? CATALOG_STORAGE_SYNC : 0u);
+           (values->must_sync ? CATALOG_STORAGE_SYNC : 0u);
 }
 
 /* Describe a storage that lacks `missing`, which is not 0, for the message of a refusal. */

@@ -302,8 +302,13 @@ static void apply_flush_limits(const struct catalog_topic *topic, struct topic_c
 {
     const char *text = catalog_setting(topic, "flush.ms", NULL);
     int64_t ms = text == NULL ? INT64_MAX : strtoll(text, NULL, 10);
+    bool is_stored = catalog_setting(topic, "flush.policy", NULL) != NULL;
 
-    if (catalog_syncs_commits(topic)) {
+    values->commit_is_stored = catalog_syncs_commits(topic);
+    values->must_sync = values->commit_is_stored || ms < INT64_MAX ||
+                        (is_stored && values->flush_policy != STI_FLUSH_ONROLL);
+
+    if (values->commit_is_stored) {
         values->flush_policy = STI_FLUSH_COMMIT;
     } else if (ms < INT64_MAX && values->flush_policy != STI_FLUSH_COMMIT) {
         /* flush.interval.ms counts only if the policy already uses it. */
@@ -439,7 +444,8 @@ void topic_config_fallbacks(int i, const struct topic_config_defaults *defaults,
     value_text(setting, defaults, &plain, of_node, max);
 
     const char *text = of_node;
-    if (setting->option != NULL) {
+    bool yields = defaults->flush_yields && strcmp(setting->key, "flush.policy") == 0;
+    if (setting->option != NULL && !yields) {
         text = topic_config_stored(setting->key, setting->def, number);
     }
     snprintf(of_table, max, "%s", text);
@@ -543,10 +549,13 @@ void topic_config_describe(int i, const struct topic_config_defaults *defaults,
                                      .value = value,
                                      .help = topic_settings[i].help};
 
+    bool yields = defaults->flush_yields && strcmp(out->key, "flush.policy") == 0;
     if (own) {
         out->source = STI_CONFIG_TOPIC;
     } else if (of_cluster) {
         out->source = STI_CONFIG_CLUSTER;
+    } else if (yields) {
+        out->help = "Not synced. The storage of this topic cannot sync, so the default is onroll.";
     } else if (node_differs(&topic_settings[i], defaults)) {
         out->source = STI_CONFIG_NODE;
     }

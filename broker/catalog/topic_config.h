@@ -131,6 +131,8 @@ struct topic_config {
     char storage[TOPIC_CONFIG_STORAGE_MAX + 1];
     int64_t unclean_leader_election;
     bool validated; /* the topic names a validator */
+    bool must_sync; /* a stored setting needs storage that can sync; a node's default yields */
+    bool commit_is_stored; /* see catalog_syncs_commits */
 };
 
 /* The node's defaults, which are options in the section `broker`. Words must be int32_t. */
@@ -139,6 +141,7 @@ struct topic_config_defaults {
     int64_t delete_retention_ms;
     int64_t flush_interval_ms;
     int32_t flush_policy;
+    bool flush_yields; /* not an option: see broker_topic_defaults */
     int64_t index_interval_bytes;
     int64_t local_retention_bytes;
     int64_t local_retention_ms;

@@ -87,10 +87,11 @@ const struct topic_setting topic_settings[] = {
     {.key = "flush.policy",
      .type = SETTING_WORD,
      FIELD_AND_OPTION(flush_policy),
-     .def = "onroll",
+     .def = "commit",
      .words = topic_config_flush_policies,
-     .help = "When data is synced to disk: onroll (when a segment is closed), interval (every "
-             "flush.interval.ms), or commit (before the acknowledgement)."},
+     .help = "When data is synced to disk: commit (before the acknowledgement), interval (every "
+             "flush.interval.ms), or onroll (when a segment is closed). On storage that cannot "
+             "sync, the default is onroll."},
 
     {.key = TOPIC_CONFIG_FOLLOWER_RATE,
      .type = SETTING_INT,
@@ -382,8 +383,8 @@ const struct topic_setting topic_settings[] = {
      .max = INT64_MAX,
      .group = SETTINGS_KAFKA,
      .needs = &kafka_settings,
-     .help = "Records are synced to disk within this time, as with flush.policy=interval. 0 has "
-             "the effect of flush.policy=commit."},
+     .help = "Records are synced to disk within this time, or sooner if flush.policy requires it. "
+             "0 has the effect of flush.policy=commit."},
 
     {.key = "follower.replication.throttled.replicas",
      .type = SETTING_REPLICAS,

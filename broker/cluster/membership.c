@@ -144,6 +144,14 @@ static bool command_begin(struct broker_membership *m, uint64_t now)
     return begin;
 }
 
+/* True if this node syncs the records of a topic without settings before it acknowledges them. */
+static bool syncs_by_default(const struct broker *broker)
+{
+    const struct topic_config_defaults *defaults = broker->defaults;
+    return defaults->flush_policy == STI_FLUSH_COMMIT &&
+           !broker_storage_is_volatile(broker, defaults->storage);
+}
+
 /* Encode the registration of this process. Returns NULL if out of memory. */
 static uint8_t *registration_encode(struct broker *broker, const struct catalog_image *image,
                                     size_t *len)
@@ -161,6 +169,7 @@ static uint8_t *registration_encode(struct broker *broker, const struct catalog_
                                 .controller_only = cluster->conf->controller_only,
                                 .secured = broker_is_secured(broker),
                                 .refuses = broker_check_auth_plugin(broker, NULL) != STI_OK,
+                                .syncs = syncs_by_default(broker),
                                 .incarnation = node->incarnation,
                                 .level = catalog_level(),
                                 .address = info.address,
@@ -178,6 +187,7 @@ static uint8_t *registration_encode(struct broker *broker, const struct catalog_
                                    .seen = image->index,
                                    .empty = empty,
                                    .empty_count = listed ? empty_count : 0,
+                                   .empty_unlisted = !listed,
                                    .end = CATALOG_END_KILLED};
     if (m->power_lost || !listed) {
         reg.end = CATALOG_END_POWER_LOST;
@@ -681,7 +691,8 @@ static uint64_t membership_run(void *ctx)
     /* This must be known before the node serves clients. */
     broker_set_secured_node(broker, secured_node(m, image, host->node));
     bool current = registered && listeners_current && node->secured == broker_is_secured(broker) &&
-                   node->refuses == (broker_check_auth_plugin(broker, NULL) != STI_OK);
+                   node->refuses == (broker_check_auth_plugin(broker, NULL) != STI_OK) &&
+                   node->syncs == syncs_by_default(broker);
     bool leaving = atomic_load(&m->leaving);
     bool finalize = should_finalize(image, host->node);
 

@@ -62,22 +62,16 @@ const char *state_topic_choose_storage(struct broker *broker)
 }
 
 /* The settings that depend on the replication. A value of NULL leaves the default in effect. */
-static void variable_settings(struct broker *broker, const struct catalog_image *image,
-                              const char *storage, int32_t replication,
+static void variable_settings(struct broker *broker, const char *storage, int32_t replication,
                               struct catalog_setting out[SETTINGS_VARIABLE])
 {
     const struct broker_disk *disk = broker_disk_find(broker, storage);
-    bool shared =
-        image->defaults != NULL && catalog_setting(image->defaults, "flush.policy", NULL) != NULL;
-    int32_t policy = broker->defaults->flush_policy;
     const char *flush = NULL;
 
     if (disk != NULL && !is_durable(disk)) {
         flush = "onroll"; /* the only policy of this storage */
     } else if (replication == 1) {
         flush = "commit";
-    } else if (!shared && policy != STI_FLUSH_ONROLL) {
-        flush = topic_config_flush_policies[policy]; /* elections cannot see a node's option */
     }
 
     out[0] = (struct catalog_setting){.key = "min.insync.replicas",
@@ -113,8 +107,7 @@ static void created(struct sti_topic_change *call)
 }
 
 /* Fill in the settings of a new topic. @return their number */
-static uint32_t creation_settings(struct creation *creation, const struct catalog_image *image,
-                                  int32_t replication)
+static uint32_t creation_settings(struct creation *creation, int32_t replication)
 {
     const char *storage = state_topic_choose_storage(creation->state_topic->broker);
     struct catalog_setting all[SETTINGS] = {
@@ -126,7 +119,7 @@ static uint32_t creation_settings(struct creation *creation, const struct catalo
         /* Segments are small, because a new coordinator replays at least one. */
         {.key = "segment.bytes", .value = "16777216"}};
 
-    variable_settings(creation->state_topic->broker, image, storage, replication,
+    variable_settings(creation->state_topic->broker, storage, replication,
                       &all[SETTINGS - SETTINGS_VARIABLE]);
 
     uint32_t count = 0;
@@ -160,7 +153,7 @@ static void create(struct state_topic *state_topic)
     creation->state_topic = state_topic;
     const struct catalog_image *image = catalog_get(broker->catalog);
     int32_t replication = broker_topic_default_replication(broker, image);
-    uint32_t count = creation_settings(creation, image, replication);
+    uint32_t count = creation_settings(creation, replication);
     catalog_unref(image);
     creation->call = (struct sti_topic_change){
         .struct_size = sizeof creation->call,
@@ -270,13 +263,13 @@ static const char *own_value(const struct catalog_topic *topic, const char *key)
 }
 
 /* Return the command that corrects the settings, or NULL if they are correct. */
-static uint8_t *settings_command(struct broker *broker, const struct catalog_image *image,
-                                 const struct catalog_topic *topic, size_t *len)
+static uint8_t *settings_command(struct broker *broker, const struct catalog_topic *topic,
+                                 size_t *len)
 {
     struct catalog_setting wanted[SETTINGS_VARIABLE];
     bool differs = false, minimal = own_value(topic, "cleanup.policy")[0] == '\0';
 
-    variable_settings(broker, image, own_value(topic, "storage"), topic->replication, wanted);
+    variable_settings(broker, own_value(topic, "storage"), topic->replication, wanted);
     for (int i = 0; i < SETTINGS_VARIABLE; i++) {
         const char *value = wanted[i].value == NULL ? "" : wanted[i].value;
         differs = differs || strcmp(own_value(topic, wanted[i].key), value) != 0;
@@ -317,7 +310,7 @@ static uint8_t *next_command(struct broker *broker, const struct catalog_image *
         return command;
     }
 
-    return settings_command(broker, image, topic, len);
+    return settings_command(broker, topic, len);
 }
 
 /* Tell `streamit doctor` if the topic is in memory although this node has durable storage. */

@@ -140,7 +140,8 @@ static void difference_add(const struct ensure *ensure, const char *what, const 
 static int topic_compare(const struct ensure *ensure, const struct catalog_topic *topic,
                          struct sti_err *err)
 {
-    const struct topic_config_defaults *defaults = ensure->client->broker->defaults;
+    const struct topic_config_defaults defaults =
+        broker_topic_defaults(ensure->client->broker, topic);
     char found[VALUE_SIZE], wanted[VALUE_SIZE];
 
     sti_err_clear(err);
@@ -156,8 +157,8 @@ static int topic_compare(const struct ensure *ensure, const struct catalog_topic
         const struct catalog_topic draft = {
             .replication = topic->replication, .setting_count = 1, .settings = &setting};
 
-        topic_config_text(setting.key, defaults, topic, found, sizeof found);
-        topic_config_text(setting.key, defaults, &draft, wanted, sizeof wanted);
+        topic_config_text(setting.key, &defaults, topic, found, sizeof found);
+        topic_config_text(setting.key, &defaults, &draft, wanted, sizeof wanted);
         difference_add(ensure, setting.key, found, wanted, err);
     }
     return err->code;

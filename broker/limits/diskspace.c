@@ -473,7 +473,7 @@ void broker_disk_fini(struct broker *broker)
     }
 }
 
-struct broker_disk *broker_disk_find(struct broker *broker, const char *storage)
+struct broker_disk *broker_disk_find(const struct broker *broker, const char *storage)
 {
     const struct broker_disks *disks = broker->limits->disks;
     for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
@@ -482,6 +482,12 @@ struct broker_disk *broker_disk_find(struct broker *broker, const char *storage)
         }
     }
     return NULL;
+}
+
+bool broker_storage_is_volatile(const struct broker *broker, const char *storage)
+{
+    const struct broker_disk *disk = broker_disk_find(broker, storage);
+    return disk != NULL && (disk->storage.vtable->caps & STI_STORAGE_DURABLE) == 0;
 }
 
 /* ---- appends -------------------------------------------------------------------------------- */

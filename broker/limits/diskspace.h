@@ -152,7 +152,9 @@ bool broker_disk_uses(struct broker *broker, const struct sti_binding *storage);
 void broker_disk_stop(struct broker *broker);
 void broker_disk_fini(struct broker *broker);
 /* Returns the disk of a storage instance, or NULL. Any thread, after broker_disk_start. */
-struct broker_disk *broker_disk_find(struct broker *broker, const char *storage);
+struct broker_disk *broker_disk_find(const struct broker *broker, const char *storage);
+/* True if this node has the storage instance, and it cannot sync. Any thread. */
+bool broker_storage_is_volatile(const struct broker *broker, const char *storage);
 
 /* In the functions below, `disk` may be NULL if the partition's storage instance does not exist,
  * except in broker_disk_inline_done. The error messages do not name the partition. */

@@ -2,7 +2,7 @@
  *
  * Written batches wait in one queue until they are as safe as their producers requested. With
  * flush.policy=commit an acknowledgement also waits for the local sync, and the replication plugin
- * computes the high watermark from synced offsets.
+ * computes the high watermark from synced offsets (see has_durable_ends).
  *
  * While the ISR has one member, transactional batches and markers also wait for a sync, which this
  * file starts. Otherwise a power failure could keep a transaction in one partition and lose it in
@@ -404,6 +404,22 @@ static int64_t replicated_high_watermark(const struct broker_partition *part)
     return MAX(broker_high_watermark(part), deleted);
 }
 
+/* True if replication counts only synced records. A follower with another default flush.policy, or
+ * of an older version, does not sync. Its leader would wait forever, so it then waits only for its
+ * own sync, and elections do not rely on the syncs of any replica.
+ * @locks part->mu held */
+static bool has_durable_ends(const struct broker_partition *part)
+{
+    if (!atomic_load(&part->live.acks_need_sync)) {
+        return false;
+    }
+    if (!part->leads || part->role->replica_count == 1) {
+        return true;
+    }
+    return atomic_load(&part->live.commit_is_stored) ||
+           atomic_load(&part->broker->partitions->nodes_sync);
+}
+
 struct sti_replication_role broker_replication_role(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -428,7 +444,7 @@ struct sti_replication_role broker_replication_role(struct broker_partition *par
                                        .written_end = broker_log_end(part),
                                        .synced_end = atomic_load(&part->offsets.synced_end),
                                        .high_watermark = replicated_high_watermark(part),
-                                       .durable_ends = atomic_load(&part->live.acks_need_sync)};
+                                       .durable_ends = has_durable_ends(part)};
     pthread_mutex_unlock(&part->mu);
     return out;
 }

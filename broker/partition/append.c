@@ -14,7 +14,8 @@
  * Inline appends. A small batch is appended on the thread of its request if the queue is empty, the
  * strand is idle and storage does not block. Waking another thread would cost more than the write.
  * append.active is set before the strand is entered, so a task that pauses appends waits for an
- * inline append too. An inline append that would block is deferred to the strand.
+ * inline append too. An inline append that would block is deferred to the strand. With
+ * flush.policy=commit it only writes: storage syncs on another thread, and then sends an event.
  *
  * A timeout can cancel a batch that is QUEUED or WAITING. Storage uses an APPENDING batch.
  */
@@ -199,12 +200,9 @@ static uint32_t append_hints(const struct broker_partition *part)
     uint32_t hints = unread ? STI_APPEND_NO_READERS : 0;
 
     /* Older versions cannot read the shared journal, so it needs its feature level. */
-    if (atomic_load(&part->live.acks_need_sync)) {
-        const struct catalog_image *image = catalog_get(part->broker->catalog);
-        if (catalog_level_finalized(image, CATALOG_LEVEL_SHARED_JOURNAL)) {
-            hints |= STI_APPEND_MAY_JOURNAL;
-        }
-        catalog_unref(image);
+    if (atomic_load(&part->live.acks_need_sync) &&
+        atomic_load(&part->broker->partitions->may_journal)) {
+        hints |= STI_APPEND_MAY_JOURNAL;
     }
     return hints;
 }
@@ -715,8 +713,7 @@ static bool can_inline(const struct broker_partition *part, const struct broker_
     bool is_next =
         part->append.queue.head == batches && !part->append.posted && !part->append.active;
 
-    return is_next && !broker_appends_are_paused(&part->append_pauses) &&
-           !atomic_load_explicit(&part->live.acks_need_sync, memory_order_relaxed);
+    return is_next && !broker_appends_are_paused(&part->append_pauses);
 }
 
 /* Add batches to the queue, and start an append if possible.

@@ -34,6 +34,21 @@ static inline bool broker_must_move(const struct broker_partition *part)
            strcmp(part->storage.name, part->config.values.storage) != 0;
 }
 
+/* True if the storage that the replica is in now cannot sync, and `values` do not insist on it. */
+static inline bool broker_flush_yields(const struct broker_partition *part,
+                                       const struct topic_config *values)
+{
+    return part->storage.vtable != NULL && !broker_is_durable(&part->storage) && !values->must_sync;
+}
+
+/* True if acknowledgements wait for a sync under these settings.
+ * @thread strand, or @locks part->mu held */
+static inline bool broker_acks_need_sync(const struct broker_partition *part,
+                                         const struct topic_config *values)
+{
+    return values->flush_policy == STI_FLUSH_COMMIT && !broker_flush_yields(part, values);
+}
+
 /* The key of a partition in the fair queue `syncing`. A client has one for each disk, because one
  * of them may be slow. @locks part->mu held */
 static inline uint64_t broker_sync_client_key(const struct broker_partition *part)

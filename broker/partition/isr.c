@@ -17,13 +17,14 @@ struct broker_isr_change {
     struct sti_isr_change *op;     /* borrowed from the plugin until `done` */
     struct broker_partition *part; /* holds a reference */
     int32_t leader_epoch;
+    bool unsynced;
 };
 
 /* Validate a change. The proposed ISR may take effect at any time from now on, so it counts for
  * isr_count_min until the next role arrives.
  * @return STI_OK, STI_E_STALE_EPOCH, STI_E_NOT_LEADER, STI_E_INVALID_ARGUMENT */
 static int change_begin(struct broker_partition *part, const struct sti_isr_change *op,
-                        int32_t *leader_epoch)
+                        struct broker_isr_change *change)
 {
     pthread_mutex_lock(&part->mu);
     const struct broker_role *role = part->role;
@@ -41,7 +42,8 @@ static int change_begin(struct broker_partition *part, const struct sti_isr_chan
         part->isr_count_min = op->isr_count;
     }
 
-    *leader_epoch = role->leader_epoch;
+    change->leader_epoch = role->leader_epoch;
+    change->unsynced = !atomic_load(&part->live.acks_need_sync);
     pthread_mutex_unlock(&part->mu);
     return rc;
 }
@@ -121,7 +123,8 @@ static uint8_t *changes_encode(struct list *changes, uint32_t count, size_t *len
                                         .incarnations = c->op->incarnations,
                                         .count = c->op->isr_count,
                                         .lost = c->op->lost,
-                                        .lost_count = c->op->lost_count};
+                                        .lost_count = c->op->lost_count,
+                                        .unsynced = c->unsynced};
     }
 
     uint8_t *command = catalog_encode_isr(entries, count, len);
@@ -137,7 +140,7 @@ int broker_isr_change(void *ctx, struct sti_isr_change *op)
     struct broker_partition *part = ctx;
     struct broker_isr_change *change = xcalloc(1, sizeof *change);
 
-    int rc = change_begin(part, op, &change->leader_epoch);
+    int rc = change_begin(part, op, change);
     if (rc != STI_OK) {
         free(change);
         return rc;

@@ -134,7 +134,9 @@ struct broker_partitions {
     struct broker_proposal_queue reports; /* of failed replicas: replica_failure.c */
     _Atomic uint64_t checks_without_read; /* runs of hung_disk.c since a follower last read */
     _Atomic bool has_transactions;        /* see broker_has_transactions */
-    _Atomic uint32_t urgent_checks;       /* urgent verifications in flight: see verification.c */
+    _Atomic bool may_journal;       /* the cluster has finalized CATALOG_LEVEL_SHARED_JOURNAL */
+    _Atomic bool nodes_sync;        /* see catalog_nodes_sync */
+    _Atomic uint32_t urgent_checks; /* urgent verifications in flight: see verification.c */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct list offline_list; /* starts with the earliest failure. @locks offline_mu */
@@ -174,10 +176,11 @@ struct broker_role {
 
 /* Copies of the settings of a topic that any thread may read. */
 struct broker_live_config {
-    _Atomic bool acks_need_sync; /* acknowledgements wait for a sync */
-    _Atomic bool compacts;       /* the topic is compacted, so records need keys */
-    _Atomic bool validated;      /* the topic names a validator */
-    _Atomic uint8_t append_mode; /* enum topic_append_mode */
+    _Atomic bool acks_need_sync;   /* acknowledgements wait for a sync */
+    _Atomic bool commit_is_stored; /* followers sync, whatever their version and options */
+    _Atomic bool compacts;         /* the topic is compacted, so records need keys */
+    _Atomic bool validated;        /* the topic names a validator */
+    _Atomic uint8_t append_mode;   /* enum topic_append_mode */
     _Atomic int64_t max_message_bytes, timestamp_type, timestamp_before, timestamp_after;
     _Atomic uint32_t producers_max, producer_idle_max_s, max_decompressed_bytes;
 };

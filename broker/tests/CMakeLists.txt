@@ -4,7 +4,7 @@ target_link_libraries(broker_fixture PRIVATE streamit_flags
   PUBLIC streamit_broker streamit_test_host streamit_batch streamit_proto_internal PkgConfig::CMOCKA)
 target_include_directories(broker_fixture PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 
-foreach(area group groups group_slices classic mixed_groups cluster membership gray elections histories placement auth quota context settings catalog ids admin topic_creation owners timestamp boot role moves metadata faults refetch replica epochs open_queue produce conditions idempotence order inflate inline job acks timeouts fetch watch seek retention reopen diskspace deletion metrics threads)
+foreach(area group groups group_slices classic mixed_groups cluster membership gray elections histories placement auth quota context settings catalog ids admin topic_creation owners timestamp boot role moves metadata faults refetch replica epochs open_queue produce conditions idempotence order inflate inline job acks timeouts fetch watch seek retention reopen diskspace deletion metrics threads default_flush)
   streamit_unit_test(test_broker_${area} test_${area}.c LINK broker_fixture)
 endforeach()
 streamit_unit_test(test_broker_group_limits test_group_limits.c LINK broker_fixture)

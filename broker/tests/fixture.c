@@ -62,6 +62,8 @@ struct fixture *fix_new_on(const struct sti_host *host)
     fix->fr = fake_replication_new();
     fix->fp = fake_peer_new();
     fix_conf_defaults(&fix->conf);
+    fix->conf.defaults.flush_policy =
+        STI_FLUSH_ONROLL; /* the fake syncs only when a test says so */
     fix->host = *host;
     fix->node = *fix->host.node;
     fix->host.node = &fix->node;

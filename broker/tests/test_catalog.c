@@ -777,7 +777,7 @@ static void test_levels(void **state)
     assert_int_equal(join(m, 2, CATALOG_LEVEL, &err), STI_OK);
     assert_int_equal(join(m, 3, CATALOG_LEVEL, &err), STI_OK);
     assert_int_equal(finalize(m, NEXT, &err), STI_E_PRECONDITION);
-    assert_string_equal(err.msg, "not every node supports feature level 8: upgrade or remove "
+    assert_string_equal(err.msg, "not every node supports feature level 9: upgrade or remove "
                                  "node 2, node 3 first");
     assert_int_equal(finalize(m, CATALOG_LEVEL, &err), STI_OK);
     assert_int_equal(finalize(m, CATALOG_LEVEL, &err), STI_OK); /* as it is */
@@ -791,8 +791,8 @@ static void test_levels(void **state)
     uint64_t index = m->index;
     assert_int_equal(finalize(m, NEXT, &err), STI_E_UNSUPPORTED); /* fatal: see the index */
     assert_int_equal(m->index, index);
-    assert_string_equal(err.msg, "the cluster uses feature level 8, but this version supports only "
-                                 "levels up to 7: upgrade StreamIt");
+    assert_string_equal(err.msg, "the cluster uses feature level 9, but this version supports only "
+                                 "levels up to 8: upgrade StreamIt");
 
     struct catalog_image *next = catalog_image_copy(m->image, 0);
     next->level = NEXT; /* as newer nodes go on */

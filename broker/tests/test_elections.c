@@ -18,6 +18,10 @@ struct world {
     struct catalog catalog;
     uint64_t index;
     uint64_t incarnations[NODES]; /* of the processes, 0: none was started */
+    bool syncs[NODES];    /* what the next registration says about the default flush.policy */
+    bool empty_unlisted;  /* likewise */
+    bool leader_unsynced; /* what the next change of the ISR says */
+    uint32_t level;       /* that the nodes support; 0: CATALOG_LEVEL */
     char text[128];
 };
 
@@ -46,12 +50,17 @@ static int join(struct world *w, int32_t id, enum catalog_node_end end, uint8_t 
     struct catalog_node node = {.id = id,
                                 .disk_id = {disk},
                                 .incarnation = w->incarnations[id],
-                                .level = CATALOG_LEVEL,
+                                .syncs = w->syncs[id],
+                                .level = w->level != 0 ? w->level : CATALOG_LEVEL,
                                 .address = "",
                                 .rack = "",
                                 .version = ""};
-    const struct catalog_register reg = {
-        .node = &node, .known = &known, .known_count = 1, .end = end, .seen = seen};
+    const struct catalog_register reg = {.node = &node,
+                                         .known = &known,
+                                         .known_count = 1,
+                                         .empty_unlisted = w->empty_unlisted,
+                                         .end = end,
+                                         .seen = seen};
     size_t len;
     uint8_t *command = catalog_encode_register(&reg, &len);
     return apply(w, command, len);
@@ -92,7 +101,8 @@ static int isr_of(struct world *w, const int32_t *nodes, const uint64_t *incarna
                                     .incarnations = incarnations,
                                     .count = count,
                                     .lost = &lost,
-                                    .lost_count = lost > 0 ? 1 : 0};
+                                    .lost_count = lost > 0 ? 1 : 0,
+                                    .unsynced = w->leader_unsynced};
     size_t len;
     uint8_t *command = catalog_encode_isr(&row, 1, &len);
     return apply(w, command, len);
@@ -359,6 +369,160 @@ static void test_commit_is_set_later(void **state_at)
     restart(w, 2, CATALOG_END_POWER_LOST);
     EXPECT(w, "2 isr 2 eligible doubtful 1");
     assert_int_equal(part(w)->loss_epoch, -1);
+}
+
+static void finalize_synced_moves(struct world *w)
+{
+    size_t len;
+    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_SYNCED_MOVES, &len);
+    assert_int_equal(apply(w, command, len), STI_OK);
+}
+
+static void finalize_default_syncs(struct world *w)
+{
+    size_t len;
+    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_DEFAULT_SYNCS, &len);
+    assert_int_equal(apply(w, command, len), STI_OK);
+}
+
+/* Nodes 1 to 3 are up, and have the default flush.policy. */
+static struct world *begin_syncing(void **state_at)
+{
+    struct world *w = *state_at;
+    for (int32_t i = 1; i <= 3; i++) {
+        w->syncs[i] = true;
+        restart(w, i, CATALOG_END_KILLED);
+    }
+    return w;
+}
+
+/* The same in a new cluster, with a topic that has at most one setting. */
+static struct world *begin_with_defaults(void **state_at, const char *key, const char *value)
+{
+    struct world *w = begin_syncing(state_at);
+    finalize_default_syncs(w);
+    create(w, 3, key, value);
+    return w;
+}
+
+/* Node 3 leaves the ISR and joins it again. */
+static void rejoin(struct world *w)
+{
+    assert_int_equal(ISR(w, 0, 1, 2), STI_OK);
+    assert_int_equal(ISR(w, 0, 1, 2, 3), STI_OK);
+}
+
+/* True if node 3 still counts as complete after a power failure. Afterwards it joins the ISR
+ * again, under a leader that waits for no sync. */
+static bool is_trusted(struct world *w)
+{
+    change(w, 2, CATALOG_FENCE);
+    restart(w, 3, CATALOG_END_POWER_LOST);
+    bool trusted = strcmp(state(w), "1 isr 1 eligible 3 doubtful") == 0;
+    if (!trusted) {
+        EXPECT(w, "1 isr 1 eligible doubtful 3");
+    }
+
+    change(w, 2, CATALOG_UNFENCE);
+    w->leader_unsynced = true;
+    assert_int_equal(ISR(w, 0, 1, 2, 3), STI_OK);
+    w->leader_unsynced = false;
+    return trusted;
+}
+
+static void test_power_loss_with_the_default(void **state_at)
+{
+    struct world *w = begin_with_defaults(state_at, NULL, NULL);
+
+    for (int32_t i = 1; i <= 3; i++) {
+        restart(w, i, CATALOG_END_POWER_LOST);
+    }
+    EXPECT(w, "-1 isr 3 eligible 2 doubtful"); /* the controller compares their logs next */
+    assert_int_equal(part(w)->loss_epoch, -1);
+}
+
+/* Older nodes compute the same state, and an old metadata log gives what it always gave. */
+static void test_the_default_is_not_trusted_before_its_level(void **state_at)
+{
+    struct world *w = begin_syncing(state_at);
+    finalize_synced_moves(w);
+    create(w, 3, NULL, NULL);
+
+    rejoin(w);
+    assert_false(is_trusted(w));
+
+    /* The records so far may have been acknowledged before their sync. */
+    finalize_default_syncs(w);
+    assert_false(is_trusted(w));
+    rejoin(w);
+    assert_true(is_trusted(w));
+}
+
+/* A node of the earlier level may have sent a snapshot without the defaults of the nodes. */
+static void test_nodes_register_their_default_again_after_an_upgrade(void **state_at)
+{
+    struct world *w = *state_at;
+    w->level = CATALOG_LEVEL_DEFAULT_SYNCS - 1;
+    begin_syncing(state_at);
+    w->level = 0;
+    begin_syncing(state_at);
+    assert_true(catalog_nodes_sync(w->catalog.image));
+
+    finalize_default_syncs(w);
+    for (int32_t i = 1; i <= 3; i++) {
+        assert_false(catalog_nodes_sync(w->catalog.image));
+        assert_int_equal(join(w, i, CATALOG_END_KILLED, 1, w->incarnations[i], w->index), STI_OK);
+    }
+    assert_true(catalog_nodes_sync(w->catalog.image));
+}
+
+static void test_one_node_with_another_default_ends_the_trust(void **state_at)
+{
+    struct world *w = begin_with_defaults(state_at, NULL, NULL);
+    assert_true(is_trusted(w));
+
+    restart(w, 4, CATALOG_END_KILLED);
+    rejoin(w);
+    assert_false(is_trusted(w));
+
+    /* An ISR that a leader has proposed before it waits for syncs again is refused. */
+    int32_t epoch = part(w)->epoch;
+    w->syncs[4] = true;
+    restart(w, 4, CATALOG_END_STOPPED);
+    assert_int_equal(part(w)->epoch, epoch + 1);
+    assert_false(is_trusted(w));
+    rejoin(w);
+    assert_true(is_trusted(w));
+}
+
+static void test_a_topic_with_onroll_is_not_trusted(void **state_at)
+{
+    struct world *w = begin_with_defaults(state_at, "flush.policy", "onroll");
+    assert_false(is_trusted(w));
+
+    assert_int_equal(set(w, "flush.policy", NULL), STI_OK);
+    assert_false(is_trusted(w));
+    rejoin(w);
+    assert_true(is_trusted(w));
+}
+
+/* The default may have yielded on the old storage. */
+static void test_a_change_of_storage_ends_the_trust(void **state_at)
+{
+    struct world *w = begin_with_defaults(state_at, "storage", "storage_memory");
+
+    assert_int_equal(set(w, "storage", "storage_mmap"), STI_OK);
+    assert_false(is_trusted(w));
+    assert_false(is_trusted(w)); /* it has joined under a leader that is still in memory */
+    rejoin(w);
+    assert_true(is_trusted(w));
+}
+
+static void test_unlisted_topics_in_memory_are_not_trusted(void **state_at)
+{
+    struct world *w = begin_with_defaults(state_at, NULL, NULL);
+    w->empty_unlisted = true;
+    assert_false(is_trusted(w));
 }
 
 /* An empty disk, or a restored copy, leads nothing, also where it was the last member. */
@@ -717,13 +881,6 @@ static void test_a_move_ends_while_an_old_replica_is_down(void **state_at)
     assert_int_equal(MOVE(w, 1, 2, 4), STI_OK);
     assert_int_equal(part(w)->replica_count, 3);
     EXPECT(w, "1 isr 1,4 eligible doubtful");
-}
-
-static void finalize_synced_moves(struct world *w)
-{
-    size_t len;
-    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_SYNCED_MOVES, &len);
-    assert_int_equal(apply(w, command, len), STI_OK);
 }
 
 static int synced_in(struct world *w, int32_t id, int32_t partition_epoch)
@@ -1314,6 +1471,13 @@ int main(void)
         TEST(power_loss),
         TEST(power_loss_with_commit),
         TEST(commit_is_set_later),
+        TEST(power_loss_with_the_default),
+        TEST(the_default_is_not_trusted_before_its_level),
+        TEST(nodes_register_their_default_again_after_an_upgrade),
+        TEST(one_node_with_another_default_ends_the_trust),
+        TEST(a_topic_with_onroll_is_not_trusted),
+        TEST(a_change_of_storage_ends_the_trust),
+        TEST(unlisted_topics_in_memory_are_not_trusted),
         TEST(new_disk),
         TEST(id_in_use),
         TEST(late_registration),

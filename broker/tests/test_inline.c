@@ -182,14 +182,19 @@ static void test_stamped_once(void **state)
     fetch_fini(&f);
 }
 
-/* A transport's thread never waits for a sync. */
-static void test_commit_is_not_inline(void **state)
+/* A transport's thread writes the batch, but does not wait for its sync. */
+static void test_commit_is_inline(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call p;
+
+    FAKE_SET(fix->fs, auto_sync, false);
     start(fix, &p, 10);
+    assert_int_equal(inlined(fix), 1);
+    assert_int_equal(flag_get(&p.done), 0);
+
+    fake_storage_sync(fix->fs, "t", 0);
     ends_at(&p, 1);
-    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends_no_wait), 0);
 }
 
 static void test_storage_without_the_promise(void **state)
@@ -415,7 +420,7 @@ int main(void)
         TEST(left_to_the_strand),
         TEST(stamped_once),
         TEST(the_size_limit_is_for_the_request),
-        TEST(commit_is_not_inline),
+        TEST(commit_is_inline),
         ALONE(storage_without_the_promise),
         TEST(slow_disk),
         TEST(busy_strand),

@@ -467,11 +467,15 @@ static void disturb(enum protocol newest)
 
 static void a_partition_never_has_two_readers(void **state)
 {
-    enum { ROUNDS = 16, STEPS = 600 };
+    enum { ROUNDS = 16, ROUNDS_MAX = 100, STEPS = 600, MIXED_STEPS_MIN = ROUNDS * STEPS / 10 };
     unsigned mixed_steps = 0;
 
     begin(state, COOPERATIVE, EAGER, false);
-    for (int round = 0; round < ROUNDS; round++) {
+    for (int round = 0; round < ROUNDS_MAX; round++) {
+        if (round >= ROUNDS && mixed_steps > MIXED_STEPS_MIN) {
+            break;
+        }
+
         lost_percent = 3;
         for (int step = 0; step < STEPS; step++) {
             uint32_t read_by[PROTOCOLS] = {0};
@@ -498,7 +502,7 @@ static void a_partition_never_has_two_readers(void **state)
     }
 
     /* The test proves little unless both kinds of member often read at the same time. */
-    assert_true(mixed_steps > ROUNDS * STEPS / 10);
+    assert_true(mixed_steps > MIXED_STEPS_MIN);
 }
 
 static void a_partition_between_two_cooperative_rounds_stays_with_its_reader(void **state)

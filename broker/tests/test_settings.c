@@ -30,7 +30,7 @@ static const struct row rows[] = {
      "flush.interval.ms: expected a duration from 1ms to 1d (such as 500ms, 30s, 10m, 12h, 7d; a "
      "plain number counts ms), found \"0\"",
      STI_E_INVALID_ARGUMENT},
-    {"flush.policy", "flush_policy", "onroll", "commit", "Commit",
+    {"flush.policy", "flush_policy", "commit", "onroll", "Commit",
      "flush.policy: expected one of onroll, interval, commit, found \"Commit\"",
      STI_E_INVALID_ARGUMENT},
     {"follower.replication.throttled.rate", NULL, "0", "1000000", "-1",
@@ -185,14 +185,14 @@ static void test_source(void **state)
 {
     static const struct {
         const char *key, *value;
-    } changed[] = {{"retention.ms", "5"}, {"flush.policy", "commit"}, {"storage", "other"}};
+    } changed[] = {{"retention.ms", "5"}, {"flush.policy", "onroll"}, {"storage", "other"}};
     struct broker_conf conf;
     struct catalog_topic none = {.setting_count = 0};
     (void)state;
 
     fix_conf_defaults(&conf);
     conf.defaults.retention_ms = 5;
-    conf.defaults.flush_policy = STI_FLUSH_COMMIT;
+    conf.defaults.flush_policy = STI_FLUSH_ONROLL;
     conf.defaults.storage = "other";
 
     int node = 0;
@@ -344,6 +344,31 @@ static void test_flush_limits(void **state)
     }
 }
 
+/* The default satisfies every limit. Only a limit needs storage that can sync. */
+static void test_flush_limits_keep_the_default(void **state)
+{
+    static const struct {
+        struct catalog_setting own;
+        bool must_sync;
+    } cases[] = {{{"retention.ms", "5"}, false},
+                 {{"flush.ms", TOPIC_CONFIG_UNLIMITED}, false},
+                 {{"flush.ms", "5000"}, true},
+                 {{"flush.messages", "1000"}, true}};
+    struct broker_conf conf;
+    (void)state;
+
+    fix_conf_defaults(&conf);
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        const struct catalog_topic topic = {
+            .replication = 1, .setting_count = 1, .settings = &cases[i].own};
+        struct topic_config values;
+
+        topic_config_of(&conf.defaults, &topic, &values);
+        assert_int_equal(values.flush_policy, STI_FLUSH_COMMIT);
+        assert_int_equal(values.must_sync, cases[i].must_sync);
+    }
+}
+
 /* Tools send back what they have read, so every default must be a valid value. */
 static void test_kafka_defaults_are_accepted(void **state)
 {
@@ -371,6 +396,7 @@ int main(void)
         cmocka_unit_test(test_did_you_mean),
         cmocka_unit_test(test_resolve),
         cmocka_unit_test(test_flush_limits),
+        cmocka_unit_test(test_flush_limits_keep_the_default),
         cmocka_unit_test(test_kafka_defaults_are_accepted),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

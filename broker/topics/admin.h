@@ -62,6 +62,10 @@ int broker_topic_settings_check(const struct sti_topic_change *call, bool alter,
 int broker_topic_settings_prepare(struct broker *broker, const struct catalog_image *image,
                                   struct sti_topic_change *call, bool alter, const char *caller,
                                   struct broker_settings **out, struct sti_err *err);
+/* The node's defaults as they apply to a topic or draft: on storage that cannot sync, the default
+ * flush.policy is onroll. */
+struct topic_config_defaults broker_topic_defaults(const struct broker *broker,
+                                                   const struct catalog_topic *topic);
 /* Visit all settings of a topic or draft. One with the name "" stands for the cluster. */
 void broker_topic_settings_visit(const struct broker *broker, const struct catalog_topic *topic,
                                  void (*visit)(void *arg, const struct sti_topic_config *config),

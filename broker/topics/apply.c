@@ -91,6 +91,14 @@ static struct broker_partition *partition_new(struct broker_topic *topic,
     return part;
 }
 
+/* The values that the local replicas of a topic use. */
+static void config_of(const struct broker *broker, const struct catalog_topic *topic,
+                      struct topic_config *out)
+{
+    const struct topic_config_defaults defaults = broker_topic_defaults(broker, topic);
+    topic_config_of(&defaults, topic, out);
+}
+
 /* Give the local topic the first `count` committed partitions. A deleted topic also gets those that
  * have no replica here, since their files may be left. */
 static void topic_grow(struct broker_topic *topic, const struct catalog_topic *from, int32_t count)
@@ -102,7 +110,7 @@ static void topic_grow(struct broker_topic *topic, const struct catalog_topic *f
     struct topic_config values;
 
     struct broker_partition **grown = xcalloc((size_t)count, sizeof(*grown));
-    topic_config_of(broker->defaults, from, &values);
+    config_of(broker, from, &values);
     for (int32_t i = 0; i < count; i++) {
         if (i < old_count) {
             grown[i] = topic->partitions[i];
@@ -311,7 +319,7 @@ static void partition_enter(struct broker_topic *topic, const struct catalog_top
 {
     struct topic_config values;
 
-    topic_config_of(topic->broker->defaults, from, &values);
+    config_of(topic->broker, from, &values);
     struct broker_partition *part = partition_new(topic, from, i, &values);
     broker_table_put(topic, i, part);
     broker_applied_index_track(topic);
@@ -387,7 +395,7 @@ bool broker_purge_moved_replica(struct broker *broker, const struct sti_partitio
 
     bool older = moved && files_are_outdated(broker, id, &catalog->partitions[i]);
     if (older) {
-        topic_config_of(broker->defaults, catalog, &values);
+        config_of(broker, catalog, &values);
         struct broker_partition *part = partition_new(topic, catalog, i, &values);
         broker_table_put(topic, i, part);
         broker_partition_adopt(part);
@@ -515,7 +523,7 @@ static void topic_alter(struct broker *broker, const struct catalog_topic *befor
     if (before->altered != after->altered || before->replication != after->replication) {
         validator_note(broker, before);
         validator_note(broker, after);
-        topic_config_of(broker->defaults, after, &values);
+        config_of(broker, after, &values);
 
         for (int32_t i = 0; i < old_count; i++) {
             if (topic->partitions[i] != NULL) {
@@ -577,12 +585,41 @@ static void on_changed(void *ctx, const struct catalog_topic *before,
     }
 }
 
+/* Let every local replica tell its replication plugin again which end counts.
+ * @locks admin_mu held */
+static void reconfigure_all(struct broker *broker, const struct catalog_image *image)
+{
+    STI_ASSERT_LOCKED(&broker->admin_mu);
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *from;
+
+    while ((from = catalog_next(image, &at)) != NULL) {
+        struct broker_topic *topic = broker_topic_get(broker, from->name);
+        struct topic_config values;
+
+        config_of(broker, from, &values);
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            if (topic->partitions[i] != NULL) {
+                broker_partition_update_config(topic->partitions[i], &values);
+            }
+        }
+        broker_topic_unref(topic);
+    }
+}
+
 /* Act on the changes in an image, and publish it. */
 static void image_install(struct broker *broker, struct catalog_image *image)
 {
     if (catalog_find(image, CATALOG_TRANSACTIONS_TOPIC) != NULL) {
         atomic_store(&broker->partitions->has_transactions, true);
     }
+
+    atomic_store(&broker->partitions->may_journal,
+                 catalog_level_finalized(image, CATALOG_LEVEL_SHARED_JOURNAL));
+
+    /* Leaders must wait for the syncs of their followers in the roles of this image already. */
+    bool nodes_sync = catalog_nodes_sync(image);
+    bool syncs_change = atomic_exchange(&broker->partitions->nodes_sync, nodes_sync) != nodes_sync;
 
     pthread_mutex_lock(&broker->admin_mu);
     bool replays = !broker->clustered && !broker->topics->booted;
@@ -600,6 +637,9 @@ static void image_install(struct broker *broker, struct catalog_image *image)
     if (broker->topics->booted) {
         catalog_diff(broker->catalog->image, image, on_changed, broker);
         broker->topics->index = image->index;
+        if (syncs_change) {
+            reconfigure_all(broker, image);
+        }
     }
     catalog_diff(broker->catalog->image, image, broker_owner_recount, broker);
     bool removes = image->removals != broker->catalog->image->removals;

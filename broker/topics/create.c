@@ -87,15 +87,10 @@ static uint32_t setting_pin(struct catalog_setting *settings, uint32_t count, co
 }
 
 /* Store the node's default storage in the topic, so that a later change of the default does not
- * move it. In a cluster, also store the node's flush policy, because elections depend on it. */
-static uint32_t settings_pin(const struct broker *broker, const struct catalog_topic *defaults,
-                             struct catalog_setting *settings, uint32_t count)
+ * move it. */
+static uint32_t settings_pin(const struct broker *broker, struct catalog_setting *settings,
+                             uint32_t count)
 {
-    int32_t policy = broker->defaults->flush_policy;
-    bool shared = defaults != NULL && catalog_setting(defaults, "flush.policy", NULL) != NULL;
-    if (broker->clustered && policy != STI_FLUSH_ONROLL && !shared) {
-        count = setting_pin(settings, count, "flush.policy", topic_config_flush_policies[policy]);
-    }
     return setting_pin(settings, count, "storage", broker->defaults->storage);
 }
 
@@ -289,7 +284,7 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
         }
     }
 
-    settings->count = settings_pin(broker, image->defaults, settings->entries, settings->count);
+    settings->count = settings_pin(broker, settings->entries, settings->count);
     settings_show(broker, image, call, settings);
 
     if (dry_run) {

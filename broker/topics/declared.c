@@ -226,14 +226,15 @@ static void compare(struct broker *broker, const struct broker_declared *declara
     warn_if_number_differs(broker, declaration, "replication", catalog->replication,
                            declaration->replication);
 
+    const struct topic_config_defaults defaults = broker_topic_defaults(broker, catalog);
     for (uint32_t i = 0; i < d->call.config_count; i++) {
         const char *key = d->settings[i].key;
         char a[TEXT_MAX], b[TEXT_MAX];
         const struct catalog_topic draft = {
             .replication = catalog->replication, .setting_count = 1, .settings = &d->settings[i]};
 
-        topic_config_text(key, broker->defaults, catalog, a, sizeof a);
-        topic_config_text(key, broker->defaults, &draft, b, sizeof b);
+        topic_config_text(key, &defaults, catalog, a, sizeof a);
+        topic_config_text(key, &defaults, &draft, b, sizeof b);
 
         if (strcmp(a, b) != 0) {
             warn_differs(broker, declaration, key, a, b);

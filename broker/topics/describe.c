@@ -187,10 +187,10 @@ static void description_fill(struct broker *broker, const struct catalog_topic *
     d->isr = xcalloc(replicas, sizeof *d->isr);
     partitions_fill(broker, topic, d);
 
+    const struct topic_config_defaults defaults = broker_topic_defaults(broker, topic);
     uint32_t shown = 0;
     for (int i = 0; i < topic_setting_count; i++) {
-        topic_config_describe(i, broker->defaults, topic, d->values[i], BROKER_VALUE_SIZE,
-                              &d->config[i]);
+        topic_config_describe(i, &defaults, topic, d->values[i], BROKER_VALUE_SIZE, &d->config[i]);
 
         uint64_t replicable = broker_replicable_bytes_max(broker);
         if (strcmp(d->config[i].key, "max.message.bytes") == 0 &&

@@ -367,17 +367,33 @@ int broker_topic_settings_prepare(struct broker *broker, const struct catalog_im
     return broker_topic_set_error_part(call, STI_TOPIC_PART_CONFIG, rc);
 }
 
+struct topic_config_defaults broker_topic_defaults(const struct broker *broker,
+                                                   const struct catalog_topic *topic)
+{
+    struct topic_config_defaults defaults = *broker->defaults;
+    const char *stored = catalog_setting(topic, "storage", NULL);
+
+    if (defaults.flush_policy != STI_FLUSH_ONROLL &&
+        broker_storage_is_volatile(broker, stored != NULL ? stored : defaults.storage)) {
+        defaults.flush_policy = STI_FLUSH_ONROLL;
+        defaults.flush_yields = true;
+    }
+    return defaults;
+}
+
 void broker_topic_settings_visit(const struct broker *broker, const struct catalog_topic *topic,
                                  void (*visit)(void *arg, const struct sti_topic_config *config),
                                  void *arg)
 {
     const struct catalog_topic shared = {.replication = topic->replication,
                                          .defaults = topic->defaults};
+    const struct topic_config_defaults defaults = broker_topic_defaults(broker, topic);
+
     for (int i = 0; i < topic_setting_count; i++) {
         char value[BROKER_VALUE_SIZE], of_table[BROKER_VALUE_SIZE], of_node[BROKER_VALUE_SIZE];
         struct sti_topic_config config;
-        topic_config_describe(i, broker->defaults, topic, value, BROKER_VALUE_SIZE, &config);
-        topic_config_fallbacks(i, broker->defaults, topic, of_table, of_node, BROKER_VALUE_SIZE);
+        topic_config_describe(i, &defaults, topic, value, BROKER_VALUE_SIZE, &config);
+        topic_config_fallbacks(i, &defaults, topic, of_table, of_node, BROKER_VALUE_SIZE);
 
         /* Kafka's tools compare this value with the one that they have set. */
         if (config.source == STI_CONFIG_TOPIC && strcmp(config.key, "min.insync.replicas") == 0) {

@@ -525,7 +525,7 @@ static const struct cli_option create_topic_options[] = {
      "replicas of each partition; default: 3, at most one per broker"},
     {"config", "K=V", OPT_CONFIG,
      "a setting, repeatable: retention.ms=7d, retention.bytes=10G, segment.bytes, "
-     "max.message.bytes, cleanup.policy=compact, min.insync.replicas, flush.policy=commit and "
+     "max.message.bytes, cleanup.policy=compact, min.insync.replicas, flush.policy=onroll and "
      "others, which `topic describe` lists"},
     CLI_IF_NOT_EXISTS_OPTION,
     {0},

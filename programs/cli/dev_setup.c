@@ -615,9 +615,12 @@ static int write_config(struct dev *dev, const struct dev_node *node, struct sti
                  "broker: {\n"
                  "  assignment = \"coordinator_sticky\";\n"
                  "  auto_create_topics = true;\n"
-                 "  auto_create_kafka_only = true;\n"
-                 "};\n"
-                 "plugins: {\n");
+                 "  auto_create_kafka_only = true;\n");
+    if (dev->remover !=
+        0) { /* the folder is temporary, so no record needs to survive a power cut */
+        fprintf(out, "  flush_policy = \"onroll\";\n");
+    }
+    fprintf(out, "};\nplugins: {\n");
 
     json_t *plugins = list_plugins(dev, node), *options;
     const char *name;

@@ -75,12 +75,18 @@ void cli_print_settings(const struct sti_admin_config *config, size_t count)
     cli_print_table(rows, columns);
     json_decref(rows);
 
+    /* The server begins the help like this if the default flush.policy does not apply. */
+    static const char not_synced[] = "Not synced. ";
     const char *gap = "\n";
     for (size_t i = 0; i < count; i++) {
         const char *reason = cli_no_effect(&config[i]);
         if (reason != NULL) {
             fputs(gap, stdout);
             cli_line(stdout, "%s: the value that was set has no effect. %s", config[i].key, reason);
+            gap = "";
+        } else if (strncmp(config[i].help, not_synced, sizeof not_synced - 1) == 0) {
+            fputs(gap, stdout);
+            cli_line(stdout, "%s: %s", config[i].key, config[i].help + sizeof not_synced - 1);
             gap = "";
         }
     }

@@ -42,15 +42,19 @@ class Chaos(LoadCase):
 
     def test_seed(self):
         rng = random.Random(self.seed)
-        policy = rng.choice(["onroll", "interval", "commit"])
+        policy = ["commit", None, "onroll", None, "interval", None][self.seed % 6]  # None: the default
+        settings = [f"flush.policy={policy}"] if policy else []
         cluster = self.cluster(patient=False, proxied=True, sets=[*faults.SETS, *mixed_load.SETS])
-        kinds = rng.choices(faults.machines(self, cluster), k=FAULTS)
+        possible = faults.machines(self, cluster)
+        kinds = rng.choices(possible, k=FAULTS)
+        if policy is None and "lose_power" in possible:
+            kinds.insert(rng.randrange(FAULTS + 1), "lose_all_power")
         mixed_load.configure(cluster)
-        story = f"seed {self.seed}: {policy}; {', '.join(kinds)}"
+        story = f"seed {self.seed}: {policy or 'default'}; {', '.join(kinds)}"
         print(f"\n{story}", file=sys.stderr, flush=True)
         try:
-            load = self.load(cluster.start(1, 2, 3), "--config", f"flush.policy={policy}", rate=RATE)
-            mixed = mixed_load.MixedLoad(load, random.Random(self.seed), f"flush.policy={policy}")
+            load = self.load(cluster.start(1, 2, 3), *(f"--config={each}" for each in settings), rate=RATE)
+            mixed = mixed_load.MixedLoad(load, random.Random(self.seed), *settings)
             self.addCleanup(mixed.close)
             mixed.start()
             since = time.monotonic()

@@ -156,12 +156,12 @@ class OffsetsTopic(ClusterCase):
         )
         self.assertEqual(cluster.ask("topic", "create", "t")["replication"], 2)
         self.cli(cluster.servers, "group", "reset", "--group", "g", "--topic", "t", "--to", "end")
-        self.assertEqual(state(), (2, "1", "onroll"))
-        self.cli(cluster.servers, "topic", "alter", "--defaults", "--config", "flush.policy=commit")
-        harness.until("commits are synced", lambda: state() == (2, "1", "commit"))
+        self.assertEqual(state(), (2, "1", "commit"))
+        self.cli(cluster.servers, "topic", "alter", "--defaults", "--config", "flush.policy=onroll")
+        harness.until("commits are not synced", lambda: state() == (2, "1", "onroll"))
         away.start()
         cluster.add(9).start()
-        harness.until("there are three replicas", lambda: state() == (3, "2", "commit"))
+        harness.until("there are three replicas", lambda: state() == (3, "2", "onroll"))
         cluster.wait_in_sync("t")
 
 

@@ -72,11 +72,12 @@ POWER = unittest.skipUnless(faultfs.available(), "no fault layer in this build")
 
 class Known(LoadCase):
     def begin(self, policy="onroll", **kwargs):
-        """A cluster whose machines can be harmed, under load, with all replicas in sync."""
+        """A cluster whose machines can be harmed, under load, with all replicas in sync. A policy of None is the
+        default."""
         self.rng = random.Random(harness.seed())
         cluster = self.cluster(patient=False, proxied=True, **kwargs)
         faults.machines(self, cluster)
-        load = self.load(cluster.start(1, 2, 3), "--config", f"flush.policy={policy}")
+        load = self.load(cluster.start(1, 2, 3), *([f"--config=flush.policy={policy}"] if policy else []))
         player = faults.Faults(cluster, policy, self.rng)
         player.whole()
         return cluster, load, player
@@ -140,8 +141,8 @@ class Known(LoadCase):
 
     @POWER
     def test_all_lose_power(self):
-        """With flush.policy=commit everything that was acknowledged is on their disks."""
-        cluster, load, _ = self.begin("commit")
+        """With the defaults, everything that was acknowledged is on their disks."""
+        cluster, load, _ = self.begin(None)
         nodes = cluster.running
         for _ in range(2):
             self.cut_power(*nodes)
@@ -152,8 +153,59 @@ class Known(LoadCase):
         self.end(cluster, load)
 
     @POWER
-    def test_a_group_continues_where_all_have_lost_records(self):
+    def test_all_lose_power_and_only_two_return(self):
+        """With the defaults, the elections know that each replica has synced what was acknowledged."""
+        cluster, load, _ = self.begin(None)
+        cluster.wait_voters()
+        *first, last = self.rng.sample(cluster.running, 3)
+        self.cut_power(*cluster.running)
+        for node in first:
+            node.start(wait=False)
+        load.wait_progress()
+        self.assertEqual([node.id for node in first if "doubtful_leaders_elected" in node.log_text()], [])
+        last.start(wait=False)
+        self.end(cluster, load)
+
+    @POWER
+    def test_all_lose_power_during_a_failover(self):
+        cluster, load, _ = self.begin(None)
+        cluster.wait_voters()
+        nodes, leader = cluster.running, cluster.leader("t", 0)
+        leader.kill()
+        harness.until(
+            "another node leads",
+            lambda: any(row["partition"] == 0 and row["leader"] != leader.id for row in cluster.partitions("t")),
+        )
+        self.cut_power(*cluster.running)
+        leader.machine.lose_power(self.rng)
+        for node in nodes:
+            node.start(wait=False)
+        self.end(cluster, load)
+
+    @POWER
+    def test_all_lose_power_and_one_node_does_not_sync(self):
+        """Leaders do not wait for the syncs of that node, and the elections rely on no single log."""
+        self.rng = random.Random(harness.seed())
         cluster = self.cluster(patient=False, proxied=True)
+        cluster[3].sets += ["broker.flush_policy=onroll"]
+        faults.machines(self, cluster)
+        load = self.load(cluster.start(1, 2, 3))
+        load.wait_progress()
+
+        # That node acknowledges unsynced records as a leader. The next leader syncs them.
+        self.assertIsNotNone(cluster.ask("node", "drain", 3))
+        harness.until("it leads nothing", lambda: all(row["leader"] in (1, 2) for row in cluster.partitions("t")))
+        load.wait_progress()
+        nodes = cluster.running
+        self.cut_power(*nodes)
+        for node in nodes:
+            node.start(wait=False)
+        self.end(cluster, load)
+        self.assertIn("doubtful_leaders_elected", "".join(node.log_text() for node in nodes))
+
+    @POWER
+    def test_a_group_continues_where_all_have_lost_records(self):
+        cluster = self.cluster(patient=False, proxied=True, sets=["broker.flush_policy=onroll"])
         faults.machines(self, cluster)
         cluster.start(1, 2, 3)
         self.assertTrue(cluster.ask("topic", "create", "t", "--replication", 3, "--partitions", 3))

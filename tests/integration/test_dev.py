@@ -12,6 +12,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import grpc_client
 import guides
 import harness
 
@@ -149,6 +150,22 @@ class Dev(harness.TestCase):
         self.assertIn("created with --nodes 3", self.finish(self.spawn("--nodes", 2, *folder), 1))
         self.assertIn("admin needs the password", self.finish(self.spawn("--user", "admin:two", *folder), 1))
         self.assertIn("was used with --user", self.finish(self.spawn(*folder), 1))
+
+    def test_only_data_that_is_kept_is_synced(self):
+        for arguments, policy, source, synced in (
+            ((), "onroll", "node", 0),
+            (("--set", "broker.flush_policy=commit"), "commit", "default", 1),
+            (("--data-dir", self.path("data")), "commit", "default", 1),
+        ):
+            with self.subTest(arguments):
+                dev, state = self.start(*arguments)
+                self.use(state, "topic", "create", "t")
+                self.assertRegex(self.use(state, "topic", "describe", "t").out, f"flush.policy +{policy} +{source}")
+                with grpc_client.Client(state["environment"]["STREAMIT_SERVER"]) as client:
+                    row = client.produce("t", 0, [b"x"], acks=grpc_client.pb.ACKS_QUORUM)
+                self.assertEqual(row.replicas_synced, synced)
+                dev.terminate()
+                self.finish(dev)
 
     def test_a_forgotten_user_does_not_open_the_data(self):
         folder = ("--data-dir", self.path("data"), "--interactive")

@@ -51,6 +51,20 @@ class Memory(harness.TestCase):
         with grpc_client.Client(self.server) as client:
             self.assertEqual(client.produce("m", 0, [b"x"]).base_offset, 0, "it serves as before")
 
+    def test_the_default_policy_yields_and_describe_says_so(self):
+        self.create()
+        self.cli(self.server, "topic", "create", "on_disk")
+        text = self.cli(self.server, "topic", "describe", "m").out
+        self.assertRegex(text, r"flush.policy +onroll +default")
+        self.assertIn("flush.policy: The storage of this topic cannot sync, so the default is onroll.", text)
+
+        text = self.cli(self.server, "topic", "describe", "on_disk").out
+        self.assertRegex(text, r"flush.policy +commit +default")
+        self.assertNotIn("cannot sync", text)
+        with grpc_client.Client(self.server) as client:
+            rows = [client.produce(name, 0, [b"x"], acks=pb.ACKS_QUORUM) for name in ("m", "on_disk")]
+        self.assertEqual([row.replicas_synced for row in rows], [0, 1])
+
     def test_an_unknown_instance_is_refused_by_name(self):
         out = self.cli(self.server, "topic", "create", "--name", "m", "--config", "storage=tape", status=1)
         sentence = self.error(out, "NOT_FOUND")

@@ -345,6 +345,28 @@ class Obstacles(StorageMoveCase):
         self.wait_moved("disk2")
         self.assertEqual(self.client.produce("t", 0, [b"late"]).replicas_synced, 1)
 
+    def test_the_default_policy_follows_the_storage(self):
+        def policy():
+            return self.ask("topic", "describe", "t")["config"]["flush.policy"]["value"]
+
+        def synced():
+            return self.client.produce("t", 0, [b"x"], acks=grpc_client.pb.ACKS_QUORUM).replicas_synced
+
+        self.start()
+        self.create("storage=storage_memory")
+        self.fill()
+        self.assertEqual((policy(), synced()), ("onroll", 0))
+
+        self.begin_slowly(self.server, "disk2")
+        self.assertEqual(synced(), 0, "a producer does not wait for the end of the move")
+        self.rate("")
+        self.wait_moved("disk2")
+        self.assertEqual((policy(), synced()), ("commit", 1))
+
+        self.move("storage_memory", "--allow-data-loss")
+        self.wait_moved("storage_memory")
+        self.assertEqual((policy(), synced()), ("onroll", 0))
+
     def test_two_copies_without_the_note_are_both_kept(self):
         self.start()
         self.create()

@@ -18,7 +18,7 @@ class Faults:
     meet."""
 
     def __init__(self, cluster, policy, rng, topics=("t",)):
-        """`topics` must all survive the faults."""
+        """`topics` must all survive the faults. A `policy` of None is the default flush.policy."""
         self.cluster, self.policy, self.rng, self.topics = cluster, policy, rng, topics
 
     def _in_sync(self):
@@ -181,11 +181,16 @@ class Faults:
 
     def lose_power(self):
         """One machine; if whatever is acknowledged has been synced, perhaps all of them."""
-        if self.policy == "commit" and self.rng.random() < 0.5:
-            nodes = self.cluster.running
+        if self.policy in ("commit", None) and self.rng.random() < 0.5:
+            self.lose_all_power()
         else:
             self.whole()
-            nodes = [self._any()]
+            self._cut_power([self._any()])
+
+    def lose_all_power(self):
+        self._cut_power(self.cluster.running)
+
+    def _cut_power(self, nodes):
         for node in nodes:
             node.kill()
         for node in nodes:

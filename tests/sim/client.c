@@ -347,7 +347,7 @@ static uint32_t topic_settings(const struct sim *sim, const struct sti_config_en
     enum topic_operation operation = sim->clients->operation;
     uint32_t count = 0;
 
-    if (operation == CREATE) {
+    if (operation == CREATE && !sim->defaults) {
         config[count++] = &policies[sim->flush_policy];
     }
     if (operation == CREATE && sim->conditional) {

@@ -3,7 +3,8 @@
  * At random times, a fault hits a machine or the network, and it ends some time later. The faults
  * are chosen so that a correct cluster loses no acknowledged record: only one machine at a time
  * loses unsynced records, and only while every replica is in sync. Transactions must also survive
- * any power failure of a single node. With sim->loses, machines lose power at any time.
+ * any power failure of a single node. With sim->loses, machines lose power at any time. With
+ * flush.policy=commit, all of them may lose power at once.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -40,6 +41,7 @@ struct sim_faults {
     bool lost;             /* a machine has lost records, and may not have caught up yet */
     bool lossless;         /* no machine may lose records */
     bool blackout;         /* the next fault cuts the power of all machines */
+    int blackout_during;   /* SIM_BLACKOUTS_IN_*: what that blackout is aimed at; 0: nothing */
     bool over;
 };
 
@@ -89,7 +91,7 @@ static bool any_power(const struct sim *sim)
  * overlap. */
 static uint64_t down_us_max(const struct sim *sim)
 {
-    bool brief = any_power(sim) ||
+    bool brief = any_power(sim) || (sim->faults->blackout && !sim_chance(sim, 4)) ||
                  (sim->transactions ? !sim_chance(sim, 4) : sim->tiered && sim_chance(sim, 2));
     return brief ? SOON_US_MAX : DOWN_US_MAX;
 }
@@ -212,6 +214,28 @@ static void strike_all(struct sim *sim)
     }
 }
 
+/* Likewise, but also that of the machines that are paused, stopping or down. */
+static void strike_site(struct sim *sim)
+{
+    struct sim_faults *faults = sim->faults;
+
+    sim->reached[SIM_BLACKOUTS]++;
+    if (faults->blackout_during != 0) {
+        sim->reached[faults->blackout_during]++;
+    }
+    faults->blackout_during = 0;
+
+    for (int32_t i = 0; i < sim->node_count; i++) {
+        struct lasting *fault = &faults->machines[i];
+        if (fault->active) {
+            (void)sim->host->timer_cancel(sim->host->ctx, &fault->timer);
+        }
+
+        sim_node_cut_power(fault->node);
+        lasting_begin(sim, fault, end_down, down_us_max(sim));
+    }
+}
+
 /* ---- the network --------------------------------------------------------------------------- */
 
 static void set_cuts(const struct lasting *fault, bool cut)
@@ -271,7 +295,11 @@ static void on_next(struct sti_task *task)
     uint64_t i = sim_random(sim, (uint64_t)sim->node_count);
     struct lasting *fault = &faults->machines[i];
 
-    if (faults->blackout) {
+    if (sim->power_cuts && (faults->blackout || sim_chance(sim, 8))) {
+        faults->blackout = true; /* most of these outages are brief */
+        strike_site(sim);
+        faults->blackout = false;
+    } else if (faults->blackout) {
         faults->blackout = false;
         strike_all(sim);
     } else if (faults->aimed != NULL && !faults->aimed->active) {
@@ -291,10 +319,12 @@ static void on_next(struct sti_task *task)
     }
 
     faults->aimed = NULL;
-    uint64_t quiet_us = (sim->transactions ? (sim->node_count > 1 ? 3u : 1u)
-                         : sim->tiered || sim->moves || sim->heartbeats || sim->full_disks ? 2u
-                                                                                           : 1u) *
-                        QUIET_US_MAX;
+    uint64_t quiet_us =
+        (sim->transactions ? (sim->node_count > 1 ? 3u : 1u)
+         : sim->power_cuts || sim->tiered || sim->moves || sim->heartbeats || sim->full_disks
+             ? 2u
+             : 1u) *
+        QUIET_US_MAX;
     arm(sim, &faults->timer, sim_random(sim, sim_chance(sim, 3) ? SOON_US_MAX : quiet_us));
 }
 
@@ -316,6 +346,14 @@ static void on_logged(void *arg, int32_t node_id, const char *event)
     if (sim->loses && strcmp(event, "compacted") == 0 && sim_chance(sim, 8)) {
         delicate = faults->blackout = true;
     }
+
+    bool fails_over = strcmp(event, "node_fenced") == 0;
+    bool moves = strcmp(event, "replica_moving") == 0;
+    if (sim->power_cuts && (fails_over || moves) && sim_chance(sim, moves ? 6 : 2)) {
+        faults->blackout_during = moves ? SIM_BLACKOUTS_IN_MOVE : SIM_BLACKOUTS_IN_FAILOVER;
+        delicate = faults->blackout = true;
+    }
+
     if (delicate && !faults->over && (faults->blackout || sim_chance(sim, 3)) &&
         sim->host->timer_cancel(sim->host->ctx, &faults->timer)) {
         arm(sim, &faults->timer, sim_random(sim, AT_ONCE_US_MAX));

@@ -640,7 +640,8 @@ void sim_gateway_start(struct sim *started)
     sim = started;
     for (int i = 0; i < TOPICS; i++) {
         sim_topic_create_partitioned(sim, topics[i], PARTITIONS,
-                                     (const struct sti_config_entry *[]){&flush}, 1);
+                                     (const struct sti_config_entry *[]){&flush},
+                                     sim->defaults ? 0 : 1);
     }
 
     for (int i = 0; i < CLIENTS; i++) {

@@ -124,9 +124,9 @@ static void produce_run(struct sti_task *task)
     }
 }
 
-/* Write one batch to the first partition of any topic. */
-static void write_keys(struct sim *sim, const char *name, int32_t acks, uint32_t keys,
-                       bool tombstones)
+/* Write one batch to the first partition of any topic. @return its base offset */
+static int64_t write_keys(struct sim *sim, const char *name, int32_t acks, uint32_t keys,
+                          bool tombstones)
 {
     static const uint8_t value[VALUE_BYTES];
     struct sti_batch_builder *builder;
@@ -165,11 +165,12 @@ static void write_keys(struct sim *sim, const char *name, int32_t acks, uint32_t
                                         .user = &call};
     call_until_ok(sim, &call);
     sti_batch_builder_free(builder);
+    return row.base_offset;
 }
 
-void sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones)
+int64_t sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones)
 {
-    write_keys(sim, topic, STI_ACKS_QUORUM, keys, tombstones);
+    return write_keys(sim, topic, STI_ACKS_QUORUM, keys, tombstones);
 }
 
 void sim_topic_fill(struct sim *sim, const char *name, int32_t acks, uint32_t batches)

@@ -11,6 +11,8 @@
  *     --lasting      a fault lasts for minutes, and a second one begins; clients are judged meanwhile
  *     --repair       nodes die, return or fill up, and the controller moves their replicas
  *     --reassign     an operator's move drops replicas, and then the others lose power
+ *     --power-cuts   with the default flush.policy, all machines lose power often, also during a
+ *                    failover; combines with --transactions, --moves and --reassign
  *     --restore      start machines from copies of their disks
  *     --tombstones   start a machine from a copy that has deleted keys of a compacted topic
  *     --recover      continue with the old metadata of one machine
@@ -65,7 +67,7 @@ int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
 static bool validated, conditional, files, controllers, members, gray, racks, queues, bandwidth;
-static bool reassign, gateway;
+static bool reassign, gateway, power_cuts;
 static void (*scenario)(struct sim *sim); /* takes the place of the random faults; may be NULL */
 
 void *sim_alloc(size_t size)
@@ -119,7 +121,7 @@ static void choose_transactions(struct sim *sim)
     sim->transactions = sim->compacts = true;
     if (!sim->zones && !sim->repairs) {
         sim->node_count = sim->replication = sim->seed % 4 == 0 ? 1 : sim->node_count;
-        sim->loses = sim->seed % 4 == 3 && sim->node_count > 1;
+        sim->loses = sim->seed % 4 == 3 && sim->node_count > 1 && !power_cuts;
     }
 
     sim->tight = sim_chance(sim, 2);
@@ -174,6 +176,8 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->partition_count =
         heartbeats ? SIM_PARTITIONS_MAX : 1 + (int32_t)sim_random(sim, SIM_PARTITIONS_MAX);
     sim->flush_policy = (int32_t)sim_random(sim, 3);
+    sim->flush_policy = power_cuts ? STI_FLUSH_COMMIT : sim->flush_policy;
+    sim->power_cuts = power_cuts;
 
     if (scenario == sim_faults_lasting) {
         sim_lasting_init(sim);
@@ -190,6 +194,10 @@ static void sim_init(struct sim *sim, uint64_t seed)
     if (transactions) {
         choose_transactions(sim);
     }
+
+    /* Half of the seeds with `commit` get it as the default. --reassign needs unsynced records. */
+    bool may_use_default = sim->flush_policy == STI_FLUSH_COMMIT && !reassign;
+    sim->defaults = power_cuts || (may_use_default && seed / 4 % 2 == 0);
 
     virtual_host_jitter(sim->vh, (uint32_t)sim_random(sim, 300));
     virtual_host_sync_time(sim->vh, 1 + (uint32_t)sim_random(sim, 5000));
@@ -376,6 +384,9 @@ static const char *const reached_names[SIM_REACHED] = {[SIM_COMMITS] = "manifest
                                                        "full windows",
                                                        "starts during a poll",
                                                        "syncs",
+                                                       [SIM_BLACKOUTS] = "of all machines",
+                                                       "in a failover",
+                                                       "in a move",
                                                        [SIM_DELIVERIES] = "deliveries",
                                                        "gaps",
                                                        "accepts",
@@ -413,7 +424,8 @@ static void reached_print(const struct sim *sim)
                  {"validator", SIM_VALIDATOR_WAITS, SIM_FILLS, sim->validated},
                  {"disks", SIM_FILLS, SIM_REPAIRS, sim->full_disks},
                  {"moves", SIM_REPAIRS, SIM_GATEWAY_CONNECTIONS, sim->repairs},
-                 {"gateway", SIM_GATEWAY_CONNECTIONS, SIM_DELIVERIES, sim->gateway},
+                 {"gateway", SIM_GATEWAY_CONNECTIONS, SIM_BLACKOUTS, sim->gateway},
+                 {"power cuts", SIM_BLACKOUTS, SIM_DELIVERIES, sim->power_cuts},
                  {"queue", SIM_DELIVERIES, SIM_REACHED, sim->queues != NULL}};
 
     for (size_t k = 0; k < sizeof parts / sizeof *parts; k++) {
@@ -510,7 +522,7 @@ static int usage(void)
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
           "[--gray | --lasting | --repair] [--conditional] [--validator] [--moves] [--full-disks] "
           "[--classic | --consumer-protocol] [--transactions | --queues] [--tiered] [--mutant N] "
-          "[--reassign] [--gateway] [--bandwidth] [-v]\n",
+          "[--reassign] [--power-cuts] [--gateway] [--bandwidth] [-v]\n",
           stderr);
     return 2;
 }
@@ -556,6 +568,8 @@ static bool set_mode(const char *option)
         backups = tiered = true;
     } else if (SIM_CLUSTER && strcmp(option, "--reassign") == 0) {
         reassign = true;
+    } else if (strcmp(option, "--power-cuts") == 0) {
+        power_cuts = true;
     } else if (strcmp(option, "--gray") == 0) {
         gray = SIM_CLUSTER;
     } else if (SIM_CLUSTER && strcmp(option, "--restore") == 0) {
@@ -583,6 +597,9 @@ static const char *modes_conflict(void)
     if ((moves || full_disks) &&
         (files || controllers || members || gray || backups || scenario != NULL)) {
         return "--moves and --full-disks need simulated disks and the random faults";
+    }
+    if (power_cuts && (files || controllers || members || gray || backups || scenario != NULL)) {
+        return "--power-cuts needs simulated disks, and the random faults or --reassign";
     }
     if (validated &&
         (conditional || backups || controllers || members || gray || scenario != NULL)) {

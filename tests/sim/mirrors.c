@@ -169,7 +169,8 @@ void sim_mirrors_start(struct sim *sim)
     const struct sti_config_entry flush = {.key = "flush.policy",
                                            .value = policies[sim->flush_policy]};
 
-    sim_topic_create(sim, SIM_COPIES, (const struct sti_config_entry *[]){&mode, &flush}, 2);
+    sim_topic_create(sim, SIM_COPIES, (const struct sti_config_entry *[]){&mode, &flush},
+                     sim->defaults ? 1 : 2);
     for (int i = 0; i < MIRRORS; i++) {
         mirrors[i] = (struct mirror){.timer.task.run = mirror_step, .sim = sim};
         arm(sim->host, &mirrors[i].timer, 1);

@@ -175,12 +175,16 @@ static void set_for_scenario(struct sim_node *node, struct part *broker)
     if (sim->tiered || sim->transactions) {
         *set++ = "retention_clock_settle_ms=1000";
     }
+
+    /* The topics of the plain clients have a setting of their own. */
+    bool keeps_offsets = sim->queues != NULL && sim->loses && !sim->loses_offsets;
+    if (!sim->defaults && !keeps_offsets) {
+        *set++ = policies[sim->transactions ? sim->flush_policy : STI_FLUSH_ONROLL];
+    }
     if (!sim->transactions) {
         return;
     }
 
-    bool keeps_offsets = sim->queues != NULL && sim->loses && !sim->loses_offsets;
-    *set++ = policies[keeps_offsets ? STI_FLUSH_COMMIT : sim->flush_policy];
     *set++ = "compaction_memory_bytes=64k";
     *set++ = "retention_check_interval_ms=1000";
     *set++ = "leader_rebalance_interval_ms=2000"; /* deposes leaders that are running */
@@ -526,11 +530,22 @@ static void process_ended(struct sim_node *node, int32_t last_end)
 
 void sim_node_kill(struct sim_node *node, bool power)
 {
-    if (power) {
+    if (power && !node->sim->defaults) {
         sim_group_doubt(node->sim);
     }
     sim_note(node->sim, "node %d %s", (int)node->id, power ? "loses power" : "is killed");
     process_ended(node, power ? STI_END_POWER_LOST : STI_END_UNCLEAN);
+}
+
+void sim_node_cut_power(struct sim_node *node)
+{
+    if (node->process != NULL) {
+        sim_node_kill(node, /* power */ true);
+    } else if (node->last_end != STI_END_ORDERLY) {
+        sim_note(node->sim, "node %d loses power while it is down", (int)node->id);
+        sim_disk_crash(node->disk, /* power */ true);
+        node->last_end = STI_END_POWER_LOST;
+    }
 }
 
 /* ---- clean stop ----------------------------------------------------------------------------- */

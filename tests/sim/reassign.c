@@ -4,6 +4,9 @@
  * syncs of the replicas that remain hang for a while, so that only the others have synced the
  * newest records. A producer writes until the move ends, which it must do nevertheless.
  *
+ * With --power-cuts, the topic has the default flush.policy. All machines then lose power again and
+ * again during a move, and no acknowledged record may be lost.
+ *
  * Six machines hold one partition. In a set of machines, bit i stands for the node with the id i.
  */
 #include <sys/param.h>
@@ -16,6 +19,7 @@ enum {
     WAIT_US = 60000000,
     BACKGROUND_SYNC_US = 4100000, /* two of the longest delays of a simulated disk */
     HANG_US_MAX = 3000000,
+    POWER_CUTS = 5,
     ALL_KEYS = 0xffff
 };
 
@@ -189,6 +193,36 @@ static void write_until_dropped(struct sim *sim, uint32_t dropped)
     }
 }
 
+/* Move the partition there and back, and cut the power of all machines at random steps of that.
+ * @return the end of the log */
+static int64_t move_in_power_cuts(struct sim *sim, uint32_t all, uint32_t target)
+{
+    const uint32_t targets[] = {target, view_of(sim).replicas};
+
+    for (int cuts = 0; cuts < POWER_CUTS; cuts++) {
+        int64_t acknowledged = sim_keys_write(sim, 1, false);
+        target = targets[cuts % 2];
+        move_to(sim, target);
+        for (uint64_t writes = sim_random(sim, 3); writes > 0; writes--) {
+            acknowledged = sim_keys_write(sim, 1, false);
+        }
+
+        sim->reached[SIM_BLACKOUTS]++;
+        sim->reached[SIM_BLACKOUTS_IN_MOVE] += view_of(sim).replicas != target;
+        restart(sim, all, /* power */ true);
+
+        /* The next record must follow all that were acknowledged. */
+        if (sim_keys_write(sim, 1, false) <= acknowledged) {
+            sim_fail(sim, "a power cut during a move has lost the record at offset %lld",
+                     (long long)acknowledged);
+        }
+        write_until_dropped(sim, all & ~target);
+        sim_expect(sim, is_healthy, WAIT_US, "the replicas do not catch up");
+    }
+
+    return sim_keys_write(sim, 1, false) + 1;
+}
+
 /* ---- the course of a seed -------------------------------------------------------------------- */
 
 int64_t sim_reassign_run(struct sim *sim)
@@ -205,6 +239,10 @@ int64_t sim_reassign_run(struct sim *sim)
     uint32_t kept = choose(sim, old, plot->kept);
     uint32_t added = choose(sim, all & ~old, plot->added);
     uint32_t dropped = plot->request == CANCEL ? added : old & ~kept;
+
+    if (sim->power_cuts) {
+        return move_in_power_cuts(sim, all, plot->request == CANCEL ? added : kept | added);
+    }
 
     /* The move that is to be cancelled cannot end, because one of its copies cannot begin. */
     if (plot->request == CANCEL) {

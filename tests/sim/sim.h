@@ -74,6 +74,10 @@ enum sim_reached {
     SIM_GATEWAY_WAITS,
     SIM_GATEWAY_STARTS,
     SIM_GATEWAY_SYNCS,
+    /* --power-cuts: those of all machines at once */
+    SIM_BLACKOUTS,
+    SIM_BLACKOUTS_IN_FAILOVER,
+    SIM_BLACKOUTS_IN_MOVE,
     /* --queues */
     SIM_DELIVERIES,
     SIM_GAPS, /* this and the next four are in the order of enum sti_queue_ack_type */
@@ -153,6 +157,8 @@ struct sim {
     int32_t node_count, partition_count, replication;
     int32_t controllers; /* number of dedicated controllers, which are the first nodes; may be 0 */
     int32_t flush_policy;
+    bool defaults;       /* the policy is commit, because no topic and no node has a setting */
+    bool power_cuts;     /* with it: all machines lose power often */
     bool classic;        /* the consumer group is classic */
     bool heartbeats;     /* the consumer group uses the heartbeats of KIP-848 */
     bool moves;          /* each machine has two disks, and topics move between them */
@@ -366,6 +372,8 @@ void sim_node_boot(struct sim_node *node);
 /* Kill the process. With `power`, the whole machine fails: other nodes are not notified, and
  * unsynced records may be lost. */
 void sim_node_kill(struct sim_node *node, bool power);
+/* Cut the power of a machine, even if its process has ended already. */
+void sim_node_cut_power(struct sim_node *node);
 /* Stop the process cleanly and then call `stopped`, unless the process is killed first. */
 void sim_node_stop(struct sim_node *node, void (*stopped)(struct sim_node *node));
 /* True if, in this node's metadata, every partition has an in-sync or eligible replica among
@@ -606,8 +614,9 @@ void sim_topic_create_partitioned(struct sim *sim, const char *name, int32_t par
 /* Write batches of 13 KB to such a topic, and wait for each acknowledgement. */
 void sim_topic_fill(struct sim *sim, const char *name, int32_t acks, uint32_t batches);
 void sim_keys_create(struct sim *sim);
-/* Write a value or a tombstone for each key, and wait for the acknowledgement. */
-void sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones);
+/* Write a value or a tombstone for each key, and wait for the acknowledgement.
+ * @return the offset of the first one */
+int64_t sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones);
 struct sim_keys sim_keys_stored(const struct sim_node *node);
 
 /* ---- restore.c: each scenario takes the place of the random faults */

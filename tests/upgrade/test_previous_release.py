@@ -1,5 +1,6 @@
 #!/usr/bin/env tests/python
 """A cluster of the previous release is upgraded node by node under load, and then goes back in the same way.
+After a second upgrade it finalizes the feature level.
 
 The previous release is built from the history of this clone in BUILD-previous, which stays for the next run.
 STREAMIT_OLD_BUILD names another build folder instead. The nodes keep the configuration of the previous release.
@@ -15,7 +16,7 @@ import data_folders
 import harness
 from cluster_load import LoadCase
 
-PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.5.1", "33425365"
+PREVIOUS_VERSION, PREVIOUS_COMMIT = "0.6.0", "8467d28a7"
 
 
 def build_previous():
@@ -48,6 +49,11 @@ class PreviousRelease(data_folders.Folders, LoadCase):
     def versions(self, nodes):
         return {[line for line in node.logs() if line["event"] == "ready"][-1]["version"] for node in nodes.running}
 
+    def policies(self, nodes):
+        """The flush.policy that the nodes give the topic of the load, which has no setting of its own."""
+        found = [nodes.ask("topic", "describe", "t", server=node.server) for node in nodes.running]
+        return {each["config"]["flush.policy"]["value"] for each in found}
+
     def test_upgrade_and_back(self):
         build = os.path.abspath(os.environ.get("STREAMIT_OLD_BUILD") or build_previous())
         old, new = os.path.join(build, "bin", "streamitd"), harness.DAEMON
@@ -59,19 +65,25 @@ class PreviousRelease(data_folders.Folders, LoadCase):
 
         nodes, load = self.loaded(sets=data_folders.SETS + data_folders.SNAPSHOTS[1])
         self.assertEqual(self.versions(nodes), {PREVIOUS_VERSION})
+        self.assertEqual(self.policies(nodes), {"onroll"})
         written = self.write(nodes.servers, leader, 3, restart=lambda: None)
 
         self.roll(nodes, load, new, written["settings"])
         for node in nodes.running:  # until a release, both programs report the same version
             self.assertTrue(os.path.samefile(f"/proc/{node.process.pid}/exe", new))
+        self.assertEqual(self.policies(nodes), {"commit"}, "the new default needs no finalization")
         self.check(nodes.servers, leader, written)
         self.write_on(nodes.servers, leader, written)
 
         self.roll(nodes, load, old, written["settings"])
         self.assertEqual(self.versions(nodes), {PREVIOUS_VERSION})
+        self.assertEqual(self.policies(nodes), {"onroll"})
         self.check(nodes.servers, leader, written)
         self.assertEqual([row["value"] for row in self.read(nodes.servers, "stamped", "--group", "readers")], ["new"])
 
+        self.roll(nodes, load, new, written["settings"])
+        self.cli(nodes.servers, "cluster", "finalize-upgrade")
+        load.wait_progress()
         self.settle(nodes, load)
         self.assertEqual((load.history.refused, load.history.unknown), ({}, {}))
 

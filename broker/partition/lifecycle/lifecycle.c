@@ -47,6 +47,7 @@ static void publish_config(struct broker_partition *part, const struct topic_con
 {
     atomic_store(&part->live.max_message_bytes, values->max_message_bytes);
     atomic_store(&part->live.max_decompressed_bytes, (uint32_t)values->max_decompressed_bytes);
+    atomic_store(&part->live.commit_is_stored, values->commit_is_stored);
     atomic_store(&part->live.compacts, topic_config_compacts(values));
     atomic_store(&part->live.validated, values->validated);
     atomic_store(&part->live.append_mode, (uint8_t)values->append_mode);
@@ -167,7 +168,7 @@ void broker_partition_update_config(struct broker_partition *part,
     /* The broker's own checks use the new values at once; storage gets them on the strand. */
     publish_config(part, values);
 
-    if (values->flush_policy == STI_FLUSH_COMMIT) {
+    if (broker_acks_need_sync(part, values)) {
         /* This also covers batches that are appended before the strand applies the change. */
         atomic_store(&part->live.acks_need_sync, true);
     }

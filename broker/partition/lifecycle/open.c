@@ -382,6 +382,18 @@ int broker_log_create_copy(struct broker_partition *part, const struct sti_bindi
     return rc;
 }
 
+/* Acknowledgements also wait for a sync if a change that is not applied yet requests that.
+ * @thread strand    @locks part->mu held */
+static void publish_acks_need_sync(struct broker_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    const struct topic_config *next = part->config.next;
+
+    bool needed = broker_acks_need_sync(part, &part->config.values) ||
+                  (next != NULL && broker_acks_need_sync(part, next));
+    atomic_store(&part->live.acks_need_sync, needed);
+}
+
 void broker_log_switch(struct broker_log *log)
 {
     struct broker_partition *part = log->part;
@@ -393,6 +405,7 @@ void broker_log_switch(struct broker_log *log)
     STI_ASSERT(broker_appends_are_paused(&part->append_pauses) && !part->append.active);
     part->log = broker_log_ref(log);
     part->storage = log->storage;
+    publish_acks_need_sync(part);
     broker_partition_set_disk(part, log->disk);
     atomic_store(&old->is_copy, true);
     atomic_store(&log->is_copy, false);
@@ -439,6 +452,7 @@ static int bind_storage(struct broker_partition *part, const struct sti_storage_
 
     pthread_mutex_lock(&part->mu);
     part->storage = storage;
+    publish_acks_need_sync(part);
     pthread_mutex_unlock(&part->mu);
     return STI_OK;
 }
@@ -1064,10 +1078,9 @@ void broker_settings_run(struct sti_task *task)
     struct broker_log *log = part->log;
     pthread_mutex_unlock(&part->mu);
 
-    bool durable = part->config.values.flush_policy == STI_FLUSH_COMMIT;
     if (log == NULL) {
         /* Nothing can be written, so nothing waits for a sync. */
-        atomic_store(&part->live.acks_need_sync, durable);
+        atomic_store(&part->live.acks_need_sync, broker_acks_need_sync(part, &part->config.values));
         return;
     }
 
@@ -1082,12 +1095,7 @@ void broker_settings_run(struct sti_task *task)
     broker_retention_post(part);
 
     pthread_mutex_lock(&part->mu);
-
-    /* Keep `durable` set if a newer change has requested it in the meantime. */
-    if (part->config.next != NULL && part->config.next->flush_policy == STI_FLUSH_COMMIT) {
-        durable = true;
-    }
-    atomic_store(&part->live.acks_need_sync, durable);
+    publish_acks_need_sync(part);
     pthread_mutex_unlock(&part->mu);
     broker_replication_notify(part); /* batches may no longer need to wait for a sync */
 }

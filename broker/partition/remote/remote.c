@@ -174,8 +174,11 @@ bool broker_storage_settings(struct broker_partition *part, struct sti_storage_s
     STI_ASSERT_ON_STRAND(&part->strand);
 
     topic_config_for_storage(&part->config.values, out);
-    if (broker_must_move(part) && !broker_is_durable(&part->storage)) {
-        out->flush_policy = STI_FLUSH_ONROLL; /* the policy is for the instance that it moves to */
+
+    /* During a move, the policy is for the instance that the replica moves to. */
+    bool leaves_memory = broker_must_move(part) && !broker_is_durable(&part->storage);
+    if (leaves_memory || broker_flush_yields(part, &part->config.values)) {
+        out->flush_policy = STI_FLUSH_ONROLL;
     }
 
     pthread_mutex_lock(&part->mu);

@@ -1,0 +1,204 @@
+/* test_default_flush.c -- the default flush.policy: who waits for which sync, and the journal. */
+#include <stdlib.h>
+#include <time.h>
+
+#include "cluster_fixture.h"
+
+static int setup(void **state)
+{
+    struct fixture *fix = fix_new();
+    struct broker_conf defaults;
+
+    fix_conf_defaults(&defaults);
+    fix->conf.defaults.flush_policy = defaults.defaults.flush_policy;
+    *state = fix;
+    return 0;
+}
+
+static void commit(struct fixture *fix, uint8_t *command, size_t len)
+{
+    struct sti_err err;
+    uint64_t index;
+
+    assert_non_null(command);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
+    free(command);
+}
+
+/* The process of another node registers, or registers again. */
+static void join(struct fixture *fix, int32_t id, uint32_t level, bool syncs)
+{
+    const struct catalog_node node = {.id = id,
+                                      .disk_id = {(uint8_t)id},
+                                      .incarnation = 100 + (uint64_t)id,
+                                      .level = level,
+                                      .syncs = syncs,
+                                      .address = "",
+                                      .rack = "",
+                                      .version = ""};
+    size_t len = 0;
+    uint8_t *command = catalog_encode_register(&(struct catalog_register){.node = &node}, &len);
+    commit(fix, command, len);
+}
+
+static void finalize(struct fixture *fix, uint32_t level)
+{
+    size_t len = 0;
+    uint8_t *command = catalog_encode_level(level, &len);
+    commit(fix, command, len);
+}
+
+/* Create t-0. This node leads it, and the second node follows. */
+static void create_replicated(struct fixture *fix, const struct catalog_setting *setting)
+{
+    const struct catalog_create create = {.name = "t",
+                                          .id = (const uint8_t *)"0123456789abcdef",
+                                          .partitions = 1,
+                                          .replication = 2,
+                                          .replicas = cl_self_second,
+                                          .settings = setting,
+                                          .setting_count = setting != NULL};
+    size_t len = 0;
+    uint8_t *command = catalog_encode_create(&create, &len);
+
+    commit(fix, command, len);
+    fix_wait_idle(fix);
+}
+
+static bool has_durable_ends(struct fixture *fix)
+{
+    return fake_replication_partition(fix->fr, "t", 0).role.durable_ends;
+}
+
+/* The timeout of the test ends the wait. */
+static void wait_durable_ends(struct fixture *fix, bool durable)
+{
+    while (has_durable_ends(fix) != durable) {
+        nanosleep(&(struct timespec){.tv_nsec = 200000}, NULL);
+    }
+}
+
+static void expect_wait_for_own_sync(struct fixture *fix)
+{
+    struct produce_call p;
+
+    produce_init(&p, STI_ACKS_LEADER);
+    produce_add(&p, "t", 0, 1, 10, 0);
+    produce_send(fix, &p);
+    fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
+    assert_int_equal(flag_get(&p.done), 0);
+
+    fake_storage_sync(fix->fs, "t", 0);
+    produce_wait(&p);
+    assert_int_equal(p.rows[0].status, STI_OK);
+    assert_int_equal(p.rows[0].replicas_synced, 1);
+    produce_fini(&p);
+}
+
+static void test_an_older_topic_gets_the_default(void **state)
+{
+    struct fixture *fix = *state;
+    int32_t policy = fix->conf.defaults.flush_policy;
+
+    fix->conf.defaults.flush_policy = STI_FLUSH_ONROLL;
+    cl_start_alone(fix);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
+    fix_stop(fix);
+
+    fix->conf.defaults.flush_policy = policy;
+    cl_start_alone(fix);
+    assert_int_equal(fake_storage_settings(fix->fs).flush_policy, STI_FLUSH_COMMIT);
+    assert_true(has_durable_ends(fix));
+    expect_wait_for_own_sync(fix);
+}
+
+/* A follower of release 0.6.0, or with another default, would never report a sync. */
+static void test_a_leader_waits_only_for_followers_that_sync(void **state)
+{
+    struct fixture *fix = *state;
+
+    cl_start_alone(fix);
+    join(fix, SECOND, CATALOG_LEVEL, /* syncs */ false);
+    create_replicated(fix, NULL);
+    assert_false(has_durable_ends(fix));
+    expect_wait_for_own_sync(fix);
+
+    join(fix, SECOND, CATALOG_LEVEL, /* syncs */ true);
+    wait_durable_ends(fix, true);
+    join(fix, SECOND, CATALOG_LEVEL, /* syncs */ false);
+    wait_durable_ends(fix, false);
+}
+
+static void test_a_stored_policy_binds_every_follower(void **state)
+{
+    struct fixture *fix = *state;
+
+    cl_start_alone(fix);
+    join(fix, SECOND, CATALOG_LEVEL, /* syncs */ false);
+    create_replicated(fix, &(struct catalog_setting){.key = "flush.policy", .value = "commit"});
+    assert_true(has_durable_ends(fix));
+}
+
+static bool append_may_journal(struct fixture *fix)
+{
+    expect_wait_for_own_sync(fix);
+    return (fake_storage_get(fix->fs, &fix->fs->append_flags) & STI_APPEND_MAY_JOURNAL) != 0;
+}
+
+static void test_the_journal_waits_for_its_level(void **state)
+{
+    struct fixture *fix = *state;
+
+    /* The older node keeps the new cluster from finalizing the highest level by itself. */
+    const struct catalog_node old = {.id = SECOND,
+                                     .disk_id = {SECOND},
+                                     .incarnation = 100 + SECOND,
+                                     .level = CATALOG_LEVEL_SHARED_JOURNAL - 1,
+                                     .address = "",
+                                     .rack = "",
+                                     .version = ""};
+    size_t len = 0;
+    uint8_t *command = catalog_encode_register(&(struct catalog_register){.node = &old}, &len);
+    fake_metadata_append(fix->fm, command, len);
+    free(command);
+
+    cl_start_alone(fix);
+    finalize(fix, CATALOG_LEVEL_SHARED_JOURNAL - 1);
+    cl_create(fix, "t", cl_self, 1);
+    assert_false(append_may_journal(fix));
+
+    join(fix, SECOND, CATALOG_LEVEL, /* syncs */ true);
+    finalize(fix, CATALOG_LEVEL_SHARED_JOURNAL);
+    assert_true(append_may_journal(fix));
+}
+
+/* Such an engine refuses any other policy, and sends no event for a sync. */
+static void test_the_default_yields_on_storage_that_cannot_sync(void **state)
+{
+    struct fixture *fix = *state;
+
+    fix->fs->vtable.iface.caps &= ~(uint64_t)STI_STORAGE_DURABLE;
+    fix_start(fix);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fake_storage_settings(fix->fs).flush_policy, STI_FLUSH_ONROLL);
+    assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
+
+    assert_int_equal(fix_alter(fix, "t", -1, "flush.policy", "commit"), STI_E_UNSUPPORTED);
+    assert_int_equal(fix_alter(fix, "t", -1, "flush.ms", "1000"), STI_E_UNSUPPORTED);
+    assert_int_equal(fix_alter(fix, "t", 2, NULL, NULL), STI_OK);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(an_older_topic_gets_the_default),
+        TEST(a_leader_waits_only_for_followers_that_sync),
+        TEST(a_stored_policy_binds_every_follower),
+        TEST(the_journal_waits_for_its_level),
+        TEST(the_default_yields_on_storage_that_cannot_sync),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
