@@ -74,13 +74,15 @@ def read_journal(path):
 
 class File:
     """`data` is what is known to last; `pending` are changes since, oldest first: (number, "write", pos, bytes) or
-    (number, "size", n). Those below `dropped` were lost by a sync that failed."""
+    (number, "size", n). The writes below `dropped` were lost by a sync that failed. Once a later sync has ended,
+    only `cached` has them: it is `data` as readers see it."""
 
     def __init__(self, data=b""):
         self.data = bytearray(data)
         self.pending = []
         self.allocated = 0  # space was reserved below this position
         self.dropped = -1
+        self.cached = None
 
     def _apply(self, data, change):
         if change[1] == "write":
@@ -96,17 +98,19 @@ class File:
                 data.extend(bytes(size - len(data)))
 
     def synced(self, before):
-        rest = []
-        for change in self.pending:
-            if change[0] < before and change[0] > self.dropped:
-                self._apply(self.data, change)
-            else:
-                rest.append(change)
-        self.pending = rest
+        if self.dropped >= 0 and self.cached is None:
+            self.cached = bytearray(self.data)
+        while self.pending and self.pending[0][0] < before:
+            change = self.pending.pop(0)
+            if self.cached is not None:
+                self._apply(self.cached, change)
+            if change[1] == "write" and change[0] <= self.dropped:  # only the size lasts
+                change = (change[0], "size", max(len(self.data), change[2] + len(change[3])))
+            self._apply(self.data, change)
 
     def now(self):
         """As a reader sees it while the power is on."""
-        data = bytearray(self.data)
+        data = bytearray(self.data if self.cached is None else self.cached)
         for change in self.pending:
             self._apply(data, change)
         return bytes(data)
@@ -240,6 +244,9 @@ class Disk:
             self.objects[r.other].pending.append((number, None, r.name, self.objects[r.id]))
         elif op in (UNLINK, RMDIR):
             self.objects[r.other].pending.append((number, r.name, None, None))
+        elif op == RENAME and r.pos != r.other:  # each folder keeps its half, or not
+            self.objects[r.other].pending.append((number, r.name, None, None))
+            self.objects[r.pos].pending.append((number, None, r.name2, self.objects[r.id]))
         elif op == RENAME:
             self.objects[r.other].pending.append((number, r.name, r.name2, self.objects[r.id]))
         elif op == WRITE and r.data:  # a write of no bytes does not extend the file

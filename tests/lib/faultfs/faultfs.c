@@ -591,14 +591,15 @@ static int rename_any(int from_dir, const char *from, int to_dir, const char *to
 
     faultfs_lock();
     uint64_t folder = parent_of(full);
-    if (flags != 0 || parent_of(target) != folder) {
-        faultfs_fail("only a plain rename within a folder is modelled", full);
+    uint64_t target_folder = parent_of(target);
+    if (flags != 0) {
+        faultfs_fail("only a plain rename is modelled", full);
     }
 
     struct faultfs_record *record = NULL;
     if (fstatat(from_dir, from, &st, AT_SYMLINK_NOFOLLOW) == 0) {
-        record = faultfs_note(FAULTFS_RENAME, faultfs_id_of(st.st_ino), folder, 0, leaf_of(full),
-                              leaf_of(target), NULL, 0, NULL);
+        record = faultfs_note(FAULTFS_RENAME, faultfs_id_of(st.st_ino), folder, target_folder,
+                              leaf_of(full), leaf_of(target), NULL, 0, NULL);
     }
 
     long rc = syscall(SYS_renameat2, from_dir, from, to_dir, to, flags);

@@ -25,7 +25,7 @@ enum faultfs_op {
     FAULTFS_MKDIR = 4,     /* id, other = folder, name */
     FAULTFS_UNLINK = 5,    /* id, other = folder, name */
     FAULTFS_RMDIR = 6,     /* id, other = folder, name */
-    FAULTFS_RENAME = 7,    /* id, other = folder, name -> name2 */
+    FAULTFS_RENAME = 7,    /* id, other = folder, name -> name2 in the folder pos */
     FAULTFS_WRITE = 8,     /* id, pos, data; result = bytes written */
     FAULTFS_TRUNC = 9,     /* id, pos = new size */
     FAULTFS_FALLOC = 10,   /* id, pos, other = length */
