@@ -1,5 +1,6 @@
 set(storage_mmap_sources plugin.c folder.c store.c partition.c sizes.c segment.c file.c index.c log.c view.c read.c tail_cache.c time_lookup.c
-  flush.c journal.c journal_replay.c truncate.c replace.c recovery.c epochs.c checkpoint.c blob.c disk.c space.c spare.c corruption.c scrub.c verify.c)
+  flush.c sync_time.c journal.c journal_file.c journal_member.c journal_read.c journal_replay.c
+  truncate.c replace.c recovery.c epochs.c checkpoint.c blob.c disk.c space.c spare.c corruption.c scrub.c verify.c)
 streamit_plugin(storage_mmap ${storage_mmap_sources} LINK streamit_batch streamit_engine)
 
 # The same sources for the tests, with fault points.
@@ -45,6 +46,12 @@ target_link_options(test_storage_mmap_names PRIVATE -Wl,--wrap=openat64,--wrap=m
 streamit_unit_test(test_storage_mmap_sync_order tests/test_sync_order.c
   LINK storage_fixture storage_mmap_tested streamit_file_trace)
 target_compile_definitions(test_storage_mmap_sync_order PRIVATE STI_FAULT_TESTED=1)
+
+# Power cuts during random histories.
+add_executable(random_life tests/random_life.c)
+target_link_libraries(random_life PRIVATE streamit_flags storage_fixture storage_mmap_tested lib_base)
+set_target_properties(random_life PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
+streamit_test(storage_mmap_power_cuts LABELS unit one_thread long_form COMMAND tests/test_power_cuts.py)
 
 # A life that ends, or fails, at every fault point.
 add_library(storage_script STATIC EXCLUDE_FROM_ALL tests/fault_script.c)

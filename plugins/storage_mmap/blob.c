@@ -5,6 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "journal.h"
 #include "storage_mmap.h"
 
 enum { BLOB_BYTES_MAX = 1 << 30, BLOB_NAME_MAX = 64 };
@@ -21,8 +22,8 @@ static bool name_ok(const char *name)
 {
     static const char *const taken[] = {STI_FILE_META, STI_FILE_RECOVERY, STI_FILE_LOG_START,
                                         STI_FILE_DAMAGE, SEGLOG_FILE_SYNC_FAILED};
-    static const char *const suffixes[] = {".log",  ".index", ".timeindex",
-                                           ".swap", ".tmp",   SEGLOG_START_SUFFIX};
+    static const char *const suffixes[] = {
+        ".log", ".index", ".timeindex", ".swap", ".tmp", SEGLOG_START_SUFFIX, SEGLOG_TOKEN_SUFFIX};
 
     size_t len = strlen(name);
     if (len < 1 || len > BLOB_NAME_MAX || name[0] == '.' ||

@@ -37,6 +37,7 @@ enum {
     VICTIM_SCAN_MAX = 32, /* files looked at to find one to close */
     EVICT_MAX = 32,       /* files that are evicted at once */
     FILES_MIN = 16,       /* may be open under any limit on descriptors */
+    ANCHORS_MAX = 16384,  /* a quarter of the maps that Linux allows by default */
     LIMIT_CHECK_US = 100000
 };
 
@@ -84,6 +85,18 @@ int seglog_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_
         copied_bytes += (uint64_t)n;
     }
 
+    return 0;
+}
+
+int seglog_pwrite(int fd, const uint8_t *data, size_t len, uint64_t pos)
+{
+    for (size_t done = 0; done < len;) {
+        ssize_t n = pwrite(fd, data + done, len - done, (off_t)(pos + done));
+        if (n == 0 || (n < 0 && errno != EINTR)) {
+            return n == 0 ? EIO : errno;
+        }
+        done += (size_t)MAX(n, 0);
+    }
     return 0;
 }
 
@@ -278,8 +291,41 @@ void seglog_file_drop(struct sti_storage_partition *part, struct seglog_segment 
 {
     pthread_mutex_lock(&part->mu);
     struct seglog_file *file = seglog_file_detach(seg);
+    seglog_file_unanchor(part->store, seg);
     pthread_mutex_unlock(&part->mu);
     seglog_file_release(file);
+}
+
+void seglog_file_unanchor(struct seglog_store *store, struct seglog_segment *seg)
+{
+    if (seg->anchor != NULL) {
+        (void)munmap(seg->anchor, 1);
+        seg->anchor = NULL;
+        atomic_fetch_sub(&store->anchor_count, 1);
+    }
+}
+
+/* Before an eviction, give the segment an `anchor` if it needs one. If that fails, its sync must
+ * come soon.
+ * @locks part->mu held */
+static void anchor(struct sti_storage_partition *part, struct seglog_segment *seg)
+{
+    bool needed = atomic_load(&part->member.has_entries) && seg->synced_size < seg->size;
+    if (!needed || seg->anchor != NULL || part->poisoned) {
+        return;
+    }
+
+    void *map = MAP_FAILED;
+    if (atomic_load(&part->store->anchor_count) < ANCHORS_MAX) {
+        map = mmap(NULL, 1, PROT_NONE, MAP_PRIVATE, seg->file->log_fd, 0);
+    }
+
+    if (map == MAP_FAILED) {
+        seglog_flush_direct(part, part->written_end);
+    } else {
+        seg->anchor = map;
+        atomic_fetch_add(&part->store->anchor_count, 1);
+    }
 }
 
 /* Detach a file and move it to `evicted`, unless it is pinned or detached already. If write_mu is
@@ -298,6 +344,7 @@ static bool evict_one(struct seglog_file *file, struct list *evicted)
     pthread_mutex_lock(&part->mu);
     struct seglog_segment *seg = file->seg;
     if (seg != NULL && !seg->pinned) {
+        anchor(part, seg);
         gone = seglog_file_detach(seg);
     }
     pthread_mutex_unlock(&part->mu);
@@ -536,6 +583,8 @@ static void evict_run(struct seglog_job *job)
         store->crowded_us = 0;
         store->host->health(store->host->ctx, "open_segments", STI_HEALTH_OK, "");
     }
+
+    seglog_sync_time_expire(store, store->file_count == 0 ? now : now - MIN(idle_us, now));
 
     if (store->stopping || store->file_count == 0) {
         /* An idle instance has no timer. The next open creates one. */

@@ -5,11 +5,12 @@
  * completes the waiting requests. It repeats while more is requested, so appends that arrive during
  * a sync share the next one. The flush policy decides when the target is raised:
  *
- *   - commit: after every append. If the job is idle, the writer runs the first sync itself.
+ *   - commit: after every append that the journal does not take (journal.h), at a roll, and when a
+ *     file of the journal retires.
  *   - interval: when the timer fires that the first unsynced append has armed.
  *   - onroll: at a roll, up to the base offset of the new segment.
  *
- * With `interval` and `onroll`, an append also raises the target once a few MB are unsynced.
+ * With every policy, an append also raises the target once a few MB are unsynced.
  * Syncing a whole segment at once would keep the file system so busy that appends to the
  * next segment would wait. Small logs are exempt, unless the append has STI_APPEND_SYNC_SOON, which
  * also lowers that amount.
@@ -25,9 +26,6 @@
  * A log without readers (STI_APPEND_NO_READERS) drops a closed segment from the page cache once it
  * is synced, so that the next writes reuse its pages (decisions/replication.md#speed). The active
  * segment stays cached, because recovery and a new leader read it.
- *
- * With `commit`, the job may run in the journal instead (journal.h). The synced end is then ahead
- * of the synced size of the active segment.
  *
  * A failed sync poisons the partition and is never retried, because Linux may have dropped the
  * pages and forgotten the error. The recovery point follows the synced end by whole segments.
@@ -53,14 +51,16 @@ enum {
     RETRY_US = 100000             /* delay after a lack of descriptors or memory */
 };
 
-/* Acknowledgements wait for the syncs of the policy `commit` and for sync requests, so these have
- * their own queue.
- * @locks part->mu held */
+/* True if acknowledgements wait for the next sync. @locks part->mu held */
+static bool is_awaited(const struct sti_storage_partition *part)
+{
+    return part->direct_end > part->durable_end || part->waiters != NULL;
+}
+
+/* Awaited syncs have their own queue. @locks part->mu held */
 static struct fair_queue *sync_queue(const struct sti_storage_partition *part)
 {
-    bool commits =
-        part->settings.flush_policy == STI_FLUSH_COMMIT && part->synced_end < part->written_end;
-    return commits || part->waiters != NULL ? &part->store->urgent_syncs : &part->store->fair_queue;
+    return is_awaited(part) ? &part->store->urgent_syncs : &part->store->fair_queue;
 }
 
 /* If its sync is now urgent, replace a job that waits in the background with an idle one.
@@ -83,28 +83,16 @@ static void leave_background(struct sti_storage_partition *part)
     }
 }
 
-/* True if a sync is requested, or a draining journal needs the segment synced.
- * @locks part->mu held */
+/* @locks part->mu held */
 static bool is_sync_due(const struct sti_storage_partition *part)
 {
     if (part->sync_target > part->synced_end || part->waiters != NULL) {
         return true;
     }
 
-    bool pins_journal = part->member != NULL && part->member->pin != NULL;
-    return pins_journal && part->store->journal->draining && !part->poisoned;
-}
-
-/* @return false if the sync that is due cannot use the journal
- * @locks part->mu held */
-static bool post_to_journal(struct sti_storage_partition *part)
-{
-    struct seglog_unsynced range;
-    bool may = seglog_flush_may_journal(part, &range);
-    if (may) {
-        seglog_journal_post(part->sync_job);
-    }
-    return may;
+    /* After a sync by the writer, the event is left to the job. */
+    bool unnotified = part->notified_end < part->durable_end && !part->notifying;
+    return (part->member.unsettled || unnotified) && !part->poisoned;
 }
 
 /* Raise the sync target, and post the job if it has work. @locks part->mu held */
@@ -121,11 +109,7 @@ static void request_locked(struct sti_storage_partition *part, int64_t until)
     }
 
     /* A posted or running job sees the new target before it becomes idle. */
-    if (atomic_load(&part->sync_job->state) != SEGLOG_JOB_IDLE) {
-        return;
-    }
-
-    if (!post_to_journal(part)) {
+    if (atomic_load(&part->sync_job->state) == SEGLOG_JOB_IDLE) {
         seglog_job_post(part->sync_job, sync_queue(part));
     }
 }
@@ -137,6 +121,12 @@ void seglog_flush_request(struct sti_storage_partition *part, int64_t until)
         request_locked(part, until);
     }
     pthread_mutex_unlock(&part->mu);
+}
+
+void seglog_flush_direct(struct sti_storage_partition *part, int64_t until)
+{
+    part->direct_end = MAX(part->direct_end, until);
+    request_locked(part, until);
 }
 
 /* @locks part->mu held */
@@ -153,32 +143,21 @@ static bool exceeds_unsynced_limit(const struct sti_storage_partition *part)
     return seg->size - seg->synced_size >= UNSYNCED_BYTES_MAX && !is_small(part);
 }
 
-bool seglog_flush_appended(struct sti_storage_partition *part, bool may_sync_inline)
+void seglog_flush_appended(struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
 
-    bool commits = part->settings.flush_policy == STI_FLUSH_COMMIT;
-    if (commits) {
-        leave_background(part);
+    if (part->direct_end > part->durable_end) {
+        request_locked(part, part->direct_end);
     }
 
-    bool writer_syncs = commits && may_sync_inline && !part->sync_paused && part->waiters == NULL;
-    if (writer_syncs && atomic_load(&part->sync_job->state) == SEGLOG_JOB_IDLE) {
-        /* The writer takes the place of the job, so that no second sync can start. */
-        part->sync_target = part->written_end;
-        atomic_store(&part->sync_job->state, SEGLOG_JOB_RUNNING);
-        return true;
-    }
-
-    if (commits || exceeds_unsynced_limit(part)) {
+    if (exceeds_unsynced_limit(part)) {
         request_locked(part, part->written_end);
     } else if (part->settings.flush_policy == STI_FLUSH_INTERVAL && !part->sync_paused &&
                atomic_load(&part->tick_job->state) == SEGLOG_JOB_IDLE) {
         seglog_job_arm(part->tick_job, sti_now_us(part->store->host) +
                                            (uint64_t)part->settings.flush_interval_ms * 1000u);
     }
-
-    return false;
 }
 
 void seglog_flush_soon(struct sti_storage_partition *part)
@@ -196,8 +175,12 @@ void seglog_flush_opened(struct sti_storage_partition *part)
         /* Every policy syncs closed segments. */
         request_locked(part, seglog_segment_active(part)->base_offset);
         if (part->settings.flush_policy != STI_FLUSH_ONROLL) {
-            (void)seglog_flush_appended(part, /* may_sync_inline */ false);
+            seglog_flush_appended(part);
         }
+    }
+
+    if (!part->corrupt && part->member.unsettled) {
+        request_locked(part, 0);
     }
     pthread_mutex_unlock(&part->mu);
 }
@@ -333,7 +316,7 @@ static bool next_target(const struct sti_storage_partition *part, int64_t until,
     return true;
 }
 
-static int sync_fd(struct sti_storage_partition *part, int fd)
+static int sync_fd(struct sti_storage_partition *part, int fd, bool awaited)
 {
     uint64_t begin = sti_now_us(part->store->host);
     int rc = STI_FAULT("flush.before_sync");
@@ -342,7 +325,7 @@ static int sync_fd(struct sti_storage_partition *part, int fd)
     }
 
     STI_CRASH_POINT("flush.after_sync");
-    sti_histogram_record(part->store->metrics.sync_us, sti_now_us(part->store->host) - begin);
+    seglog_sync_timed(part->store, begin, awaited);
     sti_metric_add(rc == 0 ? part->store->metrics.syncs : part->store->metrics.sync_errors, 1);
     return rc;
 }
@@ -370,14 +353,11 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
     /* Read `cut` before the sync, which does not cover a later truncation. */
     pthread_mutex_lock(&part->mu);
     uint64_t cut = part->segs[seglog_segment_find(part, target->base_offset)]->cut;
-    bool commits = part->settings.flush_policy == STI_FLUSH_COMMIT; /* writers wait for the sync */
-    bool drops = target->closed && atomic_load(&part->no_readers) && !commits;
+    bool awaited = part->direct_end > part->durable_end;
+    bool drops = target->closed && atomic_load(&part->no_readers) && !awaited;
     pthread_mutex_unlock(&part->mu);
 
-    /* The number of concurrent syncs decides whether the journal is used. */
-    seglog_journal_count_sync(part->store->journal, commits ? 1 : 0);
-    rc = sync_fd(part, file->log_fd);
-    seglog_journal_count_sync(part->store->journal, commits ? -1 : 0);
+    rc = sync_fd(part, file->log_fd, awaited);
 
     /* Only clean pages can be dropped, so this follows the sync. */
     if (rc == 0 && drops) {
@@ -397,24 +377,16 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
         if (seg->cut == cut) {
             seg->cut = 0;
         }
+        if (seg->synced_size == seg->size) {
+            seglog_file_unanchor(part->store, seg);
+        }
     }
     pthread_mutex_unlock(&part->mu);
-
-    seglog_journal_unpin(part, target->base_offset);
     return STI_OK;
 }
 
-int seglog_flush_active(struct sti_storage_partition *part, struct sti_err *err)
-{
-    STI_ASSERT_LOCKED(&part->write_mu);
-    const struct seglog_segment *seg = seglog_segment_active(part);
-    const struct target target = {
-        .base_offset = seg->base_offset, .serial = seg->serial, .size = seg->size};
-    return sync_segment(part, &target, err);
-}
-
-/* Sync the folder if it has changed. Data in a new segment is durable only once its name is. */
-static int sync_folder(struct sti_storage_partition *part, struct sti_err *err)
+/* Data in a new segment is synced only once its name is. */
+int seglog_flush_folder(struct sti_storage_partition *part, struct sti_err *err)
 {
     /* Clear the flag first, so that a file that is created during the sync sets it again. */
     pthread_mutex_lock(&part->mu);
@@ -463,7 +435,7 @@ int seglog_flush_now(struct sti_storage_partition *part, int64_t until, struct s
     } while (more && rc == STI_OK && (target.end_offset < until || target.closed));
 
     if (rc == STI_OK) {
-        rc = sync_folder(part, err);
+        rc = seglog_flush_folder(part, err);
     }
     if (rc == STI_OK && STI_FAULT("flush.before_publish") != 0) {
         rc = sti_err_set(err, STI_E_IO, "%s: fault", part->name);
@@ -471,19 +443,23 @@ int seglog_flush_now(struct sti_storage_partition *part, int64_t until, struct s
 
     /* If a write failed meanwhile, a successful sync proves nothing. */
     pthread_mutex_lock(&part->mu);
-    if (rc == STI_OK && !part->poisoned && target.end_offset > part->synced_end) {
-        part->synced_end = target.end_offset;
+    if (rc == STI_OK && !part->poisoned) {
+        part->synced_end = MAX(part->synced_end, target.end_offset);
+        seglog_member_synced(part);
     }
     pthread_mutex_unlock(&part->mu);
     return rc;
 }
 
-/* Move the recovery point to the start of the segment that holds the synced end. */
+/* Move the recovery point to the start of the segment that holds the synced end. With `commit`,
+ * this also writes the first checkpoint after an open, so that no append waits for it. */
 static void advance_recovery_point(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     int64_t point = part->segs[seglog_segment_find(part, part->synced_end)]->base_offset;
-    bool due = point > part->recovery_point && !part->corrupt && !part->poisoned;
+    bool moves = point > part->recovery_point;
+    bool records_boot = !part->boot_recorded && part->settings.flush_policy == STI_FLUSH_COMMIT;
+    bool due = (moves || records_boot) && !part->corrupt && !part->poisoned;
     pthread_mutex_unlock(&part->mu);
 
     if (!due) {
@@ -492,8 +468,10 @@ static void advance_recovery_point(struct sti_storage_partition *part)
 
     pthread_mutex_lock(&part->side_mu);
     int rc = STI_FAULT("flush.before_recovery_point");
-    if (rc == 0) {
+    if (rc == 0 && moves) {
         rc = seglog_checkpoint_write(part, point, SEGLOG_CHECKPOINT_DURABLE);
+    } else if (rc == 0) { /* after a failure, the next sync retries */
+        (void)seglog_checkpoint_write(part, part->recovery_point, SEGLOG_CHECKPOINT_BOOT_ID);
     }
 
     STI_CRASH_POINT("flush.after_recovery_point");
@@ -506,14 +484,25 @@ static void advance_recovery_point(struct sti_storage_partition *part)
     }
 }
 
-/* Report a new synced end, and update the checkpoint.
- * @thread the sync job, or the writer while the job is paused */
-static void notify_synced(struct sti_storage_partition *part, int64_t end)
+void seglog_flush_notify(struct sti_storage_partition *part)
 {
-    if (part->events != NULL && part->events->synced != NULL) {
-        part->events->synced(part->events_ctx, end);
+    STI_ASSERT_LOCKED(&part->mu);
+
+    /* The journal and the sync job both come here, and the events must not overlap. */
+    if (part->notifying) {
+        return;
     }
-    advance_recovery_point(part);
+
+    part->notifying = true;
+    while (part->notified_end < part->durable_end) {
+        int64_t end = part->notified_end = part->durable_end;
+        if (part->events != NULL && part->events->synced != NULL) {
+            pthread_mutex_unlock(&part->mu);
+            part->events->synced(part->events_ctx, end);
+            pthread_mutex_lock(&part->mu);
+        }
+    }
+    part->notifying = false;
 }
 
 /* Return the end of the next step of a sync up to `until`. @locks part->mu held */
@@ -529,8 +518,8 @@ static int64_t step_end(const struct sti_storage_partition *part, int64_t until)
     return i < part->seg_count ? MIN(part->segs[i]->base_offset, until) : until;
 }
 
-/* Sync up to `until`, and report each new synced end. A backlog of many segments is reported in
- * steps, because the broker takes a long silence for a hung disk.
+/* Sync up to `until`, report each new durable end, and settle the token. A backlog of many segments
+ * is reported in steps, because the broker takes a long silence for a hung disk.
  * @thread the sync job, or the writer while the job is paused */
 static int sync_in_steps(struct sti_storage_partition *part, int64_t until, struct sti_err *err)
 {
@@ -542,14 +531,18 @@ static int sync_in_steps(struct sti_storage_partition *part, int64_t until, stru
 
         int rc = seglog_flush_now(part, step, err);
         pthread_mutex_lock(&part->mu);
-        int64_t end = part->synced_end;
+        bool moved = part->synced_end > before;
+        seglog_flush_notify(part);
         pthread_mutex_unlock(&part->mu);
 
-        if (rc == STI_OK && end > before) {
-            notify_synced(part, end);
-        }
-        if (rc != STI_OK || step == until) {
+        if (rc != STI_OK) {
             return rc;
+        }
+        if (moved) {
+            advance_recovery_point(part);
+        }
+        if (step == until) {
+            return seglog_token_settle(part, err);
         }
     }
 }
@@ -568,41 +561,61 @@ void seglog_flush_complete(struct seglog_waiter *waiters, int status, int64_t sy
     }
 }
 
-bool seglog_flush_needed_after_cut(const struct sti_storage_partition *part,
-                                   const struct sti_storage_append *op)
+/* The bytes after the durable end. @locks part->mu held */
+static uint64_t undurable_bytes(const struct sti_storage_partition *part)
+{
+    uint64_t bytes = 0;
+    for (uint32_t i = seglog_segment_find(part, part->durable_end); i < part->seg_count; i++) {
+        const struct seglog_segment *seg = part->segs[i];
+
+        /* The name of a segment after the durable end may not be durable yet. */
+        bool is_later = seg->base_offset > part->durable_end;
+        bytes += seg->size - (is_later ? 0 : MAX(seg->synced_size, seg->journaled_size));
+    }
+    return bytes;
+}
+
+bool seglog_flush_must_precede(const struct sti_storage_partition *part,
+                               const struct sti_storage_append *op, uint64_t len)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    return seglog_segment_active(part)->cut != 0 && op->batch_count > 0 &&
-           (part->settings.flush_policy == STI_FLUSH_COMMIT ||
-            op->batches[0]->leader_epoch <= part->cut_epoch);
+    bool commits = part->settings.flush_policy == STI_FLUSH_COMMIT;
+
+    if (part->poisoned || op->batch_count == 0) {
+        return false;
+    }
+    if (part->member.must_revoke) {
+        return true;
+    }
+    if (seglog_segment_active(part)->cut != 0 &&
+        (commits || op->batches[0]->leader_epoch <= part->cut_epoch)) {
+        return true;
+    }
+
+    /* An append that alone exceeds the limit syncs between its batches: see write_groups. */
+    uint64_t bytes = commits ? undurable_bytes(part) : 0;
+    return bytes > 0 && bytes + len > (uint64_t)part->store->conf->flush_group_bytes_max;
+}
+
+static bool must_precede_now(struct sti_storage_partition *part,
+                             const struct sti_storage_append *op, uint64_t len)
+{
+    pthread_mutex_lock(&part->mu);
+    bool must = seglog_flush_must_precede(part, op, len);
+    pthread_mutex_unlock(&part->mu);
+    return must;
 }
 
 int seglog_flush_group(struct sti_storage_partition *part, const struct sti_storage_append *op,
-                       uint64_t more, struct sti_err *err)
+                       uint64_t len, struct sti_err *err)
 {
-    uint64_t unsynced = 0;
-    uint64_t group_max = (uint64_t)part->store->conf->flush_group_bytes_max;
-
-    pthread_mutex_lock(&part->mu);
-    bool applies = part->settings.flush_policy == STI_FLUSH_COMMIT && !part->poisoned;
-    for (uint32_t i = seglog_segment_find(part, part->synced_end); applies && i < part->seg_count;
-         i++) {
-        const struct seglog_segment *seg = part->segs[i];
-        /* The name of a segment after the synced end may not be durable yet. */
-        unsynced += seg->size - (seg->base_offset > part->synced_end ? 0 : seg->synced_size);
-    }
-
-    bool cut = seglog_flush_needed_after_cut(part, op) && !part->poisoned;
-    pthread_mutex_unlock(&part->mu);
-
-    /* An append that alone exceeds the limit syncs between its batches: see write_groups. */
-    bool group_full = applies && unsynced > 0 && unsynced + more > group_max;
-    if (!cut && !group_full) {
+    if (!must_precede_now(part, op, len)) {
         return STI_OK;
     }
 
+    /* The pause waits for the running sync, which is often enough. */
     seglog_flush_pause(part);
-    int rc = sync_in_steps(part, INT64_MAX, err);
+    int rc = must_precede_now(part, op, len) ? sync_in_steps(part, INT64_MAX, err) : STI_OK;
     if (rc != STI_OK && !seglog_is_retriable(rc)) {
         /* The job stays paused, so that it cannot retry before the caller poisons the partition. */
         return sti_err_wrap(err, STI_E_IO, "before an append");
@@ -619,8 +632,9 @@ int seglog_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
     /* A truncation needs a sync too, even if all records are synced. */
     pthread_mutex_lock(&part->mu);
     bool poisoned = part->poisoned;
-    bool synced = part->synced_end >= part->written_end && seglog_segment_active(part)->cut == 0;
-    int64_t end = part->synced_end;
+    bool is_cut = seglog_segment_active(part)->cut != 0 || part->member.must_revoke;
+    bool synced = part->durable_end >= part->written_end && !is_cut;
+    int64_t end = part->durable_end;
 
     if (!poisoned && !synced) {
         waiter->op = op;
@@ -697,16 +711,16 @@ static int run_round(struct sti_storage_partition *part, int64_t until,
     }
 
     pthread_mutex_lock(&part->mu);
-    int64_t end = part->synced_end;
+    int64_t end = part->durable_end;
     pthread_mutex_unlock(&part->mu);
 
     seglog_flush_complete(waiters, rc, end, &err);
     return rc;
 }
 
-/* Sync while more is requested. After `rounds_max` syncs, post the job again.
+/* Sync while more is requested. After ROUNDS_MAX syncs, post the job again.
  * @locks none; the job is RUNNING on this thread */
-static void run_rounds(struct sti_storage_partition *part, int rounds_max)
+static void run_rounds(struct sti_storage_partition *part)
 {
     STI_ASSERT(part->sync_job->state == SEGLOG_JOB_RUNNING);
     struct seglog_job *job = part->sync_job;
@@ -719,18 +733,13 @@ static void run_rounds(struct sti_storage_partition *part, int rounds_max)
             break;
         }
 
-        /* The journal takes the job over, and returns it in seglog_flush_journaled. */
-        if (post_to_journal(part)) {
-            break;
-        }
-
-        if (round == rounds_max) {
+        if (round == ROUNDS_MAX) {
             seglog_job_post(job, sync_queue(part));
             break;
         }
 
         /* Requests that arrive during this sync may need later data, so they wait for the next. */
-        int64_t until = part->sync_target;
+        int64_t until = part->member.unsettled ? part->written_end : part->sync_target;
         struct seglog_waiter *waiters = part->waiters;
         part->waiters = NULL;
         pthread_mutex_unlock(&part->mu);
@@ -750,65 +759,7 @@ static void run_rounds(struct sti_storage_partition *part, int rounds_max)
 void seglog_flush_run(struct seglog_job *job)
 {
     write_behind(job->part);
-    run_rounds(job->part, ROUNDS_MAX);
-}
-
-void seglog_flush_inline(struct sti_storage_partition *part)
-{
-    run_rounds(part, 1);
-}
-
-bool seglog_flush_may_journal(const struct sti_storage_partition *part, struct seglog_unsynced *out)
-{
-    STI_ASSERT_LOCKED(&part->mu);
-    const struct seglog_member *member = part->member;
-
-    if (member == NULL || member->refused || part->sync_paused || part->poisoned) {
-        return false;
-    }
-
-    /* The journal cannot make the name of a file durable, and completes no sync requests. */
-    if (part->dir_dirty || part->waiters != NULL) {
-        return false;
-    }
-    if (!seglog_journal_is_wanted(part->store->journal)) {
-        return false;
-    }
-
-    /* Only the active segment is a member, so all earlier ones must be synced. */
-    struct target target;
-    if (!next_target(part, part->sync_target, &target) || target.closed) {
-        return false;
-    }
-
-    const struct seglog_segment *seg = seglog_segment_active(part);
-    STI_ASSERT(seg->base_offset == member->base_offset && seg->size >= member->size);
-    out->end_offset = target.end_offset;
-    out->pos = MAX(seg->synced_size, member->size);
-    out->len = seg->size - out->pos;
-    return seg->cut == 0 && out->len > 0 && out->len <= SEGLOG_ENTRY_BYTES_MAX;
-}
-
-void seglog_flush_journaled(struct sti_storage_partition *part,
-                            const struct seglog_unsynced *synced)
-{
-    pthread_mutex_lock(&part->mu);
-    bool moves = synced != NULL && !part->poisoned;
-    if (moves) {
-        part->member->size = synced->pos + synced->len;
-        part->synced_end = synced->end_offset;
-    } else if (part->member != NULL) {
-        /* Otherwise the job would return to the journal at once. */
-        part->member->refused = true;
-    }
-    pthread_mutex_unlock(&part->mu);
-
-    if (moves) {
-        notify_synced(part, synced->end_offset);
-    }
-
-    /* Only post what is due: a sync on this thread would delay all other members. */
-    run_rounds(part, 0);
+    run_rounds(job->part);
 }
 
 void seglog_flush_pause(struct sti_storage_partition *part)
@@ -832,7 +783,7 @@ void seglog_flush_resume(struct sti_storage_partition *part)
     request_locked(part, part->sync_target);
 
     if (part->synced_end < part->written_end) {
-        (void)seglog_flush_appended(part, /* may_sync_inline */ false);
+        seglog_flush_appended(part);
     }
     pthread_mutex_unlock(&part->mu);
 }

@@ -1,696 +1,522 @@
-/* journal.c -- writes, drains and deletes the journal, and keeps its members. See journal.h.
+/* journal.c -- collects entries in frames, and runs the task that syncs them. See journal.h.
  *
- * One task at a time takes the posted sync jobs, and runs them as one frame. Jobs that arrive
- * meanwhile share the next frame. The journal is never needed for progress: after any failure it
- * drains, and the jobs sync their own segments. Its own failed sync is not retried.
+ * Appends that arrive during a sync share the next frame. When the current file is full or old, the
+ * other one takes over, and the old one "retires": its partitions sync their segments in the
+ * background, and the next frame after that records that it is no longer needed.
+ *
+ * The journal is never needed for progress. The records of a frame that does not fit become direct.
+ * After a failure the journal drains, and all appends are direct until it has new files. Its own
+ * failed sync is not retried.
  */
 #include "journal.h"
 
-#include <errno.h>
-#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
-#include <unistd.h>
 
 #include "lib/base/encoding.h"
 
 enum {
-    FRAME_BYTES = 1 << 20,
-    FRAME_JOBS = 1024,
-    ENTRY_MAX = SEGLOG_ENTRY_HEAD + NAME_MAX + SEGLOG_ENTRY_BYTES_MAX,
-    PAD_BYTES = 256 << 10, /* zeros after the last frame, so that a sync need not write the size */
-    PAD_WRITE = 16384,     /* as in segment.c */
-    PINS_MAX = 16384,      /* a quarter of the maps that Linux allows by default */
-    FREE_DIVISOR = 8,      /* the journal may take at most this part of the free space */
-    BUSY_US = 100000,
-    RESUME_US = 10000000
+    ROUNDS_MAX = 64,            /* frames before the task yields its thread */
+    PARTITION_BYTES = 32 << 10, /* of a file for each partition, to be worth its background sync */
+    GROWTH = 8,                 /* the factor by which a file may grow while the other retires */
+    FREE_DIVISOR = 16,          /* a file may take at most this part of the free space */
+    EAGER_BYTES = 1 << 20,      /* a frame of this size waits for nothing */
+    GATHER_DIVISOR = 8,         /* overlapping writers get this part of a sync to join a frame, */
+    GATHER_US_MIN = 100,        /* if that is worth a timer */
+    GATHER_US_MAX = 2000,
+    PAUSE_US = 10000000 /* after a failure */
 };
 
-/* The frame that is being made, and its running jobs. */
-struct seglog_frame {
-    uint32_t len, count;
-    struct sti_storage_partition *parts[FRAME_JOBS];
-    struct seglog_unsynced ranges[FRAME_JOBS];
-    uint8_t data[FRAME_BYTES];
-};
+/* ---- starting the task --------------------------------------------------------------------- */
 
-/* ---- when it is used ----------------------------------------------------------------------- */
-
-/* Keep using the journal for a while, if `count` partitions at once are many. */
-static void note_syncs(struct seglog_journal *journal, int64_t count)
+static struct seglog_frame *open_frame(struct seglog_journal *journal)
 {
-    if (count >= journal->store->conf->journal_min_partitions) {
-        journal->busy_until_us = sti_now_us(journal->store->host) + BUSY_US;
-    }
+    return &journal->frames[journal->serial % 2];
 }
 
-void seglog_journal_count_sync(struct seglog_journal *journal, int change)
+static bool is_unpinned(const struct seglog_journal *journal, int file)
 {
-    note_syncs(journal, atomic_fetch_add(&journal->syncing, change) + change);
+    return atomic_load(&journal->files[file].pins) == 0;
 }
 
-bool seglog_journal_is_wanted(const struct seglog_journal *journal)
-{
-    const struct seglog_store *store = journal->store;
-    uint64_t now_us = sti_now_us(store->host);
-    uint64_t most = (uint64_t)store->conf->journal_bytes_max;
+enum step { STEP_NONE, STEP_CREATE, STEP_SWITCH, STEP_FRAME, STEP_DRAIN, STEP_DELETE };
 
-    /* The journal writes each byte twice, which pays only while many partitions sync. */
-    bool busy = now_us < journal->busy_until_us || store->conf->journal_min_partitions == 0;
-    if (!busy || most == 0) {
-        return false;
-    }
-
-    bool has_space = most <= store->free_bytes / FREE_DIVISOR;
-    return has_space && !journal->draining && now_us >= journal->resume_us;
-}
-
-static bool may_delete(const struct seglog_journal *journal)
+/* What the task has to do next. @locks journal->mu held; the task does not run, or is the caller */
+static enum step next_step(struct seglog_journal *journal)
 {
     STI_ASSERT_LOCKED(&journal->mu);
-    return journal->draining && journal->pins == 0 && list_is_empty(&journal->unreplayed) &&
-           !journal->undeletable;
+    bool has_slots = open_frame(journal)->slot_count > 0;
+
+    if (journal->state == SEGLOG_JOURNAL_ABSENT) {
+        bool creates = (has_slots || journal->wanted) && !journal->paused && !journal->stopping;
+        if (creates) {
+            return STEP_CREATE;
+        }
+        return has_slots ? STEP_FRAME : STEP_NONE;
+    }
+
+    if (journal->state == SEGLOG_JOURNAL_DRAINING) {
+        if (has_slots) {
+            return STEP_FRAME;
+        }
+        bool needed = !is_unpinned(journal, 0) || !is_unpinned(journal, 1) ||
+                      !list_is_empty(&journal->unreplayed);
+        return needed || journal->paused ? STEP_NONE : STEP_DELETE;
+    }
+
+    if (journal->stopping || journal->emptied) {
+        return STEP_DRAIN;
+    }
+    if (journal->aged && !journal->retiring) {
+        return STEP_SWITCH;
+    }
+    bool has_retired = journal->retiring && is_unpinned(journal, !journal->current);
+    return has_slots || has_retired ? STEP_FRAME : STEP_NONE;
 }
 
-/* Post the task if it has work, and unlock journal->mu. */
-static void wake_and_unlock(struct seglog_journal *journal)
+/* True if the next step is a frame that must wait for next_us. @locks journal->mu held */
+static bool is_early(struct seglog_journal *journal, enum step step)
+{
+    return step == STEP_FRAME && journal->state == SEGLOG_JOURNAL_ACTIVE && journal->next_us != 0 &&
+           open_frame(journal)->len < EAGER_BYTES &&
+           sti_now_us(journal->store->host) < journal->next_us;
+}
+
+void seglog_journal_wake_and_unlock(struct seglog_journal *journal)
 {
     const struct sti_host *host = journal->store->host;
-    bool post = !journal->posted &&
-                (!list_is_empty(&journal->jobs) || journal->expired || may_delete(journal));
+    bool posts = false;
 
-    if (post) {
-        journal->posted = true;
+    if (!journal->busy) {
+        enum step step = next_step(journal);
+        journal->busy = step != STEP_NONE;
+        journal->waiting = is_early(journal, step);
+        posts = journal->busy && !journal->waiting;
+
+        if (journal->busy) {
+            sti_work_begin(journal->store->work);
+        }
+        if (journal->waiting) {
+            host->timer_arm(host->ctx, &journal->pace_timer, journal->next_us);
+        }
+    } else if (journal->waiting && (journal->stopping || open_frame(journal)->len >= EAGER_BYTES)) {
+        journal->waiting = false;
+        posts = host->timer_cancel(host->ctx, &journal->pace_timer);
     }
     pthread_mutex_unlock(&journal->mu);
 
-    if (post) {
-        sti_work_begin(journal->store->work);
+    if (posts) {
         host->post(host->ctx, &journal->task);
     }
 }
 
-void seglog_journal_post(struct seglog_job *job)
+/* @locks journal->mu held */
+static void age_timer_cancel(struct seglog_journal *journal)
 {
-    STI_ASSERT(job->state == SEGLOG_JOB_IDLE || job->state == SEGLOG_JOB_RUNNING);
-    struct seglog_journal *journal = job->store->journal;
-
-    atomic_store(&job->state, SEGLOG_JOB_POSTED);
-    job->queue = NULL;
-
-    pthread_mutex_lock(&journal->mu);
-    list_push_back(&journal->jobs, &job->fair_task.node);
-    wake_and_unlock(journal);
-}
-
-/* ---- members ------------------------------------------------------------------------------- */
-
-struct seglog_member *seglog_member_new(const char *name)
-{
-    struct seglog_member *member = xcalloc(1, sizeof *member + strlen(name) + 1);
-    memcpy(member->name, name, strlen(name) + 1);
-    return member;
-}
-
-void seglog_journal_join(struct sti_storage_partition *part)
-{
-    STI_ASSERT_LOCKED(&part->write_mu);
-    const struct sti_host *host = part->store->host;
-    bool joins = part->member == NULL && part->settings.flush_policy == STI_FLUSH_COMMIT &&
-                 seglog_journal_is_wanted(part->store->journal);
-    if (!joins || STI_FAULT("journal.join") != 0) {
-        return;
-    }
-
-    char marker[SEGLOG_NAME_LEN];
-    struct seglog_member *member = seglog_member_new(part->name);
-    host->random(host->ctx, &member->token, sizeof member->token);
-    member->token &= INT64_MAX; /* the marker is named like a segment, without a sign */
-    member->base_offset = seglog_segment_active(part)->base_offset;
-    sti_log_name(marker, member->token, SEGLOG_JOURNAL_SUFFIX);
-
-    int dir_fd = seglog_part_dir(part);
-    int fd = -1;
-    if (dir_fd >= 0) {
-        fd = openat(dir_fd, marker, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0640);
-    }
-    seglog_fd_close(dir_fd);
-
-    if (fd < 0) {
-        free(member);
-        return;
-    }
-
-    (void)close(fd);
-
-    pthread_mutex_lock(&part->mu);
-    part->member = member;
-    part->dir_dirty = true; /* so the next sync is its own, and makes the marker durable */
-    pthread_mutex_unlock(&part->mu);
-}
-
-/* Delete the marker of a member. @return 0 or an errno */
-static int unmark(const struct sti_storage_partition *part)
-{
-    char marker[SEGLOG_NAME_LEN];
-    char path[NAME_MAX + 1 + SEGLOG_NAME_LEN];
-    STI_ASSERT(part->member->pin == NULL);
-    sti_log_name(marker, part->member->token, SEGLOG_JOURNAL_SUFFIX);
-    (void)snprintf(path, sizeof path, "%s/%s", part->name, marker);
-    return unlinkat(part->store->dir_fd, path, 0) == 0 || errno == ENOENT ? 0 : errno;
-}
-
-static struct seglog_member *take_member(struct sti_storage_partition *part)
-{
-    pthread_mutex_lock(&part->mu);
-    struct seglog_member *member = part->member;
-    part->member = NULL;
-    pthread_mutex_unlock(&part->mu);
-    return member;
-}
-
-/* Delete the marker durably. Without a free descriptor it stays. @return 0 or an errno */
-static int unmark_durably(const struct sti_storage_partition *part)
-{
-    int dir_fd = seglog_part_dir(part);
-    if (dir_fd < 0) {
-        return errno;
-    }
-
-    int rc = unmark(part);
-    if (rc == 0) {
-        rc = STI_FAULT("journal.leave");
-    }
-    if (rc == 0) {
-        rc = fsync(dir_fd);
-    }
-    (void)close(dir_fd);
-
-    /* The marker may be gone, so no failure here is safe to retry. */
-    return rc == 0 ? 0 : EIO;
-}
-
-int seglog_journal_leave(struct sti_storage_partition *part, struct sti_err *err)
-{
-    STI_ASSERT_LOCKED(&part->write_mu);
-    if (part->member == NULL) {
-        return STI_OK;
-    }
-
-    /* Sync first: without the marker, the segment has the only copy that counts. */
-    int rc = STI_OK;
-    if (part->member->pin != NULL && !part->poisoned) {
-        rc = seglog_flush_active(part, err);
-    }
-
-    if (rc == STI_OK) {
-        int saved = part->poisoned ? EIO : unmark_durably(part);
-        if (saved == 0) {
-            free(take_member(part));
-            return STI_OK;
-        }
-        rc = sti_err_set(err, sti_errno_status(saved), "%s: %s", part->name, strerror(saved));
-    }
-
-    if (!seglog_is_retriable(rc)) {
-        rc = sti_err_wrap(err, STI_E_IO, "leave the journal");
-        seglog_poison(part, err);
-    }
-    return rc;
-}
-
-/* Keep the journal from being deleted until the segment `fd` is synced.
- * @return false if that is not possible */
-static bool pin(struct seglog_journal *journal, struct sti_storage_partition *part, int fd)
-{
-    if (part->member->pin != NULL) {
-        return true;
-    }
-
-    pthread_mutex_lock(&journal->mu);
-    bool full = journal->pins >= PINS_MAX;
-    pthread_mutex_unlock(&journal->mu);
-
-    if (full) {
-        return false;
-    }
-
-    /* The map is never read. It keeps the inode in memory, and with it any write error. */
-    void *map = mmap(NULL, 1, PROT_NONE, MAP_PRIVATE, fd, 0);
-    if (map == MAP_FAILED) {
-        return false;
-    }
-
-    pthread_mutex_lock(&part->mu);
-    part->member->pin = map;
-    pthread_mutex_unlock(&part->mu);
-
-    pthread_mutex_lock(&journal->mu);
-    journal->pins++;
-    pthread_mutex_unlock(&journal->mu);
-    return true;
-}
-
-/* @param unreplayed  given: a member that keeps the file instead; or NULL */
-static void release_pin(struct seglog_journal *journal, void *map, struct seglog_member *unreplayed)
-{
-    (void)munmap(map, 1);
-
-    pthread_mutex_lock(&journal->mu);
-    STI_ASSERT(journal->pins > 0);
-    journal->pins--;
-
-    if (unreplayed != NULL) {
-        unreplayed->pin = NULL;
-        list_push_back(&journal->unreplayed, &unreplayed->node);
-    }
-    wake_and_unlock(journal);
-}
-
-void seglog_journal_unpin(struct sti_storage_partition *part, int64_t base_offset)
-{
-    void *map = NULL;
-
-    pthread_mutex_lock(&part->mu);
-    struct seglog_member *member = part->member;
-
-    /* After a failed sync, a later one proves nothing. */
-    if (member != NULL && member->base_offset == base_offset && !part->poisoned) {
-        STI_ASSERT(seglog_segment_active(part)->synced_size >= member->size);
-        map = member->pin;
-        member->pin = NULL;
-        member->refused = false;
-    }
-    pthread_mutex_unlock(&part->mu);
-
-    if (map != NULL) {
-        release_pin(part->store->journal, map, NULL);
+    const struct sti_host *host = journal->store->host;
+    if (journal->armed && host->timer_cancel(host->ctx, &journal->age_timer)) {
+        journal->armed = false;
+        sti_work_end(journal->store->work);
     }
 }
 
-void seglog_journal_close(struct sti_storage_partition *part)
+/* Restart the timer. One that has just fired serves instead. @locks journal->mu held */
+static void age_timer_restart(struct seglog_journal *journal, uint64_t delay_us)
 {
-    if (part->member != NULL && part->member->pin != NULL) {
-        /* The segment is not synced, so the next open needs the entries. */
-        struct seglog_member *member = take_member(part);
-        release_pin(part->store->journal, member->pin, member);
-    } else if (part->member != NULL) {
-        (void)unmark(part); /* the next open repeats that, and makes it durable */
-        free(take_member(part));
-    }
-}
+    const struct sti_host *host = journal->store->host;
 
-void seglog_journal_forget(struct seglog_journal *journal, const char *name)
-{
-    pthread_mutex_lock(&journal->mu);
-    LIST_FOR_EACH_SAFE (member, &journal->unreplayed, struct seglog_member, node) {
-        if (strcmp(member->name, name) == 0) {
-            list_remove(&member->node);
-            free(member);
-        }
-    }
+    age_timer_cancel(journal);
+    journal->aged = false;
 
-    /* An instance whose last partition was removed must be empty. */
-    if (!journal->expired && journal->size > 0 && journal->pins == 0) {
-        journal->expired = true;
-    }
-    wake_and_unlock(journal);
-}
-
-/* ---- the file ------------------------------------------------------------------------------ */
-
-/* Write the header of a frame of `len` bytes, and the zeros after it. @return its aligned length */
-static uint32_t seal(const struct seglog_journal *journal, uint8_t *data, uint32_t len)
-{
-    uint32_t aligned = roundup(len, (uint32_t)SEGLOG_FRAME_ALIGN);
-
-    store_be32(data + SEGLOG_FRAME_LEN_AT, len);
-    store_be64(data + SEGLOG_FRAME_ID_AT, journal->id);
-    store_be32(data, sti_crc32c(0, data + SEGLOG_FRAME_LEN_AT, len - SEGLOG_FRAME_LEN_AT));
-    memset(data + len, 0, aligned - len);
-    return aligned;
-}
-
-static void close_file(struct seglog_journal *journal)
-{
-    seglog_fd_close(journal->fd);
-    free(journal->frame);
-    journal->fd = -1;
-    journal->frame = NULL;
-}
-
-/* @return 0 or an errno */
-static int open_file(struct seglog_journal *journal)
-{
-    journal->fd =
-        openat(journal->store->dir_fd, SEGLOG_JOURNAL_FILE, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
-    return journal->fd < 0 ? errno : 0;
-}
-
-/* Create the file with its first frame, and arm the timer. @return 0 or an errno */
-static int create_file(struct seglog_journal *journal)
-{
-    const struct seglog_store *store = journal->store;
-    const struct sti_host *host = store->host;
-    uint8_t first[SEGLOG_FRAME_ALIGN];
-
-    host->random(host->ctx, &journal->id, sizeof journal->id);
-    memcpy(first + SEGLOG_FRAME_HEAD, SEGLOG_JOURNAL_MAGIC, sizeof SEGLOG_JOURNAL_MAGIC);
-    (void)seal(journal, first, SEGLOG_FRAME_HEAD + sizeof SEGLOG_JOURNAL_MAGIC);
-    journal->frame = xmalloc(sizeof *journal->frame);
-
-    /* SEGLOG_JOURNAL_IN_USE is created last and deleted first: alone, it means a lost journal. */
-    int rc = sti_file_replace(store->dir_fd, SEGLOG_JOURNAL_FILE, first, sizeof first,
-                              /* durable */ true);
-    if (rc == 0) {
-        rc = open_file(journal);
-    }
-    if (rc == 0) {
-        rc = seglog_journal_set_in_use(store, /* in_use */ true);
-    }
-
-    if (rc != 0) {
-        if (seglog_journal_set_in_use(store, /* in_use */ false) == 0) {
-            (void)unlinkat(store->dir_fd, SEGLOG_JOURNAL_FILE, 0);
-        }
-        close_file(journal);
-        return rc;
-    }
-
-    journal->size = journal->padded_end = sizeof first;
-
-    pthread_mutex_lock(&journal->mu);
     if (!journal->armed && !journal->stopping) {
         journal->armed = true;
-        sti_work_begin(store->work);
-        host->timer_arm(host->ctx, &journal->timer,
-                        sti_now_us(host) + (uint64_t)store->conf->idle_close_ms * 1000u);
+        sti_work_begin(journal->store->work);
+        host->timer_arm(host->ctx, &journal->age_timer, sti_now_us(host) + delay_us);
     }
-    pthread_mutex_unlock(&journal->mu);
-    return 0;
 }
 
-static void note_failure(struct seglog_journal *journal, int error)
+static void on_age_timer(struct sti_task *task)
 {
-    journal->resume_us = sti_now_us(journal->store->host) + RESUME_US;
+    struct seglog_journal *journal = STI_CONTAINER_OF(task, struct seglog_journal, age_timer.task);
+
+    pthread_mutex_lock(&journal->mu);
+    journal->armed = false;
+    journal->aged = !journal->paused;
+    journal->paused = false;
+    seglog_journal_wake_and_unlock(journal);
+    sti_work_end(journal->store->work);
+}
+
+/* ---- entries ------------------------------------------------------------------------------- */
+
+static void put_entry(struct seglog_frame *frame, const struct sti_storage_partition *part,
+                      uint32_t pos, struct sti_append_batch *const *batches, uint32_t count,
+                      uint32_t len)
+{
+    uint8_t *at = frame->data + frame->len;
+    size_t name_len = strlen(part->name);
+
+    store_be64(at, (uint64_t)part->member.token);
+    store_be64(at + SEGLOG_ENTRY_BASE_AT, (uint64_t)seglog_segment_active(part)->base_offset);
+    store_be32(at + SEGLOG_ENTRY_POS_AT, pos);
+    store_be32(at + SEGLOG_ENTRY_LEN_AT, len);
+    at[SEGLOG_ENTRY_NAME_LEN_AT] = (uint8_t)name_len;
+    at = mempcpy(at + SEGLOG_ENTRY_HEAD, part->name, name_len);
+
+    for (uint32_t i = 0; i < count; i++) {
+        at = mempcpy(at, batches[i]->head, STI_BATCH_PATCH_LEN);
+        for (uint32_t j = 0; j < batches[i]->slice_count; j++) {
+            const struct sti_slice *slice = &batches[i]->slices[j];
+            if (slice->len > 0) { /* an empty one may have no memory */
+                at = mempcpy(at, slice->data, (size_t)slice->len);
+            }
+        }
+    }
+
+    frame->len = (uint32_t)(at - frame->data);
+    frame->append_count++;
+}
+
+/* Let `range` wait for the open frame. Consecutive appends share a slot, and so one event. */
+static void put_slot(struct seglog_journal *journal, struct sti_storage_partition *part,
+                     const struct seglog_range *range)
+{
+    struct seglog_frame *frame = open_frame(journal);
+    struct seglog_member *member = &part->member;
+
+    if (member->frame_serial == journal->serial) {
+        struct seglog_range *last = &frame->slots[member->slot].range;
+        if (last->to == range->from) {
+            last->to = range->to;
+            last->end_pos = range->end_pos;
+            return;
+        }
+    }
+
+    if (frame->slot_count == frame->slot_capacity) {
+        frame->slot_capacity = MAX(2 * frame->slot_capacity, 64u);
+        frame->slots = xrealloc(frame->slots, frame->slot_capacity * sizeof *frame->slots);
+    }
+
+    member->frame_serial = journal->serial;
+    member->slot = frame->slot_count++;
+    frame->slots[member->slot] = (struct seglog_slot){.part = part, .range = *range};
+}
+
+bool seglog_journal_add(struct sti_storage_partition *part, uint32_t pos,
+                        struct sti_append_batch *const *batches, uint32_t count, uint32_t len)
+{
+    STI_ASSERT_LOCKED(&part->write_mu);
+    struct seglog_journal *journal = part->store->journal;
+    const struct seglog_range range = {.from = batches[0]->base_offset,
+                                       .to = batches[count - 1]->last_offset + 1,
+                                       .end_pos = pos + len};
+
+    pthread_mutex_lock(&journal->mu);
+    struct seglog_frame *frame = open_frame(journal);
+    bool takes = journal->state != SEGLOG_JOURNAL_DRAINING && !journal->paused &&
+                 seglog_frame_reserve(frame, SEGLOG_ENTRY_HEAD + NAME_MAX + len);
+    if (takes) {
+        put_entry(frame, part, pos, batches, count, len);
+        put_slot(journal, part, &range);
+        part->member.has_entries = true;
+    }
+
+    seglog_journal_wake_and_unlock(journal);
+    return takes;
+}
+
+static void cancel_slots(struct seglog_frame *frame, const struct sti_storage_partition *part)
+{
+    for (uint32_t i = 0; i < frame->slot_count; i++) {
+        if (frame->slots[i].part == part) {
+            frame->slots[i].part = NULL;
+        }
+    }
+}
+
+void seglog_journal_cancel(struct sti_storage_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->write_mu);
+    struct seglog_journal *journal = part->store->journal;
+    struct seglog_member *member = &part->member;
+
+    pthread_mutex_lock(&journal->mu);
+    if (member->frame_serial == journal->serial) {
+        cancel_slots(open_frame(journal), part);
+    }
+    if (member->frame_serial + 1 >= journal->serial && journal->in_flight) {
+        cancel_slots(&journal->frames[(journal->serial + 1) % 2], part);
+    }
+    member->frame_serial = 0;
+    pthread_mutex_unlock(&journal->mu);
+
+    pthread_mutex_lock(&part->mu);
+    while (atomic_load(&member->reports) > 0) {
+        pthread_cond_wait(&part->changed, &part->mu);
+    }
+    if (part->settings.flush_policy == STI_FLUSH_COMMIT) {
+        part->direct_end = part->written_end;
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+/* ---- the steps of the task. Each is called with journal->mu held, and releases it for I/O. -- */
+
+/* Take no more frames, and have the segments synced that pin the files. */
+static void drain(struct seglog_journal *journal)
+{
+    journal->state = SEGLOG_JOURNAL_DRAINING;
+    journal->emptied = false;
+    pthread_mutex_unlock(&journal->mu);
+
+    seglog_members_sync(journal->store, 0);
+    seglog_members_sync(journal->store, 1);
+    pthread_mutex_lock(&journal->mu);
+}
+
+static void log_failure(const struct seglog_journal *journal, int error)
+{
     sti_log(journal->store->host, STI_LOG_WARN, "journal_failed",
             "the shared journal could not be written: each partition is synced separately",
             STI_F_STR("error", strerror(error)));
 }
 
-/* @return 0 or an errno */
-static int truncate_and_unlink(struct seglog_journal *journal)
+/* No frame may follow a failed one, because a replay would take the gap for corruption. */
+static void fail(struct seglog_journal *journal, int error)
 {
-    int rc = 0;
-    if (journal->fd < 0) {
-        rc = open_file(journal);
+    log_failure(journal, error);
+    journal->has_failed = true;
+    drain(journal);
+}
+
+static void create_files(struct seglog_journal *journal)
+{
+    journal->wanted = journal->emptied = journal->aged = false;
+    journal->current = 0;
+    journal->files[0].first_number = journal->synced_number + 1;
+    pthread_mutex_unlock(&journal->mu);
+    int rc = seglog_journal_create(journal);
+    pthread_mutex_lock(&journal->mu);
+
+    journal->state = SEGLOG_JOURNAL_ACTIVE;
+    journal->synced_number++;
+    journal->retiring = journal->has_entries = false;
+    if (rc != 0) {
+        fail(journal, rc);
     }
+}
+
+static void delete_files(struct seglog_journal *journal)
+{
+    bool has_failed = journal->has_failed;
+
+    journal->has_failed = false;
+    pthread_mutex_unlock(&journal->mu);
+    int rc = seglog_journal_delete(journal);
+    pthread_mutex_lock(&journal->mu);
+
+    if (rc == 0) {
+        journal->state = SEGLOG_JOURNAL_ABSENT;
+        journal->has_closed = false;
+    } else {
+        log_failure(journal, rc);
+    }
+
+    if (rc != 0 || has_failed) {
+        journal->paused = true;
+        age_timer_restart(journal, PAUSE_US);
+    }
+}
+
+/* Let the other file take over, and begin to retire the current one. */
+static void switch_files(struct seglog_journal *journal, bool is_full)
+{
+    STI_ASSERT(!journal->retiring);
+    int old = journal->current;
+    struct seglog_journal_file *file = &journal->files[!old];
+
+    age_timer_cancel(journal);
+    journal->aged = journal->has_entries = false;
+    journal->retiring = true;
+    journal->keeps_space = is_full;
+    journal->current = !old;
+    file->first_number = journal->synced_number + 1;
+    file->end = 0;
+    pthread_mutex_unlock(&journal->mu);
+
+    /* At a low rate, old frames would not be overwritten soon. They may have deleted records. */
+    if (!is_full) {
+        seglog_journal_shrink(file, 0);
+    }
+    seglog_members_sync(journal->store, old);
+    pthread_mutex_lock(&journal->mu);
+}
+
+/* The size at which a file is full, or with `growth` the size that it must not exceed. */
+static uint64_t size_limit(const struct seglog_journal *journal, uint64_t growth)
+{
+    const struct seglog_store *store = journal->store;
+    const struct seglog_journal_file *file = &journal->files[journal->current];
+
+    uint64_t limit = (uint64_t)store->conf->journal_bytes_max;
+    limit = MAX(limit * growth, MIN((uint64_t)file->pins * PARTITION_BYTES, limit * GROWTH));
+    return MIN(MIN(limit, (uint64_t)SEGLOG_JOURNAL_BYTES_MAX), store->free_bytes / FREE_DIVISOR);
+}
+
+/* Switch the files if the current one is full. @return false if `frame` cannot be written */
+static bool make_room(struct seglog_journal *journal, const struct seglog_frame *frame)
+{
+    if (journal->state != SEGLOG_JOURNAL_ACTIVE) {
+        return false;
+    }
+
+    uint64_t end = journal->files[journal->current].end + frame->len;
+    if (!journal->retiring) {
+        if (end > size_limit(journal, 1)) {
+            switch_files(journal, /* is_full */ true);
+        }
+        return true;
+    }
+
+    /* The frame that ends a retirement always fits, or the journal would stay full. */
+    return end <= size_limit(journal, GROWTH) || is_unpinned(journal, !journal->current);
+}
+
+/* Set the time of the next frame, after one that was written between these times. */
+static void pace(struct seglog_journal *journal, const struct seglog_frame *frame,
+                 uint64_t begin_us, uint64_t end_us)
+{
+    uint64_t interval_us = (uint64_t)journal->store->conf->journal_interval_ms * 1000u;
+    uint64_t gather_us = MIN((end_us - begin_us) / GATHER_DIVISOR, (uint64_t)GATHER_US_MAX);
+
+    journal->next_us = interval_us > 0 ? begin_us + interval_us : 0;
+
+    /* Writers that wait for this frame come back soon. Without a pause they would just miss the
+     * next one, and wait for two syncs. */
+    bool overlap = frame->append_count + open_frame(journal)->append_count > 1;
+    if (overlap && gather_us >= GATHER_US_MIN) {
+        journal->next_us = MAX(journal->next_us, end_us + gather_us);
+    }
+}
+
+/* Write and sync a frame. @return 0 or an errno */
+static int sync_frame(struct seglog_journal *journal, struct seglog_frame *frame)
+{
+    const struct seglog_store *store = journal->store;
+    struct seglog_journal_file *other = &journal->files[!journal->current];
+    bool retires = journal->retiring && is_unpinned(journal, !journal->current);
+    uint64_t oldest = journal->retiring && !retires ? other->first_number
+                                                    : journal->files[journal->current].first_number;
+    pthread_mutex_unlock(&journal->mu);
+
+    uint64_t begin_us = sti_now_us(store->host);
+    int rc = seglog_journal_write(journal, frame, oldest);
+    uint64_t end_us = sti_now_us(store->host);
+
+    if (rc == 0 && retires) {
+        seglog_journal_shrink(other, journal->keeps_space ? other->end : 0);
+    }
+
+    pthread_mutex_lock(&journal->mu);
     if (rc != 0) {
         return rc;
     }
 
-    rc = seglog_journal_set_in_use(journal->store, /* in_use */ false);
-    if (rc != 0) {
-        return rc;
-    }
+    journal->synced_number++;
+    journal->retiring = journal->retiring && !retires;
+    pace(journal, frame, begin_us, end_us);
 
-    rc = STI_FAULT("journal.delete");
-    if (rc != 0) {
-        return rc;
-    }
-
-    /* The first frame stays, because a file without it counts as corrupted. */
-    if (ftruncate(journal->fd, SEGLOG_FRAME_ALIGN) != 0 || fdatasync(journal->fd) != 0) {
-        return errno;
-    }
-    if (unlinkat(journal->store->dir_fd, SEGLOG_JOURNAL_FILE, 0) != 0) {
-        return errno;
+    if (frame->append_count > 0 && !journal->has_entries) {
+        journal->has_entries = true;
+        age_timer_restart(journal, (uint64_t)store->conf->idle_close_ms * 1000u);
     }
     return 0;
 }
 
-/* The entries are removed durably before the name. So a process that finds no file can be sure that
- * no power failure brings entries back. */
-static void delete_file(struct seglog_journal *journal)
+/* Report to the partitions of a frame, and empty it. @param file  as for seglog_member_report */
+static void report_frame(struct seglog_journal *journal, struct seglog_frame *frame, int file)
 {
-    int rc = truncate_and_unlink(journal);
-    close_file(journal);
-
-    if (rc == 0) {
-        journal->size = 0;
-        journal->draining = false;
-    } else {
-        /* It stays draining, so partitions sync their own segments until the next start. */
-        journal->undeletable = true;
-        note_failure(journal, rc);
-    }
-}
-
-/* Take no more frames, and have the segments synced that pin the file. */
-static void drain(struct seglog_journal *journal)
-{
-    struct seglog_store *store = journal->store;
-    if (journal->size == 0 || atomic_exchange(&journal->draining, true)) {
-        return;
-    }
-
-    for (uint32_t i = 0; i < SEGLOG_BUCKETS; i++) {
-        pthread_mutex_lock(&store->table_mu);
-        for (struct sti_storage_partition *part = store->table[i]; part != NULL;
-             part = part->table_next) {
-            if (atomic_load(&part->opened)) {
-                /* Offset 0 raises no target, so this adds a sync only where there is a pin. */
-                seglog_flush_request(part, 0);
-            }
+    /* From here on, a partition cannot cancel its slots, and waits for the reports instead. */
+    journal->in_flight = false;
+    for (uint32_t i = 0; i < frame->slot_count; i++) {
+        if (frame->slots[i].part != NULL) {
+            atomic_fetch_add(&frame->slots[i].part->member.reports, 1);
         }
-        pthread_mutex_unlock(&store->table_mu);
     }
-}
+    pthread_mutex_unlock(&journal->mu);
 
-/* ---- frames -------------------------------------------------------------------------------- */
-
-/* True for whole batches with valid CRCs. After a write error, a read can return older bytes. */
-static bool are_batches(const uint8_t *data, size_t len)
-{
-    struct sti_batch_header header;
-
-    while (len > 0) {
-        if (sti_batch_header_decode(data, len, &header, NULL) != STI_OK || header.total_len > len) {
-            return false;
-        }
-
-        uint32_t crc = sti_crc32c(0, data + SEGLOG_CRC_FROM, header.total_len - SEGLOG_CRC_FROM);
-        if (crc != header.crc) {
-            return false;
-        }
-
-        data += header.total_len;
-        len -= header.total_len;
-    }
-    return true;
-}
-
-/* Copy the unsynced bytes of a partition into the frame. Its sync job is running.
- * @return false if the job must go on without the journal */
-static bool add_entry(struct seglog_journal *journal, struct sti_storage_partition *part)
-{
-    struct seglog_frame *frame = journal->frame;
-    struct seglog_unsynced range;
-    struct seglog_file *file;
-    size_t name_len = strlen(part->name);
-    size_t got;
-    uint8_t *entry = frame->data + frame->len;
-    uint8_t *bytes = entry + SEGLOG_ENTRY_HEAD + name_len;
-    STI_ASSERT(frame->len + ENTRY_MAX <= FRAME_BYTES);
-
-    /* Check again: the partition may have changed while its job was queued. */
-    pthread_mutex_lock(&part->mu);
-    bool ok = seglog_flush_may_journal(part, &range);
-    bool cached = ok && seglog_tail_copy(seglog_segment_active(part)->file, bytes, range.len);
-    pthread_mutex_unlock(&part->mu);
-
-    if (!ok || seglog_file_acquire(part, part->member->base_offset, 0, &file, NULL) != STI_OK) {
-        return false;
-    }
-
-    if (!cached) {
-        int rc = seglog_pread(file->log_fd, bytes, range.len, range.pos, SEGLOG_MAY_WAIT, &got);
-        ok = rc == 0 && got == range.len && are_batches(bytes, got);
-    }
-    if (ok) {
-        ok = pin(journal, part, file->log_fd);
-    }
-    seglog_file_unref(file);
-    if (!ok) {
-        return false;
-    }
-
-    store_be64(entry, (uint64_t)part->member->token);
-    store_be64(entry + SEGLOG_ENTRY_BASE_AT, (uint64_t)part->member->base_offset);
-    store_be32(entry + SEGLOG_ENTRY_POS_AT, range.pos);
-    store_be32(entry + SEGLOG_ENTRY_LEN_AT, range.len);
-    entry[SEGLOG_ENTRY_NAME_LEN_AT] = (uint8_t)name_len;
-    memcpy(entry + SEGLOG_ENTRY_HEAD, part->name, entry[SEGLOG_ENTRY_NAME_LEN_AT]);
-
-    frame->len = (uint32_t)(bytes + range.len - frame->data);
-    frame->parts[frame->count] = part;
-    frame->ranges[frame->count++] = range;
-    return true;
-}
-
-/* Write and sync the frame. Its bytes are undefined afterwards. @return 0 or an errno */
-static int write_frame(struct seglog_journal *journal)
-{
-    const struct seglog_store *store = journal->store;
-    uint8_t *data = journal->frame->data;
-    uint64_t end = journal->size + seal(journal, data, journal->frame->len);
-
-    int rc = STI_FAULT("journal.write");
-    if (rc == 0) {
-        rc = seglog_pwrite(journal->fd, data, end - journal->size, journal->size);
-    }
-
-    if (end > journal->padded_end) { /* a small journal gets little padding */
-        memset(data, 0, PAD_WRITE);
-        journal->padded_end = end;
-        while (rc == 0 && journal->padded_end < end + MIN(end, PAD_BYTES)) {
-            size_t len = PAD_WRITE - journal->padded_end % PAD_WRITE;
-            rc = seglog_pwrite(journal->fd, data, len, journal->padded_end);
-            journal->padded_end += len;
+    for (uint32_t i = 0; i < frame->slot_count; i++) {
+        if (frame->slots[i].part != NULL) {
+            seglog_member_report(&frame->slots[i], file);
         }
     }
 
-    if (rc != 0) {
-        return rc;
-    }
-
-    uint64_t begin_us = sti_now_us(store->host);
-    rc = STI_FAULT("journal.sync");
-    if (rc == 0 && fdatasync(journal->fd) != 0) {
-        rc = errno;
-    }
-
-    sti_histogram_record(store->metrics.sync_us, sti_now_us(store->host) - begin_us);
-    sti_metric_add(rc == 0 ? store->metrics.journal_syncs : store->metrics.sync_errors, 1);
-
-    if (rc == 0) {
-        journal->size = end;
-    }
-    return rc;
+    pthread_mutex_lock(&journal->mu);
+    frame->len = frame->slot_count = frame->append_count = 0;
 }
 
-/* Start the next posted job, and free abandoned ones. @return its partition, or NULL */
-static struct sti_storage_partition *next_job(struct seglog_journal *journal)
-{
-    for (;;) {
-        int expected = SEGLOG_JOB_POSTED;
-        pthread_mutex_lock(&journal->mu);
-        struct seglog_job *job =
-            LIST_OBJECT(list_pop_front(&journal->jobs), struct seglog_job, fair_task.node);
-        pthread_mutex_unlock(&journal->mu);
-
-        if (job == NULL) {
-            return NULL;
-        }
-        if (atomic_compare_exchange_strong(&job->state, &expected, SEGLOG_JOB_RUNNING)) {
-            return job->part;
-        }
-        free(job);
-    }
-}
-
-/* Run as many jobs as fit into one frame. */
+/* Close the open frame, and sync it if the journal can. */
 static void run_frame(struct seglog_journal *journal)
 {
-    struct sti_storage_partition *part;
-    int rc = 0;
+    struct seglog_frame *frame = open_frame(journal);
+    journal->serial++;
+    journal->in_flight = true;
 
-    if (journal->size == 0 && seglog_journal_is_wanted(journal)) {
-        rc = create_file(journal);
-        if (rc != 0) {
-            note_failure(journal, rc);
-        }
-    }
+    bool fits = make_room(journal, frame);
+    int rc = fits ? sync_frame(journal, frame) : 0;
+    report_frame(journal, frame, fits && rc == 0 ? journal->current : -1);
 
-    /* Without a file, each job syncs its own segment. */
-    struct seglog_frame *frame = journal->frame;
-    if (frame == NULL) {
-        while ((part = next_job(journal)) != NULL) {
-            seglog_flush_journaled(part, NULL);
-        }
-        return;
-    }
-
-    frame->len = SEGLOG_FRAME_HEAD;
-    frame->count = 0;
-    while (frame->count < FRAME_JOBS && frame->len + ENTRY_MAX <= FRAME_BYTES) {
-        part = next_job(journal);
-        if (part == NULL) {
-            break;
-        }
-        if (!add_entry(journal, part)) {
-            seglog_flush_journaled(part, NULL);
-        }
-    }
-
-    if (frame->count > 0) {
-        rc = write_frame(journal);
-        if (rc != 0) {
-            note_failure(journal, rc);
-        }
-    }
-
-    /* These partitions sync no segments now, so the frame must show that they are still busy. */
-    note_syncs(journal, frame->count);
-    for (uint32_t i = 0; i < frame->count; i++) {
-        seglog_flush_journaled(frame->parts[i], rc == 0 ? &frame->ranges[i] : NULL);
-    }
-
-    /* No frame may follow a failed one: a replay would take the gap for corruption. */
-    if (rc != 0 || journal->size >= (uint64_t)journal->store->conf->journal_bytes_max) {
-        drain(journal);
+    if (rc != 0) {
+        fail(journal, rc);
     }
 }
 
-static void run_task(struct sti_task *task)
+static void run_task(struct seglog_journal *journal)
 {
-    struct seglog_journal *journal = STI_CONTAINER_OF(task, struct seglog_journal, task);
     struct sti_work *work = journal->store->work;
 
     pthread_mutex_lock(&journal->mu);
-    bool has_jobs = !list_is_empty(&journal->jobs);
-    bool deletes = may_delete(journal);
-    bool drains = journal->expired || journal->stopping;
-    journal->expired = false;
-    pthread_mutex_unlock(&journal->mu);
+    journal->waiting = false;
 
-    /* Delete first, so that the waiting jobs can start a new file. */
-    if (deletes) {
-        delete_file(journal);
-    }
-    if (has_jobs) {
-        run_frame(journal);
-    }
-    if (drains) {
-        drain(journal);
+    for (int round = 0; round < ROUNDS_MAX; round++) {
+        enum step step = next_step(journal);
+        if (step == STEP_NONE || is_early(journal, step)) {
+            break;
+        }
+
+        if (step == STEP_FRAME) {
+            run_frame(journal);
+        } else if (step == STEP_SWITCH) {
+            switch_files(journal, /* is_full */ false);
+        } else if (step == STEP_CREATE) {
+            create_files(journal);
+        } else if (step == STEP_DRAIN) {
+            drain(journal);
+        } else {
+            delete_files(journal);
+        }
     }
 
-    pthread_mutex_lock(&journal->mu);
-    journal->posted = false;
-    wake_and_unlock(journal);
+    bool has_entries = journal->state == SEGLOG_JOURNAL_ACTIVE && journal->has_entries;
+    if (!has_entries && open_frame(journal)->slot_count == 0) { /* an idle node keeps no memory */
+        seglog_frame_free(&journal->frames[0]);
+        seglog_frame_free(&journal->frames[1]);
+    }
+
+    journal->busy = false;
+    seglog_journal_wake_and_unlock(journal);
     sti_work_end(work);
 }
 
-static void on_timer(struct sti_task *task)
+static void on_post(struct sti_task *task)
 {
-    struct seglog_journal *journal = STI_CONTAINER_OF(task, struct seglog_journal, timer.task);
+    run_task(STI_CONTAINER_OF(task, struct seglog_journal, task));
+}
 
-    pthread_mutex_lock(&journal->mu);
-    journal->armed = false;
-    journal->expired = true;
-    wake_and_unlock(journal);
-    sti_work_end(journal->store->work);
+static void on_pace_timer(struct sti_task *task)
+{
+    run_task(STI_CONTAINER_OF(task, struct seglog_journal, pace_timer.task));
 }
 
 /* ---- start and stop ------------------------------------------------------------------------ */
@@ -701,48 +527,71 @@ int seglog_journal_start(struct seglog_store *store, struct sti_err *err)
     store->journal = journal;
 
     journal->store = store;
-    journal->fd = -1;
-    journal->task.run = run_task;
-    journal->timer.task.run = on_timer;
+    journal->serial = 2; /* so that no frame has the 0 of a new partition */
+    journal->files[0].fd = journal->files[1].fd = -1;
+    journal->task.run = on_post;
+    journal->pace_timer.task.run = on_pace_timer;
+    journal->age_timer.task.run = on_age_timer;
     pthread_mutex_init(&journal->mu, NULL);
     pthread_mutex_init(&journal->replay_mu, NULL);
 
-    int rc = seglog_replay_all(journal, err);
-    if (rc == STI_OK && journal->size == 0) {
-        rc = seglog_replay_check_missing(store, err);
+    bool found = false;
+    int rc = seglog_replay_all(journal, &found, err);
+    if (rc != STI_OK || !found) {
+        return rc;
     }
 
-    /* The file of an earlier process takes no new frames. It stays only for a failed replay. */
-    journal->draining = journal->size > 0;
-    if (rc == STI_OK && journal->draining && list_is_empty(&journal->unreplayed)) {
-        delete_file(journal);
+    /* The files of an earlier process take no new frames. They stay only for a failed replay. */
+    pthread_mutex_lock(&journal->mu);
+    journal->state = SEGLOG_JOURNAL_DRAINING;
+    if (list_is_empty(&journal->unreplayed)) {
+        delete_files(journal);
     }
-    return rc;
+
+    journal->has_closed = journal->state == SEGLOG_JOURNAL_DRAINING;
+    pthread_mutex_unlock(&journal->mu);
+    return STI_OK;
+}
+
+void seglog_journal_prepare(struct seglog_journal *journal)
+{
+    pthread_mutex_lock(&journal->mu);
+    journal->wanted = journal->state != SEGLOG_JOURNAL_ACTIVE;
+    journal->emptied = false;
+    seglog_journal_wake_and_unlock(journal);
+}
+
+void seglog_journal_empty(struct seglog_journal *journal)
+{
+    pthread_mutex_lock(&journal->mu);
+    journal->wanted = false;
+    journal->emptied = true;
+    seglog_journal_wake_and_unlock(journal);
 }
 
 void seglog_journal_stop(struct seglog_journal *journal)
 {
-    const struct sti_host *host = journal->store->host;
-
     pthread_mutex_lock(&journal->mu);
     journal->stopping = true;
-    journal->expired = journal->posted || journal->size > 0;
-
-    if (journal->armed && host->timer_cancel(host->ctx, &journal->timer)) {
-        sti_work_end(journal->store->work);
-    }
-    wake_and_unlock(journal);
+    journal->paused = false;
+    age_timer_cancel(journal);
+    seglog_journal_wake_and_unlock(journal);
 }
 
 void seglog_journal_free(struct seglog_journal *journal)
 {
-    if (journal != NULL) {
-        LIST_FOR_EACH_SAFE (member, &journal->unreplayed, struct seglog_member, node) {
-            free(member);
-        }
-        close_file(journal);
-        pthread_mutex_destroy(&journal->mu);
-        pthread_mutex_destroy(&journal->replay_mu);
-        free(journal);
+    if (journal == NULL) {
+        return;
     }
+
+    LIST_FOR_EACH_SAFE (closed, &journal->unreplayed, struct seglog_unreplayed, node) {
+        free(closed);
+    }
+
+    seglog_journal_close_files(journal);
+    seglog_frame_free(&journal->frames[0]);
+    seglog_frame_free(&journal->frames[1]);
+    pthread_mutex_destroy(&journal->mu);
+    pthread_mutex_destroy(&journal->replay_mu);
+    free(journal);
 }

@@ -1,24 +1,29 @@
-/* journal.h -- one sync for the small appends of many partitions
+/* journal.h -- one sync for the small appends of all partitions
  * (decisions/storage.md#shared-journal).
  *
- * While many partitions with the policy `commit` sync at once, their sync jobs go to the journal.
- * It copies the new bytes of their active segments into one frame, and syncs only that. When it is
- * full or old, or has failed, it "drains": the partitions sync their segments, and the file is
- * deleted. After a crash, the start writes the copies back into the segments before any recovery.
+ * With the policy `commit`, a small append is written to its segment, and copied into the open
+ * frame as an "entry". One task writes and syncs frames, which moves the durable ends. The segments
+ * are synced in the background. After a crash, the start writes the entries back into the segments
+ * before any recovery. Any other append is "direct": it waits for a sync of its own segment.
  *
  * Invariants:
  *
- *   - An entry counts only while the partition's folder has the marker `<token>.journal`. The
- *     marker is durable before the first entry is written, and its random token is never reused.
- *   - Before a roll, a truncation or a reset, the partition syncs its segment and then deletes the
- *     marker durably. So an entry that counts equals the bytes of the log, and a replay may be
- *     repeated. A removal takes the marker away with the folder.
- *   - A member "pins" the journal from its first entry until its segment is synced. The file is
- *     deleted only without pins. If the partition is closed with a pin, the next open replays it.
- *   - The empty file `journal-in-use` is durable while the journal has needed entries, and never
- *     exists without it. So a start that finds only this file reports a possible loss.
+ *   - An entry counts only while the partition's folder has the file `<token>.token`. That file is
+ *     durable before the first entry is made, and its random token is never reused.
+ *   - An entry that counts equals the bytes that the log has, or had before a truncation that is
+ *     not durable yet. So a replay of any entries may be repeated, and never mixes two logs. To
+ *     keep this, a partition "revokes" its token before it writes behind a truncation, and before
+ *     it deletes or replaces segments above the log start.
+ *   - The segments are synced before a token is revoked.
+ *   - A frame acknowledges nothing that was truncated since, and nothing behind a direct append
+ *     that is not synced yet.
+ *   - A partition "pins" a file until its segments are synced up to its last entry there. The file
+ *     is reused only without pins, and after a synced frame has recorded that. If a partition is
+ *     closed with a pin, its next open replays it.
  *   - A frame is written only after the one before it is synced. So only the last can be
  *     unfinished.
+ *   - The empty file `journal-in-use` is durable while entries are needed, and never exists without
+ *     both files. So a start that misses one reports a possible loss.
  *
  * journal->mu is a leaf lock, which may be taken under part->mu.
  */
@@ -27,132 +32,238 @@
 
 #include "storage_mmap.h"
 
-#define SEGLOG_JOURNAL_FILE   "journal"
+#define SEGLOG_JOURNAL_A      "journal.a"
+#define SEGLOG_JOURNAL_B      "journal.b"
 #define SEGLOG_JOURNAL_IN_USE "journal-in-use"
 #define SEGLOG_JOURNAL_LOST   "journal-lost" /* in the folder of a partition */
-#define SEGLOG_JOURNAL_SUFFIX ".journal"
-#define SEGLOG_JOURNAL_MAGIC  "STIJRNL1" /* the payload of the first frame */
+#define SEGLOG_TOKEN_SUFFIX   ".token"
+#define SEGLOG_JOURNAL_MAGIC  "STIJRNL2"
 
-/* Frame:  0 CRC-32C of the rest | 4 length | 8 ID of the file | 16 entries
+/* The format of the feature levels 5 to 7, which is only replayed. */
+#define SEGLOG_JOURNAL_V1        "journal"
+#define SEGLOG_JOURNAL_V1_SUFFIX ".journal"
+#define SEGLOG_JOURNAL_V1_MAGIC  "STIJRNL1"
+
+/* Frame:  0 CRC-32C of the rest | 4 length | 8 ID of the journal | 16 magic | 24 number |
+ *         32 number of the oldest frame that is needed | 40 entries
  * Entry:  0 token | 8 base offset | 16 position | 20 length | 24 length of name | 25 name, bytes */
 enum {
     SEGLOG_FRAME_LEN_AT = 4,
     SEGLOG_FRAME_ID_AT = 8,
-    SEGLOG_FRAME_HEAD = 16,
-    SEGLOG_FRAME_ALIGN = 512,
+    SEGLOG_FRAME_MAGIC_AT = 16,
+    SEGLOG_FRAME_NUMBER_AT = 24,
+    SEGLOG_FRAME_OLDEST_AT = 32,
+    SEGLOG_FRAME_HEAD = 40,
+    SEGLOG_FRAME_ALIGN = 4096,
+    SEGLOG_FRAME_BYTES_MAX = 16 << 20,
+    SEGLOG_FRAME_V1_HEAD = 16,
+    SEGLOG_FRAME_V1_ALIGN = 512,
     SEGLOG_ENTRY_BASE_AT = 8,
     SEGLOG_ENTRY_POS_AT = 16,
     SEGLOG_ENTRY_LEN_AT = 20,
     SEGLOG_ENTRY_NAME_LEN_AT = 24,
     SEGLOG_ENTRY_HEAD = 25,
-    SEGLOG_ENTRY_BYTES_MAX = 16 << 10, /* more is not worth writing twice */
+    SEGLOG_SMALL_APPEND_MAX = 64 << 10, /* more is not worth writing twice */
     SEGLOG_JOURNAL_BYTES_MAX = 256 << 20
 };
 
-/* The use of the journal by one active segment. The writer sets part->member under part->mu. The
- * sync job, or the writer while that is paused, changes the fields under part->mu. */
-struct seglog_member {
-    struct list_node node; /* in journal->unreplayed, once the partition is closed */
-    int64_t token, base_offset;
-    /* NULL, or a map of the segment while it pins the journal. The map keeps the inode in memory
-     * without a descriptor, so that Linux cannot forget a write error after an eviction. */
-    void *pin;
-    uint32_t size; /* the segment is durable up to here, or up to synced_size */
-    bool refused;  /* the next sync must not use the journal */
-    char name[];   /* of the partition's folder */
+/* The name of file 0 or 1. */
+static inline const char *seglog_journal_name(int file)
+{
+    return file == 0 ? SEGLOG_JOURNAL_A : SEGLOG_JOURNAL_B;
+}
+
+/* The records of one partition that wait for a frame. */
+struct seglog_slot {
+    struct sti_storage_partition *part; /* NULL: cancelled */
+    struct seglog_range range;
 };
 
-/* Published bytes of an active segment that are not durable yet. */
-struct seglog_unsynced {
-    int64_t end_offset;
-    uint32_t pos, len;
+/* A frame in memory. */
+struct seglog_frame {
+    uint8_t *data; /* aligned for direct I/O; NULL while the journal is idle */
+    uint32_t len, capacity;
+    struct seglog_slot *slots;
+    uint32_t slot_count, slot_capacity;
+    uint32_t append_count;
+};
+
+/* One of the two files. */
+struct seglog_journal_file {
+    int fd;
+    uint64_t size;         /* with padding and old frames */
+    uint64_t end;          /* its frames end here */
+    uint64_t first_number; /* of its first frame. Written under journal->mu */
+    _Atomic uint32_t pins;
+};
+
+/* A closed partition that needs its entries. */
+struct seglog_unreplayed {
+    struct list_node node;
+    uint64_t from_number, to_number; /* the frames with its entries; 0: those of a crash */
+    bool pins[2];
+    char name[]; /* of its folder */
+};
+
+enum seglog_journal_state {
+    SEGLOG_JOURNAL_ABSENT,  /* there are no files; the first frame creates them */
+    SEGLOG_JOURNAL_ACTIVE,  /* the files take frames */
+    SEGLOG_JOURNAL_DRAINING /* they take none, and are deleted once nothing needs them */
 };
 
 struct seglog_journal {
     struct seglog_store *store;
-    struct sti_task task;           /* writes a frame, or deletes the file */
-    struct sti_timer timer;         /* limits the age of the file */
-    _Atomic int64_t syncing;        /* running syncs of segments with the policy `commit` */
-    _Atomic uint64_t busy_until_us; /* the journal is used until then */
-    _Atomic uint64_t resume_us;     /* after a failure: it is not used until then */
-    _Atomic uint64_t size;          /* the synced frames end here; 0: there is no file */
-    _Atomic bool draining;          /* the file takes no more frames */
-    pthread_mutex_t replay_mu;      /* held during a replay, to limit memory; taken alone */
+    struct sti_task task;
+    struct sti_timer pace_timer; /* runs the task, if that must wait for next_us */
+    struct sti_timer age_timer;  /* limits the age of a file, and ends the pause after a failure */
+    pthread_mutex_t replay_mu;   /* held during a replay, to limit memory; taken alone */
+    _Atomic bool has_closed;     /* a partition that is not open may have entries that count */
+    bool has_v1;                 /* the start has found a file of the old format */
+    bool was_complete;           /* it has found a journal that must have all its frames */
 
-    pthread_mutex_t mu;
-    struct list jobs;       /* posted sync jobs, by fair_task.node */
-    struct list unreplayed; /* members of closed partitions that need their entries */
-    uint32_t pins;          /* of open partitions */
-    bool posted, armed, expired, stopping;
+    pthread_mutex_t mu; /* protects this paragraph */
+    enum seglog_journal_state state;
+    struct seglog_frame frames[2]; /* frames[serial % 2] is open; the task has the other one */
+    uint64_t serial;
+    bool in_flight;         /* the slots of the other frame can still be cancelled */
+    uint64_t next_us;       /* the earliest time for the next frame */
+    uint64_t synced_number; /* of the last synced frame */
+    struct list unreplayed;
+    bool busy;    /* the task is posted, armed or running */
+    bool waiting; /* pace_timer is armed */
+    bool armed;   /* age_timer is armed */
+    bool aged;    /* it has fired for the current file */
+    bool wanted;  /* the files are to be created ahead of the first frame */
+    bool emptied; /* they are to be deleted, because no partition is open */
+    bool paused;  /* after a failure: nothing is created or deleted until age_timer fires */
+    bool stopping;
 
-    /* Only the task uses these. */
-    int fd;
-    bool undeletable; /* the file stays until the next start */
-    uint64_t id, padded_end;
-    struct seglog_frame *frame;
+    /* Only the task changes these. */
+    struct seglog_journal_file files[2];
+    int current;
+    bool retiring;    /* the other file is still needed */
+    bool keeps_space; /* it was full, so its blocks will be used again soon */
+    bool has_entries; /* the current file has some */
+    bool has_failed;  /* a pause follows the deletion of the files */
+    uint64_t id;
 };
 
 /* ---- journal.c */
-/* Create store->journal, and replay the file that a crash has left. A partition that cannot be
+/* Create store->journal, and replay the files that a crash has left. A partition that cannot be
  * written does not fail the start; its open tries again.
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_UNSUPPORTED, STI_E_IO, STI_E_NO_MEMORY,
  * STI_E_RESOURCE_EXHAUSTED */
 int seglog_journal_start(struct seglog_store *store, struct sti_err *err);
-/* Have the file deleted, unless a closed partition needs it. store->work counts that. */
+/* Have the files deleted, unless a closed partition needs them. store->work counts that. */
 void seglog_journal_stop(struct seglog_journal *journal);
 /* Free a journal whose work has ended. NULL is ignored. */
 void seglog_journal_free(struct seglog_journal *journal);
-/* Count the start (1) or the end (-1) of the sync of a segment with the policy `commit`. */
-void seglog_journal_count_sync(struct seglog_journal *journal, int change);
-/* True if small syncs should use the journal now. */
-bool seglog_journal_is_wanted(const struct seglog_journal *journal);
-/* Like seglog_job_post, for a sync job. @locks part->mu held */
-void seglog_journal_post(struct seglog_job *job);
-/* Make the active segment a member, if the journal is wanted. A failure leaves it as it was.
+/* Have the files created in the background, so that the first append need not wait for that. */
+void seglog_journal_prepare(struct seglog_journal *journal);
+/* Have the files deleted, because an instance whose last partition was removed must be empty. */
+void seglog_journal_empty(struct seglog_journal *journal);
+/* Start the task if it has work, and unlock journal->mu. */
+void seglog_journal_wake_and_unlock(struct seglog_journal *journal);
+/* Copy published batches of `len` bytes in all, which lie at `pos` of the active segment.
+ * @return false if the journal does not take them
  * @locks part->write_mu held */
-void seglog_journal_join(struct sti_storage_partition *part);
-/* Sync the segment of a member, and make its entries invalid. The synced end does not move.
+bool seglog_journal_add(struct sti_storage_partition *part, uint32_t pos,
+                        struct sti_append_batch *const *batches, uint32_t count, uint32_t len);
+/* Let no frame report to the partition any more, and wait for a report in progress. The records
+ * that waited for a frame become direct.
+ * @locks part->write_mu held; the sync job is paused */
+void seglog_journal_cancel(struct sti_storage_partition *part);
+
+/* ---- journal_file.c. @thread the task, or the start */
+/* Create both files, with an empty first frame. @return 0 or an errno */
+int seglog_journal_create(struct seglog_journal *journal);
+/* Write and sync a frame at the end of the current file. Its header is filled in.
+ * @param oldest  the number of the oldest frame that is still needed
+ * @return 0 or an errno */
+int seglog_journal_write(struct seglog_journal *journal, struct seglog_frame *frame,
+                         uint64_t oldest);
+/* Remove the bytes of a file after `size`. They are not needed, so an error is ignored. */
+void seglog_journal_shrink(struct seglog_journal_file *file, uint64_t size);
+/* Close both files. */
+void seglog_journal_close_files(struct seglog_journal *journal);
+/* Close and delete the files, of either format. @return 0 or an errno */
+int seglog_journal_delete(struct seglog_journal *journal);
+/* Create or delete SEGLOG_JOURNAL_IN_USE durably. @return 0 or an errno */
+int seglog_journal_set_in_use(const struct seglog_store *store, bool in_use);
+/* Make room for `len` more bytes in a frame. Any thread that has the frame.
+ * @return false if it would be too large, or memory has run out */
+bool seglog_frame_reserve(struct seglog_frame *frame, uint32_t len);
+/* Free the memory of a frame, and leave it empty. */
+void seglog_frame_free(struct seglog_frame *frame);
+
+/* ---- journal_member.c */
+/* Create the token of a partition, with a folder sync still to follow. After a failure it has none.
+ * @locks part->mu not held */
+void seglog_token_create(struct sti_storage_partition *part, int dir_fd);
+/* At open, take note of an entry of the folder if it is a token. @return 0 or an errno */
+int seglog_token_found(struct sti_storage_partition *part, int dir_fd, const char *name);
+/* Use the token for no more entries, until the sync job has called seglog_token_settle.
+ * @param revokes  the log is being changed, so that its entries differ from it
+ * @locks part->mu held; the sync job is paused, and seglog_journal_cancel was called */
+void seglog_token_suspend(struct sti_storage_partition *part, bool revokes);
+/* Revoke, create or delete the token as needed, durably. If that is due, the log must be synced.
+ * @return as seglog_flush_now
+ * @thread the sync job, or the writer while the job is paused */
+int seglog_token_settle(struct sti_storage_partition *part, struct sti_err *err);
+/* Sync the log and revoke the token, if the journal may have entries of it.
  * @param err  not NULL
- * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (it is still a member); STI_E_IO (the
- * partition is poisoned)
+ * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (the entries still count); STI_E_IO
+ * (the partition is poisoned)
  * @locks part->write_mu held; the sync job is paused */
 int seglog_journal_leave(struct sti_storage_partition *part, struct sti_err *err);
-/* Release the pin of the segment `base_offset`, which has been synced.
- * @thread the sync job, or the writer while the job is paused */
-void seglog_journal_unpin(struct sti_storage_partition *part, int64_t base_offset);
-/* End the membership of a partition that is being closed, after its jobs have ended. */
-void seglog_journal_close(struct sti_storage_partition *part);
-/* Allocate a member for the folder `name`. */
-struct seglog_member *seglog_member_new(const char *name);
+/* Report the result of a frame to a partition, and count down member.reports.
+ * @param file  the file in which the frame is synced; -1: the records need a sync of their own */
+void seglog_member_report(const struct seglog_slot *slot, int file);
+/* The synced end has moved. Update the durable end, and release pins. @locks part->mu held */
+void seglog_member_synced(struct sti_storage_partition *part);
+/* The log was truncated or reset. Move all ends back to the written end. @locks part->mu held */
+void seglog_member_truncated(struct sti_storage_partition *part);
+/* Hand the pins of a partition that is being closed to the journal, after its last sync. */
+void seglog_member_close(struct sti_storage_partition *part);
+/* Request the background syncs that release the pins of a file. */
+void seglog_members_sync(struct seglog_store *store, int file);
+/* Allocate the record of the closed partition `name`, without pins. */
+struct seglog_unreplayed *seglog_unreplayed_new(const char *name);
 /* The closed partition `name` no longer needs its entries: it was replayed or removed. */
 void seglog_journal_forget(struct seglog_journal *journal, const char *name);
 
+/* ---- journal_read.c */
+/* The entries of a journal, in memory. */
+struct seglog_entries {
+    uint8_t *data[2];
+    const uint8_t **entries; /* sorted by partition, segment and position */
+    size_t count;
+    uint64_t bytes;           /* of the frames that have them */
+    const char *token_suffix; /* of the format */
+    uint32_t missing_count;   /* files of the format that do not exist */
+    bool unreadable;          /* the disk could not read a block */
+    const char *bad_file;     /* NULL, or the file in which a needed frame is missing, */
+    uint64_t bad_pos;         /* and the position of that frame */
+};
+/* Read the frames `from_number` to `to_number`; with 0, those that the newest frame needs.
+ * seglog_entries_free must follow. @return 0; EPROTONOSUPPORT (a newer format); another errno */
+int seglog_entries_read(struct seglog_entries *out, const struct seglog_store *store,
+                        uint64_t from_number, uint64_t to_number);
+/* The same for all frames of the file SEGLOG_JOURNAL_V1. */
+int seglog_entries_read_v1(struct seglog_entries *out, const struct seglog_store *store);
+void seglog_entries_free(struct seglog_entries *entries);
+/* Get the folder of entry `first`. @return the subscript after the last entry with its token */
+size_t seglog_entries_group(const struct seglog_entries *entries, size_t first,
+                            char name[NAME_MAX + 1]);
+
 /* ---- journal_replay.c */
-/* At the start, replay all partitions, and set journal->size and journal->unreplayed.
+/* At the start, replay all partitions, and fill journal->unreplayed. If files are missing, rename
+ * all tokens to SEGLOG_JOURNAL_LOST, for the next open of their partitions.
+ * @param found  out: the journal has files
  * @return as seglog_journal_start */
-int seglog_replay_all(struct seglog_journal *journal, struct sti_err *err);
-/* At a start without a journal, check whether there should be one. If so, rename the markers of its
- * members to SEGLOG_JOURNAL_LOST, for their next open. @return STI_OK, STI_E_IO */
-int seglog_replay_check_missing(struct seglog_store *store, struct sti_err *err);
-/* Create or delete SEGLOG_JOURNAL_IN_USE durably. @return 0 or an errno */
-int seglog_journal_set_in_use(const struct seglog_store *store, bool in_use);
+int seglog_replay_all(struct seglog_journal *journal, bool *found, struct sti_err *err);
 /* Before an open, replay the partition `name` if it still needs its entries.
  * @return STI_OK, STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
 int seglog_replay_partition(struct seglog_journal *journal, const char *name, struct sti_err *err);
-/* Write all of `data` at `pos`. @return 0 or an errno */
-int seglog_pwrite(int fd, const uint8_t *data, size_t len, uint64_t pos);
-
-/* ---- flush.c */
-/* True if a copy of *out in the journal would complete the sync that is due.
- * @locks part->mu held */
-bool seglog_flush_may_journal(const struct sti_storage_partition *part,
-                              struct seglog_unsynced *out);
-/* End a sync job that the journal has run, and post it again if more is due.
- * @param synced  the bytes that are durable now; NULL: none */
-void seglog_flush_journaled(struct sti_storage_partition *part,
-                            const struct seglog_unsynced *synced);
-/* Sync the file of the active segment. The synced end does not move. @return as seglog_flush_now
- * @locks part->write_mu held; the sync job is paused */
-int seglog_flush_active(struct sti_storage_partition *part, struct sti_err *err);
 
 #endif /* STORAGE_MMAP_JOURNAL_H */

@@ -5,6 +5,8 @@
  * written bytes are truncated and the new segments are deleted, so the log is unchanged. Any other
  * failure of a write poisons the partition.
  *
+ * With the policy `commit`, a small append is then copied into the journal (journal.h).
+ *
  * An append with STI_APPEND_NO_WAIT is refused unless it needs only one pwritev to the open active
  * segment.
  *
@@ -121,36 +123,6 @@ static int write_batches(int fd, struct sti_append_batch *const *batches, uint32
 
 /* ---- rolling ------------------------------------------------------------------------------- */
 
-/* Take the active segment out of the journal and remove its padding, before the next one is
- * created. A failed sync poisons the partition.
- * @locks part->write_mu held */
-static int finish_active(struct sti_storage_partition *part, struct sti_err *err)
-{
-    struct seglog_segment *seg = seglog_segment_active(part);
-    struct sti_err failure = {0};
-
-    if (!seg->padded && part->member == NULL) {
-        return STI_OK;
-    }
-
-    seglog_flush_pause(part);
-    int rc = seglog_journal_leave(part, &failure);
-    if (rc == STI_OK && seg->padded) {
-        rc = seglog_segment_unpad(part, seg, &failure);
-    }
-
-    /* Poison before the job resumes, so that it cannot retry the failed sync. */
-    if (rc == STI_E_IO) {
-        seglog_poison(part, &failure);
-    }
-
-    seglog_flush_resume(part);
-    if (rc != STI_OK) {
-        return sti_err_set(err, rc, "%s", failure.msg);
-    }
-    return STI_OK;
-}
-
 /* A replacement keeps all its new segments open, and a client can choose their size. So the size
  * doubles after every STAGED_SEGMENTS of a staged log.
  * @locks part->write_mu held */
@@ -172,11 +144,6 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
     STI_ASSERT_LOCKED(&part->write_mu);
 
     *out = NULL;
-    int rc = finish_active(part, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-
     widen_staged(part);
     struct seglog_segment *seg = seglog_segment_new(part, base_offset);
 
@@ -188,7 +155,7 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
         seg->size_max = (uint32_t)first_len;
     }
 
-    rc = seglog_segment_create(part, seg, err);
+    int rc = seglog_segment_create(part, seg, err);
     if (rc != STI_OK) {
         free(seg);
         return rc;
@@ -506,13 +473,6 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
     }
 
     seg->write_size += (uint32_t)run->len;
-
-    /* Only the last segment may have padding, so an append that rolls writes none. */
-    if (part->settings.flush_policy == STI_FLUSH_COMMIT && run->count == op->batch_count &&
-        !run->fresh) {
-        seglog_segment_pad(part, seg, run->file->log_fd, run->len);
-    }
-
     seglog_spare_count(part, run->len);
     return STI_OK;
 }
@@ -552,11 +512,14 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
     return STI_OK;
 }
 
-/* Write all batches. `run` is for the active segment; runs of new segments are added to `more`. */
+/* Write all batches, which have `len` bytes. `run` is for the active segment; runs of new segments
+ * are added to `more`. */
 static int write_runs(struct sti_storage_partition *part, const struct sti_storage_append *op,
-                      struct run *run, struct list *more, struct sti_err *err)
+                      uint64_t len, struct run *run, struct list *more, struct sti_err *err)
 {
     uint32_t fresh = 0;
+    bool has_groups = part->settings.flush_policy == STI_FLUSH_COMMIT &&
+                      len > (uint64_t)part->store->conf->flush_group_bytes_max;
 
     /* If the segment is too old, its run stays empty, and the loop starts a new one. */
     run->seg = seglog_segment_active(part);
@@ -578,7 +541,7 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
         }
 
         STI_CRASH_POINT("segment.append.between_runs");
-        if (part->settings.flush_policy == STI_FLUSH_COMMIT && run->file != NULL) {
+        if (has_groups && run->file != NULL) {
             rc = sync_before_roll(part, run, err);
             if (rc != STI_OK) {
                 return rc;
@@ -663,9 +626,32 @@ static void mark_fresh(struct sti_storage_partition *part, struct seglog_segment
     }
 }
 
-/* Publish a run: first its index entries, then the segment's size and the written end. */
+/* With the policy `commit`, copy a run that has just been published into the journal, or make it
+ * direct. Under the same lock as its publication, an eviction cannot miss its entry.
+ * @locks part->mu held */
+static void commit_run(struct sti_storage_partition *part, const struct sti_storage_append *op,
+                       const struct run *run, bool is_small)
+{
+    const struct seglog_segment *seg = run->seg;
+    if (part->settings.flush_policy != STI_FLUSH_COMMIT) {
+        return;
+    }
+
+    bool keeps_errors = seg->file != NULL || seg->anchor != NULL;
+    bool may_journal = is_small && (op->flags & STI_APPEND_MAY_JOURNAL) != 0 && keeps_errors &&
+                       atomic_load(&part->member.ready);
+
+    uint32_t len = (uint32_t)run->len;
+    if (!may_journal ||
+        !seglog_journal_add(part, seg->size - len, op->batches + run->first, run->count, len)) {
+        part->direct_end = part->written_end;
+    }
+}
+
+/* Publish a run: first its index entries, then the segment's size and the written end.
+ * @param is_small  the whole append is small enough for the journal */
 static void publish_run(struct sti_storage_partition *part, const struct sti_storage_append *op,
-                        struct run *run)
+                        struct run *run, bool is_small)
 {
     STI_ASSERT(run->seg->write_size == run->seg->size + run->len);
     struct seglog_segment *seg = run->seg;
@@ -719,6 +705,7 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
             part->written_end = last->last_offset + 1;
             part->last_epoch = last->leader_epoch;
             part->bytes += run->len;
+            commit_run(part, op, run, is_small);
         }
         pthread_mutex_unlock(&part->mu);
     }
@@ -734,8 +721,11 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
     const struct seglog_segment *seg = seglog_segment_active(part);
 
     /* Each of these needs a sync, or a change in the folder. */
-    if (part->settings.flush_policy == STI_FLUSH_COMMIT || !part->boot_recorded ||
-        part->journal_lost || !seg->exists) {
+    bool commits = part->settings.flush_policy == STI_FLUSH_COMMIT;
+    if ((!part->boot_recorded && !commits) || part->journal_lost || !seg->exists) {
+        return true;
+    }
+    if (commits && len > (uint64_t)part->store->conf->flush_group_bytes_max) {
         return true;
     }
 
@@ -756,7 +746,7 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
 
     pthread_mutex_lock(&part->mu);
     bool open = seg->file != NULL && !seglog_index_full(&part->index) &&
-                !seglog_flush_needed_after_cut(part, op);
+                !seglog_flush_must_precede(part, op, len);
     pthread_mutex_unlock(&part->mu);
     return !open;
 }
@@ -779,9 +769,9 @@ static void forget_lost_journal(struct sti_storage_partition *part)
     pthread_mutex_unlock(&part->mu);
 }
 
-/* Append with write_mu held. If *syncs_inline is set, the caller must call seglog_flush_inline. */
+/* Append batches of `len` bytes in all. @locks part->write_mu held */
 static int append_locked(struct sti_storage_partition *part, struct sti_storage_append *op,
-                         bool *syncs_inline, struct sti_err *err)
+                         uint64_t len, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     struct run first = {0};
@@ -798,34 +788,33 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
         return rc;
     }
 
-    /* Recovery needs the boot ID to tell the holes of a power failure from corruption. */
-    record_boot(part);
+    /* Recovery needs the boot ID to tell the holes of a power failure from corruption. With
+     * `commit`, the next sync of a segment records it. */
+    if (part->settings.flush_policy != STI_FLUSH_COMMIT) {
+        record_boot(part);
+    }
     forget_lost_journal(part);
     atomic_store(&part->no_readers, (op->flags & STI_APPEND_NO_READERS) != 0);
 
     /* Readers see nothing until all is written, so that a failure can still be undone. */
-    rc = write_runs(part, op, &first, &more, err);
+    rc = write_runs(part, op, len, &first, &more, err);
 
     bool intact = true;
     if (rc == STI_OK) {
         int64_t rolled = -1;
+        bool is_small = len <= SEGLOG_SMALL_APPEND_MAX;
         STI_CRASH_POINT("segment.append.before_publish");
-        publish_run(part, op, &first);
+        publish_run(part, op, &first, is_small);
 
         LIST_FOR_EACH (run, &more, struct run, node) {
-            publish_run(part, op, run);
+            publish_run(part, op, run, is_small);
             rolled = run->seg->base_offset;
         }
 
         STI_CRASH_POINT("segment.append.after_publish");
 
-        if ((op->flags & STI_APPEND_MAY_JOURNAL) != 0 && rolled < 0 &&
-            first.len <= SEGLOG_ENTRY_BYTES_MAX) {
-            seglog_journal_join(part);
-        }
-
         pthread_mutex_lock(&part->mu);
-        *syncs_inline = seglog_flush_appended(part, /* may_sync_inline */ true);
+        seglog_flush_appended(part);
 
         if ((op->flags & STI_APPEND_SYNC_SOON) != 0) {
             seglog_flush_soon(part);
@@ -862,7 +851,6 @@ int seglog_append(struct sti_storage_partition *part, struct sti_storage_append 
         len += op->batches[i]->len;
     }
 
-    bool syncs_inline = false;
     int rc = STI_OK;
 
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
@@ -880,7 +868,7 @@ int seglog_append(struct sti_storage_partition *part, struct sti_storage_append 
     }
 
     if (rc == STI_OK) {
-        rc = append_locked(part, op, &syncs_inline, &err);
+        rc = append_locked(part, op, len, &err);
     }
 
     int64_t end = part->written_end;
@@ -900,8 +888,5 @@ int seglog_append(struct sti_storage_partition *part, struct sti_storage_append 
     }
 
     op->done(op, rc, rc == STI_OK ? NULL : &err);
-    if (syncs_inline) { /* a close runs on this strand, so `part` is still valid */
-        seglog_flush_inline(part);
-    }
     return STI_OK;
 }

@@ -135,18 +135,31 @@ int seglog_configure(struct sti_storage_partition *part,
         return rc;
     }
 
-    /* Take all three locks, so that any one of them is enough to read the settings. */
     pthread_mutex_lock(&part->write_mu);
+    bool commits = settings->flush_policy == STI_FLUSH_COMMIT;
+    bool changes_token = commits != (part->settings.flush_policy == STI_FLUSH_COMMIT);
+    if (changes_token) {
+        seglog_flush_pause(part);
+        seglog_journal_cancel(part);
+    }
+
+    /* Take all three locks, so that any one of them is enough to read the settings. */
     pthread_mutex_lock(&part->side_mu);
     pthread_mutex_lock(&part->mu);
     apply_settings(part, settings);
 
-    if (part->synced_end < part->written_end && !part->poisoned) {
-        /* Apply the new policy to existing data. */
-        (void)seglog_flush_appended(part, /* may_sync_inline */ false);
+    if (changes_token) {
+        seglog_token_suspend(part, /* revokes */ !commits && part->member.has_entries);
+        part->direct_end = part->written_end;
+    } else if (part->synced_end < part->written_end && !part->poisoned) {
+        seglog_flush_appended(part); /* the new policy applies to existing data */
     }
     pthread_mutex_unlock(&part->mu);
     pthread_mutex_unlock(&part->side_mu);
+
+    if (changes_token) {
+        seglog_flush_resume(part);
+    }
     pthread_mutex_unlock(&part->write_mu);
     return STI_OK;
 }
@@ -161,7 +174,7 @@ void seglog_state(struct sti_storage_partition *part, struct sti_storage_state *
     state.last_epoch = part->last_epoch;
     state.log_start = part->log_start;
     state.written_end = part->written_end;
-    state.synced_end = part->synced_end;
+    state.synced_end = part->durable_end;
     state.max_timestamp = part->index.max_timestamp;
     state.bytes = part->bytes;
     state.segment_count = part->seg_count;
@@ -216,6 +229,7 @@ static struct sti_storage_partition *part_new(struct seglog_store *store, const 
     part->last_epoch = -1;
     part->epoch_end = args->epoch_end;
     part->start_marker = -1;
+    part->member.token = -1;
     part->scrub_pass = SEGLOG_SCRUB_NEVER;
     memcpy(part->topic_id, args->id->topic_id, sizeof part->topic_id);
     apply_settings(part, args->settings);
@@ -334,11 +348,17 @@ static int write_first_files(struct sti_storage_partition *part, int dir_fd)
         return rc;
     }
 
+    /* An interrupted creation may have left a token too. The open keeps only one. */
+    if (part->settings.flush_policy == STI_FLUSH_COMMIT) {
+        seglog_token_create(part, dir_fd);
+    }
+
     rc = seglog_meta_write(dir_fd, part->topic_id);
     if (rc != 0) {
         return rc;
     }
 
+    part->dir_dirty = false;
     rc = STI_FAULT("partition.create.after_metadata");
     if (rc != 0) {
         return rc;
@@ -451,6 +471,29 @@ static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
     return status;
 }
 
+/* Have the token of a partition that is being opened settled: at once if its folder is new and
+ * synced, and otherwise by the sync job. */
+static void plan_token(struct sti_storage_partition *part, bool is_new)
+{
+    struct seglog_member *member = &part->member;
+
+    /* This process may have closed the log with entries, and recovery may have changed it since. */
+    bool has_entries = !is_new && member->token >= 0 && part->store->journal->has_closed;
+    atomic_store(&member->has_entries, has_entries);
+
+    pthread_mutex_lock(&part->mu);
+    if (member->token >= 0 || part->settings.flush_policy == STI_FLUSH_COMMIT) {
+        seglog_token_suspend(part, /* revokes */ has_entries);
+    }
+    bool needs_no_io = is_new && member->token >= 0 && !part->dir_dirty &&
+                       part->settings.flush_policy == STI_FLUSH_COMMIT;
+    pthread_mutex_unlock(&part->mu);
+
+    if (needs_no_io) {
+        (void)seglog_token_settle(part, NULL);
+    }
+}
+
 /* Open or create the partition in the folder `name`. */
 static int open_named(struct seglog_store *store, const char *name,
                       const struct sti_storage_open *args, struct sti_storage_partition **out,
@@ -488,6 +531,8 @@ static int open_named(struct seglog_store *store, const char *name,
         return rc;
     }
 
+    plan_token(part, /* is_new */ (args->flags & STI_STORAGE_CREATE) != 0);
+    part->notified_end = part->durable_end;
     seglog_state(part, state);
     atomic_store(&part->opened, true);
     seglog_flush_opened(part);
@@ -550,6 +595,16 @@ int seglog_open_staged(struct sti_storage_partition *part, struct sti_storage_pa
 
 /* ---- close --------------------------------------------------------------------------------- */
 
+/* Sync the log, and make a truncation durable. Other entries in the journal stay harmless. */
+static int sync_for_close(struct sti_storage_partition *part, struct sti_err *err)
+{
+    int rc = seglog_flush_now(part, INT64_MAX, err);
+    if (rc == STI_OK && part->member.must_revoke) {
+        rc = seglog_token_settle(part, err);
+    }
+    return rc;
+}
+
 /* Sync the log and write a clean checkpoint, so that the next open need not scan the log. */
 static int write_clean_state(struct sti_storage_partition *part, struct sti_err *err)
 {
@@ -557,10 +612,7 @@ static int write_clean_state(struct sti_storage_partition *part, struct sti_err 
     struct seglog_file *file = NULL;
 
     STI_CRASH_POINT("partition.close.before_sync");
-    int rc = seglog_flush_now(part, INT64_MAX, err);
-    if (rc == STI_OK && seg->padded) {
-        rc = seglog_segment_unpad(part, seg, err);
-    }
+    int rc = sync_for_close(part, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -607,6 +659,7 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
 
     pthread_mutex_lock(&part->write_mu);
     struct seglog_waiter *waiters = seglog_flush_detach(part);
+    seglog_journal_cancel(part);
     seglog_spare_end(part);
     bool untouched = part->written_end == 0 && part->recovered_bytes == 0 &&
                      !seglog_segment_active(part)->exists;
@@ -617,7 +670,7 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
         rc = sti_err_set(&failure, STI_E_IO, "%s: an earlier write or sync failed", part->name);
     } else if (!untouched) { /* a corrupt log gets no clean checkpoint */
         if (part->corrupt) {
-            rc = seglog_flush_now(part, INT64_MAX, &failure);
+            rc = sync_for_close(part, &failure);
         } else {
             rc = write_clean_state(part, &failure);
         }
@@ -626,9 +679,9 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
         }
     }
 
-    /* This follows the last sync, which releases the pin of the journal. */
-    seglog_journal_close(part);
-    seglog_flush_complete(waiters, keep ? rc : STI_E_CANCELLED, part->synced_end, &failure);
+    /* This follows the last sync, which releases the pins of the journal. */
+    seglog_member_close(part);
+    seglog_flush_complete(waiters, keep ? rc : STI_E_CANCELLED, part->durable_end, &failure);
 
     for (uint32_t i = 0; i < part->seg_count; i++) {
         seglog_file_drop(part, part->segs[i]);

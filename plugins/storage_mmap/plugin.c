@@ -26,20 +26,21 @@ static const struct sti_option *const options[] = {
         "With flush.policy=commit: limit on the bytes that are written but not synced yet; a "
         "single batch may be larger. After a power failure, a gap this close to the end of the log "
         "is an unfinished write and is cut off; a gap further away is reported as corruption."),
-    STI_OPTION_INT(CONF, "journal_bytes_max", journal_bytes_max, "32M", 0, SEGLOG_JOURNAL_BYTES_MAX,
-                   "bytes",
-                   "With flush.policy=commit: size of the journal in which many partitions share "
-                   "one sync. When it is full, or older than idle_close_ms, their segments are "
-                   "synced and it is deleted. 0: no journal."),
-    STI_OPTION_INT(CONF, "journal_min_partitions", journal_min_partitions, "4", 0, 1024, NULL,
-                   "The journal is used while at least this many partitions sync at the same time. "
-                   "0: always."),
-    STI_OPTION_INT(CONF, "idle_close_ms", idle_close_ms, "30000", 10, 86400000, "ms",
-                   "A segment that was not used for this long is synced and closed, and its "
-                   "reserved disk space is released."),
+    STI_OPTION_INT(
+        CONF, "journal_bytes_max", journal_bytes_max, "32M", 0, SEGLOG_JOURNAL_BYTES_MAX, "bytes",
+        "With flush.policy=commit: size of each of the two files of the journal, in which "
+        "the small appends of all partitions share one sync. A file can grow to 8 times "
+        "this size, at most 256 MiB, for many partitions or a slow disk. 0: no journal."),
+    STI_OPTION_INT(CONF, "journal_interval_ms", journal_interval_ms, "0", 0, 10000, "ms",
+                   "Least time between two syncs of the journal, unless 1 MiB is waiting. "
+                   "Acknowledgements wait for the next sync. This spares a memory card."),
+    STI_OPTION_INT(
+        CONF, "idle_close_ms", idle_close_ms, "30000", 10, 86400000, "ms",
+        "A segment that was not used for this long is synced and closed, and its "
+        "reserved disk space is released. A file of the journal is replaced at this age."),
     STI_OPTION_INT(CONF, "reserve_bytes_max", reserve_bytes_max, "1M", 0, 1073741824, "bytes",
                    "Limit on the disk space that is reserved ahead of the writer of a segment. 0: "
-                   "none, and no padding. Up to 8 partitions that fill a segment within 10 seconds "
+                   "none. Up to 8 partitions that fill a segment within 10 seconds "
                    "reserve whole segments instead, each at most 1/128 of the free space."),
     STI_OPTION_INT(CONF, "max_maps", max_maps, "4096", 8, 1000000, NULL,
                    "Limit on memory-mapped segments, including closed ones that slow readers still "
@@ -135,7 +136,7 @@ static void make_metrics(struct seglog_store *store)
                                  "Duration of a sync (fdatasync).");
 }
 
-/* The limit on background syncs and removals: half of the executor's default number of threads. */
+/* The limit on background syncs and removals: at most half of the executor's threads. */
 static uint32_t background_jobs_max(void)
 {
     enum { LEAST = 8 };
@@ -153,6 +154,7 @@ static void destroy(void *self)
     fair_queue_fini(&store->fair_queue);
     fair_queue_fini(&store->reads);
     fair_queue_fini(&store->urgent_syncs);
+    pthread_mutex_destroy(&store->awaited.mu);
     pthread_mutex_destroy(&store->files_mu);
     pthread_mutex_destroy(&store->table_mu);
     free(store);
@@ -173,8 +175,9 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 
     pthread_mutex_init(&store->table_mu, NULL);
     pthread_mutex_init(&store->files_mu, NULL);
+    pthread_mutex_init(&store->awaited.mu, NULL);
     fair_queue_init(&store->fair_queue, host, background_jobs_max(), FAIR_SLOTS_MAX);
-    fair_queue_init(&store->urgent_syncs, host, background_jobs_max() / 2, FAIR_SLOTS_MAX);
+    fair_queue_init(&store->urgent_syncs, host, SEGLOG_AWAITED_SYNCS_MAX, FAIR_SLOTS_MAX);
     fair_queue_init(&store->reads, host, background_jobs_max(), FAIR_SLOTS_MAX);
 
     int rc = seglog_folder_claim(store, err);

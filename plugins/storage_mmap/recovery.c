@@ -11,11 +11,12 @@
  * An invalid batch with no valid batch after it is an unfinished write, and is truncated. If valid
  * batches follow, it is corruption, unless the machine has rebooted: a power failure can leave
  * holes in unsynced data. The log is then truncated at the hole, which is logged and counted. With
- * the policy `commit`, this applies only within flush_group_bytes_max of the end, because no more
- * is ever unsynced. Data that is known to have been synced is never truncated. Batches that a
+ * the policy `commit`, this applies only within flush_group_bytes_max of the end, because the rest
+ * is durable; its token (journal.h) shows that the log was written under that policy. Data that is known to have been synced is never truncated. Batches that a
  * client has put into the records of the invalid one do not count (lib/base/torn_write.h).
  *
- * Padding at the end of the last segment is truncated by the same rules, but it is not a loss.
+ * Padding, which version 0.6.0 left at the end of the last segment, is truncated by the same rules,
+ * but it is not a loss.
  *
  * The CRC does not cover bytes 0 to 15 of a batch. The base offset is checked against the previous
  * batch, the length by the CRC over that many bytes, and the leader epoch against the neighbouring
@@ -139,12 +140,10 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
             seglog_spare_unlink(dir_fd);
         }
 
-        /* The replay is over. A marker that stayed would let old entries overwrite later
-         * changes. */
-        if (sti_log_name_parse(entry->d_name, SEGLOG_JOURNAL_SUFFIX, &base_offset) &&
-            unlinkat(dir_fd, entry->d_name, 0) != 0 && part->store->journal->size > 0) {
+        int saved = seglog_token_found(part, dir_fd, entry->d_name);
+        if (saved != 0) {
             rc = sti_err_set(err, STI_E_IO, "%s: delete %s: %s", part->name, entry->d_name,
-                             strerror(errno));
+                             strerror(saved));
         }
 
         if (strcmp(entry->d_name, SEGLOG_JOURNAL_LOST) == 0) {
@@ -167,8 +166,8 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
                            strerror(error));
     }
 
-    /* The journal may have old entries. Their marker must not return after the log has changed. */
-    bool may_have_entries = rc == STI_OK && part->seg_count > 0 && part->store->journal->size > 0;
+    /* The journal may have old entries. No deleted token may return after the log has changed. */
+    bool may_have_entries = rc == STI_OK && part->seg_count > 0 && part->store->journal->has_closed;
     if (may_have_entries && fsync(dir_fd) != 0) {
         rc = sti_err_set(err, STI_E_IO, "%s: sync the folder: %s", part->name, strerror(errno));
     }
@@ -1003,6 +1002,7 @@ static int recover_log(struct scan *s, struct sti_err *err)
     sti_metric_add(part->store->metrics.recovered_bytes, part->recovered_bytes);
     part->written_end = s->expected;
     part->synced_end = MIN(MAX(oldest, s->durable_end), part->written_end);
+    part->durable_end = part->synced_end;
 
     if (rc != STI_OK) {
         return rc;
@@ -1062,11 +1062,6 @@ static int read_checkpoints(struct scan *s, struct sti_err *err)
     s->rebooted = boot[0] != '\0' && strlen(s->point.boot_id) == SEGLOG_BOOT_ID_LEN &&
                   strcmp(s->point.boot_id, boot) != 0;
 
-    s->group = UINT64_MAX;
-    if (part->settings.flush_policy == STI_FLUSH_COMMIT) {
-        s->group = (uint64_t)part->store->conf->flush_group_bytes_max;
-    }
-
     part->recovery_point = s->point.recovery_point;
     part->log_start = 0;
     s->start_known = seglog_offset_read(s->dir_fd, STI_FILE_LOG_START, &part->log_start);
@@ -1086,10 +1081,19 @@ int seglog_recover(struct sti_storage_partition *part, struct sti_err *err)
         return sti_err_set(err, sti_errno_status(errno), "%s: %s", part->name, strerror(errno));
     }
 
+    /* After a crash, the names of segments and of the token may be only in the page cache. */
+    bool commits = part->settings.flush_policy == STI_FLUSH_COMMIT;
+    part->dir_dirty = commits && part->member.token < 0;
+
     bool swaps = false;
     int rc = read_checkpoints(&s, err);
     if (rc == STI_OK) {
         rc = load_segments(part, s.dir_fd, &swaps, err);
+    }
+
+    s.group = UINT64_MAX;
+    if (commits && part->member.token >= 0) {
+        s.group = (uint64_t)part->store->conf->flush_group_bytes_max;
     }
 
     /* Without a checkpoint, all swap files are deleted, so none may be an only copy. */
@@ -1141,8 +1145,7 @@ int seglog_recover(struct sti_storage_partition *part, struct sti_err *err)
         seglog_corruption_load(part, s.dir_fd);
 
         /* Sync even a corrupt log: with this policy, consumers read only synced data. */
-        if (part->settings.flush_policy == STI_FLUSH_COMMIT &&
-            part->synced_end < part->written_end) {
+        if (commits && part->synced_end < part->written_end) {
             rc = seglog_flush_now(part, INT64_MAX, err);
         }
         if (rc == STI_E_IO) {

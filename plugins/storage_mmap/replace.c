@@ -20,6 +20,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "journal.h"
 #include "storage_mmap.h"
 
 int seglog_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
@@ -509,9 +510,11 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
                            part->name, from, to);
     }
 
+    /* A replay would write old entries into the new segments. */
+    int rc = seglog_journal_leave(part, err);
+
     /* The new checkpoint declares all offsets below `to` synced. */
-    int rc = STI_OK;
-    if (part->synced_end < to) {
+    if (rc == STI_OK && part->synced_end < to) {
         rc = seglog_flush_now(part, to, err);
     }
     if (rc != STI_OK) {

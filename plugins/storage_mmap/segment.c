@@ -10,11 +10,7 @@
 
 #include "storage_mmap.h"
 
-enum {
-    RESERVE_MIN = 64 * 1024,
-    PAD_APPENDS_MIN = 8, /* padding is written only if it holds this many appends */
-    PAD_WRITE = 16384    /* larger writes get large pages in the cache, which are slow to sync */
-};
+enum { RESERVE_MIN = 64 * 1024 };
 
 struct seglog_segment *seglog_segment_new(struct sti_storage_partition *part, int64_t base_offset)
 {
@@ -303,9 +299,6 @@ int seglog_segment_reserve(struct sti_storage_partition *part, struct seglog_seg
     if (end <= seg->reserved_end || step_max == 0 || atomic_load(&part->store->no_fallocate)) {
         return 0;
     }
-    if (seg->reserved_end <= seg->write_size) { /* used up or freed, and the padding with it */
-        seg->padded_end = seg->busy_from = seg->write_size;
-    }
 
     uint64_t step = MAX(seg->write_size, (uint32_t)RESERVE_MIN);
     step = seglog_space_step(part->store, MAX(MIN(step, (uint64_t)step_max), part->spare.step));
@@ -347,57 +340,6 @@ int seglog_segment_reserve(struct sti_storage_partition *part, struct seglog_seg
     if (rc == ENOSPC || rc == EDQUOT || rc == EFBIG) {
         seglog_segment_unreserve(seg, fd);
     }
-    return rc;
-}
-
-void seglog_segment_pad(struct sti_storage_partition *part, struct seglog_segment *seg, int fd,
-                        uint64_t len)
-{
-    STI_ASSERT_LOCKED(&part->write_mu);
-
-    /* Never pad more than was written since the last pause, so that a rare append pays nothing. */
-    uint32_t pos = seg->write_size;
-    uint32_t step = MIN(pos - seg->busy_from, STI_LOG_PADDING_MAX);
-
-    uint32_t end = MIN(pos + step, seg->reserved_end);
-    if (pos < seg->padded_end || end < pos + PAD_APPENDS_MIN * len) {
-        return;
-    }
-
-    uint8_t padding[PAD_WRITE];
-    memset(padding, STI_LOG_PADDING, sizeof padding);
-    seg->padded = true;
-    seg->padded_end = end;
-
-    while (pos < end) {
-        ssize_t n = pwrite(fd, padding, MIN(end - pos, PAD_WRITE - pos % PAD_WRITE), pos);
-        if (n <= 0) {
-            break;
-        }
-        pos += (uint32_t)n;
-    }
-}
-
-int seglog_segment_unpad(struct sti_storage_partition *part, struct seglog_segment *seg,
-                         struct sti_err *err)
-{
-    STI_ASSERT_LOCKED(&part->write_mu);
-    struct seglog_file *file;
-
-    int rc = seglog_file_acquire(part, seg->base_offset, seg->serial, &file, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-
-    if (seglog_segment_shrink(file->log_fd, seg->write_size) && fdatasync(file->log_fd) == 0) {
-        seg->reserved_end = seg->write_size;
-        seg->padded = false;
-    } else {
-        rc = sti_err_set(err, STI_E_IO, "%s: remove the padding of segment %020" PRId64 ": %s",
-                         part->name, seg->base_offset, strerror(errno));
-    }
-
-    seglog_file_unref(file);
     return rc;
 }
 

@@ -3,7 +3,9 @@
  * Terms. The "checkpoint" is the file recovery-point, which lists the segments that were closed and
  * synced. A partition is "poisoned" after a failed write or sync, and "corrupt" while it has a
  * corrupted range; both refuse appends. Data is "published" when readers can see it. The "writer"
- * is the thread that holds part->write_mu.
+ * is the thread that holds part->write_mu. Data is "synced" in its segment, and "durable" if it is
+ * synced there or in the journal (journal.h). The synced end of streamit/storage.h is the durable
+ * end.
  *
  * Locks, in the order in which they may nest:
  *
@@ -51,6 +53,9 @@
 #define SEGLOG_INDEX_UNKNOWN 0xffffffffu /* the index has not been checked yet */
 #define SEGLOG_CURSORS       4u
 
+/* Syncs at once that acknowledgements wait for: half of the executor's least default size. */
+#define SEGLOG_AWAITED_SYNCS_MAX 16
+
 #define SEGLOG_TOPIC_LEN_MAX    249 /* as in Kafka */
 #define SEGLOG_FOLDER_NAME_LEN  300 /* a buffer for "<topic>-<partition>" */
 #define SEGLOG_DELETED_NAME_LEN 96  /* a buffer for seglog_store_deleted_name */
@@ -81,7 +86,7 @@ struct seglog_conf {
     int64_t tail_cache_bytes;
     int64_t scrub_bytes_per_s, scrub_delay_ms, scrub_interval_ms;
     int64_t flush_group_bytes_max;
-    int64_t journal_bytes_max, journal_min_partitions;
+    int64_t journal_bytes_max, journal_interval_ms;
 };
 
 struct seglog_metrics {
@@ -106,11 +111,20 @@ enum seglog_job_state {
 struct seglog_job {
     struct sti_timer timer;     /* runs an armed job */
     struct fair_task fair_task; /* runs a posted job */
-    struct fair_queue *queue;   /* of `fair_task`; NULL: it is posted to the journal */
+    struct fair_queue *queue;   /* of `fair_task` */
     _Atomic int state;
     struct seglog_store *store;
     struct sti_storage_partition *part;
     void (*fn)(struct seglog_job *job);
+};
+
+/* The last syncs that acknowledgements have waited for (sync_time.c). */
+struct seglog_awaited {
+    pthread_mutex_t mu; /* a leaf lock */
+    uint32_t slow_bits; /* one for each sync; the lowest is the newest */
+    uint64_t slow_us;   /* the mean duration of the slow ones */
+    uint64_t last_us;   /* the end of the newest */
+    bool advised;
 };
 
 /* One instance of the plugin. */
@@ -146,11 +160,15 @@ struct seglog_store {
 
     pthread_mutex_t table_mu; /* protects the hash table of open partitions */
     struct sti_storage_partition *table[SEGLOG_BUCKETS];
+    uint32_t open_count;
+
+    struct seglog_awaited awaited;
 
     pthread_mutex_t files_mu;
     struct list files; /* open files, in approximate LRU order: newest first */
     uint32_t file_count;
     _Atomic int64_t map_count;
+    _Atomic int64_t anchor_count; /* see `anchor` in struct seglog_segment */
     int64_t tail_bytes_max;
     struct descriptors descriptors;
     _Atomic int64_t lent_count;     /* files that slices keep open */
@@ -209,9 +227,8 @@ struct seglog_segment {
     uint32_t write_size;         /* (w) written bytes; exceeds `size` during an append */
     uint32_t size_max;           /* size limit, and the length of the map */
     uint32_t reserved_end;       /* (w) space is allocated up to here */
-    uint32_t padded_end;         /* (w) the file may have padding up to here */
-    uint32_t busy_from;          /* (w) write_size when it last had no reserved space */
     uint32_t synced_size;        /* bytes that are synced in this file */
+    uint32_t journaled_size;     /* the bytes up to here are durable, with the journal */
     uint32_t behind_size;        /* the write-behind has covered the bytes up to here */
     uint32_t index_count;        /* closed segments: index entries, or SEGLOG_INDEX_UNKNOWN */
     uint32_t first_crc;          /* the CRC in the header of the first batch */
@@ -228,8 +245,11 @@ struct seglog_segment {
      * has an epoch above `cut_epoch`, or syncs the file first. Each truncation has its own number,
      * so that a sync clears only the one that it covered. */
     uint64_t cut;
+    /* NULL, or a map that is never read, after an eviction with unsynced data. It keeps the inode in
+     * memory without a descriptor, so that Linux cannot forget a write error before the next sync,
+     * after which the journal drops its copy. */
+    void *anchor;
     bool exists;     /* the files have been created */
-    bool padded;     /* (w) the file on the disk may have padding: see seglog_segment_pad */
     bool unverified; /* not compared with the checkpoint yet: see seglog_segment_verify */
     bool pinned;     /* the file must not be evicted, or opened by name */
 };
@@ -278,6 +298,26 @@ struct seglog_spare {
     _Atomic uint32_t bytes; /* reserved in the spare log; 0: there are no spare files */
 };
 
+/* Consecutive records, and the position after them in the segment of the last one. */
+struct seglog_range {
+    int64_t from, to;
+    uint32_t end_pos;
+};
+
+/* The part of a partition in the journal (journal_member.c). @locks part->mu, unless noted */
+struct seglog_member {
+    int64_t token;             /* -1: none. Constant while `ready` */
+    int64_t pinned_until[2];   /* each file is needed until this offset is synced; 0: it is not */
+    struct seglog_range ahead; /* the newest records that a synced frame has */
+    uint64_t frame_serial;     /* @locks journal->mu; the last frame with a slot; 0: none */
+    uint32_t slot;             /* @locks journal->mu; its subscript there */
+    _Atomic uint32_t reports;  /* slots that the task is about to report */
+    _Atomic bool ready;        /* the token is durable, and may be used */
+    _Atomic bool has_entries;  /* the journal may have entries that count */
+    bool unsettled;            /* seglog_token_settle is due */
+    bool must_revoke;          /* the entries may differ from the log, so appends must wait */
+};
+
 struct sti_storage_partition {
     struct seglog_store *store;
     struct sti_storage_partition *table_next;
@@ -292,7 +332,8 @@ struct sti_storage_partition {
     uint32_t seg_count, seg_capacity;
     uint64_t serial_next;
     struct seglog_index index; /* only the writer changes it */
-    int64_t log_start, written_end, synced_end;
+    int64_t log_start, written_end;
+    int64_t synced_end, durable_end; /* synced_end <= durable_end <= written_end */
     int32_t last_epoch;
     int32_t epoch_end; /* from open: all batches have a lower epoch; 0: unknown */
     uint32_t corruption_count;
@@ -312,9 +353,12 @@ struct sti_storage_partition {
     /* Flushing. @locks mu */
     struct seglog_job *sync_job, *tick_job;
     struct seglog_waiter *waiters;
-    struct seglog_member *member; /* NULL unless the active segment may use the journal */
+    struct seglog_member member;
+    int64_t direct_end;   /* acknowledgements wait for a sync of the segments up to here */
+    int64_t notified_end; /* of the last event `synced` */
     int64_t sync_target;
     bool sync_paused; /* no sync job may start */
+    bool notifying;   /* a thread is raising the event `synced` */
 
     /* Verification of a position that a reader found corrupted (verify.c). @locks mu */
     struct seglog_job *verify_job; /* NULL until it is first needed */
@@ -490,6 +534,8 @@ int seglog_part_probe(int dir_fd, uint8_t topic_id[16]);
 /* Read `len` bytes, or fewer at the end of the file.
  * @return 0 or an errno; EAGAIN if `nowait` is set and the read would wait for the disk */
 int seglog_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_t *got);
+/* Write all of `data` at `pos`. @return 0 or an errno */
+int seglog_pwrite(int fd, const uint8_t *data, size_t len, uint64_t pos);
 /* seglog_pread as a callback for sti_log_walk_init. `ctx` points to the descriptor. */
 int seglog_fd_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
 /* The number of bytes that this thread has read with seglog_pread so far. */
@@ -538,6 +584,8 @@ struct seglog_file *seglog_file_detach(struct seglog_segment *seg);
 void seglog_file_release(struct seglog_file *file);
 /* Detach and release the file of a segment, if it has one. @locks part->mu not held */
 void seglog_file_drop(struct sti_storage_partition *part, struct seglog_segment *seg);
+/* Release the `anchor` of a segment, if it has one. @locks part->mu held */
+void seglog_file_unanchor(struct seglog_store *store, struct seglog_segment *seg);
 /* Map a published range and load its pages. The caller's reference keeps the memory valid.
  * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED */
 int seglog_file_memory(struct seglog_file *file, uint64_t pos, uint64_t len, bool nowait,
@@ -562,8 +610,6 @@ void seglog_tail_missed(struct sti_storage_partition *part, uint64_t serial, uin
 /* Add batches of `len` bytes in all, as they are published. `file` may be NULL. */
 void seglog_tail_append(struct seglog_file *file, struct sti_append_batch *const *batches,
                         uint32_t count, uint64_t len);
-/* Copy the last `len` published bytes. `file` may be NULL. @return false if they are not cached */
-bool seglog_tail_copy(const struct seglog_file *file, uint8_t *out, uint32_t len);
 /* Free the cache of a file. NULL is ignored. */
 void seglog_tail_free(struct seglog_file *file);
 
@@ -613,19 +659,6 @@ int seglog_segment_verify(struct sti_storage_partition *part, int64_t base_offse
  * @locks part->write_mu held */
 int seglog_segment_reserve(struct sti_storage_partition *part, struct seglog_segment *seg, int fd,
                            uint64_t len);
-/* After a small append, fill some of the reserved space with padding. The next appends then
- * overwrite blocks within the file, so their syncs need not write its size and its extents. Errors
- * are ignored.
- * @param len  of the append, which write_size includes
- * @locks part->write_mu held */
-void seglog_segment_pad(struct sti_storage_partition *part, struct seglog_segment *seg, int fd,
-                        uint64_t len);
-/* Remove the padding of a segment durably. Only the last segment may have padding: recovery would
- * take it for a hole in the log.
- * @return as seglog_file_acquire; after STI_E_IO the caller must poison the partition
- * @locks part->write_mu held; the sync job is paused */
-int seglog_segment_unpad(struct sti_storage_partition *part, struct seglog_segment *seg,
-                         struct sti_err *err);
 /* Free the space that is reserved after `size` bytes. The modification time is kept, because
  * seglog_segment_newest needs it.
  * @return true on success */
@@ -727,21 +760,18 @@ int seglog_swaps_recover(struct sti_storage_partition *part, int dir_fd,
 void seglog_flush_run(struct seglog_job *job);
 /* The function of part->tick_job: the timer of the policy `interval`, and of retries. */
 void seglog_flush_tick(struct seglog_job *job);
-/* Apply the flush policy to data that has been published.
- * @param may_sync_inline  the caller offers to sync on its own thread
- * @return true if the caller must call seglog_flush_inline
- * @locks part->mu held */
-bool seglog_flush_appended(struct sti_storage_partition *part, bool may_sync_inline);
+/* Apply the flush policy to data that has been published. @locks part->mu held */
+void seglog_flush_appended(struct sti_storage_partition *part);
+/* Request a sync up to offset `until` that acknowledgements wait for. @locks part->mu held */
+void seglog_flush_direct(struct sti_storage_partition *part, int64_t until);
+/* Raise the event `synced` if the durable end has moved, unless another thread is about to.
+ * @locks part->mu held; released during the event */
+void seglog_flush_notify(struct sti_storage_partition *part);
 /* Apply STI_APPEND_SYNC_SOON after an append. @locks part->mu held */
 void seglog_flush_soon(struct sti_storage_partition *part);
 /* Post a write-behind if one is due after an append of `len` bytes; see flush.c.
  * @locks part->mu held */
 void seglog_flush_write_behind(struct sti_storage_partition *part, uint64_t len);
-/* Run one sync on the writer's thread. This saves a wake-up, which costs a quarter of a sync on a
- * fast disk. Appends that arrive meanwhile wait on the strand and share the next sync.
- * @thread strand
- * @locks none */
-void seglog_flush_inline(struct sti_storage_partition *part);
 /* After open, apply the flush policy to the data that a crash left unsynced. */
 void seglog_flush_opened(struct sti_storage_partition *part);
 /* Request a background sync up to offset `until`, unless the partition is poisoned. */
@@ -751,6 +781,8 @@ void seglog_flush_request(struct sti_storage_partition *part, int64_t until);
  * STI_E_IO, STI_E_DATA_LOSS, STI_E_DISK_FULL (the caller must poison the partition)
  * @thread the sync job, or the writer while the job is paused */
 int seglog_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_err *err);
+/* Sync the folder if it has changed. @return and @thread as seglog_flush_now */
+int seglog_flush_folder(struct sti_storage_partition *part, struct sti_err *err);
 /* Keep the sync job from starting, and wait for it if it is running. */
 void seglog_flush_pause(struct sti_storage_partition *part);
 /* Undo seglog_flush_pause, and start the syncs that are due. */
@@ -760,20 +792,26 @@ struct seglog_waiter *seglog_flush_detach(struct sti_storage_partition *part);
 /* Call `done` of each sync request in a list, and free the list. */
 void seglog_flush_complete(struct seglog_waiter *waiters, int status, int64_t synced_end,
                            const struct sti_err *err);
-/* True if a truncation must be synced before this append: see `cut` in struct seglog_segment.
+/* True if a sync must precede an append of `len` bytes: after a truncation (see `cut` in struct
+ * seglog_segment, and journal.h), or if the policy is `commit` and more than flush_group_bytes_max
+ * would not be durable. That limit lets recovery distinguish an unfinished write from corruption.
  * @locks part->mu held */
-bool seglog_flush_needed_after_cut(const struct sti_storage_partition *part,
-                                   const struct sti_storage_append *op);
-/* Sync before an append of `more` bytes, if seglog_flush_needed_after_cut requires it, or if the
- * policy is `commit` and flush_group_bytes_max would be exceeded. That limit lets recovery
- * distinguish an unfinished write from corruption.
+bool seglog_flush_must_precede(const struct sti_storage_partition *part,
+                               const struct sti_storage_append *op, uint64_t len);
+/* Sync before an append, if seglog_flush_must_precede requires it.
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (nothing has changed); STI_E_IO (the
  * job stays paused, so that it cannot retry the sync; the caller poisons the partition and then
  * calls seglog_flush_resume)
  * @thread strand
  * @locks none */
 int seglog_flush_group(struct sti_storage_partition *part, const struct sti_storage_append *op,
-                       uint64_t more, struct sti_err *err);
+                       uint64_t len, struct sti_err *err);
+
+/* ---- sync_time.c */
+/* Count a sync that began at `begin_us` and has just ended. Any thread. */
+void seglog_sync_timed(struct seglog_store *store, uint64_t begin_us, bool awaited);
+/* Forget the awaited syncs, if there was none after `before_us`. */
+void seglog_sync_time_expire(struct seglog_store *store, uint64_t before_us);
 
 /* ---- epochs.c */
 /* The contents of the broker's leader epoch file. */

@@ -239,6 +239,7 @@ int seglog_store_register(struct seglog_store *store, struct sti_storage_partiti
         struct sti_storage_partition **bucket = bucket_of(store, part->name);
         part->table_next = *bucket;
         *bucket = part;
+        store->open_count++;
     }
     pthread_mutex_unlock(&store->table_mu);
 
@@ -257,6 +258,7 @@ void seglog_store_unregister(struct seglog_store *store, struct sti_storage_part
     }
 
     *link = part->table_next;
+    store->open_count--;
     pthread_mutex_unlock(&store->table_mu);
 }
 
@@ -325,6 +327,19 @@ static int rename_for_removal(struct seglog_store *store, const char *name,
     return 0;
 }
 
+/* The folder `name` is gone, so the journal need not keep its entries. */
+static void forget_removed(struct seglog_store *store, const char *name)
+{
+    seglog_journal_forget(store->journal, name);
+
+    /* The lock stays held, so that the open of another partition cannot come in between. */
+    pthread_mutex_lock(&store->table_mu);
+    if (store->open_count == 0) {
+        seglog_journal_empty(store->journal);
+    }
+    pthread_mutex_unlock(&store->table_mu);
+}
+
 int seglog_store_remove(void *self, const struct sti_partition_id *id, struct sti_err *err)
 {
     struct seglog_store *store = self;
@@ -361,7 +376,7 @@ int seglog_store_remove(void *self, const struct sti_partition_id *id, struct st
 
     if (saved == ENOENT) {
         if (faccessat(store->dir_fd, name, F_OK, 0) != 0 && errno == ENOENT) {
-            seglog_journal_forget(store->journal, name); /* no other topic has the name */
+            forget_removed(store, name); /* no other topic has the name */
         }
         return STI_OK;
     }
@@ -377,7 +392,7 @@ int seglog_store_remove(void *self, const struct sti_partition_id *id, struct st
         return sti_err_set(err, STI_E_IO, "%s: remove: %s", name, strerror(saved));
     }
 
-    seglog_journal_forget(store->journal, name);
+    forget_removed(store, name);
     seglog_store_post_removal(store, deleted);
     return STI_OK;
 }

@@ -185,12 +185,3 @@ bool seglog_tail_read(struct sti_storage_partition *part, struct sti_storage_rea
     tail->unread = 0;
     return true;
 }
-
-bool seglog_tail_copy(const struct seglog_file *file, uint8_t *out, uint32_t len)
-{
-    bool cached = file != NULL && file->tail.data != NULL && file->tail.len >= len;
-    if (cached) {
-        memcpy(out, file->tail.data + file->tail.len - len, len);
-    }
-    return cached;
-}

@@ -10,6 +10,9 @@
  * it; the readers keep the old file. After each step the folder holds a prefix of the old log that
  * includes everything that must remain. A truncation in place is not synced: see `cut` in struct
  * seglog_segment.
+ *
+ * A replay of the journal may undo a truncation within the active segment, until the next sync has
+ * revoked the token. Any other truncation, and a reset, first leave the journal (journal.h).
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -161,7 +164,10 @@ static int trim_locked(struct sti_storage_partition *part, int64_t new_start, st
     /* The active segment is never deleted, so close it if all its records are trimmed. */
     bool trims_active = new_start == part->written_end && seglog_segment_active(part)->size > 0;
     if (trims_active && !part->poisoned && !part->corrupt) {
-        (void)seglog_roll(part, part->written_end, NULL);
+        /* A replay may restore a part of the old segment. Only the new name then marks the end. */
+        if (seglog_roll(part, part->written_end, NULL) == STI_OK && part->member.has_entries) {
+            (void)seglog_part_dir_sync(part);
+        }
     }
 
     /* Errors are ignored: the next open deletes what is left below the log start. */
@@ -383,6 +389,7 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     seg->serial = ++part->serial_next; /* invalidates views of the old size */
     seg->size = seg->write_size = seg->reserved_end = pos;
     seg->synced_size = MIN(seg->synced_size, pos);
+    seg->journaled_size = MIN(seg->journaled_size, pos);
     seg->last_crc = last->crc;
     seg->last_pos = pos - (uint32_t)last->total_len;
 
@@ -402,6 +409,7 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     part->synced_end = MIN(part->synced_end, offset);
     part->sync_target = MIN(part->sync_target, offset);
     part->log_start = MIN(part->log_start, offset);
+    seglog_member_truncated(part);
 
     if (last->total_len > 0) {
         part->last_epoch = last->leader_epoch;
@@ -570,7 +578,13 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
                            offset, seg->base_offset);
     }
 
-    int rc = STI_OK;
+    /* A replay would create the deleted segments again, behind a gap. */
+    seglog_journal_cancel(part);
+    int rc = first + 1 < part->seg_count ? seglog_journal_leave(part, err) : STI_OK;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
     if (seg->exists) {
         rc = seglog_file_acquire(part, seg->base_offset, seg->serial, &file, err);
         if (rc != STI_OK) {
@@ -622,13 +636,7 @@ static int run_locked(int (*fn)(struct sti_storage_partition *, int64_t, struct 
 
     pthread_mutex_lock(&part->write_mu);
     seglog_flush_pause(part);
-
-    /* A replay of the journal would bring the removed records back. */
-    int rc = seglog_journal_leave(part, &failure);
-    if (rc == STI_OK) {
-        rc = fn(part, offset, &failure);
-    }
-
+    int rc = fn(part, offset, &failure);
     seglog_flush_resume(part);
     pthread_mutex_unlock(&part->write_mu);
 
@@ -660,6 +668,8 @@ static uint32_t restart_log(struct sti_storage_partition *part, struct seglog_se
     part->seg_count = 1;
     part->bytes = 0;
     part->log_start = part->written_end = part->synced_end = part->sync_target = seg->base_offset;
+    part->durable_end = part->direct_end = part->notified_end = seg->base_offset;
+    seglog_member_truncated(part);
     part->last_epoch = -1;
     part->first_ms = 0;
     memset(part->cursors, 0, sizeof part->cursors);
@@ -699,6 +709,12 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
     }
     if (part->poisoned) {
         return sti_err_set(err, STI_E_IO, "%s: poisoned", part->name);
+    }
+
+    /* A replay would bring the removed records back. */
+    int status = seglog_journal_leave(part, err);
+    if (status != STI_OK) {
+        return status;
     }
 
     struct seglog_segment *seg = seglog_segment_new(part, offset);

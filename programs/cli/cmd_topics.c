@@ -414,7 +414,7 @@ static void print_remains(struct cli *cli, const char *topic, int32_t first, int
     }
     if (is_known && has_setting(d, "flush.policy", "commit")) {
         fprintf(stderr, "note: deleted records can stay on the disk in the shared journal, for "
-                        "idle_close_ms of the storage\n");
+                        "up to twice idle_close_ms of the storage\n");
     }
     if (is_known && has_setting(d, "remote.storage.enable", "true")) {
         fprintf(stderr,

@@ -460,12 +460,13 @@ void dump_partition_folder(struct dump *dump, int dir_fd, const char *dir, char 
         if (kind == STI_LOG_FILE_SWAP || kind == STI_LOG_FILE_TEMPORARY) {
             dump_file_begin(dump, &file, dir, names[i], "unfinished, replaced or removed later",
                             -1);
-        } else if (sti_log_name_parse(names[i], ".journal", &base)) {
-            dump_file_begin(dump, &file, dir, names[i], "the marker of the shared journal", -1);
-            if (faccessat(dir_fd, "../journal", F_OK, 0) == 0) {
+        } else if (sti_log_name_parse(names[i], ".token", &base) ||
+                   sti_log_name_parse(names[i], ".journal", &base)) { /* of version 0.6.0 */
+            dump_file_begin(dump, &file, dir, names[i], "the token for the shared journal", -1);
+            if (faccessat(dir_fd, "../journal-in-use", F_OK, 0) == 0) {
                 dump_warning(dump, &file, 0,
-                             "after a power failure, the newest records may be only in the file "
-                             "../journal; the next start restores them");
+                             "after a power failure, the newest records may be only in the files "
+                             "../journal*; the next start restores them");
             }
         } else if (kind == STI_LOG_FILE_OTHER) {
             bool producers =

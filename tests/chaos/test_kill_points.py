@@ -68,7 +68,6 @@ SETS = [
     "plugins.storage_mmap.idle_close_ms=10",
     "plugins.storage_mmap.max_open_files=8",
     "plugins.storage_mmap.reserve_bytes_max=8192",  # less than a segment, so that spare segments are used
-    "plugins.storage_mmap.journal_min_partitions=0",
     "plugins.storage_mmap.scrub_delay_ms=1",
     "plugins.storage_mmap.scrub_interval_ms=20",
 ]
@@ -260,8 +259,8 @@ class KillPoints(harness.TestCase):
                 file.truncate(at)
         # The copies in the journal must go too. Otherwise they follow a hole of synced bytes, which is corruption and
         # no unfinished write.
-        for marker in glob.glob(os.path.join(os.path.dirname(path), "*.journal")):
-            os.unlink(marker)
+        for token in glob.glob(os.path.join(os.path.dirname(path), "*.token")):
+            os.unlink(token)
         kept = [p for p in places if p[1] <= at]
         part.forget_from(kept[-1][3] if kept else places[0][2])
         self.cuts += 1

@@ -27,10 +27,7 @@ ALSO += [
 class Crashes(moves.MoveCase):
     def setUp(self):
         super().setUp()
-        self.server = moves.add_disk(
-            self.node(sets=["broker.reopen_min_ms=20", "plugins.storage_mmap.journal_min_partitions=0"])
-        )
-        self.server.sets += ["plugins.disk2.journal_min_partitions=0"]
+        self.server = moves.add_disk(self.node(sets=["broker.reopen_min_ms=20"]))
         self.server.id, self.machine, self.storage = 1, None, "storage_mmap"
 
     def prepare(self, policy):
@@ -131,11 +128,11 @@ class Crashes(moves.MoveCase):
             self.check()
 
     def test_the_journal_needs_its_feature_level_and_shows_in_a_dump(self):
-        frames = 'streamit_storage_journal_syncs_total{storage="storage_mmap"}'
-        for level in (4, 5):
+        syncs = 'streamit_storage_syncs_total{storage="storage_mmap"}'
+        for level in (7, 8):
             self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", f"STREAMIT_FEATURE_LEVEL={level}"]
             self.server.start()
-            if level == 4:
+            if level == 7:
                 self.create("flush.policy=commit")
                 stream = moves.Stream(self.server)
             else:
@@ -143,7 +140,7 @@ class Crashes(moves.MoveCase):
             with grpc_client.Client(self.server) as client:
                 for _ in range(5):
                     stream.send(client)
-            self.assertEqual(self.server.metric(frames) > 0, level == 5)
+            self.assertEqual(self.server.metric(syncs) >= 5, level == 7)
             self.server.kill()
             dumped = subprocess.run(
                 [harness.CLI, "dump", self.server.data_dir],
@@ -151,7 +148,7 @@ class Crashes(moves.MoveCase):
                 stderr=subprocess.STDOUT,
                 check=True,
             )
-            self.assertEqual(b"../journal" in dumped.stdout, level == 5)
+            self.assertIn(b"../journal", dumped.stdout)
 
     def test_a_move_needs_its_feature_level(self):
         self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", "STREAMIT_FEATURE_LEVEL=3"]

@@ -121,8 +121,7 @@ class Chain:
             f"plugins.storage_mmap.reserve_bytes_max={rng.choice([0, 4096, 4096, 65536, 1048576])}",
             f"plugins.storage_mmap.max_open_files={rng.choice([8, 1024])}",
             f"plugins.storage_mmap.idle_close_ms={rng.choice([20, 30000])}",
-            f"plugins.storage_mmap.journal_min_partitions={rng.choice([0, 0, 2, 4])}",
-            f"plugins.storage_mmap.journal_bytes_max={rng.choice([8192, 1048576])}",
+            f"plugins.storage_mmap.journal_bytes_max={rng.choice([0, 8192, 8192, 1048576])}",
         ]
         self.node = test.node(f"node{seed.rpartition('-')[2]}", sets)
         self.history = History()

@@ -242,8 +242,8 @@ class Disks(ClusterCase):
         self.victim.kill()
 
     def test_the_journal_is_missing(self):
-        self.begin("plugins.disk2.journal_min_partitions=0", "plugins.disk2.idle_close_ms=1h")
-        journal = os.path.join(self.disk, "journal")
+        self.begin("plugins.disk2.idle_close_ms=1h")
+        journal = os.path.join(self.disk, "journal.a")
         harness.until("the journal is used", lambda: self.write("quiet") or os.path.exists(journal))
         self.write("quiet")
         count = self.count("quiet")

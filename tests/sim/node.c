@@ -223,7 +223,7 @@ void sim_node_boot(struct sim_node *node)
     (void)snprintf(boot->address, sizeof boot->address, "address=%s", node->address);
     boot->parts[0] = (struct part){&sti_plugin_storage_mmap,
                                    "storage",
-                                   {node->id % 2 == 1 ? "journal_min_partitions=0" : NULL}};
+                                   {node->id % 2 == 1 ? "journal_bytes_max=16384" : NULL}};
 
     /* With a third of the seeds, replication has several live channels, and node 3 refuses some. */
     const char *threads = "threads=1";

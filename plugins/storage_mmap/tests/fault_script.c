@@ -109,6 +109,9 @@ void script_configure(struct fixture *fx, int32_t policy)
     fx->settings.flush_policy = policy;
     fx->settings.segment_bytes = 4096;
 
+    if (policy == STI_FLUSH_COMMIT) {
+        fixture_option(fx, "flush_group_bytes_max", 8192);
+    }
     if (policy == SCRIPT_JOURNAL) {
         fixture_use_journal(fx);
         fixture_option(fx, "journal_bytes_max", 8192);
@@ -219,6 +222,11 @@ static void truncate_to(struct script *s, uint32_t keep, bool read)
 
     if (read) {
         fixture_read_release(&held);
+    }
+
+    /* Until the next sync, a replay may undo the truncation. */
+    if (rc == STI_OK && s->fx->append_flags == STI_APPEND_MAY_JOURNAL) {
+        rc = fixture_sync(s->fx, s->part, NULL);
     }
 
     if (rc == STI_OK) {

@@ -63,7 +63,6 @@ void fixture_use_journal(struct fixture *fx)
 {
     fx->settings.flush_policy = STI_FLUSH_COMMIT;
     fx->append_flags = STI_APPEND_MAY_JOURNAL;
-    fixture_option(fx, "journal_min_partitions", 0);
     fixture_option(fx, "journal_bytes_max", 65536);
 }
 

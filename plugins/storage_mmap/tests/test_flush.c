@@ -475,6 +475,9 @@ static int group_sync_fails(const char *point)
     } else if (strcmp(point, "segment.append.sync_group") == 0 && failed_syncs++ == 0) {
         const struct timespec moment = {.tv_nsec = 1000000};
         twice.op = (struct sti_storage_sync){.struct_size = sizeof twice.op, .done = refused_done};
+        pthread_mutex_lock(&part->mu);
+        seglog_segment_active(part)->cut = 1; /* so that the request has something to sync */
+        pthread_mutex_unlock(&part->mu);
         assert_int_equal(fx.api->sync(part, &twice.op), STI_OK);
         for (int i = 0; i < 50 && job_syncs == 0; i++) {
             nanosleep(&moment, NULL);
@@ -491,7 +494,11 @@ static void test_no_job_beside_the_writers_sync(void **state)
     (void)state;
 
     append(0, 12);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
+    seglog_flush_pause(part); /* waits for the job */
+    seglog_flush_resume(part);
     set_policy(STI_FLUSH_COMMIT);
+    fixture_option(&fx, "flush_group_bytes_max", INT64_C(5) * LEN);
     failed_syncs = job_syncs = 0;
     memset(&twice, 0, sizeof twice);
     sti_fault_set_hook(group_sync_fails);
@@ -505,7 +512,7 @@ static void test_no_job_beside_the_writers_sync(void **state)
     assert_int_equal(twice.done, 1);
     assert_int_equal(failed_syncs, 1);
     assert_int_equal(job_syncs, 0);
-    assert_int_equal(check_truth(), 0);
+    assert_int_equal(check_truth(), 12);
     assert_int_equal(fx.failed_count, 1);
 }
 

@@ -27,7 +27,7 @@ enum { PARTS = 4, PAYLOAD = 200, BATCH = STI_BATCH_HEADER_LEN + PAYLOAD, COUNT =
 static const char *const topics[PARTS] = {"a", "b", "c", "d"};
 static struct fixture fx;
 static struct sti_storage_partition *parts[PARTS];
-static char folder[300], copy[300], journal[400];
+static char folder[300], copy[300], journal[400], second[400];
 static const char *_Atomic failing, *_Atomic blocking;
 static _Atomic int error, hits;
 
@@ -56,7 +56,19 @@ static uint64_t frames(void)
     return metric("streamit_storage_journal_syncs_total");
 }
 
-static bool has_state_topic(void)
+static uint64_t segment_syncs(void)
+{
+    return metric("streamit_storage_syncs_total");
+}
+
+static off_t size_of(const char *path)
+{
+    struct stat st;
+    assert_int_equal(stat(path, &st), 0);
+    return st.st_size;
+}
+
+static bool has_journal(void)
 {
     return access(journal, F_OK) == 0;
 }
@@ -94,7 +106,7 @@ static void commit(int i, int count, int32_t epoch)
     }
 }
 
-/* Give each partition COUNT batches. Only the first one is synced in its segment. */
+/* Give each partition COUNT batches, each in a frame of its own. No segment is synced. */
 static void begin(void)
 {
     fixture_start(&fx);
@@ -102,6 +114,26 @@ static void begin(void)
         assert_int_equal(open_part(i, STI_STORAGE_CREATE), STI_OK);
         commit(i, COUNT, 0);
     }
+}
+
+/* Wait until the frames up to now have been reported, with the help of the last partition. */
+static void await_frames(void)
+{
+    commit(PARTS - 1, 1, 0);
+}
+
+static void append_large(int i)
+{
+    assert_int_equal(
+        fixture_append(&fx, parts[i], state_of(i).written_end, 1, SEGLOG_SMALL_APPEND_MAX, 1, 1),
+        STI_OK);
+}
+
+/* Let the next arrival at a fault point wait, until `blocking` is NULL again. */
+static void block(const char *point)
+{
+    hits = 0;
+    blocking = point;
 }
 
 static void stop(void)
@@ -129,6 +161,7 @@ static void crash(void)
 
     assert_int_equal(waitpid(pid, &status, 0), pid);
     assert_int_equal(status, 0);
+    blocking = NULL;
     stop();
     test_dir_remove(strdup(folder));
     assert_int_equal(rename(copy, folder), 0);
@@ -165,10 +198,12 @@ static int setup(void **state)
 
     fixture_init(&fx, 4);
     fixture_use_journal(&fx);
+    fixture_option(&fx, "journal_bytes_max", 1 << 20);
     fixture_option(&fx, "idle_close_ms", 3600000);
     (void)snprintf(folder, sizeof folder, "%s/storage_mmap", fx.dir);
     (void)snprintf(copy, sizeof copy, "%s/copy", fx.dir);
-    (void)snprintf(journal, sizeof journal, "%s/" SEGLOG_JOURNAL_FILE, folder);
+    (void)snprintf(journal, sizeof journal, "%s/" SEGLOG_JOURNAL_A, folder);
+    (void)snprintf(second, sizeof second, "%s/" SEGLOG_JOURNAL_B, folder);
     error = EIO;
     hits = 0;
     sti_fault_set_hook(hook);
@@ -206,21 +241,9 @@ static void test_partitions_share_a_sync(void **state)
     }
 
     assert_int_equal(frames(), before + 2);
-    assert_int_equal(metric("streamit_storage_syncs_total"), PARTS);
+    assert_int_equal(segment_syncs(), 0);
     stop();
-    assert_false(has_state_topic());
-}
-
-static void test_only_concurrent_syncs_start_it(void **state)
-{
-    (void)state;
-
-    fixture_option(&fx, "journal_min_partitions", 2);
-    begin();
-    assert_int_equal(frames(), 0);
-
-    seglog_journal_count_sync(parts[0]->store->journal, 1); /* a sync of another partition */
-    AWAIT((commit(0, 1, 0), frames() > 0));
+    assert_false(has_journal());
 }
 
 static void test_not_for_large_appends_or_without_permission(void **state)
@@ -231,12 +254,187 @@ static void test_not_for_large_appends_or_without_permission(void **state)
     fx.settings.segment_bytes = 1 << 20;
     begin();
     fx.append_flags = STI_APPEND_MAY_JOURNAL;
-    commit(0, 1, 0);
-    assert_int_equal(fixture_append(&fx, parts[0], COUNT + 1, 1, SEGLOG_ENTRY_BYTES_MAX, 1, 1),
-                     STI_OK);
-
+    append_large(0);
     await_synced(0);
-    assert_false(has_state_topic());
+
+    AWAIT(frames() > 0);
+    assert_int_equal(size_of(journal), SEGLOG_FRAME_ALIGN); /* only the empty first frame */
+    assert_int_equal(segment_syncs(), PARTS * COUNT + 1);
+}
+
+static void test_a_small_append_need_not_wait(void **state)
+{
+    (void)state;
+
+    begin();
+    block("journal.sync");
+    fx.append_flags |= STI_APPEND_NO_WAIT;
+    append(0, 0);
+    AWAIT(hits == 1);
+    append(0, 0);
+
+    blocking = NULL;
+    await_synced(0);
+}
+
+static void test_a_roll_waits_for_no_segment(void **state)
+{
+    (void)state;
+
+    fx.settings.segment_bytes = (int64_t)COUNT * BATCH;
+    begin();
+    block("flush.before_sync");
+    commit(0, COUNT + 1, 0);
+    assert_int_equal(state_of(0).segment_count, 3);
+    assert_int_equal(segment_syncs(), 0);
+}
+
+static void test_a_frame_whose_sync_failed_acknowledges_nothing(void **state)
+{
+    (void)state;
+
+    begin();
+    failing = "journal.sync";
+    block("flush.before_sync");
+    append(0, 0);
+
+    /* The segments are synced only after the frame was reported. */
+    AWAIT(test_host_logged(fx.th, "journal_failed") > 0);
+    assert_int_equal(state_of(0).synced_end, COUNT);
+
+    blocking = NULL;
+    await_synced(0);
+}
+
+static int append_during_the_sync(const char *point)
+{
+    if (strcmp(point, "flush.after_sync") == 0 && hits++ == 0) {
+        append_large(0);
+    }
+    return 0;
+}
+
+static void test_a_sync_does_not_cover_an_append_during_it(void **state)
+{
+    (void)state;
+
+    fx.settings.segment_bytes = 1 << 20;
+    begin();
+    sti_fault_set_hook(append_during_the_sync);
+    append_large(0);
+
+    AWAIT(state_of(0).synced_end == COUNT + 2);
+    assert_int_equal(segment_syncs(), 2);
+}
+
+static void test_a_small_append_behind_a_large_one_awaits_both_syncs(void **state)
+{
+    (void)state;
+
+    fx.settings.segment_bytes = 1 << 20;
+    begin();
+    block("flush.before_sync");
+    append_large(0);
+    AWAIT(hits == 1);
+    append(0, 0);
+    await_frames();
+    assert_int_equal(state_of(0).synced_end, COUNT);
+
+    blocking = NULL;
+    await_synced(0);
+    assert_int_equal(segment_syncs(), 1);
+}
+
+static void test_a_frame_acknowledges_nothing_that_was_truncated(void **state)
+{
+    (void)state;
+
+    begin();
+    block("journal.sync");
+    append(0, 0);
+    AWAIT(hits == 1);
+    append(0, 0);
+    assert_int_equal(fx.api->truncate(parts[0], COUNT, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, parts[0], NULL), STI_OK);
+
+    blocking = NULL;
+    await_frames();
+    assert_int_equal(state_of(0).synced_end, COUNT);
+}
+
+static void test_a_kill_may_undo_a_truncation_but_leaves_no_gap(void **state)
+{
+    (void)state;
+
+    fx.settings.segment_bytes = 1 << 20;
+    begin();
+    append_large(0);
+    commit(0, 1, 0);
+
+    block("flush.before_sync");
+    assert_int_equal(fx.api->truncate(parts[0], 1, NULL), STI_OK);
+    AWAIT(hits == 1);
+    crash();
+
+    fixture_start(&fx);
+    expect(0, COUNT, 0); /* the entry behind the large batch is skipped */
+}
+
+static void test_the_replay_creates_missing_segments(void **state)
+{
+    (void)state;
+    char path[400];
+
+    begin();
+    crash();
+    fixture_segment_path(&fx, topics[0], 0, ".log", path, sizeof path);
+    assert_int_equal(unlink(path), 0);
+
+    fixture_start(&fx);
+    expect(0, COUNT, 0);
+}
+
+static void test_acknowledgements_wait_for_the_interval(void **state)
+{
+    (void)state;
+    const struct sti_host *host = test_host_for(fx.th, sti_plugin.name);
+
+    fixture_option(&fx, "journal_interval_ms", 100);
+    fixture_start(&fx);
+    assert_int_equal(open_part(0, STI_STORAGE_CREATE), STI_OK);
+
+    uint64_t begin_us = sti_now_us(host);
+    commit(0, 3, 0);
+    assert_true(sti_now_us(host) - begin_us >= 200000);
+    assert_int_equal(segment_syncs(), 0);
+}
+
+static void test_an_evicted_segment_keeps_its_write_errors(void **state)
+{
+    (void)state;
+
+    fixture_option(&fx, "max_open_files", PARTS - 1);
+    begin();
+    assert_int_equal(parts[0]->store->anchor_count, 1);
+
+    stop();
+    assert_false(has_journal());
+}
+
+static void test_a_partition_without_a_token_syncs_itself_and_gets_one_later(void **state)
+{
+    (void)state;
+
+    error = ENOSPC;
+    failing = "journal.token";
+    begin();
+    assert_int_equal(segment_syncs(), PARTS * COUNT);
+
+    failing = NULL;
+    commit(0, 1, 0);
+    AWAIT(parts[0]->member.ready);
+    commit(0, 1, 0);
+    assert_int_equal(segment_syncs(), PARTS * COUNT + 1);
 }
 
 static void test_the_start_restores_partitions_that_nobody_opens(void **state)
@@ -249,7 +447,7 @@ static void test_the_start_restores_partitions_that_nobody_opens(void **state)
     spoil(1, 0, BATCH + 100);
     spoil(2, 0x5a, SIZE_MAX);
     fixture_start(&fx);
-    assert_false(has_state_topic());
+    assert_false(has_journal());
 
     crash();
     fixture_start(&fx);
@@ -286,26 +484,6 @@ static void test_a_missing_journal_is_a_possible_loss(void **state)
     fixture_start(&fx);
     expect(0, 2, 0);
     assert_int_equal(state_of(0).flags, 0);
-}
-
-static void test_entries_from_the_tail_cache(void **state)
-{
-    (void)state;
-    struct fixture_read read;
-
-    begin();
-    for (int64_t end = COUNT; end < 30; end++) {
-        assert_int_equal(fixture_read(&fx, parts[0], end - 1, end, BATCH, STI_READ_MEMORY, &read),
-                         STI_OK);
-        fixture_read_release(&read);
-        commit(0, 1, 0);
-    }
-
-    assert_true(seglog_segment_active(parts[0])->file->tail.len >= BATCH);
-    crash();
-    spoil(0, -1, SIZE_MAX);
-    fixture_start(&fx);
-    expect(0, 30, 0);
 }
 
 /* A file system that copies nothing, after an earlier call was interrupted. */
@@ -349,6 +527,15 @@ static bool is_idle(struct fair_queue *queue)
     return idle;
 }
 
+/* True if the task has nothing to do, and no file is retiring. */
+static bool is_quiet(struct seglog_journal *shared)
+{
+    pthread_mutex_lock(&shared->mu);
+    bool quiet = !shared->busy && !shared->retiring;
+    pthread_mutex_unlock(&shared->mu);
+    return quiet;
+}
+
 static void test_old_entries_do_not_return(void **state)
 {
     (void)state;
@@ -384,8 +571,9 @@ static void test_a_failed_journal_is_deleted_and_not_retried(void **state)
     error = strcmp(*state, "journal.write") == 0 ? ENOSPC : EIO;
     failing = *state;
     commit(0, 1, 0);
-    AWAIT(!has_state_topic());
-    assert_int_equal(metric("streamit_storage_syncs_total"), 2 * PARTS);
+    AWAIT(!has_journal());
+    assert_int_equal(segment_syncs(), PARTS);
+    commit(0, 1, 0);
     assert_int_equal(hits, 1);
     assert_int_equal(fx.failed_count, 0);
 }
@@ -396,45 +584,109 @@ static void test_it_stays_for_a_segment_that_cannot_be_synced(void **state)
 
     begin();
     failing = "flush.before_sync";
-    assert_int_equal(fx.api->truncate(parts[0], 1, NULL), STI_E_IO);
+    assert_int_equal(fx.api->reset(parts[0], 100, NULL), STI_E_IO);
 
     failing = NULL;
     stop();
-    assert_true(has_state_topic());
+    assert_true(has_journal());
 
     spoil(0, 0, SIZE_MAX);
     error = ENOSPC;
     failing = "journal.replay";
     fixture_start(&fx);
     assert_int_equal(open_part(0, 0), STI_E_DISK_FULL);
-    expect(1, COUNT, 0);
 
-    commit(1, 2, 0);
     failing = NULL;
+    expect(1, COUNT, 0);
+    commit(1, 2, 0);
     expect(0, COUNT, 0);
+    expect(2, COUNT, 0);
+    expect(3, COUNT, 0);
 
-    AWAIT(!has_state_topic());
+    /* The old files are gone now, and new ones take entries. */
+    AWAIT((commit(0, 1, 0), parts[0]->member.has_entries));
 }
 
-static void test_its_size_is_limited(void **state)
+static void test_a_poisoned_partition_keeps_its_file_until_it_is_replayed(void **state)
 {
     (void)state;
+    enum { LIMIT = 8 * SEGLOG_FRAME_ALIGN };
 
-    fixture_option(&fx, "journal_bytes_max",
-                   (int64_t)(PARTS * (COUNT - 1) + 1) * SEGLOG_FRAME_ALIGN);
-    begin();
-    AWAIT(!has_state_topic());
-    assert_int_equal(metric("streamit_storage_syncs_total"), 2 * PARTS);
-    AWAIT((commit(0, 1, 0), has_state_topic()));
+    fixture_option(&fx, "journal_bytes_max", LIMIT);
+    fixture_start(&fx);
+    assert_int_equal(open_part(0, STI_STORAGE_CREATE), STI_OK);
+    assert_int_equal(open_part(1, STI_STORAGE_CREATE), STI_OK);
+    commit(0, COUNT, 0);
+
+    failing = "flush.before_sync";
+    append_large(0);
+    AWAIT(fx.failed_count == 1);
+    failing = NULL;
+
+    /* The other file fills up, and the other partition goes on without the journal. */
+    commit(1, 150, 0);
+    assert_in_range(size_of(second), 8 * LIMIT, 16 * LIMIT);
+
+    assert_int_equal(fx.api->close(parts[0], NULL), STI_E_IO);
+    spoil(0, -1, SIZE_MAX);
+    assert_int_equal(open_part(0, 0), STI_OK);
+    assert_true(state_of(0).written_end >= COUNT);
+
+    uint64_t before = frames();
+    AWAIT((commit(1, 1, 0), frames() > before + 1));
 }
 
-static void test_its_age_is_limited(void **state)
+static void test_the_files_take_turns(void **state)
+{
+    (void)state;
+    enum { LIMIT = 8 * SEGLOG_FRAME_ALIGN, APPENDS = 40 };
+
+    fixture_option(&fx, "journal_bytes_max", LIMIT);
+    fixture_start(&fx);
+    assert_int_equal(open_part(0, STI_STORAGE_CREATE), STI_OK);
+    struct seglog_journal *shared = parts[0]->store->journal;
+
+    for (int i = 0; i < APPENDS; i++) {
+        commit(0, 1, 0);
+        AWAIT(is_quiet(shared));
+    }
+
+    assert_in_range(size_of(journal), 1, 2 * LIMIT);
+    assert_in_range(size_of(second), 1, 2 * LIMIT);
+    assert_in_range(segment_syncs(), APPENDS / 8, APPENDS / 4);
+
+    crash();
+    fixture_start(&fx);
+    expect(0, APPENDS, 0);
+}
+
+static void test_an_idle_journal_keeps_no_records(void **state)
 {
     (void)state;
     fixture_option(&fx, "idle_close_ms", 10);
     begin();
-    assert_true(frames() > 0);
-    AWAIT(!has_state_topic() && metric("streamit_storage_open_segments") == 0);
+
+    AWAIT(size_of(journal) + size_of(second) == SEGLOG_FRAME_ALIGN);
+    AWAIT(is_quiet(parts[0]->store->journal) && metric("streamit_storage_open_segments") == 0);
+    assert_null(parts[0]->store->journal->frames[0].data);
+
+    crash();
+    fixture_start(&fx);
+    expect(0, COUNT, 0);
+    assert_int_equal(state_of(0).flags, 0);
+}
+
+static void test_it_goes_with_the_last_partition(void **state)
+{
+    (void)state;
+
+    begin();
+    for (int i = 0; i < PARTS; i++) {
+        assert_int_equal(fx.api->discard(parts[i], NULL), STI_OK);
+        parts[i] = NULL;
+        assert_int_equal(fixture_remove(&fx, topics[i]), STI_OK);
+    }
+    AWAIT(!has_journal() && access(second, F_OK) != 0);
 }
 
 static void expect_failed_start(int status)
@@ -447,24 +699,27 @@ static void expect_failed_start(int status)
     assert_int_equal(sti_plugin.life->start(self, NULL), status);
 
     sti_plugin.life->destroy(self);
-    assert_true(has_state_topic());
+    assert_true(has_journal());
 }
 
 static void test_corruption_stops_the_start(void **state)
 {
     (void)state;
-    size_t len, last = (size_t)PARTS * (COUNT - 1) * SEGLOG_FRAME_ALIGN;
+    size_t len, last = (size_t)PARTS * COUNT * SEGLOG_FRAME_ALIGN;
 
     begin();
     crash();
     uint8_t *data = fixture_slurp(journal, &len);
 
-    for (size_t pos = 0; pos < last; pos += pos % SEGLOG_FRAME_ALIGN < 24 ? 6 : 5 * 512 - 24) {
+    for (size_t pos = 0; pos < last; pos += pos % SEGLOG_FRAME_ALIGN < 36 ? 6 : 5 * 4096 - 36) {
         data[pos] ^= 0x10;
         fixture_spill(journal, data, len);
         data[pos] ^= 0x10;
         expect_failed_start(STI_E_DATA_LOSS);
     }
+
+    fixture_spill(journal, data, 0);
+    expect_failed_start(STI_E_DATA_LOSS);
 
     fixture_spill(journal, data, last + 100); /* an unfinished last frame is no corruption */
     free(data);
@@ -526,7 +781,7 @@ static void test_a_repeated_removal_releases_it(void **state)
     assert_int_equal(fixture_remove(&fx, topics[0]), STI_OK);
 
     stop();
-    assert_false(has_state_topic());
+    assert_false(has_journal());
 }
 
 static void test_a_roll_without_descriptors_poisons_nothing(void **state)
@@ -554,18 +809,29 @@ int main(void)
     static char write_point[] = "journal.write", sync_point[] = "journal.sync";
     const struct CMUnitTest tests[] = {
         CASE(test_partitions_share_a_sync, NULL),
-        CASE(test_only_concurrent_syncs_start_it, NULL),
         CASE(test_not_for_large_appends_or_without_permission, NULL),
         CASE(test_the_start_restores_partitions_that_nobody_opens, NULL),
         CASE(test_a_missing_journal_is_a_possible_loss, NULL),
-        CASE(test_entries_from_the_tail_cache, NULL),
+        CASE(test_a_small_append_need_not_wait, NULL),
+        CASE(test_a_roll_waits_for_no_segment, NULL),
+        CASE(test_a_frame_whose_sync_failed_acknowledges_nothing, NULL),
+        CASE(test_a_sync_does_not_cover_an_append_during_it, NULL),
+        CASE(test_a_small_append_behind_a_large_one_awaits_both_syncs, NULL),
+        CASE(test_a_frame_acknowledges_nothing_that_was_truncated, NULL),
+        CASE(test_a_kill_may_undo_a_truncation_but_leaves_no_gap, NULL),
+        CASE(test_the_replay_creates_missing_segments, NULL),
+        CASE(test_acknowledgements_wait_for_the_interval, NULL),
+        CASE(test_an_evicted_segment_keeps_its_write_errors, NULL),
+        CASE(test_a_partition_without_a_token_syncs_itself_and_gets_one_later, NULL),
         CASE(test_the_copy_of_a_truncation_ignores_a_stale_errno, NULL),
         CASE(test_old_entries_do_not_return, NULL),
         CASE(test_a_failed_journal_is_deleted_and_not_retried, write_point),
         CASE(test_a_failed_journal_is_deleted_and_not_retried, sync_point),
         CASE(test_it_stays_for_a_segment_that_cannot_be_synced, NULL),
-        CASE(test_its_size_is_limited, NULL),
-        CASE(test_its_age_is_limited, NULL),
+        CASE(test_a_poisoned_partition_keeps_its_file_until_it_is_replayed, NULL),
+        CASE(test_the_files_take_turns, NULL),
+        CASE(test_an_idle_journal_keeps_no_records, NULL),
+        CASE(test_it_goes_with_the_last_partition, NULL),
         CASE(test_corruption_stops_the_start, NULL),
         CASE(test_frames_after_a_bad_first_block_are_restored, NULL),
         CASE(test_a_failed_replay_or_recovery_distrusts_the_page_cache, NULL),

@@ -13,6 +13,7 @@
 
 #include "log_fixture.h"
 
+#include "journal.h"
 #include "lib/base/encoding.h"
 #include "storage_mmap.h"
 
@@ -177,12 +178,48 @@ static void test_a_hole_with_weak_policies(void **unused)
     close_part(part);
 }
 
+static void wait_synced(struct sti_storage_partition *part, int64_t end)
+{
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    for (int i = 0; i < 20000; i++) {
+        fx.api->state(part, &state);
+        if (state.synced_end >= end) {
+            break;
+        }
+        usleep(500);
+    }
+    assert_true(state.synced_end >= end);
+}
+
+/* Let a log look as if it was written with the policy `commit`. */
+static void give_token(const char *topic)
+{
+    char path[300];
+    fixture_segment_path(&fx, topic, 7, SEGLOG_TOKEN_SUFFIX, path, sizeof path);
+    fixture_spill(path, "", 0);
+}
+
+/* The policy may have changed since the power failure, for example with an upgrade. */
+static void test_a_hole_from_before_commit_is_no_corruption(void **unused)
+{
+    (void)unused;
+    struct sti_storage_partition *part = filled("t", BATCHES, NULL);
+
+    fx.settings.flush_policy = STI_FLUSH_COMMIT;
+    fixture_copy_folder(&fx, "t", "k");
+    zeros("k", 1);
+    fixture_reboot(&fx, "k", 0);
+    assert_opens("k", STI_OK, 2, 0, 0);
+    close_part(part);
+}
+
 /* With commit only the last group can have been unsynced: the writer sees to that. */
 static void test_a_hole_with_commit(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t", BATCHES, NULL);
 
+    give_token("t");
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
     for (int hole = 0; hole < BATCHES; hole++) {
         bool in_group = (BATCHES - hole) * LEN <= GROUP;
@@ -223,6 +260,7 @@ static void test_no_cut_below_the_recovery_point(void **unused)
     int64_t second, newest;
     uint64_t bytes;
 
+    give_token("t");
     assert_int_equal(fx.api->segment(part, 0, &second, &bytes, &newest), STI_OK);
     for (int policy = STI_FLUSH_ONROLL; policy <= STI_FLUSH_COMMIT; policy++) {
         fx.settings.flush_policy = policy;
@@ -254,6 +292,7 @@ static void test_a_group_over_two_segments(void **unused)
     fx.settings.segment_bytes = 10 * LEN;
     struct sti_storage_partition *part = filled("t", 14, NULL); /* 10 and 4 batches */
     char path[300];
+    give_token("t");
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
 
     for (int hole = 0; hole < 10; hole++) {
@@ -385,6 +424,11 @@ static void test_a_cut_is_synced_before_an_append(void **unused)
 
         settings.flush_policy = cases[i].policy;
         assert_int_equal(fx.api->configure(part, &settings, NULL), STI_OK);
+        for (int waited = 0; cases[i].policy == STI_FLUSH_COMMIT && !part->member.ready; waited++) {
+            assert_true(waited < 100000);
+            usleep(200);
+        }
+
         faults.count = "flush.before_sync";
         faults.counted = 0;
         assert_int_equal(fx.api->truncate(part, 10, NULL), STI_OK);
@@ -393,9 +437,11 @@ static void test_a_cut_is_synced_before_an_append(void **unused)
             fixture_append_epoch(&fx, part, 10, 2, PAYLOAD, 9000, 1, cases[i].epoch, NULL), STI_OK);
 
         int own = cases[i].policy == STI_FLUSH_COMMIT; /* of the append itself */
+        wait_synced(part, own ? 12 : 10);
         assert_int_equal(faults.counted, cases[i].syncs + own);
         assert_int_equal(
             fixture_append_epoch(&fx, part, 12, 2, PAYLOAD, 9000, 1, cases[i].epoch, NULL), STI_OK);
+        wait_synced(part, own ? 14 : 10);
         assert_int_equal(faults.counted, cases[i].syncs + 2 * own); /* once */
 
         close_part(part);
@@ -437,19 +483,6 @@ static void test_a_sync_covers_a_cut(void **unused)
         close_part(part);
         assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
     }
-}
-
-static void wait_synced(struct sti_storage_partition *part, int64_t end)
-{
-    struct sti_storage_state state = {.struct_size = sizeof state};
-    for (int i = 0; i < 20000; i++) {
-        fx.api->state(part, &state);
-        if (state.synced_end >= end) {
-            break;
-        }
-        usleep(500);
-    }
-    assert_true(state.synced_end >= end);
 }
 
 /* What was not synced when the process died is synced as the policy has it, without an append. And
@@ -823,6 +856,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_hole_with_weak_policies),
+        TEST(a_hole_from_before_commit_is_no_corruption),
         TEST(a_hole_with_commit),
         TEST(no_cut_below_the_recovery_point),
         TEST(a_group_over_two_segments),

@@ -388,19 +388,21 @@ static void test_an_incomplete_list_of_partitions_fails(void **state)
 /* Fail each hit of `point` in turn. The check must fail, and the next one must mark the loss. */
 static void assert_marks_lost_journal(const char *point)
 {
+    struct seglog_journal *journal = ((struct seglog_store *)fx.self)->journal;
     unsigned nth = 0;
+    bool found;
 
     for (bool failed = true; failed;) {
-        fixture_spill(path_of("t", 7, SEGLOG_JOURNAL_SUFFIX), "", 0);
+        fixture_spill(path_of("t", 7, SEGLOG_TOKEN_SUFFIX), "", 0);
         assert_int_equal(seglog_journal_set_in_use(fx.self, true), 0);
 
         nth++;
         fault_begin(point, nth, nth);
-        int rc = seglog_replay_check_missing(fx.self, NULL);
+        int rc = seglog_replay_all(journal, &found, NULL);
         failed = fault_end();
         assert_int_equal(rc, failed ? STI_E_IO : STI_OK);
 
-        assert_int_equal(seglog_replay_check_missing(fx.self, NULL), STI_OK);
+        assert_int_equal(seglog_replay_all(journal, &found, NULL), STI_OK);
         assert_int_equal(unlink(file_of(SEGLOG_JOURNAL_LOST)), 0);
     }
 

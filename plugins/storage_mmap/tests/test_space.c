@@ -480,6 +480,7 @@ static void test_few_partitions_have_a_spare_and_only_while_fast(void **state)
 static int open_changed(const char *topic, size_t pos, size_t len, int byte,
                         struct sti_storage_state *opened)
 {
+    enum { PADDING_BYTES = 8192 };
     char path[512];
     size_t size;
     struct sti_storage_partition *part;
@@ -487,6 +488,12 @@ static int open_changed(const char *topic, size_t pos, size_t len, int byte,
     fixture_copy_folder(&fx, "t", topic);
     fixture_segment_path(&fx, topic, 0, ".log", path, sizeof path);
     uint8_t *bytes = fixture_slurp(path, &size);
+
+    /* Version 0.6.0 has left padding after the last batch. */
+    bytes = realloc(bytes, size + PADDING_BYTES);
+    assert_non_null(bytes);
+    memset(bytes + size, STI_LOG_PADDING, PADDING_BYTES);
+    size += PADDING_BYTES;
     assert_true(pos + len <= size);
 
     memset(bytes + pos, byte, len);
@@ -500,8 +507,6 @@ static int open_changed(const char *topic, size_t pos, size_t len, int byte,
 static void test_padding_is_no_loss_and_hides_none(void **state)
 {
     (void)state;
-    char path[512];
-    struct stat st;
     struct sti_storage_state opened = {.struct_size = sizeof opened};
 
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
@@ -520,12 +525,6 @@ static void test_padding_is_no_loss_and_hides_none(void **state)
     assert_int_equal(open_changed("zeros", end - len, len, 0, &opened), STI_OK);
     assert_int_equal(opened.truncated_bytes, len);
     assert_int_equal(open_changed("hole", len, len, STI_LOG_PADDING, &opened), STI_E_DATA_LOSS);
-
-    /* A closed segment has no padding. */
-    assert_int_equal(fixture_append(&fx, part, 11, 1, 59000, 1000, 1), STI_OK);
-    fixture_segment_path(&fx, "t", 0, ".log", path, sizeof path);
-    assert_int_equal(stat(path, &st), 0);
-    assert_int_equal(st.st_size, end);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 

@@ -91,14 +91,14 @@ static void begin(uint32_t batches)
     file_trace_start(folder);
 }
 
-/* Write two batches. The second one is durable only in the journal. */
+/* Write two batches. They are durable only in the journal. */
 static void begin_journal(void)
 {
     fixture_use_journal(&fx);
     fixture_start(&fx);
-    open_part(STI_STORAGE_CREATE);
 
     file_trace_start(folder);
+    open_part(STI_STORAGE_CREATE);
     commit();
     commit();
 }
@@ -222,26 +222,11 @@ static void test_a_group_before_the_next_segment(void **state)
 {
     (void)state;
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
+    fixture_option(&fx, "flush_group_bytes_max", INT64_C(4) * BATCH);
     begin(1);
 
     append(8, PAYLOAD);
     assert_file_calls("write t-0/*4.log", "sync t-0/*4.log", "sync t-0", "write t-0/*8.log");
-}
-
-/* Padding in any segment but the last counts as corruption. */
-static void test_the_removal_of_padding_before_the_next_segment(void **state)
-{
-    (void)state;
-    fx.settings.flush_policy = STI_FLUSH_COMMIT;
-    fixture_start(&fx);
-    open_part(STI_STORAGE_CREATE);
-    append(10, SMALL_PAYLOAD);
-    commit();
-    assert_true(seglog_segment_active(part)->padded);
-
-    file_trace_start(folder);
-    append(1, (size_t)4 * PAYLOAD);
-    assert_file_calls("truncate t-0/*0.log", "sync t-0/*0.log", "* t-0/*11.log");
 }
 
 /* ---- trim, truncate and reset --------------------------------------------------------------- */
@@ -365,23 +350,96 @@ static void test_a_frame_and_the_files_that_its_replay_needs(void **state)
     (void)state;
 
     begin_journal();
-    assert_file_calls("create t-0/*.journal", "sync t-0", "write journal");
-    assert_file_calls("rename journal", "sync .", "create journal-in-use", "sync .",
-                      "write journal", "sync journal");
+    assert_file_calls("create t-0/*.token", "sync t-0", "sync .", "create journal.a");
+    assert_file_calls("create journal.b", "sync journal.a", "sync .", "create journal-in-use",
+                      "sync .", "write journal.a", "sync journal.a");
 }
 
-/* With the marker, a replay would bring the truncated records back. */
-static void test_leaving_the_journal_before_a_truncation(void **state)
+/* With the token, a replay would write the truncated records over the new ones. */
+static void test_the_revocation_of_a_token_before_a_write_behind_a_truncation(void **state)
 {
     (void)state;
     begin_journal();
 
     file_trace_start(folder);
     assert_int_equal(fx.api->truncate(part, 1, NULL), STI_OK);
-    assert_file_calls("sync t-0/*0.log", "unlink t-0/*.journal", "sync t-0", "truncate t-0/*0.log");
+    commit();
+    assert_file_calls("truncate t-0/*0.log", "sync t-0/*0.log", "unlink t-0/*.token", "sync t-0",
+                      "write t-0/*0.log");
+    assert_file_calls("create t-0/*.token", "sync t-0", "write journal.a");
 }
 
-/* The close deletes the marker without a sync, and the journal still has its entries. */
+static void test_leaving_the_journal_before_segments_are_deleted(void **state)
+{
+    (void)state;
+    begin_journal();
+    append(5, PAYLOAD);
+
+    assert_int_equal(fx.api->truncate(part, 1, NULL), STI_OK);
+    assert_file_calls("sync t-0/*5.log", "unlink t-0/*.token", "sync t-0", "unlink t-0/*5.log");
+}
+
+static void test_leaving_the_journal_before_a_reset(void **state)
+{
+    (void)state;
+    begin_journal();
+
+    assert_int_equal(fx.api->reset(part, 100, NULL), STI_OK);
+    assert_file_calls("sync t-0/*0.log", "unlink t-0/*.token", "sync t-0", "unlink t-0/*0.log");
+}
+
+static void test_leaving_the_journal_before_a_replacement(void **state)
+{
+    (void)state;
+    fixture_use_journal(&fx);
+    fixture_start(&fx);
+    open_part(STI_STORAGE_CREATE);
+    append(5, PAYLOAD);
+
+    file_trace_start(folder);
+    assert_int_equal(replace_first_segment(), STI_OK);
+    assert_file_calls("unlink t-0/*.token", "sync t-0", "rename t-0/*0.log.swap");
+}
+
+static void test_segments_before_their_file_of_the_journal_is_reused(void **state)
+{
+    (void)state;
+    char path[PATH_BYTES];
+    struct stat st = {.st_size = 1};
+    fixture_option(&fx, "idle_close_ms", 10);
+    begin_journal();
+
+    (void)snprintf(path, sizeof path, "%s/" SEGLOG_JOURNAL_A, folder);
+    for (int waited = 0; st.st_size > 0; waited++) {
+        assert_true(waited < 100000);
+        assert_int_equal(stat(path, &st), 0);
+        (void)usleep(200);
+    }
+
+    close_part();
+    fixture_stop(&fx);
+    assert_file_calls("sync t-0/*0.log", "sync t-0", "write journal.b", "sync journal.b",
+                      "truncate journal.a", "unlink journal-in-use");
+}
+
+/* After a kill, the name of the token may be only in the page cache. */
+static void test_the_token_of_an_earlier_process_before_its_first_entry(void **state)
+{
+    (void)state;
+    fixture_use_journal(&fx);
+    begin(1);
+    close_part();
+
+    file_trace_start(folder);
+    open_part(0);
+    for (int waited = 0; !part->member.ready; waited++) {
+        assert_true(waited < 100000);
+        (void)usleep(200);
+    }
+    assert_file_calls("sync t-0");
+}
+
+/* Recovery may change the log, and the journal still has its entries. */
 static void test_an_open_while_the_journal_has_old_entries(void **state)
 {
     (void)state;
@@ -390,7 +448,8 @@ static void test_an_open_while_the_journal_has_old_entries(void **state)
 
     file_trace_start(folder);
     open_part(0);
-    assert_file_calls("sync t-0");
+    commit();
+    assert_file_calls("unlink t-0/*.token", "sync t-0", "write t-0/*0.log");
 }
 
 static void test_replayed_records_before_the_journal_is_deleted(void **state)
@@ -402,8 +461,8 @@ static void test_replayed_records_before_the_journal_is_deleted(void **state)
 
     file_trace_start(folder);
     fixture_start(&fx);
-    assert_file_calls("write t-0/*0.log", "sync t-0/*0.log", "unlink journal-in-use", "sync .",
-                      "truncate journal", "sync journal", "unlink journal");
+    assert_file_calls("write t-0/*0.log", "sync t-0/*0.log", "sync t-0", "unlink journal-in-use",
+                      "sync .", "truncate journal.a", "sync journal.a", "unlink journal.a");
 }
 
 static void test_the_mark_of_a_lost_journal_before_the_evidence_is_deleted(void **state)
@@ -413,7 +472,7 @@ static void test_the_mark_of_a_lost_journal_before_the_evidence_is_deleted(void 
     begin_journal();
     discard_part();
     fixture_stop(&fx);
-    (void)snprintf(path, sizeof path, "%s/journal", folder);
+    (void)snprintf(path, sizeof path, "%s/" SEGLOG_JOURNAL_B, folder);
     assert_int_equal(unlink(path), 0);
 
     file_trace_start(folder);
@@ -433,7 +492,6 @@ int main(void)
         CASE(test_segments_before_the_checkpoint_that_lists_them),
         CASE(test_a_group_before_the_next_group),
         CASE(test_a_group_before_the_next_segment),
-        CASE(test_the_removal_of_padding_before_the_next_segment),
         CASE(test_the_log_start_before_segments_are_deleted),
         CASE(test_the_log_start_on_a_full_disk),
         CASE(test_each_step_of_a_truncation),
@@ -443,7 +501,12 @@ int main(void)
         CASE(test_a_replacement_that_recovery_completes),
         CASE(test_a_tail_that_recovery_cuts),
         CASE(test_a_frame_and_the_files_that_its_replay_needs),
-        CASE(test_leaving_the_journal_before_a_truncation),
+        CASE(test_the_revocation_of_a_token_before_a_write_behind_a_truncation),
+        CASE(test_leaving_the_journal_before_segments_are_deleted),
+        CASE(test_leaving_the_journal_before_a_reset),
+        CASE(test_leaving_the_journal_before_a_replacement),
+        CASE(test_segments_before_their_file_of_the_journal_is_reused),
+        CASE(test_the_token_of_an_earlier_process_before_its_first_entry),
         CASE(test_an_open_while_the_journal_has_old_entries),
         CASE(test_replayed_records_before_the_journal_is_deleted),
         CASE(test_the_mark_of_a_lost_journal_before_the_evidence_is_deleted),

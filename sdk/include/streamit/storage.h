@@ -220,8 +220,8 @@ struct sti_append_batch {
 /* A hint: other writers wait for the disk, and this one writes much. The engine should leave little
  * data for the operating system to write back, because `syncing` cannot report that. */
 #define STI_APPEND_SYNC_SOON 0x4u
-/* The node cannot go back to release 0.2.0 any more. So the engine may make this log durable in a
- * journal which that release would not replay. */
+/* The node cannot go back to release 0.6.0 or an earlier one any more. So the engine may make this
+ * log durable in a journal which such a release would not replay. */
 #define STI_APPEND_MAY_JOURNAL 0x8u
 
 /* An append of one or more batches, all or nothing. Caller's memory until `done`. */
@@ -406,7 +406,8 @@ struct sti_storage {
      *
      * The truncation is durable only after the next sync. Until then a power failure may bring back
      * the dropped batches, all or some of the first ones, in place of newer appends. A crash during
-     * the call may leave some of them.
+     * the call may leave some of them. With STI_FLUSH_COMMIT, so may a crash of the process before
+     * that sync.
      * @return STI_OK (also if there was nothing to do), STI_E_INVALID_ARGUMENT (inside a batch;
      * nothing changed), STI_E_OFFSET_OUT_OF_RANGE (below the oldest segment), STI_E_IO,
      * STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED */
