@@ -184,6 +184,11 @@ const struct advice advice[] = {
      "Check its network, disk and CPU. Until it is fixed, stop it, if this command shows that "
      "the cluster survives its loss. With a spare node, `streamit node remove` also helps. "
      "`streamit node drain` does not help, because it moves only leaders."},
+    {"slow_syncs", false, "Producers wait for this disk, and consumers get new records later.",
+     "Use a faster disk, or one that no other program keeps busy. Let producers keep more requests "
+     "in flight, or send larger batches. If a power failure may take the newest records of a "
+     "topic, run `streamit topic alter T --config flush.policy=onroll`. See \"A slow disk\" in "
+     "docs/guides/tuning.md."},
     {"kafka_unreachable", false, "Kafka clients on this machine cannot use this listener.",
      fix_address},
     {"open_transaction", false,
@@ -247,7 +252,9 @@ const struct advice advice[] = {
      "Add a replica with `streamit topic reassign T --replication N`, or lower "
      "min.insync.replicas."},
     {"not_synced", false, "A power failure can lose the newest acknowledged records.",
-     "streamit topic alter T --config flush.policy=commit, or use a cluster with 3 replicas."},
+     "streamit topic alter T --config flush.policy=commit, unless you accept that loss for faster "
+     "writes. For all topics, remove broker.flush_policy from the configuration: commit is the "
+     "default."},
     {"topic_in_memory", false, "A partition loses all its records when all its replicas restart.",
      "To keep the records, move the topic: `streamit topic alter T --config "
      "storage=storage_mmap`."},
@@ -311,7 +318,9 @@ const struct advice advice[] = {
      "Set broker.rack on each and restart it, then run `streamit topic reassign --balance`."},
     {"versions", false, "New features are off, and mixed versions are tested for upgrades only.",
      "Upgrade the other nodes, then run `streamit cluster finalize-upgrade`."},
-    {"not_finalized", false, "The features and protections of the higher levels are off.",
+    {"not_finalized", false,
+     "The features and protections of the higher levels are off. Below level 8, partitions do not "
+     "share their syncs, so writes to many partitions are slower.",
      "Run `streamit cluster finalize-upgrade` when you no longer want to go back to the old "
      "version."},
     {"no_authentication", false, "Everybody who can connect may read, write and delete topics.",

@@ -3,8 +3,10 @@
 
 import glob
 import os
+import re
 import subprocess
 
+import faultfs
 import harness
 from cluster import ClusterCase
 
@@ -53,8 +55,8 @@ class Doctor(ClusterCase):
         node = self.node(sets=["plugins.transport_grpc.host=127.0.0.1", "plugins.metrics_prom.host=127.0.0.1"]).start()
         self.assertEqual(set(self.doctor(node)) - HERE, set())
         self.assertEqual([c["node"] for c in self.report["clocks"]], [1])
-        self.cli(node, "topic", "create", "orders")
-        self.cli(node, "topic", "create", "safe", "--config", "flush.policy=commit")
+        self.cli(node, "topic", "create", "orders", "--config", "flush.policy=onroll")
+        self.cli(node, "topic", "create", "safe")
         found = self.doctor(node)
         self.assertEqual(set(found) - HERE, {"not_synced"})
         self.assertEqual(found["not_synced"]["topics"], ["orders"])
@@ -63,7 +65,7 @@ class Doctor(ClusterCase):
 
     def test_the_topic_in_a_remedy_is_never_an_option(self):
         node = self.node().start()
-        self.cli(node, "topic", "create", "--topic=--help")
+        self.cli(node, "topic", "create", "--topic=--help", "--config", "flush.policy=onroll")
         command = self.doctor(node)["not_synced"]["remedy"].partition(",")[0]
         self.cli(node, *command.split()[1:])
         self.assertNotIn("not_synced", self.doctor(node))
@@ -182,6 +184,33 @@ class Doctor(ClusterCase):
         self.assertNotIn("open_segments", self.doctor(node))
         self.cli(node.server, "bench", "produce", "t", "--producers", "12", "--count", "120")
         self.assertIn("plugins.storage_mmap.max_open_files is too low", self.doctor(node)["open_segments"]["what"])
+
+    def test_a_disk_whose_syncs_slow_the_producers(self):
+        if not faultfs.available():
+            self.skipTest("this build has no fault layer")
+        node = self.node()
+        os.mkdir(node.data_dir)
+        layer = faultfs.Layer(self.folder, node.data_dir, real_sync=False)  # the machine's own disk may be slow
+        self.addCleanup(layer.close)
+        node.prefix = layer.prefix()
+        node.start()
+        self.cli(node, "topic", "create", "t")
+
+        def finding_after(syncs):
+            self.cli(node, "bench", "latency", "t", "--one-at-a-time", "--count", str(syncs))
+            return self.doctor(node).get("slow_syncs")
+
+        self.assertIsNone(finding_after(200))
+
+        slow = layer.rule("sync", delay_us=40_000)
+        finding = harness.until("the disk is named", lambda: finding_after(20))
+        self.assertEqual((finding["severity"], finding["node"]), ("warning", 1))
+        self.assertRegex(finding["what"], rf"storage_mmap in {re.escape(node.data_dir)} takes \d+ ms")
+        self.assertIn("flush.policy=onroll", finding["remedy"])
+        self.visible(node, "syncs slow the producers: `streamit doctor` reports `slow_syncs`")
+
+        slow.clear()
+        harness.until("the finding is gone", lambda: not finding_after(200))
 
     def test_small_disk_in_memory(self):
         if not harness.own_mounts():
