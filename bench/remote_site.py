@@ -1,10 +1,12 @@
 #!/usr/bin/python3
-"""A site with etc/site.cfg and its centre: bench/remote_site.py [FIGURE...]. Each figure takes about a minute.
+"""A site with etc/site.cfg and its centre: bench/remote_site.py [FIGURE...]. Most figures take about a minute.
 
   narrow   the share of a link of 256 kbit/s, with a round trip of 600 ms, that a backlog fills at the centre
   mirror   a backlog on loopback, beside MirrorMaker 2 between the same two nodes; needs Java and Maven
   traffic  what an idle forwarder sends and receives, without the headers of TCP and IP
   memory   the node's own memory with 1,000 devices over TLS, while a backlog grows and is forwarded
+  card     what sensors with a reading a minute make a site write to ext4, extrapolated to a day; needs root for a
+           loop device, and takes 20 minutes
   idle     the writes and wake-ups of a site with 1,000 silent devices: with TLS and users, and without them while
            its centre is connected or away
 
@@ -38,6 +40,9 @@ NARROW_BYTES_PER_S, NARROW_DELAY_S = 32000, 0.3
 MIRROR_MAKER = "org.apache.kafka:connect-mirror:4.3.2"
 DAY_S = 86400
 SETTLE_S = 63  # by then, segments are synced and closed, the audit log has its repeats, and the scrub has run
+CLOSE_SOON = "plugins.storage_mmap.idle_close_ms=30s"  # so that a site is idle after SETTLE_S
+CARD_SENSORS, READING_BYTES = (1, 100), 120
+CARD_S = 600  # of the warm-up and of the measurement; the site's idle_close_ms, so that the journal changes its file
 KEEP_ALL = "broker.retention_bytes=-1"
 SETTINGS = "A site with etc/site.cfg forwards records of 500 B to its centre. Each figure is one round."
 
@@ -71,7 +76,9 @@ class Bench(contextlib.ExitStack):
         for number in range(DEVICES):
             device = sites.device(site, tls, login, client_id=f"device-{number}", keep_alive_s=3600)
             found.append(self.enter_context(contextlib.closing(device)))
-            sites.publish(device, [(f"sensors/{number}", b"21.5")])
+            sites.send(device, [(f"sensors/{number}", b"21.5")])
+        for device in found:
+            sites.wait_acknowledged(device, 1)
         return found
 
     @contextlib.contextmanager
@@ -113,10 +120,9 @@ def narrow(bench):
     count = bench.args.seconds * NARROW_BYTES_PER_S // 500  # so the link needs a little longer than that
     with contextlib.closing(sites.device(site)) as device:
         began = time.monotonic()
-        for _ in range(count // 100):
-            sites.publish(device, [(f"sensors/{i}", random.randbytes(500)) for i in range(100)])
+        sites.publish(device, [(f"sensors/{i % 100}", random.randbytes(500)) for i in range(count)])
 
-    harness.until("all is forwarded", lambda: forwarded(site) >= count // 100 * 100, 10 * bench.args.seconds)
+    harness.until("all is forwarded", lambda: forwarded(site) >= count, 10 * bench.args.seconds)
     seconds, stored = time.monotonic() - began, sites.total(centre, "bytes")
     bench.add(f"stored in {seconds:.0f} s", stored / 1e6, "MB")
     bench.add("sent", link.up.carried / 1e6, "MB")
@@ -231,10 +237,77 @@ def memory(bench):
         harness.until("records flow", lambda: forwarded(site))
         end = time.monotonic() + bench.args.seconds
         while time.monotonic() < end and forwarded(site) < count:
-            for number in random.sample(range(DEVICES), DEVICES // 10):
-                sites.publish(devices[number], [(f"sensors/{number}", b"21.5")])
-            time.sleep(0.1)
+            for number, device in enumerate(devices):
+                sites.send(device, [(f"sensors/{number}", b"21.5")])
+            for device in devices:
+                sites.wait_acknowledged(device, 1)
         bench.add(f"peak after {forwarded(site) * 500 / 1e6:,.0f} MB were forwarded (target: 64)", peak[0], "MB")
+
+
+# ---- card
+
+
+class Card(contextlib.ExitStack):
+    """A site whose data folder is a new ext4 on a loop device. That device counts the file system's own writes too."""
+
+    def __init__(self, bench: Bench, link: Uplink, sensors: int):
+        super().__init__()
+        bench.push(self)
+        self.sensors, self.readings = sensors, 0
+        folder = os.path.join(bench.folder, f"card{sensors}")
+        os.mkdir(folder)
+
+        measure.run(["mkfs.ext4", "-q", "-E", "lazy_itable_init=0,lazy_journal_init=0", f"{folder}.image", "2G"])
+        measure.run(["mount", "-o", "loop", f"{folder}.image", folder])
+        self.callback(measure.run, ["umount", folder])
+        device = os.stat(folder).st_dev
+        self.stat = f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat"
+
+        self.node = sites.site(bench.folder, f"site{sensors}", link)
+        self.node.data_dir = os.path.join(folder, "data")
+        self.callback(lambda: self.node.process and self.node.kill())
+        self.node.start()
+        self.devices = [
+            self.enter_context(contextlib.closing(sites.device(self.node, client_id=f"s{i}", keep_alive_s=3600)))
+            for i in range(sensors)
+        ]
+
+    def send_due(self, seconds: float) -> None:
+        """The readings are spread evenly over the minute, so that as few as possible share a sync."""
+        while self.readings * 60 / self.sensors <= seconds:
+            number = self.readings % self.sensors
+            if self.readings >= self.sensors:
+                sites.wait_acknowledged(self.devices[number], 1)  # of a minute ago
+            sites.send(self.devices[number], [(f"sensors/{number}", random.randbytes(READING_BYTES))])
+            self.readings += 1
+
+    def counters(self) -> dict[str, float]:
+        stat = harness.read(self.stat).split()  # see the kernel's Documentation/block/stat.rst
+        return {
+            "readings": forwarded(self.node),
+            "syncs of the journal": self.node.metric("streamit_storage_journal_syncs_total", 0),
+            "cache flushes of the device": int(stat[15]),
+            "MB written to the device": int(stat[6]) * 512 / 1e6,
+        }
+
+
+def card(bench: Bench) -> None:
+    if not harness.can_mount():
+        raise unittest.SkipTest("a loop device needs root")
+    link = bench.link()
+    bench.centre([link])
+    cards, begin = [Card(bench, link, sensors) for sensors in CARD_SENSORS], time.monotonic()
+
+    def counters_at(end_s: float) -> list[dict[str, float]]:
+        while (seconds := time.monotonic() - begin) < end_s:
+            for each in cards:
+                each.send_due(seconds)
+            time.sleep(0.05)
+        return [each.counters() for each in cards]
+
+    for each, before, after in zip(cards, counters_at(CARD_S), counters_at(2 * CARD_S)):
+        for name in before:
+            bench.add(f"{each.sensors} a minute: {name}", (after[name] - before[name]) * DAY_S / CARD_S, "a day")
 
 
 # ---- idle
@@ -266,7 +339,7 @@ def start_secured(bench, link):
         with open(os.path.join(ca.folder, name), "w", encoding="utf-8") as file:
             file.write(content)
 
-    node = sites.site(bench.folder, "secured", link)
+    node = sites.site(bench.folder, "secured", link, [CLOSE_SOON])
     node.config = os.path.join(ca.folder, "site.cfg")
     bench.devices(bench.start(node), ssl.create_default_context(cafile=ca.file), login)
     return node
@@ -275,7 +348,11 @@ def start_secured(bench, link):
 def idle(bench):
     connected, absent = bench.link(), bench.link()
     bench.centre([connected])
-    nodes = [start_secured(bench, connected), bench.site(connected, name="connected"), bench.site(absent, name="away")]
+    nodes = [
+        start_secured(bench, connected),
+        bench.site(connected, CLOSE_SOON, name="connected"),
+        bench.site(absent, CLOSE_SOON, name="away"),
+    ]
     for node in nodes[1:]:
         bench.devices(node)
     time.sleep(SETTLE_S)
@@ -300,6 +377,7 @@ FIGURES = {
     "mirror": (mirror, "a backlog on loopback"),
     "traffic": (traffic, "the traffic of an idle forwarder"),
     "memory": (memory, f"anonymous memory with {DEVICES:,} devices over TLS"),
+    "card": (card, f"readings of {READING_BYTES} B for {CARD_S} s"),
     "idle": (idle, f"{DEVICES:,} silent devices"),
 }
 

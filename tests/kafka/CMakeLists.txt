@@ -21,6 +21,7 @@ streamit_test(kafka_forwarder_faults LABELS integration kafka COMMAND test_forwa
 streamit_test(kafka_forwarder_links LABELS integration kafka full TIMEOUT 1800 COMMAND test_forwarder.py Options Cluster Links)
 streamit_test(kafka_site_guide LABELS integration kafka release COMMAND test_sites.py Guide Demo)
 streamit_test(kafka_sites_short LABELS integration kafka COMMAND test_sites.py Short)
+streamit_test(kafka_site_card LABELS integration kafka COMMAND test_sites.py Card)
 streamit_test(kafka_sites LABELS integration kafka full TIMEOUT 1800 COMMAND test_sites.py StreamIt)
 streamit_test(kafka_suite_runner LABELS kafka COMMAND suite/test_runner.py)
 

@@ -2,7 +2,7 @@
 """Sites feed one topic of a centre through faults of their links, their machines and the centre; and the guide and the
 demo of a site.
 
-Every record that a site still has must arrive. The program of docs/guides/remote-site.md drops the duplicates, and the
+Every record that a site has acknowledged must arrive. The program of docs/guides/remote-site.md drops the duplicates, and the
 records of each key must then be in order.
 """
 
@@ -57,7 +57,6 @@ class Site:
         self.numbers = itertools.count()
         self.acknowledged = set()
         self.compressions = itertools.cycle(["lz4", "zstd"])
-        self.may_lose = False
         self.nodes = []
 
     def add(self, node):
@@ -65,8 +64,8 @@ class Site:
         self.test.nodes.append(node)
         self.test.addCleanup(Machine(node, self.folder).close)
 
-    def start(self):
-        node = sites.site(self.folder, self.name, self.link, ["broker.default_partitions=2"])
+    def start(self, sets=("broker.default_partitions=2", sites.QUICK_SYNCS)):
+        node = sites.site(self.folder, self.name, self.link, sets)
         node.id, node.config = 1, shutil.copy(node.config, self.folder)
         self.add(node)
         self.boot(node)
@@ -120,7 +119,6 @@ class Site:
     def lose_power(self):
         self.nodes[0].kill()
         self.nodes[0].machine.lose_power(RANDOM)
-        self.may_lose = True
         self.boot(self.nodes[0])
 
     def reload(self):
@@ -220,8 +218,8 @@ class Faults:
         for site in all_sites:
             stored = site.stored()
             self.assertEqual(stored - set(readings), set(), f"records of {site.name} that have not arrived")
-            self.assertTrue(stored <= site.acknowledged and (site.may_lose or stored == site.acknowledged), site.name)
-            print(f"{site.name}: {len(stored)} records, {len(site.acknowledged - stored)} lost", file=sys.stderr)
+            self.assertEqual(stored, site.acknowledged, site.name)
+            print(f"{site.name}: {len(stored)} records", file=sys.stderr)
 
         duplicates = len(read(self.address, TOPIC)) - PARTITIONS - len(readings)
         print(f"centre: {len(readings)} records, {duplicates} duplicates", file=sys.stderr)
@@ -294,6 +292,40 @@ class Short(StreamItCentre, ForwarderCase):
         faults = RANDOM.sample(FAULTS, len(FAULTS)) + ["lose_power", "kill"]
         all_sites = [Site(self, name) for name in ("shop", "ship", "factory")]
         self.run_rounds(all_sites, [faults[:3], faults[3:6], faults[6:]], is_patient=False)
+
+
+class Card(ForwarderCase):
+    """What etc/site.cfg, as it is shipped, promises for a memory card."""
+
+    def setUp(self):
+        super().setUp()
+        if not faultfs.available():
+            self.skipTest("this build has no fault layer")
+        self.site = Site(self, "shop")
+        self.site.link.cut()  # so the site has the only copy
+        self.site.start(sets=())
+
+    def test_a_power_cut_loses_no_acknowledged_reading(self):
+        for _ in range(3):
+            self.site.write()
+            self.site.lose_power()
+            self.assertEqual(self.site.stored(), self.site.acknowledged)
+
+    def test_acknowledgements_wait_for_one_sync_a_second(self):
+        node, rounds = self.site.node, 4
+        devices = [self.enterContext(contextlib.closing(sites.device(node, client_id=f"d{i}"))) for i in range(20)]
+        sites.publish(devices[0], [("sensors/first", b"1")])  # it may sync files that are new
+
+        syncs, begin = node.machine.layer.rule("sync", path="storage_mmap/*", delay_us=1), time.monotonic()
+        for _ in range(rounds):
+            for device in devices:
+                sites.send(device, [("sensors/hall", b"21.5")])
+            for device in devices:
+                sites.wait_acknowledged(device, 1)
+        count, seconds = syncs.hits, time.monotonic() - begin
+
+        self.assertGreaterEqual(count, rounds, "each round needs a sync")
+        self.assertLessEqual(count, seconds + 1)
 
 
 class StreamIt(AllFaults, StreamItCentre, ForwarderCase):

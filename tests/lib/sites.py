@@ -14,6 +14,7 @@ import harness
 import mqtt_wire
 
 CONFIG = os.path.join(harness.ROOT, "etc", "site.cfg")
+QUICK_SYNCS = "plugins.storage_mmap.journal_interval_ms=20"  # for those who wait for many acknowledgements in a row
 TOPIC = "sensors"  # the configuration declares and forwards it
 
 
@@ -46,11 +47,21 @@ def device(node, tls=None, login=(), **options):
     return connection
 
 
+def send(connection, messages):
+    """Send a list of names and payloads with QoS 1."""
+    connection.socket.sendall(b"".join(mqtt_wire.publish(*each, packet_id=i) for i, each in enumerate(messages, 1)))
+
+
+def wait_acknowledged(connection, count):
+    """Wait for the acknowledgements of one call of `send`."""
+    response = b"".join(mqtt_wire.puback(i + 1) for i in range(count))
+    assert connection.ask(b"", len(response)) == response, "a message was not acknowledged"
+
+
 def publish(connection, messages):
-    """Send a list of names and payloads with QoS 1, and wait until all are acknowledged."""
-    request = b"".join(mqtt_wire.publish(*message, packet_id=i) for i, message in enumerate(messages, 1))
-    response = b"".join(mqtt_wire.puback(i + 1) for i in range(len(messages)))
-    assert connection.ask(request, len(response)) == response, "a message was not acknowledged"
+    """Send messages, and wait until all are acknowledged. A site syncs once a second, so send many in one call."""
+    send(connection, messages)
+    wait_acknowledged(connection, len(messages))
 
 
 def command(node, *words):

@@ -17,6 +17,7 @@ import kafka_wire
 import links
 import mirrors
 import mixed_load
+import sites
 from kafka_wire import Error
 
 ZONES = "abc"
@@ -176,6 +177,7 @@ class Deployment:
         }
         self.site.sets += [f"plugins.forwarder_kafka.{key}={value}" for key, value in forwarder.items()]
         self.site.sets += ["plugins.transport_tcp.host=127.0.0.1", "plugins.transport_tcp.port=0"]
+        self.site.sets.append(sites.QUICK_SYNCS)
         self.site.start()
 
     def wait_healthy(self):
