@@ -54,7 +54,9 @@ class Template:
                 node.start()
                 with grpc_client.Client(node) as client:
                     for topic in TOPICS:
-                        client.create(topic, config={"segment.bytes": "16384", "index.interval.bytes": "1024"})
+                        # The cases need an active segment that has not been synced.
+                        config = {"segment.bytes": "16384", "index.interval.bytes": "1024", "flush.policy": "onroll"}
+                        client.create(topic, config=config)
                         for number in range(BATCHES):
                             records = [value(topic, number, i) for i in range(RECORDS)]
                             batch = record_batch.encode(records, codec=number % CODECS if topic == "victim" else 0)

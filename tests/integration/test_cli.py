@@ -525,7 +525,7 @@ class Cluster(harness.TestCase):
             (document["feature_level"], [node["feature_level"] for node in document["nodes"]]), (6, [7, 7, 7])
         )
         self.assertIn("controller 1, feature level 6\n", text)
-        self.assertIn("Every node supports feature level 8: `streamit cluster finalize-upgrade` enables", text)
+        self.assertIn("Every node supports feature level 7: `streamit cluster finalize-upgrade` enables", text)
 
     def test_changes(self):
         """What each command asks for."""
@@ -566,7 +566,7 @@ class Cluster(harness.TestCase):
                 request.timeout_ms = 0
                 self.assertEqual(request, expected)
         self.assertEqual(
-            self.cli(self.server, "cluster", "finalize-upgrade", options=["--json"]).json, {"feature_level": 8}
+            self.cli(self.server, "cluster", "finalize-upgrade", options=["--json"]).json, {"feature_level": 7}
         )
         self.assertEqual(self.fake.nodes[2].changes.pop().operation, pb.CLUSTER_FINALIZE)
         unknown = self.cli("127.0.0.1:1", "cluster", "finalize-upgrade", options=["--timeout-ms=100"], status=1)

@@ -7,12 +7,15 @@ import harness
 
 
 class Erase(harness.TestCase):
-    def setUp(self):
-        super().setUp()
+    def fill(self, *settings):
         self.host = self.node(
-            sets=["broker.retention_check_interval_ms=100", "broker.compaction_interval_ms=50"]
+            sets=[
+                "broker.retention_check_interval_ms=100",
+                "broker.compaction_interval_ms=50",
+                "plugins.storage_mmap.idle_close_ms=200",
+            ]
         ).start()
-        self.cli(self.host, "topic", "create", "people")
+        self.cli(self.host, "topic", "create", "people", *settings)
         for record in (b"alice:private\n", b"bob:public\n"):
             self.cli(self.host, "produce", "people", "--key-separator", ":", data=record)
 
@@ -29,6 +32,7 @@ class Erase(harness.TestCase):
         return self.cli(self.host, "topic", "delete-records", "people", "--before", before).err
 
     def test_the_command_says_when_records_stay(self):
+        self.fill("--config", "flush.policy=onroll")
         self.assertEqual(self.delete(0), "")
         self.assertIn("deleted records stay on the disk", self.delete(1))
         self.assertTrue(self.is_on_disk(b"private"))
@@ -40,6 +44,7 @@ class Erase(harness.TestCase):
         self.assertIn("shared journal", self.delete("end"))
 
     def test_the_recipe_of_the_guide_erases_one_key(self):
+        self.fill()
         settings = ("--config", "cleanup.policy=compact,delete", "--config", "max.compaction.lag.ms=1000")
         self.cli(self.host, "topic", "alter", "people", *settings)
         self.cli(self.host, "produce", "people", "--key-separator", ":", "--null-value", "null", data=b"alice:null\n")

@@ -35,7 +35,7 @@ class Settings(harness.TestCase):
         config = config_of(self.client, "t")
         for key, value in {
             "max.message.bytes": "2097152",
-            "flush.policy": "onroll",
+            "flush.policy": "commit",
             "min.insync.replicas": "1",
         }.items():
             self.assertEqual(config[key][0], value)

@@ -14,7 +14,7 @@ PARTITIONS = 100
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
 class SlowStop(harness.TestCase):
     def filled(self, sets=()):
-        """A running node with a record in each partition of "t", and its fault layer."""
+        """A running node with an unsynced record in each partition of "t", and its fault layer."""
         node = self.node(sets=list(sets))
         os.makedirs(node.data_dir)
         layer = faultfs.Layer(self.folder, node.data_dir, real_sync=False)
@@ -22,7 +22,7 @@ class SlowStop(harness.TestCase):
         node.prefix = layer.prefix()
         node.start()
 
-        self.cli(node, "topic", "create", "--name", "t", "--partitions", PARTITIONS)
+        self.cli(node, "topic", "create", "--name", "t", "--partitions", PARTITIONS, "--config=flush.policy=onroll")
         with Client(node) as client:
             rows = [
                 pb.ProducePartition(topic="t", partition=i, records=[pb.Record(value=b"x")]) for i in range(PARTITIONS)

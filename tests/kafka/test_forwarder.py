@@ -373,7 +373,7 @@ class Restarts(ForwarderCase):
         if not faultfs.available():
             self.skipTest("this build has no fault layer")
         self.start_centre()
-        self.site = self.node("site", config=self.configure())
+        self.site = self.node("site", config=self.configure(), sets=["broker.flush_policy=onroll"])
         self.site.id = 1
         machine = Machine(self.site, self.folder)
         self.addCleanup(machine.close)

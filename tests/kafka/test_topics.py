@@ -307,6 +307,8 @@ class OneNode(harness.TestCase):
         self.assertEqual(
             wire.create("t", kept | {key: pair[0] for key, pair in changed.items()})["error_code"], Error.NONE
         )
+        self.assertEqual(wire.describe("t")["flush.policy"]["value"], "commit", "flush.ms does not weaken the default")
+        self.host.sets += ["broker.flush_policy=onroll"]
         self.host.restart()
         wire = self.enterContext(Admin(self.host.kafka))
         self.assertEqual(wire.values("t"), kept | {key: pair[1] for key, pair in changed.items()})
