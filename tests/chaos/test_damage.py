@@ -707,6 +707,7 @@ class NodeFiles(DamagedFolderCase):
         """The newest snapshot is corrupt: the older one and its logs give the same; both: refused, and nothing is
         deleted."""
         node = self.node("snap", sets=["plugins.metadata_local.snapshot_log_commands=10"])
+        node.sets += ["broker.flush_policy=onroll"]  # after a kill, even a refused start replays the journal
         node.start()
         with grpc_client.Client(node) as client:
             for topic in TOPICS:

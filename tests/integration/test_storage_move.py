@@ -87,7 +87,8 @@ class Moves(StorageMoveCase):
         self.wait_moved("disk2")
         stream.wait()
         stream.stop()
-        self.assertGreaterEqual(self.server.metric('streamit_storage_syncs_total{storage="disk2"}'), 2)
+        names = ("streamit_storage_syncs_total", "streamit_storage_journal_syncs_total")
+        self.assertGreaterEqual(sum(self.server.metric(name + '{storage="disk2"}') for name in names), 2)
         stream.check()
 
     def test_progress_is_shown_and_the_old_name_cancels(self):

@@ -226,21 +226,30 @@ class Faults:
         self.whole()
 
     def flip_bit(self):
-        """Somewhere in the records that a node has stored. It is found, and others have what was there."""
+        """Somewhere in the records that a node has stored. It is found, and others have what was there. Or the
+        journal still has the record, and restores it at the start."""
         self.whole()
         node = self._any()
         path = self.rng.choice(node.segments("t", self.rng.randrange(3)))
         node.kill()
         data = bytearray(harness.read(path))
-        data[self.rng.randrange(len(data.rstrip(b"\0")))] ^= 1 << self.rng.randrange(8)
+        pos = self.rng.randrange(len(data.rstrip(b"\0")))
+        intact = bytes(data[: pos + 1])
+        data[pos] ^= 1 << self.rng.randrange(8)
         with open(path, "r+b") as file:
             file.write(data)
         before = len(node.logs())
         self._start(node)
-        harness.until(
-            f"node {node.id} has found the damage in {path}",
-            lambda: any(line["event"] in ("log_damaged", "tail_cut") for line in node.logs()[before:]),
-        )
+
+        def is_found_or_restored():
+            if any(line["event"] in ("log_damaged", "tail_cut") for line in node.logs()[before:]):
+                return True
+            try:
+                return harness.read(path).startswith(intact)
+            except FileNotFoundError:  # the node is replacing the segment, and has logged why
+                return False
+
+        harness.until(f"node {node.id} has found the damage in {path}", is_found_or_restored)
 
     # ---- maintenance
 
