@@ -77,7 +77,15 @@ class Known(LoadCase):
         self.rng = random.Random(harness.seed())
         cluster = self.cluster(patient=False, proxied=True, **kwargs)
         faults.machines(self, cluster)
-        load = self.load(cluster.start(1, 2, 3), *([f"--config=flush.policy={policy}"] if policy else []))
+        cluster.start(1, 2, 3)
+
+        # The elections do not rely on the default for a topic that is older than the feature level.
+        def is_finalized():
+            state = cluster.wait_formed()
+            return all(node["feature_level"] == state["feature_level"] for node in state["nodes"])
+
+        harness.until("the feature level is finalized", is_finalized)
+        load = self.load(cluster, *([f"--config=flush.policy={policy}"] if policy else []))
         player = faults.Faults(cluster, policy, self.rng)
         player.whole()
         return cluster, load, player
