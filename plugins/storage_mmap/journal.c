@@ -19,10 +19,11 @@ enum {
     ROUNDS_MAX = 64,            /* frames before the task yields its thread */
     PARTITION_BYTES = 32 << 10, /* of a file for each partition, to be worth its background sync */
     GROWTH = 8,                 /* the factor by which a file may grow while the other retires */
-    FREE_DIVISOR = 16,          /* a file may take at most this part of the free space */
-    EAGER_BYTES = 1 << 20,      /* a frame of this size waits for nothing */
-    GATHER_DIVISOR = 8,         /* overlapping writers get this part of a sync to join a frame, */
-    GATHER_US_MIN = 100,        /* if that is worth a timer */
+    MEMORY_DIVISOR = 4,    /* of node.memory_bytes_max for a file, because a replay reads both */
+    FREE_DIVISOR = 16,     /* a file may take at most this part of the free space */
+    EAGER_BYTES = 1 << 20, /* a frame of this size waits for nothing */
+    GATHER_DIVISOR = 8,    /* overlapping writers get this part of a sync to join a frame, */
+    GATHER_US_MIN = 100,   /* if that is worth a timer */
     GATHER_US_MAX = 2000,
     PAUSE_US = 10000000 /* after a failure */
 };
@@ -361,7 +362,13 @@ static uint64_t size_limit(const struct seglog_journal *journal, uint64_t growth
 
     uint64_t limit = (uint64_t)store->conf->journal_bytes_max;
     limit = MAX(limit * growth, MIN((uint64_t)file->pins * PARTITION_BYTES, limit * GROWTH));
-    return MIN(MIN(limit, (uint64_t)SEGLOG_JOURNAL_BYTES_MAX), store->free_bytes / FREE_DIVISOR);
+    limit = MIN(limit, (uint64_t)SEGLOG_JOURNAL_BYTES_MAX);
+
+    uint64_t memory_bytes = store->host->node->memory_bytes_max;
+    if (memory_bytes > 0) {
+        limit = MIN(limit, memory_bytes / MEMORY_DIVISOR);
+    }
+    return MIN(limit, store->free_bytes / FREE_DIVISOR);
 }
 
 /* Switch the files if the current one is full. @return false if `frame` cannot be written */
@@ -380,7 +387,20 @@ static bool make_room(struct seglog_journal *journal, const struct seglog_frame 
     }
 
     /* The frame that ends a retirement always fits, or the journal would stay full. */
-    return end <= size_limit(journal, GROWTH) || is_unpinned(journal, !journal->current);
+    bool fits = end <= size_limit(journal, GROWTH) || is_unpinned(journal, !journal->current);
+
+    /* Closed partitions keep a file for as long as they cannot be opened. */
+    bool is_stuck = !fits && !list_is_empty(&journal->unreplayed);
+    if (is_stuck && !journal->was_stuck) {
+        sti_log(journal->store->host, STI_LOG_WARN, "journal_full",
+                "the shared journal is kept for a partition that has failed: until that is opened "
+                "or deleted, each partition is synced separately",
+                STI_F_STR("partition", LIST_OBJECT(list_first(&journal->unreplayed),
+                                                   struct seglog_unreplayed, node)
+                                           ->name));
+    }
+    journal->was_stuck = is_stuck;
+    return fits;
 }
 
 /* Set the time of the next frame, after one that was written between these times. */

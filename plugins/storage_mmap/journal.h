@@ -145,6 +145,7 @@ struct seglog_journal {
     bool keeps_space; /* it was full, so its blocks will be used again soon */
     bool has_entries; /* the current file has some */
     bool has_failed;  /* a pause follows the deletion of the files */
+    bool was_stuck;   /* the last frame did not fit, because a closed partition pins a file */
     uint64_t id;
 };
 

@@ -587,9 +587,11 @@ static bool undo_runs(struct sti_storage_partition *part, const struct run *firs
             ok = false;
         }
         seg->reserved_end = seg->size;
+    }
 
-        /* A power failure could restore the bytes. So the next append syncs first, whatever its
-         * epoch. */
+    /* A power failure could restore the bytes, or a deleted segment at an offset that will be
+     * within another one. So the next append syncs first, whatever its epoch. */
+    if (ok && (first->file != NULL || (seg->exists && !list_is_empty(more)))) {
         pthread_mutex_lock(&part->mu);
         seg->cut = ++part->serial_next;
         part->cut_epoch = INT32_MAX;

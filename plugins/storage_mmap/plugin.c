@@ -33,7 +33,8 @@ static const struct sti_option *const options[] = {
         "this size, at most 256 MiB, for many partitions or a slow disk. 0: no journal."),
     STI_OPTION_INT(CONF, "journal_interval_ms", journal_interval_ms, "0", 0, 10000, "ms",
                    "Least time between two syncs of the journal, unless 1 MiB is waiting. "
-                   "Acknowledgements wait for the next sync. This spares a memory card."),
+                   "Acknowledgements wait for the next sync. This spares a memory card. At most 1s "
+                   "in a cluster. It applies from feature level 8 on."),
     STI_OPTION_INT(
         CONF, "idle_close_ms", idle_close_ms, "30000", 10, 86400000, "ms",
         "A segment that was not used for this long is synced and closed, and its "
@@ -160,6 +161,27 @@ static void destroy(void *self)
     free(store);
 }
 
+/* A cluster takes a disk for hung if acknowledgements wait for some seconds. */
+static int check_interval(const struct seglog_store *store, struct sti_err *err)
+{
+    enum { CLUSTER_INTERVAL_MS_MAX = 1000 };
+
+    if (store->host->node->cluster_count > 0 &&
+        store->conf->journal_interval_ms > CLUSTER_INTERVAL_MS_MAX) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "plugins.%s.journal_interval_ms: at most 1s in a cluster, which would "
+                           "take a longer wait for a disk that hangs",
+                           store->host->instance);
+    }
+    if (store->conf->journal_interval_ms > 0 && store->conf->journal_bytes_max == 0) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "plugins.%s.journal_interval_ms has no effect with journal_bytes_max=0: "
+                           "remove one of them",
+                           store->host->instance);
+    }
+    return STI_OK;
+}
+
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     *self = NULL;
@@ -180,7 +202,10 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     fair_queue_init(&store->urgent_syncs, host, SEGLOG_AWAITED_SYNCS_MAX, FAIR_SLOTS_MAX);
     fair_queue_init(&store->reads, host, background_jobs_max(), FAIR_SLOTS_MAX);
 
-    int rc = seglog_folder_claim(store, err);
+    int rc = check_interval(store, err);
+    if (rc == STI_OK) {
+        rc = seglog_folder_claim(store, err);
+    }
     if (rc != STI_OK) {
         destroy(store);
         return rc;

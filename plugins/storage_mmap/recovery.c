@@ -12,7 +12,8 @@
  * batches follow, it is corruption, unless the machine has rebooted: a power failure can leave
  * holes in unsynced data. The log is then truncated at the hole, which is logged and counted. With
  * the policy `commit`, this applies only within flush_group_bytes_max of the end, because the rest
- * is durable; its token (journal.h) shows that the log was written under that policy. Data that is known to have been synced is never truncated. Batches that a
+ * is durable, and also after a failed sync. The token (journal.h) shows that the log was written
+ * under that policy. Data that is known to have been synced is never truncated. Batches that a
  * client has put into the records of the invalid one do not count (lib/base/torn_write.h).
  *
  * Padding, which version 0.6.0 left at the end of the last segment, is truncated by the same rules,
@@ -418,8 +419,10 @@ static int may_cut(struct scan *s, uint32_t i, uint64_t pos, bool *cut, struct s
         return STI_OK;
     }
 
-    /* With it, they are within one group of the end. A crash of the process alone leaves none. */
-    uint64_t reach_max = s->rebooted ? s->group : 0;
+    /* With it, they are within one group of the end. A failed sync can leave such a hole too, but
+     * a crash of the process alone cannot. */
+    bool may_have_holes = s->rebooted || (s->direct && s->group != UINT64_MAX);
+    uint64_t reach_max = may_have_holes ? s->group : 0;
     uint64_t reach = 0;
     int rc = measure_valid_after(s, i, pos, reach_max, &reach, err);
     *cut = reach <= reach_max;

@@ -33,8 +33,8 @@ endfunction()
 
 set(small_messages --set message_bytes_max=2M --set bytes_in_flight_max=8M)
 conformance_test(storage_mmap FULL)
-# The suite syncs too few partitions at once to start the shared journal.
-set(with_journal streamit-conform "${STREAMIT_PLUGIN_DIR}/storage_mmap.so" --set journal_min_partitions=0 --set journal_bytes_max=128K)
+# With small files, the journal switches between them often.
+set(with_journal streamit-conform "${STREAMIT_PLUGIN_DIR}/storage_mmap.so" --set journal_bytes_max=128K)
 streamit_test(conformance_storage_mmap_journal LABELS conformance COMMAND ${with_journal} --case crash --case power_loss --seed 1)
 streamit_test(conformance_storage_mmap_journal_full LABELS conformance full TIMEOUT 3600 COMMAND ${with_journal} --full)
 conformance_test(storage_memory FULL)

@@ -238,7 +238,7 @@ class SlowRequests(MetricsCase):
         node = self.slow_node()
         self.cli(node, "topic", "create", "--name", "t", "--config", "flush.policy=commit")
         self.cli(node, "produce", "--topic", "t", data=b"quick\n")
-        rule = self.layer.rule("sync", path="storage_mmap/t-0/*.log", delay_us=400000)
+        rule = self.layer.rule("sync", path="storage_mmap/journal.?", delay_us=400000)
         self.cli(node, "produce", "--topic", "t", data=b"slow\n", options=["--trace-id", "req-4711"])
         rule.clear()
         line = node.wait_log("slow_request", trace_id="req-4711")

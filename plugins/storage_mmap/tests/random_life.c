@@ -65,11 +65,7 @@ static void open_log(struct log *log, uint32_t flags)
     struct sti_storage_state state = {.struct_size = sizeof state};
     int rc = fixture_open(&log->fx, log->topic, flags, &log->part, &state);
 
-    /* After a failed sync, a hole may be reported. The life of this log then ends. */
-    if (rc == STI_E_DATA_LOSS) {
-        note("damaged", log, 0, 0, 0);
-        _exit(0);
-    }
+    assert_int_not_equal(rc, STI_E_DATA_LOSS);
     if (rc == STI_OK) {
         note("opened", log, state.log_start, state.written_end, state.synced_end);
     }

@@ -272,6 +272,7 @@ static void test_a_small_append_need_not_wait(void **state)
     append(0, 0);
     AWAIT(hits == 1);
     append(0, 0);
+    assert_int_equal(state_of(0).written_end, COUNT + 2);
 
     blocking = NULL;
     await_synced(0);
@@ -628,12 +629,50 @@ static void test_a_poisoned_partition_keeps_its_file_until_it_is_replayed(void *
     assert_in_range(size_of(second), 8 * LIMIT, 16 * LIMIT);
 
     assert_int_equal(fx.api->close(parts[0], NULL), STI_E_IO);
+    commit(1, 2, 0);
+    assert_int_equal(test_host_logged(fx.th, "journal_full"), 1);
+
     spoil(0, -1, SIZE_MAX);
     assert_int_equal(open_part(0, 0), STI_OK);
     assert_true(state_of(0).written_end >= COUNT);
 
     uint64_t before = frames();
     AWAIT((commit(1, 1, 0), frames() > before + 1));
+}
+
+static void test_the_hole_of_a_failed_sync_is_no_corruption(void **state)
+{
+    (void)state;
+
+    fx.settings.segment_bytes = 1 << 20;
+    begin();
+    block("flush.before_sync");
+    failing = blocking;
+    append_large(0);
+    AWAIT(hits == 1);
+    append(0, 0);
+    await_frames();
+
+    blocking = NULL;
+    AWAIT(fx.failed_count == 1);
+    failing = NULL;
+    assert_int_equal(fx.api->close(parts[0], NULL), STI_E_IO);
+
+    /* The pages of the large batch were dropped. The replay restores the small one behind it. */
+    spoil(0, 0, SIZE_MAX);
+    expect(0, COUNT, 0);
+}
+
+static void test_an_interval_needs_a_journal(void **state)
+{
+    (void)state;
+    void *self;
+
+    fixture_option(&fx, "journal_interval_ms", 100);
+    fixture_option(&fx, "journal_bytes_max", 0);
+    assert_int_equal(
+        sti_plugin.life->create(test_host_for(fx.th, sti_plugin.name), fx.conf, &self, NULL),
+        STI_E_CONFIG);
 }
 
 static void test_the_files_take_turns(void **state)
@@ -829,6 +868,8 @@ int main(void)
         CASE(test_a_failed_journal_is_deleted_and_not_retried, sync_point),
         CASE(test_it_stays_for_a_segment_that_cannot_be_synced, NULL),
         CASE(test_a_poisoned_partition_keeps_its_file_until_it_is_replayed, NULL),
+        CASE(test_the_hole_of_a_failed_sync_is_no_corruption, NULL),
+        CASE(test_an_interval_needs_a_journal, NULL),
         CASE(test_the_files_take_turns, NULL),
         CASE(test_an_idle_journal_keeps_no_records, NULL),
         CASE(test_it_goes_with_the_last_partition, NULL),

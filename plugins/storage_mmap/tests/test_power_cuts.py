@@ -81,9 +81,7 @@ def logs_after(history):
     logs = {}
     for line in history.decode().splitlines():
         what, name, *numbers = line.split()
-        if what == "damaged":
-            del logs[name]
-        elif what == "opened" or name in logs:
+        if what == "opened" or name in logs:
             logs.setdefault(name, Log()).apply(what, *map(int, numbers))
     return logs
 

@@ -379,6 +379,20 @@ static void test_leaving_the_journal_before_segments_are_deleted(void **state)
     assert_file_calls("sync t-0/*5.log", "unlink t-0/*.token", "sync t-0", "unlink t-0/*5.log");
 }
 
+/* It could come back at an offset within the old segment, and recovery would end the log there. */
+static void test_the_deletion_of_a_failed_new_segment_before_the_next_append(void **state)
+{
+    (void)state;
+    begin_journal();
+
+    no_space_at = "segment.append.write";
+    assert_int_equal(fixture_append(&fx, part, 2, 1, (size_t)4 * PAYLOAD, 1, 1), STI_E_DISK_FULL);
+    no_space_at = NULL;
+
+    commit();
+    assert_file_calls("unlink t-0/*2.log", "sync t-0", "write t-0/*0.log");
+}
+
 static void test_leaving_the_journal_before_a_reset(void **state)
 {
     (void)state;
@@ -503,6 +517,7 @@ int main(void)
         CASE(test_a_frame_and_the_files_that_its_replay_needs),
         CASE(test_the_revocation_of_a_token_before_a_write_behind_a_truncation),
         CASE(test_leaving_the_journal_before_segments_are_deleted),
+        CASE(test_the_deletion_of_a_failed_new_segment_before_the_next_append),
         CASE(test_leaving_the_journal_before_a_reset),
         CASE(test_leaving_the_journal_before_a_replacement),
         CASE(test_segments_before_their_file_of_the_journal_is_reused),
