@@ -54,6 +54,22 @@ class Open(Folders):
                 self.check(node, lambda _, node=node: node, written)
                 self.assertEqual(node.stop(), 0)
 
+    def test_journal(self):
+        """The folder of a node after a power failure: only its journal has the newest records."""
+        self.assertTrue(archives("journal"))
+        for path in archives("journal"):
+            with self.subTest(path=path):
+                node = self.node(os.path.basename(path))
+                records = self.extract(path, node)["records"]["synced"]
+                node.start().wait_log("journal_replayed")
+                self.assertEqual(self.everything(node, "synced"), records)
+
+                self.cli(node, "produce", "synced", "--partition", "2", data=b"new\n")
+                node.kill()
+                found = self.everything(node.start(), "synced")
+                self.assertEqual((found[:-1], found[-1]["value"]), (records, "new"))
+                self.assertEqual(node.stop(), 0)
+
     def test_cluster(self):
         """The folder of a node of three that were killed: it goes on alone, and then with two new ones."""
         for path in archives("cluster"):
