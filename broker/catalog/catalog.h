@@ -359,6 +359,8 @@ bool catalog_syncs_commits(const struct catalog_topic *topic);
 /* True if every node that takes partitions has registered `commit` as its default flush.policy.
  * Before CATALOG_LEVEL_DEFAULT_SYNCS, this can be false on one node and true on another. */
 bool catalog_nodes_sync(const struct catalog_image *image);
+/* The first node that keeps catalog_nodes_sync false, or -1. */
+int32_t catalog_node_without_syncs(const struct catalog_image *image);
 /* True if the topic has unclean.leader.election.enable. */
 bool catalog_allows_unclean(const struct catalog_topic *topic);
 /* Returns the set of a partition's replicas whose nodes are up. */

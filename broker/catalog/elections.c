@@ -88,20 +88,21 @@ bool catalog_syncs_commits(const struct catalog_topic *topic)
            (messages != NULL && strtoll(messages, NULL, 10) < INT64_MAX);
 }
 
-bool catalog_nodes_sync(const struct catalog_image *image)
+int32_t catalog_node_without_syncs(const struct catalog_image *image)
 {
-    if (image->nodes == NULL) {
-        return false;
-    }
-
     /* Fenced nodes count too: they may return with the same options. */
-    for (uint32_t i = 0; i < image->nodes->count; i++) {
+    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         const struct catalog_node *node = image->nodes->nodes[i];
         if (!node->syncs && !node->controller_only) {
-            return false;
+            return node->id;
         }
     }
-    return true;
+    return -1;
+}
+
+bool catalog_nodes_sync(const struct catalog_image *image)
+{
+    return image->nodes != NULL && catalog_node_without_syncs(image) < 0;
 }
 
 bool catalog_default_syncs(const struct catalog_image *image)

@@ -607,6 +607,30 @@ static void reconfigure_all(struct broker *broker, const struct catalog_image *i
     }
 }
 
+/* Tell `streamit doctor` if another node keeps this one from waiting for the syncs of followers.
+ * Below the feature level, it reports the unfinished upgrade instead. */
+static void advise_on_syncs(struct broker *broker, const struct catalog_image *image)
+{
+    const struct sti_host *host = broker->host;
+    const struct catalog_node *self = catalog_node(image, host->node->node_id);
+    bool applies =
+        self != NULL && self->syncs && catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS);
+    int32_t other = applies ? catalog_node_without_syncs(image) : -1;
+
+    if (other + 1 == broker->partitions->advised_node) {
+        return;
+    }
+
+    char detail[160];
+    (void)snprintf(detail, sizeof detail,
+                   "node %d has not registered commit as its default, so topics without a "
+                   "flush.policy wait only for the sync of their leader",
+                   other);
+    broker->partitions->advised_node = other + 1;
+    host->health(host->ctx, "followers_unsynced", other < 0 ? STI_HEALTH_OK : STI_HEALTH_ADVICE,
+                 other < 0 ? "" : detail);
+}
+
 /* Act on the changes in an image, and publish it. */
 static void image_install(struct broker *broker, struct catalog_image *image)
 {
@@ -620,6 +644,7 @@ static void image_install(struct broker *broker, struct catalog_image *image)
     /* Leaders must wait for the syncs of their followers in the roles of this image already. */
     bool nodes_sync = catalog_nodes_sync(image);
     bool syncs_change = atomic_exchange(&broker->partitions->nodes_sync, nodes_sync) != nodes_sync;
+    advise_on_syncs(broker, image);
 
     pthread_mutex_lock(&broker->admin_mu);
     bool replays = !broker->clustered && !broker->topics->booted;

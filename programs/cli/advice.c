@@ -184,6 +184,12 @@ const struct advice advice[] = {
      "Check its network, disk and CPU. Until it is fixed, stop it, if this command shows that "
      "the cluster survives its loss. With a spare node, `streamit node remove` also helps. "
      "`streamit node drain` does not help, because it moves only leaders."},
+    {"followers_unsynced", false,
+     "Consumers can read records before they are synced, and a power failure together with the "
+     "loss of a disk can take acknowledged ones.",
+     "Give that node the default broker.flush_policy and a default storage on a disk, or start it "
+     "if it has been down since `finalize-upgrade`. Or run `streamit topic alter --defaults "
+     "--config flush.policy=commit`."},
     {"slow_syncs", false, "Producers wait for this disk, and consumers get new records later.",
      "Use a faster disk, or one that no other program keeps busy. Let producers keep more requests "
      "in flight, or send larger batches. If a power failure may take the newest records of a "

@@ -212,6 +212,17 @@ class Doctor(ClusterCase):
         slow.clear()
         harness.until("the finding is gone", lambda: not finding_after(200))
 
+    def test_a_node_with_another_default_flush_policy(self):
+        cluster = self.cluster()
+        cluster[3].sets += ["broker.flush_policy=onroll"]
+        cluster.start().wait_formed()
+        finding = harness.until("the node is named", lambda: self.doctor(cluster.servers).get("followers_unsynced"))
+        self.assertIn("node 3 has not registered commit", finding["what"])
+
+        cluster[3].sets.remove("broker.flush_policy=onroll")
+        cluster[3].restart()
+        harness.until("the finding is gone", lambda: "followers_unsynced" not in self.doctor(cluster.servers))
+
     def test_small_disk_in_memory(self):
         if not harness.own_mounts():
             self.skipTest("this machine does not let us mount")
