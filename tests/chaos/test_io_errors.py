@@ -251,9 +251,9 @@ class NthCall(FailingDiskCase):
 class Poison(FailingDiskCase):
     """A partition whose write or sync has failed."""
 
-    def check(self, call):
+    def check(self, call, *sets):
         base = self.base()
-        node = self.node(sets=["broker.reopen_min_ms=0"])
+        node = self.node(sets=["broker.reopen_min_ms=0", *sets])
         shutil.copytree(base, node.data_dir)
         layer = self.under_layer(node)
         node.start()
@@ -302,7 +302,28 @@ class Poison(FailingDiskCase):
         self.verify_all(node)
 
     def test_a_failed_sync_is_never_called_success_later(self):
-        self.check("sync")
+        self.check("sync", "plugins.storage_mmap.journal_bytes_max=0")
+
+    def test_after_a_failed_sync_of_the_journal_only_the_segment_counts(self):
+        base = self.base()
+        node = self.node(sets=["broker.reopen_min_ms=0"])
+        shutil.copytree(base, node.data_dir)
+        layer = self.under_layer(node)
+        node.start()
+        with grpc_client.Client(node) as client:
+            journal_syncs = 'streamit_storage_journal_syncs_total{storage="storage_mmap"}'
+            harness.until(
+                "the journal is used", lambda: self.produce(client, "other") or node.metric(journal_syncs) > 1
+            )
+            layer.rule("sync", path="storage_mmap/journal.?", error=errno.EIO, times=1)
+            self.assertIsNone(self.produce(client, "other"))
+            node.wait_log("journal_failed")
+
+            layer.rule("sync", path="storage_mmap/t-0/*.log", error=errno.EIO, times=1)
+            self.assertEqual(self.produce(client, "t").code, pb.IO)
+        node.kill()
+        node.prefix = []
+        self.verify_all(node.start())
 
     def test_a_failed_write_poisons(self):
         self.check("write")

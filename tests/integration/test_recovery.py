@@ -3,6 +3,7 @@
 for one is served at once, and what is wrong with one partition stays its own."""
 
 import concurrent.futures
+import glob
 import json
 import os
 import random
@@ -143,6 +144,8 @@ class ManyPartitions(harness.TestCase):
         data[len(data) // 2] ^= 1  # ... of one with sound ones before and behind
         with open(damaged, "wb") as file:
             file.write(data)
+        for token in glob.glob(os.path.join(os.path.dirname(damaged), "*.token")):
+            os.unlink(token)  # otherwise the journal would repair both
         gone = self.host.partition_dir(name(5), 5)
         os.rename(gone, gone + ".away")
         self.start()

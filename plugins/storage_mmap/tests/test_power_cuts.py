@@ -11,6 +11,7 @@ import errno
 import os
 import random
 import subprocess
+import tempfile
 import unittest
 import uuid
 
@@ -99,15 +100,21 @@ def advance(disk, records, first, end):
 
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
-class PowerCuts(harness.TestCase):
+class PowerCuts(unittest.TestCase):
+    def setUp(self):
+        folder = tempfile.TemporaryDirectory(prefix="streamit-test-")
+        self.addCleanup(folder.cleanup)
+        self.folder = folder.name
+
     def run_program(self, layer, *arguments):
         done = subprocess.run([*layer.prefix(), PROGRAM, *arguments], capture_output=True, timeout=120, check=False)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         return done.stdout.decode()
 
     def layer(self, name, boot_id, journal):
-        os.makedirs(self.path(name), exist_ok=True)
-        return faultfs.Layer(self.folder, self.path(name), journal, 64 << 20, boot_id, real_sync=False, name=name)
+        root = os.path.join(self.folder, name)
+        os.makedirs(root, exist_ok=True)
+        return faultfs.Layer(self.folder, root, journal, 64 << 20, boot_id, real_sync=False, name=name)
 
     def live(self, rng, boot_id):
         """The calls of one life."""

@@ -209,6 +209,13 @@ static void live_cut(struct story *s, struct storage_part *p)
                 .base;
         report(s, note);
         CONFORM_STATUS(storage_truncate(p, note.offset), STI_OK);
+
+        /* With this policy, even a kill may undo the truncation until the next sync. */
+        if (!s->power && s->fixture.settings.flush_policy == STI_FLUSH_COMMIT) {
+            int64_t synced_end;
+            CONFORM_STATUS(storage_sync(p, &synced_end), STI_OK);
+        }
+
         report_done(s, &note);
         s->loose = s->power;
         storage_model_truncate(m, note.offset);
