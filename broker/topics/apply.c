@@ -607,15 +607,12 @@ static void reconfigure_all(struct broker *broker, const struct catalog_image *i
     }
 }
 
-/* Tell `streamit doctor` if another node keeps this one from waiting for the syncs of followers.
- * Below the feature level, it reports the unfinished upgrade instead. */
+/* Tell `streamit doctor` if another node keeps this one from waiting for the syncs of followers. */
 static void advise_on_syncs(struct broker *broker, const struct catalog_image *image)
 {
     const struct sti_host *host = broker->host;
     const struct catalog_node *self = catalog_node(image, host->node->node_id);
-    bool applies =
-        self != NULL && self->syncs && catalog_level_finalized(image, CATALOG_LEVEL_DEFAULT_SYNCS);
-    int32_t other = applies ? catalog_node_without_syncs(image) : -1;
+    int32_t other = self != NULL && self->syncs ? catalog_node_without_syncs(image) : -1;
 
     if (other + 1 == broker->partitions->advised_node) {
         return;

@@ -187,9 +187,8 @@ const struct advice advice[] = {
     {"followers_unsynced", false,
      "Consumers can read records before they are synced, and a power failure together with the "
      "loss of a disk can take acknowledged ones.",
-     "Give that node the default broker.flush_policy and a default storage on a disk, or start it "
-     "if it has been down since `finalize-upgrade`. Or run `streamit topic alter --defaults "
-     "--config flush.policy=commit`."},
+     "Upgrade that node if it runs 0.6.0, and start it if it is down. Give it the default "
+     "broker.flush_policy, and a default storage on a disk."},
     {"slow_syncs", false, "Producers wait for this disk, and consumers get new records later.",
      "Use a faster disk, or one that no other program keeps busy. Let producers keep more requests "
      "in flight, or send larger batches. If a power failure may take the newest records of a "
