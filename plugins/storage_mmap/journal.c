@@ -410,7 +410,10 @@ static void pace(struct seglog_journal *journal, const struct seglog_frame *fram
     uint64_t interval_us = (uint64_t)journal->store->conf->journal_interval_ms * 1000u;
     uint64_t gather_us = MIN((end_us - begin_us) / GATHER_DIVISOR, (uint64_t)GATHER_US_MAX);
 
-    journal->next_us = interval_us > 0 ? begin_us + interval_us : 0;
+    /* The last writes of a shutdown must not time out. */
+    const struct sti_host *host = journal->store->host;
+    bool waits = interval_us > 0 && host->node_state(host->ctx) != STI_NODE_DRAINING;
+    journal->next_us = waits ? begin_us + interval_us : 0;
 
     /* Writers that wait for this frame come back soon. Without a pause they would just miss the
      * next one, and wait for two syncs. */

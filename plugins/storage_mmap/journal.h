@@ -22,7 +22,7 @@
  *     closed with a pin, its next open replays it.
  *   - A frame is written only after the one before it is synced. So only the last can be
  *     unfinished.
- *   - The empty file `journal-in-use` is durable while entries are needed, and never exists without
+ *   - The empty file `journal.in-use` is durable while entries are needed, and never exists without
  *     both files. So a start that misses one reports a possible loss.
  *
  * journal->mu is a leaf lock, which may be taken under part->mu.
@@ -34,13 +34,14 @@
 
 #define SEGLOG_JOURNAL_A      "journal.a"
 #define SEGLOG_JOURNAL_B      "journal.b"
-#define SEGLOG_JOURNAL_IN_USE "journal-in-use"
+#define SEGLOG_JOURNAL_IN_USE "journal.in-use"
 #define SEGLOG_JOURNAL_LOST   "journal-lost" /* in the folder of a partition */
 #define SEGLOG_TOKEN_SUFFIX   ".token"
 #define SEGLOG_JOURNAL_MAGIC  "STIJRNL2"
 
 /* The format of the feature levels 5 to 7, which is only replayed. */
 #define SEGLOG_JOURNAL_V1        "journal"
+#define SEGLOG_JOURNAL_V1_IN_USE "journal-in-use"
 #define SEGLOG_JOURNAL_V1_SUFFIX ".journal"
 #define SEGLOG_JOURNAL_V1_MAGIC  "STIJRNL1"
 
@@ -189,7 +190,7 @@ void seglog_journal_shrink(struct seglog_journal_file *file, uint64_t size);
 void seglog_journal_close_files(struct seglog_journal *journal);
 /* Close and delete the files, of either format. @return 0 or an errno */
 int seglog_journal_delete(struct seglog_journal *journal);
-/* Create or delete SEGLOG_JOURNAL_IN_USE durably. @return 0 or an errno */
+/* Create SEGLOG_JOURNAL_IN_USE, or delete it and that of the old format, durably. @return 0 or an errno */
 int seglog_journal_set_in_use(const struct seglog_store *store, bool in_use);
 /* Make room for `len` more bytes in a frame. Any thread that has the frame.
  * @return false if it would be too large, or memory has run out */

@@ -145,7 +145,8 @@ int seglog_journal_set_in_use(const struct seglog_store *store, bool in_use)
             return errno;
         }
         (void)close(fd);
-    } else if (unlinkat(store->dir_fd, SEGLOG_JOURNAL_IN_USE, 0) != 0 && errno != ENOENT) {
+    } else if ((unlinkat(store->dir_fd, SEGLOG_JOURNAL_IN_USE, 0) != 0 && errno != ENOENT) ||
+               (unlinkat(store->dir_fd, SEGLOG_JOURNAL_V1_IN_USE, 0) != 0 && errno != ENOENT)) {
         return errno;
     }
 

@@ -323,14 +323,23 @@ static int read_any(struct seglog_journal *journal, struct seglog_entries *all)
     return seglog_entries_read(all, journal->store, 0, 0);
 }
 
+/* @return false with errno set, if it is unknown whether the file exists */
+static bool find_marker(const struct seglog_store *store, const char *name, bool *exists)
+{
+    *exists = faccessat(store->dir_fd, name, F_OK, 0) == 0;
+    return *exists || errno == ENOENT;
+}
+
 int seglog_replay_all(struct seglog_journal *journal, bool *found, struct sti_err *err)
 {
     const struct seglog_store *store = journal->store;
     const char *instance = store->host->instance;
 
-    bool in_use = faccessat(store->dir_fd, SEGLOG_JOURNAL_IN_USE, F_OK, 0) == 0;
-    if (!in_use && errno != ENOENT) {
-        return sti_err_set(err, STI_E_IO, "%s/" SEGLOG_JOURNAL_IN_USE ": %s", instance,
+    bool in_use;
+    bool v1_in_use;
+    if (!find_marker(store, SEGLOG_JOURNAL_IN_USE, &in_use) ||
+        !find_marker(store, SEGLOG_JOURNAL_V1_IN_USE, &v1_in_use)) {
+        return sti_err_set(err, STI_E_IO, "%s: look for the journal: %s", instance,
                            strerror(errno));
     }
 
@@ -365,5 +374,7 @@ int seglog_replay_all(struct seglog_journal *journal, bool *found, struct sti_er
                 "copied the records of the shared journal to their segments",
                 STI_F_UINT("bytes", all.bytes));
     }
-    return in_use && !journal->was_complete ? report_missing(store, err) : STI_OK;
+
+    bool is_missing = (in_use && !journal->was_complete) || (v1_in_use && !journal->has_v1);
+    return is_missing ? report_missing(store, err) : STI_OK;
 }

@@ -20,6 +20,7 @@
 struct dump {
     const struct cli *cli;
     bool verify, records, quiet;
+    bool has_named_journal; /* the warning on the shared journal was printed */
     uint64_t partitions, files, batches, record_count, corrupt, warnings, failures;
 };
 

@@ -463,10 +463,14 @@ void dump_partition_folder(struct dump *dump, int dir_fd, const char *dir, char 
         } else if (sti_log_name_parse(names[i], ".token", &base) ||
                    sti_log_name_parse(names[i], ".journal", &base)) { /* of version 0.6.0 */
             dump_file_begin(dump, &file, dir, names[i], "the token for the shared journal", -1);
-            if (faccessat(dir_fd, "../journal-in-use", F_OK, 0) == 0) {
+            bool in_use = faccessat(dir_fd, "../journal.in-use", F_OK, 0) == 0 ||
+                          faccessat(dir_fd, "../journal-in-use", F_OK, 0) == 0;
+            if (in_use && !dump->has_named_journal) {
+                dump->has_named_journal = true;
                 dump_warning(dump, &file, 0,
-                             "after a power failure, the newest records may be only in the files "
-                             "../journal*; the next start restores them");
+                             "the node runs or has crashed; after a power failure, the newest "
+                             "records of each partition may be only in ../journal*, which this "
+                             "command does not check");
             }
         } else if (kind == STI_LOG_FILE_OTHER) {
             bool producers =

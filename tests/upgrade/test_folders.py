@@ -70,6 +70,12 @@ class Open(Folders):
                 self.assertEqual((found[:-1], found[-1]["value"]), (records, "new"))
                 self.assertEqual(node.stop(), 0)
 
+    def test_missing_journal(self):
+        node = self.node()
+        self.extract(archives("journal")[0], node)
+        os.unlink(os.path.join(node.data_dir, "storage_mmap", "journal"))
+        self.assertEqual(node.start().wait_log("journal_missing")["partitions"], 3)
+
     def test_cluster(self):
         """The folder of a node of three that were killed: it goes on alone, and then with two new ones."""
         for path in archives("cluster"):

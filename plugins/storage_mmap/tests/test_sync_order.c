@@ -351,7 +351,7 @@ static void test_a_frame_and_the_files_that_its_replay_needs(void **state)
 
     begin_journal();
     assert_file_calls("create t-0/*.token", "sync t-0", "sync .", "create journal.a");
-    assert_file_calls("create journal.b", "sync journal.a", "sync .", "create journal-in-use",
+    assert_file_calls("create journal.b", "sync journal.a", "sync .", "create journal.in-use",
                       "sync .", "write journal.a", "sync journal.a");
 }
 
@@ -433,7 +433,7 @@ static void test_segments_before_their_file_of_the_journal_is_reused(void **stat
     close_part();
     fixture_stop(&fx);
     assert_file_calls("sync t-0/*0.log", "sync t-0", "write journal.b", "sync journal.b",
-                      "truncate journal.a", "unlink journal-in-use");
+                      "truncate journal.a", "unlink journal.in-use");
 }
 
 /* After a kill, the name of the token may be only in the page cache. */
@@ -475,7 +475,7 @@ static void test_replayed_records_before_the_journal_is_deleted(void **state)
 
     file_trace_start(folder);
     fixture_start(&fx);
-    assert_file_calls("write t-0/*0.log", "sync t-0/*0.log", "sync t-0", "unlink journal-in-use",
+    assert_file_calls("write t-0/*0.log", "sync t-0/*0.log", "sync t-0", "unlink journal.in-use",
                       "sync .", "truncate journal.a", "sync journal.a", "unlink journal.a");
 }
 
@@ -491,7 +491,7 @@ static void test_the_mark_of_a_lost_journal_before_the_evidence_is_deleted(void 
 
     file_trace_start(folder);
     fixture_start(&fx);
-    assert_file_calls("rename t-0/journal-lost", "sync t-0", "unlink journal-in-use");
+    assert_file_calls("rename t-0/journal-lost", "sync t-0", "unlink journal.in-use");
 }
 
 #define CASE(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
