@@ -346,7 +346,10 @@ void broker_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, i
 void broker_partition_progress(struct broker_partition *part, uint32_t generation,
                                int64_t written_end, int64_t synced_end)
 {
-    broker_replication(part->broker)->progress(part->repl, generation, written_end, synced_end);
+    /* Storage may report a sync before the `done` of its append. Replication would then move its
+     * watermark beyond the log end, and never report it again. */
+    broker_replication(part->broker)
+        ->progress(part->repl, generation, written_end, MIN(synced_end, written_end));
     broker_acks_resolve(part);
 }
 
@@ -428,6 +431,7 @@ struct sti_replication_role broker_replication_role(struct broker_partition *par
     /* A follower that must not fetch is described as having no leader. */
     pthread_mutex_lock(&part->mu);
     bool idle = !part->leads && !may_replicate(part);
+    int64_t synced_end = atomic_load(&part->offsets.synced_end); /* see broker_partition_progress */
     struct sti_replication_role out = {.struct_size = sizeof out,
                                        .generation = part->offsets.generation,
                                        .node = part->broker->host->node->node_id,
@@ -442,7 +446,7 @@ struct sti_replication_role broker_replication_role(struct broker_partition *par
                                        .last_epoch = part->offsets.last_epoch,
                                        .log_start = replicated_start(part),
                                        .written_end = broker_log_end(part),
-                                       .synced_end = atomic_load(&part->offsets.synced_end),
+                                       .synced_end = MIN(synced_end, broker_log_end(part)),
                                        .high_watermark = replicated_high_watermark(part),
                                        .durable_ends = has_durable_ends(part)};
     pthread_mutex_unlock(&part->mu);

@@ -77,6 +77,7 @@ static void fake_progress(struct sti_replication_partition *part, uint32_t gener
     struct fake_replication *fr = part->fr;
 
     pthread_mutex_lock(&fr->mu);
+    fr->synced_ahead += synced > written;
     if (generation == part->role.generation) {
         part->written = written > part->written ? written : part->written;
         part->synced = synced > part->synced ? synced : part->synced;

@@ -221,7 +221,8 @@ struct fake_replication {
     int32_t replicas, replicas_synced;
     int open_status;
     unsigned opens, closes;
-    uint32_t nodes; /* the last reported number of cluster nodes */
+    unsigned synced_ahead; /* calls of `progress` with a synced end beyond the written one */
+    uint32_t nodes;        /* the last reported number of cluster nodes */
 };
 
 struct fake_replication *fake_replication_new(void);

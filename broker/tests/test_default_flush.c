@@ -189,6 +189,20 @@ static void test_the_default_yields_on_storage_that_cannot_sync(void **state)
     assert_int_equal(fix_alter(fix, "t", 2, NULL, NULL), STI_OK);
 }
 
+/* replication_isr would move its watermark too early, and the append would wait forever. */
+static void test_a_sync_before_the_end_of_its_append(void **state)
+{
+    struct fixture *fix = *state;
+
+    fix->fs->auto_sync = true;
+    cl_start_alone(fix);
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
+
+    fix_wait_idle(fix);
+    assert_int_equal(fix->fr->synced_ahead, 0);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)
 
 int main(void)
@@ -198,6 +212,7 @@ int main(void)
         TEST(a_leader_waits_only_for_followers_that_sync),
         TEST(a_stored_policy_binds_every_follower),
         TEST(the_journal_waits_for_its_level),
+        TEST(a_sync_before_the_end_of_its_append),
         TEST(the_default_yields_on_storage_that_cannot_sync),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
