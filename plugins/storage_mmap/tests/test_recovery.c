@@ -822,11 +822,17 @@ static void test_open_files_are_bounded(void **unused)
 
 static struct sti_storage_partition *sharing;
 static _Atomic int shared_appends;
+static _Atomic bool first_returned;
 
-/* What arrives during the first sync, on the thread that does it or on others. */
+/* What arrives during the first sync. A partition has one writer at a time. */
 static int append_meanwhile(const char *point)
 {
     if (strcmp(point, "flush.before_sync") == 0 && shared_appends == 0) {
+        for (int waited = 0; !first_returned; waited++) {
+            assert_true(waited < 100000);
+            usleep(200);
+        }
+
         while (shared_appends < 299) {
             shared_appends++;
             assert_int_equal(fixture_append(&fx, sharing, shared_appends, 1, 10, 1, 1), STI_OK);
@@ -835,7 +841,7 @@ static int append_meanwhile(const char *point)
     return 0;
 }
 
-/* An append syncs by itself when nobody is at it; those that come meanwhile share one sync. */
+/* The appends that come during a sync share the next one. */
 static void test_commit_shares_syncs(void **unused)
 {
     (void)unused;
@@ -847,9 +853,12 @@ static void test_commit_shares_syncs(void **unused)
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
 
     shared_appends = 0;
+    first_returned = false;
     sharing = part;
     sti_fault_set_hook(append_meanwhile);
     assert_int_equal(fixture_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
+    first_returned = true;
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK); /* all 300 are written after it */
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
 
     sti_fault_set_hook(NULL);
