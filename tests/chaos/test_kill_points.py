@@ -40,6 +40,10 @@ UNIT_ONLY += ("tiering.",)
 UNIT_ONLY += ("move.",)
 # It needs a journal that the last kill has left: test_crash.c.
 UNIT_ONLY += ("journal.replay",)
+# A truncation or another flush policy revokes a token: test_crash.c.
+UNIT_ONLY += ("journal.leave",)
+# The appends here are small, so the journal makes them durable: test_crash.c.
+UNIT_ONLY += ("segment.append.sync_group",)
 # Of metadata_raft: test_metadata_raft_log.
 UNIT_ONLY += ("metadata.roll.",)
 # Points that a sound disk does not lead to: what has to fail before, and how the failure is called.

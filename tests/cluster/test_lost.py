@@ -43,7 +43,7 @@ class Offsets(harness.TestCase):
         super().setUp()
         self.server = self.node(sets=[harness.fixed_port()]).start()
         with grpc_client.Client(self.server) as client:
-            client.create("t")
+            client.create("t", config={"flush.policy": "onroll"})  # the journal would restore what is cut
         self.produce(0, 40)
 
     def produce(self, first, end):

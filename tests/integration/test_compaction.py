@@ -143,7 +143,7 @@ class Compaction(harness.TestCase):
             for topic in ("t", "sound"):
                 row = client.produce(topic, 0, batch([(b"key-%d" % (i % 10), b"x" * 500)]))
                 self.assertFalse(row.HasField("error"), row)
-        node.kill()
+        node.stop()  # after a kill, the journal would repair the record
         with open(node.segments("t", 0)[2], "r+b") as file:
             file.seek(200)
             file.write(b"\0\0\0\0")

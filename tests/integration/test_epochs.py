@@ -74,7 +74,7 @@ class Loss(Epochs):
     def setUp(self):
         super().setUp()
         with grpc_client.Client(self.server) as client:
-            client.create("t")
+            client.create("t", config={"flush.policy": "onroll"})  # the journal would restore the records
         self.produce(OLD)
 
     def lose(self):
