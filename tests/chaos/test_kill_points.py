@@ -65,7 +65,7 @@ FRESH = (
 )
 # ... and once in each of its lives.
 AT_BOOT = ("recover.", "metadata.tail.", "metadata.open.", "store.", "identity.")
-STOPPING = ("partition.close.",)
+STOPPING = ("partition.close.", "journal.delete")
 SETS = [
     "broker.retention_check_interval_ms=10",
     "plugins.metadata_local.snapshot_log_commands=4",
