@@ -118,6 +118,7 @@ static void test_policy_changes_overtake_nothing(void **state)
     start(fix, &after, STI_ACKS_LEADER);
     FAKE_SET(fix->fs, hold_configures, false);
     fake_storage_wait(fix->fs, &fix->fs->configures, 2);
+    fake_storage_wait(fix->fs, &fix->fs->appends, 2); /* the sync below must cover both */
     fix_settle(fix, "t", 0);
     ends(&before, STI_OK);
     assert_int_equal(flag_get(&after.done), 0);
