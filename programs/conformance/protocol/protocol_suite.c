@@ -5,6 +5,7 @@
  */
 #include <malloc.h>
 #include <pthread.h>
+#include <sched.h>
 #include <sys/param.h>
 #include <sys/resource.h>
 
@@ -165,6 +166,11 @@ static void case_no_blocking(struct conform *conform)
     int waits = 0;
 
     (void)begin(conform);
+
+    /* A plugin may wake a connection under a lock. If this thread then preempted that of the
+     * plugin, it would wait for the lock. A batch thread preempts none. */
+    (void)pthread_setschedparam(pthread_self(), SCHED_BATCH, &(struct sched_param){0});
+
     for (int i = 0; i < RUNS; i++) {
         CONFORM_EQ(getrusage(RUSAGE_THREAD, &before), 0);
         long own_waits = run_request(conform, plain).own_waits;
