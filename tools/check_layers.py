@@ -103,6 +103,7 @@ FIELD_OWNERS = [
     ("broker/partition", "part->appending", "broker/partition/append"),
     ("broker/partition", "part->readers", "broker/partition/readers"),
     ("broker/partition", "part->retention", "broker/partition/retention"),
+    ("broker/partition", "part->arrivals", "broker/partition/age"),
     ("broker/partition", "part->append_pauses", "broker/partition/log"),
     ("broker/partition", "part->epochs", "broker/partition/log"),
     ("broker/partition", "part->compaction", "broker/partition/log"),

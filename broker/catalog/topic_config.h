@@ -124,6 +124,7 @@ struct topic_config {
     int64_t delete_on_disable;
     int64_t tiered;
     int64_t remote_upload_ms;
+    int64_t retention_basis;
     int64_t retention_bytes;
     int64_t retention_ms;
     int64_t segment_bytes;
@@ -154,6 +155,7 @@ struct topic_config_defaults {
     int64_t producer_id_expiration_ms;
     int64_t producers_per_partition_max;
     int64_t remote_upload_ms;
+    int32_t retention_basis;
     int64_t retention_bytes;
     int64_t retention_ms;
     int64_t segment_bytes;
@@ -179,6 +181,7 @@ static inline int64_t topic_config_local_ms(const struct topic_config *values)
 }
 
 enum topic_append_mode { TOPIC_APPEND_ANY, TOPIC_APPEND_CONDITIONAL, TOPIC_APPEND_MIRROR };
+enum topic_retention_basis { TOPIC_AGE_FROM_ARRIVAL, TOPIC_AGE_FROM_TIMESTAMP };
 enum topic_timestamp_type { TOPIC_CREATE_TIME = 0, TOPIC_LOG_APPEND_TIME = 1 };
 
 /* Describe setting number `i` of a topic: its key, help, effective value and source. The source is

@@ -14,10 +14,12 @@ const char *const topic_config_cleanup_policies[] = {"delete", "compact", "compa
                                                      "delete,compact", NULL};
 const char *const topic_config_flush_policies[] = {"onroll", "interval", "commit", NULL};
 const char *const topic_config_timestamp_types[] = {"CreateTime", "LogAppendTime", NULL};
+static const char *const retention_bases[] = {"arrival", "timestamp", NULL};
 const char *const topic_config_bools[] = {"false", "true", NULL};
 const char *const topic_config_codecs[] = {"producer", "uncompressed", "gzip", "snappy",
                                            "lz4",      "zstd",         NULL};
 
+static const struct topic_feature arrivals = {CATALOG_LEVEL_ARRIVALS, "choices of retention.basis"};
 static const struct topic_feature conditions = {CATALOG_LEVEL_CONDITIONS, "conditional appends"};
 static const struct topic_feature dead_letters = {CATALOG_LEVEL_QUEUES, "dead letters"};
 static const struct topic_feature kafka_settings = {CATALOG_LEVEL_KAFKA_SETTINGS,
@@ -266,6 +268,16 @@ const struct topic_setting topic_settings[] = {
      .needs = &tiering,
      .help = "With remote.storage.enable: records are uploaded when their segment is closed, or "
              "after this time, or after a shorter local.retention.ms or retention.ms."},
+
+    {.key = "retention.basis",
+     .type = SETTING_WORD,
+     FIELD_AND_OPTION(retention_basis),
+     .def = "arrival",
+     .words = retention_bases,
+     .needs = &arrivals,
+     .skips_default = true,
+     .help = "From when the age of a record counts. arrival: from its timestamp or its arrival, "
+             "whichever is later. timestamp: from its timestamp alone, as in Kafka."},
 
     {.key = "retention.bytes",
      .type = SETTING_INT,

@@ -196,6 +196,10 @@ struct broker_cluster {
         _Atomic uint64_t next_us; /* the earliest time of the next check; BROKER_NEVER during one */
     } inspection;                 /* inspection.c */
     struct {
+        size_t key; /* of its state in a partition */
+        struct broker_periodic_task periodic_task;
+    } follower_query; /* follower_query.c */
+    struct {
         struct broker_periodic_task periodic_task;
         _Atomic bool in_progress; /* a search or its election is in progress */
         uint32_t skip;            /* undecided partitions to skip, so that later ones get a turn */
@@ -271,11 +275,15 @@ struct broker_replica_end {
     int32_t partition_epoch;           /* the partition epoch of the replica's current role */
     int epoch_count; /* as broker_epochs_newest returns it; 0 from an older node */
     struct sti_epoch_entry epochs[BROKER_END_EPOCHS_MAX];
+    const Streamit__Internal__Arrivals *arrivals; /* in a response, if they were asked for */
 };
 /* Describe the replica on this node. `known` is false if there is none. A replica that is still
  * waiting to be opened moves to the front of the queue. */
 struct broker_replica_end broker_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
                                                  int32_t partition);
+/* Return the marks of a replica for another node, or NULL. The caller frees them. */
+Streamit__Internal__Arrivals *
+broker_replica_arrivals_get(struct broker *broker, const uint8_t topic_id[16], int32_t partition);
 
 /* ---- impairment.c --------------------------------------------------------------------------- */
 
@@ -416,6 +424,7 @@ bool broker_is_controller(struct broker *broker, uint64_t *term);
 struct broker_replica_id {
     const uint8_t *topic_id;
     int32_t partition;
+    bool wants_arrivals;
 };
 
 /* The peer call "ends". The caller sets all fields but `call`. */
@@ -432,6 +441,15 @@ struct broker_ends_query {
 /* Ask another node for the state of some of its replicas. `ids` is borrowed. */
 void broker_replica_ends_query(struct broker *broker, struct broker_ends_query *query,
                                const struct broker_replica_id *ids);
+
+/* ---- follower_query.c ----------------------------------------------------------------------- */
+
+/* The lifecycle: see struct broker_module in plugin.c. */
+void broker_follower_query_init(struct broker *broker, const void *conf);
+void broker_follower_query_stop(struct broker *broker);
+void broker_follower_query_fini(struct broker *broker);
+/* A partition was opened or has a new role. Schedule its query, if it needs one. */
+void broker_follower_query_on_role(struct broker_partition *part);
 
 /* ---- watchdog.c ----------------------------------------------------------------------------- */
 

@@ -44,6 +44,8 @@ void broker_clock_compare(struct broker *broker, int64_t ahead_ms)
 {
     const struct sti_host *host = broker->host;
     bool differs = llabs(ahead_ms) > CLOCK_SKEW_MAX_MS;
+
+    atomic_store(&broker->clock_behind_ms, differs && ahead_ms < 0 ? -ahead_ms : 0);
     if (atomic_exchange(&broker->clock_differs, differs) != differs) {
         sti_log(host, differs ? STI_LOG_ERROR : STI_LOG_INFO, "clock_differs",
                 differs ? "the system clock of this node differs from the clocks of most nodes: "
@@ -144,11 +146,18 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
             m.rows[i]->compacted_end = end.compacted_end;
             m.rows[i]->purged_end = end.purged_end;
             m.rows[i]->partition_epoch = end.partition_epoch;
+            if (end.known && replica->wants_arrivals) {
+                m.rows[i]->arrivals =
+                    broker_replica_arrivals_get(broker, replica->topic_id.data, replica->partition);
+            }
             epochs_to_message(&end, STI_CONTAINER_OF(m.rows[i], struct end_message, m));
         }
         broker_peer_respond(broker, incoming, &m.base);
     }
 
+    for (size_t i = 0; i < m.n_rows; i++) {
+        free(m.rows[i]->arrivals);
+    }
     free(m.rows);
     streamit__internal__ends_request__free_unpacked(request, NULL);
 }

@@ -42,12 +42,13 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
                                               .high_watermark = m->rows[i]->high_watermark,
                                               .compacted_end = m->rows[i]->compacted_end,
                                               .purged_end = m->rows[i]->purged_end,
-                                              .partition_epoch = m->rows[i]->partition_epoch};
+                                              .partition_epoch = m->rows[i]->partition_epoch,
+                                              .arrivals = m->rows[i]->arrivals};
         epochs_from_message(m->rows[i], &ends[i]);
     }
 
-    streamit__internal__ends_response__free_unpacked(m, NULL);
     query->done(query, ends);
+    streamit__internal__ends_response__free_unpacked(m, NULL);
     free(ends);
 }
 
@@ -63,6 +64,7 @@ void broker_replica_ends_query(struct broker *broker, struct broker_ends_query *
         streamit__internal__replica_of__init(m.rows[i]);
         m.rows[i]->topic_id = (ProtobufCBinaryData){16, (uint8_t *)(uintptr_t)ids[i].topic_id};
         m.rows[i]->partition = ids[i].partition;
+        m.rows[i]->wants_arrivals = ids[i].wants_arrivals;
     }
 
     uint8_t *data = m.rows == NULL ? NULL : catalog_pack(&m.base, &len);

@@ -42,16 +42,40 @@ struct broker_member *broker_member_find(const struct broker_controller *c, int3
     return member;
 }
 
+/* Return a local replica with a reference, or NULL. */
+static struct broker_partition *replica_find(struct broker *broker, const uint8_t topic_id[16],
+                                             int32_t partition)
+{
+    struct broker_partition *part = NULL;
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find_id(image, topic_id);
+    bool found = topic != NULL &&
+                 broker_lookup(broker, topic->name, topic_id, partition, &part, NULL) == STI_OK;
+
+    catalog_unref(image);
+    return found ? part : NULL;
+}
+
+Streamit__Internal__Arrivals *
+broker_replica_arrivals_get(struct broker *broker, const uint8_t topic_id[16], int32_t partition)
+{
+    struct broker_partition *part = replica_find(broker, topic_id, partition);
+    if (part == NULL) {
+        return NULL;
+    }
+
+    Streamit__Internal__Arrivals *arrivals = broker_arrivals_export(part, true);
+    broker_partition_unref(part);
+    return arrivals;
+}
+
 struct broker_replica_end broker_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
                                                  int32_t partition)
 {
     struct broker_replica_end end = {.known = false, .epoch = -1};
-    struct broker_partition *part = NULL;
-    const struct catalog_image *image = catalog_get(broker->catalog);
+    struct broker_partition *part = replica_find(broker, topic_id, partition);
 
-    const struct catalog_topic *topic = catalog_find_id(image, topic_id);
-    if (topic != NULL &&
-        broker_lookup(broker, topic->name, topic_id, partition, &part, NULL) == STI_OK) {
+    if (part != NULL) {
         struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
         int code = snapshot.offline_code;
         bool disk_down = broker_disk_is_down(broker_partition_disk(part));
@@ -75,6 +99,5 @@ struct broker_replica_end broker_replica_end_get(struct broker *broker, const ui
         broker_partition_unref(part);
     }
 
-    catalog_unref(image);
     return end;
 }

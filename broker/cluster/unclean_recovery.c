@@ -188,8 +188,8 @@ void broker_find_longest_logs(struct broker *broker, struct broker_log_search *s
     }
 
     for (uint32_t i = 0; i < search->count; i++) {
-        ids[round->count] =
-            (struct broker_replica_id){search->partitions[i].id, search->partitions[i].partition};
+        ids[round->count] = (struct broker_replica_id){
+            .topic_id = search->partitions[i].id, .partition = search->partitions[i].partition};
         round_add(round, search, &search->partitions[i]);
     }
 

@@ -48,6 +48,7 @@ struct broker {
     bool clustered; /* metadata is shared with other nodes; constant after start */
     _Atomic uint64_t contact_until_us; /* see broker_is_cut_off */
     _Atomic bool clock_differs; /* the clock differs from other nodes: retention by time pauses */
+    _Atomic int64_t clock_behind_ms; /* by how much it is behind them then, or 0 */
     _Atomic bool stalled; /* the disk hangs, and other nodes take over: see cluster/watchdog.c */
 
     struct reload_kernel kernel;

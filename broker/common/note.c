@@ -4,15 +4,18 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "streamit/internal/arrivals.pb-c.h"
 #include "streamit/internal/cluster.pb-c.h"
 #include "streamit/metadata.h"
 
 /* Each kind of entry begins with the fields of this message. */
 typedef Streamit__Internal__Undone entry_key;
-_Static_assert(offsetof(Streamit__Internal__Mark, topic_id) == offsetof(entry_key, topic_id) &&
-                   offsetof(Streamit__Internal__Mark, partition) ==
-                       offsetof(entry_key, partition) &&
-                   sizeof(Streamit__Internal__Mark) >= sizeof(entry_key),
+#define BEGINS_WITH_KEY(type)                                                                      \
+    (offsetof(type, topic_id) == offsetof(entry_key, topic_id) &&                                  \
+     offsetof(type, partition) == offsetof(entry_key, partition) &&                                \
+     sizeof(type) >= sizeof(entry_key))
+_Static_assert(BEGINS_WITH_KEY(Streamit__Internal__Mark) &&
+                   BEGINS_WITH_KEY(Streamit__Internal__Arrivals),
                "an entry must begin with its key");
 
 void *broker_note_load(struct broker *broker, const char *name,

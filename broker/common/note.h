@@ -15,7 +15,8 @@ void *broker_note_load(struct broker *broker, const char *name,
  * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_metadata.note_put */
 int broker_note_save_and_free(struct broker *broker, const char *name, uint8_t *data, size_t len,
                               struct sti_err *err);
-/* Sort and search the entries of a note: pointers to Mark or Undone messages. NULL: not found. */
+/* Sort and search the entries of a note: pointers to Arrivals, Mark or Undone messages.
+ * NULL: not found. */
 void broker_note_sort(void *entries, size_t count);
 const void *broker_note_find(const void *entries, size_t count, const uint8_t topic_id[16],
                              int32_t partition);

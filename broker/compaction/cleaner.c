@@ -712,6 +712,7 @@ void broker_compact_begin(const struct broker_compact_plan *plan)
     run->broker = broker;
     run->slot = plan->slot;
     run->started_us = sti_now_us(broker->host);
+    run->filter.broker = broker;
     run->filter.large_mu = &broker->compaction->large_mu;
 
     /* A node with more memory may have accepted a batch. Its rewrite holds it twice. */

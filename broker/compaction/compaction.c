@@ -46,6 +46,7 @@ static void measure(struct broker_partition *part, struct broker_log *log, int64
     const struct sti_storage *vt = log->vt;
     int64_t end, newest_ms;
     int64_t start = broker_local_start(part);
+    int64_t young_ms = now_ms - values->min_compaction_lag_ms;
     uint64_t bytes;
     struct sti_storage_state state = broker_log_state(log);
     int64_t limit =
@@ -58,7 +59,7 @@ static void measure(struct broker_partition *part, struct broker_log *log, int64
     while (vt->segment(log->store, out->end, &end, &bytes, &newest_ms) == STI_OK && end <= limit) {
         bool dirty = end > out->compacted.end;
         if (dirty && values->min_compaction_lag_ms > 0 && !catalog_is_state_topic(part->topic) &&
-            newest_ms > now_ms - values->min_compaction_lag_ms) {
+            (newest_ms > young_ms || broker_arrival_read_ms(log, end) > young_ms)) {
             break;
         }
         *(dirty ? &out->dirty : &out->clean) += bytes;
@@ -322,13 +323,11 @@ void broker_compaction_init(struct broker *broker, const void *conf)
     broker->compaction->key = broker_partitions_extend(broker, sizeof(struct broker_cleaner));
     pthread_mutex_init(&broker->compaction->large_mu, NULL);
     broker_periodic_task_init(&broker->compaction->periodic_task, broker->host, tick, broker);
-    broker_periodic_task_init(&broker->compaction->stale, broker->host, broker_stale_run, broker);
 }
 
 void broker_compaction_fini(struct broker *broker)
 {
     broker_periodic_task_fini(&broker->compaction->periodic_task);
-    broker_periodic_task_fini(&broker->compaction->stale);
     pthread_mutex_destroy(&broker->compaction->large_mu);
 }
 
@@ -342,7 +341,6 @@ void broker_compaction_start(struct broker *broker)
 void broker_compaction_stop(struct broker *broker)
 {
     broker_periodic_task_stop(&broker->compaction->periodic_task);
-    broker_periodic_task_stop(&broker->compaction->stale);
 }
 
 void broker_compaction_set_wanted(struct broker_partition *part, bool wanted)

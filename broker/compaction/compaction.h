@@ -40,14 +40,13 @@ struct broker_compaction {
     const struct broker_compaction_conf *conf;
     size_t key; /* of struct broker_cleaner in a partition */
     struct broker_periodic_task periodic_task;
-    struct broker_periodic_task stale; /* stale_replica.c */
-    _Atomic uint32_t running;          /* at least the number of taken slots */
-    _Atomic uint32_t heavy; /* runs that may decompress without a limit; at most `parallel` */
-    _Atomic bool crowded;   /* all slots are taken, and an owner without one waits */
-    bool unsupported;       /* the periodic task has found a topic whose engine cannot compact */
-    uint64_t last_owner;    /* of the newest run; only the periodic task uses it */
-    uint64_t rest_us;       /* the periodic task checks no partitions before this time */
-    uint64_t roll_us;       /* and closes no segments before this one */
+    _Atomic uint32_t running; /* at least the number of taken slots */
+    _Atomic uint32_t heavy;   /* runs that may decompress without a limit; at most `parallel` */
+    _Atomic bool crowded;     /* all slots are taken, and an owner without one waits */
+    bool unsupported;         /* the periodic task has found a topic whose engine cannot compact */
+    uint64_t last_owner;      /* of the newest run; only the periodic task uses it */
+    uint64_t rest_us;         /* the periodic task checks no partitions before this time */
+    uint64_t roll_us;         /* and closes no segments before this one */
     /* One run at a time has a large batch. That can take seconds, so it does not use
      * queues.large. */
     pthread_mutex_t large_mu;
@@ -79,7 +78,6 @@ struct broker_cleaner {
     _Atomic uint64_t retry_us; /* no run begins before this time */
     _Atomic int32_t replays;
     _Atomic bool running, wanted;
-    _Atomic bool checking; /* stale_replica.c asks the leader */
 };
 
 static inline struct broker_cleaner *broker_cleaner_of(struct broker_partition *part)
@@ -104,14 +102,6 @@ struct broker_horizon {
 };
 /* Ask the other replicas how far they are compacted. Sets `end`, and then calls `done`. */
 void broker_horizon_query(struct broker_partition *part, struct broker_horizon *horizon);
-
-/* ---- stale_replica.c ------------------------------------------------------------------------ */
-
-/* Periodic task function: ask the leaders of unchecked replicas how far they have removed
- * tombstones. */
-uint64_t broker_stale_run(void *ctx);
-/* A partition was opened or has a new role. Schedule its check, if it needs one. */
-void broker_stale_on_role(struct broker_partition *part);
 
 /* ---- cleaner.c ------------------------------------------------------------------------------ */
 

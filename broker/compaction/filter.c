@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/partition/age/age.h"
 #include "lib/base/xalloc.h"
 
 enum { RETRY_MS = 10000 };
@@ -109,18 +110,28 @@ static int64_t horizon_of(const struct filter *filter, const struct sti_batch_he
     return filter->now_ms + filter->delete_retention_ms;
 }
 
+/* True if the tombstones of a batch must stay. Their horizon may come from a clock that was behind. */
+static bool is_young(const struct filter *filter, const struct sti_batch_header *header)
+{
+    int64_t period_ms = filter->delete_retention_ms;
+    int64_t horizon_ms = horizon_of(filter, header);
+
+    return horizon_ms > filter->now_ms ||
+           (horizon_ms > period_ms && !broker_clock_is_older(filter->broker, horizon_ms - period_ms,
+                                                             filter->now_ms, period_ms - 1));
+}
+
 static bool is_kept(const struct filter *filter, const struct sti_batch_header *header,
                     const struct sti_record *record)
 {
-    bool young = horizon_of(filter, header) > filter->now_ms;
     if (is_marker(header)) {
-        return young || record->offset >= filter->markers_end;
+        return is_young(filter, header) || record->offset >= filter->markers_end;
     }
     if (record->key == NULL ||
         offset_map_get(&filter->map, record->key, record->key_len) > record->offset) {
         return false;
     }
-    return record->value != NULL || young || record->offset >= filter->safe_end;
+    return record->value != NULL || is_young(filter, header) || record->offset >= filter->safe_end;
 }
 
 /* Count the records that stay, and the tombstones and markers among them. */

@@ -20,7 +20,10 @@
 #include "lib/base/buffer.h"
 #include "streamit/record_batch.h"
 
+struct broker;
+
 struct filter {
+    struct broker *broker;               /* for its clock */
     struct offset_map map;               /* the last offset of each key below `end` */
     struct producers producers;          /* the producer state at `end` */
     int64_t end;                         /* batches from this offset on are kept unchanged */

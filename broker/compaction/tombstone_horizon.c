@@ -32,7 +32,7 @@ static void on_ends(struct broker_ends_query *query, const struct broker_replica
 
 void broker_horizon_query(struct broker_partition *part, struct broker_horizon *horizon)
 {
-    const struct broker_replica_id id = {part->topic_id, part->index};
+    const struct broker_replica_id id = {.topic_id = part->topic_id, .partition = part->index};
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
 
     atomic_store(&horizon->end, INT64_MAX);

@@ -68,7 +68,8 @@ static void expire_topics(struct group_shard *shard, struct consumer_group *grou
         struct group_topic *topic = group->topics[t];
         if (reads_any || group_is_read(topic)) {
             topic->used_ms = trusted ? now_ms : broker_clock_stamp(shard->broker);
-        } else if (may_expire && topic->used_ms < now_ms - retention_ms &&
+        } else if (may_expire &&
+                   broker_clock_is_older(shard->broker, topic->used_ms, now_ms, retention_ms) &&
                    group_has_offsets(topic) && !group_has_pending_commits(topic)) {
             struct sti_group_call *call = group_tombstones(group, topic, NULL);
             if (call != NULL) {
@@ -101,7 +102,7 @@ static void expire(struct group_shard *shard, uint64_t now)
     const struct broker *broker = shard->broker;
     int64_t now_ms;
     bool trusted = broker_clock_read(shard->broker, &now_ms);
-    int64_t since_ms = now_ms - broker->groups->conf->retention_ms;
+    int64_t retention_ms = broker->groups->conf->retention_ms;
 
     LIST_FOR_EACH_SAFE (group, &shard->groups.all, struct consumer_group, node) {
         if (group->rejoin_us != 0) { /* it may have workers, for any of its topics */
@@ -128,7 +129,8 @@ static void expire(struct group_shard *shard, uint64_t now)
         }
 
         bool never_expires = has_queue_state(group) || group_is_of_plugin(group->name);
-        if (group->active_ms >= since_ms || !trusted || never_expires) {
+        if (!trusted || never_expires ||
+            !broker_clock_is_older(shard->broker, group->active_ms, now_ms, retention_ms)) {
             continue;
         }
 

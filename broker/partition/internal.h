@@ -214,8 +214,6 @@ void broker_inline_run(struct sti_task *task);
 void broker_role_set(struct broker_partition *part, struct broker_role *role);
 /* The strand task that applies next_role. */
 void broker_role_run(struct sti_task *task);
-/* Take the first reading of the clocks. */
-void broker_clock_init(struct broker *broker);
 /* The periodic task function that posts the retention tasks of all partitions. */
 uint64_t broker_retention_tick(void *ctx);
 

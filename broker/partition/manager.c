@@ -43,6 +43,8 @@ void broker_partitions_init(struct broker *broker, const void *options)
     broker_periodic_task_init(&parts->checkpoint.periodic_task, broker->host, broker_watermarks_run,
                               broker);
     atomic_init(&parts->checkpoint.scheduled, true);
+    broker_periodic_task_init(&parts->arrivals.periodic_task, broker->host, broker_arrivals_run,
+                              broker);
     broker_periodic_task_init(&parts->retention, broker->host, broker_retention_tick, broker);
 }
 
@@ -52,6 +54,7 @@ void broker_partitions_fini(struct broker *broker)
 
     broker_table_clear(broker);
     broker_periodic_task_fini(&parts->checkpoint.periodic_task);
+    broker_periodic_task_fini(&parts->arrivals.periodic_task);
     broker_periodic_task_fini(&parts->retention);
 
     broker_locations_fini(&parts->locations);

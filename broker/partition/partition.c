@@ -27,6 +27,7 @@ void broker_partition_unref(struct broker_partition *part)
         pthread_mutex_destroy(&part->mu);
         free(part->topic);
         broker_epochs_fini(&part->epochs);
+        broker_arrivals_fini(&part->arrivals);
         broker_health_fini(&part->health);
         free(part->config.next);
         broker_remote_free(part->remote);
@@ -211,6 +212,7 @@ static void snapshot_fill(const struct broker_partition *part,
         .unreadable = broker_unreadable_count(&part->health),
         .missing = broker_log_is_missing(&part->health),
         .electable = part->electable,
+        .wants_arrivals = broker_arrivals_are_wanted(&part->arrivals),
         .refuses_appends = refuses_appends(part),
         .storage = part->storage};
 

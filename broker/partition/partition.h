@@ -14,6 +14,7 @@
 #include "broker/common/broker.h"
 #include "broker/common/propose.h"
 #include "broker/limits/limits.h"
+#include "broker/partition/age/age.h"
 #include "broker/partition/lifecycle/lifecycle.h"
 #include "broker/partition/producers/producers.h"
 #include "broker/partition/readers.h"
@@ -100,16 +101,6 @@ struct broker_partitions_callbacks {
     void (*remote_changed)(struct broker_partition *part, bool attach);
 };
 
-/* A reading of both clocks, to recognise a jump of the wall clock. */
-struct broker_clock {
-    pthread_mutex_t mu; /* a leaf */
-    int64_t wall_ms;
-    uint64_t monotonic_us; /* read together with wall_ms */
-    uint64_t settled_us;   /* the monotonic time at which the pause after a jump ends */
-    int64_t behind_ms;     /* how far the jumps of this pause have set the clock back, in sum */
-    bool paused;           /* deletion by time is paused */
-};
-
 /* The state of this folder. */
 struct broker_partitions {
     const struct broker_partitions_conf *conf;
@@ -124,6 +115,7 @@ struct broker_partitions {
     struct broker_locations locations;
     size_t extension_bytes; /* behind each partition: see broker_partitions_extend */
     struct broker_clock clock;
+    struct broker_arrivals_note arrivals;
     struct broker_refusals refusals;
     _Atomic uint64_t snapshot_bytes;     /* of producers, that wait to be written: idempotence.c */
     _Atomic uint32_t markers;            /* the sum of `markers` of all partitions */
@@ -274,7 +266,7 @@ struct broker_partition {
         bool is_inline;      /* it runs on the thread of its request */
         bool failed;         /* the last write has failed in storage, or for lack of space */
         bool wake_pending;   /* wake the fetches when the inline append ends */
-        uint64_t started_us; /* of the active append, which needs no lock for this and the next */
+        uint64_t started_us; /* of the last append, which needs no lock for this and the next */
         int64_t next_offset; /* the log end before the active append */
     } append;
 
@@ -298,6 +290,7 @@ struct broker_partition {
     } retention;
     struct broker_appending appending;                 /* append.c */
     struct broker_readers readers;                     /* readers.c */
+    struct broker_arrivals arrivals;                   /* age/ */
     struct broker_append_pauses append_pauses;         /* log/ */
     struct broker_epoch_cache epochs;                  /* log/ */
     struct broker_cleaner_checkpoint compaction;       /* log/ */
@@ -320,6 +313,7 @@ struct broker_partition_snapshot {
     bool poisoned, closing, leads, high_known;
     bool unchecked; /* see compaction.unchecked */
     bool electable;
+    bool wants_arrivals;        /* see struct broker_arrivals */
     bool refuses_appends;       /* for a cause on this node that it does not fix by itself */
     struct sti_binding storage; /* all zero until the open has found the log */
     int32_t leader, leader_epoch, partition_epoch, min_insync;
@@ -595,14 +589,6 @@ static inline bool broker_has_transactions(const struct broker *broker)
 {
     return atomic_load_explicit(&broker->partitions->has_transactions, memory_order_relaxed);
 }
-
-/* ---- the wall clock for all code that deletes by time ---------------------------------------- */
-
-/* Read the wall clock. Returns false if it must not decide a deletion, because it has jumped
- * recently or differs from the clocks of other nodes. */
-bool broker_clock_read(struct broker *broker, int64_t *now_ms);
-/* Return the wall clock for a time from which an expiry counts, without a recent jump back. */
-int64_t broker_clock_stamp(struct broker *broker);
 
 /* ---- the plugins ----------------------------------------------------------------------------- */
 

@@ -5,6 +5,7 @@
  * configuration change, every retention_check_interval_ms, and more often while disk space is low
  * (limits/diskspace.c).
  *
+ * The age of a segment counts from its newest timestamp or its arrival (age/), whichever is later.
  * Only the leader applies the retention settings; a follower adopts the leader's log start offset.
  * Deletion stops at the first transaction that has no marker (broker_deletable_end). The active
  * segment is deleted only by age, so that records expire even if the topic is idle. For the same
@@ -22,21 +23,27 @@
 /* A step of a deletion on request ends when it has reached one of these. */
 enum { STEP_SEGMENTS = 32, STEP_BYTES = 256 << 20 };
 
+/* Records count as late if they are kept this long after their timestamps have expired. */
+enum { LATE_MS = 3600000 };
+
+/* The limits of a log; -1: none. */
+struct keep {
+    int64_t ms, bytes;
+    bool is_local; /* the object store has the records, so their arrival does not matter */
+};
+
 enum { LOCAL_AS_TOTAL = -2 }; /* as local.retention.bytes: use retention.bytes */
 
 /* ---- one partition ------------------------------------------------------------------------- */
 
 /* True if the oldest segment must be deleted. *end receives its end offset.
  * @param state  must be read before this call, so that it excludes a concurrent append
- * @param keep_ms, keep_bytes  -1: no limit
  * @thread strand */
 static bool oldest_is_expired(struct broker_partition *part, struct broker_log *log,
-                              const struct sti_storage_state *state, int64_t keep_ms,
-                              int64_t keep_bytes, int64_t *end)
+                              const struct sti_storage_state *state, struct keep keep, int64_t *end)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     int64_t newest_ms;
-    int64_t now_ms;
     uint64_t bytes;
     int rc = log->vt->segment(log->store, 0, end, &bytes, &newest_ms);
     bool is_active = rc != STI_OK; /* the log has only one segment */
@@ -51,20 +58,60 @@ static bool oldest_is_expired(struct broker_partition *part, struct broker_log *
     }
 
     /* As in Kafka, a segment goes only if the rest of the log still reaches the limit. */
-    if (!is_active && keep_bytes >= 0 && state->bytes - bytes >= (uint64_t)keep_bytes) {
+    if (!is_active && keep.bytes >= 0 && state->bytes - bytes >= (uint64_t)keep.bytes) {
         return true;
     }
 
-    /* Storage plugins before 0.4 may return an implausible timestamp. Keep such a segment. */
-    if (keep_ms < 0 || newest_ms < STI_TIMESTAMP_MS_MIN) {
+    /* A clock that has jumped forward would expire everything. */
+    int64_t now_ms = keep.ms < 0 ? -1 : broker_clock_reached(part->broker);
+    if (now_ms < 0 || newest_ms >= now_ms - keep.ms) {
         return false;
     }
 
-    /* A clock that has jumped forward would expire everything. */
-    if (!broker_clock_read(part->broker, &now_ms)) {
-        return false;
+    if (!keep.is_local) {
+        int64_t arrived_ms = broker_arrival_read_ms(log, *end);
+        newest_ms = MAX(newest_ms, arrived_ms);
     }
-    return now_ms - newest_ms > keep_ms;
+
+    /* Without an arrival, a clock in 1970 or an old storage plugin may leave no plausible time. */
+    return newest_ms >= STI_TIMESTAMP_MS_MIN && newest_ms < now_ms - keep.ms;
+}
+
+/* Return the bytes that a leader keeps only because they arrived late. @thread strand */
+static uint64_t late_bytes(struct broker_partition *part, struct broker_log *log)
+{
+    const struct topic_config *values = &part->config.values;
+    const struct sti_storage_state state = broker_log_state(log);
+    int64_t end = state.log_start;
+    int64_t newest_ms;
+    uint64_t sum = 0;
+    uint64_t bytes;
+
+    int64_t now_ms = broker_clock_reached(part->broker);
+    if (!part->leads || values->tiered != 0 || !topic_config_deletes(values) ||
+        values->retention_ms < 0 || now_ms < values->retention_ms) {
+        return 0;
+    }
+
+    int64_t expired_ms = now_ms - values->retention_ms;
+    int64_t late_ms =
+        expired_ms - LATE_MS - part->broker->partitions->conf->retention_check_interval_ms;
+
+    while (end < state.written_end) {
+        bool is_first = end == state.log_start;
+        if (log->vt->segment(log->store, end, &end, &bytes, &newest_ms) != STI_OK) {
+            end = state.written_end;
+            bytes = state.bytes - MIN(sum, state.bytes);
+            newest_ms = state.max_timestamp;
+        }
+
+        /* An open transaction may keep expired records too. */
+        if (newest_ms >= late_ms || (is_first && broker_arrival_read_ms(log, end) < expired_ms)) {
+            break;
+        }
+        sum += bytes;
+    }
+    return sum;
 }
 
 /* Move the log start offset forward to `start`. @thread strand */
@@ -176,7 +223,8 @@ static int64_t tiered_start(struct broker_partition *part, struct broker_log *lo
         return end;
     }
 
-    bool expired = oldest_is_expired(part, log, state, topic_config_local_ms(values), bytes, &end);
+    const struct keep keep = {topic_config_local_ms(values), bytes, .is_local = true};
+    bool expired = oldest_is_expired(part, log, state, keep, &end);
     return expired && end <= MIN(limit, broker_high_watermark(part)) ? end : -1;
 }
 
@@ -200,7 +248,8 @@ static void expire_without_upload(struct broker_partition *part, struct broker_l
         return;
     }
 
-    bool expired = oldest_is_expired(part, log, state, keep_ms, values->retention_bytes, &end);
+    const struct keep keep = {.ms = keep_ms, .bytes = values->retention_bytes};
+    bool expired = oldest_is_expired(part, log, state, keep, &end);
     if (expired && end <= broker_deletable_end(part)) {
         (void)broker_wait_offset_set(part, BROKER_WAIT_DELETE, &end, &err);
     }
@@ -263,8 +312,8 @@ static int64_t next_start(struct broker_partition *part, struct broker_log *log,
         return -1;
     }
 
-    bool expired =
-        oldest_is_expired(part, log, state, values->retention_ms, values->retention_bytes, &end);
+    const struct keep keep = {.ms = values->retention_ms, .bytes = values->retention_bytes};
+    bool expired = oldest_is_expired(part, log, state, keep, &end);
     return expired && end <= limit.offset ? end : -1;
 }
 
@@ -358,6 +407,9 @@ static void retention_run(struct sti_task *task)
         /* Delete one segment in each run, so that appends can run in between. */
         if (drop_oldest(part, log)) {
             broker_retention_post(part);
+        } else {
+            broker_arrivals_update(part, log);
+            broker_arrivals_set_late(part, late_bytes(part, log));
         }
     }
 

@@ -49,6 +49,9 @@ void broker_role_set(struct broker_partition *part, struct broker_role *role)
 {
     int32_t self = part->broker->host->node->node_id;
 
+    bool is_first = part->role == NULL;
+    bool was_electable = part->electable;
+
     part->role = role;
     part->isr_count_min = role->isr_count;
     atomic_store(&part->min_insync, role->min_insync);
@@ -62,6 +65,9 @@ void broker_role_set(struct broker_partition *part, struct broker_role *role)
         }
     }
     part->electable = (role->complete & own) != 0;
+    if (is_first ? !part->electable : part->electable && !was_electable) {
+        broker_arrivals_on_catch_up(&part->arrivals);
+    }
     part->remains_alone = own != 0 && role->remaining == own;
 
     /* Below CATALOG_LEVEL_SYNCED_MOVES a move does not wait. A new replica still syncs at once. */

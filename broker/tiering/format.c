@@ -122,7 +122,8 @@ static bool object_is_valid(const Streamit__Internal__RemoteObject *object)
     return object->start >= 0 && object->start < object->end && object->end <= NUMBER_MAX &&
            object->bytes > 0 &&
            object->bytes <= (uint64_t)MAX(object->page_objects, 1) * OBJECT_BYTES_MAX &&
-           object->max_timestamp >= -1 && is_within(object->time_ms, 0, NUMBER_MAX);
+           object->max_timestamp >= -1 && is_within(object->time_ms, 0, NUMBER_MAX) &&
+           is_within(object->arrived_ms, 0, NUMBER_MAX);
 }
 
 /* The bytes of all objects. */
@@ -155,6 +156,7 @@ static bool objects_take(struct tier_manifest *out)
                                                               .end = from->end,
                                                               .max_timestamp = from->max_timestamp,
                                                               .time_ms = from->time_ms,
+                                                              .arrived_ms = from->arrived_ms,
                                                               .bytes = from->bytes,
                                                               .version = from->version,
                                                               .nonce = from->nonce,
@@ -296,6 +298,7 @@ uint8_t *tier_manifest_encode(const Streamit__Internal__Manifest *head,
         to->end = objects[i].end;
         to->max_timestamp = objects[i].max_timestamp;
         to->time_ms = objects[i].time_ms;
+        to->arrived_ms = objects[i].arrived_ms;
         to->bytes = objects[i].bytes;
         to->version = objects[i].version;
         to->nonce = objects[i].nonce;

@@ -36,7 +36,7 @@ enum tier_kind { TIER_MANIFEST, TIER_PAGE, TIER_INDEX, TIER_BLOCKS };
 
 /* See message RemoteObject. */
 struct tier_object {
-    int64_t start, end, max_timestamp, time_ms;
+    int64_t start, end, max_timestamp, time_ms, arrived_ms;
     uint64_t bytes, version, nonce;
     int32_t epoch;
     uint32_t folder, page_objects;
@@ -439,8 +439,8 @@ int tier_skip(struct tier_publish *publish, int64_t offset, struct sti_err *err)
 /* True if the local segment that has `offset` is closed, and ends at or below `limit`. */
 bool tier_segment_is_closed(struct broker_partition *part, int64_t offset, int64_t limit);
 /* True if retention drops the first object of a remote log. */
-bool tier_is_expired(const struct broker_remote_view *view, const struct catalog_remote *remote,
-                     int64_t now_ms);
+bool tier_is_expired(struct broker *broker, const struct broker_remote_view *view,
+                     const struct catalog_remote *remote, int64_t now_ms);
 /* Start a job whose inputs are set. It sets `ended` and io.status last; then the caller frees
  * it. */
 void tier_publish_start(struct tier_publish *publish);

@@ -168,8 +168,11 @@ static void manifest_written(struct tier_io *io)
 }
 
 /* The timestamp that decides when an object expires. */
-static int64_t age_timestamp(const struct tier_object *object)
+static int64_t age_timestamp(const struct tier_publish *publish, const struct tier_object *object)
 {
+    if (publish->view.counts_arrival && object->arrived_ms > 0) {
+        return MAX(object->max_timestamp, object->arrived_ms);
+    }
     return object->max_timestamp >= STI_TIMESTAMP_MS_MIN ? object->max_timestamp : object->time_ms;
 }
 
@@ -188,7 +191,8 @@ static void remote_summarize(struct tier_publish *publish)
     }
 
     remote->first_bytes = manifest->count > 0 ? manifest->objects[0].bytes : 0;
-    remote->first_timestamp = manifest->count > 0 ? age_timestamp(&manifest->objects[0]) : -1;
+    remote->first_timestamp =
+        manifest->count > 0 ? age_timestamp(publish, &manifest->objects[0]) : -1;
 }
 
 /* Complete publish->state, without what has expired or was deleted. Returns false if out of
@@ -492,6 +496,7 @@ static void page_write(struct tier_publish *publish)
     for (uint32_t i = 0; i + 1 < count; i++) {
         page.bytes += first[i].bytes;
         page.max_timestamp = MAX(page.max_timestamp, first[i].max_timestamp);
+        page.arrived_ms = MAX(page.arrived_ms, first[i].arrived_ms);
     }
 
     uint8_t *data = tier_manifest_encode(&head, &(struct catalog_remote){.nonce = page.nonce},
@@ -541,8 +546,8 @@ static void upload_next(struct tier_io *io)
     }
 }
 
-bool tier_is_expired(const struct broker_remote_view *view, const struct catalog_remote *remote,
-                     int64_t now_ms)
+bool tier_is_expired(struct broker *broker, const struct broker_remote_view *view,
+                     const struct catalog_remote *remote, int64_t now_ms)
 {
     if (remote->bytes == 0) {
         return false;
@@ -556,7 +561,7 @@ bool tier_is_expired(const struct broker_remote_view *view, const struct catalog
 
     /* now_ms is negative while the clock cannot be trusted. */
     return view->retention_ms >= 0 && now_ms >= 0 &&
-           now_ms - remote->first_timestamp > view->retention_ms;
+           broker_clock_is_older(broker, remote->first_timestamp, now_ms, view->retention_ms);
 }
 
 static bool needs_page(const struct tier_publish *publish, const struct tier_object *object)
@@ -615,11 +620,11 @@ static void objects_drop(struct tier_io *io)
     for (remote_summarize(publish); dropped < manifest->count; dropped++) {
         const struct tier_object *object = &manifest->objects[dropped];
         remote->first_bytes = object->bytes;
-        remote->first_timestamp = age_timestamp(object);
+        remote->first_timestamp = age_timestamp(publish, object);
 
         if (object->end > remote->start &&
             (needs_page(publish, object) ||
-             !tier_is_expired(&publish->view, remote, publish->now_ms))) {
+             !tier_is_expired(publish->part->broker, &publish->view, remote, publish->now_ms))) {
             break;
         }
 

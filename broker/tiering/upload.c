@@ -347,6 +347,7 @@ static void read_step(struct tier_io *io)
     bool complete = rc == STI_E_END;
 
     if (complete) {
+        upload->object.arrived_ms = broker_arrival_read_ms(log, upload->object.end);
         rc = aborted_list(publish, log, &io->err);
     }
     if (log != NULL) {

@@ -88,6 +88,7 @@ static struct broker_partition *partition_new(struct broker_topic *topic,
         broker_partition_restore(part, &checkpoint);
     }
 
+    broker_arrivals_restore(part);
     return part;
 }
 
@@ -982,7 +983,8 @@ void broker_topics_open_all(struct broker *broker)
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
 
-    broker_watermarks_load(broker); /* outside admin_mu, because it reads a file */
+    broker_watermarks_load(broker); /* outside admin_mu, because these read files */
+    broker_arrivals_load(broker);
     broker_orphans_remove_deleted(broker);
 
     pthread_mutex_lock(&broker->admin_mu);
@@ -996,6 +998,7 @@ void broker_topics_open_all(struct broker *broker)
     }
 
     broker_applied_index_unload(broker);
+    broker_arrivals_loaded(broker);
     broker->topics->index = image->index;
     broker->topics->booted = true;
     pthread_mutex_unlock(&broker->admin_mu);
@@ -1082,6 +1085,7 @@ bool broker_topics_close_all(struct broker *broker, uint32_t deadline_ms)
 
     broker_applied_index_stop(broker);
     broker_watermarks_stop(broker);
+    broker_arrivals_stop(broker);
     for (int64_t i = 0; i < count; i++) {
         broker_topic_unref(topics[i]);
     }

@@ -201,7 +201,7 @@ static bool drop_oldest(struct txn_shard *shard, int64_t idle_ms)
     int64_t now_ms;
 
     if (txn == NULL || !broker_clock_read(shard->broker, &now_ms) ||
-        now_ms - txn->used_ms < idle_ms) {
+        !broker_clock_is_older(shard->broker, txn->used_ms, now_ms, idle_ms - 1)) {
         return false;
     }
 

@@ -189,6 +189,9 @@ const struct advice advice[] = {
      "loss of a disk can take acknowledged ones.",
      "Upgrade that node if it runs 0.6.0, and start it if it is down. Give it the default "
      "broker.flush_policy, and a default storage on a disk."},
+    {"late_records", false, "These records take disk space for one more retention period.",
+     "If their timestamps should decide, as in Kafka, run "
+     "`streamit topic alter T --config retention.basis=timestamp`. That deletes them at once."},
     {"slow_syncs", false, "Producers wait for this disk, and consumers get new records later.",
      "Use a faster disk, or one that no other program keeps busy. Let producers keep more requests "
      "in flight, or send larger batches. If a power failure may take the newest records of a "

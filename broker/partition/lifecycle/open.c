@@ -613,6 +613,7 @@ static void load_offsets(struct broker_partition *part, struct broker_log *log,
     /* With -1, the open does not count as a change that the epoch checkpoint lacks. */
     part->offsets.last_epoch = -1;
     broker_epochs_changed(part, state->last_epoch);
+    broker_arrivals_on_open(part);
     pthread_mutex_unlock(&part->mu);
 
     broker_watermarks_schedule(part->broker);

@@ -159,7 +159,7 @@ struct broker_epoch_cache {
 struct broker_cleaner_checkpoint {
     struct broker_compacted progress;
     /* The log was opened at `opened_end`, and may be older than the leader's removal of
-     * tombstones: see compaction/stale_replica.c. Strand writes. */
+     * tombstones: see cluster/follower_query.c. Strand writes. */
     bool unchecked;
     int64_t opened_end; /* 0 if the log was empty */
     int64_t copied_end; /* batches that a leader has compacted may lie below this offset */

@@ -135,6 +135,8 @@ bool broker_remote_view(struct broker_partition *part, bool detach, struct broke
                                        .stopped = remote->stopped,
                                        .manifest_missing = remote->manifest_missing,
                                        .outdated = is_outdated(part),
+                                       .counts_arrival =
+                                           values->retention_basis == TOPIC_AGE_FROM_ARRIVAL,
                                        .wants_snapshot = wants_snapshot(part),
                                        .generation = remote->generation,
                                        .log_generation = part->offsets.generation,

@@ -47,6 +47,7 @@ struct broker_remote_view {
     bool stopped;          /* see struct broker_remote */
     bool manifest_missing; /* the committed manifest was not found in the store */
     bool outdated;         /* the manifest has older settings than the topic */
+    bool counts_arrival;   /* see retention.basis */
     bool wants_snapshot;   /* the replica needs the state of the manifest in `committed` */
     uint32_t generation, log_generation;
     int32_t leader_epoch;
