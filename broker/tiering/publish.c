@@ -171,7 +171,10 @@ static void manifest_written(struct tier_io *io)
 static int64_t age_timestamp(const struct tier_publish *publish, const struct tier_object *object)
 {
     if (publish->view.counts_arrival && object->arrived_ms > 0) {
-        return MAX(object->max_timestamp, object->arrived_ms);
+        struct broker *broker = publish->part->broker;
+        int64_t arrived_ms =
+            broker_clock_correct(broker, object->arrived_ms, sti_now_ms(broker->host));
+        return MAX(object->max_timestamp, arrived_ms);
     }
     return object->max_timestamp >= STI_TIMESTAMP_MS_MIN ? object->max_timestamp : object->time_ms;
 }
@@ -529,7 +532,14 @@ static void upload_next(struct tier_io *io)
     }
 
     bool range_changed = remote->start != publish->old_start || remote->end != publish->old_end;
-    bool needs_version = publish->adopted || publish->kept.last > 0 || publish->view.outdated;
+    const struct broker_remote_view *view = &publish->view;
+
+    /* A corrected clock can make the first object younger than the cluster state says. */
+    bool is_postponed =
+        remote->first_timestamp > view->committed.first_timestamp &&
+        tier_is_expired(publish->part->broker, view, &view->committed, publish->now_ms);
+    bool needs_version =
+        publish->adopted || publish->kept.last > 0 || view->outdated || is_postponed;
 
     if (remote->end < remote->start) { /* a deletion has split this batch */
         tier_upload(publish, remote->start, upload_next);

@@ -3,6 +3,7 @@
  * The functions run the simulation until their call has succeeded.
  */
 #include <stdlib.h>
+#include <sys/param.h>
 
 #include "sim.h"
 #include "streamit/engine.h"
@@ -139,9 +140,9 @@ static int64_t write_keys(struct sim *sim, const char *name, int32_t acks, uint3
 
     for (; keys != 0; keys &= keys - 1) {
         uint8_t key = (uint8_t)__builtin_ctz(keys);
-        if (sti_batch_builder_append(builder, sti_now_ms(sim->host), &key, 1,
-                                     tombstones ? NULL : value, tombstones ? 0 : sizeof value, NULL,
-                                     0, NULL) != STI_OK) {
+        if (sti_batch_builder_append(builder, MAX(sti_now_ms(sim->host) - sim->timestamp_lag_ms, 0),
+                                     &key, 1, tombstones ? NULL : value,
+                                     tombstones ? 0 : sizeof value, NULL, 0, NULL) != STI_OK) {
             abort();
         }
     }
@@ -173,11 +174,13 @@ int64_t sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones)
     return write_keys(sim, topic, STI_ACKS_QUORUM, keys, tombstones);
 }
 
-void sim_topic_fill(struct sim *sim, const char *name, int32_t acks, uint32_t batches)
+int64_t sim_topic_fill(struct sim *sim, const char *name, int32_t acks, uint32_t batches)
 {
+    int64_t offset = -1;
     for (uint32_t i = 0; i < batches; i++) {
-        write_keys(sim, name, acks, UINT32_MAX, false);
+        offset = write_keys(sim, name, acks, UINT32_MAX, false);
     }
+    return offset;
 }
 
 struct sim_keys sim_keys_stored(const struct sim_node *node)

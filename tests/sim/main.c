@@ -11,6 +11,7 @@
  *     --lasting      a fault lasts for minutes, and a second one begins; clients are judged meanwhile
  *     --repair       nodes die, return or fill up, and the controller moves their replicas
  *     --reassign     an operator's move drops replicas, and then the others lose power
+ *     --ages         records and offsets expire, under wrong clocks, power cuts and moves
  *     --power-cuts   with the default flush.policy, all machines lose power often, also during a
  *                    failover; combines with --transactions, --moves and --reassign
  *     --restore      start machines from copies of their disks
@@ -67,7 +68,7 @@ int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
 static bool validated, conditional, files, controllers, members, gray, racks, queues, bandwidth;
-static bool reassign, gateway, power_cuts;
+static bool reassign, gateway, power_cuts, ages;
 static void (*scenario)(struct sim *sim); /* takes the place of the random faults; may be NULL */
 
 void *sim_alloc(size_t size)
@@ -188,6 +189,11 @@ static void sim_init(struct sim *sim, uint64_t seed)
     if (reassign) {
         sim->node_count = SIM_NODES_MAX;
     }
+    if (ages) {
+        sim->ages = true;
+        sim->node_count = seed % 3 == 0 ? 1 : 4;
+        sim->replication = seed % 3 == 0 ? 1 : 2;
+    }
     if (backups && seed % 2 == 0) {
         sim->node_count = sim->replication = 1;
     }
@@ -197,7 +203,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
 
     /* Half of the seeds with `commit` get it as the default. --reassign needs unsynced records. */
     bool may_use_default = sim->flush_policy == STI_FLUSH_COMMIT && !reassign;
-    sim->defaults = power_cuts || (may_use_default && seed / 4 % 2 == 0);
+    sim->defaults = power_cuts || ages || (may_use_default && seed / 4 % 2 == 0);
 
     virtual_host_jitter(sim->vh, (uint32_t)sim_random(sim, 300));
     virtual_host_sync_time(sim->vh, 1 + (uint32_t)sim_random(sim, 5000));
@@ -219,7 +225,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     if (sim->tiered) {
         sim_tiers_init(sim);
         /* A recovered cluster that does not know that the topic is tiered needs `restore-topic`. */
-        sim->tiered_later = !transactions && scenario != sim_faults_recover &&
+        sim->tiered_later = !transactions && !ages && scenario != sim_faults_recover &&
                             scenario != sim_faults_mixed && sim_chance(sim, 4);
     }
 
@@ -454,10 +460,11 @@ static uint64_t sim_run(uint64_t seed)
     }
 
     int64_t count = backups        ? sim_backups_run(sim)
+                    : ages         ? sim_ages_run(sim)
                     : reassign     ? sim_reassign_run(sim)
                     : transactions ? run_transactions(sim)
                                    : run_records(sim);
-    if (sim->tiered && !backups) {
+    if (sim->tiered && !backups && !ages) {
         sim_tiers_check(sim);
     }
     printf("seed %" PRIu64 " ok: %016" PRIx64 ", %lld %s", seed, virtual_host_hash(sim->vh),
@@ -522,7 +529,7 @@ static int usage(void)
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
           "[--gray | --lasting | --repair] [--conditional] [--validator] [--moves] [--full-disks] "
           "[--classic | --consumer-protocol] [--transactions | --queues] [--tiered] [--mutant N] "
-          "[--reassign] [--power-cuts] [--gateway] [--bandwidth] [-v]\n",
+          "[--reassign] [--ages] [--power-cuts] [--gateway] [--bandwidth] [-v]\n",
           stderr);
     return 2;
 }
@@ -568,6 +575,8 @@ static bool set_mode(const char *option)
         backups = tiered = true;
     } else if (SIM_CLUSTER && strcmp(option, "--reassign") == 0) {
         reassign = true;
+    } else if (SIM_CLUSTER && strcmp(option, "--ages") == 0) {
+        ages = true;
     } else if (strcmp(option, "--power-cuts") == 0) {
         power_cuts = true;
     } else if (strcmp(option, "--gray") == 0) {
@@ -628,6 +637,10 @@ static const char *modes_conflict(void)
     if (reassign && (files || tiered || transactions || validated || moves || controllers ||
                      members || gray || scenario != NULL)) {
         return "--reassign has its own client and faults, and needs simulated disks";
+    }
+    if (ages && (files || transactions || validated || moves || controllers || members || gray ||
+                 backups || reassign || gateway || scenario != NULL)) {
+        return "--ages has its own client and faults, and needs simulated disks";
     }
     if (gateway && (transactions || backups || reassign || scenario == sim_faults_lasting ||
                     scenario == sim_faults_repair)) {

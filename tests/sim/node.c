@@ -172,7 +172,10 @@ static void set_for_scenario(struct sim_node *node, struct part *broker)
         *set++ = sim->seed % 3 == 0 ? "remote_uploads_max=1" : "remote_uploads_max=4";
     }
 
-    if (sim->tiered || sim->transactions) {
+    for (int i = 0; sim->ages && sim_ages_options[i] != NULL; i++) {
+        *set++ = sim_ages_options[i];
+    }
+    if ((sim->tiered && !sim->ages) || sim->transactions) {
         *set++ = "retention_clock_settle_ms=1000";
     }
 
@@ -211,6 +214,7 @@ void sim_node_boot(struct sim_node *node)
     struct boot *boot = sim_alloc(sizeof *boot);
     node->boot = boot;
     node->process = boot->process = virtual_node_new(sim->vh, &facts, node->cluster_id);
+    virtual_node_clock_jump(node->process, node->clock_us);
     virtual_node_state(node->process, STI_NODE_STARTING);
     boot->first = sim->files ? 0 : 1;
 
@@ -442,7 +446,7 @@ bool sim_node_wants_storage(const struct sim_node *node, const char *topic, cons
 bool sim_node_is_replica(const struct sim_node *node, const char *topic, int32_t partition)
 {
     const struct broker *broker = node->broker;
-    if (!(node->sim->zones || node->sim->repairs) || broker == NULL) {
+    if (!(node->sim->zones || node->sim->repairs || node->sim->ages) || broker == NULL) {
         return node->id > node->sim->controllers;
     }
 

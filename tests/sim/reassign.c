@@ -98,7 +98,7 @@ static bool one_copy_is_missing(struct sim *sim)
     return __builtin_popcount(view.replicas & ~view.isr) == 1;
 }
 
-static bool all_serve(struct sim *sim)
+bool sim_nodes_serve(struct sim *sim)
 {
     for (int32_t n = 0; n < sim->node_count; n++) {
         if (sim->nodes[n].process != NULL && sim->nodes[n].broker == NULL) {
@@ -139,11 +139,11 @@ static void operate(struct sim *sim, const struct sti_cluster_change *change)
     sim_fail(sim, "all nodes refuse the call of the operator");
 }
 
-static void move_to(struct sim *sim, uint32_t nodes)
+void sim_topic_move(struct sim *sim, const char *topic, uint32_t nodes)
 {
     int32_t replicas[SIM_NODES_MAX];
     struct sti_cluster_change call = {
-        .operation = STI_CLUSTER_MOVE, .topic = topic_name, .replicas = replicas};
+        .operation = STI_CLUSTER_MOVE, .topic = topic, .replicas = replicas};
 
     for (; nodes != 0; nodes &= nodes - 1) {
         replicas[call.replica_count++] = __builtin_ctz(nodes);
@@ -177,7 +177,7 @@ static void restart(struct sim *sim, uint32_t nodes, bool power)
     for (uint32_t set = nodes; set != 0; set &= set - 1) {
         sim_node_boot(first_of(sim, set));
     }
-    sim_expect(sim, all_serve, WAIT_US, "a node does not start");
+    sim_expect(sim, sim_nodes_serve, WAIT_US, "a node does not start");
 }
 
 /* Write until the move has dropped all of `dropped`. */
@@ -202,7 +202,7 @@ static int64_t move_in_power_cuts(struct sim *sim, uint32_t all, uint32_t target
     for (int cuts = 0; cuts < POWER_CUTS; cuts++) {
         int64_t acknowledged = sim_keys_write(sim, 1, false);
         target = targets[cuts % 2];
-        move_to(sim, target);
+        sim_topic_move(sim, topic_name, target);
         for (uint64_t writes = sim_random(sim, 3); writes > 0; writes--) {
             acknowledged = sim_keys_write(sim, 1, false);
         }
@@ -247,7 +247,7 @@ int64_t sim_reassign_run(struct sim *sim)
     /* The move that is to be cancelled cannot end, because one of its copies cannot begin. */
     if (plot->request == CANCEL) {
         first_of(sim, added)->disk->refuses_logs = true;
-        move_to(sim, added);
+        sim_topic_move(sim, topic_name, added);
         sim_expect(sim, one_copy_is_missing, WAIT_US, "the other copy does not catch up");
     }
 
@@ -259,7 +259,7 @@ int64_t sim_reassign_run(struct sim *sim)
     int64_t synced_end = highest_synced_end(sim, view_of(sim).isr);
 
     if (plot->request == MOVE) {
-        move_to(sim, kept | added);
+        sim_topic_move(sim, topic_name, kept | added);
     } else if (plot->request == CANCEL) {
         operate(sim, &(struct sti_cluster_change){.operation = STI_CLUSTER_CANCEL});
     } else {

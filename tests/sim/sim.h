@@ -145,6 +145,7 @@ struct sim_node {
     void *broker;                 /* NULL until the broker has started */
     struct boot *boot;            /* the plugins of the process */
     uint64_t disconnected_us;     /* calls of clients that were sent until then get no response */
+    int64_t clock_us;             /* by how much the clock of its next process is wrong */
     bool paused, stopping;
 };
 
@@ -157,19 +158,20 @@ struct sim {
     int32_t node_count, partition_count, replication;
     int32_t controllers; /* number of dedicated controllers, which are the first nodes; may be 0 */
     int32_t flush_policy;
-    bool defaults;       /* the policy is commit, because no topic and no node has a setting */
-    bool power_cuts;     /* with it: all machines lose power often */
-    bool classic;        /* the consumer group is classic */
-    bool heartbeats;     /* the consumer group uses the heartbeats of KIP-848 */
-    bool moves;          /* each machine has two disks, and topics move between them */
-    bool full_disks;     /* disks fill up during the random faults */
-    bool deletions;      /* a client deletes records, and links may be slow */
-    bool conditional;    /* all appends are conditional, and two mirrors fill SIM_COPIES */
-    bool gateway;        /* more clients use the gateway, with topics of their own */
-    bool racks;          /* consumers name racks, and read from followers */
-    bool zones;          /* six machines stand in three racks, and whole racks fail */
-    bool lasting;        /* faults last; clients are slow and patient, and new ones arrive */
-    bool repairs;        /* replicas move between six machines; clients are slow */
+    bool defaults;    /* the policy is commit, because no topic and no node has a setting */
+    bool power_cuts;  /* with it: all machines lose power often */
+    bool classic;     /* the consumer group is classic */
+    bool heartbeats;  /* the consumer group uses the heartbeats of KIP-848 */
+    bool moves;       /* each machine has two disks, and topics move between them */
+    bool full_disks;  /* disks fill up during the random faults */
+    bool deletions;   /* a client deletes records, and links may be slow */
+    bool conditional; /* all appends are conditional, and two mirrors fill SIM_COPIES */
+    bool gateway;     /* more clients use the gateway, with topics of their own */
+    bool racks;       /* consumers name racks, and read from followers */
+    bool zones;       /* six machines stand in three racks, and whole racks fail */
+    bool lasting;     /* faults last; clients are slow and patient, and new ones arrive */
+    bool repairs;     /* replicas move between six machines; clients are slow */
+    bool ages; /* clocks are wrong, records expire, and replicas move between four machines */
     bool separate_disks; /* the logs are not on the disk of the data folder */
     bool compacts;       /* compaction runs often */
     bool validated;      /* SIM_TOPIC has a validator */
@@ -186,6 +188,7 @@ struct sim {
     char *dir;
     uint64_t bandwidth;           /* bytes per second of a healthy connection; 0: unlimited */
     uint64_t slow_until_us;       /* a message of a slow link may be in transit until then */
+    int64_t timestamp_lag_ms;     /* how old the records of keys.c are */
     const char *const *addresses; /* the addresses of all nodes */
     struct sim_history *history;
     struct sim_clients *clients;
@@ -595,6 +598,17 @@ void sim_faults_repair(struct sim *sim);
 
 /* Drop replicas by a move, and let the others lose power. @return the records */
 int64_t sim_reassign_run(struct sim *sim);
+/* Begin to move the first partition of a topic to these machines (one bit for each node id). */
+void sim_topic_move(struct sim *sim, const char *topic, uint32_t nodes);
+/* True if the broker of each process has started. */
+bool sim_nodes_serve(struct sim *sim);
+
+/* ---- ages.c: this takes the place of the clients and the faults */
+
+/* The broker's options; NULL ends them. */
+extern const char *const sim_ages_options[];
+/* Judge when records and offsets expire under wrong clocks. @return the records */
+int64_t sim_ages_run(struct sim *sim);
 
 /* ---- keys.c: a compacted topic; in a set of keys, bit i stands for key i */
 
@@ -611,8 +625,9 @@ void sim_topic_create(struct sim *sim, const char *name,
 /* The same with more partitions. */
 void sim_topic_create_partitioned(struct sim *sim, const char *name, int32_t partitions,
                                   const struct sti_config_entry *const *config, uint32_t count);
-/* Write batches of 13 KB to such a topic, and wait for each acknowledgement. */
-void sim_topic_fill(struct sim *sim, const char *name, int32_t acks, uint32_t batches);
+/* Write batches of 13 KB to such a topic, and wait for each acknowledgement.
+ * @return the offset of the last one */
+int64_t sim_topic_fill(struct sim *sim, const char *name, int32_t acks, uint32_t batches);
 void sim_keys_create(struct sim *sim);
 /* Write a value or a tombstone for each key, and wait for the acknowledgement.
  * @return the offset of the first one */

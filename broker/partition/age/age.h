@@ -17,7 +17,8 @@ enum {
 struct broker_log;
 struct broker_partition;
 
-/* The times from `from_ms` to `to_ms` were stamped by a clock that was `behind_ms` behind. */
+/* The times from `from_ms` to `to_ms` were stamped by a clock that was `behind_ms` behind.
+ * That is negative for a clock that was ahead. */
 struct broker_clock_jump {
     int64_t from_ms, to_ms, behind_ms;
 };
@@ -31,7 +32,7 @@ struct broker_clock {
     bool paused;           /* deletion by time is paused */
     bool after_gap;        /* only because the node was off for long */
     int64_t trusted_ms;    /* the last reading outside a pause, perhaps of an earlier run */
-    int64_t steady_ms;     /* the first stamp since the start or the last jump */
+    uint64_t started_us;   /* the monotonic time of the start */
     int64_t floor_ms; /* if the start has found the clock behind: the last run's, at monotonic 0 */
     uint32_t jump_count;
     uint32_t former_count; /* the first jumps are those of earlier runs */
@@ -77,8 +78,9 @@ void broker_clock_init(struct broker *broker);
 bool broker_clock_read(struct broker *broker, int64_t *now_ms);
 /* Return the wall clock for a time from which an expiry counts, without a known error backwards. */
 int64_t broker_clock_stamp(struct broker *broker);
-/* True if a stamp is older than `period_ms` at `now_ms`. That allows for the stamps of a clock
- * which is known to have been behind. */
+/* Return what a stamp would be without the known errors of the clock that made it. */
+int64_t broker_clock_correct(struct broker *broker, int64_t stamp_ms, int64_t now_ms);
+/* True if the corrected stamp is more than `period_ms` before `now_ms`. */
 bool broker_clock_is_older(struct broker *broker, int64_t stamp_ms, int64_t now_ms,
                            int64_t period_ms);
 /* Return the time that it is at least, if the clock of the previous run was right; or 0. */

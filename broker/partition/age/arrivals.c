@@ -138,6 +138,11 @@ void broker_arrivals_update(struct broker_partition *part, struct broker_log *lo
     const struct sti_storage_state state = broker_log_state(log);
     uint32_t kept = 0;
 
+    /* A pause ends, but a difference from other nodes may last, and the marks must not pile up. */
+    int64_t reached_ms = atomic_load(&part->broker->clock_differs)
+                             ? now.stamp_ms
+                             : broker_clock_reached(part->broker);
+
     /* Storage is called without the lock. Any mark may be dropped, so a change meanwhile does no
      * harm. */
     int64_t needed = segment_end(log, state.log_start, state.written_end);
@@ -149,14 +154,17 @@ void broker_arrivals_update(struct broker_partition *part, struct broker_log *lo
         struct broker_mark *mark = &all->marks[kept];
         int64_t end = mark->end;
 
-        if (end <= state.log_start || (end < needed && !is_future(mark, now))) {
+        /* A mark that may be wrong stays, and so does the one that takes its place. */
+        bool is_sure = mark->time_ms <= reached_ms + BROKER_CLOCK_STEP_MAX_MS;
+
+        if (end <= state.log_start || (end < needed && is_sure)) {
             memmove(mark, mark + 1, (--all->count - kept) * sizeof *mark);
             broker_arrivals_schedule(part->broker);
             continue;
         }
 
         kept++;
-        if (!is_future(mark, now)) {
+        if (is_sure) {
             pthread_mutex_unlock(&part->mu);
             needed = segment_end(log, end, state.written_end);
             pthread_mutex_lock(&part->mu);
@@ -247,6 +255,8 @@ void broker_arrivals_import(struct broker_partition *part, const Streamit__Inter
         if (marks[i].time_ms > 0 && i < m->n_ages_ms && m->ages_ms[i] > -BROKER_CLOCK_STEP_MAX_MS) {
             marks[i].monotonic_ms = now_ms - MIN(m->ages_ms[i], TIME_MS_MAX);
             marks[i].is_timed = true;
+        } else if (marks[i].time_ms > 0 && marks[i].time_ms < STI_TIMESTAMP_MS_MIN) {
+            marks[i].end = 0; /* the clock was never set in that run, so the mark is of no use */
         }
     }
 

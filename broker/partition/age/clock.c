@@ -11,7 +11,7 @@
  * a deletion early only by its own size, and the clocks of two nodes may differ by as much.
  *
  * After a jump forward, the stamps since the start are too early by its size. They are in logs and
- * in the object store, and cannot be changed. So the jump is remembered for broker_clock_is_older.
+ * in the object store, and cannot be changed. So the jump is remembered for broker_clock_correct.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -35,8 +35,8 @@ void broker_clock_init(struct broker *broker)
 {
     struct broker_clock *clock = &broker->partitions->clock;
     pthread_mutex_init(&clock->mu, NULL);
-    clock->monotonic_us = sti_now_us(broker->host);
-    clock->wall_ms = clock->steady_ms = sti_now_ms(broker->host);
+    clock->monotonic_us = clock->started_us = sti_now_us(broker->host);
+    clock->wall_ms = sti_now_ms(broker->host);
 }
 
 static int64_t stamp_of(const struct broker_clock *clock, int64_t wall_ms)
@@ -44,16 +44,26 @@ static int64_t stamp_of(const struct broker_clock *clock, int64_t wall_ms)
     return wall_ms + MAX(clock->behind_ms, 0);
 }
 
+/* The times of this run, as a clock gives them that shows `stamp_ms` now. An arrival is stamped in
+ * retrospect, so they begin at the start, and not at the last jump. The margins include the stamps
+ * of other nodes whose clocks agree with this one. */
+static struct broker_clock_jump run_so_far(const struct broker_clock *clock, uint64_t now_us,
+                                           int64_t stamp_ms)
+{
+    int64_t run_ms = (int64_t)((now_us - clock->started_us) / 1000u);
+    return (struct broker_clock_jump){.from_ms = stamp_ms - run_ms - BROKER_CLOCK_STEP_MAX_MS,
+                                      .to_ms = stamp_ms + BROKER_CLOCK_STEP_MAX_MS};
+}
+
 /* Remember that the stamps have moved from `old_ms` to `new_ms`. @locks clock->mu held */
-static void jump_add(struct broker_clock *clock, int64_t old_ms, int64_t new_ms)
+static void jump_add(struct broker_clock *clock, uint64_t now_us, int64_t old_ms, int64_t new_ms)
 {
     if (clock->jump_count == BROKER_CLOCK_JUMPS_MAX) {
         memmove(clock->jumps, clock->jumps + 1, --clock->jump_count * sizeof *clock->jumps);
         clock->former_count -= clock->former_count > 0;
     }
 
-    clock->jumps[clock->jump_count++] = (struct broker_clock_jump){clock->steady_ms, old_ms, 0};
-    clock->steady_ms = new_ms;
+    clock->jumps[clock->jump_count++] = run_so_far(clock, now_us, old_ms);
 
     /* The earlier stamps of this run move too, so a jump back undoes a jump forward. */
     for (uint32_t i = clock->former_count; i < clock->jump_count; i++) {
@@ -88,8 +98,8 @@ bool broker_clock_read(struct broker *broker, int64_t *now_ms)
         llabs(wall_passed_ms - passed_ms) > BROKER_CLOCK_STEP_MAX_MS + passed_ms / DRIFT_DIVISOR;
     int64_t old_stamp_ms = stamp_of(clock, jumped ? clock->wall_ms + passed_ms : *now_ms);
 
-    /* After the pause, the new time counts as the right one, unless it cannot be a time. */
-    if (now_us >= clock->settled_us && *now_ms >= STI_TIMESTAMP_MS_MIN) {
+    /* After the pause, the new time counts as the right one. */
+    if (now_us >= clock->settled_us) {
         clock->behind_ms = 0;
     }
 
@@ -99,7 +109,7 @@ bool broker_clock_read(struct broker *broker, int64_t *now_ms)
     }
 
     if (stamp_of(clock, *now_ms) != old_stamp_ms) {
-        jump_add(clock, old_stamp_ms, stamp_of(clock, *now_ms));
+        jump_add(clock, now_us, old_stamp_ms, stamp_of(clock, *now_ms));
     }
 
     if (jumped || passed_ms >= READING_MS) {
@@ -112,7 +122,7 @@ bool broker_clock_read(struct broker *broker, int64_t *now_ms)
     bool trusted = !paused && !atomic_load(&broker->clock_differs);
     clock->paused = paused;
     if (trusted) {
-        clock->trusted_ms = stamp_of(clock, *now_ms);
+        clock->trusted_ms = *now_ms;
     }
     if (jumped || paused != was_paused) {
         clock->after_gap = false;
@@ -146,7 +156,7 @@ int64_t broker_clock_stamp(struct broker *broker)
     int64_t now_ms;
 
     /* A time that is too early would expire at once when the clock is corrected. */
-    if (broker_clock_read(broker, &now_ms) && now_ms >= STI_TIMESTAMP_MS_MIN) {
+    if (broker_clock_read(broker, &now_ms)) {
         return now_ms;
     }
 
@@ -159,28 +169,35 @@ int64_t broker_clock_stamp(struct broker *broker)
     return MAX(stamp_ms, cluster_ms);
 }
 
-bool broker_clock_is_older(struct broker *broker, int64_t stamp_ms, int64_t now_ms,
-                           int64_t period_ms)
+int64_t broker_clock_correct(struct broker *broker, int64_t stamp_ms, int64_t now_ms)
 {
     struct broker_clock *clock = &broker->partitions->clock;
-    bool is_older = stamp_ms < now_ms - period_ms;
+    int64_t latest_ms = now_ms + BROKER_CLOCK_STEP_MAX_MS;
+    bool may_be_behind = broker_clock_floor(broker) > latest_ms;
 
-    if (!is_older) {
-        return false;
-    }
+    /* Only a stamp in the future moves back, so that it does not hold up deletion until then. */
+    int64_t correct_ms = stamp_ms > latest_ms ? INT64_MIN : stamp_ms;
 
     pthread_mutex_lock(&clock->mu);
-    for (uint32_t i = 0; is_older && i < clock->jump_count; i++) {
+    for (uint32_t i = 0; i < clock->jump_count; i++) {
         const struct broker_clock_jump *jump = &clock->jumps[i];
 
-        /* A jump into the future was wrong, and the clock was corrected while the node was off. */
+        /* A jump into the future was wrong, unless the clock may be behind now. */
         if (jump->from_ms <= stamp_ms && stamp_ms <= jump->to_ms &&
-            jump->to_ms + jump->behind_ms <= now_ms + BROKER_CLOCK_STEP_MAX_MS) {
-            is_older = stamp_ms + jump->behind_ms < now_ms - period_ms;
+            (stamp_ms + jump->behind_ms <= latest_ms || may_be_behind)) {
+            correct_ms = MAX(correct_ms, stamp_ms + jump->behind_ms);
         }
     }
     pthread_mutex_unlock(&clock->mu);
-    return is_older;
+    return correct_ms == INT64_MIN ? stamp_ms : correct_ms;
+}
+
+bool broker_clock_is_older(struct broker *broker, int64_t stamp_ms, int64_t now_ms,
+                           int64_t period_ms)
+{
+    /* Most stamps are recent, and need no lock. */
+    bool is_recent = stamp_ms >= now_ms - period_ms && stamp_ms <= now_ms;
+    return !is_recent && broker_clock_correct(broker, stamp_ms, now_ms) < now_ms - period_ms;
 }
 
 int64_t broker_clock_floor(struct broker *broker)
@@ -231,9 +248,9 @@ void broker_clock_restore(struct broker *broker, const Streamit__Internal__Clock
         pause_report(broker);
     }
 
-    /* Nothing was stamped in this run yet, so its jumps do not matter. */
-    clock->behind_ms = is_behind ? -gap_ms : 0;
-    clock->steady_ms = stamp_of(clock, clock->wall_ms);
+    /* Nothing was stamped in this run yet, so its jumps do not matter. The stamps follow a clock
+     * that is behind, because those of all nodes must agree. */
+    clock->behind_ms = 0;
     clock->floor_ms = is_behind ? stored->time_ms - (int64_t)(clock->monotonic_us / 1000u) : 0;
     clock->trusted_ms = stored->time_ms;
     clock->jump_count = clock->former_count =
@@ -270,12 +287,13 @@ void broker_clock_store(struct broker *broker, Streamit__Internal__Clock *out,
 
     /* The next run may find the right time, without seeing a jump. */
     int64_t stamp_ms = stamp_of(clock, sti_now_ms(broker->host));
-    const struct broker_clock_jump pending = {clock->steady_ms, stamp_ms, floor_ms - stamp_ms};
+    struct broker_clock_jump pending = run_so_far(clock, now_us, stamp_ms);
+    pending.behind_ms = floor_ms - stamp_ms;
 
     out->jumps = times;
     for (uint32_t i = 0; i <= clock->jump_count; i++) {
         const struct broker_clock_jump *jump = i < clock->jump_count ? &clock->jumps[i] : &pending;
-        if (jump->behind_ms > BROKER_CLOCK_STEP_MAX_MS) {
+        if (jump == &pending ? jump->behind_ms > BROKER_CLOCK_STEP_MAX_MS : jump->behind_ms != 0) {
             times[out->n_jumps++] = jump->from_ms;
             times[out->n_jumps++] = jump->to_ms;
             times[out->n_jumps++] = jump->behind_ms;
