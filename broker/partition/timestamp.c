@@ -2,8 +2,8 @@
  *
  * With message.timestamp.type=CreateTime, the timestamp of each record must be within the topic's
  * limits around the node's clock. -1 means no timestamp, and is accepted. A time
- * before 1973 is usually in seconds by mistake. It is accepted with a warning, and retention counts
- * from the arrival of the batch. The time index and retention use the max timestamp of the header.
+ * before 1973 is usually in seconds by mistake. It is accepted with a warning.
+ * The time index and retention use the max timestamp of the header.
  * Some clients set it wrongly, so it is corrected, as in Kafka.
  *
  * With LogAppendTime, the max timestamp becomes the time of the append, and attribute bit 3 is set,

@@ -524,6 +524,7 @@ static int setup_retention(void **state)
     struct fixture *fix = ladder_new();
 
     FAKE_SET(fix->fs, segment_batches, 2);
+    fix->conf.defaults.retention_basis = TOPIC_AGE_FROM_TIMESTAMP; /* so that no test must wait */
     fix->conf.partitions.retention_check_interval_ms = 86400000;
     fix_start(fix);
     *state = fix;

@@ -697,7 +697,7 @@ static unsigned check_stale(struct fixture *fix, const char *known)
         assert_true(i < FIX_PATIENCE_S * 10000);
         nanosleep(&moment, NULL); /* the node may not have dialed yet */
         FAKE_SET(fix->fp, nodes[SECOND].up, true);
-        (void)broker_stale_run(fix->self);
+        (void)((struct broker *)fix->self)->cluster->follower_query.periodic_task.run(fix->self);
     }
 
     free(data);
@@ -719,7 +719,7 @@ static void test_stale_replicas_share_a_call(void **state)
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
 
-    broker_periodic_task_stop(&broker->compaction->stale); /* the test runs it */
+    broker_follower_query_stop(broker); /* the test runs it */
     follow_compacted(fix);
     assert_int_equal(check_stale(fix, "++"), 7); /* a response that lacks a row is ignored */
     assert_int_equal(check_stale(fix, "++-"), 4);

@@ -7,7 +7,8 @@
 #include "broker/recovery/recovery.h"
 #include "fixture.h"
 
-/* Two batches a segment, looked at every ten milliseconds. */
+/* Two batches a segment, looked at every ten milliseconds. Timestamps count alone, so that a test
+ * need not wait: test_arrivals.c has the default. */
 static int setup_retention(void **state)
 {
     struct fixture *fix = fix_new();
@@ -15,6 +16,7 @@ static int setup_retention(void **state)
     FAKE_SET(fix->fs, segment_batches, 2);
     fix->conf.partitions.retention_check_interval_ms = 10;
     fix->conf.defaults.retention_ms = -1;
+    fix->conf.defaults.retention_basis = TOPIC_AGE_FROM_TIMESTAMP;
     fix_start(fix);
     *state = fix;
     return 0;

@@ -107,6 +107,9 @@ static const struct row rows[] = {
      "remote.upload.ms: expected a duration (such as 500ms, 30s, 10m, 12h, 7d; a plain number "
      "counts ms), found \"-1\"",
      STI_E_INVALID_ARGUMENT},
+    {"retention.basis", "retention_basis", "arrival", "timestamp", "upload",
+     "retention.basis: expected one of arrival, timestamp, found \"upload\"",
+     STI_E_INVALID_ARGUMENT},
     {"retention.bytes", "retention_bytes", "-1", "0", "-2",
      "retention.bytes: expected -1 or a size (such as 64k, 4M, 2G; a plain number counts bytes), "
      "found \"-2\"",

@@ -480,6 +480,7 @@ static void test_retention_of_a_backlog_drops_what_it_would_without_tiering(void
     } steps[] = {{"retention.ms", "20d", 10}, {"retention.bytes", "5000", 25}};
     struct fixture *fix = *state;
 
+    fix->conf.defaults.retention_basis = TOPIC_AGE_FROM_TIMESTAMP;
     for (int t = 0; t < 2; t++) {
         assert_int_equal(fix_create(fix, topics[t], 1, "retention.ms", "-1"), STI_OK);
         for (int64_t age = 29; age >= 0; age--) {
@@ -693,7 +694,7 @@ static void test_a_follower_must_end_in_the_epoch_of_the_remote_log(void **state
 {
     struct fixture *fix = *state;
     create_remote(fix, "old", 1, 2, 100, past_ms(fix));
-    assert_int_equal(fix_alter(fix, "old", -1, "retention.ms", "60000"), STI_OK);
+    assert_int_equal(fix_alter(fix, "old", -1, "retention.ms", "1000"), STI_OK);
     run_s(30);
     assert_int_equal(fix_partition(fix, "old", 0).log_start, 2);
 

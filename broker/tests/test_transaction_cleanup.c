@@ -289,7 +289,7 @@ static void test_nothing_expires_by_a_clock_that_has_jumped(void **state)
     virtual_node_clock_jump(vnode, 2 * jump_us);
     virtual_host_run(vh, 3 * TICK_US);
     virtual_node_clock_jump(vnode, -jump_us);
-    virtual_host_run(vh, 8 * TICK_US);
+    virtual_host_run(vh, 70 * SECOND_US); /* a jump also moves the last minute before the start */
     fix_restart(fix);
     virtual_host_run(vh, 3 * TICK_US);
     assert_int_equal(committed(fix, 0), 1);
@@ -475,7 +475,7 @@ static int setup_compacted(void **state)
                                    .disk_id = "00000000000000000000000000000001"};
 
     vh = virtual_host_new(1);
-    struct virtual_node *node = virtual_node_new(vh, &facts, facts.disk_id);
+    struct virtual_node *node = vnode = virtual_node_new(vh, &facts, facts.disk_id);
     struct fixture *fix = *state = fix_new_on(virtual_node_host(node, "broker"));
     engine.conf = calloc(1, sti_plugin.conf_size);
     *(int64_t *)engine.conf = 100 * MIB; /* bytes_max */
@@ -535,6 +535,45 @@ static void test_aborted_records_go_first_and_markers_later(void **state)
 
     virtual_host_run(vh, 5 * SECOND_US);
     assert_string_equal(shape(fix), ".r....r..");
+}
+
+static void test_the_compaction_lag_counts_from_the_arrival(void **state)
+{
+    struct fixture *fix = *state;
+
+    assert_int_equal(fix_alter(fix, "t", -1, "min.compaction.lag.ms", "5000"), STI_OK);
+    for (int i = 0; i < 2; i++) {
+        struct produce_call c;
+        produce_init(&c, STI_ACKS_QUORUM);
+        c.key = "x";
+        produce_add(&c, "t", 0, 1, 10, sti_now_ms(&fix->host) - 3600000);
+        produce_send(fix, &c);
+        produce_fini(&c);
+    }
+
+    virtual_host_run(vh, 4 * SECOND_US);
+    assert_string_equal(shape(fix), "rr");
+    virtual_host_run(vh, 2 * SECOND_US);
+    assert_string_equal(shape(fix), ".r");
+}
+
+/* A marker is removed like a tombstone. */
+static void test_a_horizon_moves_with_a_clock_that_is_set_forward(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+
+    fix->conf.partitions.retention_clock_settle_ms = 1000;
+    assert_int_equal(fix_alter(fix, "t", -1, "delete.retention.ms", "20s"), STI_OK);
+    transact(fix, &p, "x", true);
+    put(fix, "y");
+    virtual_host_run(vh, 2 * SECOND_US);
+
+    virtual_node_clock_jump(vnode, INT64_C(10) * 86400 * SECOND_US);
+    virtual_host_run(vh, 15 * SECOND_US);
+    assert_string_equal(shape(fix), "rcr");
+    virtual_host_run(vh, 30 * SECOND_US);
+    assert_string_equal(shape(fix), "r.r");
 }
 
 static void test_a_queue_finishes_what_compaction_has_removed(void **state)
@@ -961,6 +1000,8 @@ int main(void)
         TEST(test_storage_without_blobs),
         TEST(test_a_corrupted_log_fails_and_can_be_deleted),
         COMPACTED(test_aborted_records_go_first_and_markers_later),
+        COMPACTED(test_the_compaction_lag_counts_from_the_arrival),
+        COMPACTED(test_a_horizon_moves_with_a_clock_that_is_set_forward),
         COMPACTED(test_an_evicted_transaction_ends_without_its_marker),
         COMPACTED(test_a_long_log_throttles_its_large_writers),
         COMPACTED(test_no_compaction_begins_during_a_load),

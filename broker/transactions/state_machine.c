@@ -116,9 +116,8 @@ void txn_abort(struct txn_shard *shard, struct txn *txn, const char *reason)
  * tell, and it may be wrong. So this is at most the whole timeout, and at least a short time. */
 static uint64_t time_left_us(const struct txn_shard *shard, const struct txn *txn)
 {
-    int64_t timeout_ms = txn->timeout_ms, now_ms;
-    int64_t age_ms =
-        broker_clock_read(shard->broker, &now_ms) ? MAX(now_ms - txn->started_ms, 0) : 0;
+    int64_t timeout_ms = txn->timeout_ms;
+    int64_t age_ms = MAX(broker_clock_reached(shard->broker) - txn->started_ms, 0);
     int64_t left_ms = MAX(timeout_ms - age_ms, (int64_t)LOAD_GRACE_MS);
     return (uint64_t)MIN(left_ms, timeout_ms) * 1000;
 }

@@ -11,6 +11,7 @@ import record_batch
 from grpc_client import Client, pb
 
 EARLY = "a client sends timestamps in seconds"
+LATE = "only their arrival keeps records: `streamit doctor` reports `late_records`"
 JUMPED = "the system clock jumped"
 DAY_MS = 86400000
 
@@ -64,7 +65,7 @@ class Retention(harness.TestCase):
 
     def test_it_begins_with_the_start(self):
         node, client = self.start("broker.retention_check_interval_ms=86400000")
-        client.create("t", config={"segment.bytes": "16384"})
+        client.create("t", config={"segment.bytes": "16384", "retention.basis": "timestamp"})
         for _ in range(5):
             client.produce("t", 0, batch(now_ms() - 8 * DAY_MS, 10000))
         client.produce("t", 0, batch(now_ms(), 10000))
@@ -73,6 +74,22 @@ class Retention(harness.TestCase):
         node.start()
         with Client(node) as again:
             self.wait_start(again, 5)
+
+    def test_late_records_are_kept(self):
+        node, client = self.start()
+        client.create("t")
+        client.produce("t", 0, batch(now_ms() - 30 * DAY_MS, 1000))
+        node.kill()
+        node.start()
+
+        size = os.path.getsize(node.segments("t", 0)[0])
+        told = f"{size} bytes of records have timestamps beyond their retention"
+        harness.until("doctor names them", lambda: told in self.cli(node, "doctor", status=None).out)
+        self.visible(node, LATE)
+        with Client(node) as again:
+            self.assertEqual(self.bounds(again), (0, 1))
+            self.cli(node, "topic", "alter", "t", "--config", "retention.basis=timestamp")
+            self.wait_start(again, 1)
 
     def test_a_damaged_log_expires_too(self):
         node, client = self.start()
@@ -129,15 +146,8 @@ class Retention(harness.TestCase):
         return node, jump
 
     @unittest.skipIf(harness.SANITIZED, "a sanitizer wants to be the first library")
-    def test_retention_by_size_survives_a_clock_that_is_set_after_the_boot(self):
-        node, jump = self.node_with_clock(
-            "broker.retention_clock_settle_ms=100",
-            "broker.offsets_partitions=1",
-            "broker.retention_ms=-1",
-            "broker.retention_bytes=1000000",
-            "broker.offsets_retention_ms=36500d",
-            "broker.transactional_id_expiration_ms=36500d",
-        )
+    def test_new_records_survive_a_clock_that_is_set_after_the_boot(self):
+        node, jump = self.node_with_clock("broker.retention_clock_settle_ms=100", "broker.offsets_partitions=1")
         jump("-3650d")
         with Client(node.start()) as client:
             client.create("t")
@@ -146,7 +156,7 @@ class Retention(harness.TestCase):
 
         for restarts in False, True:
             if restarts:
-                node.kill()
+                node.stop()
                 node.start()
             else:
                 jump("+0")
@@ -172,8 +182,8 @@ class Retention(harness.TestCase):
             jump("+8d")
             self.visible(node, JUMPED)
             self.assertEqual(self.bounds(client), (0, 1))
-        node.kill()
         jump("+0")
+        node.stop()
         node.sets.append("broker.retention_clock_settle_ms=500")
         since = len(node.logs())
         with Client(node.start()) as client:
@@ -183,7 +193,7 @@ class Retention(harness.TestCase):
             node.wait_log("clock_settled", since)
             self.assertEqual(self.bounds(client), (0, 1))
             self.assertEqual(node.get("/ready")[0], 200)
-            jump("+8d")  # and it stays there
+            jump("+20d")  # and it stays there
             self.wait_start(client, 1)
 
 

@@ -308,8 +308,8 @@ MUTANTS = [
     (
         86,
         FILTER,
-        "return young || record->offset >= filter->markers_end;",
-        "return young || (record->offset >= filter->markers_end && !MUTANT(86));",
+        "return is_young(filter, header) || record->offset >= filter->markers_end;",
+        "return is_young(filter, header) || (record->offset >= filter->markers_end && !MUTANT(86));",
     ),
     # A partition with an offset in an open transaction goes to no member.
     (

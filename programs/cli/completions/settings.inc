@@ -21,6 +21,7 @@
 {"topic", "remote.log.delete.on.disable=", "false|true"},
 {"topic", "remote.storage.enable=", "false|true"},
 {"topic", "remote.upload.ms=", ""},
+{"topic", "retention.basis=", "arrival|timestamp"},
 {"topic", "retention.bytes=", ""},
 {"topic", "retention.ms=", ""},
 {"topic", "segment.bytes=", ""},

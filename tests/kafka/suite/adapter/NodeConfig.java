@@ -60,7 +60,7 @@ final class NodeConfig {
 
     private static final String TEMPLATE = """
         node: { node_id = %d; data_dir = "%s/data"; cluster = [ "127.0.0.1:%d" ]; memory_bytes_max = "2G"; };
-        broker: { assignment = "coordinator_sticky"; %s };
+        broker: { assignment = "coordinator_sticky"; retention_basis = "timestamp"; %s };
         plugins: {
           storage_mmap: { reserve_bytes_max = 0; };
           metadata_raft: { voters_max = 1; };
