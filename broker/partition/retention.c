@@ -26,6 +26,8 @@ enum { STEP_SEGMENTS = 32, STEP_BYTES = 256 << 20 };
 /* Records count as late if they are kept this long after their timestamps have expired. */
 enum { LATE_MS = 3600000 };
 
+enum { FIRST_CHECK_US = 4000000 }; /* after the start */
+
 /* The limits of a log; -1: none. */
 struct keep {
     int64_t ms, bytes;
@@ -693,7 +695,10 @@ uint64_t broker_retention_tick(void *ctx)
 
 void broker_retention_start(struct broker *broker)
 {
-    broker_periodic_task_schedule(&broker->partitions->retention, next_us(broker));
+    /* Records whose marks a crash has lost count from the open, so its check cannot delete them. */
+    uint64_t soon_us = sti_now_us(broker->host) + FIRST_CHECK_US;
+    uint64_t due_us = next_us(broker);
+    broker_periodic_task_schedule(&broker->partitions->retention, MIN(soon_us, due_us));
 }
 
 void broker_retention_stop(struct broker *broker)

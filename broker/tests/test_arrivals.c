@@ -172,6 +172,25 @@ static void a_corrupted_note_keeps_records(void **state)
     START_AFTER(3, 1);
 }
 
+static void a_short_retention_waits_for_no_whole_interval_after_a_crash(void **state)
+{
+    struct fixture *fix = *state;
+
+    prepare(fix);
+    put(fix, 0);
+    FAKE_SET(fix->fm, note_status, STI_E_IO);
+    fix_stop(fix);
+    FAKE_SET(fix->fm, note_status, STI_OK);
+
+    fix->conf.defaults.retention_ms = 1000;
+    clock_move(2000);
+    fix_start(fix);
+    virtual_host_run(vh, 900000);
+    START_AFTER(0, 0);
+    virtual_host_run(vh, 4000000);
+    START_AFTER(0, 1);
+}
+
 static void a_note_that_failed_is_written_later(void **state)
 {
     struct fixture *fix = *state;
@@ -329,6 +348,7 @@ int main(void)
         TEST(records_from_before_the_upgrade_count_by_timestamps),
         TEST(a_lost_mark_does_not_look_like_an_upgrade),
         TEST(a_corrupted_note_keeps_records),
+        TEST(a_short_retention_waits_for_no_whole_interval_after_a_crash),
         TEST(a_note_that_failed_is_written_later),
         TEST(a_segment_has_one_mark),
         TEST(a_mark_does_not_cover_a_later_epoch),
