@@ -15,6 +15,7 @@
 #include "auth_acl.h"
 #include "lib/base/hash.h"
 #include "lib/base/principal.h"
+#include "streamit/gateway.h"
 
 #define BIT(operation) (1u << STI_OP_##operation)
 #define CONFIGS        (BIT(DESCRIBE_CONFIGS) | BIT(ALTER_CONFIGS))
@@ -38,6 +39,13 @@ struct verdict {
 static bool is_internal(int resource, const char *name)
 {
     return resource == STI_RESOURCE_TOPIC && sti_topic_is_internal(name);
+}
+
+/* True for the group of a plugin, or for a rule's prefix that covers only such groups. */
+static bool is_of_plugin(int resource, const char *name)
+{
+    return resource == STI_RESOURCE_GROUP &&
+           strncmp(name, STI_PLUGIN_GROUP_PREFIX, strlen(STI_PLUGIN_GROUP_PREFIX)) == 0;
 }
 
 /* ---- what a rule means --------------------------------------------------------------------- */
@@ -378,7 +386,8 @@ static bool rule_matches(const struct acl_rule *rule, const char *principal,
     return strcmp(rule->acl.principal, principal) == 0;
 }
 
-static void apply_rule(const struct acl_rule *rule, struct verdict *verdict)
+/* @param allowable  the operations that the rule can allow here */
+static void apply_rule(const struct acl_rule *rule, uint32_t allowable, struct verdict *verdict)
 {
     uint32_t bits = own_operations(&rule->acl), allowed_before = verdict->allowed;
 
@@ -386,7 +395,7 @@ static void apply_rule(const struct acl_rule *rule, struct verdict *verdict)
         verdict->denied |= bits;
         verdict->denied_by_marked |= rule->kafka ? bits : 0;
     } else {
-        verdict->allowed |= rule->own ? bits : bits & kafka_operations(&rule->acl);
+        verdict->allowed |= allowable & (rule->own ? bits : bits & kafka_operations(&rule->acl));
     }
 
     if (rule->full) {
@@ -427,7 +436,10 @@ static void collect(const struct acl_state *state, const char *principal,
             bool covers = rule->prefix ? rule->acl.deny || !internal : whole;
             if (covers && rule->len == len &&
                 rule_matches(rule, principal, address, resource, name, len)) {
-                apply_rule(rule, verdict);
+                /* A reset makes a plugin skip or repeat records, so a rule for * only shows it. */
+                bool only_shows =
+                    is_of_plugin(resource, name) && !is_of_plugin(resource, rule->acl.name);
+                apply_rule(rule, only_shows ? BIT(DESCRIBE) | BIT(DESCRIBE_CONFIGS) : ~0u, verdict);
             }
         }
         hash = hash32_bytes(hash, name + len, 1);
@@ -437,7 +449,7 @@ static void collect(const struct acl_state *state, const char *principal,
          rule = rule->next_deny) {
         if (rule_matches(rule, principal, address, resource, name, name_len) &&
             !is_internal(resource, rule->acl.name)) {
-            apply_rule(rule, verdict);
+            apply_rule(rule, ~0u, verdict);
         }
     }
 }

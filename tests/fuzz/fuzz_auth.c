@@ -194,6 +194,9 @@ static void authorize(const struct sti_acl *ask, const char *peer)
             matches(rule->name, ask->name)) {
             bool hidden = rule->resource == STI_RESOURCE_TOPIC &&
                           sti_topic_is_internal(ask->name) && strchr(rule->name, '*') != NULL;
+            hidden |= rule->resource == STI_RESOURCE_GROUP && matches("streamit.*", ask->name) &&
+                      !matches("streamit.*", rule->name) && ask->operation != STI_OP_DESCRIBE &&
+                      ask->operation != STI_OP_DESCRIBE_CONFIGS;
             denied |= rule->deny && names(rule, ask->operation);
             allowed |= state->rules[i].full && grants_in_kafka(rule, ask->operation);
             allowed |= !needs_full && !rule->deny && !hidden && grants(rule, ask->operation) &&
