@@ -399,6 +399,12 @@ static int apply_delete(struct catalog_image *next, const Streamit__Internal__De
         return unknown_topic(err);
     }
 
+    if (catalog_claimant(topic) != NULL && catalog_level_finalized(next, CATALOG_LEVEL_CLAIMS)) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "topic %.100s was claimed by the plugin %.60s in the meantime",
+                           topic->name, catalog_claimant(topic));
+    }
+
     struct catalog_topic draft = *topic;
     draft.deleted = next->index;
     draft.defaults = NULL; /* the defaults may be freed before the deleted topic is */

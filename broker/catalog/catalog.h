@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "broker/catalog/image.h"
+#include "streamit/auth.h"
 #include "streamit/metadata.h"
 
 struct ProtobufCMessage;
@@ -55,7 +56,8 @@ enum {
     CATALOG_LEVEL_NEXT_LEADER = 7,    /* a leader that gives up is followed by the next replica */
     CATALOG_LEVEL_SHARED_JOURNAL = 8, /* small appends share the sync of one journal */
     CATALOG_LEVEL_DEFAULT_SYNCS = 8,  /* elections rely on the default flush.policy */
-    CATALOG_LEVEL = 8                 /* the highest level that this release supports */
+    CATALOG_LEVEL_CLAIMS = 8, /* the deletion of a claimed topic is refused when it is applied */
+    CATALOG_LEVEL = 8         /* the highest level that this release supports */
 };
 
 /* True if the cluster has finalized `level`, so that its formats and rules may be used. */
@@ -378,6 +380,36 @@ static inline bool catalog_is_state_topic(const char *name)
 {
     return strcmp(name, CATALOG_OFFSETS_TOPIC) == 0 ||
            strcmp(name, CATALOG_TRANSACTIONS_TOPIC) == 0;
+}
+
+/* A plugin's claim is stored among the settings of its topic, under keys that are not in their
+ * table. So clients neither see nor copy them, and older releases keep them. */
+#define CATALOG_CLAIM        "claim"  /* the plugin's instance; "" after a release */
+#define CATALOG_CLAIM_PREFIX "claim." /* and the key of a setting: the value that it depends on */
+
+/* The instance of the plugin that has claimed a topic, or NULL. `topic` may be NULL. */
+static inline const char *catalog_claimant(const struct catalog_topic *topic)
+{
+    const char *instance = catalog_setting(topic, CATALOG_CLAIM, NULL);
+    return instance != NULL && instance[0] != '\0' ? instance : NULL;
+}
+
+/* True if a topic holds the state of the node or of a plugin. Its replicas follow the number of
+ * nodes. */
+static inline bool catalog_is_internal(const struct catalog_topic *topic)
+{
+    return sti_topic_is_internal(topic->name) || catalog_claimant(topic) != NULL;
+}
+
+/* True if a reassignment of any partition of a topic is in progress. */
+static inline bool catalog_is_moving(const struct catalog_topic *topic)
+{
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        if (topic->partitions[i].target > 0) {
+            return true;
+        }
+    }
+    return false;
 }
 
 enum { CATALOG_REPLICATION_DEFAULT = 3 };

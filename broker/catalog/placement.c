@@ -207,7 +207,7 @@ static bool plan_one(struct placer *placer, const struct catalog_selection *sele
         int32_t wanted = selection->replication > 0 ? selection->replication : (int32_t)p->count;
 
         /* An internal topic follows the number of brokers, so it does not prevent a removal. */
-        if (selection->excluded_node >= 0 && sti_topic_is_internal(p->topic->name)) {
+        if (selection->excluded_node >= 0 && catalog_is_internal(p->topic)) {
             const struct catalog_node *node = catalog_node(placer->image, selection->excluded_node);
             int32_t left = brokers(placer->image);
             if (node != NULL && is_broker(node)) {

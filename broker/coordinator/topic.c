@@ -12,11 +12,11 @@
 #include "broker/coordinator/state_topic.h"
 #include "broker/limits/limits.h"
 #include "broker/topics/admin.h"
+#include "broker/topics/claims.h"
 #include "lib/base/xalloc.h"
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 enum {
     SETTINGS = 7,
@@ -244,16 +244,6 @@ static void on_proposed(struct broker_proposal *commit, int status, const struct
     atomic_store(&STI_CONTAINER_OF(commit, struct state_topic, proposal)->proposing, false);
 }
 
-static int32_t brokers_up(const struct catalog_image *image)
-{
-    int32_t count = 0;
-    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        const struct catalog_node *node = image->nodes->nodes[i];
-        count += !node->fenced && !node->leaving && !node->controller_only;
-    }
-    return count;
-}
-
 /* The value that the topic itself has for a setting, or "". */
 static const char *own_value(const struct catalog_topic *topic, const char *key)
 {
@@ -285,31 +275,10 @@ static uint8_t *settings_command(struct broker *broker, const struct catalog_top
 static uint8_t *next_command(struct broker *broker, const struct catalog_image *image,
                              const struct catalog_topic *topic, size_t *len)
 {
-    int32_t up = brokers_up(image);
-    struct catalog_selection selection = {.topic = topic->name,
-                                          .partition = -1,
-                                          .replication = MIN(up, CATALOG_REPLICATION_DEFAULT),
-                                          .excluded_node = -1};
-    struct catalog_plan plan;
-    struct sti_err err;
-
-    for (int32_t i = 0; i < topic->partition_count; i++) {
-        if (topic->partitions[i].target > 0) {
-            return NULL; /* replicas are being moved */
-        }
-    }
-
-    if (topic->replication < selection.replication) {
-        /* These logs are small, so it is enough to avoid the disks that are nearly full. */
-        selection.space = broker_space_get(broker, BROKER_SPACE_DISKS);
-        uint8_t *command = catalog_plan(image, &selection, &plan, &err) == STI_OK && plan.count > 0
-                               ? catalog_encode_reassign(plan.moves, plan.count, len)
-                               : NULL;
-        broker_space_unref(selection.space);
-        free(plan.moves);
+    uint8_t *command = broker_more_replicas_command(broker, image, topic, len);
+    if (command != NULL || catalog_is_moving(topic)) {
         return command;
     }
-
     return settings_command(broker, topic, len);
 }
 

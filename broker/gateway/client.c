@@ -385,6 +385,9 @@ const struct sti_gateway broker_gateway_vtable = {
     .rewind = gateway_rewind,
     .resume_partition = gateway_resume_partition,
     .lag = gateway_lag,
+    .reserve_topic = gateway_reserve_topic,
+    .unreserve_topic = gateway_unreserve_topic,
+    .skipped_to = gateway_skipped_to,
 };
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */

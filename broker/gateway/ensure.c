@@ -1,7 +1,8 @@
 /* ensure.c -- makes sure that a topic exists as a client describes it.
  *
- *     look it up -> found: compare -> `ensured`
+ *     look it up -> found: compare -> claimed, or no plugin: `ensured`
  *         ^-------- missing: create, as an ordinary request of the client
+ *         ^-------- not claimed: propose the claim
  *
  * The result always comes from the comparison. So it does not matter which of several nodes has
  * created the topic, or whether a creation with an unknown outcome has succeeded.
@@ -9,22 +10,14 @@
 #include "broker/coordinator/coordinator.h"
 #include "broker/gateway/internal.h"
 #include "broker/topics/admin.h"
+#include "broker/topics/claims.h"
+#include "lib/base/principal.h"
 #include "lib/base/xalloc.h"
 
 enum { ENSURES_MAX = 16, SETTINGS_MAX = 64, VALUE_SIZE = 96 };
 
-struct ensure {
-    struct list_node node;
-    struct sti_gateway_client *client;
-    uint64_t tag, deadline_us;
-    struct gateway_backoff backoff;
-    struct sti_err cause; /* of the last attempt */
-    _Atomic bool is_busy; /* the broker owns `call` */
-    bool has_called;      /* `call` has, or will have, a result that is not handled yet */
-    bool is_reported;
-
-    struct sti_request request;
-    struct sti_topic_change call;
+/* The copy of a struct sti_gateway_topic. */
+struct description {
     int32_t partitions;
     char name[STI_TOPIC_NAME_MAX + 1];
 
@@ -34,24 +27,48 @@ struct ensure {
     const struct sti_config_entry *pointers[SETTINGS_MAX + 1];
 };
 
-static void ensure_free(struct ensure *ensure)
+struct ensure {
+    struct list_node node;
+    struct sti_gateway_client *client;
+    uint64_t tag, deadline_us;
+    struct gateway_backoff backoff;
+    struct sti_err cause; /* of the last attempt */
+    _Atomic bool is_busy; /* the broker owns `call`, or `proposal` */
+    bool has_called;      /* `call` has, or will have, a result that is not handled yet */
+    bool is_reported;
+
+    struct sti_request request;
+    struct sti_topic_change call;
+    struct broker_proposal proposal; /* of a claim; its result goes into `call` */
+    struct description topic;
+};
+
+struct sti_gateway_reservation {
+    struct broker *broker;
+    struct broker_claim claim;
+    struct description topic;
+    char instance[];
+};
+
+/* ---- descriptions --------------------------------------------------------------------------- */
+
+static void description_fini(struct description *description)
 {
-    for (uint32_t i = 0; i < ensure->setting_count; i++) {
-        free((void *)(uintptr_t)ensure->settings[i].key);
+    for (uint32_t i = 0; i < description->setting_count; i++) {
+        free((void *)(uintptr_t)description->settings[i].key);
     }
-    free(ensure);
 }
 
 /* Copy and check settings of the form KEY=VALUE. */
-static int settings_copy(struct ensure *ensure, const char *const *texts, struct sti_err *err)
+static int settings_copy(struct description *to, const char *const *texts, struct sti_err *err)
 {
     for (uint32_t i = 0; i <= SETTINGS_MAX; i++) {
-        ensure->pointers[i] = &ensure->settings[i];
+        to->pointers[i] = &to->settings[i];
     }
 
     for (; texts != NULL && *texts != NULL; texts++) {
         size_t key_len = strcspn(*texts, "=");
-        if ((*texts)[key_len] != '=' || ensure->setting_count == SETTINGS_MAX) {
+        if ((*texts)[key_len] != '=' || to->setting_count == SETTINGS_MAX) {
             return sti_err_set(
                 err, STI_E_INVALID_ARGUMENT,
                 "expected at most %d settings of the form KEY=VALUE, found \"%.80s\"", SETTINGS_MAX,
@@ -60,55 +77,109 @@ static int settings_copy(struct ensure *ensure, const char *const *texts, struct
 
         char *key = xcheck(strdup(*texts));
         key[key_len] = '\0';
-        ensure->settings[ensure->setting_count++] =
+        to->settings[to->setting_count++] =
             (struct sti_config_entry){.key = key, .value = key + key_len + 1};
     }
 
     const struct sti_topic_change draft = {.struct_size = sizeof draft,
-                                           .name = ensure->name,
-                                           .config = ensure->pointers,
-                                           .config_count = ensure->setting_count};
+                                           .name = to->name,
+                                           .config = to->pointers,
+                                           .config_count = to->setting_count};
     return broker_topic_settings_check(&draft, false, err);
 }
 
-static int topic_check(const struct sti_gateway_client *client,
-                       const struct sti_gateway_topic *topic, struct sti_err *err)
+/* Check and copy a topic into a zeroed description. After an error, nothing is left to free. */
+static int description_init(struct description *to, const struct sti_gateway_topic *topic,
+                            struct sti_err *err)
 {
+    struct sti_err cause = {0};
+
     if (topic->struct_size < sizeof *topic || topic->name == NULL || topic->partitions < 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a topic needs struct_size, a name, and 0 or more partitions");
     }
-    if (client->ensure_count == ENSURES_MAX) {
-        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                           "a client may wait for at most %d topics at a time", ENSURES_MAX);
+    int rc = broker_topic_name_check(topic->name, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return broker_topic_name_check(topic->name, err);
+
+    to->partitions = topic->partitions;
+    memcpy(to->name, topic->name, strlen(topic->name) + 1);
+    if (settings_copy(to, topic->settings, &cause) != STI_OK) {
+        description_fini(to);
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s", cause.msg);
+    }
+    return STI_OK;
+}
+
+static struct broker_claim claim_of(const struct description *topic, const char *instance)
+{
+    return (struct broker_claim){.instance = instance,
+                                 .name = topic->name,
+                                 .partitions = topic->partitions,
+                                 .setting_count = topic->setting_count,
+                                 .settings = topic->settings};
+}
+
+int gateway_reserve_topic(void *self, const char *instance, const struct sti_gateway_topic *topic,
+                          struct sti_gateway_reservation **out, struct sti_err *err)
+{
+    *out = NULL;
+    if (instance == NULL || instance[0] == '\0') {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a reservation needs the plugin's instance");
+    }
+
+    size_t size = strlen(instance) + 1;
+    struct sti_gateway_reservation *reservation = xcalloc(1, sizeof *reservation + size);
+    int rc = topic->name == NULL ? STI_OK : broker_topic_check_not_reserved(topic->name, err);
+    if (rc == STI_OK) {
+        rc = description_init(&reservation->topic, topic, err);
+    }
+    if (rc != STI_OK) {
+        free(reservation);
+        return rc;
+    }
+
+    memcpy(reservation->instance, instance, size);
+    reservation->broker = self;
+    reservation->claim = claim_of(&reservation->topic, reservation->instance);
+    broker_claim_reserve(self, &reservation->claim);
+    *out = reservation;
+    return STI_OK;
+}
+
+void gateway_unreserve_topic(struct sti_gateway_reservation *reservation)
+{
+    if (reservation != NULL) {
+        broker_claim_unreserve(reservation->broker, &reservation->claim);
+        description_fini(&reservation->topic);
+        free(reservation);
+    }
 }
 
 int gateway_ensure_topic(struct sti_gateway_client *client, const struct sti_gateway_topic *topic,
                          uint64_t tag, struct sti_err *err)
 {
     int rc = gateway_check_alive(client, err);
-    if (rc == STI_OK) {
-        rc = topic_check(client, topic, err);
-    }
     if (rc != STI_OK) {
         return rc;
     }
+    if (client->ensure_count == ENSURES_MAX) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "a client may wait for at most %d topics at a time", ENSURES_MAX);
+    }
 
     struct ensure *ensure = xcalloc(1, sizeof *ensure);
+    rc = description_init(&ensure->topic, topic, err);
+    if (rc != STI_OK) {
+        free(ensure);
+        return rc;
+    }
+
     ensure->client = client;
     ensure->tag = tag;
     ensure->deadline_us = sti_now_us(client->broker->host) + client->timeout_us;
-    ensure->partitions = topic->partitions;
-    memcpy(ensure->name, topic->name, strlen(topic->name) + 1);
-
-    struct sti_err cause = {0};
-    if (settings_copy(ensure, topic->settings, &cause) != STI_OK) {
-        ensure_free(ensure);
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s", cause.msg);
-    }
-
     list_push_back(&client->ensures, &ensure->node);
     client->ensure_count++;
     gateway_wake(client);
@@ -127,7 +198,7 @@ static void difference_add(const struct ensure *ensure, const char *what, const 
 
     bool is_first = err->code == STI_OK;
     if (is_first) {
-        (void)sti_err_set(err, STI_E_PRECONDITION, "topic %.100s has", ensure->name);
+        (void)sti_err_set(err, STI_E_PRECONDITION, "topic %.100s has", ensure->topic.name);
     }
 
     size_t len = strlen(err->msg);
@@ -145,15 +216,15 @@ static int topic_compare(const struct ensure *ensure, const struct catalog_topic
     char found[VALUE_SIZE], wanted[VALUE_SIZE];
 
     sti_err_clear(err);
-    if (ensure->partitions != 0) {
+    if (ensure->topic.partitions != 0) {
         (void)snprintf(found, sizeof found, "%d", topic->partition_count);
-        (void)snprintf(wanted, sizeof wanted, "%d", ensure->partitions);
+        (void)snprintf(wanted, sizeof wanted, "%d", ensure->topic.partitions);
         difference_add(ensure, "partitions", found, wanted, err);
     }
 
-    for (uint32_t i = 0; i < ensure->setting_count; i++) {
-        const struct catalog_setting setting = {.key = ensure->settings[i].key,
-                                                .value = ensure->settings[i].value};
+    for (uint32_t i = 0; i < ensure->topic.setting_count; i++) {
+        const struct catalog_setting setting = {.key = ensure->topic.settings[i].key,
+                                                .value = ensure->topic.settings[i].value};
         const struct catalog_topic draft = {
             .replication = topic->replication, .setting_count = 1, .settings = &setting};
 
@@ -166,28 +237,39 @@ static int topic_compare(const struct ensure *ensure, const struct catalog_topic
 
 /* ---- creating ------------------------------------------------------------------------------- */
 
-static void on_created(struct sti_topic_change *call)
+static void call_begin(struct ensure *ensure)
 {
-    struct ensure *ensure = call->user;
+    ensure->has_called = true;
+    atomic_store(&ensure->is_busy, true);
+    gateway_work_begin(ensure->client);
+}
+
+static void call_done(struct ensure *ensure)
+{
     struct sti_gateway_client *client = ensure->client;
 
     atomic_store(&ensure->is_busy, false);
     gateway_work_end(client);
 }
 
+static void on_created(struct sti_topic_change *call)
+{
+    call_done(call->user);
+}
+
 /* Choose the storage as for an internal topic, unless the client has named one.
  * @return the number of settings for the creation */
 static uint32_t storage_add(struct ensure *ensure)
 {
-    for (uint32_t i = 0; i < ensure->setting_count; i++) {
-        if (strcmp(ensure->settings[i].key, "storage") == 0) {
-            return ensure->setting_count;
+    for (uint32_t i = 0; i < ensure->topic.setting_count; i++) {
+        if (strcmp(ensure->topic.settings[i].key, "storage") == 0) {
+            return ensure->topic.setting_count;
         }
     }
 
-    ensure->settings[ensure->setting_count] = (struct sti_config_entry){
+    ensure->topic.settings[ensure->topic.setting_count] = (struct sti_config_entry){
         .key = "storage", .value = state_topic_choose_storage(ensure->client->broker)};
-    return ensure->setting_count + 1;
+    return ensure->topic.setting_count + 1;
 }
 
 static void creation_start(struct ensure *ensure, int32_t replication)
@@ -197,21 +279,18 @@ static void creation_start(struct ensure *ensure, int32_t replication)
 
     ensure->request = client->request;
     ensure->request.received_us = client->now_us;
-    ensure->call =
-        (struct sti_topic_change){.struct_size = sizeof ensure->call,
-                                  .partitions = ensure->partitions == 0 ? -1 : ensure->partitions,
-                                  .replication = replication,
-                                  .request = &ensure->request,
-                                  .name = ensure->name,
-                                  .config = ensure->pointers,
-                                  .config_count = storage_add(ensure),
-                                  .done = on_created,
-                                  .user = ensure};
+    ensure->call = (struct sti_topic_change){
+        .struct_size = sizeof ensure->call,
+        .partitions = ensure->topic.partitions == 0 ? -1 : ensure->topic.partitions,
+        .replication = replication,
+        .request = &ensure->request,
+        .name = ensure->topic.name,
+        .config = ensure->topic.pointers,
+        .config_count = storage_add(ensure),
+        .done = on_created,
+        .user = ensure};
 
-    ensure->has_called = true;
-    atomic_store(&ensure->is_busy, true);
-    gateway_work_begin(client);
-
+    call_begin(ensure);
     int rc = broker_create_topic(client->broker, &ensure->call, &err);
     if (rc != STI_OK) {
         ensure->call.status = rc;
@@ -220,8 +299,32 @@ static void creation_start(struct ensure *ensure, int32_t replication)
     }
 }
 
-/* Compare the topic, or begin to create it. An error is in ensure->cause.
- * @return STI_E_WOULD_BLOCK if a creation has begun */
+static void on_claimed(struct broker_proposal *proposal, int status, const struct sti_err *err)
+{
+    struct ensure *ensure = STI_CONTAINER_OF(proposal, struct ensure, proposal);
+
+    /* Whatever has kept the claim from being stored, the next attempt looks at the topic again. */
+    ensure->call = (struct sti_topic_change){
+        .status = status == STI_OK ? STI_OK : STI_E_UNAVAILABLE, .err = *err};
+    call_done(ensure);
+}
+
+/* The command that claims a topic for the client, or NULL if none is needed. */
+static uint8_t *claim_command(const struct ensure *ensure, const struct catalog_image *image,
+                              const struct catalog_topic *topic, size_t *len)
+{
+    const struct sti_gateway_client *client = ensure->client;
+    if (client->scope == NULL || (client->scope->rights & STI_RIGHT_CREATE) == 0) {
+        return NULL;
+    }
+
+    const struct broker_claim claim =
+        claim_of(&ensure->topic, client->principal + strlen(PRINCIPAL_PLUGIN));
+    return broker_claim_command(client->broker, image, topic, &claim, len);
+}
+
+/* Compare the topic, or begin to create or claim it. An error is in ensure->cause.
+ * @return STI_E_WOULD_BLOCK if a creation or a claim has begun */
 static int attempt(struct ensure *ensure)
 {
     struct sti_gateway_client *client = ensure->client;
@@ -230,19 +333,29 @@ static int attempt(struct ensure *ensure)
 
     int rc = broker_node_check_serving(broker, err);
     if (rc == STI_OK) {
-        rc = gateway_authorize(client, STI_OP_DESCRIBE_CONFIGS, ensure->name, err);
+        rc = gateway_authorize(client, STI_OP_DESCRIBE_CONFIGS, ensure->topic.name, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
 
     const struct catalog_image *image = catalog_get(broker->catalog);
-    const struct catalog_topic *topic = catalog_find(image, ensure->name);
+    const struct catalog_topic *topic = catalog_find(image, ensure->topic.name);
     bool exists = topic != NULL;
     int32_t replication = broker_topic_default_replication(broker, image);
     rc = exists ? topic_compare(ensure, topic, err)
-                : gateway_scope_check(client, STI_OP_CREATE, ensure->name, err);
+                : gateway_scope_check(client, STI_OP_CREATE, ensure->topic.name, err);
+
+    size_t len = 0;
+    uint8_t *claim = exists && rc == STI_OK ? claim_command(ensure, image, topic, &len) : NULL;
     catalog_unref(image);
+
+    if (claim != NULL) {
+        call_begin(ensure);
+        ensure->proposal.done = on_claimed;
+        broker_propose(broker, &ensure->proposal, STI_PROPOSAL_FREES_SPACE, claim, len);
+        return STI_E_WOULD_BLOCK;
+    }
     if (exists || rc != STI_OK) {
         return rc;
     }
@@ -251,8 +364,8 @@ static int attempt(struct ensure *ensure)
     return STI_E_WOULD_BLOCK;
 }
 
-/* Handle the result of a creation. @return STI_OK if another attempt follows */
-static int creation_end(struct ensure *ensure)
+/* Handle the result of a creation or a claim. @return STI_OK if another attempt follows */
+static int call_end(struct ensure *ensure)
 {
     int status = ensure->call.status;
 
@@ -272,7 +385,7 @@ static bool ensure_continue(struct ensure *ensure)
     struct sti_gateway_client *client = ensure->client;
     bool is_idle = client->account != NULL && !atomic_load(&ensure->is_busy);
 
-    if (is_idle && ensure->has_called && creation_end(ensure) != STI_OK) {
+    if (is_idle && ensure->has_called && call_end(ensure) != STI_OK) {
         return true;
     }
 
@@ -293,7 +406,7 @@ static bool ensure_continue(struct ensure *ensure)
 
     const struct sti_err cause = ensure->cause;
     (void)sti_err_set(&ensure->cause, STI_E_TIMED_OUT,
-                      "topic %.60s was not created in time%s%.150s", ensure->name,
+                      "topic %.60s was not created in time%s%.150s", ensure->topic.name,
                       cause.code == STI_OK ? "" : ": ", cause.msg);
     return true;
 }
@@ -323,7 +436,8 @@ void gateway_ensures_poll(struct sti_gateway_client *client)
         if (!atomic_load(&ensure->is_busy)) {
             list_remove(&ensure->node);
             client->ensure_count--;
-            ensure_free(ensure);
+            description_fini(&ensure->topic);
+            free(ensure);
         }
     }
 }

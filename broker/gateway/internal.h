@@ -161,6 +161,7 @@ struct gateway_position {
     int32_t partition;
     int32_t last_epoch; /* of the batch before `offset`, or -1 */
     int64_t offset;     /* of the next record to deliver, or STI_FROM_END */
+    int64_t skipped_to; /* see sti_gateway.skipped_to */
     bool is_chosen;     /* the client has named the offset, and no read has confirmed it */
     bool must_read;     /* even if the tail shows nothing new */
     struct gateway_backoff backoff;
@@ -332,6 +333,7 @@ void gateway_read_abandon(struct gateway_position *position);
 int gateway_sync(struct sti_gateway_client *client, uint64_t tag, uint64_t sync_tag,
                  struct sti_err *err);
 int64_t gateway_position(struct sti_gateway_client *client, uint64_t tag, int32_t partition);
+int64_t gateway_skipped_to(struct sti_gateway_client *client, uint64_t tag, int32_t partition);
 /* True if a sync is newer than the last comparison of its subscription with the cluster state. */
 static inline bool gateway_syncs_need_refresh(const struct gateway_subscription *subscription)
 {
@@ -355,6 +357,10 @@ void gateway_syncs_end(struct sti_gateway_client *client, struct gateway_subscri
 
 /* ---- ensure.c ------------------------------------------------------------------------------- */
 
+/* Implement sti_gateway.reserve_topic and unreserve_topic. */
+int gateway_reserve_topic(void *self, const char *instance, const struct sti_gateway_topic *topic,
+                          struct sti_gateway_reservation **out, struct sti_err *err);
+void gateway_unreserve_topic(struct sti_gateway_reservation *reservation);
 /* Implements sti_gateway.ensure_topic. */
 int gateway_ensure_topic(struct sti_gateway_client *client, const struct sti_gateway_topic *topic,
                          uint64_t tag, struct sti_err *err);

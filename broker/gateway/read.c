@@ -237,6 +237,7 @@ static int position_update(struct gateway_position *position, const struct forwa
     }
     if (result->status == STI_E_OFFSET_OUT_OF_RANGE && (is_deleted || !position->is_chosen)) {
         int64_t nearest = is_deleted ? result->start : result->end;
+        position->skipped_to = is_deleted ? result->start : position->skipped_to;
         position->offset = nearest >= 0 ? nearest : position->offset;
         position->last_epoch = -1;
         return STI_OK;

@@ -52,19 +52,33 @@ int gateway_sync(struct sti_gateway_client *client, uint64_t tag, uint64_t sync_
     return STI_OK;
 }
 
-int64_t gateway_position(struct sti_gateway_client *client, uint64_t tag, int32_t partition)
+/* NULL if the subscription has a pattern, or no such partition. */
+static const struct gateway_position *position_find(struct sti_gateway_client *client, uint64_t tag,
+                                                    int32_t partition)
 {
     const struct gateway_subscription *subscription = gateway_subscription_find(client, tag);
     if (subscription == NULL || subscription->pattern != NULL) {
-        return -1;
+        return NULL;
     }
 
     LIST_FOR_EACH (position, &client->positions, struct gateway_position, node) {
         if (position->subscription == subscription && position->partition == partition) {
-            return MAX(position->offset, -1);
+            return position;
         }
     }
-    return -1;
+    return NULL;
+}
+
+int64_t gateway_position(struct sti_gateway_client *client, uint64_t tag, int32_t partition)
+{
+    const struct gateway_position *position = position_find(client, tag, partition);
+    return position == NULL ? -1 : MAX(position->offset, -1);
+}
+
+int64_t gateway_skipped_to(struct sti_gateway_client *client, uint64_t tag, int32_t partition)
+{
+    const struct gateway_position *position = position_find(client, tag, partition);
+    return position == NULL ? 0 : position->skipped_to;
 }
 
 /* ---- positions ------------------------------------------------------------------------------ */

@@ -8,7 +8,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "broker/catalog/image.h"
+#include "broker/catalog/topic_config.h"
 #include "broker/limits/identities.h"
 #include "broker/limits/limits.h"
 #include "lib/base/principal.h"
@@ -153,6 +153,12 @@ int broker_authenticate(void *self, const struct sti_credentials *credentials, c
     return rc;
 }
 
+static bool is_named_for_plugin(const char *topic)
+{
+    return topic[0] == '_' &&
+           strncmp(topic, STI_PLUGIN_TOPIC_PREFIX, strlen(STI_PLUGIN_TOPIC_PREFIX)) == 0;
+}
+
 /* True if the records of a topic belong to a plugin, and this request must not use them. This also
  * holds without an auth plugin, because a write would go around the validators of other topics. */
 static bool is_private(const struct broker *broker, const struct sti_request *request,
@@ -162,9 +168,7 @@ static bool is_private(const struct broker *broker, const struct sti_request *re
 
     bool uses_records =
         resource == STI_RESOURCE_TOPIC && (operation == STI_OP_READ || operation == STI_OP_WRITE);
-    if (!uses_records || name[0] != '_' ||
-        strncmp(name, STI_PLUGIN_TOPIC_PREFIX, prefix_len) != 0 ||
-        request == &broker_internal_request) {
+    if (!uses_records || !is_named_for_plugin(name) || request == &broker_internal_request) {
         return false;
     }
 
@@ -204,6 +208,31 @@ static bool is_for_plugins(int operation, int resource, const char *name)
             operation == STI_OP_DESCRIBE_CONFIGS);
 }
 
+/* True if an operation could damage the state of a plugin. A rule for * is not meant for that, but
+ * the auth plugin knows no claims. So the client must also be allowed to alter the cluster. */
+static bool is_for_operators(struct broker *broker, int operation, const char *name)
+{
+    bool manages = operation == STI_OP_DELETE || operation == STI_OP_ALTER ||
+                   operation == STI_OP_ALTER_CONFIGS;
+    if (is_named_for_plugin(name)) {
+        return manages || operation == STI_OP_CREATE;
+    }
+
+    /* The first character spares the writes of users' topics the lookup. */
+    if (!manages && (operation != STI_OP_WRITE || name[0] != '_')) {
+        return false;
+    }
+
+    /* In another mode, an outside registry or a mirror writes to _schemas. */
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, name);
+    const char *mode = catalog_setting(topic, TOPIC_CONFIG_APPEND_MODE, NULL);
+    bool is_guarded = catalog_claimant(topic) != NULL &&
+                      (manages || (mode != NULL && strcmp(mode, "conditional") == 0));
+    catalog_unref(image);
+    return is_guarded;
+}
+
 static bool decide(struct broker *broker, const struct sti_request *request, int operation,
                    int resource, const char *name, struct sti_err *cause)
 {
@@ -234,6 +263,12 @@ static bool decide(struct broker *broker, const struct sti_request *request, int
         if ((auth->vtable->caps & STI_AUTH_PLUGINS) == 0) {
             return true;
         }
+    } else if (resource == STI_RESOURCE_TOPIC && is_for_operators(broker, operation, name) &&
+               sti_auth_of(auth)->authorize(auth->self, request, STI_OP_ALTER, STI_RESOURCE_CLUSTER,
+                                            "", cause) != STI_OK) {
+        (void)sti_err_set(cause, STI_E_PERMISSION_DENIED,
+                          "the topic belongs to a plugin, so this also needs alter on the cluster");
+        return false;
     }
 
     int rc = sti_auth_of(auth)->authorize(auth->self, request, operation, resource, name, cause);

@@ -29,6 +29,7 @@
 #include "broker/partition/remote/remote.h"
 #include "broker/requests/await.h"
 #include "broker/tiering/tiering.h"
+#include "broker/topics/claims.h"
 #include "lib/base/xalloc.h"
 #include "lib/limits/resource_pool.h"
 
@@ -579,7 +580,7 @@ static struct broker_partition *authorized_partition(struct broker_list_offsets 
     o->authorized = MAX(o->authorized, o->next + 1);
 
     if (entry->status == STI_OK && o->deletes) {
-        entry->status = broker_topic_check_not_reserved(topic, &entry->err);
+        entry->status = broker_claim_check_deletion(o->broker, topic, "its records", &entry->err);
     }
     if (entry->status == STI_OK) {
         entry->status =

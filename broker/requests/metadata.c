@@ -315,7 +315,8 @@ static void show_topic(const struct metadata_call *m, const struct catalog_topic
         .struct_size = sizeof out,
         .name = topic->name,
         .partition_count = (uint32_t)topic->partition_count,
-        .operations = permitted(m, m->call->topic_operations, STI_RESOURCE_TOPIC, topic->name)};
+        .operations = permitted(m, m->call->topic_operations, STI_RESOURCE_TOPIC, topic->name),
+        .is_internal = catalog_is_internal(topic)};
 
     memcpy(out.topic_id, topic->id, sizeof out.topic_id);
     m->call->topic(m->call, &out);

@@ -1632,8 +1632,9 @@ static void test_a_topic_is_created_once_and_then_compared(void **state)
     assert_events(b, 1, "1=PRECONDITION ");
 
     assert_int_equal(ensure(b, 2, "t", 0, TEXTS("append.mode=any")), STI_OK);
+    assert_events(b, 100, "topic2:OK ");
     assert_int_equal(ensure(b, 3, "t", 1, TEXTS("append.mode=conditional")), STI_OK);
-    assert_events(b, 1, "topic2:OK topic3:PRECONDITION ");
+    assert_events(b, 1, "topic3:PRECONDITION ");
     assert_string_equal(
         b->err.msg,
         "topic t has partitions=2 instead of 1, append.mode=any instead of conditional");
@@ -1641,6 +1642,72 @@ static void test_a_topic_is_created_once_and_then_compared(void **state)
     assert_int_equal(ensure(b, 4, "large", INT32_MAX, NULL), STI_OK);
     virtual_host_run(vh, 1000);
     assert_true(b->err.code != STI_OK && strstr(b->err.msg, "partitions") != NULL);
+}
+
+static void test_a_claimed_topic_is_guarded_until_its_release(void **state)
+{
+    struct fixture *fix = *state;
+    const char *const *settings = TEXTS("append.mode=any", "retention.ms=-1");
+
+    assert_int_equal(ensure(a, 1, "plain", 1, settings), STI_OK);
+    assert_events(a, 100, "topic1:OK ");
+    assert_int_equal(fix_delete(fix, "plain"), STI_OK); /* a client claims nothing */
+
+    assert_int_equal(plugin_open(fix, b, ALL_RIGHTS, "state", NULL), STI_OK);
+    assert_int_equal(ensure(b, 1, "state", 1, settings), STI_OK);
+    assert_events(b, 100, "topic1:OK ");
+    assert_int_equal(fix_delete(fix, "state"), STI_E_PRECONDITION);
+    assert_int_equal(fix_alter(fix, "state", 2, NULL, NULL), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(fix_alter(fix, "state", -1, "retention.ms", "1"), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(fix_alter(fix, "state", -1, "append.mode", NULL), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(fix_alter(fix, "state", -1, CATALOG_CLAIM, "x"), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(fix_alter(fix, "state", -1, "segment.ms", "5000"), STI_OK);
+
+    assert_int_equal(fix_alter(fix, "state", -1, CATALOG_CLAIM, NULL), STI_OK);
+    assert_int_equal(fix_alter(fix, "state", -1, "append.mode", NULL), STI_OK);
+    assert_int_equal(ensure(b, 2, "state", 1, settings), STI_OK);
+    assert_events(b, 100, "topic2:OK ");
+    assert_int_equal(fix_delete(fix, "state"), STI_E_PRECONDITION);
+
+    assert_int_equal(fix_alter(fix, "state", -1, CATALOG_CLAIM, NULL), STI_OK);
+    assert_int_equal(fix_delete(fix, "state"), STI_OK);
+}
+
+static void on_verdict(struct broker_proposal *proposal, int status, const struct sti_err *err)
+{
+    (void)proposal, (void)err;
+    b->err.code = status;
+}
+
+static void test_a_reserved_topic_is_claimed_as_it_is(void **state)
+{
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    const struct sti_gateway_topic topic = {sizeof topic, 1, "state", TEXTS("retention.ms=-1")};
+    struct sti_gateway_reservation *reservation;
+
+    fix->conf.topics.auto_create_topics = true;
+    assert_int_equal(gateway->reserve_topic(broker, "store", &topic, &reservation, NULL), STI_OK);
+    PUBLISH(a, 1, "state", 0, NULL, 1);
+    assert_events(a, 1000, "1=UNKNOWN_TOPIC ");
+
+    assert_int_equal(fix_create(fix, "state", 1, "retention.ms", "5000"), STI_OK);
+    virtual_host_run(vh, 1000000);
+    gateway->unreserve_topic(reservation);
+    assert_int_equal(fix_delete(fix, "state"), STI_E_PRECONDITION);
+    assert_int_equal(fix_alter(fix, "state", -1, "retention.ms", "6000"), STI_OK);
+    assert_int_equal(fix_alter(fix, "state", -1, "retention.ms", "-1"), STI_OK);
+    assert_int_equal(fix_alter(fix, "state", -1, "retention.ms", "6000"), STI_E_INVALID_ARGUMENT);
+
+    /* This deletion was checked by a node that did not know the claim yet. */
+    struct broker_proposal deletion = {.done = on_verdict};
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    size_t len;
+    uint8_t *command = catalog_encode_delete(catalog_find(image, "state")->id, &len);
+    catalog_unref(image);
+    broker_propose(broker, &deletion, 0, command, len);
+    virtual_host_run(vh, 1000000);
+    assert_int_equal(b->err.code, STI_E_PRECONDITION);
 }
 
 static void test_ensure_topic_has_limits_and_a_timeout(void **state)
@@ -1780,6 +1847,8 @@ int main(void)
         HERE(test_no_client_becomes_a_plugin),
         BOTH(test_only_a_quota_that_names_a_plugin_limits_it),
         HERE(test_a_topic_is_created_once_and_then_compared),
+        HERE(test_a_claimed_topic_is_guarded_until_its_release),
+        HERE(test_a_reserved_topic_is_claimed_as_it_is),
         HERE(test_ensure_topic_has_limits_and_a_timeout),
         HERE(test_a_plugin_asks_for_the_rights_of_a_client),
     };

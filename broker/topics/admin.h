@@ -43,8 +43,8 @@ struct broker_settings {
      * their production settings, so values that concern only replication are always accepted. */
     bool is_kafka_on_one_node;
 
-    struct catalog_setting
-        bases[TOPIC_SETTINGS_MAX]; /* the old values of lists that are extended or reduced */
+    /* The old values of lists that are extended or reduced, and of the claim. */
+    struct catalog_setting bases[TOPIC_SETTINGS_MAX];
     struct catalog_setting entries[TOPIC_SETTINGS_MAX + 2]; /* a creation may add two */
     char texts[][TOPIC_CONFIG_VALUE_MAX + 1];               /* the values of the entries */
 };

@@ -1,9 +1,11 @@
-/* alter.c -- checks and proposes new partitions, changed settings, and the cluster's defaults. */
+/* alter.c -- checks and proposes new partitions, changed settings, the cluster's defaults, and the
+ * release of a plugin's topic. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #include "broker/topics/admin.h"
+#include "broker/topics/claims.h"
 #include "lib/base/xalloc.h"
 
 /* What an alteration needs to know of its topic. */
@@ -112,7 +114,13 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
     topic_config_of(broker->defaults, &draft, &values);
     topic_config_of(broker->defaults, catalog, &before);
 
-    int rc =
+    int rc = broker_claim_check_alteration(broker, call, catalog, &draft, err);
+    if (rc != STI_OK) {
+        free(merged);
+        return rc;
+    }
+
+    rc =
         topic_config_check_combination(settings->entries, settings->count, replicas_fewest(catalog),
                                        settings->is_kafka_on_one_node, &values, err);
     if (rc == STI_OK) {
@@ -341,9 +349,60 @@ static bool only_moves(const struct sti_topic_change *call, const char *caller)
            strcmp(call->config[0]->key, "storage") == 0;
 }
 
+/* True for `streamit topic release`. Kafka's tools reset keys that they do not know, so they cannot
+ * ask for it. */
+static bool releases(const struct sti_topic_change *call)
+{
+    return (call->flags & (STI_TOPIC_LENIENT | STI_TOPIC_DEFAULTS)) == 0 &&
+           call->partitions == -1 && call->config_count == 1 &&
+           strcmp(call->config[0]->key, CATALOG_CLAIM) == 0 && call->config[0]->value == NULL;
+}
+
+static int release_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
+                       struct sti_err *err)
+{
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, call->name);
+    int rc = STI_OK;
+
+    if (topic == NULL) {
+        rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->name);
+    } else if (catalog_setting(topic, CATALOG_CLAIM, NULL) == NULL) {
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "no plugin has claimed topic %.200s",
+                         call->name);
+    } else if ((call->flags & STI_TOPIC_VALIDATE_ONLY) != 0) {
+        broker_topic_call_respond(call, STI_OK, NULL);
+    } else {
+        size_t len = 0;
+        uint8_t *command = broker_release_command(topic, &len);
+        const struct broker_quota_charge quota_charge = {caller, topic->partition_count};
+        rc = broker_change_propose(broker, call, topic->id, command, len, quota_charge,
+                                   BROKER_CHANGE_SETTINGS, (struct broker_growth){0}, err);
+    }
+
+    catalog_unref(image);
+    return rc;
+}
+
+/* Have the command refused, and the call repeated, if a plugin claims the topic after `image`. */
+static void claim_expect(const struct catalog_image *image, const char *name,
+                         struct broker_settings *settings)
+{
+    const struct catalog_topic *topic = catalog_find(image, name);
+
+    if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_SETTINGS)) {
+        settings->bases[settings->base_count++] =
+            (struct catalog_setting){CATALOG_CLAIM, catalog_setting(topic, CATALOG_CLAIM, NULL)};
+    }
+}
+
 static int alter_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
                      struct sti_err *err)
 {
+    if (releases(call)) {
+        return release_run(broker, call, caller, err);
+    }
+
     struct broker_settings *settings = NULL;
     struct target target = {.replication = 1, .min_insync = 1};
     const struct catalog_image *image = catalog_get(broker->catalog);
@@ -355,6 +414,7 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, const
         rc = broker_topic_settings_prepare(broker, image, call, true, caller, &settings, err);
     }
     if (rc == STI_OK) {
+        claim_expect(image, call->name, settings);
         rc = alter_check(broker, call, caller, settings, &target, err);
     }
 

@@ -27,6 +27,7 @@
 #include "broker/partition/remote/remote.h"
 #include "broker/recovery/recovery.h"
 #include "broker/topics/admin.h"
+#include "broker/topics/claims.h"
 #include "broker/topics/validators.h"
 #include "broker/users/users.h"
 #include "lib/base/buffer.h"
@@ -474,12 +475,13 @@ static void partition_alter(struct broker_topic *topic, const struct catalog_top
 
 /* ---- what a command changes ----------------------------------------------------------------- */
 
-/* Look for missing validators again, if a new, altered or deleted topic names one. */
-static void validator_note(struct broker *broker, const struct catalog_topic *topic)
+/* Tell those of a new, altered or deleted topic that watch its validator or its claim. */
+static void watchers_tell(struct broker *broker, const struct catalog_topic *topic)
 {
     if (catalog_setting(topic, TOPIC_CONFIG_VALIDATOR, NULL) != NULL) {
         broker_validators_schedule_report(broker);
     }
+    broker_claims_note(broker, topic);
 }
 
 /* @param undone  the tail of topics->undone that contains all deleted topics */
@@ -491,7 +493,7 @@ static void topic_add_local(struct broker *broker, const struct catalog_topic *f
     broker_local_of(topic)->waits_for_name = name_is_closing(undone, from->name);
     topic_extend(topic, from, broker->topics->booted && has_backlog(broker, topic->client_key));
     broker_topic_metrics_add(broker, topic, from->owner);
-    validator_note(broker, from);
+    watchers_tell(broker, from);
     topic_open(topic, 0, urgent);
 
     for (int32_t i = 0; !urgent && i < topic->partition_count; i++) {
@@ -521,8 +523,8 @@ static void topic_alter(struct broker *broker, const struct catalog_topic *befor
     }
 
     if (before->altered != after->altered || before->replication != after->replication) {
-        validator_note(broker, before);
-        validator_note(broker, after);
+        watchers_tell(broker, before);
+        watchers_tell(broker, after);
         config_of(broker, after, &values);
 
         for (int32_t i = 0; i < old_count; i++) {
@@ -549,7 +551,7 @@ static void topic_drop(struct broker *broker, const struct catalog_topic *from)
     topic_set_postponed(topic, 0);
     sti_err_clear(&topic->first_failure);
     broker_topic_metrics_remove(broker, topic);
-    validator_note(broker, from);
+    watchers_tell(broker, from);
     topic_close(topic, true);
 
     if (topic->pending > 0) {
@@ -1025,6 +1027,7 @@ void broker_topics_drain(struct broker *broker)
     broker_periodic_task_stop(&broker->topics->recheck);
     broker_periodic_task_stop(&broker->topics->note_task);
     broker_periodic_task_stop(&broker->topics->validators_task);
+    broker_periodic_task_stop(&broker->topics->claims.task);
     drain_partitions(broker);
 }
 

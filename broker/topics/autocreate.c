@@ -7,7 +7,7 @@
  * Concurrent requests for a topic create it once. At most broker.auto_create_parallel topics are
  * created at a time, and half as many for a limited client (limits.c). The usual limits on topics
  * and partitions apply. An internal topic is created only if a client asks for that, and then with
- * its own settings.
+ * its own settings. The topic of a plugin is left to that plugin.
  *
  * Without the option, the log and `streamit doctor` name the topics that it would have created.
  */
@@ -15,6 +15,7 @@
 #include <string.h>
 
 #include "broker/topics/admin.h"
+#include "broker/topics/claims.h"
 #include "lib/base/siphash.h"
 #include "lib/base/xalloc.h"
 
@@ -143,6 +144,12 @@ static int auto_create(struct broker *broker, const struct sti_request *request,
                            name);
     }
 
+    if (broker_claim_is_reserved(broker, name)) {
+        return sti_err_set(
+            err, STI_E_UNKNOWN_TOPIC,
+            "topic %.150s does not exist, and its plugin creates it when it is needed", name);
+    }
+
     rc = broker_authorize(broker, request, STI_OP_CREATE, name, err);
     if (rc != STI_OK) {
         return rc;
@@ -269,7 +276,7 @@ static struct broker_wanted_topic *wanted_slot(struct broker_topics *topics, con
 
 void broker_missing_topics_note(struct broker *broker, const char *name, uint64_t now_us)
 {
-    if (sti_topic_is_internal(name)) {
+    if (sti_topic_is_internal(name) || broker_claim_is_reserved(broker, name)) {
         return; /* the node creates it when it is needed */
     }
 

@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "broker/topics/admin.h"
+#include "broker/topics/claims.h"
 
 static int delete_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
                       struct sti_err *err)
@@ -12,7 +13,7 @@ static int delete_run(struct broker *broker, struct sti_topic_change *call, cons
                            "broker.delete_topics = true");
     }
 
-    int rc = broker_topic_check_not_reserved(call->name, err);
+    int rc = broker_claim_check_deletion(broker, call->name, "it", err);
     if (rc != STI_OK) {
         return rc;
     }

@@ -1,5 +1,6 @@
 /* topics.c -- initializes and destroys the state of this folder. */
 #include "broker/topics/admin.h"
+#include "broker/topics/claims.h"
 #include "broker/topics/validators.h"
 
 void broker_topics_init(struct broker *broker, const void *conf)
@@ -17,6 +18,7 @@ void broker_topics_init(struct broker *broker, const void *conf)
     broker_periodic_task_init(&topics->validators_task, broker->host, broker_validators_report,
                               broker);
     broker_owners_init(broker);
+    broker_claims_init(broker);
 }
 
 void broker_topics_fini(struct broker *broker)
@@ -29,5 +31,6 @@ void broker_topics_fini(struct broker *broker)
     broker_topic_metrics_fini(&broker->topics->series);
     broker_orphans_fini(broker);
     broker_owners_fini(broker);
+    broker_claims_fini(broker);
     pthread_mutex_destroy(&broker->topics->wanted_mu);
 }

@@ -3,6 +3,7 @@
 #define STREAMIT_BROKER_TOPICS_TOPICS_H
 
 #include "broker/catalog/catalog.h"
+#include "broker/common/propose.h"
 #include "broker/limits/quota.h"
 #include "broker/partition/partition.h"
 #include "lib/limits/resource_pool.h"
@@ -69,6 +70,15 @@ struct broker_missing_topics {
     struct broker_wanted_topic copy[BROKER_WANTED_MAX];
 };
 
+/* The state of claims.c. */
+struct broker_claims {
+    pthread_mutex_t mu;       /* a leaf */
+    struct list reservations; /* @locks mu */
+    struct broker_periodic_task task;
+    struct broker_proposal proposal; /* in use while `proposing` is set */
+    _Atomic bool proposing;
+};
+
 struct broker_topics {
     _Atomic uint64_t progress_us; /* when the last open or close of a partition ended */
     const struct broker_topics_conf *conf;
@@ -94,6 +104,7 @@ struct broker_topics {
     int64_t auto_count;                           /* the length of that list */
     struct broker_topic_series series;
     struct broker_owners owners;
+    struct broker_claims claims;
     /* The next three fields belong to applied_index.c. @locks admin_mu */
     void *stored_note; /* the Done message from before the start; NULL once booted */
     /* Topics with file changes that are pending or not recorded; referenced. */

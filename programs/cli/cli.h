@@ -124,6 +124,7 @@ struct cli_command {
     const struct cli_option *options;                   /* NULL: only the global ones */
 };
 
+extern const struct cli_command cli_release_topic;
 extern const struct cli_command cli_create_topic, cli_alter_topic, cli_describe_topic,
     cli_list_topics, cli_delete_topic, cli_delete_records, cli_find_leader, cli_produce,
     cli_consume, cli_dump, cli_plugin_new, cli_plugin_check, cli_bench_produce, cli_bench_consume,

@@ -378,6 +378,33 @@ static int run_find_leader(struct cli *cli, int argc, char **argv)
     return CLI_OK;
 }
 
+/* ---- topic release --------------------------------------------------------------------------- */
+
+static int run_release(struct cli *cli, int argc, char **argv)
+{
+    /* The node stores a plugin's claim as this setting, which it does not list. */
+    static const struct sti_admin_setting reset = {"claim", NULL};
+    struct topic_args args;
+    struct sti_err err;
+
+    int status = parse(cli, argc, argv, &args, true);
+    if (status != CLI_CONTINUE) {
+        return status;
+    }
+
+    int rc = sti_admin_alter_topic(cli->client, args.name, 0, &reset, 1, &err);
+    if (rc != STI_OK) {
+        return cli_error(rc, &err);
+    }
+
+    if (cli->json) {
+        cli_print_json(json_pack("{s:s}", "name", args.name));
+    } else {
+        printf("released topic %s: deleting it now loses the state of its plugin\n", args.name);
+    }
+    return CLI_OK;
+}
+
 /* ---- topic delete-records -------------------------------------------------------------------- */
 
 static bool has_setting(const struct sti_admin_description *d, const char *key, const char *value)
@@ -594,6 +621,22 @@ const struct cli_command cli_delete_records = {
     "Example:\n"
     "  streamit topic delete-records orders --before -7d\n",
     run_delete_records, delete_records_options};
+
+static const struct cli_option release_topic_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {0},
+};
+const struct cli_command cli_release_topic = {
+    "topic release", "allow the deletion of a plugin's topic",
+    "A plugin claims the topic that holds its state. Until it is released, nobody can\n"
+    "delete it or its records, add partitions, or change a setting that the plugin\n"
+    "depends on. A plugin that is still loaded claims it again: the schema registry at\n"
+    "its next change, and mqtt at its first retained message after a start.\n\n"
+    "Without _schemas, records that have a schema cannot be decoded. After a restart,\n"
+    "new schemas get their IDs, and those records are then decoded wrongly.\n\n"
+    "Example:\n"
+    "  streamit topic release __plugin.mqtt.retained\n",
+    run_release, release_topic_options};
 
 static const struct cli_option find_leader_options[] = {
     CLI_TOPIC_OPTIONS,

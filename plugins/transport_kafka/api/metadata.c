@@ -94,7 +94,7 @@ static bool fill_topic(const struct kafka_snapshot *s, const struct kafka_snapsh
 
     out->name = info->name;
     memcpy(out->topic_id, info->topic_id, sizeof out->topic_id);
-    out->is_internal = visible && sti_topic_is_internal(info->name);
+    out->is_internal = visible && (info->is_internal || sti_topic_is_internal(info->name));
 
     if (visible && s->call.topic_operations != 0) {
         out->topic_authorized_operations = operations_of(info->operations);
@@ -330,7 +330,7 @@ static bool page_topic(struct kafka_request *request, const struct kafka_snapsho
     memcpy(out->topic_id, from->info.topic_id, sizeof out->topic_id);
 
     if (from->info.status != STI_E_PERMISSION_DENIED) {
-        out->is_internal = sti_topic_is_internal(out->name);
+        out->is_internal = from->info.is_internal || sti_topic_is_internal(out->name);
         out->topic_authorized_operations = operations_of(from->info.operations);
     }
 

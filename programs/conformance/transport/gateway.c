@@ -331,6 +331,27 @@ static int refuse_group(struct sti_gateway_client *client, const char *pattern, 
     return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "this gateway has no room for a member");
 }
 
+static int reserve_topic(void *self, const char *instance, const struct sti_gateway_topic *topic,
+                         struct sti_gateway_reservation **out, struct sti_err *err)
+{
+    (void)self, (void)err;
+    CONFORM_CHECK(instance != NULL && topic != NULL && topic->name != NULL);
+    *out = NULL;
+    return STI_OK;
+}
+
+static void unreserve_topic(struct sti_gateway_reservation *reservation)
+{
+    (void)reservation;
+}
+
+static int64_t on_skipped_to(struct sti_gateway_client *client, uint64_t tag, int32_t partition)
+{
+    (void)tag, (void)partition;
+    check_open(client);
+    return 0;
+}
+
 /* It assigns no partition, so no call can have a valid one. */
 const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof transport_gateway,
                                                         .major = STI_GATEWAY_MAJOR,
@@ -355,7 +376,10 @@ const struct sti_gateway transport_gateway = {.iface = {.struct_size = sizeof tr
                                               .charge_read = on_charge_read,
                                               .has_topic = on_has_topic,
                                               .join_group = refuse_group,
-                                              .leave_group = on_unsubscribe};
+                                              .leave_group = on_unsubscribe,
+                                              .reserve_topic = reserve_topic,
+                                              .unreserve_topic = unreserve_topic,
+                                              .skipped_to = on_skipped_to};
 
 static void do_nothing(void)
 {

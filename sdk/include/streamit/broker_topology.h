@@ -90,6 +90,7 @@ struct sti_topology_topic {
     uint8_t topic_id[16]; /* with an error, the caller's id; zero if it gave a name */
     uint32_t partition_count;
     uint32_t operations; /* the permitted ones of topic_operations; none without DESCRIBE */
+    bool is_internal;    /* since 0.26: it belongs to the node, or a plugin has claimed it */
 };
 
 /* In the sets of replicas, bit i stands for replicas[i]. */

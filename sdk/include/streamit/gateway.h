@@ -1,5 +1,5 @@
 /* streamit/gateway.h -- interface "streamit.gateway": publish and subscribe on any node. The broker
- * provides it. Since ABI 1.3; what is marked "Since 1.1" needs ABI 1.4.
+ * provides it. Since ABI 1.3; what is marked "Since 1.1" needs ABI 1.4, and "Since 1.2" ABI 1.5.
  *
  * A transport opens one client for each connection. The gateway logs it in, builds batches, takes
  * them to their leaders, and retries through failovers. Rules, quotas, validators and memory limits
@@ -27,6 +27,12 @@
  *
  * To change it without a race, give the topic append.mode=conditional, and publish a record whose
  * STI_GATEWAY_OFFSET_HEADER is the `position` at which the change was checked.
+ *
+ * Claims. Since 1.2, `ensure_topic` claims the topic for a plugin with STI_RIGHT_CREATE. The cluster
+ * stores that until an operator runs `streamit topic release`, also if the plugin is removed. Until
+ * then nobody can delete the topic or its records, add partitions, move it to storage that is not
+ * durable, or change a setting away from its described value, except to append.mode=mirror. Other
+ * changes need the right to alter the cluster. The topic gets up to three replicas as nodes join.
  */
 #ifndef STREAMIT_GATEWAY_H
 #define STREAMIT_GATEWAY_H
@@ -40,7 +46,7 @@ extern "C" {
 
 #define STI_GATEWAY_ID    "streamit.gateway"
 #define STI_GATEWAY_MAJOR 1
-#define STI_GATEWAY_MINOR 1
+#define STI_GATEWAY_MINOR 2
 
 /* A capability of "streamit.transport": its clients use only the gateway, so they never need the
  * address of another node. The listener is not registered, and other nodes need not have it. */
@@ -51,6 +57,8 @@ struct sti_gateway_client;
  * until `revoked`, or until its subscription or its client ends. Calls with it are calls for its
  * client. */
 struct sti_gateway_partition;
+/* Since 1.2. See `reserve_topic`. */
+struct sti_gateway_reservation;
 
 /* Who a client is. `open` copies everything. A secret takes precedence over a certificate, and a
  * client with neither is anonymous. Texts other than `listener` may be NULL. In `client_id` and
@@ -102,7 +110,8 @@ struct sti_gateway_plugin {
 
 /* Since 1.1. A topic "__plugin.INSTANCE.ANYTHING" belongs to the plugin with that instance name.
  * Nobody else may write its records, whatever the rules say. On a node with an auth plugin, only
- * superusers may read them too. Use it for copies of data that other rules protect. */
+ * superusers may read them too. No client creates it by first use. Use it for copies of data that
+ * other rules protect. */
 #define STI_PLUGIN_TOPIC_PREFIX "__plugin."
 
 /* Since 1.1. The beginning of the name of a plugin's group: see `join_group`. */
@@ -325,6 +334,8 @@ struct sti_gateway {
      * Several nodes may do that at once. A new topic gets as many replicas, and the same storage, as
      * the node's internal topics, so it waits for a cluster that is still forming. The client needs
      * CREATE to create the topic, and DESCRIBE_CONFIGS, which a plugin has for all of its topics.
+     * A topic that matches is claimed before `ensured`, also after a release, unless another plugin
+     * has claimed it.
      * @return STI_OK; STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED (16 calls have no result
      * yet), or the status of `ended` */
     int (*ensure_topic)(struct sti_gateway_client *client, const struct sti_gateway_topic *topic,
@@ -409,6 +420,25 @@ struct sti_gateway {
     void (*resume_partition)(struct sti_gateway_partition *partition);
     /* The offsets between the last commit and the readable end of the log; 0 if that is unknown. */
     int64_t (*lag)(const struct sti_gateway_partition *partition);
+
+    /* Since 1.2. */
+
+    /* For a plugin that calls `ensure_topic` only when it is first used: call this in `start`. It
+     * creates nothing. No client of this node creates the topic by first use, and a topic that has
+     * this name and number of partitions is claimed, unless it was released. A setting with another
+     * value is guarded once it has the described one. These settings also replace those of
+     * `ensure_topic` in its claim. Any thread.
+     * @param instance  the plugin's host->instance
+     * @param out       returned; NULL after an error
+     * @return STI_OK; STI_E_INVALID_ARGUMENT */
+    int (*reserve_topic)(void *self, const char *instance, const struct sti_gateway_topic *topic,
+                         struct sti_gateway_reservation **out, struct sti_err *err);
+    /* End a reservation before the plugin's `stop` returns. A claim stays. NULL is ignored. */
+    void (*unreserve_topic)(struct sti_gateway_reservation *reservation);
+    /* The offset after the last record that was deleted, by retention or on request, before a
+     * subscription could read it; 0 if there is none. Compaction does not count. So after a sync
+     * of a subscription from the start, 0 means that the plugin has seen its whole state. */
+    int64_t (*skipped_to)(struct sti_gateway_client *client, uint64_t tag, int32_t partition);
 };
 
 /* The vtable of a binding of this interface. */
