@@ -32,7 +32,7 @@ static int start(void *self, struct sti_err *err)
     const struct sti_host *host = mqtt->host;
 
     /* Each node has a gateway, but streamit-conform runs a protocol without one. */
-    int rc = host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 1, &mqtt->gateway, err);
+    int rc = host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 2, &mqtt->gateway, err);
     if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
         return rc;
     }
@@ -40,7 +40,12 @@ static int start(void *self, struct sti_err *err)
     mqtt->mapping.gateway = rc == STI_OK ? &mqtt->gateway : NULL;
     mqtt->store =
         mqtt_store_new(host, mqtt->mapping.gateway, (uint64_t)mqtt->conf->retained_bytes_max);
-    return STI_OK;
+
+    rc = mqtt->mapping.gateway == NULL ? STI_OK : mqtt_store_reserve(mqtt->store, err);
+    if (rc != STI_OK) {
+        (void)mqtt_store_free(mqtt->store, DRAIN_MS_MAX, NULL);
+    }
+    return rc;
 }
 
 /* The listeners have closed their connections, whose last retained messages may still wait. */
@@ -98,7 +103,7 @@ static const struct sti_iface *const provides[] = {&mqtt_protocol.iface, NULL};
 
 static const struct sti_requirement need_gateway = {.struct_size = sizeof need_gateway,
                                                     .major = STI_GATEWAY_MAJOR,
-                                                    .minor = 1,
+                                                    .minor = 2,
                                                     .iface = STI_GATEWAY_ID,
                                                     .flags = STI_NEED_OPTIONAL};
 static const struct sti_requirement *const needs[] = {&need_gateway, NULL};
@@ -115,7 +120,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 4,
+    .abi_minor = 5,
     .flags = STI_PLUGIN_LIVE,
     .name = "mqtt",
     .version = "0.6.0",

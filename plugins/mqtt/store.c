@@ -26,6 +26,7 @@
 #include "names.h"
 
 #define TOPIC_HEADER "mqtt-topic"
+#define COMPACTED    "cleanup.policy=compact"
 
 enum {
     SUBSCRIPTION_TAG = 1,
@@ -43,6 +44,7 @@ struct store {
     void *gateway_self;
     uint64_t bytes_max;
     char topic[TOPIC_SIZE];
+    struct sti_gateway_reservation *reservation;
     struct sti_strand strand;
     struct sti_task task;
     atomic_bool is_posted, is_stopping;
@@ -375,8 +377,8 @@ static void begin_sync(struct store *store)
  * small ones. An operator may change that, and `checks_only` then asks only for the rest. */
 static void ensure_topic(struct store *store)
 {
-    const char *const settings[] = {"cleanup.policy=compact",
-                                    store->checks_only ? NULL : "segment.bytes=4194304", NULL};
+    const char *const settings[] = {COMPACTED, store->checks_only ? NULL : "segment.bytes=4194304",
+                                    NULL};
     const struct sti_gateway_topic topic = {
         .struct_size = sizeof topic, .partitions = 1, .name = store->topic, .settings = settings};
 
@@ -820,6 +822,17 @@ struct store *mqtt_store_new(const struct sti_host *host, const struct sti_bindi
     return store;
 }
 
+int mqtt_store_reserve(struct store *store, struct sti_err *err)
+{
+    const struct sti_gateway_topic topic = {.struct_size = sizeof topic,
+                                            .partitions = 1,
+                                            .name = store->topic,
+                                            .settings = (const char *const[]){COMPACTED, NULL}};
+
+    return store->gateway->reserve_topic(store->gateway_self, store->host->instance, &topic,
+                                         &store->reservation, err);
+}
+
 /* Wait until no request is left, or until the strand has ended. @return false after the deadline */
 static bool wait_for(struct store *store, bool the_stop, uint32_t deadline_ms)
 {
@@ -854,6 +867,9 @@ int mqtt_store_free(struct store *store, uint32_t deadline_ms, struct sti_err *e
         return sti_err_set(err, STI_E_TIMED_OUT, "the task of the retained messages has not ended");
     }
 
+    if (store->reservation != NULL) {
+        store->gateway->unreserve_topic(store->reservation);
+    }
     store->host->resource_remove(store->host->ctx, &store->meter);
     messages_clear(store);
     free(store->messages.items);

@@ -44,6 +44,8 @@ struct store_request {
  * @param gateway  borrowed; NULL: each request fails */
 struct store *mqtt_store_new(const struct sti_host *host, const struct sti_binding *gateway,
                              uint64_t bytes_max);
+/* Have the topic claimed if it exists, without a request. The store must have a gateway. */
+int mqtt_store_reserve(struct store *store, struct sti_err *err);
 /* Wait for the submitted requests, but at most this long. */
 void mqtt_store_drain(struct store *store, uint32_t deadline_ms);
 /* Stop and free the store. All requests must have been released.

@@ -114,6 +114,14 @@ static bool has_topic(void *self, const char *topic)
     return topic[0] != 'm';
 }
 
+static int reserve_topic(void *self, const char *instance, const struct sti_gateway_topic *topic,
+                         struct sti_gateway_reservation **out, struct sti_err *err)
+{
+    (void)self, (void)instance, (void)topic, (void)err;
+    *out = NULL;
+    return STI_OK;
+}
+
 static const struct sti_gateway gateway = {.close = ignore,
                                            .poll = ignore,
                                            .publish = publish,
@@ -123,7 +131,8 @@ static const struct sti_gateway gateway = {.close = ignore,
                                            .ensure_topic = ensure_topic,
                                            .sync = sync_now,
                                            .position = position,
-                                           .has_topic = has_topic};
+                                           .has_topic = has_topic,
+                                           .reserve_topic = reserve_topic};
 
 /* ---- a host without threads, time or chance */
 

@@ -471,6 +471,8 @@ class Retained(MqttCase):
         self.broker.restart()
         self.exchange(self.connected(), retain("t/c"), puback(1))
 
+        self.assertIn("plugin mqtt", self.cli(self.broker, "topic", "delete", RETAINED_TOPIC, status=1).err)
+        self.cli(self.broker, "topic", "release", RETAINED_TOPIC)
         self.cli(self.broker, "topic", "delete", RETAINED_TOPIC)
         self.assertEqual(self.retained("#"), {})
         self.exchange(self.connected(), retain("t/d"), puback(1))
