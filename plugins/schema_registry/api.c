@@ -57,6 +57,8 @@ static const struct sr_route routes[] = {
     {"GET", "/mode/?", DESCRIBE, .step = sr_get_setting},
     {"PUT", "/mode", CONFIGURE, "set schema mode", sr_read_mode, .step = sr_put_mode},
     {"PUT", "/mode/?", CONFIGURE, "set schema mode", sr_read_mode, .step = sr_put_mode},
+    {"PUT", "/next-id", STI_GATEWAY_ALTER, "set next schema id", sr_read_next_id,
+     .step = sr_put_next_id},
     {"DELETE", "/mode", CONFIGURE, "reset schema mode", .step = sr_delete_setting},
     {"DELETE", "/mode/?", CONFIGURE, "reset schema mode", .step = sr_delete_setting}};
 

@@ -99,13 +99,18 @@ static int start(void *self, struct sti_err *err)
     const struct sti_host *host = registry->host;
     struct sti_binding gateway;
 
-    int rc = host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 1, &gateway, err);
+    int rc = host->bind(host->ctx, STI_GATEWAY_ID, NULL, STI_GATEWAY_MAJOR, 2, &gateway, err);
     if (rc != STI_OK) {
         return rc;
     }
 
     registry->gateway = sti_gateway_of(&gateway);
     registry->gateway_self = gateway.self;
+    rc = sr_topic_reserve(registry, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
     metrics_create(registry);
     host->resource_add(host->ctx, &registry->meter);
 
@@ -122,6 +127,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     (void)deadline_ms, (void)err;
 
     registry->host->resource_remove(registry->host->ctx, &registry->meter);
+    registry->gateway->unreserve_topic(registry->topic.reservation);
     sr_registry_stop(registry);
 
     pthread_mutex_lock(&registry->mu);
@@ -173,7 +179,7 @@ static const struct sti_iface *const provides[] = {&http.iface, &validator.iface
 
 static const struct sti_requirement needs_gateway = {.struct_size = sizeof needs_gateway,
                                                      .major = STI_GATEWAY_MAJOR,
-                                                     .minor = 1,
+                                                     .minor = 2,
                                                      .iface = STI_GATEWAY_ID};
 static const struct sti_requirement *const needs[] = {&needs_gateway, NULL};
 
@@ -188,7 +194,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 4,
+    .abi_minor = 5,
     .flags = STI_PLUGIN_LIVE,
     .name = "schema_registry",
     .version = "0.6.0",

@@ -9,6 +9,7 @@
  *     DELETE_SUBJECT, subject                     version: soft-deletes all versions up to it
  *     CLEAR_SUBJECT, subject (null: all)          removes soft-deleted versions; only read
  *     NOOP, subject (names a slot)                highestId, deletedId, checksum
+ *     NOOP, subject "streamit.continued"          highestId, continued
  *
  * The value of NOOP, streamitDescriptor and streamitOwner are ours. The owner is the client that
  * the record's memory is charged to, so that all nodes agree on it, also after a restart.
@@ -206,6 +207,15 @@ void sr_record_deleted_id(struct sr_record *record, struct sr_deleted_id deleted
     sr_buffer_number(&record->value, "deletedId", deleted.id);
     sr_buffer_number(&record->value, "checksum", deleted.checksum);
     sr_buffer_put(&record->value, "}");
+}
+
+void sr_record_continuation(struct sr_record *record, int32_t highest_id)
+{
+    record_begin(record, NULL, "NOOP", "streamit.continued", 0);
+
+    sr_buffer_put(&record->value, "{");
+    sr_buffer_number(&record->value, "highestId", highest_id);
+    sr_buffer_put(&record->value, ",\"continued\":true}");
 }
 
 /* ---- reading -------------------------------------------------------------------------------- */
@@ -439,6 +449,7 @@ static void noop_apply(const struct reading *reading)
     if (sr_member_int32(reading->value, "highestId", &id) && id > state->highest_id) {
         state->highest_id = id;
     }
+    state->is_continued |= json_is_true(json_object_get(reading->value, "continued"));
     if (sr_member_int32(reading->value, "deletedId", &deleted.id) && deleted.id >= 0 &&
         sr_member_int32(reading->value, "checksum", &deleted.checksum)) {
         sr_deleted_put(state, deleted);

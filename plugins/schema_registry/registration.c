@@ -380,16 +380,23 @@ static enum sr_step version_add(struct sr_request *request)
                          (long long)next, request->version);
     }
 
+    if (sr_topic_has_lost_ids(request->registry)) {
+        return sr_reject(request, SR_NOT_PERMITTED,
+                         SR_LOST_IDS ". An operator must choose an id above all that records use, "
+                                     "and send {\"id\": ID} with PUT /next-id");
+    }
+
+    int32_t highest_id = sr_topic_highest_id(request->registry);
     struct sr_entry *entry = entry_of_outcome(request);
     const struct sr_entry *known = sr_content_find(state, entry);
     enum sr_step step;
 
     if (known != NULL) {
         step = version_append(request, known, SR_UNSET);
-    } else if (state->highest_id == INT32_MAX) {
+    } else if (highest_id == INT32_MAX) {
         step = sr_reject(request, SR_NOT_PERMITTED, "the registry has no schema id left");
     } else {
-        entry->id = state->highest_id + 1;
+        entry->id = highest_id + 1;
         step = version_append(request, entry, SR_UNSET);
     }
 
@@ -450,8 +457,7 @@ static bool import_id_require(struct sr_request *request, const struct sr_entry 
     if (!is_same) {
         (void)sr_reject(request, SR_NOT_PERMITTED,
                         "the id %d meant another schema before it was deleted, and records may "
-                        "still use it: choose another id, or delete the topic " SR_TOPIC
-                        " to empty the registry",
+                        "still use it: choose another id",
                         entry->id);
     }
     return is_same;

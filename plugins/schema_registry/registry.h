@@ -113,6 +113,9 @@ struct sr_queue {
 
 /* ---- topic.c: the subscription to _schemas, syncs and appends */
 
+#define SR_LOST_IDS                                                                                \
+    "records of the topic " SR_TOPIC " were deleted, so a new id could be that of a lost schema"
+
 enum sr_reading { SR_IDLE, SR_CREATING, SR_PROBING, SR_READING };
 enum sr_appending { SR_NO_APPEND, SR_PAUSING, SR_CHECKING, SR_PUBLISHING, SR_CONFIRMING, SR_ENDED };
 
@@ -145,14 +148,24 @@ struct sr_topic {
     bool must_resend;
     struct sti_err failure;
 
+    struct sti_gateway_reservation *reservation;
+    bool lacks_start;  /* the first records were deleted before the state was loaded */
+    int32_t former_id; /* the highest id of all states that this one has replaced */
+
     bool is_foreign; /* it has other settings, so the registry is read-only */
-    bool is_rechecking, is_unreadable;
+    bool is_rechecking, is_unreadable, reports_loss;
     struct sr_append append;
     int64_t conflict_offset; /* of the last append that was not stored, or -1 */
     struct sti_timer pause;
 };
 
 void sr_topic_init(struct sr_registry *registry);
+/* Keep clients from creating the topic, and have it claimed if it exists. For `start`. */
+int sr_topic_reserve(struct sr_registry *registry, struct sti_err *err);
+/* True if ids may be in use that the state does not know. The registry then gives out none. */
+bool sr_topic_has_lost_ids(const struct sr_registry *registry);
+/* The highest id that this node knows to have been given out. */
+int32_t sr_topic_highest_id(const struct sr_registry *registry);
 /* Run the gateway's callbacks. This applies records. */
 void sr_topic_poll(struct sr_registry *registry);
 /* Begin what the tickets of this turn need. */
@@ -313,6 +326,8 @@ enum sr_step sr_get_setting(struct sr_request *request);
 enum sr_step sr_put_config(struct sr_request *request);
 enum sr_step sr_put_mode(struct sr_request *request);
 enum sr_step sr_delete_setting(struct sr_request *request);
+bool sr_read_next_id(struct sr_request *request, const json_t *body);
+enum sr_step sr_put_next_id(struct sr_request *request);
 
 /* ---- services.c: streamit.validator and streamit.schemas */
 

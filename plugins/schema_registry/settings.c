@@ -1,4 +1,5 @@
-/* settings.c -- the steps of /config and /mode. Both exist globally, and for each subject. */
+/* settings.c -- the steps of /config and /mode, which exist globally and for each subject, and of
+ * /next-id. */
 #include "registry.h"
 
 static enum sr_kind kind_of(const struct sr_request *request)
@@ -181,4 +182,30 @@ enum sr_step sr_put_mode(struct sr_request *request)
     sr_buffer_setting(sr_reply(request, "{"), SR_MODE, &request->setting);
     sr_buffer_put(&request->reply, "}");
     return setting_append(request, &request->setting);
+}
+
+/* ---- the next id ---------------------------------------------------------------------------- */
+
+bool sr_read_next_id(struct sr_request *request, const json_t *body)
+{
+    if (!sr_member_int32(body, "id", &request->id) || request->id < 1) {
+        (void)sr_reject(request, SR_UNPROCESSABLE, "id: expected a positive integer of 32 bits");
+        return false;
+    }
+    return true;
+}
+
+enum sr_step sr_put_next_id(struct sr_request *request)
+{
+    int32_t highest_id = sr_topic_highest_id(request->registry);
+    if (request->id <= highest_id) {
+        return sr_reject(request, SR_NOT_PERMITTED,
+                         "the id %d was given out already: choose a higher one", highest_id);
+    }
+
+    sr_buffer_number(sr_reply(request, "{"), "id", request->id);
+    sr_buffer_put(&request->reply, "}");
+    sr_record_continuation(&request->record, request->id - 1);
+    request->record_decides = true;
+    return SR_APPEND;
 }

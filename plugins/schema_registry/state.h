@@ -109,6 +109,7 @@ struct sr_state {
     struct sr_index deleted;  /* struct sr_deleted_id, by slot */
     struct sr_subject global;
     int32_t highest_id; /* that any record has had */
+    bool is_continued;  /* an operator has given a `highest_id` that covers all earlier records */
     uint64_t bytes, version_count, live_count;
 };
 
@@ -193,6 +194,8 @@ void sr_record_setting(struct sr_record *record, const char *subject, enum sr_ki
                        const char *owner);
 void sr_record_deleted_id(struct sr_record *record, struct sr_deleted_id deleted,
                           int32_t highest_id);
+/* An operator's statement that no id above `highest_id` was ever given out. */
+void sr_record_continuation(struct sr_record *record, int32_t highest_id);
 void sr_record_clear(struct sr_record *record);
 
 /* Add the members that records and responses share: schemaType, references, schema, and the unknown

@@ -15,6 +15,10 @@
  *
  * Compaction removes a tombstone after delete.retention.ms, so a node that lags can miss a
  * deletion. Such a node always sees a gap in the offsets. It then loads the topic again.
+ *
+ * The topic is claimed, but its records can be deleted after a release, or were before an upgrade. A
+ * load then skips the start of the log, and no id is given out until an operator names the next one.
+ * That record covers all before it, and a deletion of later records removes it too.
  */
 #include <inttypes.h>
 
@@ -97,8 +101,34 @@ static void state_replace(struct sr_registry *registry, struct sr_state *state, 
     registry->state = state;
     pthread_mutex_unlock(&registry->state_mu);
 
+    if (old->highest_id > registry->topic.former_id) {
+        registry->topic.former_id = old->highest_id;
+    }
     sr_state_free(old);
     registry->topic.next = next;
+}
+
+bool sr_topic_has_lost_ids(const struct sr_registry *registry)
+{
+    return registry->topic.lacks_start && !registry->state->is_continued;
+}
+
+int32_t sr_topic_highest_id(const struct sr_registry *registry)
+{
+    int32_t id = registry->state->highest_id;
+    return id > registry->topic.former_id ? id : registry->topic.former_id;
+}
+
+static void loss_report(struct sr_registry *registry)
+{
+    const struct sti_host *host = registry->host;
+    bool is_lost = sr_topic_has_lost_ids(registry);
+
+    if (is_lost != registry->topic.reports_loss) {
+        host->health(host->ctx, "schemas_lost", is_lost ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
+                     is_lost ? SR_LOST_IDS : "");
+    }
+    registry->topic.reports_loss = is_lost;
 }
 
 static bool text_is(const struct sr_buffer *text, const uint8_t *data, uint32_t len)
@@ -217,7 +247,7 @@ static bool position_reached(struct sr_registry *registry, uint64_t ticket, int6
             reading_begin(registry, SR_READING);
             return false;
         }
-        topic->must_resend = false;
+        topic->must_resend = topic->lacks_start = false;
         state_replace(registry, sr_state_new(&registry->key), 0);
         foreign_set(registry, NULL);
         return true;
@@ -251,6 +281,7 @@ static bool position_reached(struct sr_registry *registry, uint64_t ticket, int6
             STI_F_UINT("duration_ms", load_us / 1000));
     state_replace(registry, topic->loading, position);
     topic->loading = NULL;
+    topic->lacks_start = registry->gateway->skipped_to(topic->client, topic->tag, 0) > 0;
     return true;
 }
 
@@ -276,12 +307,27 @@ static void on_synced(void *user, uint64_t tag, uint64_t ticket, int status,
 
 /* ---- appends -------------------------------------------------------------------------------- */
 
-static int ensure(struct sr_registry *registry, uint64_t tag, struct sti_err *err)
+/* The registry is read-only without all settings but the first. That one keeps a later default of
+ * the cluster from electing a leader that lacks ids. */
+static const char *const settings[] = {"unclean.leader.election.enable=false",
+                                       "cleanup.policy=compact", "flush.policy=commit",
+                                       "append.mode=conditional", NULL};
+
+int sr_topic_reserve(struct sr_registry *registry, struct sti_err *err)
 {
-    static const char *const settings[] = {"cleanup.policy=compact", "flush.policy=commit",
-                                           "append.mode=conditional", NULL};
     static const struct sti_gateway_topic description = {
         .struct_size = sizeof description, .partitions = 1, .name = SR_TOPIC, .settings = settings};
+
+    return registry->gateway->reserve_topic(registry->gateway_self, registry->host->instance,
+                                            &description, &registry->topic.reservation, err);
+}
+
+static int ensure(struct sr_registry *registry, uint64_t tag, struct sti_err *err)
+{
+    static const struct sti_gateway_topic description = {.struct_size = sizeof description,
+                                                         .partitions = 1,
+                                                         .name = SR_TOPIC,
+                                                         .settings = settings + 1};
 
     return registry->gateway->ensure_topic(registry->topic.client, &description, tag, err);
 }
@@ -522,6 +568,7 @@ void sr_topic_poll(struct sr_registry *registry)
     if (topic->has_ended) {
         client_close(registry);
     }
+    loss_report(registry);
 
     if (append->stage == SR_PAUSING && pause_has_ended(registry)) {
         append_check(registry);

@@ -360,6 +360,9 @@ const struct advice advice[] = {
      "Once no other registry or mirror writes to the topic, run `streamit topic alter _schemas "
      "--config cleanup.policy=compact --config flush.policy=commit --config "
      "append.mode=conditional`. If it has several partitions and no schemas, delete it instead."},
+    {"schemas_lost", false, "No new schema can be registered, and some may be missing.",
+     "Import the lost schemas if you have them. Then choose an ID above all that records use, and "
+     "send {\"id\": ID} to the registry with PUT /next-id."},
     {"memory", false, "The page cache is small, so consumers read from the disk.",
      "Give the node at least 1 GB."},
     {"swapped", false, "Requests wait until this memory was read from the disk again.",

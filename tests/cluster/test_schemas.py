@@ -42,6 +42,28 @@ class Registry(ClusterCase):
         self.assertEqual(status, 200, reply)
         return reply
 
+    def test_the_topic_follows_the_number_of_nodes(self):
+        cluster = self.begin()
+        self.patiently(cluster[1], "POST", "/subjects/s/versions", {"schema": record()})
+
+        def replicas():
+            return len(cluster.partitions("_schemas")[0]["replicas"])
+
+        def settings():
+            return self.cli(cluster.servers, "topic", "describe", "_schemas", "--json").json["config"]
+
+        before = settings()
+        self.cli(cluster.servers, "topic", "reassign", "_schemas", "--replication", 1)
+        harness.until(
+            "replicas are added", lambda: any(node.events("internal_topic_replicated") for node in self.nodes)
+        )
+        cluster.wait_in_sync("_schemas")
+        harness.until("it has them", lambda: replicas() == 3 and settings() == before)
+
+        # It does not keep a node in the cluster.
+        self.cli(cluster.servers, "node", "remove", 3)
+        harness.until("the node has no replica", lambda: replicas() == 2)
+
     def test_the_command_line_finds_the_registry_of_a_node_that_runs(self):
         cluster = self.begin()
         servers = cluster.servers

@@ -50,6 +50,7 @@ class MovingIn(mirrors.MirrorCase):
 
     def stop_old_registry(self):
         """Its topic gets the settings that other registries use."""
+        self.cli(self.source, "topic", "release", "_schemas")
         self.cli(self.source, "topic", "alter", "_schemas", "--config", "append.mode=any", "--config", "flush.policy=")
 
     def setUp(self):

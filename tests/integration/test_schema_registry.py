@@ -12,7 +12,7 @@ from kafka_wire import Error
 from record_batch import Record
 from registry_case import CONTENT_TYPE, Api, instances, record
 from schema_registry import framed
-from secured_node import PASSWORD, SecuredNodeCase, rule
+from secured_node import DENIED, PASSWORD, SecuredNodeCase, records, rule
 from small_disks import DiskTest
 
 V1 = record(a="int")
@@ -400,17 +400,87 @@ class Topic(RegistryCase):
     def doctor(self):
         return self.cli(self.host, "doctor", status=None).out
 
+    def remove_topic(self):
+        self.cli(self.host, "topic", "release", "_schemas")
+        self.cli(self.host, "topic", "delete", "_schemas")
+        self.host.wait_metric("streamit_schemas_versions", 0)
+
+    def refused(self, verb, *words):
+        return self.cli(self.host, "topic", verb, "_schemas", *words, status=1).err
+
+    def test_no_command_takes_the_schemas_away(self):
+        self.begin(sets=["broker.auto_create_topics=true"])
+        wire = self.enterContext(kafka_wire.Connection(self.host.kafka))
+
+        def metadata():
+            return wire.call("Metadata", 9, topics=[{"name": "_schemas"}], allow_auto_topic_creation=True)["topics"][0]
+
+        self.assertEqual(metadata()["error_code"], Error.UNKNOWN_TOPIC_OR_PARTITION)
+        self.assertEqual(self.api.register("s", V1), 1)
+        self.assertTrue(metadata()["is_internal"])
+
+        # The older request resets all settings that it does not name.
+        setting = {"name": "min.insync.replicas", "value": "1"}
+        resources = [{"resource_type": 2, "resource_name": "_schemas", "configs": [setting]}]
+        self.assertEqual(
+            wire.call("AlterConfigs", 1, resources=resources)["responses"][0]["error_code"], Error.INVALID_CONFIG
+        )
+
+        self.cli(self.host, "topic", "alter", "--defaults", "--config", "unclean.leader.election.enable=true")
+        self.assertRegex(
+            self.cli(self.host, "topic", "describe", "_schemas").out, "unclean.leader.election.enable +false"
+        )
+
+        # The claim outlasts the plugin.
+        self.host.stop()
+        self.host.config = harness.CONFIG
+        self.host.start()
+        for words in [
+            ("delete",),
+            ("delete-records", "--before", "end"),
+            ("alter", "--partitions", 2),
+            ("alter", "--config", "cleanup.policy=compact,delete"),
+            ("alter", "--config", "flush.policy="),
+            ("alter", "--config", "append.mode=any"),
+        ]:
+            self.assertRegex(self.refused(*words), "plugin schema_registry.*`streamit topic release _schemas`")
+
+        self.cli(self.host, "topic", "release", "_schemas")
+        self.cli(self.host, "topic", "delete", "_schemas")
+        self.cli(self.host, "topic", "create", "_schemas")
+        self.assertIn("no plugin has claimed", self.refused("release"))
+
+    def test_after_a_loss_an_operator_names_the_next_id(self):
+        api = self.begin()
+        self.assertEqual([api.register("s", V1), api.register("t", OTHER)], [1, 2])
+
+        def lose_all():
+            self.cli(self.host, "topic", "release", "_schemas")
+            self.cli(self.host, "topic", "alter", "_schemas", "--config", "cleanup.policy=delete")
+            self.cli(self.host, "topic", "delete-records", "_schemas", "--before", "end")
+            self.cli(self.host, "topic", "alter", "_schemas", "--config", "cleanup.policy=compact")
+            self.assertIn("PUT /next-id", self.restart().refusal("u", V2)["message"])
+            self.assertRegex(self.doctor(), "(?s)records of the topic _schemas were deleted.*next-id")
+
+        lose_all()
+        self.assertEqual(self.api.code("PUT", "/next-id", {"id": "3"}), 422)
+        self.api.ok("PUT", "/next-id", {"id": 100})
+        self.assertEqual(self.restart().register("u", V2), 100)
+        self.assertEqual(self.api.code("PUT", "/next-id", {"id": 100}), 42205)
+        self.assertNotIn("were deleted", self.doctor())
+        lose_all()
+
     def test_the_refusal_says_how_to_mend_a_topic_with_default_settings(self):
         api = self.begin()
-        for partitions, verb in (3, "delete"), (1, "alter"):
-            self.cli(self.host, "topic", "delete", "_schemas", "--if-exists")
+        for partitions, verb, schema_id in (3, "delete", 1), (1, "alter", 2):
             self.cli(self.host, "topic", "create", "_schemas", "--partitions", partitions)
             command = api.refusal(verb, V1)["message"].split("`")[1]
             self.assertIn(f"streamit topic {verb} _schemas", command)
             self.assertIn("streamit topic alter _schemas --config cleanup.policy=compact", self.doctor())
 
             self.cli(self.host, *command.split()[1:])
-            self.assertEqual(api.register(verb, V1), 1)
+            self.assertEqual(api.register(verb, V1), schema_id)
+            self.remove_topic()
 
     def test_the_topic_of_another_registry(self):
         api = self.begin()
@@ -471,14 +541,14 @@ class Topic(RegistryCase):
             tombstones = [row.key for row in client.read("_schemas", 0, offset=19) if row.value is None]
         self.assertEqual(tombstones, [schema_record("gone", 1, 0, "")[0], other_record("DELETE_SUBJECT", "gone", 0)[0]])
 
+        self.cli(self.host, "topic", "release", "_schemas")
         self.cli(self.host, "topic", "alter", "_schemas", "--config", "append.mode=any")
         self.assertEqual(api.refusal("late", V1)["error_code"], 42205)
 
     def test_a_deleted_topic_is_forgotten(self):
         api = self.begin()
         api.register("s", V1)
-        self.cli(self.host, "topic", "delete", "_schemas")
-        self.host.wait_metric("streamit_schemas_versions", 0)
+        self.remove_topic()
 
         self.foreign([schema_record("moved", version, 5 + version, V2) for version in (1, 2)])
         self.assertEqual(api.get("/subjects"), ["moved"])
@@ -526,6 +596,7 @@ class Rights(SecuredNodeCase):
             ("PUT", "/config", level),
             ("PUT", "/config/:.:", level),
             ("DELETE", "/mode", None),
+            ("PUT", "/next-id", {"id": 100}),
         ]:
             with self.subTest(method=method, path=path):
                 self.assertEqual(eve.code(method, path, body), 40301)
@@ -546,6 +617,29 @@ class Rights(SecuredNodeCase):
         self.assertEqual(len(node.events("schemas_changed", principal="User:eve")), 5)
         for action in ("register schema", "set compatibility", "delete subject"):
             self.assertTrue(self.audit(node, principal="User:eve", action=action, name="own", result="done"), action)
+
+    def test_a_rule_for_all_gives_no_right_to_the_state_of_a_plugin(self):
+        base = harness.with_plugins(self.folder, instances())
+        node, admin, eve = self.populated(base=base, options="allow_plaintext = true;")
+        admin.call("AddAcls", acls=[rule("User:eve", "all", resource, "*") for resource in ("topic", "group")])
+        self.enterContext(Api(node, "eve", PASSWORD)).register("s", V1)
+
+        for method, fields in [
+            ("AlterTopic", {"name": "_schemas", "config": [{"key": "claim"}]}),
+            ("AlterTopic", {"name": "_schemas", "config": [{"key": "segment.ms", "value": "1d"}]}),
+            ("DeleteTopic", {"name": "_schemas"}),
+            ("Produce", {"partitions": records("_schemas")}),
+            ("CreateTopic", {"name": "__plugin.mqtt.retained"}),
+        ]:
+            self.assertEqual(eve.code(method, **fields), DENIED, method)
+        self.assertEqual(eve.code("Fetch", partitions=[{"topic": "_schemas"}]), "OK", "a mirror reads it")
+
+        def commit(group):
+            return eve.code("CommitOffsets", group=group, partitions=[{"topic": "own", "offset": 0}])
+
+        self.assertEqual(commit("streamit.forwarder.centre"), DENIED)
+        admin.call("AddAcls", acls=[rule("User:eve", "read", "group", "streamit.forwarder.*")])
+        harness.until("a rule that names it allows it", lambda: commit("streamit.forwarder.centre") == "OK")
 
 
 class FullDisk(DiskTest):

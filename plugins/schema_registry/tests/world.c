@@ -438,6 +438,27 @@ static int64_t gateway_position(struct sti_gateway_client *client, uint64_t tag,
     return client->position;
 }
 
+static int64_t gateway_skipped_to(struct sti_gateway_client *client, uint64_t tag,
+                                  int32_t partition)
+{
+    (void)client, (void)tag, (void)partition;
+    return 0;
+}
+
+static int gateway_reserve(void *self, const char *instance, const struct sti_gateway_topic *topic,
+                           struct sti_gateway_reservation **out, struct sti_err *err)
+{
+    (void)self, (void)err;
+    EXPECT(instance != NULL && strcmp(topic->name, SR_TOPIC) == 0);
+    *out = NULL;
+    return STI_OK;
+}
+
+static void gateway_unreserve(struct sti_gateway_reservation *reservation)
+{
+    EXPECT(reservation == NULL);
+}
+
 /* Topics that begin with "secret" are denied. */
 static int gateway_authorize(void *self, const struct sti_gateway_access *access,
                              struct sti_err *err)
@@ -463,7 +484,10 @@ static const struct sti_gateway gateway = {.close = gateway_close,
                                            .sync = gateway_sync,
                                            .position = gateway_position,
                                            .authorize = gateway_authorize,
-                                           .audit_change = gateway_audit};
+                                           .audit_change = gateway_audit,
+                                           .reserve_topic = gateway_reserve,
+                                           .unreserve_topic = gateway_unreserve,
+                                           .skipped_to = gateway_skipped_to};
 
 void world_truncate(void)
 {
