@@ -30,6 +30,7 @@
  *     --zones        six machines in three racks; whole racks fail, also while a vote moves
  *     --tiered       tier the topics in every seed, and not only in half of them
  *     --validator    a validator delays and refuses batches, and is missing on some nodes
+ *     --schemas      each node runs the schema registry, and an operator tries to clean up its topic
  *     --bandwidth    each connection between nodes carries 100 to 800 KB/s; combines with any
  *                    scenario
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
@@ -146,7 +147,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->heartbeats = heartbeats;
     sim->moves = moves;
     sim->full_disks = full_disks;
-    sim->compacts = scenario == sim_faults_tombstones;
+    sim->compacts = scenario == sim_faults_tombstones || sim_schemas;
     sim->validated = validated;
     sim->deletions = deletions || (scenario == sim_faults_mixed && seed % 2 == 1) ||
                      ((moves || heartbeats || full_disks) && seed % 3 == 2);
@@ -330,6 +331,7 @@ static int64_t run_records(struct sim *sim)
     sim_settle(sim);
     sim_clients_check(sim);
 
+    sim_schemas_check(sim);
     if (gateway) {
         sim_gateway_check();
     }
@@ -521,6 +523,7 @@ static int usage(void)
           "[--files] [--controllers] [--racks | --zones] [--replay] "
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
           "[--gray | --lasting | --repair] [--conditional] [--validator] [--moves] [--full-disks] "
+          "[--schemas] "
           "[--classic | --consumer-protocol] [--transactions | --queues] [--tiered] [--mutant N] "
           "[--reassign] [--power-cuts] [--gateway] [--bandwidth] [-v]\n",
           stderr);
@@ -560,6 +563,8 @@ static bool set_mode(const char *option)
         transactions = true;
     } else if (strcmp(option, "--queues") == 0) {
         queues = transactions = true;
+    } else if (strcmp(option, "--schemas") == 0) {
+        sim_schemas = true;
     } else if (strcmp(option, "--validator") == 0) {
         validated = true;
     } else if (strcmp(option, "--tiered") == 0) {
@@ -610,6 +615,10 @@ static const char *modes_conflict(void)
         return "--conditional needs the plain clients and the random faults";
     }
 
+    if (sim_schemas && (transactions || backups || reassign || controllers || members || gray ||
+                        scenario != NULL)) {
+        return "--schemas needs the plain clients and the random faults";
+    }
     if (queues && (validated || backups || controllers || members || gray || scenario != NULL)) {
         return "--queues needs the random faults, and excludes --validator";
     }

@@ -139,6 +139,7 @@ static void boot_run(struct sti_task *task)
     if (node->sim->tiered) {
         sim_tiers_started(node, boot->selves[PART_COUNT - 1]);
     }
+    sim_schemas_started(node);
     virtual_node_state(boot->process, STI_NODE_READY);
     node->broker = boot->selves[PART_COUNT - 1];
     node->last_end = STI_END_UNCLEAN; /* until a clean stop; see enum sti_last_end */
@@ -374,13 +375,10 @@ static struct replicas replicas_of(const struct sim_node *node, const char *name
 /* Like replicas_of for SIM_TOPIC, but `covered` and `all_in_sync` include the other topics. */
 static struct replicas replicas_of_all(const struct sim_node *node, uint32_t nodes)
 {
-    static const char *const others[] = {BROKER_OFFSETS_TOPIC,
-                                         CATALOG_TRANSACTIONS_TOPIC,
-                                         SIM_COPIES,
-                                         SIM_LATEST,
-                                         SIM_RECENT,
-                                         SIM_EVENTS,
-                                         SIM_ALERTS};
+    static const char *const others[] = {BROKER_OFFSETS_TOPIC, CATALOG_TRANSACTIONS_TOPIC,
+                                         SIM_COPIES,           SIM_LATEST,
+                                         SIM_RECENT,           SIM_SCHEMAS,
+                                         SIM_EVENTS,           SIM_ALERTS};
     struct replicas all = replicas_of(node, SIM_TOPIC, nodes);
 
     for (size_t i = 0; i < sizeof others / sizeof *others; i++) {
@@ -588,6 +586,7 @@ static void stop_run(struct sti_task *task)
     if (node->sim->gateway) {
         sim_gateway_disconnect(node);
     }
+    sim_schemas_stop(node);
 
     for (int i = PART_COUNT; i-- > boot->first;) {
         if (boot->parts[i].plugin->life->stop(boot->selves[i], DRAIN_MS, &err) != STI_OK) {

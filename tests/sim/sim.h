@@ -535,6 +535,16 @@ extern const struct sti_config_entry sim_validator_setting;
 /* Give a new process the validator, and make sim_broker check the result of each produce call. */
 void sim_validator_attach(struct sim_node *node);
 
+/* ---- schemas.c: without the option --schemas, these do nothing */
+
+#define SIM_SCHEMAS "_schemas"
+extern bool sim_schemas;
+/* Start the registry of a node whose broker has started, and stop it before that. */
+void sim_schemas_started(struct sim_node *node);
+void sim_schemas_stop(const struct sim_node *node);
+/* After the cluster has recovered: check that every node has all schemas, and takes new ones. */
+void sim_schemas_check(struct sim *sim);
+
 /* ---- members.c */
 
 /* Instead of random faults, replace a machine repeatedly, or restore its metadata. */
