@@ -2,6 +2,7 @@ streamit_unit_test(test_forwarder_window tests/test_window.c window.c)
 streamit_unit_test(test_forwarder_topic_names tests/test_topic_names.c topic_names.c)
 
 if(NOT forwarder_kafka IN_LIST STREAMIT_LEFT_OUT)
-  streamit_plugin(forwarder_kafka plugin.c forwarder.c producer.c properties.c report.c sources.c topic_names.c window.c
+  streamit_plugin(forwarder_kafka plugin.c forwarder.c producer.c properties.c property.c property_line.c report.c sources.c
+    topic_names.c window.c
     LINK streamit_batch PkgConfig::RDKAFKA Threads::Threads)
 endif()

@@ -2,12 +2,11 @@
  *
  * The option `properties` may set only what concerns connections and logins. Every other property
  * can change what is sent, or when it fails, and a later librdkafka may add more of those. No message
- * of this file shows a value that may be a secret.
+ * of this file shows a part of a line that may be a secret.
  */
-#include <errno.h>
-#include <unistd.h>
-
 #include "forwarder.h"
+#include "property.h"
+#include "property_line.h"
 
 const char *const fwd_compressions[] = {"zstd", "lz4", "snappy", "gzip", "none", NULL};
 
@@ -83,43 +82,26 @@ struct seen {
     bool has_mechanism;
 };
 
-/* Remove the blanks around a text, in place. */
-static char *trim(char *text)
+static int line_apply(rd_kafka_conf_t *conf, char *line, struct seen *seen, struct sti_err *err)
 {
-    size_t len = strlen(text += strspn(text, " \t"));
-
-    while (len > 0 && strchr(" \t\r", text[len - 1]) != NULL) {
-        text[--len] = '\0';
+    char *key, *value;
+    if (!fwd_property_split(line, &key, &value)) {
+        return sti_err_set(err, STI_E_CONFIG, "expected KEY=VALUE");
     }
-    return text;
-}
-
-static int line_apply(rd_kafka_conf_t *conf, char *line, int number, struct seen *seen,
-                      struct sti_err *err)
-{
-    char *equals = strchr(line, '=');
-    if (equals == NULL) {
-        return sti_err_set(err, STI_E_CONFIG, "properties: line %d is not KEY=VALUE", number);
+    if (key == NULL) {
+        return STI_OK;
     }
 
-    *equals = '\0';
-    const char *key = trim(line);
-    const char *value = trim(equals + 1);
+    int rc = fwd_property_check_key(key, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
     if (!is_allowed(key)) {
         return sti_err_set(err, STI_E_CONFIG,
-                           "properties: %.60s is not allowed, because the order and delivery of "
-                           "records depend on it. Set only properties for TLS, SASL and "
-                           "connections, or use an option of the plugin",
+                           "%.60s is not allowed, because the order and delivery of records depend "
+                           "on it. Set only properties for TLS, SASL and connections, or use an "
+                           "option of the plugin",
                            key);
-    }
-
-    /* librdkafka reads the files only when it starts, which a check of the configuration omits. */
-    const char *dot = strrchr(key, '.');
-    bool is_path = dot != NULL && strcmp(dot, ".location") == 0 && strcmp(value, "probe") != 0;
-    if (is_path && access(value, R_OK) != 0) {
-        char reason[100];
-        return sti_err_set(err, STI_E_CONFIG, "properties: %.60s: cannot read %.100s: %s", key,
-                           value, strerror_r(errno, reason, sizeof reason));
     }
 
     if (starts_with(key, "ssl.") || starts_with(key, "enable.ssl.")) {
@@ -128,7 +110,7 @@ static int line_apply(rd_kafka_conf_t *conf, char *line, int number, struct seen
         seen->sasl_key = key;
     }
     seen->has_mechanism = seen->has_mechanism || starts_with(key, "sasl.mechanism");
-    return set(conf, key, value, err);
+    return fwd_property_set(conf, key, value, err);
 }
 
 /* Refuse properties without effect. librdkafka would connect in plain text, or without a login. */
@@ -166,9 +148,9 @@ static int lines_apply(rd_kafka_conf_t *conf, const char *text, struct sti_err *
     int rc = STI_OK;
 
     for (int number = 1; rc == STI_OK && rest != NULL; number++) {
-        char *line = trim(strsep(&rest, "\n"));
-        if (line[0] != '\0' && line[0] != '#') {
-            rc = line_apply(conf, line, number, &seen, err);
+        rc = line_apply(conf, strsep(&rest, "\n"), &seen, err);
+        if (rc != STI_OK) {
+            (void)sti_err_wrap(err, rc, "properties: line %d", number);
         }
     }
     if (rc == STI_OK) {

@@ -7,7 +7,8 @@
 #include <stdatomic.h>
 
 #include "mirror.h"
-#include "properties.h"
+#include "plugins/forwarder_kafka/property.h"
+#include "plugins/forwarder_kafka/property_line.h"
 
 enum {
     QUEUE_BYTES = 4000000, /* as in `fixed` */
@@ -123,16 +124,16 @@ static void on_error(rd_kafka_t *client, int code, const char *reason, void *arg
 
 static int conf_set(rd_kafka_conf_t *conf, const char *key, const char *value, struct sti_err *err)
 {
-    char reason[200];
-    if (rd_kafka_conf_set(conf, key, value, reason, sizeof reason) == RD_KAFKA_CONF_OK) {
+    struct sti_err cause;
+    if (fwd_property_set(conf, key, value, &cause) == STI_OK) {
         return STI_OK;
     }
 
-    if (strstr(reason, "OIDC depends on") != NULL) {
+    if (strstr(cause.msg, "OIDC depends on") != NULL) {
         return sti_err_set(err, STI_E_CONFIG, "this librdkafka %s has no OIDC. " NEWER_LIBRARY,
                            rd_kafka_version_str());
     }
-    return sti_err_set(err, STI_E_CONFIG, "%s", reason);
+    return sti_err_set(err, STI_E_CONFIG, "%s", cause.msg);
 }
 
 static int conf_set_all(rd_kafka_conf_t *conf, const char *const (*properties)[2],
@@ -158,7 +159,7 @@ static int conf_read(rd_kafka_conf_t *conf, const char *path, struct sti_err *er
     while (rc == STI_OK && fgets(line, sizeof line, file) != NULL) {
         number++;
         bool too_long = strchr(line, '\n') == NULL && !feof(file);
-        if (too_long || !properties_split(line, &key, &value)) {
+        if (too_long || !fwd_property_split(line, &key, &value)) {
             rc = sti_err_set(err, STI_E_CONFIG, "expected KEY=VALUE, in at most 64 KiB");
         } else if (key != NULL) {
             rc = conf_set(conf, key, value, err);

@@ -62,7 +62,7 @@ streamit_fuzzer(schema_protobuf LINK schema_registry_protobuf INCLUDE "${PROJECT
 streamit_fuzzer(schema_formats LINK schema_registry_json INCLUDE "${PROJECT_SOURCE_DIR}/plugins/schema_registry")
 streamit_fuzzer(filter LINK cli_expression)
 streamit_fuzzer(config LINK streamit_kernel)
-streamit_fuzzer(properties SOURCES "${PROJECT_SOURCE_DIR}/programs/mirror/properties.c" LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
+streamit_fuzzer(properties SOURCES "${PROJECT_SOURCE_DIR}/plugins/forwarder_kafka/property_line.c" LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(offset_header SOURCES "${PROJECT_SOURCE_DIR}/broker/requests/offset_header.c" LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(mqtt LINK mqtt_linked SOURCES
   "${PROJECT_SOURCE_DIR}/programs/conformance/protocol/memory_listener.c" INCLUDE "${PROJECT_SOURCE_DIR}")

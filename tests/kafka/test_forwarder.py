@@ -237,12 +237,18 @@ class Options(ForwarderCase):
             ({"properties": "transactional.id=secret"}, "transactional.id is not allowed"),
             ({"properties": "# fast\nacks = 1"}, "acks is not allowed"),
             ({"properties": "message.timeout.ms=1"}, "message.timeout.ms is not allowed"),
-            ({"properties": "secret"}, "line 1 is not KEY=VALUE"),
+            ({"properties": "secret"}, "line 1: expected KEY=VALUE"),
             ({"properties": "sasl.password=secret"}, "sasl.password needs security.protocol"),
             ({"properties": "ssl.key.password=secret"}, "ssl.key.password needs security.protocol"),
             ({"properties": "security.protocol=SASL_SSL"}, "needs sasl.mechanism"),
-            ({"properties": "security.protocol=SSL\nssl.ca.location=/none"}, "cannot read /none"),
-            ({"properties": "ssl.colour=secret"}, "ssl.colour"),
+            ({"properties": "security.protocol=SSL\nssl.ca.location=/secret"}, "ssl.ca.location: cannot read"),
+            ({"properties": "ssl.colour=secret"}, "line 1: librdkafka"),
+            ({"properties": "sasl.password: secret=="}, "sasl.password needs security.protocol"),
+            ({"properties": "sasl.password secret=="}, "line 1: expected KEY=VALUE"),
+            ({"properties": "sasl.password=\nsecret=="}, "has no property of this name"),
+            ({"properties": "security.protocol=SSL sasl.password=secret"}, "refuses security.protocol"),
+            ({"properties": "sasl.mechanism=PLAIN sasl.password=secret"}, "sasl.mechanism: expected PLAIN"),
+            ({"properties": "sasl.jaas.config=Module required password=secret;"}, "JAAS"),
         ]:
             with self.subTest(options):
                 config = harness.with_plugins(self.folder, forwarder_case.plugin(**{"to": "[::1]:1", **options}))

@@ -315,6 +315,21 @@ class Stops(MirrorCommandCase):
         self.assertIn("deleted the offsets 3 to 4", self.mirror("--until-end", "--allow-gaps").end().err)
         self.assertEqual([row[0] for row in read(self.new, "t")[:-1]], [5])
 
+    def test_no_part_of_a_refused_property_is_printed(self):
+        for line in (
+            "sasl.password hunter2==",
+            "hunter2==",
+            "security.protocol: SASL_SSL sasl.password=hunter2",
+            "debug=all,hunter2",
+            "sasl.mechanisms=PLAIN sasl.password=hunter2",
+            "ssl.key.location=hunter2",
+        ):
+            with open(self.path("properties"), "w", encoding="utf-8") as file:
+                file.write(f"sasl.password: hunter2==\n{line}\n")
+            error = self.error(self.mirror("--until-end", "--from-config", file.name).end(1), "CONFIG")
+            self.assertIn("properties:2: ", error)
+            self.assertNotIn("hunter2", error)
+
     def test_wrong_arguments(self):
         nobody = f"127.0.0.1:{harness.reserve_port()}"
         self.stops("NOT_FOUND", "no topic of the source matches", "--topics", "x")

@@ -1,5 +1,5 @@
-/* properties.c -- see properties.h. */
-#include "properties.h"
+/* property_line.c -- see property_line.h. */
+#include "property_line.h"
 
 #include <string.h>
 
@@ -13,7 +13,7 @@ static char *trim(char *text)
     return text;
 }
 
-bool properties_split(char *line, char **key, char **value)
+bool fwd_property_split(char *line, char **key, char **value)
 {
     *key = *value = NULL;
     line = trim(line);
@@ -21,13 +21,14 @@ bool properties_split(char *line, char **key, char **value)
         return true;
     }
 
-    char *equals = strchr(line, '=');
-    if (equals == NULL || equals == line) {
+    char *end = line + strcspn(line, "=: \t");
+    char *separator = end + strspn(end, " \t");
+    if (end == line || (*separator != '=' && *separator != ':')) {
         return false;
     }
 
-    *equals = '\0';
-    *key = trim(line);
-    *value = trim(equals + 1);
+    *value = trim(separator + 1);
+    *end = '\0';
+    *key = line;
     return true;
 }
