@@ -95,7 +95,9 @@ static int get_json(struct oidc *oidc, const char *url, json_t **out, struct sti
     free(body.data);
 
     if (rc != STI_OK) {
-        return sti_err_wrap(err, rc, "%.120s", url);
+        /* A user's password and a key in the query must stay out of the log. */
+        const char *at = strrchr(url, '@'), *shown = at == NULL ? url : at + 1;
+        return sti_err_wrap(err, rc, "%.*s", (int)MIN(strcspn(shown, "?"), 120), shown);
     }
     return STI_OK;
 }

@@ -304,6 +304,12 @@ class Keys(OidcCase):
         harness.until("the key is removed", lambda: caller.code("ListTopics") != "OK")
         self.assertEqual(set(self.provider.requests), {"/keys"})
 
+    def test_the_secrets_of_a_url_are_not_logged(self):
+        url = f"https://app:hunter2@127.0.0.1:{harness.reserve_port()}/keys?key=hunter2"
+        node = self.node(config=self.config(source=f'jwks_url = "{url}";')).start()
+        harness.until("the fetch has failed", lambda: "/keys" in node.log_text())
+        self.assertNotIn("hunter2", node.log_text())
+
     def test_a_file_for_version_0_4(self):
         text = harness.read(self.config(source=f'inner = "auth_acl"; ca_file = "{self.ca.file}";')).decode()
         node = self.node(config=self.write("node.cfg", text.replace('auth = "auth_acl"', 'auth = "auth_oidc"'))).start()
