@@ -16,6 +16,7 @@
 
 #include "streamit_commit.h"
 
+#include "kernel/config/hosts.h"
 #include "kernel/node_internal.h"
 #include "lib/base/cores.h"
 #include "lib/base/xalloc.h"
@@ -50,8 +51,9 @@ const struct sti_option *const kernel_node_options[] = {
     STI_OPTION_ENUM(
         CONF, "kafka_variables", kafka_variables, "ignore", variables_words,
         "What to do with the environment variables of Kafka's container images, such as "
-        "KAFKA_LISTENERS. report: log the options to use instead, and do not start if they ask for "
-        "TLS, SASL or ACLs. apply: also turn the common ones into options of a single node."),
+        "KAFKA_LISTENERS. report: log the options to use instead, and do not start if they set "
+        "security, data folders or retention. apply: also turn the common ones into options of a "
+        "single node."),
     STI_OPTION_INT(CONF, "drain_timeout_ms", drain_timeout_ms, "10000", 100, 3600000, "ms",
                    "Timeout of a shutdown without progress: it starts again with each closed "
                    "partition. After it the process ends with exit status 1. An instance that a "
@@ -304,7 +306,7 @@ static int load_builtins(struct kernel_node *node, struct kernel_config *config,
 }
 
 static int load_one(struct kernel_node *node, struct kernel_config *config, const char *name,
-                    struct sti_err *err)
+                    struct kernel_hosts *hosts, struct sti_err *err)
 {
     const char *section = apr_pstrcat(node->pool, "plugins.", name, NULL);
     const char *file;
@@ -321,7 +323,8 @@ static int load_one(struct kernel_node *node, struct kernel_config *config, cons
     kernel_loader_note(node->mapped, &item->plugin);
 
     if (status == STI_OK) {
-        return fill_section(config, item, err);
+        kernel_hosts_add(hosts, config, section, item->plugin.desc);
+        return STI_OK;
     }
 
     if (item->plugin.optional) {
@@ -349,8 +352,16 @@ static int load_all(struct kernel_node *node, struct kernel_config *config, stru
 
     node->services.registry = node->registry = kernel_registry_new(node->pool, builtins + count);
     int status = load_builtins(node, config, err);
+
+    /* All plugins are loaded first, because the default of a host depends on the other listeners. */
+    struct kernel_hosts hosts = {0};
     for (size_t i = 0; i < count && status == STI_OK; i++) {
-        status = load_one(node, config, kernel_config_instance(config, i), err);
+        status = load_one(node, config, kernel_config_instance(config, i), &hosts, err);
+    }
+
+    kernel_hosts_apply(&hosts, config);
+    for (size_t i = builtins; i < node->registry->count && status == STI_OK; i++) {
+        status = fill_section(config, node->registry->items[i], err);
     }
 
     if (status == STI_OK) {
@@ -383,7 +394,7 @@ int kernel_node_overrides(const struct kernel_node *node, struct kernel_config *
                           struct kernel_log *log, struct sti_err *err)
 {
     if (node->args.localhost) {
-        kernel_config_use_localhost(config);
+        kernel_config_default_host(config, "localhost");
     }
     if (node->args.add_instances != NULL) {
         node->args.add_instances(config, node->plugin_dir);
@@ -418,6 +429,14 @@ static int open_inner(struct kernel_node *node, struct sti_err *err)
     status = kernel_node_overrides(node, config, node->args.log, err);
     if (status != STI_OK) {
         return status;
+    }
+
+    /* A variable may have moved the data folder. */
+    if (node->conf.kafka_variables == KERNEL_VARIABLES_APPLY) {
+        status = read_node_group(node, config, err);
+        if (status != STI_OK) {
+            return status;
+        }
     }
     stage_end(node, KERNEL_STAGE_CONFIG);
 

@@ -27,7 +27,7 @@ struct kernel_node_args {
     const char *config_path;
     const char *const *sets; /* PATH=VALUE, of --set */
     size_t set_count;
-    bool localhost;                           /* see kernel_config_use_localhost */
+    bool localhost;                           /* see kernel_config_default_host */
     const struct sti_plugin *const *builtins; /* NULL-terminated */
     struct kernel_log *log;                   /* outlives the node */
     /* The drain deadline has passed; called on a watchdog thread. Must end the process. */

@@ -13,7 +13,7 @@
 #include "kernel/config/foreign.h"
 #include "kernel/config/option.h"
 #include "kernel/config/retired.h"
-#include "lib/base/address.h"
+#include "lib/base/secret.h"
 
 /* One --set, or one call of kernel_config_override. */
 struct set {
@@ -34,7 +34,7 @@ struct kernel_config {
     const char *const *builtins, *const *roots;
     config_setting_t *plugins;    /* NULL: none */
     const char *reader;           /* the plugin whose section is being read */
-    bool localhost;               /* it replaces wildcard addresses as a default */
+    const char *default_host;     /* replaces wildcard addresses as a default; or NULL */
     apr_array_header_t *warnings; /* of const char * */
 };
 
@@ -354,18 +354,13 @@ static bool has_set(const struct kernel_config *config, const char *path, const 
     return false;
 }
 
-/* Plugins have different names for their address, so this goes by the default. An empty one is left
- * alone, because it means "none" in most options. */
-static void default_to_localhost(const struct sti_option *const *table, void *conf)
+static void default_host_apply(apr_pool_t *pool, const char *host,
+                               const struct sti_option *const *table, void *conf)
 {
     for (; table != NULL && *table != NULL; table++) {
-        if ((*table)->type != STI_OPT_STRING) {
-            continue;
-        }
-
-        const char **value = (const char **)(void *)((char *)conf + (*table)->offset);
-        if (*value != NULL && (*value)[0] != '\0' && address_is_wildcard(*value)) {
-            *value = "localhost";
+        if (kernel_option_is_host(*table)) {
+            const char *copy = apr_pstrdup(pool, host);
+            memcpy((char *)conf + (*table)->offset, &copy, sizeof copy);
         }
     }
 }
@@ -380,8 +375,8 @@ static int fill_group(struct kernel_config *config, apr_pool_t *pool, const char
         return status;
     }
 
-    if (config->localhost) {
-        default_to_localhost(table, conf);
+    if (config->default_host != NULL) {
+        default_host_apply(pool, config->default_host, table, conf);
     }
 
     /* A section that the file lacks is read like an empty one. */
@@ -695,9 +690,52 @@ void kernel_config_override(struct kernel_config *config, const char *path, cons
     config->set_count++;
 }
 
-void kernel_config_use_localhost(struct kernel_config *config)
+void kernel_config_default_host(struct kernel_config *config, const char *host)
 {
-    config->localhost = true;
+    if (config->default_host == NULL) {
+        config->default_host = host;
+    }
+}
+
+const char *kernel_config_string(struct kernel_config *config, const char *path)
+{
+    const char *text = NULL;
+    (void)config_lookup_string(&config->cfg, path, &text);
+
+    for (size_t i = 0; i < config->set_count; i++) {
+        if (strcmp(config->sets[i].path, path) == 0) {
+            text = config->sets[i].value;
+        }
+    }
+
+    /* kernel_config_section reports a reference that cannot be read. */
+    static const struct sti_option plain = {0};
+    const char *value;
+    bool is_set =
+        text != NULL && secret_resolve(config->pool, &plain, path, text, &value, NULL) == STI_OK;
+    return is_set ? value : NULL;
+}
+
+void kernel_config_topic_add(struct kernel_config *config, const char *name, int partitions,
+                             const char *setting)
+{
+    config_setting_t *root = config_root_setting(&config->cfg);
+    config_setting_t *list = config_setting_get_member(root, "topics");
+    if (list == NULL) {
+        list = config_setting_add(root, "topics", CONFIG_TYPE_LIST);
+    }
+    if (list == NULL || !config_setting_is_list(list)) {
+        return; /* kernel_config_section refuses it */
+    }
+
+    config_setting_t *row = config_setting_add(list, NULL, CONFIG_TYPE_GROUP);
+    (void)config_setting_set_string(config_setting_add(row, "name", CONFIG_TYPE_STRING), name);
+    (void)config_setting_set_int(config_setting_add(row, "partitions", CONFIG_TYPE_INT),
+                                 partitions);
+    if (setting != NULL) {
+        (void)config_setting_set_string_elem(config_setting_add(row, "config", CONFIG_TYPE_ARRAY),
+                                             -1, setting);
+    }
 }
 
 void kernel_config_instance_add(struct kernel_config *config, const char *instance,

@@ -44,9 +44,16 @@ apr_pool_t *kernel_config_pool(const struct kernel_config *config);
  * but not --set. Errors in the value name `origin`. The texts are borrowed while the pool lives. */
 void kernel_config_override(struct kernel_config *config, const char *path, const char *value,
                             const char *origin);
-/* In the sections that are read from now on, let each option whose default is a wildcard address
- * default to "localhost". A value from the file or from --set still wins. */
-void kernel_config_use_localhost(struct kernel_config *config);
+/* In the sections that are read from now on, let each address to listen on (kernel_option_is_host)
+ * default to `host`, which is borrowed while the pool lives. A value from the file or from --set
+ * still wins. Only the first call has an effect. */
+void kernel_config_default_host(struct kernel_config *config, const char *host);
+/* The string that the file or an override gives to an option, such as "node.data_dir", with a
+ * reference resolved. NULL: none, or one that kernel_config_section will refuse. */
+const char *kernel_config_string(struct kernel_config *config, const char *path);
+/* Append a group to the top-level list `topics`. @param setting  KEY=VALUE, or NULL */
+void kernel_config_topic_add(struct kernel_config *config, const char *name, int partitions,
+                             const char *setting);
 /* Append an instance with a valid name, unless it exists or the file has no group `plugins`. */
 void kernel_config_instance_add(struct kernel_config *config, const char *instance,
                                 const char *file);

@@ -3,6 +3,7 @@
 
 #include <ctype.h>
 #include <errno.h>
+#include <fnmatch.h>
 #include <inttypes.h>
 #include <limits.h>
 #include <stdlib.h>
@@ -10,6 +11,7 @@
 
 #include <apr_strings.h>
 
+#include "lib/base/address.h"
 #include "lib/base/secret.h"
 #include "lib/base/suggest.h"
 #include "lib/base/units.h"
@@ -124,6 +126,14 @@ void kernel_option_store_bool(const struct sti_option *opt, bool value, void *co
     memcpy(slot_of(opt, conf), &value, sizeof value);
 }
 
+/* True if the option names a file or a folder. A secret one may hold anything. */
+static bool is_path(const struct sti_option *opt)
+{
+    bool has_such_key =
+        fnmatch("@(?(*_)@(dir|folder|path|file)|audit_log)", opt->key, FNM_EXTMATCH) == 0;
+    return (opt->flags & STI_OPT_SECRET) == 0 && ((opt->flags & STI_OPT_FILE) != 0 || has_such_key);
+}
+
 int kernel_option_store_string(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                                const char *text, void *conf, struct sti_err *err)
 {
@@ -140,6 +150,15 @@ int kernel_option_store_string(apr_pool_t *pool, const struct sti_option *opt, c
                            "%s: a string of %" PRId64 " bytes: expected %" PRId64 " to %" PRId64
                            " bytes",
                            where, len, opt->min, opt->max);
+    }
+
+    /* It is not expanded, because a service and the user who checks its file have different homes,
+     * and because earlier releases have put their data into a folder named ~. */
+    if (value[0] == '~' && is_path(opt)) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "%s: only a shell expands ~: write the full path, or begin with ./~ "
+                           "if a folder of that name has the files",
+                           where);
     }
 
     memcpy(slot_of(opt, conf), &value, sizeof value);
@@ -241,6 +260,16 @@ static struct sti_option_strings split(apr_pool_t *pool, const char *text)
     }
 
     return out;
+}
+
+bool kernel_option_is_host(const struct sti_option *opt)
+{
+    /* A default may be written in quotes, as in the file. */
+    char def[16] = "";
+    if (opt->type == STI_OPT_STRING && opt->def != NULL) {
+        (void)sscanf(opt->def + strspn(opt->def, "\" "), "%15[^\" ]", def);
+    }
+    return def[0] != '\0' && address_is_wildcard(def);
 }
 
 bool kernel_option_is_scalar_reference(const struct sti_option *opt, const char *text)

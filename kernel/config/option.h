@@ -22,6 +22,9 @@ enum { KERNEL_OPTION_DEPTH_MAX = 4 }; /* tables within tables */
 int kernel_option_check_table(apr_pool_t *scratch, const struct sti_option *const *table,
                               uint64_t conf_size, struct sti_err *err);
 
+/* True if the option is an address to listen on. Plugins have different names for it, so this goes
+ * by its default, a wildcard address. An empty one does not count: it means "none" in most options. */
+bool kernel_option_is_host(const struct sti_option *opt);
 /* True if `text` is `file:PATH` or `env:NAME`, and the option takes a number, a bool or a word. */
 bool kernel_option_is_scalar_reference(const struct sti_option *opt, const char *text);
 /* Store a value given as text (a default, a reference, or the right side of --set) in conf. */

@@ -7,6 +7,7 @@
 
 #include <apr_strings.h>
 
+#include "kernel/config/hosts.h"
 #include "kernel/config/option.h"
 #include "kernel/plugin/interfaces.h"
 #include "lib/base/reload.h"
@@ -322,7 +323,7 @@ static int compare_plugins(struct kernel_plan *plan, struct kernel_change *chang
         char real[PATH_MAX];
         if (change->old != NULL && realpath(path, real) != NULL &&
             strcmp(real, change->old->plugin.path) == 0) {
-            (void)read_options(plan, change, NULL); /* after an upgrade, they still apply */
+            change->may_stay = true; /* after an upgrade, the options still apply */
         }
 
         needs_restart(plan, change, apr_pstrcat(plan->scratch, change->section, ".file", NULL),
@@ -348,9 +349,7 @@ static int compare_plugins(struct kernel_plan *plan, struct kernel_change *chang
         return STI_OK;
     }
 
-    if (strcmp(change->old->plugin.desc->name, change->plugin.desc->name) == 0) {
-        (void)read_options(plan, change, NULL); /* in case the old instance stays */
-    }
+    change->may_stay = strcmp(change->old->plugin.desc->name, change->plugin.desc->name) == 0;
     propose(plan, change, KERNEL_REPLACED, apr_psprintf(plan->scratch, "its file is now %s", file));
     return STI_OK;
 }
@@ -372,10 +371,40 @@ static int compare_instance(struct kernel_plan *plan, const char *name, struct s
         path = apr_pstrcat(plan->scratch, plan->node->plugin_dir, "/", file, NULL);
     }
 
-    if (change->old != NULL && kernel_loader_is_loaded(&change->old->plugin, path)) {
-        return compare_options(plan, change, err);
+    change->has_same_file =
+        change->old != NULL && kernel_loader_is_loaded(&change->old->plugin, path);
+    return change->has_same_file ? STI_OK : compare_plugins(plan, change, file, path, err);
+}
+
+/* Plan the instances of the file. All plugins are loaded before any options are read, because the
+ * default of a host depends on the other listeners. */
+static int compare_instances(struct kernel_plan *plan, struct sti_err *err)
+{
+    size_t first = plan->count;
+    struct kernel_hosts hosts = {0};
+
+    for (size_t i = 0; i < kernel_config_instance_count(plan->config); i++) {
+        int status = compare_instance(plan, kernel_config_instance(plan->config, i), err);
+        if (status != STI_OK) {
+            return status;
+        }
+
+        const struct kernel_change *change = &plan->changes[first + i];
+        bool has_old_code = change->plugin.desc == NULL && change->old != NULL;
+        kernel_hosts_add(&hosts, plan->config, change->section,
+                         has_old_code ? change->old->plugin.desc : change->plugin.desc);
     }
-    return compare_plugins(plan, change, file, path, err);
+    kernel_hosts_apply(&hosts, plan->config);
+
+    int status = STI_OK;
+    for (size_t i = first; status == STI_OK && i < plan->count; i++) {
+        if (plan->changes[i].has_same_file) {
+            status = compare_options(plan, &plan->changes[i], err);
+        } else if (plan->changes[i].may_stay) {
+            (void)read_options(plan, &plan->changes[i], NULL);
+        }
+    }
+    return status;
 }
 
 static bool is_planned(const struct kernel_plan *plan, const struct kernel_instance *item)
@@ -416,11 +445,9 @@ static int compare_all(struct kernel_plan *plan, struct sti_err *err)
         }
     }
 
-    for (size_t i = 0; i < count; i++) {
-        status = compare_instance(plan, kernel_config_instance(plan->config, i), err);
-        if (status != STI_OK) {
-            return status;
-        }
+    status = compare_instances(plan, err);
+    if (status != STI_OK) {
+        return status;
     }
 
     /* A running instance without a change so far is missing in the file. */

@@ -32,6 +32,8 @@ struct kernel_change {
     struct kernel_plugin plugin;  /* loaded for `next`; its desc is NULL if nothing was loaded */
     apr_pool_t *pool;             /* of `conf`; a child of the old instance's pool */
     void *conf;                   /* the options in the file, if `old` can read them */
+    bool has_same_file;           /* `old` runs the code that the file names */
+    bool may_stay;                /* it runs other code, but may have to take the options */
     bool differs;                 /* a reloadable option of `old` has changed */
     bool called;                  /* the `reload` of `old` has got `conf`, or its old options */
 };

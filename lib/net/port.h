@@ -11,7 +11,7 @@
 #define NET_HOST_OPTION_ROW(conf)                                                                  \
     STI_OPTION_STRING(conf, "host", host, "0.0.0.0", 0, 250,                                       \
                       "Address to listen on. 0.0.0.0: all addresses, including IPv6. localhost: "  \
-                      "this machine only.")
+                      "this machine only. Unset, it follows the other listeners.")
 
 #define NET_CONNECTIONS_OPTION_ROWS(conf)                                                          \
     STI_OPTION_INT(                                                                                \

@@ -171,7 +171,7 @@ static void prom_destroy(void *self)
 static const struct sti_option *const prom_options[] = {
     STI_OPTION_STRING(CONF, "host", address, "0.0.0.0", 1, 255,
                       "Address to listen on. 0.0.0.0: all addresses, including IPv6. localhost: "
-                      "this machine only."),
+                      "this machine only. Unset, it follows the other listeners."),
     STI_OPTION_INT(CONF, "port", port, "9090", 0, 65535, NULL,
                    "TCP port to listen on. 0: any free port."),
     STI_OPTION_ROW(CONF, "host_names", host_names, STRINGS,

@@ -18,7 +18,7 @@ enum {
 static const struct sti_option *const options[] = {
     STI_OPTION_STRING(CONF, "host", host, "0.0.0.0", 0, 250,
                       "Address to listen on for other nodes. 0.0.0.0: all addresses, including "
-                      "IPv6. localhost: this machine only."),
+                      "IPv6. localhost: this machine only. Unset, it follows the other listeners."),
     STI_OPTION_INT(CONF, "port", port, "8081", 0, 65535, NULL,
                    "TCP port to listen on. 0: any free port."),
     STI_OPTION_STRING(CONF, "advertised_host", advertised_host, NULL, 0, 250,

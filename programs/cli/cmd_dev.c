@@ -86,6 +86,10 @@ static int apply_option(struct dev *dev, int option, const char *value)
         return set_port(dev, "registry-port", DEV_REGISTRY, value);
     case OPT_DATA_DIR:
         dev->folder = value;
+        if (value[0] == '~') {
+            return cli_usage(dev->cli,
+                             "--data-dir: the shell has not expanded ~: write the full path");
+        }
         return value[0] != '\0' ? CLI_CONTINUE : cli_usage(dev->cli, "--data-dir is empty");
     case OPT_USER:
         return add_user(dev, value);

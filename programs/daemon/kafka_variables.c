@@ -5,16 +5,19 @@
  *
  *   - It becomes an option. Its value is checked like that of --set.
  *   - It stops the start, if the node would otherwise be less than it appears to be: open instead
- *     of protected, or alone instead of a part of a cluster.
+ *     of protected, or alone instead of a part of a cluster. So does each other one that
+ *     decides where data is stored, or for how long.
  *   - The log says that it is ignored. Its value is not logged, because it may be a password.
  */
 #include "kafka_variables.h"
 
 #include <ctype.h>
 #include <fnmatch.h>
+#include <limits.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include <apr_strings.h>
@@ -30,27 +33,55 @@ enum { LISTENERS_MAX = 16, LISTENER_NAME_MAX = 40 };
  * `unit` is appended to a number. */
 static const struct setting {
     const char *key, *option, *unit;
-} settings[] = {{"ADVERTISED_HOST_NAME", "plugins." INSTANCE ".advertised_host", ""},
-                {"ADVERTISED_PORT", "plugins." INSTANCE ".advertised_port", ""},
-                {"AUTO_CREATE_TOPICS_ENABLE", "broker.auto_create_topics", ""},
-                {"DELETE_TOPIC_ENABLE", "broker.delete_topics", ""},
-                {"NUM_PARTITIONS", "broker.default_partitions", ""},
-                {"MESSAGE_MAX_BYTES", "broker.max_message_bytes", ""},
-                {"LOG_CLEANUP_POLICY", "broker.cleanup_policy", ""},
-                {"LOG_MESSAGE_TIMESTAMP_TYPE", "broker.message_timestamp_type", ""},
-                {"LOG_RETENTION_BYTES", "broker.retention_bytes", ""},
-                {"LOG_RETENTION_HOURS", "broker.retention_ms", "h"},
-                {"LOG_RETENTION_MINUTES", "broker.retention_ms", "m"},
-                {"LOG_RETENTION_MS", "broker.retention_ms", ""},
-                {"LOG_RETENTION_CHECK_INTERVAL_MS", "broker.retention_check_interval_ms", ""},
-                {"LOG_ROLL_HOURS", "broker.segment_ms", "h"},
-                {"LOG_ROLL_MS", "broker.segment_ms", ""},
-                {"LOG_SEGMENT_BYTES", "broker.segment_bytes", ""},
-                {"GROUP_INITIAL_REBALANCE_DELAY_MS", "broker.group_initial_rebalance_delay_ms", ""},
-                {"GROUP_CONSUMER_SESSION_TIMEOUT_MS", "broker.group_session_timeout_ms", ""},
-                {"OFFSETS_RETENTION_MINUTES", "broker.offsets_retention_ms", "m"},
-                {"TRANSACTION_MAX_TIMEOUT_MS", "broker.transaction_timeout_max_ms", ""},
-                {NULL, NULL, NULL}};
+} settings[] = {
+    {"ADVERTISED_HOST_NAME", "plugins." INSTANCE ".advertised_host", ""},
+    {"ADVERTISED_PORT", "plugins." INSTANCE ".advertised_port", ""},
+    {"AUTO_CREATE_TOPICS_ENABLE", "broker.auto_create_topics", ""},
+    {"DELETE_TOPIC_ENABLE", "broker.delete_topics", ""},
+    {"NUM_PARTITIONS", "broker.default_partitions", ""},
+    {"MESSAGE_MAX_BYTES", "broker.max_message_bytes", ""},
+    {"LOG_CLEANER_DELETE_RETENTION_MS", "broker.delete_retention_ms", ""},
+    {"LOG_CLEANER_MAX_COMPACTION_LAG_MS", "broker.max_compaction_lag_ms", ""},
+    {"LOG_CLEANER_MIN_COMPACTION_LAG_MS", "broker.min_compaction_lag_ms", ""},
+    {"LOG_CLEANUP_POLICY", "broker.cleanup_policy", ""},
+    {"LOG_LOCAL_RETENTION_BYTES", "broker.local_retention_bytes", ""},
+    {"LOG_LOCAL_RETENTION_MS", "broker.local_retention_ms", ""},
+    {"LOG_MESSAGE_TIMESTAMP_AFTER_MAX_MS", "broker.message_timestamp_after_max_ms", ""},
+    {"LOG_MESSAGE_TIMESTAMP_BEFORE_MAX_MS", "broker.message_timestamp_before_max_ms", ""},
+    {"LOG_MESSAGE_TIMESTAMP_TYPE", "broker.message_timestamp_type", ""},
+    {"LOG_RETENTION_BYTES", "broker.retention_bytes", ""},
+    {"LOG_RETENTION_HOURS", "broker.retention_ms", "h"},
+    {"LOG_RETENTION_MINUTES", "broker.retention_ms", "m"},
+    {"LOG_RETENTION_MS", "broker.retention_ms", ""},
+    {"LOG_RETENTION_CHECK_INTERVAL_MS", "broker.retention_check_interval_ms", ""},
+    {"LOG_ROLL_HOURS", "broker.segment_ms", "h"},
+    {"LOG_ROLL_MS", "broker.segment_ms", ""},
+    {"LOG_SEGMENT_BYTES", "broker.segment_bytes", ""},
+    {"GROUP_INITIAL_REBALANCE_DELAY_MS", "broker.group_initial_rebalance_delay_ms", ""},
+    {"GROUP_CONSUMER_SESSION_TIMEOUT_MS", "broker.group_session_timeout_ms", ""},
+    {"OFFSETS_RETENTION_MINUTES", "broker.offsets_retention_ms", "m"},
+    {"PRODUCER_ID_EXPIRATION_MS", "broker.producer_id_expiration_ms", ""},
+    {"TRANSACTION_MAX_TIMEOUT_MS", "broker.transaction_timeout_max_ms", ""},
+    {"TRANSACTIONAL_ID_EXPIRATION_MS", "broker.transactional_id_expiration_ms", ""},
+    {NULL, NULL, NULL}};
+
+#define FLUSH_KEYS "LOG_FLUSH_INTERVAL_@(MESSAGES|MS)"
+
+/* KEY=VALUE of the variables that decide where data is stored, or for how long. The patterns are
+ * wide: whoever writes KAFKA_RETENTION_MS means a retention, although Kafka ignores that name. */
+static const char *const about_data[] = {"?(METADATA_)LOG_DIR?(S)=*",
+                                         "@(DATA|VOLUME)_DIR?(S)=*",
+                                         "*RETENTION_@(BYTES|DAYS|HOURS|MINUTES|MS)=*",
+                                         "*@(CLEANUP_POLICY|COMPACTION_LAG_MS|ID_EXPIRATION_MS)=*",
+                                         "LOG_@(ROLL_HOURS|ROLL_MS|MESSAGE_TIMESTAMP_TYPE)=*",
+                                         (FLUSH_KEYS "=*"),
+                                         "LOG_CLEANER_ENABLE=false",
+                                         "@(REMOTE_LOG_STORAGE_SYSTEM|CONFLUENT_TIER)_ENABLE=true",
+                                         "CREATE_TOPICS=*",
+                                         NULL};
+/* Exceptions: data that StreamIt does not have, and Kafka's default of no limit. */
+static const char *const not_about_data[] = {"@(METADATA_MAX|CONFLUENT_*)_RETENTION_*",
+                                             "LOG_FLUSH_INTERVAL_*=9223372036854775807", NULL};
 
 /* What to use instead of a variable that is ignored. NULL: nothing is needed. */
 static const struct hint {
@@ -60,7 +91,9 @@ static const struct hint {
     {"ADVERTISED_LISTENERS", "plugins." INSTANCE ".advertised_host and advertised_port"},
     {"SOCKET_REQUEST_MAX_BYTES", "plugins." INSTANCE ".max_message_bytes"},
     {"@(NODE|BROKER)_ID", "node.node_id"},
-    {"LOG_DIR?(S)", "a volume at node.data_dir"},
+    {"@(*LOG|DATA|VOLUME)_DIR?(S)", "a volume at node.data_dir"},
+    {FLUSH_KEYS, "broker.flush_policy"},
+    {"@(REMOTE_LOG_STORAGE_SYSTEM|CONFLUENT_TIER)_ENABLE", "broker.objects"},
     {"CREATE_TOPICS", "the list `topics` in a configuration file"},
     {"@(ZOOKEEPER_CONNECT|CONTROLLER_QUORUM_*)", "node.cluster, if there are several nodes"},
     {"DEFAULT_REPLICATION_FACTOR", "broker.default_replication"},
@@ -274,8 +307,10 @@ static int single_node_check(const struct environment *env, struct sti_err *err)
         bool several = strchr(var->value, ',') != NULL;
         bool has_quorum =
             matches(var->key, "CONTROLLER_QUORUM_@(VOTERS|BOOTSTRAP_SERVERS)") && several;
-        bool replicates = matches(var->key, "@(DEFAULT|OFFSETS_TOPIC)_REPLICATION_FACTOR") &&
-                          strtol(var->value, NULL, 10) > 1;
+        bool replicates =
+            matches(var->key,
+                    "@(@(DEFAULT|OFFSETS_TOPIC)_REPLICATION_FACTOR|MIN_INSYNC_REPLICAS)") &&
+            strtol(var->value, NULL, 10) > 1;
 
         /* A single node is both broker and controller. */
         bool has_one_role = matches(var->key, "PROCESS_ROLES") && !several;
@@ -314,6 +349,132 @@ static void settings_apply(const struct environment *env, struct kernel_config *
         kernel_config_override(config, setting->option, value, var->name);
         var->option = setting->option;
     }
+}
+
+static bool matches_any(const char *text, const char *const *patterns)
+{
+    while (*patterns != NULL && fnmatch(*patterns, text, FNM_EXTMATCH | FNM_CASEFOLD) != 0) {
+        patterns++;
+    }
+    return *patterns != NULL;
+}
+
+static bool is_about_data(const struct environment *env, const struct variable *var)
+{
+    const char *pair = apr_pstrcat(env->pool, var->key, "=", var->value, NULL);
+    return matches_any(pair, about_data) && !matches_any(pair, not_about_data);
+}
+
+/* A sync before each acknowledgement keeps every limit that these variables can set. */
+static void flush_apply(const struct environment *env, struct kernel_config *config)
+{
+    for (struct variable *var = env->variables; var->name != NULL; var++) {
+        if (matches(var->key, FLUSH_KEYS) && is_about_data(env, var)) {
+            var->option = "broker.flush_policy";
+            kernel_config_override(config, var->option, "commit", var->name);
+        }
+    }
+}
+
+static bool has_file(const struct environment *env, const char *folder, const char *name)
+{
+    return access(apr_pstrcat(env->pool, folder, "/", name, NULL), F_OK) == 0;
+}
+
+/* Move the data folder, unless the node would start empty beside data that its user expects. */
+static int folder_apply(const struct environment *env, struct kernel_config *config,
+                        struct sti_err *err)
+{
+    struct variable *single = find(env, "LOG_DIR"), *list = find(env, "LOG_DIRS");
+    struct variable *var = list != NULL ? list : single;
+    if (var == NULL) {
+        return STI_OK;
+    }
+
+    const char *folder = getenv(var->name); /* with its blanks */
+    if (strchr(folder, ',') != NULL) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "%s names several folders: keep one, and add a storage instance for "
+                           "each further disk (docs/guides/swapping-plugins.md)",
+                           var->name);
+    }
+
+    const char *before = kernel_config_string(config, "node.data_dir");
+    kernel_config_override(config, "node.data_dir", folder, var->name);
+    const char *after = kernel_config_string(config, "node.data_dir"); /* --set wins */
+
+    if (after != NULL && has_file(env, after, "meta.properties")) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "%s: %.80s has Kafka's files, which StreamIt does not read: mount a new "
+                           "volume, and see docs/guides/moving-from-kafka.md",
+                           var->name, after);
+    }
+    if (before != NULL && after != NULL && has_file(env, before, "identity") &&
+        !has_file(env, after, "identity")) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "%s names a new folder, but %.80s has the data of a node: remove the "
+                           "variable, or move the data",
+                           var->name, before);
+    }
+
+    for (struct variable *other = env->variables; other->name != NULL; other++) {
+        bool is_same = matches(other->key, "*_DIR?(S)") && strcmp(other->value, var->value) == 0;
+        if (other == var || other == single || is_same) {
+            other->option = "node.data_dir";
+        }
+    }
+    return STI_OK;
+}
+
+/* Declare one topic, NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY]. @return false if it is malformed */
+static bool topic_apply(const struct environment *env, struct kernel_config *config, char *text)
+{
+    if (!matches(text,
+                 "+([-._a-zA-Z0-9]):[1-9]*([0-9]):1?(:@(compact|delete)?(,@(compact|delete)))")) {
+        return false;
+    }
+
+    const char *name = strsep(&text, ":");
+    long partitions = strtol(strsep(&text, ":"), NULL, 10);
+    (void)strsep(&text, ":");
+
+    const char *policy =
+        text == NULL ? NULL : apr_pstrcat(env->pool, "cleanup.policy=", text, NULL);
+    kernel_config_topic_add(config, name, (int)MIN(partitions, INT_MAX), policy);
+    return true;
+}
+
+/* In wurstmeister's image, each character of the separator ends a topic. It may be a newline. */
+static int topics_apply(const struct environment *env, struct kernel_config *config,
+                        struct sti_err *err)
+{
+    struct variable *var = find(env, "CREATE_TOPICS"),
+                    *custom = find(env, "CREATE_TOPICS_SEPARATOR");
+    if (var == NULL) {
+        return STI_OK;
+    }
+
+    const char *separators = getenv("KAFKA_CREATE_TOPICS_SEPARATOR");
+    if (separators == NULL || separators[0] == '\0') {
+        separators = ",";
+    }
+
+    char *rest, *text = apr_strtok(apr_pstrdup(env->pool, getenv(var->name)), separators, &rest);
+    for (; text != NULL; text = apr_strtok(NULL, separators, &rest)) {
+        (void)apr_collapse_spaces(text, text);
+        if (text[0] != '\0' && !topic_apply(env, config, text)) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "%s: expected NAME:PARTITIONS:1 or NAME:PARTITIONS:1:compact, as a "
+                               "single node has one replica, found '%.80s'",
+                               var->name, text);
+        }
+    }
+
+    var->option = "topics";
+    if (custom != NULL) {
+        custom->option = var->option;
+    }
+    return STI_OK;
 }
 
 /* Set `host` and `port` of an instance, or with a prefix `advertised_host` and
@@ -369,32 +530,6 @@ static bool has_wildcard(const struct listeners *list)
     return false;
 }
 
-/* Give `host` to the gRPC, HTTP and other client ports that have none of their own. They give
- * access to the same records, so their default of all addresses would bypass the restriction of
- * `from`. */
-static int other_ports_restrict(struct kernel_config *config, const char *host,
-                                const struct variable *from, struct sti_err *err)
-{
-    apr_pool_t *pool = kernel_config_pool(config);
-
-    for (size_t i = 0; i < kernel_config_instance_count(config); i++) {
-        const char *instance = kernel_config_instance(config, i), *file, *where;
-        int status = kernel_config_instance_file(config, pool, instance, &file, &where, err);
-        if (status != STI_OK) {
-            return status;
-        }
-
-        const char *section = apr_pstrcat(pool, "plugins.", instance, NULL);
-        bool serves_clients =
-            matches(file, "?(*/)@(transport_@(grpc|kafka|tcp|http)|metrics_prom)*([!/])");
-        if (serves_clients && kernel_config_where(config, pool, section, "host") == NULL) {
-            kernel_config_override(config, apr_pstrcat(pool, section, ".host", NULL), host,
-                                   from->name);
-        }
-    }
-    return STI_OK;
-}
-
 /* Replace the Kafka listeners of the file. As in Kafka's image, the advertised ports are also the
  * ones to listen on, unless others are given. The listener on port 9092, or else the first one,
  * takes the instance without a suffix. */
@@ -424,10 +559,12 @@ static int listeners_apply(const struct environment *env, struct kernel_config *
         listener_apply(env, config, list, i, i == main_index);
     }
 
-    if (env->bound.count == 0 || has_wildcard(&env->bound)) {
-        return STI_OK;
+    /* The other ports give access to the same records. A host that --set gives to one of them must
+     * not open the rest. */
+    if (env->bound.count > 0 && !has_wildcard(&env->bound)) {
+        kernel_config_default_host(config, list->items[main_index].host);
     }
-    return other_ports_restrict(config, list->items[main_index].host, list->from, err);
+    return STI_OK;
 }
 
 /* ---- the log ------------------------------------------------------------------------------- */
@@ -464,6 +601,38 @@ static void report(const struct variable *var, struct kernel_log *log)
     }
 }
 
+/* Refuse a variable about data that has not become an option. Its twin with Bitnami's prefix may
+ * have done so in its place. */
+static int data_check(const struct environment *env, struct sti_err *err)
+{
+    for (const struct variable *var = env->variables; var->name != NULL; var++) {
+        if (find(env, var->key)->option == NULL && is_about_data(env, var)) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "%.60s decides where data is stored or for how long, but has no "
+                               "effect here: remove it, and use %s",
+                               var->name, instead_of(var->key));
+        }
+    }
+    return STI_OK;
+}
+
+/* Turn the variables into options. */
+static int variables_apply(const struct environment *env, struct kernel_config *config,
+                           struct sti_err *err)
+{
+    settings_apply(env, config);
+    flush_apply(env, config);
+
+    int status = folder_apply(env, config, err);
+    if (status == STI_OK) {
+        status = topics_apply(env, config, err);
+    }
+    if (status == STI_OK) {
+        status = listeners_apply(env, config, err);
+    }
+    return status;
+}
+
 int kafka_variables(struct kernel_config *config, bool apply, struct kernel_log *log,
                     struct sti_err *err)
 {
@@ -482,8 +651,10 @@ int kafka_variables(struct kernel_config *config, bool apply, struct kernel_log 
     }
 
     if (status == STI_OK && apply) {
-        settings_apply(&env, config);
-        status = listeners_apply(&env, config, err);
+        status = variables_apply(&env, config, err);
+    }
+    if (status == STI_OK) {
+        status = data_check(&env, err);
     }
 
     for (size_t i = 0; status == STI_OK && log != NULL && env.variables[i].name != NULL; i++) {

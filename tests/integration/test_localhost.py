@@ -130,5 +130,51 @@ class Examples(harness.TestCase):
         self.assertGreater(checked, 30)
 
 
+class WithoutHost(harness.TestCase):
+    """A listener that names no host is no more open than the others."""
+
+    ADDED = {
+        "transport_http": 'http_records: { }; transport_http: { handler = "http_records"; port = 0; };',
+        "transport_tcp": 'mqtt: { }; transport_tcp: { protocol = "mqtt"; port = 0; };',
+        "more_kafka": 'more_kafka: { file = "transport_kafka.so"; port = 0; };',
+        "more_grpc": 'more_grpc: { file = "transport_grpc.so"; port = 0; };',
+    }
+
+    def write(self, grpc, kafka, console, more=""):
+        hosts = iter(f'host = "{host}";' if host else "" for host in (grpc, kafka, console))
+        text = re.sub('host = "HOST";', lambda _: next(hosts), CONFIG.format(host="HOST", more=""))
+        with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
+            file.write(text.replace("plugins: {", "plugins: { " + more))
+        return file.name
+
+    def test_it_follows_the_most_open_listener_for_clients(self):
+        added = " ".join(self.ADDED.values()) + " peer_grpc: { port = 0; };"
+        for *hosts, expected in (
+            ("localhost", "localhost", "localhost", "127.0.0.1"),
+            ("localhost", None, "0.0.0.0", "127.0.0.1"),
+            (None, "127.0.0.2", None, "127.0.0.2"),
+            ("localhost", "0.0.0.0", "localhost", "0.0.0.0"),
+            (None, None, "localhost", "0.0.0.0"),
+        ):
+            with self.subTest(hosts):
+                node = self.node(config=self.write(*hosts, added)).start()
+                names = [*self.ADDED, "peer_grpc", *(name for name, host in zip(LISTENERS, hosts) if not host)]
+                found = {name: node.listeners[name].rpartition(":")[0] for name in names}
+                self.assertEqual(node.stop(), 0)
+                self.assertEqual(found, dict.fromkeys(names, expected))
+
+    def test_a_reload_agrees_with_a_start(self):
+        node = self.node(config=self.write("localhost", None, None)).start()
+        self.assertNotIn("replaced", self.cli(node, "reload").out)
+
+        self.write("localhost", None, None, " ".join(self.ADDED.values()))
+        self.cli(node, "reload")
+        for name in self.ADDED:
+            address = harness.until(
+                name, lambda: [e["address"] for e in node.events("plugin_added") if e["instance"] == name]
+            )
+            self.assertNotIn("127.0.0.2", hosts_of(port_of(address[0])), name)
+
+
 if __name__ == "__main__":
     harness.main()

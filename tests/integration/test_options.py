@@ -31,6 +31,13 @@ class Ignored(cluster.ClusterCase):
         sets = [f"{key}={value}" for key, value in FOR_CLUSTERS.items()]
         self.assertEqual(ignored(self.cluster(sets, brokers=1)[1].start()), set())
 
+    def test_a_path_that_only_a_shell_could_expand(self):
+        for option in "node.data_dir", "node.audit_log", "plugins.transport_grpc.tls_key":
+            result = self.daemon("--config", harness.CONFIG, "--check", f"--set={option}=~/x")
+            self.assertEqual(result.status, 2, result)
+            self.assertIn(f"{option}: only a shell expands ~", result.err)
+        self.assertEqual(self.daemon("--config", harness.CONFIG, "--check", "--set=node.data_dir=./~/x").status, 0)
+
     def test_options_that_others_override(self):
         options = {
             "broker.group_session_timeout_ms": 999,

@@ -232,6 +232,80 @@ class Variables(harness.TestCase):
         ):
             self.assertRegex(self.check(2, **variables), f"streamitd: KAFKA_{next(iter(variables))}.*{why}")
 
+    def settings(self, node, topic):
+        with kafka_wire.Connection(node.kafka) as wire:
+            resource = {"resource_type": 2, "resource_name": topic, "configuration_keys": None}
+            (result,) = wire.call("DescribeConfigs", 1, resources=[resource])["results"]
+        return {row["name"]: row["value"] for row in result["configs"]}
+
+    def test_declared_topics_and_how_long_they_keep_data(self):
+        node = self.start(
+            LISTENERS="PLAINTEXT://127.0.0.1:0",
+            CREATE_TOPICS="prices:2:1:compact,delete\n plain:1:1\n",
+            CREATE_TOPICS_SEPARATOR="$'\n'",
+            LOG_CLEANER_DELETE_RETENTION_MS="5000",
+            LOG_CLEANER_MIN_COMPACTION_LAG_MS="6000",
+            LOG_FLUSH_INTERVAL_MESSAGES="1",
+        )
+        self.cli(node, "reload")
+        self.assertEqual(len(self.cli(node, "--json", "topic", "describe", "prices").json["partitions"]), 2)
+        prices = self.settings(node, "prices")
+        self.assertEqual(
+            [prices[key] for key in ("cleanup.policy", "delete.retention.ms", "min.compaction.lag.ms")],
+            ["compact,delete", "5000", "6000"],
+        )
+        self.assertEqual(self.settings(node, "plain")["cleanup.policy"], "delete")
+        self.assertEqual(node.events("variable_ignored") + node.events("reload_waits"), [])
+
+    def test_the_folder_of_the_data(self):
+        old, new = self.path("old"), self.path("a volume")
+        with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
+            file.write(harness.read(DEV).decode().replace("/var/lib/streamit", old))
+
+        def check(status, *words):
+            with environment({"LOG_DIRS": new, "LOG_DIR": "/loses", "METADATA_LOG_DIR": new}):
+                result = self.daemon("--config", file.name, "--check", *words)
+            self.assertEqual(result.status, status, result)
+            return result.err
+
+        # The data of another node shows which folder the check reads.
+        node = self.node(sets=["node.node_id=2"]).start()
+        self.assertEqual(node.stop(), 0)
+        os.rename(node.data_dir, new)
+        self.assertIn(new, check(1))
+        check(0, "--set=node.node_id=2")
+
+        os.rename(new, old)
+        self.assertIn("has the data of a node: remove the variable", check(2))
+        check(0, "--set=node.node_id=2", f"--set=node.data_dir={old}")
+
+        os.mkdir(new)
+        with open(f"{new}/meta.properties", "wb"):
+            self.assertIn("has Kafka's files", check(2))
+
+    def test_no_variable_about_data_is_ignored(self):
+        for config, key, value, why in (
+            (DEV, "LOG_DIRS", "/a,/b", "several folders"),
+            (DEV, "METADATA_LOG_DIR", "/a", "node.data_dir"),
+            (DEV, "DATA_DIRS", "/a", "node.data_dir"),
+            (DEV, "CFG_LOG_RETENTION_DAYS", "30", "for how long"),
+            (DEV, "CLEANUP_POLICY", "compact", "for how long"),
+            (DEV, "LOG_CLEANER_ENABLE", "False", "for how long"),
+            (DEV, "REMOTE_LOG_STORAGE_SYSTEM_ENABLE", "true", "broker.objects"),
+            (DEV, "MIN_INSYNC_REPLICAS", "2", "several nodes"),
+            (DEV, "CREATE_TOPICS", "a:1:1,b:1:3", "found 'b:1:3'"),
+            (DEV, "CREATE_TOPICS", "a:1:1:compacted", "expected NAME"),
+            (CLUSTER, "LOG_DIRS", "/a", "node.data_dir"),
+            (CLUSTER, "LOG_RETENTION_HOURS", "-1", "broker.retention_ms"),
+            (CLUSTER, "CREATE_TOPICS", "a:1:1", "the list `topics`"),
+        ):
+            self.assertRegex(self.check(2, config, **{key: value}), f"streamitd: KAFKA_{key}.*{why}")
+
+        # Testcontainers sets the first one.
+        for config in DEV, CLUSTER:
+            self.check(0, config, LOG_FLUSH_INTERVAL_MESSAGES=str(2**63 - 1), LOG_CLEANER_ENABLE="true")
+        self.check(0, LOG_RETENTION_HOURS="1", CFG_LOG_RETENTION_HOURS="2")
+
     def test_where_variables_do_not_apply(self):
         self.assertIn('"use":"broker.default_partitions"', self.check(0, CLUSTER, NUM_PARTITIONS="many"))
         self.assertNotIn("KAFKA_", self.check(0, harness.CONFIG, LISTENERS="SSL://:1"))

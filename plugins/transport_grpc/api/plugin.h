@@ -20,7 +20,7 @@ extern const struct sti_requirement *const rpc_needs[];
 #define RPC_OPTION_ROWS(conf)                                                                      \
     STI_OPTION_STRING(conf, "host", host, "0.0.0.0", 0, 250,                                       \
                       "Address to listen on. 0.0.0.0: all addresses, including IPv6. localhost: "  \
-                      "this machine only."),                                                       \
+                      "this machine only. Unset, it follows the other listeners."),                \
         STI_OPTION_INT(conf, "port", port, "8080", 0, 65535, NULL,                                 \
                        "TCP port to listen on. 0: any free port."),                                \
         STI_OPTION_STRING(conf, "advertised_host", advertised_host, NULL, 0, 250,                  \
