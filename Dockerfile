@@ -1,6 +1,7 @@
 # The image of a StreamIt node:
 #   docker build -t streamit .
-#   docker run -p 127.0.0.1:9092:9092 -p '[::1]:9092:9092' -p 127.0.0.1:9090:9090 streamit
+#   docker run -p 127.0.0.1:9092:9092 -p '[::1]:9092:9092' -p 127.0.0.1:9090:9090 streamit \
+#       --set plugins.metrics_prom.remote_records=true
 # Without IPv6, leave out the second -p. That node has no login: without the addresses, other machines can use it.
 # Kafka clients on the host connect to localhost:9092, those in other containers to port 29092. The console is at
 # http://localhost:9090/, and the schema registry on port 8081. It reads Kafka's KAFKA_* variables. Options go to

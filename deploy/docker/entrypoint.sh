@@ -17,10 +17,23 @@ case "$*" in
 *node.cluster=*) config=streamit.cfg ;;
 esac
 
-for folder in /var/lib/kafka /bitnami; do
-    if [ -d "$folder" ]; then
-        echo "streamit: the volume in $folder is not used by default: to keep the data, mount a new volume at /var/lib/streamit"
-    fi
-done
+# A volume at the place of Kafka's data is meant to keep the records. A node that has data already, or that is told where
+# to put it, starts all the same.
+is_placed=
+case "$config $*" in
+streamit.cfg* | *--config* | *node.data_dir=*) is_placed=yes ;;
+esac
+if [ -e /var/lib/streamit/identity ]; then
+    is_placed=yes
+fi
+
+if [ -z "${KAFKA_LOG_DIRS:-}${KAFKA_LOG_DIR:-}${KAFKA_CFG_LOG_DIRS:-}${KAFKA_CFG_LOG_DIR:-}" ]; then
+    for folder in /var/lib/kafka /bitnami; do
+        if [ -d "$folder" ]; then
+            echo "streamit: the volume in $folder is not used: remove it, and mount a new volume at /var/lib/streamit" >&2
+            [ -n "$is_placed" ] || exit 2
+        fi
+    done
+fi
 
 exec streamitd --config "/etc/streamit/$config" "$@"

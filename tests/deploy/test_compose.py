@@ -152,7 +152,7 @@ class Single(ComposeCase):
             self.assertEqual(kafka_brokers(server), {server})
             self.produce(server)
         self.assertEqual([register("localhost:8081"), register("localhost:8081", "-H", "Host: kafka:8081")], [1, 1])
-        self.assertIn("hello", curl("http://localhost:9090/console/records?topic=t"))
+        self.assertRaises(subprocess.CalledProcessError, curl, "http://localhost:9090/console/records?topic=t")
         self.assertIn(
             "UNKNOWN_TOPIC", node.run("streamit", "produce", "--topic", "mistyped", "--size", "1", "--count", "1")[1]
         )
@@ -166,8 +166,8 @@ class Single(ComposeCase):
         self.assertEqual(self.replace_and_read(node), "hello\n")
 
     def test_in_place_of_kafka(self):
-        node = self.docker_run(
-            "old:/var/lib/kafka/data",
+        self.docker_run(
+            command=["--set=plugins.metrics_prom.remote_records=true"],
             environment={
                 "KAFKA_NODE_ID": 1,
                 "KAFKA_PROCESS_ROLES": "broker,controller",
@@ -180,6 +180,12 @@ class Single(ComposeCase):
         )
         self.produce("localhost:9092")
         self.assertEqual(kafka_brokers(f"{containers.NETWORK}2:29092"), {"kafka:29092"})
+        self.assertIn("hello", curl("http://localhost:9090/console/records?topic=t"))
+
+    def test_a_volume_for_the_data_of_kafka_is_not_ignored(self):
+        self.start_project({"kafka": {"hostname": "kafka", "ports": [], "volumes": ["old:/var/lib/kafka/data"]}})
+        node = self.project["kafka"].start()
+        self.assertEqual(node.wait(), 2)
         self.assertIn("the volume in /var/lib/kafka is not used", node.log_text())
 
     def test_a_mounted_file_with_mutual_tls_is_used_and_healthy(self):

@@ -208,11 +208,22 @@ class Rendered(ChartCase):
             ({"auth": {"users": {"shop": []}}}, "needs auth.secretName"),
             ({**SECURE, "auth": {"secretName": "users", "users": {"a;b": []}}}, "a;b"),
             ({"external": {"enabled": True, "type": "LoadBalancer"}}, "set external.host"),
+            ({"external": {"enabled": True}}, "external.allowAnonymous"),
+            ({"external": {"enabled": True}, "tls": {"secretName": "tls"}}, "external.allowAnonymous"),
+            ({**SECURE, "config": {"plugins": {"auth_acl": {"anonymous": "allow"}}}}, "opens the external port"),
             ({"tieredStorage": {"enabled": True}}, "tieredStorage.endpoint"),
         ]:
             done = self.helm("template", values=values)
             self.assertNotEqual(done.returncode, 0, values)
             self.assertIn(text, done.stderr)
+
+    def test_an_external_port_needs_users_or_consent(self):
+        inner = {"anonymous": "allow", "anonymous_listeners": ["transport_kafka"]}
+        for values in (
+            {"external": {"enabled": True, "allowAnonymous": True}},
+            {**SECURE, "config": {"plugins": {"auth_acl": inner}}},
+        ):
+            self.assertIn(("Service", "streamit-0-external"), self.render(**values))
 
     def test_prometheus_gets_our_alerts_and_each_pod_once(self):
         objects = self.render(**SECURE)

@@ -59,6 +59,8 @@ zones:
 # A Service for each pod, for Kafka clients outside of Kubernetes. {n} is replaced by the number of the pod.
 external:
   enabled: false
+  # Offer the cluster without a login. Everybody who reaches the port can then read and delete all data.
+  allowAnonymous: false
   # NodePort uses the port firstNodePort + {n}, LoadBalancer the port 9094.
   type: NodePort
   firstNodePort: 31090

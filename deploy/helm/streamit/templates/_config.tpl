@@ -31,8 +31,8 @@ plugins:
   coordinator_sticky: {}
   coordinator_range: {}
   validator_json: {}
-  transport_grpc: {{ merge (dict "port" 8080 "advertised_host" "env:CLIENT_HOST") $tls | toJson }}
-  transport_kafka: {{ merge (dict "port" 9092 "advertised_host" "env:CLIENT_HOST") $tls | toJson }}
+  transport_grpc: {{ merge (dict "host" "0.0.0.0" "port" 8080 "advertised_host" "env:CLIENT_HOST") $tls | toJson }}
+  transport_kafka: {{ merge (dict "host" "0.0.0.0" "port" 9092 "advertised_host" "env:CLIENT_HOST") $tls | toJson }}
   metrics_prom: {{ if include "streamit.https" . }}{{ toJson $tls }}{{ else }}{}{{ end }}
   peer_grpc:
     advertised_host: env:PEER_HOST

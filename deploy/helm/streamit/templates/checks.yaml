@@ -27,6 +27,20 @@
 {{- end }}
 
 {{- $config := .Values.config | default dict }}
+
+{{- /* This looks at the final configuration, because `config` can add a login or weaken it. */}}
+{{- if and .Values.external.enabled (not .Values.external.allowAnonymous) }}
+{{- $final := mergeOverwrite (include "streamit.options" . | fromYaml) $config }}
+{{- $auth := dig "broker" "auth" "" $final }}
+{{- $listeners := dig "plugins" $auth "anonymous_listeners" list $final }}
+{{- $isListed := or (not $listeners) (has "transport_kafka_external" $listeners) }}
+{{- if not $auth }}
+{{- fail "external would let everybody read and delete all data: set auth.secretName, or external.allowAnonymous" }}
+{{- else if and (eq (dig "plugins" $auth "anonymous" "" $final) "allow") $isListed }}
+{{- fail (printf "config.plugins.%s.anonymous opens the external port: remove it, or set external.allowAnonymous" $auth) }}
+{{- end }}
+{{- end }}
+
 {{- if hasKey ($config.node | default dict) "node_id" }}
 {{- fail "config.node.node_id cannot be set: each pod has its own" }}
 {{- end }}
