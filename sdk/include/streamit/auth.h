@@ -75,7 +75,7 @@ extern "C" {
 
 #define STI_AUTH_ID    "streamit.auth"
 #define STI_AUTH_MAJOR 0
-#define STI_AUTH_MINOR 7
+#define STI_AUTH_MINOR 8
 /* The oldest minor that is compatible with this header. Major 0 allows any change. */
 #define STI_AUTH_MINOR_MIN 5
 
@@ -259,7 +259,8 @@ enum sti_access_operation {
     STI_ACCESS_FIND_ACLS = 11,
     STI_ACCESS_REMOVE_FOUND_ACLS = 12, /* in one commit; the rules are visited after it */
     STI_ACCESS_SET_QUOTA = 13,         /* this and the next also work without an auth plugin */
-    STI_ACCESS_LIST_QUOTAS = 14
+    STI_ACCESS_LIST_QUOTAS = 14,
+    STI_ACCESS_LOGOUT = 15 /* since 0.8: revoke the bearer token in `credentials` */
 };
 
 #define STI_ACCESS_ANY_USER      0x1u /* ADD_ACLS: accept rules for users that do not exist */
@@ -297,6 +298,7 @@ struct sti_access_command {
     void (*visit_verifier)(void *arg, const char *user, const struct sti_verifier *verifier);
     void (*visit_quota)(void *arg, const struct sti_quota *quota);
     void *arg;
+    const struct sti_credentials *credentials; /* since 0.8, for LOGOUT */
 };
 
 /* Receives the changes of a command, which are ignored if the command fails. Removals are applied
@@ -369,6 +371,12 @@ struct sti_auth {
                         struct sti_login_policy *out, struct sti_err *err);
     /* True if this is the name of a local user, whose password no provider may get. */
     bool (*has_user)(void *self, const char *name);
+
+    /* Optional with STI_AUTH_MANAGED, since 0.8; called like `authenticate`. Return when a token of
+     * `login` expires, in milliseconds since 1970, or 0 if the secret is no such token. The broker
+     * remembers a logout until then by the text of the token, so a token must have only one
+     * spelling. Without this function, a logout is refused. */
+    int64_t (*token_expiry)(void *self, const struct sti_credentials *credentials);
 };
 
 /* The operation as rules and the audit log spell it: "write". */
