@@ -11,6 +11,7 @@
 #include "broker/catalog/image.h"
 #include "broker/limits/identities.h"
 #include "broker/limits/limits.h"
+#include "broker/limits/revoked.h"
 #include "lib/base/principal.h"
 #include "streamit/gateway.h"
 
@@ -124,6 +125,8 @@ int broker_authenticate(void *self, const struct sti_credentials *credentials, c
             broker_identity_authenticate(broker, credentials, principal, principal_max, err);
         rc = result == STI_E_NOT_FOUND ? rc : result;
         may_retry = rc == STI_E_UNAVAILABLE;
+    } else if (rc == STI_OK) {
+        rc = broker_revoked_check_local(broker, &from, err);
     }
 
     if (rc == STI_OK) {

@@ -18,22 +18,25 @@
 /* Kafka clients convert the lifetime to nanoseconds, so a longer one would overflow there. */
 #define SESSION_MS_MAX INT64_C(31536000000)
 
+enum { TEXT_LEN_MAX = STI_PRINCIPAL_MAX + 1 + sizeof(struct broker_token_id) };
+
 /* After the prefix, a token is this struct in Base64, up to the end of the principal. The numbers
- * are little-endian. */
+ * are little-endian. In a session, a zero and the ID of the provider's token follow the principal,
+ * so that a logout with that token ends the session. */
 struct token {
-    uint64_t mac[2];            /* SipHash of the rest */
-    uint64_t expires_ms, stamp; /* as in struct sti_verification */
-    uint64_t bearer_until_ms;   /* 0: it is only a session, and has the key of this node */
-    char principal[STI_PRINCIPAL_MAX + 3]; /* 3: whole groups of digits leave a zero at the end */
+    uint64_t mac[2];                  /* SipHash of the rest */
+    uint64_t expires_ms, stamp;       /* as in struct sti_verification */
+    uint64_t bearer_until_ms;         /* 0: it is only a session, and has the key of this node */
+    char principal[TEXT_LEN_MAX + 3]; /* 3: whole groups of digits leave a zero at the end */
 };
 
 enum {
     PREFIX_LEN = sizeof TOKEN_PREFIX - 1,
     HEAD_LEN = offsetof(struct token, principal),
-    DIGITS_MAX = BASE64_LEN(HEAD_LEN + STI_PRINCIPAL_MAX)
+    DIGITS_MAX = BASE64_LEN(HEAD_LEN + TEXT_LEN_MAX)
 };
 _Static_assert(PREFIX_LEN + DIGITS_MAX <= STI_TOKEN_MAX, "the longest token fits");
-_Static_assert(DIGITS_MAX / 4 * 3 < HEAD_LEN + STI_PRINCIPAL_MAX + 3, "a principal is terminated");
+_Static_assert(DIGITS_MAX / 4 * 3 < HEAD_LEN + TEXT_LEN_MAX + 3, "a principal is terminated");
 
 /* ---- the providers --------------------------------------------------------------------------- */
 
@@ -186,6 +189,31 @@ static bool is_issued(const struct sti_credentials *from)
     return from->secret_len > PREFIX_LEN && memcmp(from->secret, TOKEN_PREFIX, PREFIX_LEN) == 0;
 }
 
+/* The ID of a provider's token. That of a JWT leaves out the signature, which has several valid
+ * spellings. */
+static struct broker_token_id bearer_id(const struct sti_credentials *from)
+{
+    const char *text = from->secret;
+    const char *first = memchr(text, '.', from->secret_len);
+    const char *last = memrchr(text, '.', from->secret_len);
+
+    bool is_jwt = first != last && memchr(first + 1, '.', (size_t)(last - first - 1)) == NULL &&
+                  strncmp(text, "ey", 2) == 0;
+    return broker_token_id_of(text, is_jwt ? (size_t)(last - text) : from->secret_len);
+}
+
+/* The ID of a genuine token. Base64 has several spellings, so it comes from the decoded bytes. */
+static struct broker_token_id token_id(const struct token *token)
+{
+    if (token->bearer_until_ms != 0) {
+        return broker_token_id_of(token->mac, sizeof token->mac);
+    }
+
+    struct broker_token_id id;
+    memcpy(&id, token->principal + strlen(token->principal) + 1, sizeof id);
+    return id;
+}
+
 /* @param len  of the token, with its MAC */
 static void token_sign(const struct token *token, size_t len, const uint64_t key[2],
                        uint64_t mac[2])
@@ -221,6 +249,11 @@ static void token_issue(const struct broker *broker, const struct broker_provide
     int rc = principal_write(provider, result->name, token.principal, STI_PRINCIPAL_MAX + 1, NULL);
     STI_ASSERT(rc == STI_OK); /* broker_provider_result has checked the name */
     size_t len = HEAD_LEN + strlen(token.principal);
+    if (policy == NULL) {
+        struct broker_token_id id = bearer_id(call->credentials);
+        memcpy((char *)&token + len + 1, &id, sizeof id);
+        len += 1 + sizeof id;
+    }
     token_sign(&token, len, key, token.mac);
 
     call->token = (struct sti_token){.expires_in_ms = (uint64_t)left_ms, .text = TOKEN_PREFIX};
@@ -278,6 +311,12 @@ static int token_check(const struct broker *broker, const struct sti_credentials
     }
     if (until_ms != 0 && (uint64_t)sti_now_ms(broker->host) >= until_ms) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token has expired: log in again");
+    }
+
+    struct broker_token_id id = token_id(&token);
+    rc = broker_revoked_check(broker, &id, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
     const struct sti_identity *identity = sti_identity_of(&provider->binding);
@@ -361,6 +400,11 @@ static int bearer_verify(const struct broker *broker, const struct sti_credentia
 
     explicit_bzero(secret, from->secret_len);
     free(secret);
+
+    if (rc == STI_OK) {
+        struct broker_token_id id = bearer_id(from);
+        rc = broker_revoked_check(broker, &id, err);
+    }
     return rc;
 }
 
@@ -408,4 +452,32 @@ int broker_identity_authenticate(const struct broker *broker, const struct sti_c
         return rc;
     }
     return principal_write(provider, result.name, principal, principal_max, err);
+}
+
+int64_t broker_identity_token_find(const struct broker *broker, const struct sti_credentials *from,
+                                   struct broker_token_id *id)
+{
+    struct sti_login_policy policy;
+    struct sti_err err;
+    if (broker->limits->identities->count == 0 ||
+        broker_login_policy(broker, from, &policy, &err) != STI_OK) {
+        return 0;
+    }
+
+    if (is_issued(from)) {
+        struct token token = {0};
+        if (token_read(broker->limits->identities, &policy, from, &token) == NULL) {
+            return 0;
+        }
+        *id = token_id(&token);
+        return (int64_t)le64toh(token.bearer_until_ms);
+    }
+
+    const struct broker_provider *provider = NULL;
+    struct sti_verification result;
+    if (bearer_verify(broker, from, 0, &provider, &result, &err) != STI_OK) {
+        return 0;
+    }
+    *id = bearer_id(from);
+    return result.expires_ms;
 }

@@ -4,6 +4,7 @@
 #define STREAMIT_BROKER_LIMITS_IDENTITIES_H
 
 #include "broker/limits/limits.h"
+#include "broker/limits/revoked.h"
 #include "lib/base/principal_type.h"
 
 enum { BROKER_PROVIDERS_MAX = 8 }; /* each can occupy one thread of the executor */
@@ -50,5 +51,9 @@ int broker_identity_login(const struct broker *broker, struct sti_login *call, c
  * another kind, and `err` is unchanged */
 int broker_identity_authenticate(const struct broker *broker, const struct sti_credentials *from,
                                  char *principal, size_t principal_max, struct sti_err *err);
+/* Identify a bearer token that broker_identity_authenticate accepts, for a logout.
+ * @return the time at which it expires; 0 if it never does, or is no such token */
+int64_t broker_identity_token_find(const struct broker *broker, const struct sti_credentials *from,
+                                   struct broker_token_id *id);
 
 #endif /* STREAMIT_BROKER_LIMITS_IDENTITIES_H */

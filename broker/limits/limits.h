@@ -44,6 +44,7 @@ struct broker_limits {
     bool has_auth;
     struct broker_identities *identities; /* identities.h */
     _Atomic int32_t secured_node;         /* see broker_set_secured_node; -1: none */
+    atomic_bool has_revoked;              /* see revoked.h */
     struct quota quota;
     struct broker_budget produce_budget; /* counts bytes */
     struct resource_pool retained; /* groups, offsets and transactional ids: coordinator/charge.h */

@@ -3,6 +3,7 @@
  * is "right", and a token is the name of its user. */
 #include <time.h>
 
+#include "broker/catalog/catalog.h"
 #include "broker/limits/identities.h"
 #include "gateway_fixture.h"
 #include "virtual_host.h"
@@ -441,6 +442,71 @@ static void test_a_gateway_client_with_a_token_outlasts_an_outage(void **state)
     device_close(&device);
 }
 
+static void on_logout(struct sti_access *call)
+{
+    *(int *)call->user = call->status;
+}
+
+static int log_out(const char *token)
+{
+    const struct sti_credentials from = credentials("bearer", "", token);
+    const struct sti_request request = {.struct_size = sizeof request,
+                                        .principal = "Ldap:lea",
+                                        .client_id = "",
+                                        .peer = peer,
+                                        .listener = "",
+                                        .trace_id = ""};
+    const struct sti_access_command command = {
+        .struct_size = sizeof command, .operation = STI_ACCESS_LOGOUT, .credentials = &from};
+    int status = WAITS;
+    struct sti_access call = {.struct_size = sizeof call,
+                              .request = &request,
+                              .command = &command,
+                              .done = on_logout,
+                              .user = &status};
+
+    assert_int_equal(fix->vt->access(fix->self, &call, NULL), STI_OK);
+    virtual_host_run(vh, 25000);
+    assert_int_not_equal(status, WAITS);
+    return status;
+}
+
+static uint32_t entry_count(void)
+{
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+    uint32_t count = image->access->count;
+    catalog_unref(image);
+    return count;
+}
+
+static void test_a_logout_leaves_a_token_that_never_expires(void **state)
+{
+    (void)state;
+
+    assert_int_equal(log_out("lea"), STI_E_UNSUPPORTED);
+    assert_int_equal(present("bearer", "lea"), STI_OK);
+}
+
+static void test_a_logout_is_forgotten_only_after_its_token_has_expired(void **state)
+{
+    (void)state;
+
+    file.expires_ms = sti_now_ms(&fix->host) + 86400000;
+    assert_int_equal(log_out("fay"), STI_OK);
+    for (int i = 1; i < 1000; i++) {
+        assert_int_equal(log_in("lea", "right"), STI_OK);
+        assert_int_equal(log_out(last.call.token.text), STI_OK);
+        assert_int_equal(present("bearer", last.call.token.text), STI_E_UNAUTHENTICATED);
+    }
+    assert_int_equal(entry_count(), 1000);
+
+    virtual_host_run(vh, (LIFETIME_S + 601) * SECOND_US);
+    assert_int_equal(log_in("lea", "right"), STI_OK);
+    assert_int_equal(log_out(last.call.token.text), STI_OK);
+    assert_int_equal(entry_count(), 2);
+    assert_int_equal(present("bearer", "fay"), STI_E_UNAUTHENTICATED);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
 
 int main(void)
@@ -456,6 +522,8 @@ int main(void)
         TEST(a_token_cannot_be_changed),
         TEST(what_ends_a_login),
         TEST(a_gateway_client_with_a_token_outlasts_an_outage),
+        TEST(a_logout_leaves_a_token_that_never_expires),
+        TEST(a_logout_is_forgotten_only_after_its_token_has_expired),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

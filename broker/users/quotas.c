@@ -31,13 +31,10 @@
 
 enum { ENTRY_SIZE = QUOTA_PAIR_SIZE + 160, QUOTAS_MAX = 10000 };
 
-uint32_t broker_quotas_count(const struct catalog_entries *access)
+/* The number of quotas, which are the first entries. */
+static uint32_t quotas_count(const struct catalog_entries *access)
 {
-    uint32_t count = 0;
-    while (access != NULL && count < access->count && access->entries[count][0] == '\1') {
-        count++;
-    }
-    return count;
+    return broker_revoked_range(access).first;
 }
 
 static bool starts_with(const char *text, const char *prefix)
@@ -108,7 +105,7 @@ static void rule_fill(const struct sti_quota *quota, struct quota_stored *rule)
 int broker_quotas_load(struct broker *broker, const struct catalog_entries *access,
                        struct sti_err *err)
 {
-    uint32_t count = broker_quotas_count(access);
+    uint32_t count = quotas_count(access);
     struct quota_stored *stored = count == 0 ? NULL : xcalloc(count, sizeof *stored);
 
     for (uint32_t i = 0; i < count; i++) {
@@ -188,7 +185,7 @@ static int quota_change(struct broker *broker, const struct catalog_image *image
         memcpy(&whole, command->quota, MIN(command->quota->struct_size, sizeof whole));
     char entry[ENTRY_SIZE], name[QUOTA_PAIR_SIZE];
     struct sti_quota old = {0};
-    uint32_t count = broker_quotas_count(access);
+    uint32_t count = quotas_count(access);
 
     int rc = quota_validate(broker, given, err);
     if (rc != STI_OK) {
@@ -261,7 +258,7 @@ int broker_quotas_run(struct broker *broker, const struct catalog_image *image,
         return quota_change(broker, image, command, change, err);
     }
 
-    for (uint32_t i = 0, count = broker_quotas_count(access); i < count; i++) {
+    for (uint32_t i = 0, count = quotas_count(access); i < count; i++) {
         char name[QUOTA_PAIR_SIZE];
         struct sti_quota quota;
         if (entry_parse(access->entries[i], name, &quota)) {

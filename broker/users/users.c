@@ -96,7 +96,8 @@ static const struct permission {
                    [STI_ACCESS_FIND_ACLS] = {STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER},
                    [STI_ACCESS_REMOVE_FOUND_ACLS] = {STI_OP_DELETE, STI_RESOURCE_ACL},
                    [STI_ACCESS_SET_QUOTA] = {STI_OP_ALTER_CONFIGS, STI_RESOURCE_CLUSTER},
-                   [STI_ACCESS_LIST_QUOTAS] = {STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_CLUSTER}};
+                   [STI_ACCESS_LIST_QUOTAS] = {STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_CLUSTER},
+                   [STI_ACCESS_LOGOUT] = {0}};
 
 static bool has_rules(int operation)
 {
@@ -123,6 +124,16 @@ static int authorize_or_audit(struct broker *broker, const struct sti_access *ca
                               struct sti_err *err)
 {
     const struct sti_access_command *command = call->command;
+    if (command->operation == STI_ACCESS_LOGOUT) { /* whoever has a token may revoke it */
+        const struct sti_audit event = {.allowed = true,
+                                        .principal = call->request->principal,
+                                        .peer = call->request->peer,
+                                        .listener = call->request->listener,
+                                        .action = "logout",
+                                        .resource = "user"};
+        return done ? broker_audit(broker, event, err) : STI_OK;
+    }
+
     const struct permission *need = &permissions[command->operation];
     const struct sti_acl *const *acls = has_rules(command->operation) ? command->acls : NULL;
     uint32_t count = acls == NULL ? 1 : command->acl_count;
@@ -329,6 +340,8 @@ static int current_check(struct broker *broker, struct sti_access *call,
         rc = STI_E_UNSUPPORTED;
     } else if (is_about_quotas(command->operation)) {
         rc = broker_quotas_run(broker, image, command, change, &call->err);
+    } else if (command->operation == STI_ACCESS_LOGOUT) {
+        rc = broker_logout_run(broker, image, command, change, &call->err);
     } else if (has_filters(command->operation)) {
         rc = broker_filters_run(broker, change, &call->err);
     } else {
@@ -379,8 +392,9 @@ static void current_run(struct broker *broker, struct sti_access *call)
         }
 
         /* Revoking permissions must also work on a full disk. */
-        broker_propose(broker, &broker->users->proposal,
-                       change.remove.count > 0 ? STI_PROPOSAL_FREES_SPACE : 0, command, len);
+        bool revokes = change.remove.count > 0 || call->command->operation == STI_ACCESS_LOGOUT;
+        broker_propose(broker, &broker->users->proposal, revokes ? STI_PROPOSAL_FREES_SPACE : 0,
+                       command, len);
     } else {
         current_end(broker, false);
     }
@@ -421,7 +435,7 @@ static int command_check(struct broker *broker, const struct sti_access_command 
             err, STI_E_UNSUPPORTED,
             "this node has no users and rules: add the plugin auth_acl and set broker.auth");
     }
-    if (operation < STI_ACCESS_CREATE_USER || operation > STI_ACCESS_LIST_QUOTAS) {
+    if (operation < STI_ACCESS_CREATE_USER || operation > STI_ACCESS_LOGOUT) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d", operation);
     }
     if (operation >= STI_ACCESS_SET_VERIFIER && operation <= STI_ACCESS_LIST_VERIFIERS &&
@@ -455,9 +469,13 @@ static int command_check(struct broker *broker, const struct sti_access_command 
 }
 
 /* True if a command may run although its client is over a quota. A node without superusers needs
- * this, or a tiny request_percentage for all clients could never be removed. */
+ * this, or a tiny request_percentage for all clients could never be removed. A logout must
+ * work while a thief uses up the quota. */
 static bool passes_quotas(struct broker *broker, const struct sti_access *call)
 {
+    if (call->command->operation == STI_ACCESS_LOGOUT) {
+        return true;
+    }
     return call->command->operation == STI_ACCESS_SET_QUOTA &&
            broker_managed_auth(broker) == NULL &&
            broker_is_authorized(broker, call->request, STI_OP_ALTER_CONFIGS, STI_RESOURCE_CLUSTER,
@@ -541,7 +559,10 @@ int broker_users_load(struct broker *broker, const struct catalog_entries *now, 
         return STI_OK;
     }
 
-    uint32_t own = broker_quotas_count(now);
+    struct broker_entry_range revoked = broker_revoked_range(now);
+    atomic_store(&broker->limits->has_revoked, revoked.first < revoked.end);
+
+    uint32_t own = revoked.end;
     if (!broker->limits->has_auth && now->count > own && !broker->users->warned) {
         broker->users->warned = true;
         /* This also happens while authentication is being enabled node by node. */

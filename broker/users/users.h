@@ -111,10 +111,22 @@ int broker_filters_run(struct broker *broker, struct sti_auth_change *change, st
 /* Free the rules that were found. With `visit`, first show them to the caller of the command. */
 void broker_filters_end(struct broker_users *users, bool visit);
 
+/* ---- logout.c ---- */
+
+struct broker_entry_range {
+    uint32_t first, end;
+};
+
+/* The entries of revoked tokens. Quotas come before them, and the entries of the auth plugin after
+ * them. `access` may be NULL. */
+struct broker_entry_range broker_revoked_range(const struct catalog_entries *access);
+/* Run STI_ACCESS_LOGOUT, like sti_auth.manage. */
+int broker_logout_run(struct broker *broker, const struct catalog_image *image,
+                      const struct sti_access_command *command, struct sti_auth_change *change,
+                      struct sti_err *err);
+
 /* ---- quotas.c: `access` may be NULL ---- */
 
-/* The number of quotas, which are the first entries. */
-uint32_t broker_quotas_count(const struct catalog_entries *access);
 /* Put the stored quotas into effect. @return STI_OK, STI_E_DATA_LOSS */
 int broker_quotas_load(struct broker *broker, const struct catalog_entries *access,
                        struct sti_err *err);

@@ -361,6 +361,8 @@ void console_authenticated(struct console_query *q)
 {
     if (strcmp(q->what, "login") == 0) {
         console_login(q);
+    } else if (console_wants_logout(q)) {
+        console_logout(q);
     } else if (q->foreign && console_is_anonymous(q)) {
         (void)sti_err_set(&q->err, STI_E_PERMISSION_DENIED, CONSOLE_FOREIGN_TEXT);
         console_fail(q, console_refused(q, "describe", "cluster", NULL, &q->err), &q->err);
@@ -392,6 +394,14 @@ static void begin(struct sti_task *task)
     if (rc == STI_OK && console_wants_token(q) && !console_is_forwarded(q)) {
         console_token_start(q);
         return;
+    }
+
+    /* Like a password, the token is in the data, because a proxy may replace the header. */
+    if (console_wants_logout(q)) {
+        q->from.mechanism = "bearer";
+        q->from.identity = "";
+        q->from.secret = q->data;
+        q->from.secret_len = (uint32_t)q->data_len;
     }
 
     /* The node that forwards a query has already authenticated its caller. */

@@ -33,6 +33,7 @@
  *     rights   principal, topic, host     what that client may do on the topic, and by which rule
  *     login                               the caller's principal; an error if not authenticated.
  *                                         With `data`: a token for that password, see logins.c
+ *     logout                              revokes the token in `data`
  *     session  topic, group               the caller, and its rights on these and on the cluster
  *     access                              nothing; an error without DESCRIBE of the cluster
  *

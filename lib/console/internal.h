@@ -86,6 +86,13 @@ static inline bool console_wants_token(const struct console_query *q)
 }
 /* Begin such a query, and end it now or later. @thread strand */
 void console_token_start(struct console_query *q);
+/* True if the query revokes the token in its data. */
+static inline bool console_wants_logout(const struct console_query *q)
+{
+    return q->data != NULL && strcmp(q->what, "logout") == 0;
+}
+/* Run such a query, after it has authenticated with that token. @thread strand */
+void console_logout(struct console_query *q);
 /* Check the password of a query.
  * @return STI_OK: the query goes on in console_authenticated, or fails; STI_E_UNSUPPORTED: the auth
  * plugin has no logins; another error: the caller must end the query */

@@ -11,6 +11,7 @@
 
 const session = {
   token: storedToken(),
+  isPassword: false, // the token is the password itself, which a logout must not revoke
   user: null,      // the principal; null without a login
   hasAuth: null,   // the node has an auth plugin; null until it has said so
   rights: [],      // null: there are no limits, or the node is too old to name them
@@ -89,11 +90,12 @@ async function pollSession() {
 
 // ---- the login page ----
 
-// @return the token. The password is in the body, because a proxy or the browser may add an Authorization of its own.
-async function exchange(name, password) {
-  const options = {method: 'POST', headers: {'StreamIt-Action': '1'}, body: `${name}\0${password}`, signal: AbortSignal.timeout(15000)};
-  return (await bodyOf(await fetch('console/login', options))).token;
-}
+// The secret is in the body, because a proxy or the browser may add an Authorization of its own.
+const postSecret = async (url, body) =>
+  bodyOf(await fetch(url, {method: 'POST', headers: {'StreamIt-Action': '1'}, body, signal: AbortSignal.timeout(15000)}));
+
+// @return the token
+const exchange = async (name, password) => (await postSecret('console/login', `${name}\0${password}`)).token;
 
 async function logIn(token, isKept) {
   const {user} = await bodyOf(await fetch('console/session', {headers: bearer(token), signal: AbortSignal.timeout(15000)}));
@@ -102,7 +104,7 @@ async function logIn(token, isKept) {
   // Nothing that one user has loaded or typed may reach the next one.
   if (session.user && user !== session.user) return location.reload();
 
-  having(session, {token, user, isLocked: false, hasAuth: true});
+  having(session, {token, isPassword: !isKept, user, isLocked: false, hasAuth: true});
   state.page = null;
   wake?.();
 }
@@ -155,12 +157,19 @@ function showLogin({reason = '', isOptional = false} = {}) {
   loginForm(false, reason, isOptional);
 }
 
-// The reload discards all that the user has seen.
-$('login').onclick = () => {
-  if (!session.token) return showLogin({isOptional: true});
+// The tab forgets the token even if the node cannot revoke it. The reload discards all that the user has seen.
+async function logOut() {
   storedToken('');
+  try {
+    if (!session.isPassword) await postSecret('console/logout', session.token);
+  } catch (error) {
+    const cause = error.status ? error.message : 'the node does not answer';
+    if (error.status !== 401) return showLogin({reason: `this tab has forgotten the token, but could not revoke it: ${cause}`});
+  }
   location.reload();
-};
+}
+
+$('login').onclick = () => session.token ? logOut() : showLogin({isOptional: true});
 
 // The button Back must not restore a page, with its token, from before a logout.
 addEventListener('pageshow', event => event.persisted && location.reload());

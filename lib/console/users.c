@@ -89,6 +89,14 @@ static void access_run(struct console_query *q, struct access *access, int rc)
     }
 }
 
+void console_logout(struct console_query *q)
+{
+    struct access *access = access_new(q, STI_ACCESS_LOGOUT);
+
+    access->command.credentials = &q->from;
+    access_run(q, access, STI_OK);
+}
+
 /* ---- lists --------------------------------------------------------------------------------- */
 
 /* Count a row if one of its texts matches the search. @return true if it fits into the result */

@@ -210,7 +210,8 @@ int acl_login(void *self, const struct sti_credentials *from, struct sti_token *
               struct sti_err *err);
 int acl_authenticate(void *self, const struct sti_credentials *from, char *principal,
                      size_t principal_max, struct sti_err *err);
-/* Its functions `login_policy` and `has_user`. */
+/* Its functions `token_expiry`, `login_policy` and `has_user`. */
+int64_t acl_token_expiry(void *self, const struct sti_credentials *from);
 int acl_login_policy(void *self, const struct sti_credentials *from, struct sti_login_policy *out,
                      struct sti_err *err);
 bool acl_has_user(void *self, const char *name);

@@ -227,7 +227,8 @@ static const struct sti_auth auth = {.iface = {.struct_size = sizeof auth,
                                      .reachable = reachable,
                                      .exchange = acl_exchange,
                                      .login_policy = acl_login_policy,
-                                     .has_user = acl_has_user};
+                                     .has_user = acl_has_user,
+                                     .token_expiry = acl_token_expiry};
 static const struct sti_iface *const provides[] = {&auth.iface, NULL};
 
 static const struct sti_lifecycle life = {.struct_size = sizeof life,

@@ -190,10 +190,11 @@ int acl_login(void *self, const struct sti_credentials *from, struct sti_token *
     return rc;
 }
 
-/* Verify the signature of a token and, if it `expires`, its time.
- * @param name  out: the name of its user */
-static int token_check(struct acl *acl, const struct sti_credentials *from, bool expires,
-                       char name[ACL_USER_MAX + 1], struct sti_err *err)
+/* Verify the signature of a token.
+ * @param name  out: the name of its user
+ * @return the time at which it expires; 0 if it is not genuine */
+static int64_t token_read(struct acl *acl, const struct sti_credentials *from,
+                          char name[ACL_USER_MAX + 1])
 {
     static const struct acl_user unknown;
     const char *token = from->secret;
@@ -219,7 +220,7 @@ static int token_check(struct acl *acl, const struct sti_credentials *from, bool
     }
 
     if (!valid) {
-        return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token is not valid: log in again");
+        return 0;
     }
 
     /* The signature proves that a node wrote these digits, so they need no check. */
@@ -227,8 +228,24 @@ static int token_check(struct acl *acl, const struct sti_credentials *from, bool
     while (++end < token + len - 1) {
         expires_ms = expires_ms * 10 + (uint64_t)(*end - '0');
     }
+    return (int64_t)expires_ms;
+}
 
-    if (expires && (uint64_t)sti_now_ms(acl->host) >= expires_ms) {
+int64_t acl_token_expiry(void *self, const struct sti_credentials *from)
+{
+    char name[ACL_USER_MAX + 1];
+    return token_read(self, from, name);
+}
+
+/* Verify a token and, if it `expires`, its time. @param name  out: the name of its user */
+static int token_check(struct acl *acl, const struct sti_credentials *from, bool expires,
+                       char name[ACL_USER_MAX + 1], struct sti_err *err)
+{
+    int64_t expires_ms = token_read(acl, from, name);
+    if (expires_ms == 0) {
+        return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token is not valid: log in again");
+    }
+    if (expires && sti_now_ms(acl->host) >= expires_ms) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token of %s has expired: log in again",
                            name);
     }

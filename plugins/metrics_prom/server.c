@@ -41,7 +41,7 @@ struct request {
     struct prom_scrape scrape; /* all zero unless it gets /metrics */
     struct charge response, upload;
     bool is_action;   /* it has passed action_refusal */
-    bool is_login;    /* its body has a password */
+    bool is_login;    /* or a logout: its body has a password or a token */
     bool is_answered; /* the result of its query has been handed over */
     struct buffer body;
 };
@@ -444,8 +444,8 @@ static enum MHD_Result action_begin(struct prom_server *server, struct MHD_Conne
     return MHD_YES;
 }
 
-/* Accept or refuse a login by its headers. It changes nothing, so it needs no option. It needs no
- * known host name either: after DNS rebinding, a page still lacks the password. */
+/* Accept or refuse a login or a logout by its headers. It changes no data, so it needs no option. It
+ * needs no known host name either: after DNS rebinding, a page still lacks the secret. */
 static enum MHD_Result login_begin(struct prom_server *server, struct MHD_Connection *connection,
                                    void **context)
 {
@@ -494,7 +494,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     if (request == NULL && console_is_action(posted)) {
         return action_begin(server, connection, context);
     }
-    if (request == NULL && strcmp(posted, "login") == 0) {
+    if (request == NULL && (strcmp(posted, "login") == 0 || strcmp(posted, "logout") == 0)) {
         return login_begin(server, connection, context);
     }
     if (request != NULL && *upload_data_size > 0) {

@@ -130,12 +130,12 @@ extern const struct cli_command cli_create_topic, cli_alter_topic, cli_describe_
     cli_bench_latency, cli_bench_end_to_end, cli_watch, cli_cluster, cli_cluster_init,
     cli_cluster_recover, cli_cluster_finalize, cli_drain, cli_undrain, cli_remove_broker,
     cli_elect_leaders, cli_reassign, cli_list_groups, cli_describe_group, cli_alter_group,
-    cli_reset_offsets, cli_delete_group, cli_doctor, cli_login, cli_user_create, cli_user_delete,
-    cli_user_list, cli_acl_add, cli_acl_remove, cli_acl_list, cli_acl_check, cli_quota_set,
-    cli_quota_remove, cli_quota_list, cli_copy, cli_list_transactions, cli_describe_transaction,
-    cli_abort_transaction, cli_upload, cli_list_remote, cli_verify_remote, cli_restore_topic,
-    cli_reload, cli_plugin_list, cli_clients, cli_schema_list, cli_schema_describe,
-    cli_schema_create, cli_schema_check, cli_schema_delete;
+    cli_reset_offsets, cli_delete_group, cli_doctor, cli_login, cli_logout, cli_user_create,
+    cli_user_delete, cli_user_list, cli_acl_add, cli_acl_remove, cli_acl_list, cli_acl_check,
+    cli_quota_set, cli_quota_remove, cli_quota_list, cli_copy, cli_list_transactions,
+    cli_describe_transaction, cli_abort_transaction, cli_upload, cli_list_remote, cli_verify_remote,
+    cli_restore_topic, cli_reload, cli_plugin_list, cli_clients, cli_schema_list,
+    cli_schema_describe, cli_schema_create, cli_schema_check, cli_schema_delete;
 
 /* Set by SIGINT and SIGTERM after cli_enable_graceful_stop. A second signal ends the process.
  * Any thread may read it. */

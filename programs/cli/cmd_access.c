@@ -1,4 +1,5 @@
-/* cmd_access.c -- users and their rights: login, user create|delete|list, acl add|remove|list|check. */
+/* cmd_access.c -- users and their rights: login, logout, user create|delete|list,
+ * acl add|remove|list|check. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -74,6 +75,39 @@ static int run_login(struct cli *cli, int argc, char **argv)
     }
 
     explicit_bzero(&token, sizeof token);
+    return CLI_OK;
+}
+
+static int run_logout(struct cli *cli, int argc, char **argv)
+{
+    int status;
+
+    cli->arguments = argc; /* an unexpected argument may be a token, so do not quote it */
+    if (cli_next_option(cli, argc, argv, &status) == CLI_MUST_EXIT) {
+        return status;
+    }
+
+    /* With a user, the command would log in, and revoke that new token. */
+    const struct cli_credentials *given = cli->credentials;
+    bool has_token = cli_or_env(given->token_file, "STREAMIT_TOKEN_FILE") != NULL ||
+                     cli_or_env(NULL, "STREAMIT_TOKEN") != NULL;
+    if (!has_token || given->user != NULL || optind < argc) {
+        return cli_usage(cli, "expected the token in --token-file or $STREAMIT_TOKEN, and neither "
+                              "--user nor arguments");
+    }
+
+    Streamit__V1__LogoutRequest request = STREAMIT__V1__LOGOUT_REQUEST__INIT;
+    json_t *response = cli_call(cli, "Logout", &request.base, 0);
+    if (response == NULL) {
+        return CLI_FAILED;
+    }
+    json_decref(response);
+
+    if (cli->json) {
+        cli_print_json(json_pack("{s:b}", "revoked", 1));
+    } else {
+        printf("revoked the token\n");
+    }
     return CLI_OK;
 }
 
@@ -569,6 +603,14 @@ const struct cli_command cli_login = {
     "Example:\n"
     "  streamit login --tls-ca ca.pem --user admin --password-file admin.password\n",
     run_login, NULL};
+
+const struct cli_command cli_logout = {
+    "logout", "revoke a token on all nodes",
+    "The token is that of --token-file or $STREAMIT_TOKEN. Other tokens of its user stay valid: to "
+    "revoke them all, change the password.\n\n"
+    "Example:\n"
+    "  streamit logout --tls-ca ca.pem --token-file admin.token\n",
+    run_logout, NULL};
 
 static const struct cli_option user_create_options[] = {
     {"NAME", NULL, CLI_ARGUMENT, "1 to 128 letters, digits and . _ - @"},

@@ -62,6 +62,7 @@ const struct cli_entry cli_commands[] = {
     {&cli_undrain, NULL, "undrain"},
     {&cli_remove_broker, NULL, "remove-broker"},
     {&cli_login, "Users and rights", NULL},
+    {&cli_logout, NULL, NULL},
     {&cli_user_create, NULL, NULL},
     {&cli_user_delete, NULL, NULL},
     {&cli_user_list, NULL, NULL},

@@ -58,7 +58,9 @@ class Wire(SecuredNodeCase):
         self.assertEqual((group.type, len(group.partitions), len(group.config)), (pb.GROUP_QUEUE, 1, 0))
 
     def test_every_call_is_denied_and_audited(self):
-        self.assertEqual({*CALLS, *FOR_ALL, "Login"}, set(SERVICE.methods_by_name), "a new call needs a row here")
+        self.assertEqual(
+            {*CALLS, *FOR_ALL, "Login", "Logout"}, set(SERVICE.methods_by_name), "a new call needs a row here"
+        )
         node, admin, eve = self.populated()
         self.with_groups(admin)
         nobody, forger = self.caller(node), self.caller(node, "app")

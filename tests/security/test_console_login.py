@@ -227,6 +227,11 @@ class InBrowser(BrowserCase):
         self.press(keys, "#login", "Log out")
         self.expect_login(keys, "")
 
+        # That has revoked the token on the first node too.
+        self.at_login(keys, self.first, "topic=t")
+        self.expect_login(keys, "revoked by a logout")
+        self.assertEqual(self.enter(keys, user="eve", password=PASSWORD), "")
+
         # A new password, and a deletion, end the login of an open page.
         keys.open(self.first, "topic=t")
         keys.begin("Send")

@@ -125,6 +125,7 @@ const struct rpc_method rpc_methods[] = {
     UNARY(RPC_API "DescribeProducers", "DescribeProducers", rpc_describe_producers_handle,
           .broker = true, ROUTED(RPC_TO_LEADER, describe_producers)),
     UNARY(RPC_API "Login", "Login", rpc_login_handle, .broker = true, .changes = true),
+    ACCESS("Logout", STI_ACCESS_LOGOUT, true),
     ACCESS("CreateUser", STI_ACCESS_CREATE_USER, true),
     ACCESS("DeleteUser", STI_ACCESS_DELETE_USER, true),
     ACCESS("ListUsers", STI_ACCESS_LIST_USERS, false),

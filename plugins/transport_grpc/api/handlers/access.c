@@ -237,7 +237,8 @@ static int command_read(struct access *access, int operation, const void *reques
                                            .visit_user = on_user,
                                            .visit_acl = on_acl,
                                            .visit_quota = on_quota,
-                                           .arg = &access->list};
+                                           .arg = &access->list,
+                                           .credentials = &access->rpc->credentials};
 
     if (operation == STI_ACCESS_CREATE_USER) {
         const Streamit__V1__CreateUserRequest *create = request;
@@ -270,7 +271,8 @@ void rpc_access_handle(struct rpc_call *rpc)
         [STI_ACCESS_REMOVE_ACLS] = &streamit__v1__acls_request__descriptor,
         [STI_ACCESS_LIST_ACLS] = &streamit__v1__list_acls_request__descriptor,
         [STI_ACCESS_SET_QUOTA] = &streamit__v1__quota__descriptor,
-        [STI_ACCESS_LIST_QUOTAS] = &streamit__v1__list_quotas_request__descriptor};
+        [STI_ACCESS_LIST_QUOTAS] = &streamit__v1__list_quotas_request__descriptor,
+        [STI_ACCESS_LOGOUT] = &streamit__v1__logout_request__descriptor};
     struct sti_err err = {0};
 
     const void *request = rpc_unpack(rpc, types[rpc->method->access]);
