@@ -113,6 +113,14 @@ static int manage(void *self, const struct sti_access_command *command,
     return STI_OK;
 }
 
+static int load(void *self, uint64_t version, const char *const *entries, uint32_t count,
+                struct sti_err *err)
+{
+    (void)self, (void)version, (void)entries, (void)err;
+    assert_int_equal(count, 0); /* revoked tokens are the broker's own entries */
+    return STI_OK;
+}
+
 static bool has_user(void *self, const char *name)
 {
     (void)self;
@@ -140,6 +148,7 @@ static const struct sti_auth auth = {.iface = {sizeof auth, STI_AUTH_MAJOR, STI_
                                                STI_AUTH_ID, STI_AUTH_MANAGED | STI_AUTH_IDENTITIES},
                                      .authenticate = authenticate,
                                      .authorize = authorize,
+                                     .load = load,
                                      .manage = manage,
                                      .login = local_login,
                                      .login_policy = login_policy,

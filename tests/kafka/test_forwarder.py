@@ -247,7 +247,7 @@ class Options(ForwarderCase):
             ({"properties": "sasl.password secret=="}, "line 1: expected KEY=VALUE"),
             ({"properties": "sasl.password=\nsecret=="}, "has no property of this name"),
             ({"properties": "security.protocol=SSL sasl.password=secret"}, "refuses security.protocol"),
-            ({"properties": "sasl.mechanism=PLAIN sasl.password=secret"}, "sasl.mechanism: expected PLAIN"),
+            ({"properties": "sasl.mechanism=PLAINsasl.password=secret"}, "sasl.mechanism: expected PLAIN"),
             ({"properties": "sasl.jaas.config=Module required password=secret;"}, "JAAS"),
         ]:
             with self.subTest(options):
