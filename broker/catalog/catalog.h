@@ -57,8 +57,9 @@ enum {
     CATALOG_LEVEL_SHARED_JOURNAL = 8, /* small appends share the sync of one journal */
     CATALOG_LEVEL_DEFAULT_SYNCS = 8,  /* elections rely on the default flush.policy */
     CATALOG_LEVEL_ARRIVALS = 8,       /* the topic setting retention.basis */
-    CATALOG_LEVEL_CLAIMS = 8, /* the deletion of a claimed topic is refused when it is applied */
-    CATALOG_LEVEL = 8         /* the highest level that this release supports */
+    CATALOG_LEVEL_CLAIMS = 8,  /* the deletion of a claimed topic is refused when it is applied */
+    CATALOG_LEVEL_LOGOUTS = 8, /* revoked tokens */
+    CATALOG_LEVEL = 8          /* the highest level that this release supports */
 };
 
 /* True if the cluster has finalized `level`, so that its formats and rules may be used. */
