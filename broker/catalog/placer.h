@@ -45,6 +45,8 @@ struct planned_disk {
     double waiting;      /* the repairs that would come here if there were room */
     double missing;      /* the room that they lack */
     double limit;        /* no copy fits beyond this; infinite if the disk is not measured */
+    double foreign;      /* used by anything but the reported replicas */
+    double growth;       /* see estimate_growth in repair_plan.c; 0 in other plans */
     double crowded;      /* beyond this it is nearly full, and another disk has much more room */
     double weight;       /* of its planned replicas */
     double mean_weight;  /* of the disks of this storage; more if one partition exceeds that */

@@ -64,7 +64,8 @@ void placer_init_disks(struct placer *placer, const struct catalog_space *space)
             c->disks[k] = (struct planned_disk){.report = report,
                                                 .storage = placer_storage(placer, report->storage),
                                                 .peak = used,
-                                                .settled = used};
+                                                .settled = used,
+                                                .foreign = used};
             c->disks[k].limit = placer_share(&c->disks[k], 100) - (double)report->reserved_bytes;
             c->disk_count++;
         }
@@ -248,6 +249,8 @@ static void count_reported(const struct candidate *c, const struct catalog_repli
     if (disk == NULL) {
         return;
     }
+
+    disk->foreign = MAX(disk->foreign - bytes, 0);
 
     uint32_t at = planned_index(p, c->node->id);
     bool stays = at < p->count;

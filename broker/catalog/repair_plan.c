@@ -8,9 +8,11 @@
  *
  * A move replaces one replica, which the catalog drops only when the new one is in sync. The moves
  * end: a repair leaves one failed replica fewer, and a relief never makes another disk need one.
- * Neither does a repair, unless the producers of its partition are waiting for it.
+ * Neither does a repair, unless the producers of its partition are waiting for it. Otherwise it
+ * also leaves room for growth, because a copy brings the writes of its partition to the disk.
  */
 #include <stdio.h>
+#include <stdlib.h>
 #include <sys/param.h>
 
 #include "broker/catalog/placer.h"
@@ -19,6 +21,9 @@
 
 /* Cancellations copy nothing, so moving_max does not limit them. */
 enum { CANCELLATIONS_MAX = 64 };
+
+/* A repair leaves room for the data to grow by at most this factor. */
+enum { GROWTH_MAX = 2 };
 
 /* In place of a reason: nothing prevents the move. */
 #define NO_OBSTACLE CATALOG_NO_REASON
@@ -189,10 +194,76 @@ static bool is_requested_move(const struct planned *p)
 
 /* ---- targets -------------------------------------------------------------------------------- */
 
+static int by_value(const void *left, const void *right)
+{
+    double a = *(const double *)left, b = *(const double *)right;
+    return (a > b) - (a < b);
+}
+
+/* The factor by which the partitions of a storage could grow until a typical disk is nearly full,
+ * if no node had failed. Repairs do not change it, so one cannot justify the next.
+ * @param own  the disk of `c` for that storage */
+static double estimate_growth(const struct placer *placer, const struct candidate *c,
+                              const struct planned_disk *own)
+{
+    double *rooms = xcalloc(placer->node_count, sizeof *rooms);
+    size_t room_count = 0, disk_count = 0;
+
+    for (const struct candidate *n = placer->all; n < placer->all + placer->node_count; n++) {
+        const struct planned_disk *disk = placer_disk(n, own->storage);
+        if (!is_broker(n->node) && n != c) { /* `c` always counts, so there is a median */
+            continue;
+        }
+
+        disk_count += disk != NULL || n->report == NULL;
+        if (disk != NULL && (!disk->report->down || n == c)) {
+            rooms[room_count++] = placer_share(disk, CATALOG_NEARLY_FULL_PERCENT) - disk->foreign;
+        }
+    }
+
+    double bytes = 0;
+    for (const struct planned *p = placer->list; p < placer->list + placer->image->partition_count;
+         p++) {
+        bytes += placer_disk(c, p->storage) == own ? p->bytes * p->count : 0;
+    }
+
+    /* The median, because one huge or crowded disk says little about the others. */
+    qsort(rooms, room_count, sizeof *rooms, by_value);
+    double room = rooms[(room_count - 1) / 2] * (double)disk_count;
+    free(rooms);
+    return MAX(1, MIN(room / MAX(bytes, 1), GROWTH_MAX));
+}
+
+/* Set `growth` of all disks. It is computed once for each storage. */
+static void set_growth(struct placer *placer)
+{
+    struct candidate *end = placer->all + placer->node_count;
+
+    for (const struct candidate *c = placer->all; c < end; c++) {
+        for (uint32_t k = 0; k < c->disk_count; k++) {
+            if (c->disks[k].growth > 0) {
+                continue;
+            }
+
+            double growth = c->disks[k].growth = estimate_growth(placer, c, &c->disks[k]);
+            for (const struct candidate *other = c + 1; other < end; other++) {
+                struct planned_disk *disk = placer_disk(other, c->disks[k].storage);
+                if (disk != NULL) {
+                    disk->growth = growth;
+                }
+            }
+        }
+    }
+}
+
 /* The bytes that an automatic move may put on a disk, if it may fill it to `percent`. */
 static double fill_limit(const struct planned_disk *disk, int percent)
 {
-    return MIN(disk->limit, placer_share(disk, percent));
+    double limit = disk->limit;
+    if (percent == CATALOG_NEARLY_FULL_PERCENT && limit > disk->foreign) {
+        limit = disk->foreign + (limit - disk->foreign) / disk->growth;
+    }
+    return MIN(limit, placer_share(disk, percent));
 }
 
 /* Why `c` cannot take the replica at index `at`. The checks are in the order of the reasons.
@@ -769,6 +840,7 @@ int catalog_plan_repair(const struct catalog_image *image, const struct catalog_
     }
 
     placer_load(&r.placer);
+    set_growth(&r.placer);
     r.marks = xcalloc(partitions, sizeof *r.marks);
     mark_failures(&r);
     out->decisions = xcalloc(r.capacity, sizeof *out->decisions);

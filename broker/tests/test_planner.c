@@ -888,6 +888,54 @@ static void test_an_urgent_repair_leaves_a_tenth_of_the_disk(void **state)
     assert_int_equal(w.last.missing_bytes, 50 * MB);
 }
 
+/* Without the repair, the writes would at most make the disks nearly full. */
+static void test_a_repair_leaves_room_for_the_growth_of_its_copies(void **state)
+{
+    (void)state;
+    static const char *const clusters[] = {"abcabc", "aaaa", "aaaaa"};
+
+    for (size_t i = 0; i < sizeof clusters / sizeof *clusters; i++) {
+        for (int mb = 11; mb < 66; mb += 10) {
+            begin(clusters[i]);
+            create_topic(0, 4 * w.node_count, 3, NULL, mb);
+            int before_mb = used_mb(1, 0), after_mb = MIN(2 * before_mb, DISK_MB * 8 / 10);
+            assert_int_equal(fullest_percent(0), 100);
+
+            lose(0);
+            settle();
+            for (int32_t node = 1; node < w.node_count; node++) {
+                assert_in_range(used_mb(node, 0) * after_mb / before_mb, 0, DISK_MB - RESERVED_MB);
+            }
+        }
+    }
+}
+
+static void test_growth_does_not_prevent_a_repair_that_has_room(void **state)
+{
+    (void)state;
+
+    /* The data of the partner in the zone can still double. */
+    begin("abcabc");
+    create_topic(0, 24, 3, NULL, 19);
+    lose(0);
+    assert_int_equal(settle(), 12);
+
+    /* Many nodes share the copies. */
+    begin("aaaaaaaaaa");
+    create_topic(0, 40, 3, NULL, 50);
+    lose(0);
+    assert_int_equal(settle(), 12);
+
+    /* The files of other programs do not grow with the partitions. */
+    begin("abcabc");
+    create_topic(0, 24, 3, NULL, 5);
+    for (int32_t node = 0; node < w.node_count; node++) {
+        w.nodes[node].foreign_mb[0] = 600;
+    }
+    lose(0);
+    assert_int_equal(settle(), 12);
+}
+
 /* In three zones, the other node of the zone would get all replicas. */
 static void test_what_does_not_fit_waits_for_the_missing_room(void **state)
 {
@@ -895,13 +943,13 @@ static void test_what_does_not_fit_waits_for_the_missing_room(void **state)
     begin("abcabc");
     create("012 012 012 012 012 012 345 345 345 345 345 345", 100);
     lose(0);
-    assert_int_equal(settle(), 2);
-    assert_int_equal(used_mb(3, 0), 800);
-    assert_int_equal(w.last.waiting[CATALOG_WAITS_NO_ROOM].count, 4);
-    assert_int_equal(w.last.missing_bytes, 400 * MB);
+    assert_int_equal(settle(), 1);
+    assert_int_equal(used_mb(3, 0), 700);
+    assert_int_equal(w.last.waiting[CATALOG_WAITS_NO_ROOM].count, 5);
+    assert_in_range(w.last.missing_bytes, 487 * MB, 488 * MB);
 
-    w.nodes[3].total_mb += 500; /* four fifths of that are for repairs */
-    assert_int_equal(settle(), 4);
+    w.nodes[3].total_mb += 651; /* a quarter of that is for growth */
+    assert_int_equal(settle(), 5);
 }
 
 static void test_a_requested_move_gets_another_target_and_keeps_its_purpose(void **state)
@@ -1456,6 +1504,8 @@ int main(void)
         TEST(a_repair_leaves_a_target_that_is_lost_or_full),
         TEST(a_repair_stays_below_the_mark_for_relief),
         TEST(an_urgent_repair_leaves_a_tenth_of_the_disk),
+        TEST(a_repair_leaves_room_for_the_growth_of_its_copies),
+        TEST(growth_does_not_prevent_a_repair_that_has_room),
         TEST(what_does_not_fit_waits_for_the_missing_room),
         TEST(failures_add_up_until_the_replica_is_in_sync),
         TEST(a_node_that_restarts_again_and_again_fails),
