@@ -104,12 +104,13 @@ void sti_admin_groups_free(struct sti_admin_groups *groups)
 
 /* ---- describe, reset ----------------------------------------------------------------------- */
 
-/* After the waits come the offsets, their progress, the members and the settings. */
+/* After the waits come the offsets, their progress, their failed records, the members and the settings. */
 struct group_block {
     struct sti_admin_group_description group; /* first */
     struct sti_admin_member *members;
     struct sti_admin_group_offset *offsets;
     struct sti_admin_queue_partition *progress;
+    int64_t *failed;
     struct sti_admin_config *config;
     size_t config_count;
     struct sti_admin_queue queue; /* all zero for a consumer group */
@@ -121,13 +122,15 @@ static struct group_block *group_block_new(struct client_request *req, size_t me
                                            size_t offsets, size_t waits, size_t settings)
 {
     struct group_block *block = client_result_new(
-        req, sizeof *block + waits * sizeof *block->waits +
-                 offsets * (sizeof *block->offsets + sizeof *block->progress) +
-                 members * sizeof *block->members + settings * sizeof *block->config);
+        req,
+        sizeof *block + waits * sizeof *block->waits +
+            offsets * (sizeof *block->offsets + sizeof *block->progress + sizeof *block->failed) +
+            members * sizeof *block->members + settings * sizeof *block->config);
     if (block != NULL) {
         block->offsets = (void *)(block->waits + waits);
         block->progress = (void *)(block->offsets + offsets);
-        block->members = (void *)(block->progress + offsets);
+        block->failed = (void *)(block->progress + offsets);
+        block->members = (void *)(block->failed + offsets);
         block->config = (void *)(block->members + members);
         block->group.members = block->members;
         block->group.offsets = block->offsets;
@@ -185,13 +188,15 @@ static void queue_fill(struct group_block *block, const Streamit__V1__DescribeGr
                 (struct sti_admin_queue_partition){.unfinished = from->unfinished,
                                                    .dead_waiting = from->dead_waiting,
                                                    .dead = from->dead};
+            block->failed[i] = from->failed;
         }
     }
 
     block->queue = (struct sti_admin_queue){.partitions = block->progress,
                                             .config_count = m->n_config,
                                             .config = block->config,
-                                            .settings_only = m->settings_only != 0};
+                                            .settings_only = m->settings_only != 0,
+                                            .failed = block->failed};
 }
 
 /* Count the records that a group has yet to finish. Records before the log start are gone. */
@@ -393,6 +398,60 @@ int sti_admin_alter_group(struct sti_client *client, const char *group,
     int rc = request.config == NULL ? client_no_memory(err) : client_request_run(client, &req, err);
     free(request.config);
     return rc;
+}
+
+/* ---- failed records ------------------------------------------------------------------------ */
+
+static int failed_parse(struct client_request *req)
+{
+    const Streamit__V1__FailedRecordsResponse *m = req->response;
+    struct {
+        struct sti_admin_failed failed; /* first */
+        struct sti_admin_run runs[];
+    } *block = client_result_new(req, sizeof *block + m->n_runs * sizeof *block->runs);
+    if (block == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+
+    block->failed =
+        (struct sti_admin_failed){.count = m->count, .run_count = m->n_runs, .runs = block->runs};
+    for (size_t i = 0; i < m->n_runs; i++) {
+        block->runs[i] =
+            (struct sti_admin_run){.first = m->runs[i]->first, .last = m->runs[i]->last};
+    }
+    return STI_OK;
+}
+
+int sti_admin_failed_records(struct sti_client *client, const char *group, const char *topic,
+                             int32_t partition, struct sti_admin_run offsets,
+                             enum sti_admin_failed_action action, struct sti_admin_failed **out,
+                             struct sti_err *err)
+{
+    Streamit__V1__FailedRecordsRequest request = STREAMIT__V1__FAILED_RECORDS_REQUEST__INIT;
+    Streamit__V1__OffsetRun run = STREAMIT__V1__OFFSET_RUN__INIT;
+    struct client_request req = {.method = CLIENT_FAILED_RECORDS,
+                                 .message = &request.base,
+                                 .idempotent = true,
+                                 .topic = client_topic_get(client, topic),
+                                 .partition = partition,
+                                 .parse = failed_parse};
+
+    run.first = offsets.first;
+    run.last = offsets.last;
+    request.group = (char *)(uintptr_t)group;
+    request.topic = (char *)(uintptr_t)topic;
+    request.partition = partition;
+    request.action = (Streamit__V1__FailedAction)action;
+    request.offsets = &run;
+
+    int rc = client_request_run(client, &req, err);
+    *out = req.result;
+    return rc;
+}
+
+void sti_admin_failed_free(struct sti_admin_failed *failed)
+{
+    client_result_free(failed);
 }
 
 /* ---- commit -------------------------------------------------------------------------------- */

@@ -107,6 +107,7 @@ static const char *const method_names[CLIENT_METHOD_COUNT] = {
     [CLIENT_LIST_GROUPS] = "/streamit.v1.StreamIt/ListGroups",
     [CLIENT_DESCRIBE_GROUP] = "/streamit.v1.StreamIt/DescribeGroup",
     [CLIENT_ALTER_GROUP] = "/streamit.v1.StreamIt/AlterGroup",
+    [CLIENT_FAILED_RECORDS] = "/streamit.v1.StreamIt/FailedRecords",
     [CLIENT_RESET_OFFSETS] = "/streamit.v1.StreamIt/ResetOffsets",
     [CLIENT_DELETE_GROUP] = "/streamit.v1.StreamIt/DeleteGroup",
     [CLIENT_DELETE_OFFSETS] = "/streamit.v1.StreamIt/DeleteOffsets",

@@ -55,6 +55,7 @@ enum {
     CATALOG_LEVEL_NEXT_LEADER = 7,    /* a leader that gives up is followed by the next replica */
     CATALOG_LEVEL_SHARED_JOURNAL = 8, /* small appends share the sync of one journal */
     CATALOG_LEVEL_DEFAULT_SYNCS = 8,  /* elections rely on the default flush.policy */
+    CATALOG_LEVEL_FAILED_RECORDS = 8, /* a queue keeps the records that it has given up */
     CATALOG_LEVEL = 8                 /* the highest level that this release supports */
 };
 

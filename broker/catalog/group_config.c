@@ -45,10 +45,11 @@ const struct group_setting group_settings[GROUP_SETTING_COUNT] = {
          .forms = "the name of a topic that is not internal",
          .help =
              "Topic that gets a dead letter for each record that is rejected, or whose deliveries "
-             "are used up. Empty: such records are dropped. Dead letters are written as the "
+             "are used up. Empty: the former are dropped, and the latter wait for `streamit group "
+             "retry`. Dead letters are written as the "
              "principal that last set this or errors.deadletterqueue.copy.record.enable."},
     [GROUP_OFFSET_RESET] = {.key = "share.auto.offset.reset",
-                            .def = "latest",
+                            .def = "earliest",
                             .forms = "latest, earliest, or an age such as by_duration:PT1H",
                             .help =
                                 "Where the group starts in a topic that it has not read before."},
@@ -57,7 +58,8 @@ const struct group_setting group_settings[GROUP_SETTING_COUNT] = {
          .def = "5",
          .min = 1,
          .max = 10000,
-         .help = "A record that is not accepted after this many deliveries becomes a dead letter."},
+         .help = "A record that is not accepted after this many deliveries becomes a dead letter, "
+                 "or a failed record."},
     [GROUP_HEARTBEAT_INTERVAL] = {.key = "share.heartbeat.interval.ms",
                                   .def = "5000",
                                   .min = 50,
@@ -88,7 +90,7 @@ const struct group_setting group_settings[GROUP_SETTING_COUNT] = {
                          .forms = "true or false",
                          .help = "Whether a worker can renew its locks."},
     [GROUP_RETRY_BACKOFF] = {.key = "share.retry.backoff.ms",
-                             .def = "0",
+                             .def = "1000",
                              .max = HOUR_MS,
                              .unit = "ms",
                              .help =
@@ -103,7 +105,9 @@ const struct group_setting group_settings[GROUP_SETTING_COUNT] = {
          .help = "A worker that sends no heartbeat for this long is no longer a member."},
 };
 
-const struct group_config group_config_defaults = {.lock_ms = 30000,
+const struct group_config group_config_defaults = {.offset_reset = GROUP_RESET_EARLIEST,
+                                                   .lock_ms = 30000,
+                                                   .retry_backoff_ms = 1000,
                                                    .session_timeout_ms = 45000,
                                                    .heartbeat_interval_ms = 5000,
                                                    .delivery_count_limit = 5,

@@ -685,6 +685,9 @@ static void describe_offset(const struct group_partition *p, struct sti_group_ro
         entry->dead_waiting = counts.dead_waiting;
         entry->dead = counts.dead;
     }
+    if (entry->struct_size > offsetof(struct sti_group_row, failed)) {
+        entry->failed = group_queue_count(p, entry->start).failed;
+    }
 }
 
 static int64_t lag_records(const struct group_partition *p, int64_t from, int64_t end)

@@ -487,8 +487,8 @@ static uint32_t read_size(const struct queue_session_part *session_part, uint32_
 static int session_part_view(struct queue_session_part *session_part, struct queue_view *view)
 {
     if (session_part->queue == NULL) {
-        session_part->queue =
-            queue_get(session_part->session, session_part->topic_id, session_part->partition, view);
+        session_part->queue = queue_get(session_part->session, "", session_part->topic_id,
+                                        session_part->partition, view);
         if (session_part->queue == NULL) {
             return view->err.code;
         }
@@ -523,8 +523,15 @@ static void session_part_wait(struct queue_session_part *session_part,
 
     if (view->limited) {
         queue_count(session_part->queue->group, QUEUE_LIMITED_FETCHES, 1);
-        queue_warn(session_part->queue, "queue_limit_reached",
-                   "workers wait, because share.partition.max.record.locks records are unfinished");
+        const struct queue_partition *queue = session_part->queue;
+        bool has_too_many_failed = queue_records_storable(&queue->active_state->records) <
+                                   queue->group->config.unfinished_max;
+        queue_warn(queue, "queue_limit_reached",
+                   has_too_many_failed
+                       ? "workers wait, because too many records have failed: run `streamit group "
+                         "retry` or `streamit group discard`"
+                       : "workers wait, because share.partition.max.record.locks records are "
+                         "unfinished");
     }
 }
 

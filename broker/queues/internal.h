@@ -21,6 +21,7 @@ enum queue_metric {
     QUEUE_REJECTS,
     QUEUE_EXPIRED_LOCKS,
     QUEUE_DEAD_LETTERS,
+    QUEUE_FAILED_RECORDS,
     QUEUE_DROPPED_RECORDS,
     QUEUE_DELETED_RECORDS,
     QUEUE_LIMITED_FETCHES,
@@ -65,7 +66,7 @@ struct queue_loss {
     char topic[STI_TOPIC_NAME_MAX + 1];
 };
 
-enum queue_loss_kind { QUEUE_DROPPED, QUEUE_DELETED, QUEUE_LOSS_KINDS };
+enum queue_loss_kind { QUEUE_GIVEN_UP, QUEUE_DROPPED, QUEUE_DELETED, QUEUE_LOSS_KINDS };
 
 /* A queue runs at most one job of each runner at a time. */
 enum queue_runner_kind { QUEUE_LOADS, QUEUE_WRITES, QUEUE_LETTERS, QUEUE_RUNNERS };
@@ -229,6 +230,17 @@ static inline struct queue_call_state *queue_call_state(struct sti_queue_call *c
     return (struct queue_call_state *)(void *)call->state;
 }
 
+/* The action of a row on failed records, or NULL. */
+static inline struct sti_queue_failed *queue_row_failed(const struct sti_queue_row *data)
+{
+    return STI_HAS(data, failed) ? data->failed : NULL;
+}
+
+static inline bool queue_row_acknowledges(const struct sti_queue_row *data)
+{
+    return data->ack_count > 0 || queue_row_failed(data) != NULL;
+}
+
 static inline bool queue_is_draining(const struct queue_group *group)
 {
     return atomic_load(&group->broker->state) != BROKER_SERVING;
@@ -329,9 +341,10 @@ void queue_runners_wake(struct queue_group *group);
 /* ---- queue.c */
 
 /* Authorize the session's call for a partition, and find or create its queue. It is valid until the
- * task ends. @return NULL with the error in `view` */
-struct queue_partition *queue_get(struct sti_queue_session *session, const uint8_t topic_id[16],
-                                  int32_t partition, struct queue_view *view);
+ * task ends. @param topic  "": the ID names it  @return NULL with the error in `view` */
+struct queue_partition *queue_get(struct sti_queue_session *session, const char *topic,
+                                  const uint8_t topic_id[16], int32_t partition,
+                                  struct queue_view *view);
 /* Allocate queue->active_state if the queue is idle, and call queue_refresh. Call this before
  * using the records. The state stays at least until the current task ends. */
 int queue_activate(struct queue_partition *queue, struct queue_view *view);

@@ -229,29 +229,62 @@ static void letters_done(struct queue_dead_letters *call)
     queue_post(job->queue->group, &job->task);
 }
 
+static bool may_keep_failed(struct broker *broker)
+{
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    bool finalized = catalog_level_finalized(image, CATALOG_LEVEL_FAILED_RECORDS);
+    catalog_unref(image);
+    return finalized;
+}
+
+/* End the records of a successful job. Without a dead-letter topic, only a worker's reject drops a
+ * record: an outage can use up its deliveries. @return the number of the records that are kept */
+static uint32_t letters_end_records(const struct queue_job *job)
+{
+    struct queue_partition *queue = job->queue;
+    struct queue_records *records = &queue->active_state->records;
+    const struct queue_dead_letters *call = &job->letters;
+    bool keeps = call->dropped > 0 && may_keep_failed(queue->group->broker);
+    int64_t last_kept = -1, last_finished = -1;
+    uint32_t kept = 0;
+
+    for (uint32_t i = 0; i < call->range_count && call->ranges[i].first < call->end; i++) {
+        const struct group_queue_range *range = &call->ranges[i];
+        if (keeps && range->fate == GROUP_QUEUE_EXHAUSTED) {
+            last_kept = range->last;
+            kept += queue_records_fail_dead(records, range->first, last_kept);
+        } else {
+            last_finished = MIN(range->last, call->end - 1);
+            queue_records_finish_dead(records, range->first, last_finished);
+        }
+    }
+
+    if (kept > 0) {
+        queue_report_loss(queue, QUEUE_GIVEN_UP, kept, last_kept);
+    }
+    if (call->dropped > kept) {
+        queue_report_loss(queue, QUEUE_DROPPED, call->dropped - kept, last_finished);
+    }
+    return kept;
+}
+
 static bool letters_apply(struct queue_job *job)
 {
     struct queue_partition *queue = job->queue;
     const struct queue_dead_letters *call = &job->letters;
-    int64_t last = -1;
     if (call->status != STI_OK) {
         if (keeps_failing(job)) {
             queue_report_letters(queue, &call->err);
         }
         return false;
     }
-    for (uint32_t i = 0; i < call->range_count && call->ranges[i].first < call->end; i++) {
-        last = MIN(call->ranges[i].last, call->end - 1);
-        queue_records_finish_dead(&queue->active_state->records, call->ranges[i].first, last);
-    }
+
+    uint32_t kept = letters_end_records(job);
     queue_payer_release(job->letter_payer, call->written + call->dropped);
 
     /* A loaded state may have any count, and the coordinator refuses a negative one. */
-    queue->dead += MIN((int64_t)call->written + call->dropped, INT64_MAX - queue->dead);
+    queue->dead += MIN((int64_t)call->written + call->dropped - kept, INT64_MAX - queue->dead);
     queue_count(queue->group, QUEUE_DEAD_LETTERS, call->written);
-    if (call->dropped > 0) {
-        queue_report_loss(queue, QUEUE_DROPPED, call->dropped, last);
-    }
     queue_report_letters(queue, NULL);
     queue_changed(queue);
     return true;

@@ -37,9 +37,12 @@ static const struct {
          "Locks that have timed out or ended with their session, by queue group"},
     [QUEUE_DEAD_LETTERS] = {"streamit_queue_dead_letters_total",
                             "Dead letters written, by queue group"},
+    [QUEUE_FAILED_RECORDS] =
+        {"streamit_queue_failed_records_total",
+         "Records kept for `streamit group retry` after their last delivery, by queue group"},
     [QUEUE_DROPPED_RECORDS] =
         {"streamit_queue_dropped_records_total",
-         "Records dropped because their queue group has no dead-letter topic"},
+         "Rejected records dropped because their queue group has no dead-letter topic"},
     [QUEUE_DELETED_RECORDS] =
         {"streamit_queue_deleted_records_total",
          "Offsets deleted from the log before their queue group had finished them"},
@@ -49,6 +52,21 @@ static const struct {
     [QUEUE_DEAD_LETTERS_WAITING] =
         {"streamit_queue_dead_letters_waiting",
          "Records whose dead letters are not written yet, by queue group"},
+};
+
+static const struct {
+    enum queue_metric metric;
+    const char *event, *message;
+} loss_reports[QUEUE_LOSS_KINDS] = {
+    [QUEUE_GIVEN_UP] = {QUEUE_FAILED_RECORDS, "queue_records_failed",
+                        "records have used up their deliveries: `streamit group failed` lists "
+                        "them, and `streamit group retry` delivers them again"},
+    [QUEUE_DROPPED] = {QUEUE_DROPPED_RECORDS, "queue_records_dropped",
+                       "dropped records that needed a dead letter: set "
+                       "errors.deadletterqueue.topic.name to keep such records"},
+    [QUEUE_DELETED] = {QUEUE_DELETED_RECORDS, "queue_records_deleted",
+                       "records were deleted before the queue group had finished them: add "
+                       "workers, or raise the retention of the topic"},
 };
 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
@@ -144,8 +162,7 @@ void queue_report_loss(struct queue_partition *queue, enum queue_loss_kind kind,
     struct queue_group *group = queue->group;
     struct queue_loss *loss = &group->losses[kind];
 
-    queue_count(group, kind == QUEUE_DROPPED ? QUEUE_DROPPED_RECORDS : QUEUE_DELETED_RECORDS,
-                (int64_t)records);
+    queue_count(group, loss_reports[kind].metric, (int64_t)records);
     loss->records += records;
     loss->offset = offset;
     loss->partition = queue->part->index;
@@ -160,15 +177,10 @@ uint64_t queue_log_losses(struct queue_group *group)
         struct queue_loss *loss = &group->losses[kind];
         bool draining = queue_is_draining(group);
         if (loss->records > 0 && (draining || group->now_us >= loss->quiet_until_us)) {
-            sti_log(group->broker->host, STI_LOG_WARN | STI_LOG_EVERY,
-                    kind == QUEUE_DROPPED ? "queue_records_dropped" : "queue_records_deleted",
-                    kind == QUEUE_DROPPED
-                        ? "dropped records that were rejected or delivered too often: set "
-                          "errors.deadletterqueue.topic.name to keep such records"
-                        : "records were deleted before the queue group had finished them: add "
-                          "workers, or raise the retention of the topic",
-                    STI_F_STR("group", group->name), STI_F_UINT("records", loss->records),
-                    STI_F_STR("topic", loss->topic), STI_F_INT("partition", loss->partition),
+            sti_log(group->broker->host, STI_LOG_WARN | STI_LOG_EVERY, loss_reports[kind].event,
+                    loss_reports[kind].message, STI_F_STR("group", group->name),
+                    STI_F_UINT("records", loss->records), STI_F_STR("topic", loss->topic),
+                    STI_F_INT("partition", loss->partition),
                     STI_F_INT("last_offset", loss->offset));
             loss->records = 0;
             loss->quiet_until_us = group->now_us + LOSS_QUIET_US;

@@ -44,7 +44,8 @@ static void assign(struct queue_partition *queue)
 
     for (uint32_t i = 0; i < records->count; i++) {
         struct queue_record *record = &records->entries[i];
-        if (record->fate == GROUP_QUEUE_DELIVER || record->has_payer) {
+        if (record->fate == GROUP_QUEUE_DELIVER || record->fate == GROUP_QUEUE_FAILED ||
+            record->has_payer) {
             continue;
         }
 

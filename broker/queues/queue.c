@@ -51,7 +51,7 @@ int queue_activate(struct queue_partition *queue, struct queue_view *view)
 }
 
 /* True if the active state has nothing that must be kept. Without session partitions, a later load
- * brings the available records back. It would not bring back a backoff, and nobody would write the
+ * brings the available and the failed records back. It would not bring back a backoff, and nobody would write the
  * dead letters. */
 static bool is_idle(const struct queue_partition *queue)
 {
@@ -76,7 +76,7 @@ static bool is_idle(const struct queue_partition *queue)
     if (queue->session_part_count == 0) {
         return queue_records_unfinished(records) == records->in_state[QUEUE_AVAILABLE];
     }
-    return queue_records_unfinished(records) == 0 && active_state->reading == NULL;
+    return records->count == records->in_state[QUEUE_FINISHED] && active_state->reading == NULL;
 }
 
 static void deactivate(struct queue_partition *queue)
@@ -241,12 +241,12 @@ static struct queue_partition *queue_of(struct sti_queue_session *session,
     return queue;
 }
 
-struct queue_partition *queue_get(struct sti_queue_session *session, const uint8_t topic_id[16],
-                                  int32_t partition, struct queue_view *view)
+struct queue_partition *queue_get(struct sti_queue_session *session, const char *topic,
+                                  const uint8_t topic_id[16], int32_t partition,
+                                  struct queue_view *view)
 {
     struct broker *broker = session->group->broker;
     struct broker_partition *part = NULL;
-    const char *topic = "";
     char name[STI_TOPIC_NAME_MAX + 1];
 
     *view = (struct queue_view){.leader_hint = -1, .leader_epoch = -1};

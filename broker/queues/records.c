@@ -447,6 +447,68 @@ void queue_records_finish_dead(struct queue_records *records, int64_t first, int
     (void)finish(records, first, last, QUEUE_DEAD);
 }
 
+uint32_t queue_records_fail_dead(struct queue_records *records, int64_t first, int64_t last)
+{
+    uint32_t before = records->in_state[QUEUE_FAILED];
+
+    QUEUE_FOR_RANGE (record, records, first, last) {
+        if (record->state == QUEUE_DEAD) {
+            set_state(records, record, QUEUE_FAILED);
+            record->fate = GROUP_QUEUE_FAILED;
+        }
+    }
+
+    records->failed_from = MIN(records->failed_from, first);
+    return records->in_state[QUEUE_FAILED] - before;
+}
+
+/* Add a record to the results of an action, as far as there is room. */
+static void runs_add(struct sti_queue_failed *failed, const struct queue_record *record)
+{
+    struct sti_queue_lock *tail =
+        failed->run_count == 0 ? NULL : &failed->runs[failed->run_count - 1];
+
+    failed->count++;
+    if (tail != NULL && tail->last + 1 == record->offset) {
+        tail->last++;
+    } else if (failed->run_count < failed->run_max) {
+        failed->runs[failed->run_count++] =
+            (struct sti_queue_lock){.first = record->offset, .last = record->offset};
+    }
+}
+
+void queue_records_handle_failed(struct queue_records *records, struct sti_queue_failed *failed)
+{
+    failed->count = failed->run_count = 0;
+
+    QUEUE_FOR_RANGE (record, records, failed->first, failed->last) {
+        if (record->state != QUEUE_FAILED) {
+            continue;
+        }
+
+        runs_add(failed, record);
+        if (failed->action == STI_QUEUE_FAILED_RETRY) {
+            *record = (struct queue_record){.offset = record->offset, .state = QUEUE_FAILED};
+            set_state(records, record, QUEUE_AVAILABLE);
+        } else if (failed->action == STI_QUEUE_FAILED_DISCARD) {
+            set_state(records, record, QUEUE_FINISHED);
+        }
+    }
+
+    remove_finished(records);
+}
+
+uint32_t queue_records_trim_failed(struct queue_records *records, int64_t log_start)
+{
+    int64_t first = records->failed_from;
+    if (records->in_state[QUEUE_FAILED] == 0 || first >= log_start) {
+        return 0;
+    }
+
+    records->failed_from = log_start;
+    return finish(records, first, log_start - 1, QUEUE_FAILED);
+}
+
 void queue_records_snapshot(struct queue_records *records, struct buffer *ranges)
 {
     for (uint32_t i = 0; i < records->count; i++) {
@@ -470,17 +532,21 @@ void queue_records_stored(struct queue_records *records)
 
 void queue_records_restore(struct queue_records *records, const struct group_queue_state *state)
 {
+    static const enum queue_state states[] = {[GROUP_QUEUE_DELIVER] = QUEUE_AVAILABLE,
+                                              [GROUP_QUEUE_REJECTED] = QUEUE_DEAD,
+                                              [GROUP_QUEUE_EXHAUSTED] = QUEUE_DEAD,
+                                              [GROUP_QUEUE_FAILED] = QUEUE_FAILED};
     STI_ASSERT(records->count == 0);
 
     records->end = state->end;
+    records->failed_from = 0;
     for (uint32_t i = 0; i < state->range_count; i++) {
         const struct group_queue_range *range = &state->ranges[i];
         for (int64_t offset = range->first; offset <= range->last; offset++) {
             struct queue_record *record = append(records, offset);
             record->delivery_count = range->delivery_count;
             record->fate = range->fate & 3u;
-            set_state(records, record,
-                      range->fate == GROUP_QUEUE_DELIVER ? QUEUE_AVAILABLE : QUEUE_DEAD);
+            set_state(records, record, states[record->fate]);
         }
     }
 }

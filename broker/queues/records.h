@@ -6,13 +6,16 @@
  *       +------------- WAITING --it was rejected, or the count is at its limit-------+
  *
  * A record is WAITING until its count is stored and its backoff has passed. So a failover loses at
- * most the count of the current delivery.
+ * most the count of the current delivery. Without a dead-letter topic, a DEAD record whose count is
+ * at its limit becomes FAILED. An operator makes it AVAILABLE or FINISHED.
  *
- * Each unfinished record has one entry in a sorted array. Nothing here reads a clock, takes a lock
+ * Each unfinished or failed record has one entry in a sorted array. Nothing here reads a clock, takes a lock
  * or does I/O. The caller provides the array, so an acknowledgement cannot fail for lack of memory.
  */
 #ifndef STREAMIT_BROKER_QUEUES_RECORDS_H
 #define STREAMIT_BROKER_QUEUES_RECORDS_H
+
+#include <sys/param.h>
 
 #include "broker/catalog/group_config.h"
 #include "broker/groups/queue_store.h"
@@ -29,6 +32,7 @@ enum queue_state {
     QUEUE_LOCKED,
     QUEUE_WAITING,
     QUEUE_DEAD,
+    QUEUE_FAILED,
     QUEUE_FINISHED,
     QUEUE_STATES
 };
@@ -53,6 +57,7 @@ struct queue_records {
     uint32_t count, capacity;
     uint32_t in_state[QUEUE_STATES]; /* the number of entries */
     uint32_t search_from;            /* no entry before this index is available */
+    int64_t failed_from;             /* no record before this offset is failed */
     uint64_t due_us;                 /* queue_records_expire has no work before this time */
 };
 
@@ -66,15 +71,22 @@ struct queue_demand {
 
 static inline uint32_t queue_records_unfinished(const struct queue_records *records)
 {
-    return records->count - records->in_state[QUEUE_FINISHED];
+    return records->count - records->in_state[QUEUE_FINISHED] - records->in_state[QUEUE_FAILED];
 }
 
-/* The number of records from `end` on that the limit on unfinished records allows. */
+/* The number of unfinished records that a stored state can have beside the failed ones. */
+static inline uint32_t queue_records_storable(const struct queue_records *records)
+{
+    return GROUP_QUEUE_RANGES_MAX - records->in_state[QUEUE_FAILED];
+}
+
+/* The number of records from `end` on that the limits on unfinished records allow. */
 static inline uint32_t queue_records_room(const struct queue_records *records,
                                           const struct group_config *config)
 {
     uint32_t unfinished = queue_records_unfinished(records);
-    return unfinished < config->unfinished_max ? config->unfinished_max - unfinished : 0;
+    uint32_t most = MIN(config->unfinished_max, queue_records_storable(records));
+    return unfinished < most ? most - unfinished : 0;
 }
 
 /* True if the record must be alone in its response: this is its last retry. */
@@ -122,7 +134,13 @@ void queue_records_list_dead(const struct queue_records *records, uint32_t payer
                              struct buffer *ranges);
 /* Finish those of a range. */
 void queue_records_finish_dead(struct queue_records *records, int64_t first, int64_t last);
-/* List the unfinished records for a write. */
+/* Make those of a range failed. @return their number */
+uint32_t queue_records_fail_dead(struct queue_records *records, int64_t first, int64_t last);
+/* Apply a valid action to failed records, and set its results. */
+void queue_records_handle_failed(struct queue_records *records, struct sti_queue_failed *failed);
+/* Finish the failed records below the start of the log. @return their number */
+uint32_t queue_records_trim_failed(struct queue_records *records, int64_t log_start);
+/* List the unfinished and the failed records for a write. */
 void queue_records_snapshot(struct queue_records *records, struct buffer *ranges);
 /* Note that the last snapshot is stored. Call queue_records_expire next. */
 void queue_records_stored(struct queue_records *records);

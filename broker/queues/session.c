@@ -87,6 +87,14 @@ static int ack_compare(const void *left, const void *right)
     return order != 0 ? order : (a->partition > b->partition) - (a->partition < b->partition);
 }
 
+/* @param failed  may be NULL */
+static bool failed_is_valid(const struct sti_queue_failed *failed)
+{
+    return failed == NULL ||
+           (failed->action >= STI_QUEUE_FAILED_LIST && failed->action <= STI_QUEUE_FAILED_DISCARD &&
+            failed->first >= 0 && failed->first <= failed->last);
+}
+
 /* Do all that can fail a whole call. @return its status */
 static int call_prepare(struct sti_queue_session *session, struct sti_queue_call *call)
 {
@@ -113,6 +121,10 @@ static int call_prepare(struct sti_queue_session *session, struct sti_queue_call
         if (i > 0 && ack_compare(&pending_acks[i - 1], &pending_acks[i]) == 0) {
             rc = sti_err_set(&call->err, STI_E_INVALID_ARGUMENT, "partition %d is listed twice",
                              data->partition);
+        } else if (!failed_is_valid(queue_row_failed(data))) {
+            rc = sti_err_set(
+                &call->err, STI_E_INVALID_ARGUMENT,
+                "failed records need a known action, and offsets with 0 <= first <= last");
         } else if ((data->flags & STI_QUEUE_ROW_ADD) != 0 &&
                    session_part_find(session, data) == NULL) {
             rc = session_part_new(session, data, &call->err);
@@ -124,9 +136,10 @@ static int call_prepare(struct sti_queue_session *session, struct sti_queue_call
 
 static void acknowledge(struct queue_pending_ack *pending)
 {
+    const struct sti_queue_failed *failed = queue_row_failed(pending->data);
     struct queue_view view;
-    pending->queue =
-        queue_get(pending->session, pending->data->topic_id, pending->data->partition, &view);
+    pending->queue = queue_get(pending->session, failed != NULL ? failed->topic : "",
+                               pending->data->topic_id, pending->data->partition, &view);
     if (pending->queue != NULL && queue_activate(pending->queue, &view) == STI_OK) {
         queue_ack_begin(pending);
     } else {
@@ -188,7 +201,7 @@ static void begin_run(struct sti_task *task)
     session->fetches = session->next_fetches && call->status == STI_OK;
 
     for (uint32_t i = 0; call->status == STI_OK && i < call->row_count; i++) {
-        if (session->pending_acks[i].data->ack_count > 0) {
+        if (queue_row_acknowledges(session->pending_acks[i].data)) {
             acknowledge(&session->pending_acks[i]);
         }
     }
@@ -239,7 +252,7 @@ static bool call_clear(struct sti_queue_call *call)
         data->status = STI_OK;
         data->leader_hint = data->leader_epoch = -1;
         sti_err_clear(&data->err);
-        acknowledges = acknowledges || data->ack_count > 0;
+        acknowledges = acknowledges || queue_row_acknowledges(data);
     }
     return acknowledges;
 }

@@ -194,6 +194,27 @@ void queue_ack_fail(struct queue_pending_ack *pending, const struct queue_view *
     queue_ack_end(pending);
 }
 
+/* Apply an action on failed records to a ready queue. */
+static void failed_apply(struct queue_pending_ack *pending, struct sti_queue_failed *failed)
+{
+    struct queue_partition *queue = pending->queue;
+    bool retries = failed->action == STI_QUEUE_FAILED_RETRY;
+
+    queue_records_handle_failed(&queue->active_state->records, failed);
+    if (failed->action == STI_QUEUE_FAILED_LIST || failed->count == 0) {
+        return;
+    }
+
+    sti_log(queue->group->broker->host, STI_LOG_INFO | STI_LOG_EVERY,
+            retries ? "queue_records_retried" : "queue_records_discarded",
+            retries ? "a client retries failed records" : "a client discards failed records",
+            STI_F_STR("group", queue->group->name), STI_F_STR("topic", queue->part->topic),
+            STI_F_INT("partition", queue->part->index), STI_F_INT("records", failed->count),
+            STI_F_STR("principal", pending->session->client->request.principal));
+    queue_set_payer(queue->active_state, pending->session->client);
+    queue_changed(queue);
+}
+
 /* Apply acknowledgements to a ready queue. Returns true if they must wait for a write. */
 static bool ack_apply(struct queue_pending_ack *pending)
 {
@@ -215,8 +236,13 @@ static bool ack_apply(struct queue_pending_ack *pending)
         queue_changed(pending->queue);
     }
 
+    struct sti_queue_failed *failed = queue_row_failed(data);
+    if (failed != NULL && data->status == STI_OK) {
+        failed_apply(pending, failed);
+    }
+
     /* The accept of a finished record waits too, because the first accept may not be stored. */
-    bool only_renews = true;
+    bool only_renews = failed == NULL;
     for (uint32_t i = 0; i < data->ack_count; i++) {
         only_renews = only_renews && data->acks[i].type == STI_QUEUE_RENEW;
     }
@@ -290,6 +316,21 @@ static int read_range(struct queue_partition *queue, int32_t last_epoch, struct 
     return rc;
 }
 
+/* Finish the failed records that the log no longer has. */
+static void trim_failed(struct queue_partition *queue, int64_t log_start)
+{
+    struct queue_records *records = &queue->active_state->records;
+    if (records->in_state[QUEUE_FAILED] == 0 || broker_start_is_unknown(queue->part)) {
+        return;
+    }
+
+    uint32_t deleted = queue_records_trim_failed(records, log_start);
+    if (deleted > 0) {
+        queue_report_loss(queue, QUEUE_DELETED, deleted, log_start - 1);
+        queue_changed(queue);
+    }
+}
+
 bool queue_compare_with_log(struct queue_partition *queue)
 {
     struct queue_active_state *active_state = queue->active_state;
@@ -319,6 +360,7 @@ bool queue_compare_with_log(struct queue_partition *queue)
     active_state->reloads = false;
 
     /* Apply the acknowledgements that arrived during the load. */
+    trim_failed(queue, range.start);
     LIST_FOR_EACH_SAFE (pending, &active_state->pending_acks, struct queue_pending_ack, node) {
         if (!ack_apply(pending)) {
             queue_ack_end(pending);
@@ -351,6 +393,7 @@ static void expire(struct queue_partition *queue, int64_t log_start)
         queue_changed(queue);
     }
 
+    trim_failed(queue, log_start);
     if (next_offset(records) < log_start && !broker_start_is_unknown(queue->part)) {
         /* The epoch of a deleted record is unknown. A later one never causes a wrong cut. */
         queue->last_epoch = records->end < log_start ? queue->leader_epoch : queue->last_epoch;

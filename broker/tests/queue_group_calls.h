@@ -6,6 +6,7 @@
 
 #include "broker/groups/queue_store.h"
 #include "group_users.h"
+#include "streamit/broker_queues.h"
 
 enum { SESSION_US = 45000000, PENDING = 1 /* the status of a call without a response */ };
 
@@ -79,6 +80,30 @@ static inline void reload(struct fixture *fix)
 {
     fix_restart(fix);
     virtual_host_run(vh, GROUP_RETRY_US);
+}
+
+static inline void altered(struct sti_group_settings *call)
+{
+    flag_raise(call->user);
+}
+
+static inline void configure(struct fixture *fix, const char *key, const char *value)
+{
+    const struct sti_config_entry entry = {.key = key, .value = value};
+    const struct sti_config_entry *const entries[] = {&entry};
+    struct flag done = {0};
+    struct sti_group_settings call = {.struct_size = sizeof call,
+                                      .operation = STI_GROUP_SETTINGS_ALTER,
+                                      .request = &eve,
+                                      .group = "g",
+                                      .config = entries,
+                                      .config_count = 1,
+                                      .done = altered,
+                                      .user = &done};
+
+    assert_int_equal(fix->vt->group_settings(fix->self, &call, NULL), STI_OK);
+    flag_wait(&done, 1);
+    assert_int_equal(call.status, STI_OK);
 }
 
 #endif /* STREAMIT_BROKER_TESTS_QUEUE_GROUP_CALLS_H */

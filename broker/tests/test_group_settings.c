@@ -65,9 +65,9 @@ static void assert_config(struct group_config c, const char *expected)
 static void test_every_setting_is_stored(void **state)
 {
     static const char *const values[GROUP_SETTING_COUNT] = {
-        "9s",     "1m",  "True",  "dead", "earliest", "1", "1s", "read_committed",
+        "9s",     "1m",  "True",  "dead", "latest", "1", "1s", "read_committed",
         "100000", "100", "FALSE", "1m",   "2000"};
-    static const char defaults[] = "0 [] 0 5 5000 10000 30000 1 0 45000";
+    static const char defaults[] = "0 [] 1 5 5000 10000 30000 1 1000 45000";
     struct fixture *fix = *state;
 
     fix_start(fix);
@@ -79,12 +79,12 @@ static void test_every_setting_is_stored(void **state)
     }
 
     for (int round = 0; round < 3; round++) { /* then from the log, and from a snapshot */
-        assert_config(config_of(fix, "g"), "1 [dead] 1 1 1000 100000 100 0 60000 2000");
+        assert_config(config_of(fix, "g"), "1 [dead] 0 1 1000 100000 100 0 60000 2000");
         assert_config(config_of(fix, "h"), defaults);
         assert_string_equal(config_of(fix, "g").dead_letter_principal, "User:eve");
         assert_string_equal(
             show(fix, &bob, "g"),
-            "9000 60000 true dead earliest 1 1000 read_committed 100000 100 false 60000 2000 ");
+            "9000 60000 true dead latest 1 1000 read_committed 100000 100 false 60000 2000 ");
 
         if (round == 1) {
             fake_metadata_compact(fix->fm);

@@ -695,13 +695,12 @@ static void deleted(struct sti_list_offsets *deletion)
     flag_raise(deletion->user);
 }
 
-static void deleted_records_are_counted_and_logged(void **state)
+static void delete_before(int64_t offset)
 {
-    (void)state;
     struct flag done = {0};
     struct sti_list_offsets_row row = {.struct_size = sizeof row,
                                        .topic = "t",
-                                       .offset = 6,
+                                       .offset = offset,
                                        .known_epoch = -1},
                                 *rows[] = {&row};
     struct sti_list_offsets deletion = {.struct_size = sizeof deletion,
@@ -710,13 +709,19 @@ static void deleted_records_are_counted_and_logged(void **state)
                                         .done = deleted,
                                         .user = &done};
 
+    assert_int_equal(fix->vt->delete_records(fix->self, &deletion, NULL), STI_OK);
+    flag_wait(&done, 1);
+}
+
+static void deleted_records_are_counted_and_logged(void **state)
+{
+    (void)state;
     fix->fs->segment_batches = 1;
     put(4, 2);
     TAKE(&a, 3, "0-2");
     ACK(&a, RELEASE, 0, 0);
-    assert_int_equal(fix->vt->delete_records(fix->self, &deletion, NULL), STI_OK);
 
-    flag_wait(&done, 1);
+    delete_before(6);
     TAKE(&b, 9, "6-7");
     ACK(&a, ACCEPT, 1, 1);
     ACK(&a, RELEASE, 2, 2);
@@ -810,9 +815,10 @@ static void the_log_has_the_sum_of_all_drops(void **state)
     close_both();
     run_ms(11000);
     assert_true(list_is_empty(&node()->queues->groups));
-    assert_true(seen.lost == 20 && seen.loss_lines == 2);
+    assert_true(seen.lost == 20 && seen.loss_lines == 3);
 
-    METRIC("dropped_records_total", 20);
+    METRIC("dropped_records_total", 19);
+    METRIC("failed_records_total", 1);
     open_both();
     TAKE(&a, 1, "");
 }
@@ -920,6 +926,132 @@ static void a_new_leader_needs_no_worker_for_dead_letters(void **state)
     run_ms(10000);
     assert_int_equal(fix_partition(fix, "dead", 0).high_watermark, 2);
     assert_int_equal(seen.loads, 2);
+}
+
+/* ---- failed records -------------------------------------------------------------------------- */
+
+/* Apply an action with the session of `b`, which has room for two runs.
+ * @return such as "3: 0-1 4-4", or the name of an error */
+static const char *handle_failed(int action, int64_t first, int64_t last)
+{
+    static char text[80];
+    struct sti_queue_lock runs[2];
+    struct sti_queue_failed failed = {.struct_size = sizeof failed,
+                                      .action = action,
+                                      .topic = "",
+                                      .first = first,
+                                      .last = last,
+                                      .runs = runs,
+                                      .run_max = 2};
+
+    b.row.failed = &failed;
+    b.row.ack_count = 0;
+    b.call.row_count = 1;
+    TAKE(&b, 0, "");
+    b.row.failed = NULL;
+
+    int status = b.call.status != STI_OK ? b.call.status : b.row.status;
+    int len = snprintf(text, sizeof text, "%d:", (int)failed.count);
+    for (uint32_t i = 0; i < failed.run_count; i++) {
+        len += snprintf(text + len, sizeof text - (size_t)len, " %d-%d", (int)runs[i].first,
+                        (int)runs[i].last);
+    }
+    return status == STI_OK ? text : sti_status_name(status);
+}
+
+#define FAILED(action, first, last, expected)                                                      \
+    assert_string_equal(handle_failed(STI_QUEUE_FAILED_##action, first, last), expected)
+
+/* Of the offsets 0 to 6, only 2 and 5 are finished. The others have failed. */
+static void fail_five_of_seven(void)
+{
+    queue_set(fix, "share.delivery.count.limit", "1");
+    put(7, 1);
+    TAKE(&a, 7, "0-6");
+    ACK(&a, ACCEPT, 2, 2);
+    ACK(&a, REJECT, 5, 5);
+    ACK(&a, RELEASE, 0, 1);
+    ACK(&a, RELEASE, 3, 4);
+    run_ms(31000); /* the last lock expires */
+}
+
+static void a_failed_record_can_be_retried_or_discarded(void **state)
+{
+    (void)state;
+    fail_five_of_seven();
+    METRIC("failed_records_total", 5);
+    FAILED(LIST, 0, INT64_MAX, "5: 0-1 3-4");
+    FAILED(LIST, 4, INT64_MAX, "2: 4-4 6-6");
+    FAILED(RETRY, 2, 1, "INVALID_ARGUMENT");
+    FAILED(DISCARD + 1, 0, 9, "INVALID_ARGUMENT");
+
+    put(1, 1);
+    TAKE(&a, 9, "7");
+    FAILED(DISCARD, 0, 0, "1: 0-0");
+    FAILED(RETRY, 0, 3, "2: 1-1 3-3");
+    ACK(&a, ACCEPT, 7, 7); /* the workers keep their locks */
+
+    TAKE(&b, 9, "1 3");
+    ACK(&b, ACCEPT, 1, 1);
+    ACK(&b, RELEASE, 3, 3);
+    run_ms(50);
+    FAILED(LIST, 0, INT64_MAX, "3: 3-4 6-6");
+}
+
+static void failed_records_and_their_retry_outlive_the_leader(void **state)
+{
+    (void)state;
+    fail_five_of_seven();
+    close_both();
+    run_ms(6000); /* for the last line of the log */
+    assert_true(list_is_empty(&node()->queues->groups));
+
+    fix_role(fix, "t", 0, 1, 1);
+    open_both();
+    TAKE(&a, 9, "");
+    FAILED(RETRY, 3, 3, "1: 3-3");
+
+    fix_role(fix, "t", 0, 1, 2);
+    FAILED(LIST, 0, INT64_MAX, "4: 0-1 4-4");
+    TAKE(&a, 9, "3");
+
+    /* A retry that is not stored is not confirmed. */
+    seen.status = STI_E_UNAVAILABLE;
+    FAILED(RETRY, 0, 0, "TIMED_OUT");
+    seen.status = STI_OK;
+}
+
+static void a_deleted_failed_record_is_reported(void **state)
+{
+    (void)state;
+    fix->fs->segment_batches = 1;
+    fail_five_of_seven();
+
+    delete_before(4);
+    FAILED(LIST, 0, INT64_MAX, "2: 4-4 6-6");
+    METRIC("deleted_records_total", 3);
+}
+
+static void only_a_full_state_of_failed_records_stops_deliveries(void **state)
+{
+    (void)state;
+    enum { POLL = 10000 };
+    queue_set(fix, "share.delivery.count.limit", "1");
+    put(GROUP_QUEUE_RANGES_MAX / 1000 + 1, 1000);
+
+    for (int64_t next = 0; next < GROUP_QUEUE_RANGES_MAX;) {
+        int64_t first = next;
+        (void)worker_take(&a, POLL);
+        assert_in_range(a.records, 1, POLL);
+        next += a.records;
+        ACK(&a, RELEASE, first, next - 1);
+        run_ms(50);
+    }
+    TAKE(&a, POLL, "");
+
+    fix_role(fix, "t", 0, 1, 1);
+    FAILED(DISCARD, 0, 1, "2: 0-1");
+    TAKE(&a, POLL, "100000-100001");
 }
 
 /* ---- limits ---------------------------------------------------------------------------------- */
@@ -1099,6 +1231,10 @@ int main(void)
         QUEUE_TEST(a_drain_ends_all_waits),
         QUEUE_TEST(the_log_has_the_sum_of_all_drops),
         QUEUE_TEST(a_record_waits_for_its_dead_letter),
+        QUEUE_TEST(a_failed_record_can_be_retried_or_discarded),
+        QUEUE_TEST(failed_records_and_their_retry_outlive_the_leader),
+        QUEUE_TEST(a_deleted_failed_record_is_reported),
+        QUEUE_TEST(only_a_full_state_of_failed_records_stops_deliveries),
         QUEUE_TEST(an_idle_session_repeats_no_load),
         QUEUE_TEST(each_worker_pays_for_its_dead_letters),
         QUEUE_TEST(a_new_leader_needs_no_worker_for_dead_letters),

@@ -5,30 +5,6 @@
 #include "queue_group_calls.h"
 #include "streamit/broker_queues.h"
 
-static void altered(struct sti_group_settings *call)
-{
-    flag_raise(call->user);
-}
-
-static void configure(struct fixture *fix, const char *key, const char *value)
-{
-    const struct sti_config_entry entry = {.key = key, .value = value};
-    const struct sti_config_entry *const entries[] = {&entry};
-    struct flag done = {0};
-    struct sti_group_settings call = {.struct_size = sizeof call,
-                                      .operation = STI_GROUP_SETTINGS_ALTER,
-                                      .request = &eve,
-                                      .group = "g",
-                                      .config = entries,
-                                      .config_count = 1,
-                                      .done = altered,
-                                      .user = &done};
-
-    assert_int_equal(fix->vt->group_settings(fix->self, &call, NULL), STI_OK);
-    flag_wait(&done, 1);
-    assert_int_equal(call.status, STI_OK);
-}
-
 /* ---- leaders ---- */
 
 enum { NODES = 4, NODE_ID_STEP = 100 };
@@ -113,7 +89,7 @@ static void each_worker_gets_all_partitions_of_a_single_leader_at_once(void **st
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 1, 7);
     assert_int_equal(worker_join(fix, &a, "t"), 3);
-    assert_int_equal(a.r.rows[1].offset, 7);
+    assert_int_equal(a.r.rows[1].offset, 0);
     assert_int_equal(a.beat.interval_ms, 5000);
     assert_int_equal(worker_join(fix, &b, "t"), 3);
 

@@ -140,7 +140,7 @@ static void an_invalid_state_is_refused(void **state)
 {
     struct fixture *fix = *state;
     static const struct group_queue_range seconds[] = {
-        {4, 5, 0, 0}, {0, 0, 0, 0}, {7, 6, 0, 0}, {7, 12, 0, 0}, {7, 7, 0, 3}};
+        {4, 5, 0, 0}, {0, 0, 0, 0}, {7, 6, 0, 0}, {7, 12, 0, 0}};
     struct group_queue_store call = begin(fix, 1);
 
     for (size_t i = 0; i < sizeof seconds / sizeof *seconds; i++) {
@@ -492,6 +492,7 @@ static void produce_now(struct fixture *fix, const char *topic)
 static void a_partition_without_a_leader_starts_at_the_time_of_the_join(void **state)
 {
     struct fixture *fix = *state;
+    configure(fix, "share.auto.offset.reset", "latest");
     for (int32_t count = 1; count <= 2; count++) {
         const char *topic = count == 1 ? "t" : "u";
         struct worker w;

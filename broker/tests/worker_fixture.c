@@ -60,7 +60,7 @@ void queue_create(struct fixture *fix)
 {
     int rc;
 
-    queue_set(fix, "share.auto.offset.reset", "earliest");
+    queue_set(fix, "share.retry.backoff.ms", "0");
     while ((rc = send_heartbeat(fix, 0)) == STI_E_UNAVAILABLE) {
         (void)nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
     }

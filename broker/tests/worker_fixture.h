@@ -22,7 +22,7 @@ struct worker {
 
 /* Change a setting of the group. */
 void queue_set(struct fixture *fix, const char *key, const char *value);
-/* Join and leave the group, so that each partition has a state. It begins at the first record. */
+/* Join and leave the group, so that each partition has a state. The group has no backoff. */
 void queue_create(struct fixture *fix);
 /* Return streamit_queue_NAME of a group, or -1 if there is no such series. */
 int64_t queue_metric(struct fixture *fix, const char *group, const char *name);

@@ -209,9 +209,12 @@ const struct advice advice[] = {
      "Nothing is wrong if the topic is not in use yet: it is forwarded as soon as it exists.",
      "If the name is misspelled, correct it and run `streamit reload`. `streamit topic list` shows "
      "the topics."},
-    {"records_dropped", false,
-     "A record is dropped when a worker rejects it, or after share.delivery.count.limit "
-     "deliveries.",
+    {"records_failed", false,
+     "They have used up their deliveries, and wait until their topic deletes them. A partition "
+     "with 100,000 of them delivers no new records.",
+     "`streamit group failed GROUP` lists them. Correct the cause, and run `streamit group retry "
+     "GROUP`. `streamit group discard` gives them up."},
+    {"records_dropped", false, "A record is dropped when a worker rejects it.",
      "Create a topic, and run `streamit group alter GROUP --config "
      "errors.deadletterqueue.topic.name=TOPIC`. The log event queue_records_dropped says where "
      "records were dropped; their topic keeps them until its retention ends."},
@@ -274,7 +277,8 @@ const struct advice advice[] = {
      "the id of the node."},
     {"repair_waits:no_room", false, until_repaired,
      "Start or replace the node or its disk. Or free that much space on the other nodes of its "
-     "rack, or add one there. A repair fills a disk to 80% at most, or to 90% for a partition "
+     "rack, or add one there. A repair leaves room for its copies to grow, and fills a disk to 80% "
+     "at most, or to 90% for a partition "
      "below min.insync.replicas."},
     {"repair_waits:other_moves", false, until_repaired,
      "Wait. `streamit topic reassign --status` shows the moves, and `streamit topic reassign "

@@ -137,6 +137,8 @@ extern const struct cli_command cli_create_topic, cli_alter_topic, cli_describe_
     cli_reload, cli_plugin_list, cli_clients, cli_schema_list, cli_schema_describe,
     cli_schema_create, cli_schema_check, cli_schema_delete;
 
+extern const struct cli_command cli_list_failed, cli_retry_failed, cli_discard_failed;
+
 /* Set by SIGINT and SIGTERM after cli_enable_graceful_stop. A second signal ends the process.
  * Any thread may read it. */
 extern atomic_bool cli_interrupted;

@@ -667,22 +667,29 @@ static void check_group(struct doctor *d, const struct sti_admin_group_descripti
     json_decref(causes);
 }
 
-/* Report a queue group that drops its failed records. The nodes report dead letters that fail. */
+/* Report a queue group that has failed records, or drops rejected ones. The nodes report dead letters that fail. */
 static void check_queue(struct doctor *d, const struct sti_admin_group_description *group)
 {
     const struct sti_admin_queue *queue = sti_admin_group_queue(group);
-    long long dead = 0;
+    long long dead = 0, failed = 0;
 
-    if (queue == NULL ||
-        !config_is(queue->config, queue->config_count, "errors.deadletterqueue.topic.name", "")) {
+    if (queue == NULL) {
         return;
     }
 
     for (size_t i = 0; i < group->offset_count; i++) {
         dead += queue->partitions[i].dead;
+        failed += queue->failed[i];
     }
 
-    if (dead > 0) {
+    if (failed > 0) {
+        json_t *finding = add(d, "records_failed", "queue group %s has %lld failed record%s",
+                              group->name, failed, failed == 1 ? "" : "s");
+        json_object_set_new(finding, "group", cli_json_name(group->name));
+    }
+
+    if (dead > 0 &&
+        config_is(queue->config, queue->config_count, "errors.deadletterqueue.topic.name", "")) {
         json_t *finding =
             add(d, "records_dropped",
                 "queue group %s has no dead-letter topic, and has given up %lld record%s",

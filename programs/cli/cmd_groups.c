@@ -90,9 +90,10 @@ static json_t *reads_of(const struct sti_admin_group_description *g, const char 
 static void queue_text(const struct sti_admin_group_description *g,
                        const struct sti_admin_queue *queue)
 {
-    long long waiting = 0;
+    long long waiting = 0, failed = 0;
     for (size_t i = 0; i < g->offset_count; i++) {
         waiting += queue->partitions[i].dead_waiting;
+        failed += queue->failed[i];
     }
 
     putchar('\n');
@@ -105,6 +106,10 @@ static void queue_text(const struct sti_admin_group_description *g,
     if (waiting > 0) {
         printf("\n%lld dead letter%s not written yet; if that lasts, `streamit doctor` says why\n",
                waiting, waiting == 1 ? " is" : "s are");
+    }
+    if (failed > 0) {
+        printf("\n%lld record%s failed; see `streamit group failed` and `streamit group retry`\n",
+               failed, failed == 1 ? " has" : "s have");
     }
 }
 
@@ -132,6 +137,7 @@ static void describe_text(const struct sti_admin_group_description *g, const jso
                                                   {"LAG_S", "lag_s", 0},
                                                   {"UNFINISHED", "unfinished", 0},
                                                   {"DEAD", "dead", 0},
+                                                  {"FAILED", "failed", 0},
                                                   {NULL, NULL, 0}};
 
     const struct sti_admin_queue *queue = sti_admin_group_queue(g);
@@ -220,9 +226,10 @@ static void describe_print(const struct cli *cli, const struct sti_admin_group_d
         if (queue != NULL) {
             const struct sti_admin_queue_partition *q = &queue->partitions[i];
             json_object_update_new(json_array_get(partitions, i),
-                                   json_pack("{s:o,s:o,s:o}", "unfinished", known(q->unfinished),
-                                             "dead", known(q->dead), "dead_waiting",
-                                             known(q->dead_waiting)));
+                                   json_pack("{s:o,s:o,s:o,s:o}", "unfinished",
+                                             known(q->unfinished), "dead", known(q->dead),
+                                             "dead_waiting", known(q->dead_waiting), "failed",
+                                             known(queue->failed[i])));
         }
     }
 
@@ -685,7 +692,8 @@ const struct cli_command cli_describe_group = {
     "A queue group shows all its settings; in JSON it has \"type\" and \"config\". COMMITTED is "
     "its first unfinished record, and LAG counts the unfinished and the undelivered records. "
     "UNFINISHED records are locked, or wait for another delivery or for their dead letters. DEAD "
-    "records have become dead letters, or were dropped. These numbers are stored with each "
+    "records have become dead letters, or were dropped. FAILED records wait for `group retry`, and "
+    "are no part of the lag. These numbers are stored with each "
     "acknowledgement, not with each delivery.\n\n"
     "Example:\n"
     "  streamit group describe billing\n",
@@ -707,7 +715,7 @@ const struct cli_command cli_alter_group = {
     "Dead letters are written with the rights of the user who has last changed a setting for "
     "them.\n\n"
     "Example:\n"
-    "  streamit group alter mail --config share.auto.offset.reset=earliest\n"
+    "  streamit group alter mail --config share.delivery.count.limit=10\n"
     "  streamit group alter mail --config errors.deadletterqueue.topic.name=failed\n",
     run_alter, alter_group_options};
 
@@ -737,7 +745,7 @@ const struct cli_command cli_reset_offsets = {
     "--shift-by counts offsets, which include compacted records and the markers of transactions. "
     "It leaves a partition without a committed offset unchanged.\n"
     "A queue group delivers all records from there on, also those that it has "
-    "finished. " CLI_NEW_COORDINATOR_HELP "Example:\n"
+    "finished, and forgets its failed records. " CLI_NEW_COORDINATOR_HELP "Example:\n"
     "  streamit group reset billing --topic orders --to -1h --dry-run\n"
     "  streamit group reset billing --topic orders --shift-by -10 --dry-run\n",
     run_reset, reset_offsets_options};

@@ -42,7 +42,8 @@ static void check_queue_state(uint8_t *data, uint32_t len)
             unfinished += last - ranges[i].first + 1;
         }
 
-        FUZZ_EXPECT(last < record.state.end && group_queue_count(&p, 0).unfinished == unfinished);
+        const struct group_queue_counts counts = group_queue_count(&p, 0);
+        FUZZ_EXPECT(last < record.state.end && counts.unfinished + counts.failed == unfinished);
         group_queue_encode(&again, &record);
         FUZZ_EXPECT(again.len <= len && group_queue_is_valid(again.data, again.len, record.offset));
     }

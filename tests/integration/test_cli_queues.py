@@ -1,6 +1,8 @@
 #!/usr/bin/env tests/python
 """What an operator sees of queue groups, and does with them: the command line, and the gRPC calls behind it."""
 
+import time
+
 import grpc_client
 import harness
 import kafka_queue
@@ -10,6 +12,15 @@ from grpc_client import pb
 from queue_states import DEAD_LETTER_TOPIC, half_done, wait_for
 
 LOCK = "share.record.lock.duration.ms"
+
+
+def fail_all(case, server, kafka, values):
+    """Produce jobs to the topic t, and let the group q give them up."""
+    case.cli(server, "group", "alter", "q", "--config", "share.delivery.count.limit=1")
+    case.cli(server, "produce", "t", data=b"".join(value + b"\n" for value in values))
+    with kafka_queue.Worker(kafka, "q", ["t"]) as worker:
+        worker.acknowledge(worker.take(len(values)), kafka_queue.RELEASE)
+    wait_for(case, server, "q", failed=len(values), committed=len(values), lag=0, unfinished=0, dead=0)
 
 
 class OneNode(harness.TestCase):
@@ -74,7 +85,8 @@ class OneNode(harness.TestCase):
         half_done(self, self.server, self.server.kafka, "q", "t")
         wait_for(self, self.server, "q", committed=1, end=10, unfinished=2, dead=1, lag=6)
         self.assertRegex(
-            self.cli(self.server, "group", "describe", "q").out, r"UNFINISHED +DEAD\nt +0 +1 +10 +6 +\S+ +2 +1\n"
+            self.cli(self.server, "group", "describe", "q").out,
+            r"UNFINISHED +DEAD +FAILED\nt +0 +1 +10 +6 +\S+ +2 +1 +0\n",
         )
         (listed,) = self.ask("group", "list")["groups"]
         self.assertGreaterEqual(listed.pop("lag_s"), 0)
@@ -148,6 +160,49 @@ class OneNode(harness.TestCase):
         result = self.cli(self.server, "group", "delete", "q", "--timeout-ms", 3000, status=1)
         self.assertRegex(result.err, r"warning: .*coordinator.*\nerror: UNAVAILABLE: .*coordinator")
 
+    def test_the_defaults_deliver_an_early_job_and_wait_before_a_retry(self):
+        self.cli(self.server, "produce", "t", data=b"early\n")
+        with kafka_queue.Worker(self.server.kafka, "q", ["t"]) as worker:
+            jobs = worker.take(1)
+            released = time.monotonic()
+            worker.acknowledge(jobs, kafka_queue.RELEASE)
+            self.assertEqual([(job.value, job.count) for job in worker.take(1)], [(b"early", 2)])
+            self.assertGreaterEqual(time.monotonic() - released, 1)
+
+    def test_failed_records_outlive_a_restart(self):
+        fail_all(self, self.server, self.server.kafka, [b"a", b"b", b"c", b"d"])
+        self.server.restart()
+        self.assertEqual(self.findings()["records_failed"], "queue group q has 4 failed records")
+        self.assertIn("4 records have failed", self.cli(self.server, "group", "describe", "q").out)
+
+        one = ["--topic", "t", "--partition", 0, "--offset"]
+        self.assertEqual(self.cli(self.server, "group", "discard", "q", *one, 1).out, "discarded 1 failed record\n")
+        self.assertRegex(self.cli(self.server, "group", "failed", "q").out, r"\nt +0 +0 +1\nt +0 +2 +2\n$")
+        self.refused("NOT_FOUND", "group", "retry", "q", *one, 1)
+        self.refused("NOT_FOUND", "group", "retry", "q", "--topic", "typo")
+        for words in ["discard", "q"], ["retry", "q", "--offset", 0], ["retry", "q", "--partition", 0], ["failed"]:
+            self.cli(self.server, "group", *words, status=2)
+
+        with kafka_queue.Worker(self.server.kafka, "q", ["t"]) as worker:
+            self.assertEqual(self.ask("group", "retry", "q")["records"], 3)
+            jobs = worker.take(3)
+            self.assertEqual([(job.value, job.count) for job in jobs], [(b"a", 1), (b"c", 1), (b"d", 1)])
+            worker.acknowledge(jobs)
+        self.assertEqual(self.ask("group", "failed", "q"), {"group": "q", "records": 0, "runs": []})
+        self.assertFalse({"records_failed", "records_dropped"} & set(self.findings()))
+
+    def test_a_list_of_failed_records_has_more_runs_than_one_response(self):
+        self.ask("group", "alter", "q", "--config", "share.delivery.count.limit=1")
+        self.cli(self.server, "produce", "t", "--size", 1, "--count", 2200)
+        with kafka_queue.Worker(self.server.kafka, "q", ["t"]) as worker:
+            jobs = worker.take(2200)
+            worker.acknowledge(jobs[::2])
+            worker.acknowledge(jobs[1::2], kafka_queue.RELEASE)
+        wait_for(self, self.server, "q", failed=1100)
+        listed = self.ask("group", "failed", "q")
+        self.assertEqual((listed["records"], [run["offset"] for run in listed["runs"]]), (1100, [*range(1, 2200, 2)]))
+        self.assertEqual(self.ask("group", "discard", "q", "--all")["records"], 1100)
+
     def test_doctor_says_why_dead_letters_fail(self):
         half_done(self, self.server, self.server.kafka, "q", "t", f"{DEAD_LETTER_TOPIC}=graveyard")
         self.assertIn("graveyard", harness.until("doctor has the finding", lambda: self.findings().get("dead_letters")))
@@ -159,6 +214,24 @@ class OneNode(harness.TestCase):
 
 
 class Cluster(ClusterCase):
+    def test_failed_records_outlive_a_failover(self):
+        nodes = self.cluster(sets=["broker.offsets_partitions=1"])
+        nodes.start().wait_formed()
+        self.cli(nodes.servers, "topic", "create", "t")
+        fail_all(self, nodes.servers, nodes.kafka, [b"a", b"b"])
+        for node in nodes.nodes.values():
+            with grpc_client.Client(node) as client:
+                self.assertEqual(
+                    client.api.FailedRecords(pb.FailedRecordsRequest(group="q", topic="t")),
+                    pb.FailedRecordsResponse(count=2, runs=[{"first": 0, "last": 1}]),
+                )
+
+        nodes.leader("t", 0).kill()
+        self.assertEqual(self.cli(nodes.servers, "group", "failed", "q", "--json").json["records"], 2)
+        self.cli(nodes.servers, "group", "retry", "q")
+        with kafka_queue.Worker(nodes.kafka, "q", ["t"]) as worker:
+            self.assertEqual([job.value for job in worker.take(2)], [b"a", b"b"])
+
     def test_any_node_answers_on_both_transports(self):
         nodes = self.cluster(sets=["broker.offsets_partitions=1"])
         nodes[2].sets.append("plugins.transport_grpc.file=transport_grpc_core.so")

@@ -66,6 +66,7 @@ CALLS = {
         "alter_configs",
         "own",
     ),
+    "FailedRecords": ({"group": "own", "topic": "secret", "action": 1}, "read", "secret"),
     "ResetOffsets": ({"group": "theirs", "topic": "own"}, "reset offsets", "theirs"),
     "DeleteGroup": ({"group": "own"}, "delete", "own"),
     "DeleteOffsets": ({"group": "own", "topic": "own"}, "delete", "own"),

@@ -6,7 +6,7 @@
 
 #include "broker/groups/state/records.h"
 
-enum { FATES = 4 /* that the encoding has room for */, RANGE_BYTES_MIN = 3 };
+enum { FATES = 4, RANGE_BYTES_MIN = 3 };
 
 void group_queue_encode(struct buffer *out, const struct group_queue_record *record)
 {
@@ -61,7 +61,6 @@ static void get_range(struct cursor *in, int64_t end, struct group_queue_range *
     int64_t packed = get_number(in, (UINT16_MAX + INT64_C(1)) * FATES - 1);
     range->delivery_count = (uint16_t)(packed / FATES);
     range->fate = (uint8_t)(packed % FATES);
-    in->failed = in->failed || range->fate > GROUP_QUEUE_EXHAUSTED;
 }
 
 int group_queue_decode(const void *data, size_t len, struct group_queue_record *out,
@@ -80,7 +79,9 @@ int group_queue_decode(const void *data, size_t len, struct group_queue_record *
 
     for (uint32_t i = 0; i < out->state.range_count && !in.failed; i++) {
         get_range(&in, out->state.end, &range);
-        out->offset = MIN(out->offset, range.first);
+        if (range.fate != GROUP_QUEUE_FAILED) {
+            out->offset = MIN(out->offset, range.first);
+        }
         if (ranges != NULL) {
             (*ranges)[i] = range;
         }
@@ -125,8 +126,12 @@ struct group_queue_counts group_queue_count(const struct group_partition *p, int
         get_range(&in, counts.end, &range);
         int64_t count =
             in.failed || range.last < from ? 0 : range.last - MAX(range.first, from) + 1;
-        counts.unfinished += count;
-        counts.dead_waiting += range.fate == GROUP_QUEUE_DELIVER ? 0 : count;
+        if (range.fate == GROUP_QUEUE_FAILED) {
+            counts.failed += count;
+        } else {
+            counts.unfinished += count;
+            counts.dead_waiting += range.fate == GROUP_QUEUE_DELIVER ? 0 : count;
+        }
     }
     return in.failed ? (struct group_queue_counts){.end = p->offset} : counts;
 }

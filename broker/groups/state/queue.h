@@ -20,13 +20,17 @@
 struct buffer;
 struct group_partition;
 
-enum { GROUP_QUEUE_RANGES_MAX = 100000 }; /* the largest share.partition.max.record.locks */
+/* The limit on the unfinished and the failed records of a partition together. */
+enum { GROUP_QUEUE_RANGES_MAX = 100000 };
 
 /* What must happen to an unfinished record. The numbers are stored. */
 enum group_queue_fate {
     GROUP_QUEUE_DELIVER = 0,
-    GROUP_QUEUE_REJECTED = 1, /* it needs a dead letter, because a worker has rejected it */
-    GROUP_QUEUE_EXHAUSTED = 2 /* it needs a dead letter, because its deliveries are used up */
+    GROUP_QUEUE_REJECTED = 1,  /* it needs a dead letter, because a worker has rejected it */
+    GROUP_QUEUE_EXHAUSTED = 2, /* it needs a dead letter, because its deliveries are used up */
+    /* Likewise, but the group had no dead-letter topic. It waits for an operator, and counts as
+     * finished in offsets and lags. It needs CATALOG_LEVEL_FAILED_RECORDS. */
+    GROUP_QUEUE_FAILED = 3
 };
 
 /* The unfinished offsets from `first` to `last`, inclusive. */
@@ -57,7 +61,7 @@ struct group_queue_record {
 /* The records of a partition from some offset on. */
 struct group_queue_counts {
     int64_t end, dead; /* as in the state */
-    int64_t unfinished, dead_waiting;
+    int64_t unfinished, dead_waiting, failed;
 };
 
 /* Append the encoding of a record. It is not validated. */

@@ -30,6 +30,7 @@ struct sti_admin_queue {
     size_t config_count;                   /* 0: the client lacks DESCRIBE_CONFIGS of the group */
     const struct sti_admin_config *config; /* each `source` is "default" or "group" */
     bool settings_only;                    /* the group does not exist, but has settings */
+    const int64_t *failed; /* for each row of `offsets`: see sti_admin_failed_records */
 };
 
 /* Return what a result of sti_admin_describe_group says about a queue group, or NULL for a consumer
@@ -48,6 +49,35 @@ sti_admin_group_config(const struct sti_admin_group_description *description, si
 STI_CLIENT_API int sti_admin_alter_group(struct sti_client *client, const char *group,
                                          const struct sti_admin_setting *settings, size_t count,
                                          struct sti_err *err);
+
+enum sti_admin_failed_action {
+    STI_FAILED_LIST = 0,
+    STI_FAILED_RETRY = 1,  /* deliver them again, with a new count of deliveries */
+    STI_FAILED_DISCARD = 2 /* finish them; they stay in the topic */
+};
+
+/* The offsets from `first` to `last`, inclusive. */
+struct sti_admin_run {
+    int64_t first, last;
+};
+
+struct sti_admin_failed {
+    int64_t count; /* before the action */
+    size_t run_count;
+    const struct sti_admin_run *runs; /* the first of these records, in at most 1,024 runs */
+};
+
+/* Apply an action to the failed records among some offsets of a partition. These have used up their
+ * deliveries in a group without a dead-letter topic. Workers may be running. If the request had to
+ * be repeated, `count` may lack the records of the first attempt.
+ * @param out  returned; free it with sti_admin_failed_free
+ * @return STI_OK; STI_E_PRECONDITION (the group has never read the partition); a request error */
+STI_CLIENT_API int sti_admin_failed_records(struct sti_client *client, const char *group,
+                                            const char *topic, int32_t partition,
+                                            struct sti_admin_run offsets,
+                                            enum sti_admin_failed_action action,
+                                            struct sti_admin_failed **out, struct sti_err *err);
+STI_CLIENT_API void sti_admin_failed_free(struct sti_admin_failed *failed);
 
 #ifdef __cplusplus
 }

@@ -108,6 +108,8 @@ const struct rpc_method rpc_methods[] = {
           ROUTED(RPC_TO_GROUP, describe_group)),
     UNARY(RPC_API "AlterGroup", "AlterGroup", rpc_alter_group_handle, .broker = true,
           .changes = true),
+    UNARY(RPC_API "FailedRecords", "FailedRecords", rpc_failed_records_handle, .broker = true,
+          .changes = true, ROUTED(RPC_TO_LEADER, failed_records)),
     UNARY(RPC_API "ResetOffsets", "ResetOffsets", rpc_reset_offsets_handle, .broker = true,
           .changes = true, ROUTED(RPC_TO_GROUP, reset_offsets)),
     UNARY(RPC_API "DeleteGroup", "DeleteGroup", rpc_delete_group_handle, .broker = true,

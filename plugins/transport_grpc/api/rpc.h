@@ -338,6 +338,7 @@ void rpc_leave_group_handle(struct rpc_call *rpc);
 void rpc_list_groups_handle(struct rpc_call *rpc);
 void rpc_describe_group_handle(struct rpc_call *rpc);
 void rpc_alter_group_handle(struct rpc_call *rpc);
+void rpc_failed_records_handle(struct rpc_call *rpc);
 void rpc_reset_offsets_handle(struct rpc_call *rpc);
 void rpc_delete_group_handle(struct rpc_call *rpc);
 void rpc_delete_offsets_handle(struct rpc_call *rpc);

@@ -73,7 +73,7 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 25
+#define STI_BROKER_MINOR 26
 /* The oldest minor that is compatible with this header. Major 0 allows any change. */
 #define STI_BROKER_MINOR_MIN 23
 

@@ -46,6 +46,9 @@ struct sti_group_row {
     /* Since 0.22, in a description: the records in the log that the group has yet to finish; -1:
      * not known. Without a committed offset, they are counted from `start`. */
     int64_t lag_records;
+    /* Since 0.26, in the description of a queue group: its failed records (broker_queues.h) from
+     * `start` on. The other fields count them as finished. */
+    int64_t failed;
 };
 
 /* Returns `lag_records` of a described partition, or -1 if the broker is older than that field. */

@@ -7,6 +7,7 @@
  *   available --delivered, count + 1--> locked --accept--> finished
  *   locked --release, or the lock ends--> available
  *   locked --reject, or the count is at its limit--> dead letter --> finished
+ *   locked --the count is at its limit, without a dead-letter topic--> failed --retry--> available
  *
  * A worker joins at the group's coordinator with group_poll and STI_HEARTBEAT_QUEUE, and gets all
  * partitions of its topics. It then opens a session at each of their leaders. Leaders hold the
@@ -42,6 +43,26 @@ struct sti_queue_ack {
     uint32_t reserved;
 };
 
+enum sti_queue_failed_action {
+    STI_QUEUE_FAILED_LIST = 0,
+    STI_QUEUE_FAILED_RETRY = 1,  /* deliver them again, from count 1 on */
+    STI_QUEUE_FAILED_DISCARD = 2 /* finish them */
+};
+
+/* Since 0.26. An action on the failed records from `first` to `last`, inclusive. These have used up
+ * their deliveries in a group without a dead-letter topic. Any session can ask for it. */
+struct sti_queue_failed {
+    uint32_t struct_size;
+    int32_t action;    /* enum sti_queue_failed_action */
+    const char *topic; /* "", or it names the topic of a row whose topic_id is zero */
+    int64_t first, last;
+    struct sti_queue_lock *runs; /* the caller's memory for the first of these records */
+    uint32_t run_max;
+    /* results */
+    uint32_t run_count;
+    int64_t count; /* of all these records */
+};
+
 #define STI_QUEUE_ROW_ADD    0x1u /* the session reads this partition from now on */
 #define STI_QUEUE_ROW_FORGET 0x2u /* it no longer does; its locks there stay */
 
@@ -64,6 +85,8 @@ struct sti_queue_row {
     int32_t leader_hint, leader_epoch; /* with NOT_LEADER, if they are known; else -1 */
     uint32_t reserved;
     struct sti_err err;
+    /* Since 0.26. NULL, or an action that follows the acknowledgements, and is stored like them. */
+    struct sti_queue_failed *failed;
 };
 
 /* Offsets from `first` to `last`, inclusive, that a session has locked. Frozen. */

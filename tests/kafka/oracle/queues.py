@@ -39,6 +39,7 @@ class Queue:
     def __init__(self, peer, version=2):
         self.group = peer.group()
         assert kafka_queue.set_settings(peer.address, self.group, {"share.auto.offset.reset": "earliest"}) == Error.NONE
+        kafka_queue.set_settings(peer.address, self.group, {"share.retry.backoff.ms": "0"})  # Kafka refuses this key
         self.topic, topic_id = peer.topic(partitions=1)
         self.key = topic_id, 0
         for _ in range(3):

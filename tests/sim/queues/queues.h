@@ -90,6 +90,7 @@ struct simqueue_log {
     struct simqueue_record *records[SIMQUEUE_OFFSETS_MAX];
     bool deleted[SIMQUEUE_OFFSETS_MAX];  /* it was below the log start when a leader finished it */
     bool finished[SIMQUEUE_OFFSETS_MAX]; /* in the last stored state */
+    bool failed[SIMQUEUE_OFFSETS_MAX];   /* in the last state that a leader has written */
     bool emptied[SIMQUEUE_OFFSETS_MAX];  /* compaction has emptied its batch on a leader */
     /* For each leader epoch: 1 + the lowest offset at which a later one has begun; 0: none has. */
     int64_t superseded[SIMQUEUE_EPOCHS_MAX];

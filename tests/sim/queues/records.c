@@ -258,13 +258,22 @@ void simqueue_history_acknowledged(const struct simqueue_session *session,
 
 /* ---- the stored state ------------------------------------------------------------------------ */
 
-static int32_t count_in(const struct group_queue_state *state, int64_t offset)
+static const struct group_queue_range *range_in(const struct group_queue_state *state,
+                                                int64_t offset)
 {
     for (uint32_t i = 0; i < state->range_count && state->ranges[i].first <= offset; i++) {
-        const struct group_queue_range *range = &state->ranges[i];
-        if (offset <= range->last) {
-            return range->fate == GROUP_QUEUE_DELIVER ? range->delivery_count : DOOMED;
+        if (offset <= state->ranges[i].last) {
+            return &state->ranges[i];
         }
+    }
+    return NULL;
+}
+
+static int32_t count_in(const struct group_queue_state *state, int64_t offset)
+{
+    const struct group_queue_range *range = range_in(state, offset);
+    if (range != NULL) {
+        return range->fate == GROUP_QUEUE_DELIVER ? range->delivery_count : DOOMED;
     }
     return offset < state->end ? FINISHED : 0;
 }
@@ -368,7 +377,9 @@ const struct simqueue_term *simqueue_history_writes(const struct sim_node *node,
     }
 
     for (uint32_t i = 0; i < state->range_count; i++) {
-        unfinished += state->ranges[i].last - state->ranges[i].first + 1;
+        if (state->ranges[i].fate != GROUP_QUEUE_FAILED) {
+            unfinished += state->ranges[i].last - state->ranges[i].first + 1;
+        }
     }
 
     if (term == NULL || state->end > SIMQUEUE_OFFSETS_MAX ||
@@ -380,6 +391,9 @@ const struct simqueue_term *simqueue_history_writes(const struct sim_node *node,
     sim->reached[SIM_FULL_STATES] += unfinished == sim->queues->unfinished_max;
     for (int64_t offset = 0; offset < state->end; offset++) {
         int32_t count = count_in(state, offset);
+        const struct group_queue_range *range = range_in(state, offset);
+        known->failed[offset] = term->fenced ? known->failed[offset]
+                                             : range != NULL && range->fate == GROUP_QUEUE_FAILED;
         if (count == FINISHED && offset < log_start &&
             (!known->finished[offset] || known->was_reset || may_lose_tail(sim))) {
             known->deleted[offset] = true;
@@ -515,9 +529,13 @@ bool simqueue_history_check(struct sim *sim, enum simtxn_log log, const struct s
     }
 
     bool deleted = queues->logs[log].deleted[is->offset];
+    if (record != NULL && record->exhausted && queues->logs[log].failed[is->offset]) {
+        sim->reached[SIM_EXHAUSTED]++;
+        return false;
+    }
     if (record != NULL &&
         (queues->has_dead_letters ? record->has_dead_letter
-                                  : is_doomed(record) && sim->reached[SIM_DROP_REPORTS] > 0)) {
+                                  : record->rejects > 0 && sim->reached[SIM_DROP_REPORTS] > 0)) {
         sim->reached[SIM_EXHAUSTED] += record->rejects == 0;
         return !deleted;
     }

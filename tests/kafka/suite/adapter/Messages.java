@@ -56,6 +56,7 @@ public final class Messages {
 
         if (request instanceof ShareGroupHeartbeatRequestData heartbeat) {
             configure(cluster, heartbeat.groupId(), SHARE_SETTINGS);
+            restoreKafkaDefaults(cluster, heartbeat.groupId());
         } else if (request instanceof ConsumerGroupHeartbeatRequestData heartbeat) {
             configure(cluster, heartbeat.groupId(), List.of("consumer.heartbeat.interval.ms"));
         }
@@ -69,6 +70,14 @@ public final class Messages {
     private static void configure(Cluster cluster, String group, List<String> keys) throws Exception {
         for (String key : keys) {
             cluster.setOnce(ConfigResource.Type.GROUP, group, key, cluster.settings.get("group." + key));
+        }
+    }
+
+    /** The tests expect a share group to start at the end, and to get a released record again at once. */
+    private static void restoreKafkaDefaults(Cluster cluster, String group) throws Exception {
+        if (!group.isEmpty()) {
+            cluster.setOnce(ConfigResource.Type.GROUP, group, "share.auto.offset.reset", "latest");
+            cluster.setOnce(ConfigResource.Type.GROUP, group, "share.retry.backoff.ms", "0");
         }
     }
 
