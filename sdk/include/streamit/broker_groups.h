@@ -57,6 +57,12 @@ static inline int64_t sti_group_row_lag(const struct sti_group_row *row)
     return row->struct_size > offsetof(struct sti_group_row, lag_records) ? row->lag_records : -1;
 }
 
+/* Returns `failed` of a described partition, or 0 if the broker is older than that field. */
+static inline int64_t sti_group_row_failed(const struct sti_group_row *row)
+{
+    return row->struct_size > offsetof(struct sti_group_row, failed) ? row->failed : 0;
+}
+
 /* Where a group begins to read. Frozen. */
 struct sti_group_start {
     int64_t timestamp_ms; /* STI_OFFSET_*, or a time: the first record at or after it */

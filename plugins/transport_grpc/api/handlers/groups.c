@@ -670,8 +670,7 @@ static bool progress_out(struct rpc_call *rpc, const struct sti_group_row *part,
     out->queue->unfinished = part->unfinished;
     out->queue->dead_waiting = part->dead_waiting;
     out->queue->dead = part->dead;
-    out->queue->failed =
-        part->struct_size > offsetof(struct sti_group_row, failed) ? part->failed : 0;
+    out->queue->failed = sti_group_row_failed(part);
     out->queue->lag_known = sti_group_row_lag(part) >= 0;
     out->queue->lag = sti_group_row_lag(part);
     return true;
