@@ -167,14 +167,15 @@ static json_t *rebalances_of(const struct sti_group_info *group)
                      (json_int_t)from->last_ms, console_text(from->departure));
 }
 
-/* The row of a queue group ends with [delivered end, unfinished records, dead records, lag]. */
+/* The row of a queue group ends with [delivered end, unfinished, dead, lag, failed]. */
 static json_t *partition_of(const struct sti_group_info *group, const struct sti_group_row *row)
 {
     json_t *queue =
         group->kind != STI_GROUP_QUEUE
             ? NULL
-            : json_pack("[I,I,I,I]", (json_int_t)row->delivered_end, (json_int_t)row->unfinished,
-                        (json_int_t)row->dead, (json_int_t)sti_group_row_lag(row));
+            : json_pack("[I,I,I,I,I]", (json_int_t)row->delivered_end, (json_int_t)row->unfinished,
+                        (json_int_t)row->dead, (json_int_t)sti_group_row_lag(row),
+                        (json_int_t)sti_group_row_failed(row));
 
     return json_pack("[o,i,I,I,I,o,I,o*]", console_text(row->topic), row->partition,
                      (json_int_t)row->offset, (json_int_t)row->end, (json_int_t)row->lag_ms,

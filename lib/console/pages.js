@@ -133,7 +133,7 @@ function groupPage({group}) {
       const answer = await ask('group', {name: group}), rows = answer.partitions, topics = [...new Set(rows.map(row => row[0]))].slice(0, 5);
       if (isQueue !== !!answer.settings) {
         isQueue = !!answer.settings;
-        partitions = table('partitions', ['Topic', 'Partition:n', 'Committed:n', 'End:n wide', 'Lag:n', 'Behind:n', ...isQueue ? ['Unfinished:n wide', 'Dead:n'] : ['Member:wide']], {prefix: '', pageRows: 25});
+        partitions = table('partitions', ['Topic', 'Partition:n', 'Committed:n', 'End:n wide', 'Lag:n', 'Behind:n', ...isQueue ? ['Unfinished:n wide', 'Dead:n', 'Failed:n'] : ['Member:wide']], {prefix: '', pageRows: 25});
         members = table('members', ['ID', 'Client ID:id', 'Address:wide', ...isQueue ? [] : ['Partitions:n']], {prefix: 'members.', pageRows: 25});
         boxes.replaceChildren(section('Partitions', [], partitions), section('Members', [], members), section('Settings', [], settings));
       }
@@ -156,7 +156,7 @@ function groupPage({group}) {
       partitions.show(rows.map(row => {
         const [topic, partition, offset, end, ms, member, , queue] = row;
         return [`${topic} ${partition}`, [{text: topic, href: {topic}}, partition, offset < 0 ? {text: 'nothing', cls: 'dim', sort: -1} : {text: offset, href: {topic, partition, offset}},
-          figure(end < 0 ? null : end, String), figure(lagOf(row)), behind(ms / 1000), ...queue ? [figure(queue[1]), figure(queue[2])] : [member]]];
+          figure(end < 0 ? null : end, String), figure(lagOf(row)), behind(ms / 1000), ...queue ? [figure(queue[1]), figure(queue[2]), figure(queue[4])] : [member]]];
       }), 'No partitions.');
       members.show(answer.members.map(([id, client, host]) => [id, [id, {text: client, href: client && !state.denied && {clients: 1, find: client}}, host,
         ...isQueue ? [] : [rows.filter(row => row[5] === id).length]]]), 'No members.');
