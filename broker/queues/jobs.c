@@ -239,11 +239,10 @@ static bool may_keep_failed(struct broker *broker)
 
 /* End the records of a successful job. Without a dead-letter topic, only a worker's reject drops a
  * record: an outage can use up its deliveries. @return the number of the records that are kept */
-static uint32_t letters_end_records(const struct queue_job *job)
+static uint32_t letters_end_records(struct queue_partition *queue,
+                                    const struct queue_dead_letters *call)
 {
-    struct queue_partition *queue = job->queue;
     struct queue_records *records = &queue->active_state->records;
-    const struct queue_dead_letters *call = &job->letters;
     bool keeps = call->dropped > 0 && may_keep_failed(queue->group->broker);
     int64_t last_kept = -1, last_finished = -1;
     uint32_t kept = 0;
@@ -279,7 +278,7 @@ static bool letters_apply(struct queue_job *job)
         return false;
     }
 
-    uint32_t kept = letters_end_records(job);
+    uint32_t kept = letters_end_records(queue, call);
     queue_payer_release(job->letter_payer, call->written + call->dropped);
 
     /* A loaded state may have any count, and the coordinator refuses a negative one. */

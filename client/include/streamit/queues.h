@@ -77,6 +77,7 @@ STI_CLIENT_API int sti_admin_failed_records(struct sti_client *client, const cha
                                             struct sti_admin_run offsets,
                                             enum sti_admin_failed_action action,
                                             struct sti_admin_failed **out, struct sti_err *err);
+/* Free that result. `failed` may be NULL. */
 STI_CLIENT_API void sti_admin_failed_free(struct sti_admin_failed *failed);
 
 #ifdef __cplusplus
