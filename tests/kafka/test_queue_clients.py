@@ -133,7 +133,7 @@ class Java(QueueClientCase):
             ("renew", "renewed and expired locks", [], f"share.record.lock.duration.ms={2 * harness.EXPIRY_MS}"),
         ):
             with self.subTest(check), java_case.judged(JAVA, f"share consumer: {what}"):
-                self.ten_jobs(check, *settings)
+                self.ten_jobs(check, "share.retry.backoff.ms=0", *settings)
                 self.main("Queues", self.brokers.kafka, check, check)
                 self.assertEqual(self.drained(check), dead)
 
@@ -147,7 +147,7 @@ class Tools(QueueClientCase, java_case.ToolCase):
 
     def consumers(self):
         """ConsoleShareConsumer, VerifiableShareConsumer"""
-        self.ten_jobs("c")
+        self.ten_jobs("c", "share.retry.backoff.ms=0")
         self.assertEqual(self.take("c", 10, "--release"), list(range(10)))
         self.assertEqual(self.take("c", 2, "--reject"), [0, 1])
         self.assertEqual(self.take("c", 8), list(range(2, 10)))

@@ -87,6 +87,11 @@ ACCEPTED = [
         r"group defaults: .*\[(consumer.heartbeat.interval.ms|share.(isolation.level|partition.max.record.locks))\].value",
         "StreamIt's defaults and ranges",
     ),
+    (
+        "DescribeConfigs",
+        r"group( defaults|, replaced): .*\[share.auto.offset.reset\].value",
+        "StreamIt's defaults and ranges",
+    ),
     ("IncrementalAlterConfigs", r"group, uncommitted: .* Kafka 0, StreamIt 40", "read_uncommitted"),
     ("InitProducerId", r"open transaction: producer_epoch", "the epoch rises once"),
     ("AddPartitionsToTxn", r"internal topic: .* Kafka 29, StreamIt 17", "INVALID_TOPIC_EXCEPTION"),
