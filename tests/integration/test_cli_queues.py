@@ -145,7 +145,8 @@ class OneNode(harness.TestCase):
             self.assertRegex(self.cli(self.server, "group", "alter", group, "--config", setting).err, warning)
 
     def test_doctor_reports_records_that_were_deleted_while_no_worker_ran(self):
-        half_done(self, self.server, self.server.kafka, "q", "t")
+        # During a backoff, the leader would notice the deletion itself.
+        half_done(self, self.server, self.server.kafka, "q", "t", "share.retry.backoff.ms=0")
         wait_for(self, self.server, "q", committed=1, dead=1)
         self.ask("topic", "delete-records", "t", "--before", 1)
         self.assertNotIn("records_deleted", self.findings())
