@@ -59,7 +59,8 @@ enum {
     CATALOG_LEVEL_ARRIVALS = 8,       /* the topic setting retention.basis */
     CATALOG_LEVEL_CLAIMS = 8,  /* the deletion of a claimed topic is refused when it is applied */
     CATALOG_LEVEL_LOGOUTS = 8, /* revoked tokens */
-    CATALOG_LEVEL = 8          /* the highest level that this release supports */
+    CATALOG_LEVEL_FAILED_RECORDS = 8, /* a queue keeps the records that it has given up */
+    CATALOG_LEVEL = 8                 /* the highest level that this release supports */
 };
 
 /* True if the cluster has finalized `level`, so that its formats and rules may be used. */
