@@ -31,6 +31,7 @@ UNSTABLE = (
     "fault.h",
     "option_row.h",
     "stateless.h",
+    "text.h",
 )
 NOT_VALUES = ("STI_API", "STI_PLUGIN_EXPORT", "STI_PROTOCOL_IFACE", "STI_HTTP_IFACE")
 MAY_GROW = re.compile(r"STI_\w+_MINOR|STI_PLUGIN_FLAGS")
