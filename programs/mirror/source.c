@@ -8,6 +8,7 @@
 
 #include "mirror.h"
 #include "properties.h"
+#include "streamit/text.h"
 
 enum {
     QUEUE_BYTES = 4000000, /* as in `fixed` */
@@ -158,7 +159,12 @@ static int conf_read(rd_kafka_conf_t *conf, const char *path, struct sti_err *er
     while (rc == STI_OK && fgets(line, sizeof line, file) != NULL) {
         number++;
         bool too_long = strchr(line, '\n') == NULL && !feof(file);
-        if (too_long || !properties_split(line, &key, &value)) {
+        const char *text = line, *refusal = sti_text_start(&text, &(size_t){strlen(line)});
+        memmove(line, text, strlen(text) + 1);
+
+        if (refusal != NULL) {
+            rc = sti_err_set(err, STI_E_CONFIG, "%s", refusal);
+        } else if (too_long || !properties_split(line, &key, &value)) {
             rc = sti_err_set(err, STI_E_CONFIG, "expected KEY=VALUE, in at most 64 KiB");
         } else if (key != NULL) {
             rc = conf_set(conf, key, value, err);

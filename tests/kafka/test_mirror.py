@@ -234,7 +234,7 @@ class Follow(MirrorCommandCase):
             (config, harness.read(harness.CONFIG).decode().replace("plugins: {", "plugins: { " + plugin, 1)),
             (
                 properties,
-                f"# the source\n\nsecurity.protocol = sasl_ssl\r\nssl.ca.location={ca.file}\nsasl.mechanism=PLAIN\n"
+                f"\ufeff# the source\n\nsecurity.protocol = sasl_ssl\r\nssl.ca.location={ca.file}\nsasl.mechanism=PLAIN\n"
                 "ssl.endpoint.identification.algorithm=none\nsasl.username=admin\nsasl.password=a-long-secret",
             ),
         ):
