@@ -14,6 +14,8 @@
 #include <openssl/err.h>
 #include <openssl/pem.h>
 
+#include "streamit/text.h"
+
 enum { REFRESH_S = 1 };
 
 static int file_refuse(const char *what, const char *path, const char *reason, struct sti_err *err)
@@ -30,6 +32,17 @@ static FILE *file_open(const char *what, const char *path, struct sti_err *err)
     FILE *file = special ? NULL : fopen(path, "re");
     if (file == NULL) {
         (void)file_refuse(what, path, special ? "not a regular file" : strerror(errno), err);
+        return NULL;
+    }
+
+    /* OpenSSL skips the byte order mark of UTF-8 itself. */
+    char start[3];
+    size_t len = fread(start, 1, sizeof start, file);
+    const char *refusal = sti_text_start(&(const char *){start}, &len);
+    if (refusal != NULL || fseek(file, 0, SEEK_SET) != 0) {
+        (void)file_refuse(what, path, refusal != NULL ? refusal : strerror(errno), err);
+        (void)fclose(file);
+        return NULL;
     }
     return file;
 }

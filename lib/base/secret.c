@@ -13,6 +13,7 @@
 #include <apr_strings.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/text.h"
 
 enum { PART_MIN = 24 }; /* shortest prefix by which a truncated value is recognised */
 
@@ -122,12 +123,14 @@ const char *secret_read(int fd, char **out)
         }
     }
 
-    const char *why = NULL;
+    const char *text = bytes;
+    size_t text_len = len;
+    const char *why = sti_text_trim(&text, &text_len);
     if (got < 0) {
         why = strerror(errno);
     } else if (len > SECRET_BYTES_MAX) {
         why = "the file is larger than 64 KiB";
-    } else if (memchr(bytes, '\0', len) != NULL) {
+    } else if (why == NULL && memchr(bytes, '\0', len) != NULL) {
         why = "the file contains a NUL byte";
     }
     if (why != NULL) {
@@ -136,15 +139,8 @@ const char *secret_read(int fd, char **out)
         return why;
     }
 
-    /* Editors and `echo` add a newline, which is not part of the secret. */
-    if (len > 0 && bytes[len - 1] == '\n') {
-        len--;
-        if (len > 0 && bytes[len - 1] == '\r') {
-            len--;
-        }
-    }
-
-    bytes[len] = '\0';
+    memmove(bytes, text, text_len);
+    explicit_bzero(bytes + text_len, len + 1 - text_len);
     *out = bytes;
     return NULL;
 }

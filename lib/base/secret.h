@@ -20,7 +20,7 @@ enum {
     SECRET_REMEMBERED = 256   /* values; beyond it the least recently read is forgotten */
 };
 
-/* Read a file to its end, and remove one trailing newline (LF or CR LF).
+/* Read a file to its end, without a byte order mark and without the white space at its end.
  * @param out  the caller frees it with secret_free
  * @return NULL on success, else the reason of the failure */
 const char *secret_read(int fd, char **out);

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/text.h"
 #include "tls_internal.h"
 
 enum { FILE_BYTES_MAX = 1 << 20, PATH_SHOWN = 100 };
@@ -41,6 +42,8 @@ const char *tls_text_read(const char *path, char **out)
     } else if ((*out = calloc(1, (size_t)st.st_size + 1)) == NULL ||
                read(fd, *out, (size_t)st.st_size) < 0) {
         reason = strerror(errno);
+    } else { /* GnuTLS skips the text before the first block, and so a byte order mark */
+        reason = sti_text_start(&(const char *){*out}, &(size_t){(size_t)st.st_size});
     }
 
     (void)close(fd);

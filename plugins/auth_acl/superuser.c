@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "auth_acl.h"
+#include "streamit/text.h"
 
 /* Strip "User:" from a principal. Other names, such as "Cert:app", stay unchanged. */
 static const char *short_name(const char *principal)
@@ -90,7 +91,7 @@ static int from_password_file(const struct acl_conf *conf, const struct acl_job 
 {
     const char *path = conf->superuser_password_file;
     const char *name = first_user(conf, NULL);
-    char password[ACL_PASSWORD_MAX + 4];
+    char password[ACL_PASSWORD_MAX + 64]; /* with room for a byte order mark and blank lines */
 
     if (path == NULL || name == NULL) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -99,9 +100,15 @@ static int from_password_file(const struct acl_conf *conf, const struct acl_job 
     }
 
     int error = line_read(path, password, sizeof password);
+    const char *text = password;
+    size_t len = strlen(password);
+    const char *why = error != 0 ? strerror(error) : sti_text_trim(&text, &len);
+    memmove(password, text, len);
+    password[len] = '\0';
+
     int rc;
-    if (error != 0) {
-        rc = sti_err_set(err, STI_E_CONFIG, "%s", strerror(error));
+    if (why != NULL) {
+        rc = sti_err_set(err, STI_E_CONFIG, "%s", why);
     } else {
         rc = acl_password_check(conf, password, err);
     }

@@ -8,6 +8,7 @@
 #include <strings.h>
 
 #include "records.h"
+#include "streamit/text.h"
 
 /* The codes that the REST proxy documents for one record. */
 enum { NOT_RETRIABLE = 1, RETRIABLE = 2 };
@@ -119,7 +120,15 @@ static void produce_envelope(const struct sti_http_request *request, int32_t par
         return;
     }
 
-    struct records_span body = {request->body, request->body_len};
+    const char *text = request->body;
+    size_t len = request->body_len;
+    const char *refusal = sti_text_start(&text, &len);
+    if (refusal != NULL) {
+        records_refuse(request, 400, "the body: %s", refusal);
+        return;
+    }
+
+    struct records_span body = {text, len};
     struct pass pass = {.request = request, .partition = partition};
     struct sti_err err;
     if (records_envelope_read(body, is_binary, check_record, &pass, &err) != STI_OK) {

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "streamit/engine.h"
+#include "streamit/text.h"
 
 enum { FILE_BYTES_MAX = 65536 };
 
@@ -124,7 +125,20 @@ char *s3_secret_read(const char *path, size_t *len, struct sti_err *err)
     if (text == NULL) {
         (void)sti_err_set(err, STI_E_CONFIG, "%s",
                           error == EFBIG ? "expected a file of at most 64 KiB" : strerror(error));
+        return NULL;
     }
+
+    const char *start = text;
+    size_t file_len = *len;
+    const char *refusal = sti_text_trim(&start, len);
+    if (refusal != NULL) {
+        (void)sti_err_set(err, STI_E_CONFIG, "%s", refusal);
+        s3_secret_free(text, file_len);
+        return NULL;
+    }
+
+    memmove(text, start, *len);
+    explicit_bzero(text + *len, file_len - *len);
     return text;
 }
 

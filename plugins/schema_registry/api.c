@@ -9,6 +9,7 @@
 #include <strings.h>
 
 #include "registry.h"
+#include "streamit/text.h"
 
 #define CONTENT_TYPE "application/vnd.schemaregistry.v1+json"
 
@@ -500,10 +501,13 @@ bool sr_api_begin(struct sr_request *request)
 
     /* Clients name several content types, and all of them mean JSON. */
     struct sti_err err;
-    json_t *body = sr_object_load(request->http->body, request->http->body_len, &err);
+    const char *text = request->http->body;
+    size_t len = request->http->body_len;
+    const char *refusal = sti_text_start(&text, &len);
+    json_t *body = refusal == NULL ? sr_object_load(text, len, &err) : NULL;
     if (body == NULL) {
         (void)sr_reject(request, request->http->body_len == 0 ? SR_UNPROCESSABLE : SR_BAD_REQUEST,
-                        "the body is not valid: %s", err.msg);
+                        "the body is not valid: %s", refusal != NULL ? refusal : err.msg);
         return false;
     }
 

@@ -5,6 +5,7 @@
  * requests that the worker has found to mean it. Those requests need no parsing the next time.
  */
 #include "registry.h"
+#include "streamit/text.h"
 
 enum { NAME_BYTES_MAX = 1024 };
 
@@ -76,6 +77,8 @@ bool sr_read_schema(struct sr_request *request, const json_t *body)
         }
     }
 
+    /* A script may have put a file into the string. That is UTF-8, so it is never refused. */
+    (void)sti_text_start(&text, &(size_t){text != NULL ? strlen(text) : 0});
     if (text == NULL || text[0] == '\0') {
         (void)sr_reject(request, SR_INVALID_SCHEMA,
                         "schema: expected the text of the schema, as a string without zero bytes");

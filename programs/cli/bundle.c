@@ -16,6 +16,7 @@
 #include "commands.h"
 #include "kernel/config/export.h"
 #include "lib/base/xalloc.h"
+#include "streamit/text.h"
 
 enum {
     CALL_MS = 3000,    /* the default of --timeout-ms: some nodes may be down */
@@ -238,8 +239,14 @@ static json_t *read_log(const char *path)
     json_t *events = json_array();
     json_int_t omitted = 0;
     char line[LOG_LINE_BYTES];
+    const char *refusal = NULL;
     while (fgets(line, sizeof line, file) != NULL) {
-        json_t *event = json_loads(line, 0, NULL);
+        const char *text = line;
+        size_t len = strlen(line);
+        const char *why = sti_text_start(&text, &len);
+        refusal = refusal != NULL ? refusal : why;
+
+        json_t *event = json_loadb(text, len, 0, NULL);
         if (json_object_get(event, "event") != NULL && json_object_get(event, "level") != NULL) {
             json_array_append_new(events, redact("", event, log_strings));
         } else {
@@ -257,7 +264,7 @@ static json_t *read_log(const char *path)
     if (ferror(file) != 0) {
         error = strerror(errno);
     } else if (json_array_size(events) == 0) {
-        error = "found no JSON lines of a node";
+        error = refusal != NULL ? refusal : "found no JSON lines of a node";
     }
 
     if (file != stdin) {

@@ -9,6 +9,7 @@
 
 #include "decoder.h"
 #include "lib/base/xalloc.h"
+#include "streamit/text.h"
 
 enum { OPT_QUIET = CLI_OPT_OWN, OPT_VERSION, OPT_FILE, OPT_TYPE, OPT_REFERENCE, OPT_PERMANENT };
 enum { FILE_BYTES_MAX = 4 << 20, PATH_SIZE = 96 };
@@ -255,13 +256,17 @@ static int schema_load(struct job *job)
     FILE *file = is_stdin ? stdin : fopen(job->file, "re");
     char *text = xmalloc(FILE_BYTES_MAX + 1);
     size_t len = file == NULL ? 0 : fread(text, 1, FILE_BYTES_MAX + 1, file);
-    json_t *string = json_stringn(text, len);
+    bool is_too_long = len > FILE_BYTES_MAX;
+    const char *start = text, *refusal = sti_text_start(&start, &len);
+    json_t *string = json_stringn(start, len);
     int rc = STI_OK;
 
     if (file == NULL || ferror(file)) {
         rc = sti_err_set(&job->err, errno == ENOENT ? STI_E_NOT_FOUND : STI_E_IO, "%.160s: %s",
                          job->file, strerror(errno));
-    } else if (len == 0 || len > FILE_BYTES_MAX || string == NULL) {
+    } else if (refusal != NULL) {
+        rc = sti_err_set(&job->err, STI_E_INVALID_ARGUMENT, "%.160s: %s", job->file, refusal);
+    } else if (len == 0 || is_too_long || string == NULL) {
         rc = sti_err_set(&job->err, STI_E_INVALID_ARGUMENT,
                          "%.160s: expected a schema in UTF-8, of at most 4 MiB", job->file);
     } else {

@@ -18,6 +18,7 @@
 
 #include "decoder.h"
 #include "lib/base/xalloc.h"
+#include "streamit/text.h"
 
 enum { OPT_UNSET = CLI_OPT_OWN, OPT_NONE, NAME_LEN_MAX = 64 };
 
@@ -155,7 +156,21 @@ static int store_load(struct sti_err *err)
                            "%s: other users can change this file: run chmod 600 on it", store.path);
     }
 
-    store.root = json_load_file(store.path, JSON_REJECT_DUPLICATES, &error);
+    FILE *stream = fopen(store.path, "re");
+    if (stream == NULL) {
+        return store_failed(err);
+    }
+
+    char *bytes = xmalloc((size_t)file.st_size + 1);
+    size_t len = fread(bytes, 1, (size_t)file.st_size, stream);
+    const char *text = bytes, *refusal = sti_text_start(&text, &len);
+    (void)fclose(stream);
+
+    store.root = json_loadb(text, len, JSON_REJECT_DUPLICATES, &error);
+    free(bytes);
+    if (refusal != NULL) {
+        return sti_err_set(err, STI_E_CONFIG, "%s: %s", store.path, refusal);
+    }
     if (store.root == NULL) {
         return sti_err_set(err, STI_E_CONFIG, "%s:%d: invalid JSON: correct or remove the file",
                            store.path, error.line);

@@ -63,7 +63,7 @@ class Options(ScriptedS3Case):
     def test_request(self):
         """The file of the AWS tools works through a link, the environment's proxy is not used, and the connection is
         reused."""
-        with open(self.credentials, "w", encoding="ascii") as file:
+        with open(self.credentials, "w", encoding="utf-8-sig") as file:
             file.write(
                 f"# comment\n[default]\r\naws_access_key_id=KEY\r\nregion = x\naws_secret_access_key = {SECRET}\naws_session_token = {TOKEN}\n"
                 "[other]\naws_access_key_id = OTHER\n"

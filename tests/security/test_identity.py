@@ -60,7 +60,7 @@ class Node(IdentityCase):
         self.assertEqual([sasl_plain(wire, name, PASSWORD) for wire, name in zip(wires, names)], [0, 0, 0])
         self.write("users", harness.read(self.path("users")).decode()[:50])
         self.assertIn("line 1: the hash has a wrong", self.command(node, callers[0].token, "reload", status=1).err)
-        self.write("users", "\nalice:$apr1$a$b\n")
+        self.write("users", "\ufeff \r\nalice:$apr1$a$b\r\n")
         self.assertIn("line 2: this kind of hash", self.command(node, callers[0].token, "reload", status=1).err)
         self.assertEqual(self.logins(node, "alice"), ACCEPTED)
 

@@ -13,6 +13,7 @@
 #include "streamit/identity.h"
 #include "streamit/option_row.h"
 #include "streamit/stateless.h"
+#include "streamit/text.h"
 
 enum { NAME_LEN_MAX = 128, HASH_LEN_MAX = 190 };
 
@@ -136,8 +137,15 @@ static int users_read(const char *path, struct users *users, struct sti_err *err
     int rc = STI_OK;
     while (rc == STI_OK && getline(&line, &size, file) >= 0) {
         number++;
-        line[strcspn(line, "\r\n")] = '\0';
-        if (line[0] != '\0' && line[0] != '#') {
+        const char *text = line;
+        size_t len = strlen(line);
+        const char *refusal = sti_text_trim(&text, &len);
+        memmove(line, text, len);
+        line[len] = '\0';
+
+        if (refusal != NULL) {
+            rc = sti_err_set(err, STI_E_CONFIG, "%s", refusal);
+        } else if (line[0] != '\0' && line[0] != '#') {
             rc = line_parse(line, users, err);
         }
     }
