@@ -55,32 +55,162 @@ static const struct family *family_of(const char *unit)
     return &none;
 }
 
-bool units_parse(const char *unit, const char *text, int64_t *out)
-{
-    const struct family *family = family_of(unit);
-    char *end = NULL;
+/* ---- numbers with a suffix ----------------------------------------------------------------- */
 
-    *out = 0;
-    if (!isdigit((unsigned char)text[0]) && !(text[0] == '-' && isdigit((unsigned char)text[1]))) {
+enum { TYPED_MAX = 64, FRACTION_DIGITS_MAX = 9 };
+
+/* Copy a text without the blanks around it. @return false if it is too long to be a value */
+static bool trimmed_copy(const char *text, char out[TYPED_MAX])
+{
+    size_t len = strlen(text += strspn(text, " \t"));
+    while (len > 0 && isblank((unsigned char)text[len - 1])) {
+        len--;
+    }
+    return snprintf(out, TYPED_MAX, "%.*s", (int)len, text) < TYPED_MAX;
+}
+
+/* Remove an ending, in any case. @return false if the text does not have it */
+static bool ending_cut(char *text, const char *ending)
+{
+    size_t len = strlen(text), ending_len = strlen(ending);
+    bool has_it = len >= ending_len && strcasecmp(text + len - ending_len, ending) == 0;
+
+    if (has_it) {
+        text[len - ending_len] = '\0';
+    }
+    return has_it;
+}
+
+/* True if `word` is one of `words`, in any case. A bar stands between them. */
+static bool is_among(const char *word, const char *words)
+{
+    for (size_t len; *words != '\0'; words += len + (words[len] == '|')) {
+        len = strcspn(words, "|");
+        if (strlen(word) == len && strncasecmp(word, words, len) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* The microseconds of a suffix, or 0. */
+static int64_t duration_factor(const char *word)
+{
+    static const struct suffix names[] = {
+        {"us|µs|microsecond|microseconds", 1},  {"ms|millisecond|milliseconds", 1000},
+        {"s|sec|secs|second|seconds", 1000000}, {"m|min|mins|minute|minutes", 60000000},
+        {"h|hour|hours", 3600000000LL},         {"d|day|days", 86400000000LL},
+        {"w|week|weeks", 7 * 86400000000LL}};
+
+    if (strcmp(word, "M") == 0) {
+        return 0; /* it may mean months */
+    }
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+        if (is_among(word, names[i].text)) {
+            return names[i].factor;
+        }
+    }
+    return 0;
+}
+
+/* The bytes of a suffix, or 0. */
+static int64_t size_factor(const char *word)
+{
+    if (is_among(word, "b|byte|bytes")) {
+        return 1;
+    }
+
+    int64_t binary = 1, decimal = 1;
+    for (const char *letter = "kmgtp"; *letter != '\0'; letter++) {
+        binary *= 1024;
+        decimal *= 1000;
+        if (tolower((unsigned char)word[0]) != *letter) {
+            continue;
+        }
+
+        if (word[1] == '\0' || is_among(word + 1, "i|ib")) {
+            return binary;
+        }
+        return is_among(word + 1, "b") ? decimal : 0;
+    }
+    return 0;
+}
+
+static bool whole_parse(const char *text, int64_t *out)
+{
+    char *end;
+
+    if (!isdigit((unsigned char)text[text[0] == '-'])) {
         return false; /* strtoll would accept blanks and a plus */
     }
 
     errno = 0;
     int64_t number = strtoll(text, &end, 10);
+    bool is_valid = errno == 0 && *end == '\0';
+    *out = is_valid ? number : 0;
+    return is_valid;
+}
 
-    if (errno != 0 || *end == '\0') {
-        *out = number;
-        return errno == 0;
+/* Parse "7d" or "1.5 GiB", without floating point, so that the result is exact. */
+static bool suffixed_parse(const struct family *family, const char *text, int64_t *out)
+{
+    __extension__ unsigned __int128 value = 0, divisor = (uint64_t)family->base;
+    size_t whole = strspn(text, "0123456789");
+    size_t fraction = text[whole] == '.' ? strspn(text + whole + 1, "0123456789") : 0;
+    const char *end = text + whole + (fraction > 0 ? fraction + 1 : 0);
+
+    const char *word = end + strspn(end, " \t");
+    bool is_size = family->suffixes == sizes;
+    int64_t factor = is_size ? size_factor(word) : duration_factor(word);
+    if (whole == 0 || fraction > FRACTION_DIGITS_MAX || factor == 0) {
+        return false;
     }
 
-    for (size_t i = 0; i < family->count && text[0] != '-'; i++) {
-        const struct suffix *suffix = &family->suffixes[i];
-        if ((family->suffixes == sizes ? strcasecmp : strcmp)(suffix->text, end) == 0) {
-            return !__builtin_mul_overflow(number, suffix->factor / family->base, out);
+    bool overflows = false;
+    for (const char *at = text; at < end; at++) {
+        if (*at != '.') {
+            overflows = overflows || __builtin_mul_overflow(value, 10u, &value) ||
+                        __builtin_add_overflow(value, *at - '0', &value);
         }
     }
+    for (size_t i = 0; i < fraction; i++) {
+        divisor *= 10;
+    }
+    if (overflows || __builtin_mul_overflow(value, factor, &value) || value / divisor > INT64_MAX) {
+        return false;
+    }
 
-    return false;
+    *out = (int64_t)(value / divisor);
+    return value % divisor == 0 || (is_size && *out > 0);
+}
+
+bool units_is_unlimited(const char *text)
+{
+    char typed[TYPED_MAX];
+    return trimmed_copy(text, typed) && is_among(typed, "unlimited|no limit|forever");
+}
+
+bool units_parse(const char *unit, const char *text, int64_t *out)
+{
+    const struct family *family = family_of(unit);
+    char typed[TYPED_MAX];
+
+    *out = 0;
+    if (whole_parse(text, out)) {
+        return true;
+    }
+    if (family->count == 0 || !trimmed_copy(text, typed)) {
+        return false;
+    }
+    if (units_is_unlimited(typed)) {
+        *out = INT64_MAX;
+        return true;
+    }
+
+    if (family->suffixes == sizes) {
+        (void)ending_cut(typed, "/s");
+    }
+    return whole_parse(typed, out) || suffixed_parse(family, typed, out);
 }
 
 void units_text(const char *unit, int64_t value, char out[UNITS_TEXT_MAX])
@@ -107,7 +237,7 @@ void units_expected(const char *unit, int64_t min, int64_t max, char out[UNITS_E
     units_text(unit, max, most);
 
     if (max < INT64_MAX && (min != 0 || max != 0)) {
-        snprintf(range, sizeof range, " from %s to %s", least, most);
+        snprintf(range, sizeof range, " from %.24s to %.24s", least, most);
     } else if (min > 0 || (min == 0 && max > 0 && family->count == 0)) {
         snprintf(range, sizeof range, " of at least %s", least);
     }
@@ -140,17 +270,26 @@ static bool digits(const char **at, int count, char separator, int *out)
     return true;
 }
 
-/* "Z", "+01:00", "+0100" or "+01", to seconds east of Greenwich. */
+/* "Z", "UTC", "+01:00", "+0100", "+01", "UTC+1" or "UTC-3:30", to seconds east of Greenwich. */
 static bool zone(const char *at, int *out)
 {
     int hours = 0, minutes = 0;
-    char sign = *at++;
 
     *out = 0;
-    if (sign == 'Z' || sign == 'z') {
-        return *at == '\0';
+    at += strspn(at, " ");
+    if (is_among(at, "Z|UTC")) {
+        return true;
     }
-    if ((sign != '+' && sign != '-') || !digits(&at, 2, '\0', &hours)) {
+
+    bool is_named = strncasecmp(at, "UTC", 3) == 0;
+    at += is_named ? 3 : 0;
+    char sign = *at++;
+    if (sign != '+' && sign != '-') {
+        return false;
+    }
+
+    bool is_short = is_named && strspn(at, "0123456789") == 1;
+    if (!digits(&at, is_short ? 1 : 2, '\0', &hours)) {
         return false;
     }
 
@@ -197,7 +336,7 @@ static bool iso(const char *at, int64_t *out)
         return false;
     }
 
-    bool has_time = *at == 'T' || *at == 't' || *at == ' ';
+    bool has_time = *at == 'T' || *at == 't' || (*at == ' ' && isdigit((unsigned char)at[1]));
     if (has_time) {
         at++;
         if (!time_of_day(&at, &tm, &ms)) {
@@ -224,22 +363,55 @@ static bool iso(const char *at, int64_t *out)
     return valid_date && valid_time && *out >= 0;
 }
 
+/* "10:00:00 UTC+2", as the console shows a time of today. */
+static bool today(const char *at, int64_t now_ms, int64_t *out)
+{
+    const int64_t day_ms = 86400000;
+    struct tm tm = {.tm_sec = 0};
+    int64_t ms = 0;
+    int east;
+
+    if (!time_of_day(&at, &tm, &ms) || !zone(at, &east) || tm.tm_hour > 23 || tm.tm_min > 59 ||
+        tm.tm_sec > 59) {
+        return false;
+    }
+
+    int64_t east_ms = east * INT64_C(1000);
+    int64_t midnight_ms = (now_ms + east_ms) / day_ms * day_ms - east_ms;
+    *out = midnight_ms + ((tm.tm_hour * 60 + tm.tm_min) * 60 + tm.tm_sec) * INT64_C(1000) + ms;
+    return *out >= 0;
+}
+
+bool units_time_lacks_zone(const char *text)
+{
+    char typed[TYPED_MAX], in_utc[TYPED_MAX + 1];
+    int64_t ms;
+
+    if (!trimmed_copy(text, typed) || strchr(typed, ':') == NULL) {
+        return false;
+    }
+    (void)snprintf(in_utc, sizeof in_utc, "%sZ", typed);
+    return units_time(in_utc, 0, &ms);
+}
+
 bool units_time(const char *text, int64_t now_ms, int64_t *out)
 {
+    char typed[TYPED_MAX];
     int64_t ago;
 
     *out = 0;
-    if (text[0] == '@') {
-        return units_parse(NULL, text + 1, out) && *out >= 0;
+    if (!trimmed_copy(text, typed)) {
+        return false;
     }
-    if (text[0] != '-') {
-        return iso(text, out);
+    if (typed[0] == '@') {
+        return whole_parse(typed + 1, out) && *out >= 0;
+    }
+    if (typed[0] != '-' && !ending_cut(typed, " ago")) {
+        return iso(typed, out) || today(typed, now_ms, out);
     }
 
-    /* A number without a suffix is refused: -15 would mean milliseconds, which is never intended.
-     */
-    if (!units_parse("ms", text + 1, &ago) || ago < 0 ||
-        isdigit((unsigned char)text[strlen(text) - 1])) {
+    /* A suffix is required: -15 would mean milliseconds, which is never intended. */
+    if (!suffixed_parse(family_of("ms"), typed + (typed[0] == '-'), &ago)) {
         return false;
     }
 

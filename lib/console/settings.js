@@ -4,17 +4,17 @@
 
 import {act, checkSameTopic, choice, dialog, field, note, numberField, previewTable, row} from './actions.js';
 
-// What people write for the units of console.js. As in the CLI, k, M, G and T are powers of 1,024. A capital M is no
-// duration, because it may mean months.
+// The suffixes of lib/base/units.c, in microseconds and bytes. A capital M is no duration, because it may mean months.
 const SPELLINGS = {
-  ms: [[/^(w|weeks?)$/i, 7 * 864e5], [/^(d|days?)$/i, 864e5], [/^(h|hours?)$/i, 36e5], [/^(m|[Mm]in(ute)?s?)$/, 6e4],
-    [/^(s|secs?|seconds?)$/i, 1e3], [/^(ms|milliseconds?)$/i, 1]],
-  bytes: [[/^(b|bytes?)$/i, 1], ...[...'kMGT'].flatMap((letter, i) =>
-    [[RegExp(`^${letter}(iB?)?$`, 'i'), 1024 ** (i + 1)], [RegExp(`^${letter}B$`, 'i'), 1000 ** (i + 1)]])]};
+  ms: [[/^(w|weeks?)$/i, 7 * 864e8], [/^(d|days?)$/i, 864e8], [/^(h|hours?)$/i, 36e8], [/^(m|min(ute)?s?)$/i, 6e7],
+    [/^(s|secs?|seconds?)$/i, 1e6], [/^(ms|milliseconds?)$/i, 1e3], [/^([uµ]s|microseconds?)$/i, 1]],
+  bytes: [[/^(b|bytes?)(\/s)?$/i, 1], ...[...'kMGTP'].flatMap((letter, i) =>
+    [[RegExp(`^${letter}(iB?)?(/s)?$`, 'i'), 1024 ** (i + 1)], [RegExp(`^${letter}B(/s)?$`, 'i'), 1000 ** (i + 1)]])]};
 const EXAMPLES = {ms: n => `${n} days or ${n} ms`, bytes: n => `${n} GiB or ${n} bytes`};
 
 // @return the value for the node: "7 days" is 604800000. The node checks its range.
-function parse({key, unit, min, max}, text) {
+// tests/lib/units_examples.txt tests that this function and the node read the same.
+export function parse({key, unit, min, max}, text) {
   if (!unit || /^(0|-\d+|\d{4,})$/.test(text)) return text;
 
   if (/^(no limit|unlimited|forever)$/i.test(text)) {
@@ -26,12 +26,14 @@ function parse({key, unit, min, max}, text) {
   // A retention of 7 instead of 7 days would delete all records, without the confirmation that a purge needs.
   if (/^\d+$/.test(text)) throw new Error(`Add a unit to ${key}, such as ${EXAMPLES[unit](text)}.`);
 
-  const [, whole, fraction = '', word = ''] = /^(\d+)(?:\.(\d+))?\s*([a-z]+)$/i.exec(text) ?? [];
-  const factor = SPELLINGS[unit].find(([spelling]) => spelling.test(word))?.[1];
+  const [, whole, fraction = '', word = ''] = /^(\d+)(?:\.(\d{1,9}))?\s*(\S+)$/.exec(text) ?? [];
+  const factor = (unit === 'bytes' || word !== 'M') && SPELLINGS[unit].find(([spelling]) => spelling.test(word))?.[1];
   if (!factor) throw new Error(`Expected a value such as ${EXAMPLES[unit](7)} for ${key}, not "${text}".`);
 
-  const scaled = BigInt(whole + fraction) * BigInt(factor), divisor = 10n ** BigInt(fraction.length);
+  const scaled = BigInt(whole + fraction) * BigInt(factor), divisor = 10n ** BigInt(fraction.length + (unit === 'ms' ? 3 : 0));
   if (scaled < divisor && scaled > 0) throw new Error(`The value of ${key} is less than ${amount(1, unit)}.`);
+  if (unit === 'ms' && scaled % divisor) throw new Error(`The value of ${key} must be whole milliseconds.`);
+  if (scaled / divisor > BigInt(UNLIMITED)) throw new Error(`The value of ${key} is too large.`);
   return `${scaled / divisor}`;
 }
 

@@ -285,7 +285,7 @@ static bool bytes_read(struct console_query *q, const char *name, int64_t *out)
     const char *text = console_arg(q, name);
 
     *out = STI_QUOTA_KEEP;
-    if (text == NULL || (units_parse("bytes", text, out) && *out >= 0)) {
+    if (text == NULL || (units_parse("bytes", text, out) && *out >= 0 && *out < INT64_MAX)) {
         return true;
     }
 

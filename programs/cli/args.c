@@ -97,6 +97,11 @@ bool cli_start(const struct cli *cli, const char *name, const char *text, struct
     }
 
     int64_t now_ms = (int64_t)(cli_real_us() / 1000u);
+    if (units_time_lacks_zone(text)) {
+        (void)cli_usage(cli, "--%s: \"%s\" has no time zone: add one, such as Z, UTC or +01:00",
+                        name, text);
+        return false;
+    }
     if (!units_time(text, now_ms, &out->timestamp_ms)) {
         (void)cli_usage(cli,
                         "--%s: expected beginning, end, an offset, or a time as " UNITS_TIME_FORMS

@@ -5,6 +5,7 @@
 
 #include "call.h"
 #include "commands.h"
+#include "lib/base/units.h"
 #include "moves.h"
 #include "parallel.h"
 
@@ -504,7 +505,8 @@ static bool reassign_option(const struct cli *cli, int option, struct reassign *
         r->request.partition = (int32_t)number;
         return true;
     case OPT_RATE:
-        return cli_quantity(cli, "rate", "bytes", optarg, 0, INT64_MAX, &r->rate);
+        return cli_quantity(cli, "rate", "bytes", units_is_unlimited(optarg) ? "0" : optarg, 0,
+                            INT64_MAX, &r->rate);
     case OPT_DRY_RUN:
         r->request.flags |= STI_ADMIN_DRY_RUN;
         return true;

@@ -117,6 +117,10 @@ static int parse_rate(const struct cli *cli, char *text, double rates[STI_ADMIN_
         return cli_usage(cli, "expected %s=VALUE", key);
     }
 
+    if (units_is_unlimited(text)) {
+        return cli_usage(cli, "%s: to remove a limit, use `streamit quota remove`", key);
+    }
+
     /* Text that cannot be parsed becomes 0, and gets the same message as that value. */
     bool of_bytes = k <= STI_ADMIN_CONSUMER_BYTE_RATE;
     if (of_bytes) {

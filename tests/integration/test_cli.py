@@ -69,7 +69,7 @@ class WithoutServer(harness.TestCase):
             (["consume", "t", "--last", "1", "--from", "end"], "--from or --last"),
             (["consume", "t", "--delimiter", r"\q"], "--delimiter: expected"),
             (["consume", "t", "--format", "%v %q"], "unknown %q"),
-            (["consume", "t", "--from", "-1w"], "2026-12-18T10:00:00Z"),
+            (["consume", "t", "--from", "-1y"], "2026-12-18T10:00:00Z"),
             (["consum", "t"], "Did you mean `streamit consume`?"),
             (["produce", "t", "--linger-ms", "1M"], "500ms, 30s"),
             (["group", "delete", "--group", "g", "t"], 'unexpected argument "t"'),

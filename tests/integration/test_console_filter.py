@@ -22,6 +22,14 @@ RUN_EXAMPLES = """import('./filter.js').then(({parseFilter}) => %s.map(([word, t
     return `refused ${/at position (\\d+)/.exec(error.message)[1]}`;
   }
 }))"""
+UNITS_EXAMPLES = os.path.join(os.path.dirname(EXAMPLES), "units_examples.txt")
+RUN_UNITS = """import('./settings.js').then(({parse}) => %s.map(([unit, _, text]) => {
+  try {
+    return parse({key: 'k', unit, min: 0, max: UNLIMITED}, text);
+  } catch {
+    return 'refused';
+  }
+}))"""
 CELLS = """Array.from($('records').children, line => line.querySelector('.cells')
   && Array.from(line.querySelector('.cells').children, cell => cell.lastChild.data ?? ''))"""
 NULL = {"key": {"text": None}, "value": {"text": None}, "headers": []}
@@ -107,6 +115,14 @@ class Page(InBrowser, FilterCase):
         results = self.page(self.host, "topic=t").run(RUN_EXAMPLES % json.dumps([case for case, _ in cases]))
         wrong = [(case[:2], got) for (case, expected), got in zip(cases, results, strict=True) if got != expected]
         self.assertEqual(wrong, [])
+
+    def test_the_examples_of_durations_and_sizes(self):
+        lines = harness.read(UNITS_EXAMPLES).decode().splitlines()
+        cases = [line.split(None, 2) for line in lines if line and not line.startswith("#")]
+        self.assertGreater(len(cases), 70)
+
+        results = self.page(self.host, "topic=t").run(RUN_UNITS % json.dumps(cases))
+        self.assertEqual([(case, got) for case, got in zip(cases, results, strict=True) if got != case[1]], [])
 
     def test_a_search_by_keyboard(self):
         orders = [{"total": 490, "name": "Chloé 😀"}, {"total": 491, "name": "New York"}, {"total": 7, "name": "B"}]

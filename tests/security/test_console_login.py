@@ -352,7 +352,8 @@ class InBrowser(BrowserCase):
         keys.cancel()
 
         self.assertEqual(
-            keys.do("Set a quota", principal="bob", producer_byte_rate="10M", request_percentage="50"), "Set the quota."
+            keys.do("Set a quota", principal="bob", producer_byte_rate="10 MiB/s", request_percentage="50"),
+            "Set the quota.",
         )
         self.listed(keys, "quotas", 5, [["User:bob", "", "10 MiB/s", "", "50%"]])
         self.in_row(keys, "quotas", 1, "Change", consumer_byte_rate="1k", request_percentage="")

@@ -4,6 +4,7 @@
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <string.h>
 
 #include <cmocka.h>
@@ -12,30 +13,44 @@
 
 static const int64_t minute = 60000, hour = 3600000, day = 86400000;
 
+static void test_the_examples(void **state)
+{
+    FILE *file = fopen(EXAMPLES, "re");
+    char line[200], unit[16], expected[32], text[100];
+    int count = 0;
+    (void)state;
+
+    assert_non_null(file);
+    while (fgets(line, sizeof line, file) != NULL) {
+        if (line[0] == '#' || sscanf(line, "%15s %31s %99[^\n]", unit, expected, text) != 3) {
+            continue;
+        }
+
+        char found[UNITS_TEXT_MAX] = "refused";
+        int64_t value;
+        if (units_parse(unit, text, &value)) {
+            units_text(NULL, value, found);
+        }
+        if (strcmp(found, expected) != 0) {
+            fail_msg("%s: expected %s, found %s", text, expected, found);
+        }
+        count++;
+    }
+
+    (void)fclose(file);
+    assert_true(count > 70);
+}
+
 static void test_numbers(void **state)
 {
     const struct {
         const char *unit, *text;
         int64_t value;
-    } good[] = {{"ms", "500ms", 500},
-                {"ms", "30s", 30000},
-                {"ms", "10m", 10 * minute},
-                {"ms", "12h", 12 * hour},
-                {"ms", "7d", 7 * day},
-                {"ms", "0d", 0},
-                {"ms", "42", 42},
-                {"ms", "-1", -1},
-                {"ms", "106751991167d", 106751991167 * day},
-                {"s", "5m", 300},
-                {"us", "3ms", 3000},
-                {"us", "7us", 7},
-                {"bytes", "64k", 65536},
-                {"bytes", "64K", 65536},
-                {"bytes", "4M", 4194304},
-                {"bytes", "4m", 4194304},
-                {"bytes", "2G", INT64_C(2) << 30},
-                {"bytes", "1T", INT64_C(1) << 40},
-                {NULL, "9223372036854775807", INT64_MAX},
+    } good[] = {{"ms", "42", 42},          {"ms", " 42 ", 42},
+                {"ms", " 7 d\t", 7 * day}, {"s", "5m", 300},
+                {"s", "2000ms", 2},        {"us", "3ms", 3000},
+                {"us", "1.5 ms", 1500},    {"us", "7us", 7},
+                {"bytes", "500/s", 500},   {NULL, "9223372036854775807", INT64_MAX},
                 {"segments", "3", 3}};
     (void)state;
 
@@ -49,30 +64,15 @@ static void test_numbers(void **state)
 static void test_refused_numbers(void **state)
 {
     static const char *const bad[][2] = {{"ms", ""},
+                                         {"ms", " "},
                                          {"ms", "-"},
-                                         {"ms", "d"},
-                                         {"ms", " 1"},
                                          {"ms", "+1"},
-                                         {"ms", "1 "},
-                                         {"ms", "7 d"},
-                                         {"ms", "-7d"},
-                                         {"ms", "7D"},
-                                         {"ms", "7days"},
-                                         {"ms", "4M"},
-                                         {"ms", "1.5h"},
-                                         {"ms", "1h30m"},
-                                         {"ms", "0x10"},
-                                         {"ms", "5us"},
                                          {"s", "500ms"},
-                                         {"bytes", "7d"},
-                                         {"bytes", "4MB"},
-                                         {"bytes", "4MiB"},
-                                         {"bytes", "-4M"},
-                                         {"bytes", "1s"},
+                                         {"s", "1500ms"},
                                          {NULL, "1k"},
                                          {NULL, "1ms"},
-                                         {"ms", "106751991168d"},
-                                         {"bytes", "8388608T"},
+                                         {NULL, " 1"},
+                                         {NULL, "unlimited"},
                                          {NULL, "9223372036854775808"}};
     (void)state;
 
@@ -143,6 +143,18 @@ static void test_times(void **state)
                 {"-1h", now - hour},
                 {"-7d", now - 7 * day},
                 {"-99999d", 0},
+                {"-1w", now - 7 * day},
+                {"-1.5 hours", now - 90 * minute},
+                {"5 min ago", now - 5 * minute},
+                {" 2026-12-18T10:00:00 Z ", now},
+                {"2026-12-18 10:00:00.000 UTC", now},
+                {"2026-12-18 12:00:00 UTC+2", now},
+                {"2026-12-18 06:30 utc-3:30", now},
+                {"2026-12-18 11:00:00 +0100", now},
+                {"2026-12-18 UTC+10", now - 20 * hour},
+                {"11:00:00 UTC+2", now - hour},
+                {"23:00:00 UTC-11", now},
+                {"00:00:00 UTC+14", now},
                 {"2026-12-18T10:00:00Z", now},
                 {"2026-12-18T11:30:00+01:30", now},
                 {"2026-12-18T05:00:00-0500", now},
@@ -160,9 +172,14 @@ static void test_times(void **state)
                                       "@1h",
                                       "-",
                                       "-15",
-                                      "-1w",
+                                      "-unlimited",
+                                      "15 ago",
+                                      "-5m ago",
+                                      "10:00",
+                                      "24:00Z",
+                                      "2026-12-18 10:00 CET",
+                                      "2026-12-18 10:00 UTC+",
                                       "--1h",
-                                      "-1.5h",
                                       "1h",
                                       "+1h",
                                       "2026-12",
@@ -173,7 +190,6 @@ static void test_times(void **state)
                                       "2026-12-18T12+02",
                                       "-99999999999999999999d",
                                       "2026-12-18T10:00:00",
-                                      "2026-12-18T10:00:00 Z",
                                       "2026-02-30T10:00:00Z",
                                       "2026-13-01T10:00:00Z",
                                       "2026-12-18T24:00:00Z",
@@ -193,6 +209,13 @@ static void test_times(void **state)
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
         assert_false(units_time(bad[i], now, &value));
     }
+
+    assert_true(units_time_lacks_zone("2026-12-18 10:00"));
+    assert_true(units_time_lacks_zone("10:00:00"));
+    assert_false(units_time_lacks_zone("2026-02-30 10:00"));
+    for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
+        assert_false(units_time_lacks_zone(good[i].text));
+    }
 }
 
 int main(void)
@@ -200,7 +223,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_numbers), cmocka_unit_test(test_refused_numbers),
         cmocka_unit_test(test_text),    cmocka_unit_test(test_expected),
-        cmocka_unit_test(test_times),
+        cmocka_unit_test(test_times),   cmocka_unit_test(test_the_examples),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
