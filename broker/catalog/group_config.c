@@ -305,6 +305,16 @@ const char *group_setting_stored(int index, const char *value, char number[UNITS
         return number;
     }
 
+    /* Nodes of older releases read this text too, and know only the short suffixes. */
+    int64_t ms;
+    if (index == GROUP_OFFSET_RESET && strncmp(value, BY_DURATION, sizeof BY_DURATION - 1) == 0 &&
+        units_parse("ms", value + sizeof BY_DURATION - 1, &ms)) {
+        char duration[UNITS_TEXT_MAX];
+        units_text("ms", ms, duration);
+        (void)snprintf(number, UNITS_TEXT_MAX, BY_DURATION "%.24s", duration);
+        return number;
+    }
+
     /* The default tells whether the setting is a boolean: a topic may be named "TRUE". */
     if (parse_bool(setting->def, &on) && parse_bool(value, &on)) {
         return on ? "true" : "false";

@@ -259,6 +259,10 @@ const char *topic_config_stored(const char *key, const char *value, char number[
         return value;
     }
 
+    if (setting->min < 0 && units_is_unlimited(value)) {
+        parsed = -1;
+    }
+
     /* Numbers are stored without a unit, because the state machine reads them with strtoll. */
     units_text(NULL, parsed, number);
     return number;

@@ -125,6 +125,13 @@ static void test_durations(void **state)
             group_config_parse(values, &config, NULL) == STI_OK ? config.offset_reset_ms : -1,
             cases[i].ms);
     }
+
+    /* It is stored in a form that every release reads. */
+    char text[UNITS_TEXT_MAX];
+    assert_string_equal(group_setting_stored(GROUP_OFFSET_RESET, "by_duration:1.5 days", text),
+                        "by_duration:36h");
+    assert_string_equal(group_setting_stored(GROUP_OFFSET_RESET, "by_duration:PT1H", text),
+                        "by_duration:PT1H");
 }
 
 static void test_refusals(void **state)
