@@ -615,8 +615,11 @@ int kernel_config_read(apr_pool_t *pool, const char *path, const char *const *se
         /* libconfig counts the lines of the text in which each @include is expanded. */
         struct kernel_config_line origin =
             kernel_config_text_origin(&config->text, (unsigned)config_error_line(&config->cfg));
-        return sti_err_set(err, STI_E_CONFIG, "%s:%u: %s", origin.file, origin.line,
-                           config_error_text(&config->cfg));
+        const char *reason = config_error_text(&config->cfg);
+        bool is_vague = strcmp(reason, "syntax error") == 0;
+        return sti_err_set(
+            err, STI_E_CONFIG, "%s:%u: %s%s", origin.file, origin.line, reason,
+            is_vague ? ": expected NAME = VALUE; with a text in straight double quotes" : "");
     }
 
     status = check_top(config, err);

@@ -1,4 +1,4 @@
-/* config_text.c -- expands @include lines and marks long integers. */
+/* config_text.c -- expands @include lines, marks long integers, and quotes durations and sizes. */
 #include "kernel/config/config_text.h"
 
 #include <ctype.h>
@@ -10,6 +10,9 @@
 #include <string.h>
 
 #include <apr_strings.h>
+
+#include "lib/base/units.h"
+#include "streamit/text.h"
 
 enum { LEVELS_MAX = 16, FILES_MAX = 256, BYTES_MAX = 4 << 20 };
 
@@ -202,6 +205,42 @@ static int copy_number(struct builder *b, struct reader *r)
     return STI_OK;
 }
 
+/* Copy the sign of a setting. If its value is a duration or a size with a suffix, such as 7d or
+ * 10 MiB/s, copy that too, in the quotes that libconfig needs. */
+static int copy_assignment(struct builder *b, struct reader *r)
+{
+    const char *start = r->at + 1;
+    while (start < r->end && isblank((unsigned char)*start)) {
+        start++;
+    }
+
+    char value[64];
+    size_t len = 0;
+    for (const char *p = start; p < r->end && len + 1 < sizeof value; p++) {
+        bool is_comment = p[0] == '/' && p + 1 < r->end && (p[1] == '/' || p[1] == '*');
+        if (is_comment || strchr(";,}#\r\n", *p) != NULL) {
+            break;
+        }
+        value[len++] = *p;
+    }
+    while (len > 0 && isblank((unsigned char)value[len - 1])) {
+        len--;
+    }
+    value[len] = '\0';
+
+    int64_t number;
+    bool needs_quotes = !units_parse(NULL, value, &number) &&
+                        (units_parse("us", value, &number) || units_parse("bytes", value, &number));
+    int status = copy_to(b, r, start);
+    if (status != STI_OK || !needs_quotes) {
+        return status;
+    }
+
+    const char *quoted = apr_psprintf(b->pool, "\"%s\"", value);
+    r->at += len;
+    return put(b, quoted, strlen(quoted));
+}
+
 static int read_file(struct builder *b, const char *path, const struct reader *from, int level);
 
 /* `@include "other.cfg"` at the start of a line. */
@@ -278,6 +317,8 @@ static int scan(struct builder *b, struct reader *r, int level)
 
         if (word != NULL) {
             status = copy_include(b, r, word, level);
+        } else if (c == '=' || c == ':') {
+            status = copy_assignment(b, r);
         } else if (c == '"') {
             status = copy_to(b, r, end_of_string(r));
         } else if (c == '#' || (c == '/' && next == '/')) {
@@ -329,12 +370,20 @@ static char *read_bytes(struct builder *b, const char *path, const struct reader
         goto fail;
     }
 
+    const char *text = bytes;
+    bool is_too_long = *len > BYTES_MAX;
+    problem = sti_text_start(&text, len);
+    if (problem != NULL) {
+        goto fail;
+    }
+
     /* libconfig would silently ignore everything after a zero byte. */
-    if (*len > BYTES_MAX || memchr(bytes, '\0', *len) != NULL) {
+    if (is_too_long || memchr(text, '\0', *len) != NULL) {
         problem = "not a text file of at most 4 MB";
         goto fail;
     }
 
+    memmove(bytes, text, *len);
     (void)fclose(file);
     return bytes;
 

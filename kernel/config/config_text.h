@@ -2,8 +2,9 @@
  *
  * libconfig silently truncates an integer of more than 32 bits unless it ends in L, and resolves
  * every @include against one fixed folder. So the kernel reads the files itself. It replaces each
- * @include by the named file, relative to the including file, and appends L to long numbers. It
- * records the origin of each line, so that errors name the right file and line.
+ * @include by the named file, relative to the including file, appends L to long numbers, and puts
+ * values such as 7d in quotes. It records the origin of each line, so that errors name the right
+ * file and line.
  *
  * Limits: 16 levels, 256 files, 4 MB. Errors are STI_E_CONFIG, with file and line. Memory comes
  * from the pool. Main thread.

@@ -110,7 +110,9 @@ int kernel_option_store_number(const struct sti_option *opt, const char *where, 
     char expected[UNITS_EXPECTED_MAX];
     int64_t value;
 
-    if (units_parse(opt->unit, text, &value)) {
+    /* "unlimited" is the largest number, not -1, which lets the node choose in many options. */
+    bool has_highest = opt->max != INT64_MAX && (opt->min != 0 || opt->max != 0);
+    if (units_parse(opt->unit, text, &value) && !(has_highest && units_is_unlimited(text))) {
         return kernel_option_store_int(opt, where, value, conf, err);
     }
 

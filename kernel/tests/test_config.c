@@ -176,10 +176,16 @@ static void test_bytes_suffixes(void **state)
     assert_int_equal(conf.bytes, INT64_C(2) << 30);
     assert_int_equal(fill(IN_X("segment_bytes = \"16K\";"), NULL, &conf, &err), STI_OK);
     assert_int_equal(conf.bytes, 16 << 10);
-    expect_error(IN_X("segment_bytes = \"64MB\";"), NULL,
+    assert_int_equal(fill(IN_X("segment_bytes = 1.5 MiB;"), NULL, &conf, &err), STI_OK);
+    assert_int_equal(conf.bytes, 3 << 19);
+    assert_int_equal(fill(IN_X("segment_bytes: 2k // small\n"), NULL, &conf, &err), STI_OK);
+    assert_int_equal(conf.bytes, 2048);
+    assert_int_equal(fill(IN_X("segment_bytes = 0x100b;"), NULL, &conf, &err), STI_OK);
+    assert_int_equal(conf.bytes, 0x100b);
+    expect_error(IN_X("segment_bytes = \"64Mbit\";"), NULL,
                  "main.cfg:3: plugins.x.segment_bytes: expected a size of at least 1k (such as "
                  "64k, 4M, 2G; a "
-                 "plain number counts bytes), found '64MB'");
+                 "plain number counts bytes), found '64Mbit'");
     expect_error(IN_X("segment_bytes = \"9999999999G\";"), NULL,
                  "main.cfg:3: plugins.x.segment_bytes: expected a size of at least 1k (such as "
                  "64k, 4M, 2G; a "
@@ -267,7 +273,9 @@ static void test_syntax_and_includes(void **state)
     struct conf conf;
     struct sti_err err = {0};
 
-    expect_error("plugins: {\n x: { port = ; };\n};", NULL, "main.cfg:2: syntax error");
+    expect_error(
+        "plugins: {\n x: { port = ; };\n};", NULL,
+        "main.cfg:2: syntax error: expected NAME = VALUE; with a text in straight double quotes");
     expect_error(IN_X("port = 1;\n    port = 2;"), NULL, "main.cfg:4: duplicate setting name");
     write_file("part.cfg", "port = 81;\ntls = 5;\n");
     expect_error(IN_X("host = \"h\";\n  @include \"part.cfg\"\n"), NULL,
