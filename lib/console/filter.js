@@ -173,6 +173,8 @@ class Parser {
     return found;
   }
 
+  checkQuote() { if (this.sees(/[“”„‘’‚«»]/y)) this.fail('straight double quotes'); }
+
   quoted() {
     const text = parseJson(this.peek(QUOTED));
     if (text === undefined || /[\0\p{Surrogate}]/u.test(text)) this.fail('a complete JSON string without \\u0000');
@@ -184,6 +186,7 @@ class Parser {
     const subject = this.take(SUBJECT), names = [];
     if (!subject || this.take(/\./y)) {
       do {
+        this.checkQuote();
         names.push((this.sees(/"(?!")/y) ? this.quoted() : this.take(NAME)) ?? this.fail('a name'));
       } while (this.take(/\./y));
     } else if (subject === 'header') {
@@ -209,6 +212,7 @@ class Parser {
     const operator = this.take(/[!<>]=|[=~<>]/y) ?? this.fail('=, !=, ~, <, <=, > or >=');
 
     this.take(SPACES);
+    this.checkQuote();
     const start = this.at;
     if (this.sees(/"/y)) this.quoted();
     else this.plain();
@@ -234,6 +238,7 @@ class Parser {
   operand() {
     this.take(SPACES);
     if (!this.sees(NOT) && !this.sees(/\(/y)) {
+      this.checkQuote();
       if (this.sees(NO_OPERAND)) this.fail('a condition');
       return this.textSearch() ?? this.comparison();
     }

@@ -41,6 +41,20 @@ static bool is_one_of(char c, const char *set)
     return c != '\0' && strchr(set, c) != NULL;
 }
 
+/* Fail at a typographic quote. Phones and word processors put one in the place of a straight quote,
+ * and as a part of the text it would silently match nothing. */
+static bool check_quote(struct parser *parser)
+{
+    static const char *const quotes[] = {"“", "”", "„", "‘", "’", "‚", "«", "»"};
+
+    for (size_t i = 0; i < sizeof quotes / sizeof *quotes; i++) {
+        if (strncmp(parser->at, quotes[i], strlen(quotes[i])) == 0) {
+            return fail(parser, "straight double quotes");
+        }
+    }
+    return true;
+}
+
 static const char *after_spaces(const char *at)
 {
     return at + strspn(at, SPACES);
@@ -182,6 +196,9 @@ static bool parse_names(struct parser *parser, struct buffer *path)
     for (;; parser->at++) {
         const char *name = parser->at;
         size_t before = path->len;
+        if (!check_quote(parser)) {
+            return false;
+        }
         if (*name != '"') {
             parser->at += strcspn(name, WORD_END ".'");
             buffer_put(path, name, (size_t)(parser->at - name));
@@ -273,7 +290,7 @@ static bool parse_text(struct parser *parser, struct expression *node, bool may_
 {
     const char *start = parser->at = after_spaces(parser->at);
     bool is_quoted = *start == '"';
-    if (is_quoted ? !parse_quoted(parser, NULL) : !parse_plain(parser)) {
+    if (!check_quote(parser) || (is_quoted ? !parse_quoted(parser, NULL) : !parse_plain(parser))) {
         return false;
     }
 
@@ -446,6 +463,10 @@ static struct expression *parse_operand(struct parser *parser)
 
     if (*at == '(' || keyword_len(at, "not") > 0) {
         return parse_nested(parser);
+    }
+
+    if (!check_quote(parser)) {
+        return NULL;
     }
 
     bool is_word = !is_one_of(*at, WORD_END "'") && *at != '\0';
