@@ -23,13 +23,13 @@
 #include "lib/base/escape.h"
 #include "lib/base/xalloc.h"
 #include "load_generator.h"
-#include "profile.h"
 
 enum {
     OPT_PARTITION = CLI_OPT_OWN,
     OPT_FILE,
     OPT_KEY,
     OPT_SEPARATOR,
+    OPT_DELIMITER,
     OPT_RATE,
     OPT_SIZE,
     OPT_COUNT,
@@ -226,6 +226,21 @@ static bool await_due(const struct produce *p, uint64_t started_us, uint64_t *du
     return !cli_interrupted;
 }
 
+/* Random bytes must not get among records with a schema. */
+static int generated_check(const struct produce *p, struct sti_err *err)
+{
+    const struct input_options *in = &p->input;
+    uint32_t id = 0;
+
+    int rc = in->find_schema != NULL ? in->find_schema(in->arg, INPUT_VALUE, &id, err) : STI_OK;
+    if (rc == STI_OK && id != 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "the topic has a schema (--schema-registry '' ignores it), but --size "
+                           "generates random bytes");
+    }
+    return rc;
+}
+
 /* Send generated records of --size incompressible bytes. */
 static void produce_generated(struct produce *p)
 {
@@ -233,7 +248,10 @@ static void produce_generated(struct produce *p)
     struct load_values values;
     struct sti_err err;
 
-    int rc = load_values_init(&values, (size_t)p->size, &err);
+    int rc = generated_check(p, &err);
+    if (rc == STI_OK) {
+        rc = load_values_init(&values, (size_t)p->size, &err);
+    }
     if (rc != STI_OK) {
         failed(p, rc, &err, 1);
         return;
@@ -487,6 +505,14 @@ static bool take_input_option(struct produce *p, int option, char *value)
             return false;
         }
         return cli_unescape(p->cli, "key-separator", value, &in->separator_len);
+    case OPT_DELIMITER:
+        in->delimiter = value;
+        if (value[0] == '\0') {
+            (void)cli_usage(p->cli,
+                            "--delimiter: must not be empty; --whole-file sends one record");
+            return false;
+        }
+        return cli_unescape(p->cli, "delimiter", value, &in->delimiter_len);
     case OPT_NULL_VALUE:
         in->null_value = value;
         return true;
@@ -597,19 +623,19 @@ static int schema_latest(const struct produce *p, enum input_part part, const ch
     return rc == STI_OK ? module->latest(registry, subject, id, err) : rc;
 }
 
-/* JSON is encoded without an option if the cluster's own registry has a schema for the topic. Most
- * topics have none, so a registry that fails must not stop the command. */
-static uint32_t value_schema_find(void *arg)
+/* Get the id of the topic's schema, or 0 if there is no such subject or no registry. */
+static int topic_schema_find(void *arg, enum input_part part, uint32_t *id, struct sti_err *err)
 {
-    struct sti_err err;
-    uint32_t id;
+    int rc = schema_latest(arg, part, "latest", id, err);
 
-    int rc = schema_latest(arg, INPUT_VALUE, "latest", &id, &err);
-    if (rc != STI_OK && rc != STI_E_NOT_FOUND && rc != STI_E_UNSUPPORTED) {
-        cli_line(stderr, "warning: JSON is sent as text, although the topic may have a schema: %s",
-                 err.msg);
+    if (rc == STI_E_NOT_FOUND || rc == STI_E_UNSUPPORTED) {
+        *id = 0;
+        return STI_OK;
     }
-    return rc == STI_OK ? id : 0;
+    return rc == STI_OK
+               ? rc
+               : sti_err_wrap(err, rc,
+                              "the topic may have a schema (--schema-registry '' ignores it)");
 }
 
 /* Find the id for --key-schema or --value-schema. Returns the exit status. */
@@ -651,25 +677,17 @@ static int schemas_open(struct produce *p)
     bool has_schema = p->schemas[INPUT_KEY] != NULL || p->schemas[INPUT_VALUE] != NULL;
 
     /* The registry of a profile is for all topics, so only the option implies a schema. */
-    if (!has_schema && p->input.form != INPUT_JSON) {
-        if (cli_profile_apply(p->cli) != CLI_OK) {
-            return CLI_FAILED;
-        }
-
-        struct cli_decoder of_profile = {0};
-        cli_profile_apply_registry(&of_profile);
-        if (p->decoder.url == NULL ? of_profile.url != NULL : p->decoder.url[0] == '\0') {
+    if (!has_schema && p->input.form != INPUT_JSON && p->decoder.url != NULL) {
+        if (p->decoder.url[0] == '\0') {
             return CLI_OK;
         }
-        p->schemas[INPUT_VALUE] = p->decoder.url != NULL ? "latest" : NULL;
+        p->schemas[INPUT_VALUE] = "latest";
     }
 
     int status = cli_decoder_open(p->cli, &p->decoder);
     p->input.encode = schema_encode;
     p->input.arg = p;
-    if (p->decoder.own != NULL && p->schemas[INPUT_VALUE] == NULL) {
-        p->input.find_value_schema = value_schema_find;
-    }
+    p->input.find_schema = topic_schema_find;
     if (status == CLI_OK) {
         status = schema_find(p, INPUT_KEY);
     }
@@ -682,11 +700,14 @@ static const char *conflict_of(const struct produce *p)
     const struct input_options *in = &p->input;
     bool json = in->form == INPUT_JSON;
     bool text = in->separator != NULL || in->null_value != NULL;
-    bool reads_input = in->path != NULL || text || json || p->whole_file;
+    bool reads_input = in->path != NULL || text || json || p->whole_file || in->delimiter != NULL;
 
     if (p->size >= 0 && reads_input) {
         return "--size generates records: it cannot be used with --file, --format, --whole-file, "
-               "--key-separator or --null-value";
+               "--delimiter, --key-separator or --null-value";
+    }
+    if (p->whole_file && in->delimiter != NULL) {
+        return "--whole-file cannot be used with --delimiter";
     }
     if (json && (text || p->whole_file)) {
         return "--format json cannot be used with --whole-file, --key-separator or --null-value: "
@@ -763,6 +784,8 @@ static const struct cli_option produce_options[] = {
     {"partition", "P", OPT_PARTITION,
      "this partition; default: hash of the key; records without a key are spread batch by batch"},
     {"file", "F", OPT_FILE, "each line of F is a record (default: standard input, as with -)"},
+    {"delimiter", "S", OPT_DELIMITER,
+     "records end at S, such as \\n or \\0, and no byte is changed (default: lines of text)"},
     {"whole-file", NULL, OPT_WHOLE_FILE, "the file is one record, newlines included"},
     {"format", "F", OPT_FORMAT,
      "lines, or json: objects as `consume --format json` prints them (default lines)"},
@@ -807,9 +830,11 @@ const struct cli_command cli_produce = {
     "produce", "send lines of a file, or generated records",
     "--format json keeps keys, headers, null values and timestamps. To copy a topic, use\n"
     "`streamit copy`.\n"
-    "The bytes of a line are not changed: the \\r of a DOS file belongs to the record.\n"
-    "But if the cluster's own registry has the subject TOPIC-value, JSON objects are encoded "
-    "with it.\n"
+    "A line ends with LF or CR LF, and a byte order mark is removed. --delimiter and --whole-file\n"
+    "change no byte. An empty line is an empty value; with --key-separator, --format json or a\n"
+    "schema it is skipped.\n"
+    "If the registry has the subject TOPIC-value or TOPIC-key, that part must be JSON, and is\n"
+    "encoded with it. The command fails if it cannot ask the registry.\n"
     "Protobuf uses the first message of the schema. With --format json, \"value_message\" and "
     "\"key_message\" name another one, as `consume` does. JSON is not validated against a JSON "
     "Schema.\n"

@@ -7,9 +7,11 @@
 
 #include "lib/base/base64.h"
 #include "streamit/record_batch.h"
+#include "streamit/text.h"
 
 /* The limit of a JSON line allows six characters for each byte (\u0000), plus names and headers. */
 enum { JSON_GROWTH = 6, JSON_REST = 1 << 16 };
+enum { PREFIX_BYTES = 5 }; /* of an encoded key or value: a zero, and the schema id */
 
 int input_open(struct input *in, const struct input_options *options, size_t record_max,
                struct sti_err *err)
@@ -25,6 +27,8 @@ int input_open(struct input *in, const struct input_options *options, size_t rec
     *in = (struct input){.options = options, .record_max = record_max};
     int rc = lines_open(&in->lines, options->path, line_max, err);
     in->lines.whole = options->form == INPUT_WHOLE;
+    in->lines.delimiter = options->delimiter;
+    in->lines.delimiter_len = options->delimiter_len;
     return rc;
 }
 
@@ -48,6 +52,26 @@ void input_close(struct input *in)
     lines_close(&in->lines);
 }
 
+static bool is_blank(const void *line, size_t len)
+{
+    const char *text = line;
+
+    (void)sti_text_trim(&text, &len);
+    return len == 0;
+}
+
+/* Parse JSON, which may have a byte order mark if no byte of the input is changed. `*text` and
+ * `*len` are left without it. */
+static json_t *json_parse(const char **text, size_t *len, size_t flags, json_error_t *why)
+{
+    const char *refusal = sti_text_start(text, len);
+    if (refusal != NULL) {
+        (void)snprintf(why->text, sizeof why->text, "%s", refusal);
+        return NULL;
+    }
+    return json_loadb(*text, *len, flags | JSON_REJECT_DUPLICATES | JSON_ALLOW_NUL, why);
+}
+
 /* ---- schemas ------------------------------------------------------------------------------- */
 
 static const struct {
@@ -55,6 +79,40 @@ static const struct {
 } parts[INPUT_PARTS] = {
     {"key", "key_base64", "key_schema_id", "key_message", "key_error"},
     {"value", "value_base64", "value_schema_id", "value_message", "value_error"}};
+
+static bool is_encoded(const void *data, size_t len)
+{
+    return len >= PREFIX_BYTES && *(const uint8_t *)data == 0;
+}
+
+/* Get the schema of a part: that of the option, or else that of the topic, or 0. */
+static int schema_of(struct input *in, enum input_part part, uint32_t *id, struct sti_err *err)
+{
+    const struct input_options *o = in->options;
+    int rc = STI_OK;
+
+    if (!in->has_asked[part] && o->schema_ids[part] == 0 && o->find_schema != NULL) {
+        rc = o->find_schema(o->arg, part, &in->found_ids[part], err);
+    }
+    in->has_asked[part] = rc == STI_OK;
+    *id = o->schema_ids[part] != 0 ? o->schema_ids[part] : in->found_ids[part];
+    return rc;
+}
+
+/* True once it is known that a part has no schema. */
+static bool lacks_schema(const struct input *in, enum input_part part)
+{
+    return in->has_asked[part] && in->options->schema_ids[part] == 0 && in->found_ids[part] == 0;
+}
+
+/* Add to an error why a schema applies, if no option has named one. */
+static int schema_explain(const struct input *in, enum input_part part, int rc, struct sti_err *err)
+{
+    if (rc == STI_OK || in->found_ids[part] == 0) {
+        return rc;
+    }
+    return sti_err_wrap(err, rc, "the topic has a schema (--schema-registry '' ignores it)");
+}
 
 static int json_encode(struct input *in, enum input_part part, const struct registry_value *value,
                        const void **data, size_t *len, struct sti_err *err)
@@ -80,20 +138,16 @@ static int json_encode(struct input *in, enum input_part part, const struct regi
     return STI_OK;
 }
 
-/* If the part has a schema, replace its text by the encoded value. */
-static int text_encode(struct input *in, enum input_part part, const void **data, size_t *len,
-                       struct sti_err *err)
+/* Replace the text of a part by its encoding with a schema. */
+static int text_encode(struct input *in, enum input_part part, uint32_t id, const void **data,
+                       size_t *len, struct sti_err *err)
 {
-    uint32_t id =
-        part == INPUT_VALUE && in->found_id != 0 ? in->found_id : in->options->schema_ids[part];
-    if (id == 0 || *data == NULL) {
-        return STI_OK;
-    }
-
     json_error_t why;
-    json_t *value =
-        json_loadb(*data, *len, JSON_DECODE_ANY | JSON_REJECT_DUPLICATES | JSON_ALLOW_NUL, &why);
-    struct registry_value given = {.schema_id = id, .text = *data, .text_len = *len};
+    const char *text = *data;
+    size_t text_len = *len;
+    json_t *value = json_parse(&text, &text_len, JSON_DECODE_ANY, &why);
+    struct registry_value given = {
+        .schema_id = id, .text = (const uint8_t *)text, .text_len = text_len};
     if (value == NULL && part == INPUT_KEY) {
         given.text = NULL;
         value = json_stringn(*data, *len); /* a key such as order-17 needs no quotes */
@@ -121,18 +175,30 @@ static int text_encode(struct input *in, enum input_part part, const void **data
 
 /* ---- text ---------------------------------------------------------------------------------- */
 
-/* True if a text begins like a JSON object, array or string. White space and a byte order mark of
- * UTF-8 must not hide that, or the text would be stored unchanged among records with a schema. */
-static bool looks_like_json(const uint8_t *text, size_t len)
+/* Encode a key or value of a line of text, if it has a schema. */
+static int text_part(struct input *in, enum input_part part, const void **data, size_t *len,
+                     struct sti_err *err)
 {
-    size_t at = len >= 3 && memcmp(text, "\xef\xbb\xbf", 3) == 0 ? 3 : 0;
+    const struct input_options *o = in->options;
+    uint32_t id;
 
-    while (at < len && (text[at] == ' ' || (text[at] >= '\t' && text[at] <= '\r'))) {
-        at++;
+    if (*data == NULL || (o->schema_ids[part] == 0 && is_encoded(*data, *len))) {
+        return STI_OK;
     }
-    return at < len && (text[at] == '{' || text[at] == '[' || text[at] == '"');
+
+    int rc = schema_of(in, part, &id, err);
+    if (rc != STI_OK || id == 0) {
+        return rc;
+    }
+
+    bool is_line = part == INPUT_VALUE && o->separator_len == 0 && o->form == INPUT_LINES;
+    if (is_line && is_blank(*data, *len)) {
+        return STI_E_WOULD_BLOCK;
+    }
+    return schema_explain(in, part, text_encode(in, part, id, data, len, err), err);
 }
 
+/* Parse a line of text. Returns STI_E_WOULD_BLOCK if it has no record; see input_next. */
 static int text_record(struct input *in, const uint8_t *line, size_t len,
                        struct sti_producer_record *record, struct sti_err *err)
 {
@@ -145,6 +211,9 @@ static int text_record(struct input *in, const uint8_t *line, size_t len,
 
     if (o->separator_len > 0) {
         const uint8_t *at = memmem(line, len, o->separator, o->separator_len);
+        if (at == NULL && o->form == INPUT_LINES && is_blank(line, len)) {
+            return STI_E_WOULD_BLOCK;
+        }
         if (at == NULL) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "the line does not contain the --key-separator");
@@ -162,21 +231,17 @@ static int text_record(struct input *in, const uint8_t *line, size_t len,
         record->value_len = 0;
     }
 
-    int rc = text_encode(in, INPUT_KEY, &record->key, &record->key_len, err);
-    if (rc != STI_OK) {
-        return rc;
+    if (in->is_plain) {
+        return STI_OK;
     }
 
-    if (o->find_value_schema != NULL && !in->has_asked &&
-        looks_like_json(record->value, record->value_len)) {
-        in->has_asked = true;
-        in->found_id = o->find_value_schema(o->arg);
+    int rc = text_part(in, INPUT_KEY, &record->key, &record->key_len, err);
+    if (rc == STI_OK) {
+        rc = text_part(in, INPUT_VALUE, &record->value, &record->value_len, err);
     }
 
-    rc = text_encode(in, INPUT_VALUE, &record->value, &record->value_len, err);
-    if (rc != STI_OK && in->found_id != 0) {
-        return sti_err_wrap(err, rc, "the topic has a schema (--schema-registry '' ignores it)");
-    }
+    bool has_keys = o->key != NULL || o->separator_len > 0;
+    in->is_plain = lacks_schema(in, INPUT_VALUE) && (!has_keys || lacks_schema(in, INPUT_KEY));
     return rc;
 }
 
@@ -370,18 +435,35 @@ static int json_part(struct input *in, enum input_part part, const void **data, 
         return rc;
     }
 
-    /* The option wins, because the line may have the id of another registry. */
-    uint32_t id = in->options->schema_ids[part];
-    if (id == 0) {
-        id = (uint32_t)own_id;
-    }
-
-    /* What `consume` has not decoded is sent unchanged, and so is a tombstone. */
+    /* A tombstone is sent unchanged, and so is what `consume` has not decoded. */
     bool is_bytes = value == NULL || json_object_get(line, parts[part].base64) != NULL ||
                     json_object_get(line, parts[part].error) != NULL;
-    bool is_null = json_is_null(value) && own_id == 0;
-    if (id == 0 || is_bytes || is_null) {
-        return json_bytes(in, line, parts[part].name, data, len, err);
+    bool is_kept =
+        own_id == 0 &&
+        (json_is_null(value) || (in->options->schema_ids[part] == 0 &&
+                                 is_encoded(json_string_value(value), json_string_length(value))));
+    if (is_bytes || is_kept) {
+        rc = json_bytes(in, line, parts[part].name, data, len, err);
+        if (rc != STI_OK || *data == NULL || is_encoded(*data, *len)) {
+            return rc;
+        }
+    }
+
+    /* The option wins, because the line may have the id of another registry. */
+    uint32_t id = (uint32_t)own_id;
+    if (id == 0 || in->options->schema_ids[part] != 0) {
+        rc = schema_of(in, part, &id, err);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (id == 0) {
+        return is_bytes ? STI_OK : json_bytes(in, line, parts[part].name, data, len, err);
+    }
+    if (is_bytes) {
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "the %s is bytes without a schema id",
+                         parts[part].name);
+        return schema_explain(in, part, rc, err);
     }
 
     const json_t *message = json_object_get(line, parts[part].message);
@@ -393,13 +475,23 @@ static int json_part(struct input *in, enum input_part part, const void **data, 
     struct registry_value given = {
         .schema_id = id, .message = json_string_value(message), .json = value};
     member_text_find(in, parts[part].name, &given);
-    return json_encode(in, part, &given, data, len, err);
+    rc = json_encode(in, part, &given, data, len, err);
+    return own_id != 0 ? rc : schema_explain(in, part, rc, err);
 }
 
 /* Return true if the object is the summary that `consume --json` prints last. */
 static bool is_summary(const json_t *object)
 {
-    return json_object_get(object, "latency_ms") != NULL;
+    static const char *const numbers[] = {"records",       "bytes",    "seconds",
+                                          "records_per_s", "mb_per_s", "errors"};
+    size_t count = sizeof numbers / sizeof *numbers;
+
+    bool is_it = json_object_size(object) == count + 1 &&
+                 json_is_object(json_object_get(object, "latency_ms"));
+    for (size_t i = 0; is_it && i < count; i++) {
+        is_it = json_is_number(json_object_get(object, numbers[i]));
+    }
+    return is_it;
 }
 
 /* Parse a JSON line. Returns STI_E_WOULD_BLOCK if it has no record; see input_next. */
@@ -408,10 +500,11 @@ static int json_record(struct input *in, const uint8_t *line, size_t len,
 {
     json_error_t why;
     int64_t partition = STI_PARTITION_ANY;
-    json_t *o = json_loadb((const char *)line, len, JSON_REJECT_DUPLICATES | JSON_ALLOW_NUL, &why);
+    const char *text = (const char *)line;
+    json_t *o = json_parse(&text, &len, 0, &why);
 
     in->document = o;
-    in->line = line;
+    in->line = (const uint8_t *)text;
     in->line_len = len;
     in->bytes = malloc(len + 1);
     if (in->bytes == NULL) {
@@ -450,14 +543,6 @@ static int json_record(struct input *in, const uint8_t *line, size_t len,
     }
 
     return rc;
-}
-
-static bool is_blank(const uint8_t *line, size_t len)
-{
-    while (len > 0 && (line[len - 1] == ' ' || line[len - 1] == '\t' || line[len - 1] == '\r')) {
-        len--;
-    }
-    return len == 0;
 }
 
 /* ---- records ------------------------------------------------------------------------------- */

@@ -5,7 +5,11 @@
  *     INPUT_WHOLE  the whole file is one record, in the form of a line
  *
  * Parsing is strict. A missing separator, an unknown member or a value of the wrong type is an
- * error that names the line.
+ * error that names the line. Only lines that hold no record are skipped: a blank line where an empty
+ * value is impossible, and the summary of `consume --json`.
+ *
+ * A key or value never goes as text to a topic that has a schema for it. It is encoded, or it has a
+ * schema id already, or it is refused.
  */
 #ifndef STREAMIT_CLI_INPUT_H
 #define STREAMIT_CLI_INPUT_H
@@ -24,6 +28,8 @@ enum input_part { INPUT_KEY, INPUT_VALUE, INPUT_PARTS };
 struct input_options {
     const char *path; /* "-": standard input */
     enum input_form form;
+    const char *delimiter; /* after each line; delimiter_len 0: a newline, as in a text */
+    size_t delimiter_len;
     const char *separator; /* between key and value; separator_len 0: there are no keys */
     size_t separator_len;
     const char *null_value;            /* a value equal to this text is null; NULL: off */
@@ -37,9 +43,9 @@ struct input_options {
     /* Like registry_module.encode. It is needed if there are ids, and gets `arg`. */
     int (*encode)(void *arg, const struct registry_value *value, struct buffer *out,
                   struct sti_err *err);
-    /* Optional. It is called once, for the first value of a line of text that looks like JSON.
-     * @return the id for this value and all later ones, or 0 */
-    uint32_t (*find_value_schema)(void *arg);
+    /* Optional. Get the id of the topic's schema for a part, or 0 if it has none. It is called once,
+     * for the first key or value that has no id, and an error ends the input. */
+    int (*find_schema)(void *arg, enum input_part part, uint32_t *id, struct sti_err *err);
     void *arg;
 };
 
@@ -54,8 +60,9 @@ struct input {
     uint8_t *bytes; /* decoded from Base64 */
     size_t bytes_len;
     struct buffer encoded[INPUT_PARTS];
-    bool has_asked; /* find_value_schema */
-    uint32_t found_id;
+    bool has_asked[INPUT_PARTS]; /* find_schema */
+    uint32_t found_ids[INPUT_PARTS];
+    bool is_plain; /* no part of a line of text has a schema */
 };
 
 /* Open the input. Call input_close even after an error.
@@ -65,8 +72,8 @@ int input_open(struct input *input, const struct input_options *options, size_t 
                struct sti_err *err);
 /* Get the next record, which is borrowed until the next call. Its partition is STI_PARTITION_ANY
  * unless keep_partitions is set.
- * @return as lines_next; STI_E_WOULD_BLOCK also for a JSON line without a record;
- * STI_E_INVALID_ARGUMENT (malformed) */
+ * @return as lines_next; STI_E_WOULD_BLOCK also for a line without a record;
+ * STI_E_INVALID_ARGUMENT (malformed); the errors of find_schema and encode */
 int input_next(struct input *input, struct sti_producer_record *record, struct sti_err *err);
 /* Close the input and free its memory. */
 void input_close(struct input *input);

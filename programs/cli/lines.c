@@ -1,6 +1,7 @@
 /* lines.c -- a buffered reader of lines that never blocks for long. */
 #include "lines.h"
 #include "lib/base/xalloc.h"
+#include "streamit/text.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -10,7 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-enum { BLOCK = 1 << 20, WAIT_MS = 100 };
+enum { BLOCK = 1 << 20, WAIT_MS = 100, MARK_LEN = 3 };
 
 int lines_open(struct lines *lines, const char *path, size_t line_max, struct sti_err *err)
 {
@@ -110,39 +111,78 @@ int lines_wrap_error(const struct lines *lines, int code, struct sti_err *err)
                                        (unsigned long long)lines->number);
 }
 
+static int too_long(struct lines *lines, struct sti_err *err)
+{
+    (void)sti_err_set(err, STI_E_MESSAGE_TOO_LARGE, "longer than the largest message, %zu bytes",
+                      lines->line_max);
+    return lines_wrap_error(lines, STI_E_MESSAGE_TOO_LARGE, err);
+}
+
+/* Find the end of the first unread line, or return NULL. */
+static const uint8_t *end_find(const struct lines *lines)
+{
+    const uint8_t *from = lines->buf + lines->begin + lines->scanned;
+    size_t len = lines->end - lines->begin - lines->scanned;
+
+    if (lines->whole) {
+        return NULL;
+    }
+    return lines->delimiter_len == 0 ? memchr(from, '\n', len)
+                                     : memmem(from, len, lines->delimiter, lines->delimiter_len);
+}
+
+/* Return the next `found` bytes as a line, and pass the `end_len` bytes of its end. */
+static int line_take(struct lines *lines, size_t found, size_t end_len, const uint8_t **line,
+                     size_t *len, struct sti_err *err)
+{
+    const char *text = (const char *)lines->buf + lines->begin;
+
+    lines->begin += found + end_len;
+    lines->scanned = 0;
+    lines->number++;
+
+    /* Any line can have a mark, because `cat` may have joined several files. */
+    if (!lines->whole && lines->delimiter_len == 0) {
+        const char *refusal = sti_text_start(&text, &found);
+        if (refusal != NULL) {
+            (void)sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                              "%s, or use --delimiter or --whole-file for binary data", refusal);
+            return lines_wrap_error(lines, STI_E_INVALID_ARGUMENT, err);
+        }
+        found -= end_len > 0 && found > 0 && text[found - 1] == '\r';
+    }
+
+    *line = (const uint8_t *)text;
+    *len = found;
+    return found > lines->line_max ? too_long(lines, err) : STI_OK;
+}
+
 int lines_next(struct lines *lines, const uint8_t **line, size_t *len, struct sti_err *err)
 {
-    for (;;) {
-        const uint8_t *from = lines->buf + lines->begin;
-        size_t have = lines->end - lines->begin;
-        const uint8_t *newline = have == lines->scanned || lines->whole
-                                     ? NULL
-                                     : memchr(from + lines->scanned, '\n', have - lines->scanned);
+    size_t end_len = lines->delimiter_len > 0 ? lines->delimiter_len : 1;
 
-        size_t found = newline == NULL ? have : (size_t)(newline - from);
-        if (found > lines->line_max) {
-            lines->number++;
-            (void)sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
-                              "longer than the largest message, %zu bytes", lines->line_max);
-            return lines_wrap_error(lines, STI_E_MESSAGE_TOO_LARGE, err);
+    for (;;) {
+        const uint8_t *end = end_find(lines);
+        if (end != NULL) {
+            size_t found = (size_t)(end - (lines->buf + lines->begin));
+            return line_take(lines, found, end_len, line, len, err);
         }
 
         /* The last line needs no newline, and a whole file is a record even if it is empty. */
-        bool has_rest = have > 0 || (lines->whole && lines->number == 0);
-        if (newline != NULL || (lines->eof && has_rest)) {
-            *line = from;
-            *len = found;
-            lines->begin += found + (newline != NULL ? 1u : 0u);
-            lines->scanned = 0;
-            lines->number++;
-            return STI_OK;
-        }
-
+        size_t have = lines->end - lines->begin;
         if (lines->eof) {
-            return STI_E_END;
+            bool has_rest = have > 0 || (lines->whole && lines->number == 0);
+            return has_rest ? line_take(lines, have, 0, line, len, err) : STI_E_END;
         }
 
-        lines->scanned = have;
+        /* A mark and the beginning of a line end do not count for the limit. */
+        if (have > lines->line_max + MARK_LEN + end_len) {
+            lines->number++;
+            return too_long(lines, err);
+        }
+
+        /* A delimiter may begin in these bytes, and end in the next block. */
+        lines->scanned = have >= end_len ? have - (end_len - 1) : 0;
         int rc = lines_fill(lines, err);
         if (rc != STI_OK) {
             return rc;

@@ -1,8 +1,11 @@
 /* lines.h -- splits a file into lines, or returns it whole.
  *
- * Bytes are read in large blocks and never changed. An empty line counts, and so does a last line
- * without a newline. A line over the limit is an error, so that a binary file cannot fill the
- * memory. A line from a pipe is returned as soon as it is complete.
+ * A line ends with LF or CR LF, and a byte order mark is no part of it. A file in UTF-16 is refused.
+ * With a delimiter, or as a whole, every byte is kept.
+ *
+ * An empty line counts, and so does a last line without a newline. A line over the limit is an
+ * error, so that a binary file cannot fill the memory. A line from a pipe is returned as soon as it
+ * is complete.
  */
 #ifndef STREAMIT_CLI_LINES_H
 #define STREAMIT_CLI_LINES_H
@@ -18,11 +21,15 @@ struct lines {
     const char *name; /* for messages */
     uint8_t *buf;
     size_t capacity, begin, end; /* unread bytes are buf[begin..end) */
-    size_t scanned;              /* unread bytes that are known to contain no newline */
+    size_t scanned;              /* unread bytes that are known to begin no line end */
     size_t line_max;
     uint64_t number; /* of the last line returned, from 1 */
     bool whole;      /* set after lines_open: the file is one line, even if it is empty */
     bool eof;
+
+    /* Set after lines_open: lines end with these bytes. A length of 0 is for text. */
+    const char *delimiter;
+    size_t delimiter_len;
 };
 
 /* Open a file, or standard input for "-".
@@ -31,7 +38,7 @@ struct lines {
 int lines_open(struct lines *lines, const char *path, size_t line_max, struct sti_err *err);
 /* Get the next line, which is borrowed until the next call.
  * @return STI_OK; STI_E_END; STI_E_WOULD_BLOCK (no input for 100 ms, or a signal; call again);
- * STI_E_MESSAGE_TOO_LARGE; STI_E_IO; STI_E_NO_MEMORY */
+ * STI_E_MESSAGE_TOO_LARGE; STI_E_INVALID_ARGUMENT (UTF-16); STI_E_IO; STI_E_NO_MEMORY */
 int lines_next(struct lines *lines, const uint8_t **line, size_t *len, struct sti_err *err);
 /* Prefix an error's message with the file name and the number of the last line. Returns `code`. */
 int lines_wrap_error(const struct lines *lines, int code, struct sti_err *err);

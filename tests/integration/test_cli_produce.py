@@ -138,7 +138,7 @@ class Copies(Produce):
                 data=b"k" + separator + b"v" + separator + b"w\r\n",
             )
             row = self.rows()[-1]
-            self.assertEqual((row["key"], row["value"]), ("k", f"v{separator.decode()}w\r"))
+            self.assertEqual((row["key"], row["value"]), ("k", f"v{separator.decode()}w"))
 
     def test_a_long_line_that_compresses_well(self):
         self.cli(self.host, "topic", "create", "--name", "small", "--config", "max.message.bytes=100000")
@@ -175,7 +175,7 @@ class Mistakes(Produce):
     def test_the_line_is_named_and_what_stood_before_it_is_stored(self):
         cases = [
             (["--key-separator", ":"], b"k:v\nno key\nk:v\n", "line 2: the line does not contain"),
-            (["--key-separator", ":"], b"k:v\n\n", "line 2: the line does not contain"),
+            (["--key-separator", ":"], b"k:v\n\nv\n", "line 3: the line does not contain"),
             (["--format", "json"], b'{"value":"v"}\n{"value":\n', "line 2: expected a JSON object"),
             (["--format", "json", "--keep-partitions"], b'{"value":"v","partition":0}\n{"value":"v"}\n', "line 2: "),
         ]

@@ -10,7 +10,7 @@ from pathlib import Path
 import harness
 from registry_case import instances, record
 from schema_registry import framed
-from secured_node import SecuredNodeCase
+from secured_node import SecuredNodeCase, rule
 
 V1, V2 = record(a="int"), record(a="int", b=("string", ""))
 MONEY = 'syntax = "proto3"; package shop; message Money { int32 cents = 1; }'
@@ -110,7 +110,7 @@ class Commands(harness.TestCase):
         self.begin()
         self.create("t-value", "r.avsc", V1)
         self.cli(self.host, "produce", "t", data=b' \t{"a":1}')
-        for line in b'\xef\xbb\xbf{"a":2}', b'[{"a":3}]', b'"a"':
+        for line in b"a", b'[{"a":3}]', b'"a"':
             self.assertIn("the topic has a schema", self.cli(self.host, "produce", "t", data=line, status=1).err)
         self.assertEqual(self.consume("--schema-registry", "").out_bytes, framed(1, b"\2\n"))
 
@@ -119,7 +119,8 @@ class Commands(harness.TestCase):
         command = [shutil.copy(harness.CLI, self.path("bare/bin")), "produce", "t", "--server", self.host.server]
         env = dict(os.environ, LD_LIBRARY_PATH=os.path.join(harness.BUILD, "lib"))
         done = subprocess.run(command, env=env, input="{}", capture_output=True, text=True, timeout=harness.WAIT_S)
-        self.assertRegex(done.stderr, "warning: JSON is sent as text.*streamit-schema-id")
+        self.assertRegex(done.stderr, "error: .*the topic may have a schema.*streamit-schema-id")
+        self.assertEqual((done.returncode, self.consume().json_lines), (1, [{"a": 1}]))
 
     def test_a_node_without_a_registry(self):
         url = f"http://{self.begin('other')._address('registry_http')}"
@@ -139,8 +140,10 @@ class Commands(harness.TestCase):
 
         self.begin(listener=f"port = 0; advertised_port = {port};")
         self.assertRegex(self.schema("list", status=1).err, f":{port} .another server responds.*advertised_port")
-        sent = self.cli(self.host, "produce", "t", data=b'{"a":1}\n' + framed(1, b"\2\n") + framed(2))
-        self.assertIn("warning: JSON is sent as text", sent.err)
+        data = b'{"a":1}\n' + framed(1, b"\2\n") + framed(2)
+        refused = self.cli(self.host, "produce", "t", data=data, status=1)
+        self.assertRegex(refused.err, "may have a schema .--schema-registry '' ignores it.*advertised_port")
+        self.cli(self.host, "produce", "t", "--schema-registry", "", data=data)
 
         shown = self.consume()
         self.assertEqual((shown.out_bytes[:14], shown.err.count("warning")), (b'{"a":1}\n' + framed(1, b"\2"), 1))
@@ -149,7 +152,7 @@ class Commands(harness.TestCase):
 class Secured(SecuredNodeCase):
     def test_an_ordinary_user_has_the_same_login_and_rights(self):
         base = harness.with_plugins(self.folder, instances())
-        node, _, _ = self.populated(*self.ca.sets("registry_http", client_certificate="accept"), base=base)
+        node, superuser, _ = self.populated(*self.ca.sets("registry_http", client_certificate="accept"), base=base)
         pair = self.ca.client("app")
 
         def run(login, *args, **more):
@@ -168,6 +171,12 @@ class Secured(SecuredNodeCase):
 
         run(eve, "produce", "own", data=b'{"a":1}')
         self.assertEqual(run(eve, "consume", "own", "--until-end").out, '{"a":1}\n')
+
+        # The right to write a topic is enough to learn whether it has a schema.
+        run(admin, "topic", "create", "plain")
+        superuser.call("AddAcls", acls=[rule("User:eve", "write", "topic", name) for name in ("plain", "secret")])
+        run(eve, "produce", "plain", "--key", "k", data=b"text")
+        self.assertIn("the topic has a schema", run(eve, "produce", "secret", data=b"text", status=1).err)
 
     def test_a_password_does_not_go_to_a_registry_without_tls(self):
         base = harness.with_plugins(self.folder, instances(listener='host = "127.0.0.2"; port = 0;'))

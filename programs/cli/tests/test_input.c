@@ -126,7 +126,8 @@ static void test_json_carries_every_byte(void **state)
               "\"key_base64\":\"/wA=\",\"value_base64\":\"/w==\",\"headers\":[{\"name\":\"n\","
               "\"value\":null},{\"name_base64\":\"/w==\",\"value\":\"\\u0000\\n\"}]}\r\n"
               "\n"
-              "{\"records\":2,\"latency_ms\":{}}\n"
+              "{\"records\":2,\"bytes\":4,\"seconds\":0.1,\"records_per_s\":20,\"mb_per_s\":0.0,"
+              "\"errors\":0,\"latency_ms\":{}}\n"
               "{\"partition\":0,\"key\":null,\"value\":\"\"}",
               100);
 
@@ -163,6 +164,8 @@ static void test_json_that_is_no_record_is_refused(void **state)
         {"{\"key\":\"k\"}", "expected either \"value\" or \"value_base64\""},
         {"{\"value\":\"v\",\"value_base64\":\"\"}", "expected either"},
         {"{\"val\":\"v\"}", "unknown member \"val\""},
+        {"{\"path\":\"/\",\"latency_ms\":12}", "unknown member \"path\""},
+        {"{\"value\":\"v\",\"latency_ms\":{}}", "unknown member \"latency_ms\""},
         {"{\"value_base64\":\"=\"}", "\"value_base64\" is no base64"},
         {"{\"value_base64\":\"a===\"}", "no base64"},
         {"{\"value_base64\":\"ab c\"}", "no base64"},

@@ -1,10 +1,12 @@
-/* test_lines.c -- tests that every byte of a file is in exactly one line, wherever the blocks end.
+/* test_lines.c -- tests where lines end and which bytes they keep, wherever the blocks end.
  */
 #include <fcntl.h>
 #include <setjmp.h>
 #include <stdarg.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
 #include <unistd.h>
 
 #include <cmocka.h>
@@ -44,7 +46,7 @@ static void test_empty_lines_and_a_last_one_without_newline(void **state)
     assert_int_equal(lines_open(&lines, path, 100, &err), STI_OK);
     expect_line(&lines, "a", 1);
     expect_line(&lines, "", 0);
-    expect_line(&lines, "b\0c\r", 4);
+    expect_line(&lines, "b\0c", 3);
     expect_line(&lines, "last", 4);
     assert_int_equal(lines_next(&lines, &line, &len, &err), STI_E_END);
 
@@ -85,6 +87,43 @@ static void test_lines_across_blocks(void **state)
     free(data);
 }
 
+/* Let the reader see each byte by itself, as from a slow pipe. Each line is followed by a bar. */
+static void expect_bytewise(const char *delimiter, const char *text, const char *expected)
+{
+    struct lines lines;
+    struct sti_err err;
+    const uint8_t *line;
+    size_t len, found_len = 0;
+    char found[100] = "";
+    int ends[2];
+
+    assert_int_equal(socketpair(AF_UNIX, SOCK_SEQPACKET, 0, ends), 0);
+    for (; *text != '\0'; text++) {
+        assert_int_equal(write(ends[1], text, 1), 1);
+    }
+    close(ends[1]);
+
+    assert_int_equal(lines_open(&lines, "-", 4, &err), STI_OK);
+    lines.fd = ends[0];
+    lines.delimiter = delimiter;
+    lines.delimiter_len = strlen(delimiter);
+
+    while (lines_next(&lines, &line, &len, &err) == STI_OK) {
+        found_len +=
+            (size_t)snprintf(found + found_len, sizeof found - found_len, "%.*s|", (int)len, line);
+    }
+
+    assert_string_equal(found, expected);
+    lines_close(&lines);
+}
+
+static void test_marks_and_line_ends_in_pieces(void **state)
+{
+    (void)state;
+    expect_bytewise("", "\ufefffull\r\n\ufeff\r\r\n", "full|\r|");
+    expect_bytewise("<>>", "\ufeff\r<>><<>>", "\ufeff\r|<|");
+}
+
 static void test_a_line_too_long_is_named(void **state)
 {
     struct lines lines;
@@ -119,6 +158,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_empty_lines_and_a_last_one_without_newline),
         cmocka_unit_test(test_lines_across_blocks),
+        cmocka_unit_test(test_marks_and_line_ends_in_pieces),
         cmocka_unit_test(test_a_line_too_long_is_named),
         cmocka_unit_test(test_files_that_cannot_be_read),
     };
