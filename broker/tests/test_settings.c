@@ -66,10 +66,10 @@ static const struct row rows[] = {
      "\"-1\"",
      STI_E_INVALID_ARGUMENT},
     {"message.timestamp.before.max.ms", "message_timestamp_before_max_ms", "9223372036854775807",
-     "0", "1H",
+     "0", "1M",
      "message.timestamp.before.max.ms: expected a duration (such as 500ms, 30s, 10m, 12h, 7d; a "
      "plain number counts ms), found "
-     "\"1H\"",
+     "\"1M\"",
      STI_E_INVALID_ARGUMENT},
     {"message.timestamp.type", "message_timestamp_type", "CreateTime", "LogAppendTime",
      "AppendTime",
