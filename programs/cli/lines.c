@@ -149,6 +149,13 @@ static int line_take(struct lines *lines, size_t found, size_t end_len, const ui
                               "%s, or use --delimiter or --whole-file for binary data", refusal);
             return lines_wrap_error(lines, STI_E_INVALID_ARGUMENT, err);
         }
+        if (lines->number == 1 && end_len == 0 && found > 1 &&
+            memchr(text, '\r', found - 1) != NULL) {
+            (void)sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                              "the lines end with CR alone: use --delimiter '\\r', or --whole-file "
+                              "for one record");
+            return lines_wrap_error(lines, STI_E_INVALID_ARGUMENT, err);
+        }
         found -= end_len > 0 && found > 0 && text[found - 1] == '\r';
     }
 

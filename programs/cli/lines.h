@@ -1,7 +1,7 @@
 /* lines.h -- splits a file into lines, or returns it whole.
  *
- * A line ends with LF or CR LF, and a byte order mark is no part of it. A file in UTF-16 is refused.
- * With a delimiter, or as a whole, every byte is kept.
+ * A line ends with LF or CR LF, and a byte order mark is no part of it. A file in UTF-16 is refused,
+ * and so is one whose only line ends are CR. With a delimiter, or as a whole, every byte is kept.
  *
  * An empty line counts, and so does a last line without a newline. A line over the limit is an
  * error, so that a binary file cannot fill the memory. A line from a pipe is returned as soon as it
@@ -38,7 +38,7 @@ struct lines {
 int lines_open(struct lines *lines, const char *path, size_t line_max, struct sti_err *err);
 /* Get the next line, which is borrowed until the next call.
  * @return STI_OK; STI_E_END; STI_E_WOULD_BLOCK (no input for 100 ms, or a signal; call again);
- * STI_E_MESSAGE_TOO_LARGE; STI_E_INVALID_ARGUMENT (UTF-16); STI_E_IO; STI_E_NO_MEMORY */
+ * STI_E_MESSAGE_TOO_LARGE; STI_E_INVALID_ARGUMENT (a refused file); STI_E_IO; STI_E_NO_MEMORY */
 int lines_next(struct lines *lines, const uint8_t **line, size_t *len, struct sti_err *err);
 /* Prefix an error's message with the file name and the number of the last line. Returns `code`. */
 int lines_wrap_error(const struct lines *lines, int code, struct sti_err *err);

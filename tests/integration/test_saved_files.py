@@ -65,6 +65,7 @@ class Records(Saving, harness.TestCase):
                 expected += records
             for data in in_utf16(text):
                 self.assertIn(UTF16, self.produce(data, *args, status=1).err)
+            self.assertIn("CR alone", self.produce(text.replace("\n", "\r").encode(), *args, status=1).err)
         self.assertEqual(self.stored(), expected)
 
     def test_a_delimiter_and_a_whole_file_change_no_byte(self):
