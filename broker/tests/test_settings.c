@@ -121,9 +121,9 @@ static const struct row rows[] = {
      "counts "
      "bytes), found \"\"",
      STI_E_INVALID_ARGUMENT},
-    {"segment.ms", "segment_ms", "604800000", "1", " 1",
+    {"segment.ms", "segment_ms", "604800000", "1", "1 1",
      "segment.ms: expected a duration of at least 1ms (such as 500ms, 30s, 10m, 12h, 7d; a plain "
-     "number counts ms), found \" 1\"",
+     "number counts ms), found \"1 1\"",
      STI_E_INVALID_ARGUMENT},
     {"segment.ms", "segment_ms", "604800000", "9223372036854775807", "+1",
      "segment.ms: expected a duration of at least 1ms (such as 500ms, 30s, 10m, 12h, 7d; a plain "
