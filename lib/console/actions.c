@@ -85,6 +85,7 @@ static void topic_change(struct console_query *q,
         }
     }
 
+    bool is_preview = console_number(q, "preview", 0) != 0;
     work->call =
         (struct sti_topic_change){.struct_size = sizeof work->call,
                                   .partitions = (int32_t)console_number(q, "partitions", -1),
@@ -93,6 +94,7 @@ static void topic_change(struct console_query *q,
                                   .name = console_arg(q, "name"),
                                   .config = work->config,
                                   .config_count = count,
+                                  .flags = is_preview ? STI_TOPIC_VALIDATE_ONLY : 0,
                                   .timeout_ms = CONSOLE_ACTION_MS,
                                   .done = on_topic_changed,
                                   .user = q};
@@ -311,6 +313,7 @@ static const struct action {
      topic_alter,
      {{"name", REQUIRED, TEXT},
       {"partitions", OPTIONAL, INT32_MAX},
+      {"preview", OPTIONAL, 1},
       {SET_PREFIX "*", OPTIONAL, TEXT},
       {RESET_PREFIX "*", OPTIONAL, TEXT}}},
     {"topic_purge",

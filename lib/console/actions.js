@@ -7,7 +7,7 @@ import {Decoder, utf8} from './decode.js';
 import {formatted, loadRecord, recordOf, sourceOf} from './record.js';
 
 // For the dialogs of other modules.
-export {act, checkSameTopic, choice, confirmation, dialog, field, note, numberField, previewTable, row};
+export {act, checkSameTopic, choice, confirmation, dialog, field, forEach, note, numberField, previewTable, row};
 
 const RECORD_MAX = 16 << 20; // bytes, as CONSOLE_RECORD_MAX
 const RESET_TOPICS_MAX = 32; // of one request, as in actions.c
@@ -25,6 +25,15 @@ async function act(what, args, body = null) {
     throw new Error('The node has not responded. Check whether the change was made before you try again.');
   });
   return bodyOf(response);
+}
+
+// Run `work` for each item, some at a time, while `goesOn()` is true. @return the items that are left
+async function forEach(items, work, goesOn = () => true) {
+  const waiting = [...items];
+  await Promise.all(Array.from({length: REQUESTS}, async () => {
+    while (waiting.length && goesOn()) await work(waiting.shift());
+  }));
+  return waiting;
 }
 
 // ---- the parts of a dialog ----
@@ -108,6 +117,7 @@ async function dialog(title, verb, prepare, isDangerous = false) {
     const result = await prepared.submit().catch(fail);
     form.ariaBusy = null;
     say(cancel, 'Cancel');
+    if (!form.contains(document.activeElement)) ok.focus(); // a new preview has replaced the field
     if (!result) return;
 
     view.close();
@@ -336,22 +346,16 @@ async function checkSameTopic(name, id) {
 
 // Delete the records below each partition's `end`, until `view` is closed or a request fails.
 async function purge(args, partitions, view) {
-  const waiting = [...partitions];
   let done = 0, failure;
 
-  async function work() {
-    while (waiting.length && view.open && !failure) {
-      const p = waiting.shift();
-      try {
-        p.start = (await act('topic_purge', {...args, partition: p.id, before: p.end})).start;
-        done++;
-      } catch (error) {
-        failure ??= `Partition ${p.id}: ${error.message}`;
-      }
+  await forEach(partitions, async p => {
+    try {
+      p.start = (await act('topic_purge', {...args, partition: p.id, before: p.end})).start;
+      done++;
+    } catch (error) {
+      failure ??= `Partition ${p.id}: ${error.message}`;
     }
-  }
-
-  await Promise.all(Array.from({length: REQUESTS}, work));
+  }, () => view.open && !failure);
   if (done < partitions.length) throw new Error(`Purged ${done} of ${plural(partitions.length, 'partition')}. ${failure ?? ''}`);
 }
 

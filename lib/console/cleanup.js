@@ -3,7 +3,7 @@
 // The pattern only makes the preview. Each name in it is then deleted with a request of its own. So nothing that
 // appears later is deleted, and the rights and the audit log apply as for a single deletion.
 
-import {act, checkSameTopic, confirmation, dialog, field, note} from './actions.js';
+import {act, checkSameTopic, confirmation, dialog, field, forEach, note} from './actions.js';
 
 const NAMED_MAX = 5, FORBIDDEN = 'you may not delete them';
 
@@ -55,19 +55,14 @@ const cleanUp = ({noun, columns, loss, find, remove}) => dialog(`Delete ${noun}s
 
   // One failure does not stop the others. Closing the dialog does.
   async function removeListed() {
-    const all = listed, waiting = [...all], failed = [];
+    const all = listed, failed = [];
     let done = 0;
 
-    async function work() {
-      while (waiting.length && view.open) {
-        const item = waiting.shift();
-        await remove(item).then(() => done++, error => failed.push({...item, error: capital(error.message)}));
-        say(view.ok, `Deleted ${count(done)} of ${count(all.length)} …`);
-      }
-    }
-
     pattern.readOnly = true;
-    await Promise.all(Array.from({length: REQUESTS}, work));
+    const waiting = await forEach(all, async item => {
+      await remove(item).then(() => done++, error => failed.push({...item, error: capital(error.message)}));
+      say(view.ok, `Deleted ${count(done)} of ${count(all.length)} …`);
+    }, () => view.open);
     pattern.readOnly = false;
     if (done === all.length) return {message: `Deleted ${plural(done, noun)}.`};
 

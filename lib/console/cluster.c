@@ -381,6 +381,7 @@ void console_topic(struct console_query *q)
                                                      on_topic, &topic, &err);
     if (rc == STI_OK) {
         (void)json_object_set_new(topic.out, "node", json_integer(q->console->host->node->node_id));
+        (void)json_object_set_new(topic.out, "now_ms", json_integer(sti_now_ms(q->console->host)));
         console_finish(q, topic.out);
     } else {
         console_fail(q, rc, &err);

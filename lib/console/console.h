@@ -23,7 +23,7 @@
  *     plugins                             the node's instances, with their advertised addresses
  *     records  topic, partition, from,    one step of a search, see records.c
  *              time, to, key, keys,
- *              text, limit, last
+ *              text, limit, last, keyless
  *     record   topic, partition, offset,  a piece of the key, value and headers of one record
  *              pos
  *     schema   topic, id                  a schema from the registry, see schemas.c

@@ -14,6 +14,8 @@
  * decoding. With `whole`, a part with a schema id also passes `key` and `text`. Without it, the
  * result names such an id in `schema_id`; pages of version 0.5 need that, and `text`.
  *
+ * With `keyless`, the step returns no records, and counts those without a key.
+ *
  * `record` returns the bytes of one record, in pieces.
  *
  * One batch can take a second to decompress. So the work leaves the strand, and has a slot in
@@ -65,6 +67,7 @@ struct records {
     int64_t start, end;  /* of the committed records of the partition */
     int64_t local_start; /* earlier records come from the object store */
     int64_t from, next, to;
+    int64_t keyless; /* -1: they are not counted */
     int64_t skipped; /* records in batches that are too large */
     uint64_t began_us, bytes;
     json_t *out;
@@ -230,6 +233,10 @@ static bool may_contain(struct records *work, const uint8_t *data, size_t len)
 
 static bool matches(struct records *work, const struct sti_record *record)
 {
+    if (work->keyless >= 0) {
+        work->keyless += record->key == NULL;
+        return false;
+    }
     if (work->contains_len > 0 && !may_contain(work, record->key, record->key_len) &&
         !may_contain(work, record->value, record->value_len) &&
         !has_text_in_any_case(work, record->headers, record->headers_len)) {
@@ -402,10 +409,11 @@ static void finish(struct records *work, int rc)
     q->work = rc != STI_OK
                   ? NULL
                   : console_dump(json_pack(
-                        "{s:I,s:I,s:I,s:I,s:I,s:i,s:O}", "start", (json_int_t)work->start, "end",
-                        (json_int_t)work->end, "from", (json_int_t)work->from, "next",
+                        "{s:I,s:I,s:I,s:I,s:I,s:i,s:O,s:o*}", "start", (json_int_t)work->start,
+                        "end", (json_int_t)work->end, "from", (json_int_t)work->from, "next",
                         (json_int_t)work->next, "skipped", (json_int_t)work->skipped, "schema_id",
-                        work->schema_id, "records", work->out));
+                        work->schema_id, "records", work->out, "keyless",
+                        work->keyless < 0 ? NULL : json_integer(work->keyless)));
     json_decref(work->out);
     sti_batch_iter_fini(&work->iter);
     fair_queue_leave(&q->console->readers, work->fair_task.client_key);
@@ -696,6 +704,7 @@ void console_records(struct console_query *q)
     work->text_len = work->text == NULL ? 0 : strlen(work->text);
     work->whole = console_number(q, "whole", 0) != 0;
     work->last = !work->whole && console_number(q, "last", 0) != 0;
+    work->keyless = console_number(q, "keyless", 0) != 0 ? 0 : -1;
     contains_set(work);
     range_set(work);
     work->fair_task.client_key = client_key_of(&q->request);

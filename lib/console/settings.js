@@ -2,7 +2,8 @@
 //
 // It knows no setting. Their order, choices, units, defaults and help come from the node: see settings.c.
 
-import {act, checkSameTopic, choice, dialog, field, note, numberField, previewTable, row} from './actions.js';
+import {act, checkSameTopic, choice, confirmation, dialog, field, note, numberField, previewTable, row} from './actions.js';
+import {countLoss} from './losses.js';
 
 // What people write for the units of console.js. As in the CLI, k, M, G and T are powers of 1,024. A capital M is no
 // duration, because it may mean months.
@@ -107,7 +108,24 @@ function changeOf({name, value, setting, own, fallback}) {
   }
 }
 
-export const configureTopic = ({topic}) => dialog(`Configure ${topic}`, 'Apply', async () => {
+// Somebody else may have changed a setting while the dialog was open. The preview then gets its new value.
+function checkSameSettings(fields, settings) {
+  const outdated = fields.filter(one => {
+    const {own, fallback, setting} = settingField(settings.find(({key}) => key === one.name) ?? {key: one.name});
+    const differs = own !== one.own || fallback !== one.fallback;
+    having(one, {own, fallback, setting});
+    return differs;
+  });
+  if (outdated.length) throw new Error(`${outdated.map(one => one.name).join(', ')} changed while this dialog was open, so nothing was applied. Check the preview, and apply again.`);
+}
+
+const lossText = ({records, total, unknown, reasons}) => [`This deletes up to ${count(records)} of ${plural(total, 'record')} at once, permanently.`,
+  ...unknown ? [`Not counted: ${plural(unknown, 'partition')} without a leader.`] : [], ...reasons].join(' ');
+
+// A busy topic loses a few more records by the time of the confirmation. Asking again for those would never end.
+const isWorse = (loss, shown) => !shown || loss.records > 1.1 * shown.records || loss.unknown > shown.unknown;
+
+export const configureTopic = ({topic}) => dialog(`Configure ${topic}`, 'Apply', async view => {
   const [{id, count: total}, settings] = await Promise.all([ask('topic', {name: topic}), loadSettings(topic)]);
   const partitions = numberField('partitions', 'partitions', {min: total, value: total, required: true});
   partitions.label.append(element('small', '', 'Partitions cannot be removed. After adding some, a key may go to another partition.'));
@@ -115,9 +133,24 @@ export const configureTopic = ({topic}) => dialog(`Configure ${topic}`, 'Apply',
   const form = settingsForm(settings, partitions), preview = element('div'), grows = () => Number(partitions.value) !== total;
   const changes = () => [...grows() ? [['partitions', total, partitions.value]] : [], ...form.changed().map(changeOf)];
 
-  form.list.oninput = () => preview.replaceChildren(changes().length ? previewTable(['Change', 'From', 'To'], changes())
-    : note(settings.length ? HINT : 'You may not see the settings.'));
+  const warning = having(element('p', 'notice'), {id: 'loss', role: 'alert'}), confirm = confirmation(topic);
+  let shownLoss, edits = 0;
+
+  form.list.oninput = () => {
+    shownLoss = null;
+    edits++;
+    having(view.ok, {textContent: 'Apply', className: ''});
+    preview.replaceChildren(changes().length ? previewTable(['Change', 'From', 'To'], changes()) : note(settings.length ? HINT : 'You may not see the settings.'));
+  };
   form.list.oninput();
+
+  function showLoss(loss) {
+    say(warning, `${shownLoss ? 'The number has grown. ' : ''}${lossText(loss)}`);
+    shownLoss = loss;
+    having(view.ok, {textContent: 'Apply and delete the records', className: 'danger'});
+    preview.append(warning, confirm.label);
+    confirm.focus();
+  }
 
   return {
     content: [form.list, preview],
@@ -125,7 +158,22 @@ export const configureTopic = ({topic}) => dialog(`Configure ${topic}`, 'Apply',
       const names = changes().map(([name]) => name), args = {name: topic, partitions: grows() ? partitions.value : null, ...form.args()};
       if (!names.length) throw new Error('Nothing has been changed.');
 
+      const asked = edits;
       await checkSameTopic(topic, id);
+      const current = await loadSettings(topic);
+      try {
+        checkSameSettings(form.changed(), current);
+      } catch (error) {
+        form.list.oninput();
+        throw error;
+      }
+
+      // The node's refusal comes before the question.
+      const loss = await countLoss(topic, current, args);
+      if (loss && !shownLoss) await act('topic_alter', {...args, preview: 1});
+      if (asked !== edits || !view.open) return null;
+      if (loss && isWorse(loss, shownLoss)) return showLoss(loss);
+
       await act('topic_alter', args);
       return {message: `Changed ${names.join(', ')} of ${topic}.`};
     }};

@@ -190,6 +190,7 @@ FILE_OF(users_js, js, "users.js")
 FILE_OF(session_js, js, "session.js")
 FILE_OF(actions_js, js, "actions.js")
 FILE_OF(cleanup_js, js, "cleanup.js")
+FILE_OF(losses_js, js, "losses.js")
 FILE_OF(settings_js, js, "settings.js")
 FILE_OF(cluster_js, js, "cluster.js")
 FILE_OF(lists_js, js, "lists.js")
@@ -222,6 +223,7 @@ static const struct route {
               {"/users.js", page_users_js, true},
               {"/cluster.js", page_cluster_js, true},
               {"/cleanup.js", page_cleanup_js, true},
+              {"/losses.js", page_losses_js, true},
               {"/settings.js", page_settings_js, true},
               {"/lists.js", page_lists_js, true},
               {"/protobuf.js", page_protobuf_js, true},

@@ -8,9 +8,8 @@
  */
 #include <stdlib.h>
 #include <string.h>
-#include <strings.h>
-#include <unistd.h>
 
+#include "ask.h"
 #include "cli.h"
 #include "lib/base/xalloc.h"
 #include "names.h"
@@ -176,20 +175,14 @@ static int confirm(const struct deletion *d, struct sti_err *err)
         print_preview(d, stderr, d->targets[i].name);
     }
 
-    if (!isatty(STDIN_FILENO) || !isatty(STDERR_FILENO)) {
+    if (!cli_can_ask()) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "nothing was deleted: a pattern needs --yes, and selects %zu %s",
                            d->target_count, noun);
     }
 
-    fprintf(stderr, "Delete %s%zu %s? This cannot be undone. [y/N] ",
-            d->topic != NULL ? "these offsets of " : "", d->target_count, noun);
-
-    char answer[64] = "";
-    if (fgets(answer, sizeof answer, stdin) == NULL) {
-        fputc('\n', stderr);
-    }
-    if (strcasecmp(answer, "y\n") != 0 && strcasecmp(answer, "yes\n") != 0) {
+    if (!cli_ask("Delete %s%zu %s? This cannot be undone.",
+                 d->topic != NULL ? "these offsets of " : "", d->target_count, noun)) {
         return sti_err_set(err, STI_E_CANCELLED, "nothing was deleted");
     }
     return STI_OK;

@@ -3,6 +3,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "alter_check.h"
 #include "cli.h"
 #include "streamit/broker.h"
 #include "streamit/move.h"
@@ -13,13 +14,14 @@ enum {
     OPT_CONFIG,
     OPT_DEFAULTS,
     OPT_ALLOW_DATA_LOSS,
+    OPT_YES,
     OPT_PARTITION,
     OPT_BEFORE
 };
 
 struct topic_args {
     const char *name; /* NULL: the defaults of all topics */
-    bool defaults;
+    bool defaults, yes;
     uint32_t flags; /* STI_ALTER_* */
     int64_t partitions, replication;
     int64_t partition; /* -1: all */
@@ -36,6 +38,9 @@ static bool take_option(struct cli *cli, struct topic_args *args, int option, bo
         return true;
     case OPT_ALLOW_DATA_LOSS:
         args->flags |= STI_ALTER_ALLOW_DATA_LOSS;
+        return true;
+    case OPT_YES:
+        args->yes = true;
         return true;
     case OPT_PARTITIONS:
         return cli_number(cli, "partitions", optarg, 1, 1000000, &args->partitions);
@@ -167,8 +172,11 @@ static int run_alter(struct cli *cli, int argc, char **argv)
         return cli_usage(cli, "nothing to alter: give --partitions or --config");
     }
 
-    int rc = sti_admin_alter_topic_with(cli->client, args.name, (int32_t)args.partitions,
+    int rc = args.yes ? STI_OK : cli_alter_check(cli, args.name, &args.settings, args.flags, &err);
+    if (rc == STI_OK) {
+        rc = sti_admin_alter_topic_with(cli->client, args.name, (int32_t)args.partitions,
                                         args.settings.rows, args.settings.count, args.flags, &err);
+    }
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
@@ -546,10 +554,13 @@ static const struct cli_option alter_topic_options[] = {
      "not set a value themselves"},
     {"allow-data-loss", NULL, OPT_ALLOW_DATA_LOSS,
      "the new storage may be one that is not durable"},
+    {"yes", NULL, OPT_YES, "do not ask before a change that deletes records"},
     {0},
 };
 const struct cli_command cli_alter_topic = {
     "topic alter", "add partitions, change settings",
+    "If a shorter retention, compaction or the end of tiering deletes records at once, the\n"
+    "command says how many, and asks. A script needs --yes, or a unit in each new limit.\n\n"
     "With --config storage=INSTANCE, each node moves its replicas of the topic to that\n"
     "storage instance. Clients continue meanwhile. `topic describe` shows the progress.\n\n"
     "Example:\n"

@@ -74,7 +74,7 @@ class Rounds(DiskTest):
         begun = time.monotonic()
         if i % 3 == 2:
             for topic in topics:
-                self.cli(node, "topic", "alter", "--name", topic, "--config", "retention.ms=1")
+                self.cli(node, "topic", "alter", "--name", topic, "--config", "retention.ms=1ms")
         else:
             for topic in topics:
                 self.cli(node, "topic", "delete", "--name", topic)
@@ -208,7 +208,7 @@ class OtherWriters(DiskTest):
             folder = node.partition_dir(topic, 0)
             self.assertFalse(os.path.exists(folder))
         self.fill("last")
-        self.cli(node, "topic", "alter", "--name", topics[12], "--config", "retention.bytes=65536")
+        self.cli(node, "topic", "alter", "--name", topics[12], "--config", "retention.bytes=64k")
         harness.until("retention", lambda: len(node.segments(topics[12], 0)) <= 2)
         for topic in topics[13:]:
             self.assertEqual(self.consume(node, topic), data)

@@ -6,7 +6,7 @@ streamit_scripts(integration cli_decode cli_tasks conditional storage_move swaps
 streamit_scripts(integration cli_many LABELS integration threads)
 streamit_scripts(integration cli_grammar options schema_guide LABELS integration)
 streamit_scripts(integration cli_schemas console_filter console_subjects LABELS integration)
-streamit_scripts(integration cli_shift LABELS integration)
+streamit_scripts(integration cli_alter cli_shift LABELS integration)
 streamit_scripts(integration cli_completion LABELS integration release)
 streamit_scripts(integration client_recovery compaction dev localhost recovery slow_stop LABELS integration)
 streamit_test(integration_console LABELS integration COMMAND test_console.py Data)

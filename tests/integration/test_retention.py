@@ -84,7 +84,7 @@ class Retention(harness.TestCase):
             file.write(b"\xff" * 100)
         node.start()
         with Client(node) as again:
-            self.cli(node, "topic", "alter", "--name", "t", "--config", "retention.ms=1000")
+            self.cli(node, "topic", "alter", "--name", "t", "--config", "retention.ms=1s")
             end = self.bounds(again)[1]
             self.wait_start(again, end)
             self.assertEqual(again.read("t", 0, offset=end), [])
@@ -103,7 +103,7 @@ class Retention(harness.TestCase):
         self.assertEqual(self.bounds(client), (0, 12))
         lines = [line for line in node.logs() if line["event"] == "timestamp_too_early"]
         self.assertEqual([line["topic"] for line in lines], ["t"])
-        self.cli(node, "topic", "alter", "--name", "t", "--config", "retention.ms=1000")
+        self.cli(node, "topic", "alter", "--name", "t", "--config", "retention.ms=1s")
         self.wait_start(client, 12)  # their time is over, too
 
     def node_with_clock(self, *sets):

@@ -64,7 +64,7 @@ class Tiered(harness.TestCase):
         self.ask("topic", "create", "t", *(f"--config={each}" for each in ("remote.storage.enable=true", *settings)))
 
     def alter(self, *settings):
-        self.ask("topic", "alter", "t", *(f"--config={each}" for each in settings))
+        self.ask("topic", "alter", "t", "--yes", *(f"--config={each}" for each in settings))
 
     def produce(self, count, size=1000):
         """Each record has its offset as value, and a timestamp that follows from it."""
@@ -332,7 +332,8 @@ class Deletion(Tiered):
             self.fails("INVALID_ARGUMENT", "topic", "alter", "t", "--config=remote.storage.enable=false"),
         )
         start, old = self.row()["local_start"], self.files()
-        self.alter("remote.storage.enable=false", "remote.log.delete.on.disable=true")
+        off = "--config=remote.storage.enable=false", "--config=remote.log.delete.on.disable=true"
+        self.assertIn(f"deletes up to {start} of", self.cli(self.server, "topic", "alter", "t", *off).err)
         self.check_records(start)
         self.alter("remote.storage.enable=true")
         self.produce(200)
@@ -365,7 +366,7 @@ class Restore(Tiered):
         self.create()
         self.produce(50)
         self.upload()
-        self.ask("topic", "alter", "t", "--partitions", 3, "--config=retention.ms=86400000")
+        self.ask("topic", "alter", "t", "--partitions", 3, "--config=retention.ms=1d")
         self.upload()
         self.server.kill()
         self.start()

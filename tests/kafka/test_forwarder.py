@@ -195,7 +195,7 @@ class Sources(ForwarderCase):
         produce(self.site.kafka, "sales", records)
         self.wait_condition("forwarder_record_refused", "offset 77 of sales-0")
 
-        self.cli(self.centre, "topic", "alter", "sales", "--config", "cleanup.policy=delete")
+        self.cli(self.centre, "topic", "alter", "sales", "--config", "cleanup.policy=delete", "--yes")
         self.wait_forwarded()
         self.assert_in_order(self.read_centre(), range(100))
 

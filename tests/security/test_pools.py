@@ -77,7 +77,7 @@ class Small(PoolCase):
         self.host.stop()
 
         self.start(32 * MB, "broker.compaction_interval_ms=50")
-        self.cli(self.host, "topic", "alter", "t", "--config", "cleanup.policy=compact")
+        self.cli(self.host, "topic", "alter", "t", "--config", "cleanup.policy=compact", "--yes")
         harness.until(
             "a compaction ends", lambda: self.host.events("compaction_failed") or self.host.events("compacted")
         )
