@@ -17,6 +17,7 @@
 #include <sys/param.h>
 
 #include "lib/base/xalloc.h"
+#include "streamit/engine.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum {
@@ -87,31 +88,96 @@ static bool is_hidden(struct broker_partition *part, const struct sti_batch_head
     return rc == STI_OK && outcome == STI_OUTCOME_ABORT;
 }
 
+/* Read the timestamp of the first record from `offset` on, in the batch that holds that offset.
+ * @return STI_OK; STI_E_END (compaction has removed the rest of the batch); another error */
+static int record_time_read(struct broker_log *log, int64_t offset, int64_t *time_ms)
+{
+    struct sti_slice slices[STI_FETCH_SLICES_MAX];
+    struct sti_storage_read op = {.struct_size = sizeof op,
+                                  .flags = STI_READ_MEMORY,
+                                  .offset = offset,
+                                  .end_offset = offset + 1,
+                                  .max_bytes = 1,
+                                  .slices = slices,
+                                  .slice_max = STI_FETCH_SLICES_MAX};
+    struct sti_batch_iter iter = {.pos = NULL};
+    struct sti_record record = {.offset = -1};
+    struct sti_err err;
+
+    int rc = sti_storage_read_wait(log->vt->read, log->store, &op, &err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    rc = sti_batch_iter_init_slices(&iter, slices, op.slice_count, STI_BATCH_SMALL_MAX, &err);
+    while (rc == STI_OK && record.offset < offset) {
+        rc = sti_batch_iter_next(&iter, &record, &err);
+    }
+    if (rc == STI_OK) {
+        *time_ms = record.timestamp;
+    }
+
+    sti_batch_iter_fini(&iter);
+    for (uint32_t i = 0; i < op.slice_count; i++) {
+        sti_slice_release(&slices[i]);
+    }
+    return rc;
+}
+
+/* Set the time of an entry to that of its first unread record in a batch. If the batch is too large
+ * or cannot be read, its first timestamp stands in.
+ * @return false if the batch has no such record */
+static bool find_time(struct broker_log *log, const struct sti_batch_header *header,
+                      struct group_log_offset *entry)
+{
+    bool has_one_time = (header->attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
+    bool is_whole = header->record_count == header->last_offset_delta + 1 &&
+                    (header->attributes & STI_BATCH_DELETE_HORIZON) == 0;
+
+    /* The base timestamp may be a delete horizon, or any number of a client. */
+    entry->time_ms =
+        has_one_time ? header->max_timestamp : MIN(header->base_timestamp, header->max_timestamp);
+    if (is_whole && (has_one_time || entry->offset <= header->base_offset)) {
+        return true;
+    }
+    if (header->total_len > STI_BATCH_SMALL_MAX) {
+        return true;
+    }
+    return record_time_read(log, MAX(entry->offset, header->base_offset), &entry->time_ms) !=
+           STI_E_END;
+}
+
 /* Move the offset of an entry to the first batch that a reader gets, and find its time. Otherwise
- * the last marker would be the lag of an idle group forever. */
-static void find_unread(struct broker_partition *part, struct group_log_offset *entry)
+ * the last marker would be the lag of an idle group forever.
+ * @return false if that batch had no unread record; the offset is then after it */
+static bool find_unread(struct broker_partition *part, struct group_log_offset *entry)
 {
     struct broker_log *log = broker_log_get(part);
     struct leading leading;
     struct sti_err err;
+    bool is_done = true;
 
-    leading.count = 0;
-    if (log != NULL) { /* after an error, the time is not known */
-        (void)log->vt->headers(log->store, entry->offset, entry->end, on_leading, &leading, &err);
-        broker_log_put(log);
+    entry->time_ms = -1; /* after an error, it is not known */
+    if (log == NULL) {
+        return true;
     }
 
-    for (uint32_t i = 0; i < leading.count; i++) {
+    leading.count = 0;
+    (void)log->vt->headers(log->store, entry->offset, entry->end, on_leading, &leading, &err);
+
+    for (uint32_t i = 0; i < leading.count && is_done; i++) {
         const struct sti_batch_header *header = &leading.headers[i];
         if (i == HIDDEN_MAX || !is_hidden(part, header)) {
-            /* The base timestamp may be a delete horizon, or any number of a client. */
-            entry->time_ms = (header->attributes & STI_BATCH_LOG_APPEND_TIME) != 0
-                                 ? header->max_timestamp
-                                 : MIN(header->base_timestamp, header->max_timestamp);
-            return;
+            is_done = find_time(log, header, entry);
+            if (is_done) {
+                break;
+            }
         }
         entry->offset = MIN(sti_batch_last_offset(header) + 1, entry->end);
     }
+
+    broker_log_put(log);
+    return is_done;
 }
 
 static void set_epoch_end(struct group_log_offset *entry, int64_t end)
@@ -215,8 +281,11 @@ static void resolve_offset(const struct lookup *lookup, struct group_log_offset 
 
     entry->offset = MAX(entry->offset, entry->start);
     entry->offset = MIN(entry->offset, entry->end);
-    if (entry->status == STI_OK && entry->with_time && entry->offset < entry->end) {
-        find_unread(part, entry);
+
+    /* Only the batch that holds the offset can lack an unread record, so two attempts suffice. */
+    bool is_found = entry->status != STI_OK || !entry->with_time;
+    for (int i = 0; i < 2 && !is_found && entry->offset < entry->end; i++) {
+        is_found = find_unread(part, entry);
     }
 
     /* With the epoch of the record before the offset, a consumer can detect a truncation. */
