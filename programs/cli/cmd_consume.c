@@ -63,8 +63,9 @@ struct consume {
     struct selection selection;
     int64_t parallel, count;
     struct sti_assigned until;
-    bool has_from;    /* --from was given */
-    int64_t began_ms; /* wall clock */
+    bool has_time_range; /* --until is a time that selects records, and ends no partition */
+    bool has_from;       /* --from was given */
+    int64_t began_ms;    /* wall clock */
     bool quiet;
     struct cli_filter *filter;
     struct cli_format *format;
@@ -391,6 +392,14 @@ static size_t emit(struct reader *r, const struct sti_records *records, size_t f
     return count;
 }
 
+/* Timestamps can be out of order, so a record of the range may come after later ones. */
+static bool is_in_time_range(const struct consume *c, const struct sti_record *record)
+{
+    int64_t since_ms = c->selection.from.timestamp_ms;
+    return !c->has_time_range || (record->timestamp < c->until.timestamp_ms &&
+                                  (since_ms < 0 || record->timestamp >= since_ms));
+}
+
 /* Emit the matches among the first `count` records. Returns how many were emitted or skipped. */
 static size_t emit_matches(struct reader *r, const struct sti_records *records, size_t count)
 {
@@ -398,7 +407,9 @@ static size_t emit_matches(struct reader *r, const struct sti_records *records, 
     size_t i = 0;
 
     for (; i < count && !stopping(c); i++) {
-        bool matches = cli_filter_matches(c->filter, &c->decoder, &records->records[i]);
+        const struct sti_record *record = &records->records[i];
+        bool matches = is_in_time_range(c, record) &&
+                       (c->filter == NULL || cli_filter_matches(c->filter, &c->decoder, record));
         if (matches && emit(r, records, i, 1) == 0) {
             break;
         }
@@ -421,7 +432,8 @@ static void handle(struct reader *r, const struct sti_records *records)
     /* A topic that has come later has no source, but then the read has no end either. */
     const struct cli_source *source = selection_source(&c->selection, records->topic);
     size_t count = source == NULL ? records->count : cli_source_before_end(source, records);
-    count = c->filter == NULL ? emit(r, records, 0, count) : emit_matches(r, records, count);
+    bool takes_all = c->filter == NULL && !c->has_time_range;
+    count = takes_all ? emit(r, records, 0, count) : emit_matches(r, records, count);
 
     if (c->selection.common.group != NULL && count < records->count &&
         cli_rewind(r->consumer, records, count, &err) != STI_OK) {
@@ -1059,6 +1071,19 @@ static bool is_empty_range(const struct consume *c)
            (from->timestamp_ms < 0 && until->offset == from->offset);
 }
 
+/* Let a time in --until select records, and not end the partitions. A group would then commit
+ * records that it has not printed, and --last counts back from a position. */
+static void time_range_set(struct consume *c)
+{
+    struct selection *s = &c->selection;
+
+    c->has_time_range = s->common.until != NULL && c->until.timestamp_ms >= 0 &&
+                        s->common.group == NULL && s->last < 0;
+    if (c->has_time_range) {
+        s->common.until = NULL;
+    }
+}
+
 /* True if a pattern has a range such as [0-9], which the servers do not know. */
 static bool has_bracket(const struct selection *s)
 {
@@ -1152,6 +1177,7 @@ static int run(struct cli *cli, int argc, char **argv)
         status = CLI_USAGE;
         if (check(c)) {
             const char *usual = default_format(c);
+            time_range_set(c);
             c->format = cli_format_parse(cli, texts.format != NULL ? texts.format : usual,
                                          texts.delimiter, &c->decoder);
         }
@@ -1192,8 +1218,10 @@ static const struct cli_option consume_options[] = {
      "stop at what was the end when the command started; see also --isolation. Without a group, "
      "--from then defaults to beginning"},
     {"until", "W", OPT_UNTIL,
-     "like --until-end, but stop each partition before this offset, or before its first record at "
-     "or after this time. --from then defaults to beginning"},
+     "like --until-end, but only the records before this offset or time. Timestamps can be out of "
+     "order, so a time still reads to the end; with --group or --last, it stops at the first later "
+     "record. "
+     "--from then defaults to beginning"},
     {"filter", "FILTER", OPT_FILTER,
      "print and count only the records that match; repeatable, and all must match. A group commits "
      "the other records too"},

@@ -5,6 +5,7 @@ import json
 import os
 import shlex
 import subprocess
+import time
 
 import grpc_client
 import harness
@@ -56,6 +57,28 @@ class OneNode(CliTaskCase):
             self.assertEqual(self.offsets(options), expected, options)
 
         self.assertIn("--until is before --from", self.do("consume t --from -1h --until -2h", status=2).err)
+
+    def test_a_time_range_has_all_its_records(self):
+        self.send("t", [{"value": "x", "timestamp": TIME + ms} for ms in (10, 90, 12, 1, 20, 19)])
+
+        self.assertEqual(self.offsets(f"--from @{TIME + 10} --until @{TIME + 20}"), [0, 2, 5])
+        self.assertEqual(self.offsets(f"--until @{TIME + 20} --count 3"), [0, 2, 3])
+        self.assertEqual(self.offsets(f"--from 2 --until @{TIME + 20} --filter x"), [2, 3, 5])
+
+        # A group commits no record that it has not printed.
+        self.assertEqual(self.offsets(f"--group g --until @{TIME + 20}"), [0])
+        self.assertEqual(self.offsets("--group g --until end"), [1, 2, 3, 4, 5])
+
+    def test_the_lag_in_seconds_is_that_of_the_first_unread_record(self):
+        for codec in "none", "zstd":
+            self.do(f"topic create {codec} --config retention.ms=-1")
+            records = [{"value": "x", "timestamp": TIME + 10**10 * i} for i in range(3)]
+            self.send(f"{codec} --compression {codec} --linger-ms 10000", records)
+
+            for offset, record in enumerate(records):
+                self.do(f"group reset {codec} --topic {codec} --to {offset}")
+                (row,) = self.do(f"group describe {codec} --json").json["partitions"]
+                self.assertAlmostEqual(row["lag_s"], time.time() - record["timestamp"] / 1000, delta=10**6)
 
     def test_a_read_to_the_end_can_print_something(self):
         self.send("t", [{"value": "x"}] * 2)
