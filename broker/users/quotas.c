@@ -250,6 +250,16 @@ static int quota_change(struct broker *broker, const struct catalog_image *image
     return STI_OK;
 }
 
+void broker_quotas_remove_user(const char *user, struct sti_auth_change *change)
+{
+    char prefix[ENTRY_SIZE];
+
+    (void)snprintf(prefix, sizeof prefix, OF_PRINCIPAL "User:%s\t", user);
+    change->remove(change, prefix);
+    (void)snprintf(prefix, sizeof prefix, OF_PAIR "User:%s\t", user);
+    change->remove(change, prefix);
+}
+
 int broker_quotas_run(struct broker *broker, const struct catalog_image *image,
                       const struct sti_access_command *command, struct sti_auth_change *change,
                       struct sti_err *err)

@@ -336,6 +336,10 @@ static int current_check(struct broker *broker, struct sti_access *call,
         rc = auth->manage(broker->limits->auth.self, command, change, &call->err);
     }
 
+    if (rc == STI_OK && command->operation == STI_ACCESS_DELETE_USER) {
+        broker_quotas_remove_user(command->user, change);
+    }
+
     if (rc == STI_E_UNSUPPORTED && catalog_level_is_pending(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
         rc = catalog_level_require(image, CATALOG_LEVEL_KAFKA_ACCESS,
                                    "stored quotas and Kafka's credentials and rules", &call->err);

@@ -122,6 +122,8 @@ int broker_quotas_load(struct broker *broker, const struct catalog_entries *acce
 int broker_quotas_run(struct broker *broker, const struct catalog_image *image,
                       const struct sti_access_command *command, struct sti_auth_change *change,
                       struct sti_err *err);
+/* Add the removal of a user's quotas to a change. A later user of that name must not get them. */
+void broker_quotas_remove_user(const char *user, struct sti_auth_change *change);
 
 /* ---- quota_effect.c ---- */
 

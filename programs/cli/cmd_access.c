@@ -593,7 +593,7 @@ static const struct cli_option user_delete_options[] = {
     {0},
 };
 const struct cli_command cli_user_delete = {
-    "user delete", "delete a user and its rules",
+    "user delete", "delete a user, its rules and its quotas",
     "Its tokens become invalid, and its producers and consumers stop. " SUPERUSERS_HELP "Example:\n"
     "  streamit user delete alice\n",
     run_user_delete, user_delete_options};
