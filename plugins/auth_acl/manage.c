@@ -55,11 +55,18 @@ static int user_create(const struct acl_job *job, struct sti_err *err)
     if (rc == STI_OK) {
         rc = check_entry_limit(job, user == NULL, err);
     }
-    if (rc == STI_OK && !acl_password_keep(job, user, command->password)) {
-        acl_password_store(job, command->user, command->password);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc;
+    if (acl_password_keep(job, user, command->password)) {
+        return sti_err_set(err, STI_OK,
+                           "nothing has changed: user %s already has this password, and its "
+                           "logins go on",
+                           command->user);
+    }
+    acl_password_store(job, command->user, command->password);
+    return STI_OK;
 }
 
 static int user_delete(const struct acl_job *job, bool with_rules, struct sti_err *err)
