@@ -7,11 +7,12 @@ import {Decoder, utf8} from './decode.js';
 import {formatted, loadRecord, recordOf, sourceOf} from './record.js';
 
 // For the dialogs of other modules.
-export {act, checkSameTopic, choice, confirmation, dialog, field, forEach, note, numberField, previewTable, row};
+export {act, checkSameTopic, choice, confirmation, deletionText, dialog, field, forEach, NEW_READERS, note, numberField, previewTable, row};
 
 const RECORD_MAX = 16 << 20; // bytes, as CONSOLE_RECORD_MAX
 const RESET_TOPICS_MAX = 32; // of one request, as in actions.c
 const PREVIEW_BYTES = 400, EDITED_MAX = 1 << 20;
+const NEW_READERS = 'Consumers have started since the preview, so nothing was deleted. Check it, and confirm again.';
 
 // ---- requests ----
 
@@ -102,6 +103,13 @@ async function dialog(title, verb, prepare, isDangerous = false) {
     const isShortcut = event.ctrlKey || event.metaKey;
     if (event.repeat || isShortcut) event.preventDefault();
     if (isShortcut && !event.repeat) form.requestSubmit();
+
+    // A record can be sent while it is still empty, so in its form Enter only moves on.
+    if (!isShortcut && event.target.matches('input, select') && form.querySelector('textarea')) {
+      event.preventDefault();
+      const stops = [...form.elements].filter(one => !one.disabled && one !== cancel);
+      stops[stops.indexOf(event.target) + 1].focus();
+    }
   };
 
   // The second half of a double click must not confirm a preview that the first half has loaded.
@@ -144,14 +152,14 @@ function escaped(data, special) {
 const parseEscaped = text => Uint8Array.from(text.split(/\\x([\da-f]{2})/i).flatMap((piece, i) => [...i % 2 ? unhex(piece) : encode(piece)]));
 
 function headersField(headers = []) {
-  const text = headers.map(([name, value]) => `${escaped(name, '[\\s=]')}=${value ? escaped(value, '\\n') : '\\N'}`).join('\n');
+  const text = headers.map(([name, value]) => `${escaped(name, '[\\s=]')}=${value ? escaped(value, '\\n|^\\s|\\s$') : '\\N'}`).join('\n');
   const input = field('Headers', 'headers', {rows: Math.min(5, headers.length + 2), value: text, placeholder: 'NAME=VALUE, one on each line'}, 'textarea');
   input.label.append(element('small', '', '\\xHH is one byte, and the value \\N is null.'));
 
   const data = () => input.value.split('\n').filter(line => line.trim()).map(line => {
     const [, name, value] = /^([^=]*)=(.*)$/s.exec(line) ?? [];
     if (name == null) throw new Error(`Expected NAME=VALUE in the headers, not "${line}".`);
-    return [parseEscaped(name.trim()), value === '\\N' ? null : parseEscaped(value)];
+    return [parseEscaped(name.trim()), value.trim() === '\\N' ? null : parseEscaped(value.trim())];
   });
   return having(input, {data});
 }
@@ -223,11 +231,19 @@ function withLength(data) {
   return [Uint8Array.of(...length, n), data ?? ''];
 }
 
-// `fields` are those for the key, the value and the headers. @return the message for the user
-async function produce(topic, wanted, fields) {
+const loadSchemas = async topic => (await loadModule('encode')).topicSchemas(topic, state.page.closing.signal);
+
+// `fields` are those for the key, the value and the headers. `isMeant(part, id, schemas)` is as for checkFitting.
+// @return the message for the user
+async function produce(topic, wanted, fields, isMeant) {
   const [key, value, headers] = fields.map(one => one.data());
   const body = new Blob([key ?? '', value ?? '', ...headers.flat().flatMap(withLength)]);
   if (body.size > RECORD_MAX) throw new Error('The console sends records of at most 16 MiB. Use streamit produce.');
+
+  // The topic may have got a schema since the dialog was opened. The form then offers it.
+  const [{checkFitting}, schemas] = await Promise.all([loadModule('fitting'), loadSchemas(topic)]);
+  for (const one of fields.slice(0, 2)) one.offer(schemas[one.name]?.encoders);
+  await checkFitting(topic, {key, value}, schemas, (part, id) => isMeant(part, id, schemas), state.page.closing.signal);
 
   const {partition, offset} = await act('produce', {name: topic, partition: wanted, key_len: key?.length, value_len: value?.length}, body);
   return [`Sent to ${topic}: `, link(`partition ${partition}, offset ${offset}`, {topic, partition, offset, open: 1})];
@@ -237,7 +253,7 @@ async function produce(topic, wanted, fields) {
 let draft = {};
 
 export const send = ({topic}) => dialog(`Send a record to ${topic}`, 'Send', async () => {
-  const {topicSchemas} = await loadModule('encode'), schemas = await topicSchemas(topic, state.page.closing.signal);
+  const [{id}, schemas] = await Promise.all([ask('topic', {name: topic}), loadSchemas(topic)]);
   const [key, value] = ['key', 'value'].map(partField), headers = headersField();
   const partition = numberField('Partition', 'partition', {placeholder: 'automatic'});
 
@@ -258,7 +274,12 @@ export const send = ({topic}) => dialog(`Send a record to ${topic}`, 'Send', asy
 
   return {
     content: [...about.map(note), key.label, value.label, headers.label, row(partition, key.format, value.format)],
-    submit: async () => ({message: await produce(topic, partition.value, [key, value, headers])})};
+    async submit() {
+      // A user who has seen the topic's schema may choose another format.
+      const hasSeen = (part, _, current) => current[part].about === schemas[part]?.about;
+      await checkSameTopic(topic, id);
+      return {message: await produce(topic, partition.value, [key, value, headers], hasSeen)};
+    }};
 });
 
 // Put a key or value into its field, as JSON if it has a schema. A user gets only the schemas of a topic's own subjects,
@@ -318,7 +339,7 @@ export const sendAgain = ({parts, ...place}) => dialog('Correct and send again',
 
   // A bad record often lacks the schema that the consumers of its topic expect.
   topic.onchange = async () => {
-    const name = topic.value.trim(), schemas = await (await loadModule('encode')).topicSchemas(name, closed);
+    const name = topic.value.trim(), schemas = await loadSchemas(name);
     for (const one of [key, value]) one.offer(schemas[one.name]?.encoders);
 
     const label = schemas.value?.encoders[0]?.label, isLacking = label && record.value && record.value[0] !== 0;
@@ -330,10 +351,10 @@ export const sendAgain = ({parts, ...place}) => dialog('Correct and send again',
     content: [note(`${about} What you do not change is sent byte for byte.`), ...problems.filter(Boolean).map(text => element('p', 'notice', text)),
       row(topic, partition), key.label, value.label, row(key.format, value.format), having(hint, {className: 'notice'}), headers.label],
     async submit() {
-      // The node might create a topic whose name is mistyped.
-      const name = topic.value.trim();
-      await ask('topic', {name});
-      return {message: await produce(name, partition.value, [key, value, headers]), keepsPage: true};
+      // A record may go back to its own topic with the schema that it had there, or without one.
+      const name = topic.value.trim(), {idOf} = await loadModule('fitting');
+      const isAsBefore = (part, id) => name === target.topic && (!id || id === idOf(record[part]));
+      return {message: await produce(name, partition.value, [key, value, headers], isAsBefore), keepsPage: true};
     }};
 });
 
@@ -343,6 +364,9 @@ export const sendAgain = ({parts, ...place}) => dialog('Correct and send again',
 async function checkSameTopic(name, id) {
   if ((await ask('topic', {name})).id !== id) throw new Error(`The topic ${name} was deleted and created again. It was not changed. Open this dialog again.`);
 }
+
+// Offsets also count markers of transactions, and records that compaction has removed.
+const atMost = n => `${n ? 'up to ' : ''}${plural(n, 'record')}`;
 
 // Delete the records below each partition's `end`, until `view` is closed or a request fails.
 async function purge(args, partitions, view) {
@@ -360,15 +384,23 @@ async function purge(args, partitions, view) {
 }
 
 export const purgeTopic = ({topic}) => dialog(`Purge ${topic}`, 'Delete the records', async view => {
-  const {id, partitions} = await loadTopic(topic), confirm = confirmation(topic), preview = element('div');
+  const {id, partitions: whole, settings} = await loadTopic(topic), confirm = confirmation(topic), preview = element('div');
+  if (Object.fromEntries(settings)['cleanup.policy'] === 'compact') {
+    throw new Error('This topic is compacted, so it cannot be purged. Delete a key with a null value, or set cleanup.policy to compact,delete.');
+  }
+
+  // No deletion passes an open transaction.
+  const partitions = whole.map(p => ({...p, end: p.stable, held: p.end - p.stable}));
   const partition = numberField('Partition', 'partition', {max: partitions.length - 1, placeholder: 'all'});
   const chosen = () => partitions.filter(p => partition.value === '' || p.id === Number(partition.value));
-  const records = () => plural(sum(chosen(), p => p.end - p.start), 'record');
+  const records = () => atMost(sum(chosen(), p => p.end - p.start)), held = () => sum(chosen(), p => p.held);
+  const heldText = () => held() ? ` An open transaction keeps ${atMost(held())}.` : '';
   const cells = p => p.error ? [p.id, {text: p.error, cls: 'bad'}, ''] : [p.id, count(p.end - p.start), p.end];
 
   partition.oninput = () => preview.replaceChildren(
     element('p', '', `This deletes ${records()} permanently. The topic, its settings and records that arrive from now on stay.`),
-    previewTable(['Partition', 'Records to delete:n', 'New first offset:n'], chosen().map(cells)));
+    held() ? element('p', 'notice', heldText()) : '',
+    previewTable(['Partition', 'Offsets to delete:n', 'New first offset:n'], chosen().map(cells)));
   partition.oninput();
 
   return {
@@ -376,24 +408,37 @@ export const purgeTopic = ({topic}) => dialog(`Purge ${topic}`, 'Delete the reco
     async submit() {
       await checkSameTopic(topic, id);
 
-      const message = `Deleted ${records()} of ${topic}.`, unknown = chosen().filter(p => p.error);
+      const message = `Deleted ${records()} of ${topic}.${heldText()}`, unknown = chosen().filter(p => p.error);
       await purge({name: topic, confirm: confirm.confirmed()}, chosen().filter(p => p.end > p.start), view).finally(partition.oninput);
       if (unknown.length) throw new Error(`${message} ${plural(unknown.length, 'partition')} could not be purged: ${unknown[0].error}`);
       return {message};
     }};
 }, true);
 
+// The sentence about the deletion of `what`, whose partitions have `records`, apart from `unknown` partitions.
+const deletionText = (what, records, unknown) =>
+  `This deletes ${what} with ${atMost(records)} permanently.${unknown ? ` Not counted: ${plural(unknown, 'partition')} that cannot be read.` : ''}`;
+
 export const deleteTopic = ({topic}) => dialog(`Delete the topic ${topic}`, 'Delete the topic', async () => {
-  const [{id, partitions}, {groups, warning}] = await Promise.all([loadTopic(topic), loadGroups({topic}).catch(() => ({groups: []}))]);
-  const records = `${partitions.some(p => p.error) ? 'at least ' : ''}${plural(sum(partitions, p => p.end - p.start), 'record')}`;
-  const confirm = confirmation(topic);
+  const confirm = confirmation(topic), readers = element('div', 'preview'), seen = new Set();
+
+  // @return whether a group has members that the user has not seen with any
+  async function showReaders() {
+    const {groups, warning} = await loadGroups({topic}).catch(error => ({groups: [], warning: `${capital(error.message)}.`})), before = seen.size;
+    readers.replaceChildren(groups.length ? previewTable(['Groups that read it', 'Members:n'], groups.map(group => [group.name, group.members])) : '',
+      warning ? element('p', 'notice', `Other groups may read it. ${warning}`) : '');
+    for (const group of groups) if (group.members) seen.add(group.name);
+    return seen.size > before;
+  }
+
+  const [{id, partitions}] = await Promise.all([loadTopic(topic), showReaders()]);
+  const text = deletionText(plural(partitions.length, 'partition'), sum(partitions, p => p.end - p.start), partitions.filter(p => p.error).length);
 
   return {
-    content: [element('p', '', `This deletes ${plural(partitions.length, 'partition')} with ${records} permanently.`),
-      groups.length ? previewTable(['Groups that read it', 'Members:n'], groups.map(group => [group.name, group.members])) : '',
-      warning ? element('p', 'notice', `Other groups may read it. ${warning}`) : '', confirm.label],
+    content: [element('p', '', text), readers, confirm.label],
     async submit() {
       await checkSameTopic(topic, id);
+      if (await showReaders()) throw new Error(NEW_READERS);
       await act('topic_delete', {name: topic, confirm: confirm.confirmed()});
       return {message: `Deleted the topic ${topic}.`, next: {topics: 1}};
     }};
@@ -424,27 +469,30 @@ function offsetsOf({partitions}) {
   return (topic, partition) => offsets.get(`${topic} ${partition}`);
 }
 
-// `moves` are {topic, partition, old, offset}. Those of a shift also have the range of their log, and may lack `offset`.
+// `moves` are those of loadRanges, with the new `offset` if there is one.
 function movesTable(moves) {
-  return previewTable(['Topic', 'Partition:n', 'Now:n', 'New:n', 'Effect'], moves.map(({topic, partition, old, offset, start = 0, end = old, remark = ''}) => {
+  return previewTable(['Topic', 'Partition:n', 'Now:n', 'New:n', 'Effect'], moves.map(({topic, partition, old, offset, start, end, remark = ''}) => {
     let effect = {text: ''};
     if (offset == null || offset === old) effect = {text: 'none', cls: 'dim'};
     else if (offset < old) effect = {text: `reads ${count(Math.min(old, end) - offset)} again`};
     else if (old >= 0) effect = {text: `skips ${count(offset - Math.max(old, start))}`, cls: 'warn'};
-    return [topic, partition, old == null ? '' : committed(old), offset ?? '', {...effect, text: effect.text + remark}];
+    return [topic, partition, committed(old), offset ?? '', {...effect, text: effect.text + remark}];
   }));
 }
 
-// A shift or a skip is a reset of each partition to an offset of its own; see programs/cli/group_shift.c.
-// @return {topic, partition, old, start, end} for each selected partition
-async function loadRanges(topics, {name, partition}) {
-  const [group, starts, ends] = await Promise.all([ask('group', {name}), ...['beginning', 'end'].map(to => reset(topics, {name, partition, to, preview: 1}))]);
-  if ([group, starts].some(one => one.count > one.partitions.length)) throw new Error(`For more than ${count(ROWS_MAX)} partitions, use streamit group reset.`);
+// It fails if the group is gone. A shift ends before an open transaction, as in programs/cli/group_shift.c.
+// @return {topic, partition, old, start, end, isRead: the group has members} for each selected partition
+async function loadRanges(topics, {name, partition, to}) {
+  const bounds = [{to: 'beginning'}, to === 'shift' ? {to: 'end'} : {to: 'offset', at: Number.MAX_SAFE_INTEGER}];
+  const [group, starts, ends] = await Promise.all([ask('group', {name}), ...bounds.map(bound => reset(topics, {name, partition, ...bound, preview: 1}))]);
 
-  const oldOf = offsetsOf(group), endOf = offsetsOf(ends);
-  const ranges = starts.partitions.map(([topic, id, start]) => ({topic, partition: id, start, old: oldOf(topic, id) ?? -1, end: endOf(topic, id)}));
-  if (ranges.every(({old}) => old < 0)) throw new Error('The group has no committed offset there. Reset it to an offset instead.');
-  return ranges;
+  const isCut = ({count: all, partitions}) => all > partitions.length;
+  if (isCut(starts) || (isCut(group) && topics.includes(group.partitions.at(-1)[0]))) {
+    throw new Error(`The console shows only the first ${count(ROWS_MAX)} partitions of a group. Choose an earlier topic, or use streamit group reset.`);
+  }
+
+  const oldOf = offsetsOf(group), endOf = offsetsOf(ends), isRead = group.members.length > 0;
+  return starts.partitions.map(([topic, id, start]) => ({topic, partition: id, start, old: oldOf(topic, id) ?? -1, end: endOf(topic, id), isRead}));
 }
 
 function shifted(range, by) {
@@ -471,37 +519,44 @@ async function excerpt(title, data, decoder) {
   return element('div', '', element('h3', '', title), element('pre', '', text.length > PREVIEW_BYTES ? `${text.slice(0, PREVIEW_BYTES)} …` : text));
 }
 
-// Move the offsets as the preview has shown. Moves that an earlier attempt has made are not repeated.
-async function applyMoves(moves, topics, args) {
+const isRelative = ({to}) => to === 'shift' || to === 'skip';
+
+// Set each partition to the offset that the preview has shown, unless the group or the log has moved since.
+async function applyMoves(changes, topics, args) {
   const now = new Map((await loadRanges(topics, args)).map(range => [`${range.topic} ${range.partition}`, range]));
-  const changes = moves.filter(({old, offset}) => offset != null && offset !== old);
 
   for (const {topic, partition, old, offset, wasSent} of changes) {
-    const range = now.get(`${topic} ${partition}`), isInPlace = range?.old === old || (wasSent && range?.old === offset);
+    // A plugin's group is reset while it reads, so its offsets never rest.
+    const range = now.get(`${topic} ${partition}`), mayMove = range?.isRead && !isRelative(args);
+    const isInPlace = mayMove || range?.old === old || (wasSent && range?.old === offset);
     if (!isInPlace || offset < range.start || offset > range.end) {
       throw having(new Error(`The offsets of ${topic}-${partition} have changed since the preview, so it was not applied. Preview again.`), {isStale: true});
     }
   }
 
-  for (const [done, move] of changes.entries()) {
+  let done = 0, failure;
+  await forEach(changes, async move => {
     move.wasSent = true;
-    await reset([move.topic], {name: args.name, partition: move.partition, to: 'offset', at: move.offset}).catch(error => {
-      throw done ? new Error(`Only ${done} of ${changes.length} offsets were moved. Submit again to move the rest. ${capital(error.message)}`) : error;
-    });
-  }
-  return changes.length;
+    await reset([move.topic], {name: args.name, partition: move.partition, to: 'offset', at: move.offset}).then(() => done++, error => { failure ??= error; });
+  }, () => !failure);
+
+  if (failure) throw done ? new Error(`Only ${done} of ${changes.length} offsets were moved. Submit again to move the rest. ${capital(failure.message)}`) : failure;
+  return done;
 }
 
 // @return {content: the preview, apply(): makes the change, and returns the number of offsets}
 async function planReset(topics, args, by, view) {
-  if (args.to !== 'shift' && args.to !== 'skip') {
-    const [before, after] = await Promise.all([ask('group', {name: args.name}), reset(topics, {...args, preview: 1})]), oldOf = offsetsOf(before);
-    const moves = after.partitions.map(([topic, partition, offset]) => ({topic, partition, offset, old: oldOf(topic, partition)}));
-    return {content: [movesTable(moves), shortened(after), args.to === 'end' ? note('Records that arrive before the reset are skipped too.') : ''],
-      apply: async () => (await reset(topics, args)).count};
+  const ranges = await loadRanges(topics, args);
+
+  // A reset to the same offset is not idle: a queue group then delivers its finished records again.
+  const isChange = ({old, offset}) => offset != null && !(isRelative(args) && offset === old);
+  const plan = (moves, ...more) => ({content: [movesTable(moves), ...more], apply: () => applyMoves(moves.filter(isChange), topics, args)});
+  if (!isRelative(args)) {
+    const offsetOf = offsetsOf(await reset(topics, {...args, preview: 1}));
+    return plan(ranges.map(range => ({...range, offset: offsetOf(range.topic, range.partition)})));
   }
 
-  const ranges = await loadRanges(topics, args), plan = (moves, ...more) => ({content: [movesTable(moves), ...more], apply: () => applyMoves(moves, topics, args)});
+  if (ranges.every(({old}) => old < 0)) throw new Error('The group has no committed offset there. Reset it to an offset instead.');
   if (args.to === 'shift') return plan(ranges.map(range => shifted(range, by)), note('Offsets also count compacted records and the markers of transactions.'));
 
   // The next records of the other partitions are probably good ones.
@@ -517,8 +572,7 @@ export const resetGroup = ({group}) => dialog(`Reset the offsets of ${group}`, '
   const answer = await ask('group', {name: group}), topics = [...new Set(answer.partitions.map(([topic]) => topic))];
   if (!topics.length) throw new Error('The group has no offsets.');
 
-  const all = answer.count > answer.partitions.length ? `the first ${topics.length} topics` : 'all topics';
-  const topic = choice('Topic', 'topic', [...topics.length > 1 ? [['', all]] : [], ...topics.map(name => [name, name])]);
+  const topic = choice('Topic', 'topic', [...topics.length > 1 ? [['', 'all topics']] : [], ...topics.map(name => [name, name])]);
   const partition = numberField('Partition', 'partition', {placeholder: 'all'});
   const to = choice('New position', 'to', [['beginning', 'the beginning'], ['end', 'the end'], ['time', 'a time'], ['offset', 'an offset'],
     ['shift', 'shift by …'], ['skip', 'skip the next record']]);

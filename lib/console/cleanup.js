@@ -3,7 +3,7 @@
 // The pattern only makes the preview. Each name in it is then deleted with a request of its own. So nothing that
 // appears later is deleted, and the rights and the audit log apply as for a single deletion.
 
-import {act, checkSameTopic, confirmation, dialog, field, forEach, note} from './actions.js';
+import {act, checkSameTopic, confirmation, deletionText, dialog, field, forEach, NEW_READERS, note} from './actions.js';
 
 const NAMED_MAX = 5, FORBIDDEN = 'you may not delete them';
 
@@ -20,10 +20,26 @@ function fullTable(columns, rows) {
 }
 
 // `find(pattern)` returns {items: {name, cells, skipReason: why it is not deleted}, more: the number of further matches,
-// warning}. `remove(item)` deletes one.
-const cleanUp = ({noun, columns, loss, find, remove}) => dialog(`Delete ${noun}s by a pattern`, 'Preview', async view => {
+// warning}. `remove(item)` deletes one. `findReaders(items)` is optional, and returns what the function of this name does.
+const cleanUp = ({noun, columns, loss, find, remove, findReaders = () => ({})}) => dialog(`Delete ${noun}s by a pattern`, 'Preview', async view => {
   const pattern = field('Pattern', 'pattern', {required: true, placeholder: 'test-*'}), preview = having(element('div', 'preview'), {ariaLive: 'polite'});
   let listed, confirm; // what the user sees, or null before the preview
+
+  const readers = having(element('div', 'preview'), {id: 'readers'}), seen = new Set();
+
+  // @return whether there are readers that the user has not seen
+  async function showReaders(items) {
+    const {pairs = [], warning} = await findReaders(items), before = seen.size;
+    const list = having(element('p', 'notice long'), {tabIndex: 0});
+    for (const [topic, group] of pairs) {
+      seen.add(`${topic} ${group.name}`);
+      list.append(element('div', '', `${topic} is being read by the group ${group.name}, with ${plural(group.members, 'member')}.`));
+    }
+
+    readers.replaceChildren(pairs.length ? list : '', warning ? element('p', 'notice', `Other groups may read them. ${warning}`) : '');
+    readers.hidden = !pairs.length && !warning;
+    return seen.size > before;
+  }
 
   function show(items, ...content) {
     listed = items;
@@ -41,22 +57,27 @@ const cleanUp = ({noun, columns, loss, find, remove}) => dialog(`Delete ${noun}s
     if (!pattern.value.trim()) throw new Error('Enter a pattern, such as test-*.');
 
     const asked = pattern.value, {items, more, warning} = await find(asked.trim());
+    const selected = items.filter(item => !item.skipReason).sort((x, y) => collator.compare(x.name, y.name));
+    seen.clear();
+    await showReaders(selected);
     if (asked !== pattern.value) return;
 
-    const selected = items.filter(item => !item.skipReason).sort((x, y) => collator.compare(x.name, y.name));
     const remarks = [warning, more > 0 && `${count(more)} more do not fit into one preview. Repeat this for them.`,
       ...[...new Set(items.map(item => item.skipReason))].filter(Boolean)
         .map(reason => `Left out, because ${reason}: ${firstNames(items.filter(item => item.skipReason === reason).map(item => item.name))}.`)]
       .filter(Boolean).map(text => element('p', 'notice', text));
 
     if (!selected.length) show(null, element('p', '', `No ${noun} that can be deleted matches this pattern.`), ...remarks);
-    else show(selected, element('p', '', loss(selected)), ...remarks, fullTable(columns, selected.map(item => [item.name, ...item.cells])));
+    else show(selected, element('p', '', loss(selected)), readers, ...remarks, fullTable(columns, selected.map(item => [item.name, ...item.cells])));
   }
 
   // One failure does not stop the others. Closing the dialog does.
   async function removeListed() {
     const all = listed, failed = [];
     let done = 0;
+
+    if (await showReaders(all)) throw new Error(NEW_READERS);
+    if (all !== listed) return null;
 
     pattern.readOnly = true;
     const waiting = await forEach(all, async item => {
@@ -68,23 +89,34 @@ const cleanUp = ({noun, columns, loss, find, remove}) => dialog(`Delete ${noun}s
 
     // The failures become the preview, so that they can be tried again.
     failed.sort((x, y) => collator.compare(x.name, y.name));
-    show(failed, fullTable(['Not deleted:grow', 'Reason'], failed.map(item => [item.name, item.error])));
+    show(failed, readers, fullTable(['Not deleted:grow', 'Reason'], failed.map(item => [item.name, item.error])));
     throw new Error(`Deleted ${count(done)} of ${plural(all.length, noun)}. Not deleted: ${firstNames([...failed, ...waiting].map(item => item.name))}.`);
   }
 
   return {content: [pattern.label, preview], submit: () => listed ? removeListed() : showMatches()};
 });
 
+// The groups with members that read some of `topics`. @return {pairs: [topic name, group], warning}
+async function findReaders(topics) {
+  const names = new Set(topics.map(topic => topic.name)), pairs = [];
+  let {found, groups, warning} = await loadGroups().catch(error => ({groups: [], warning: `${capital(error.message)}.`}));
+  if (found > groups.length) warning ||= 'There are too many to check.';
+
+  await forEach(groups.filter(group => group.members), async group => {
+    const {count: total, partitions = []} = await ask('group', {name: group.name}).catch(error => error.status === 404 ? {count: 0} : {});
+    if (total !== partitions.length) warning ||= `The topics of ${group.name} are not all known.`;
+    for (const topic of new Set(partitions.map(row => row[0]))) if (names.has(topic)) pairs.push([topic, group]);
+  });
+  return {warning, pairs: pairs.sort(([x], [y]) => collator.compare(x, y))};
+}
+
 // The names that a pattern skips are those of the CLI: see "Patterns" in docs/guides/command-line.md.
 
 export const deleteTopics = () => cleanUp({
   noun: 'topic',
   columns: ['Topic', 'Partitions:n', 'Records:n', 'Size:n wide'],
-
-  loss(items) {
-    const records = plural(sum(items, item => item.records), 'record');
-    return `This deletes ${plural(items.length, 'topic')} with ${items.some(item => item.known < item.partitions) ? 'at least ' : ''}${records} permanently.`;
-  },
+  findReaders,
+  loss: items => deletionText(plural(items.length, 'topic'), sum(items, item => item.records), sum(items, item => item.partitions - item.known)),
 
   async find(match) {
     const answers = await askLeaders({match, internal: 0, sizes: 1}), [{ids, found, topics}] = answers;

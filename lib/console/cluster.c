@@ -347,11 +347,12 @@ static void on_topic(void *arg, const struct sti_topic_info *info)
     for (int64_t i = topic->from; i < info->partition_count && i < topic->from + CONSOLE_ROWS_MAX;
          i++) {
         const struct sti_partition_info *p = info->partitions[i];
-        json_t *row = json_pack("{s:i,s:i,s:o,s:o,s:I,s:I,s:I,s:s}", "id", p->partition, "leader",
-                                p->leader, "replicas", ids(p->replicas, p->replica_count), "isr",
-                                ids(p->isr, p->isr_count), "start", (json_int_t)p->log_start, "end",
-                                (json_int_t)p->high_watermark, "bytes", (json_int_t)p->bytes,
-                                "status", sti_status_name(p->status));
+        json_t *row =
+            json_pack("{s:i,s:i,s:o,s:o,s:I,s:I,s:I,s:I,s:s}", "id", p->partition, "leader",
+                      p->leader, "replicas", ids(p->replicas, p->replica_count), "isr",
+                      ids(p->isr, p->isr_count), "start", (json_int_t)p->log_start, "end",
+                      (json_int_t)p->high_watermark, "stable", (json_int_t)p->last_stable, "bytes",
+                      (json_int_t)p->bytes, "status", sti_status_name(p->status));
 
         if (p->remote_end >= 0) {
             (void)json_object_set_new(row, "tiers",

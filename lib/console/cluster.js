@@ -51,6 +51,9 @@ async function pollCluster() {
   state.sick = leaderless + behindSome ? (await ask('topics', {limit: 20, internal: 0}).catch(() => ({topics: []}))).topics : [];
 }
 
+// Only a controller notes that a node has failed. Without one, more may be offline than the cluster state says.
+const isOutdated = () => state.cluster?.controller < 0;
+
 // The fullest disk: [free, total].
 function disk(metrics) {
   return Object.keys(metrics).filter(name => name.startsWith('streamit_disk_total_bytes'))
@@ -134,7 +137,7 @@ function problemsOf(failure) {
   };
 
   // Problems of the same severity keep this order.
-  if (cluster.controller < 0) list.push([CRITICAL, 'The cluster has no controller. Leaders cannot change until a majority of the voters is up.']);
+  if (isOutdated()) list.push([CRITICAL, 'The cluster has no controller. Leaders cannot change until a majority of the voters is up. Any topic may be affected.']);
   ofTopics(CRITICAL, cluster.leaderless, 'no leader, so records can be neither written nor read', 3);
   ofTopics(CRITICAL, cluster.below_min_insync, 'too few replicas in sync for acks=quorum', 4, '. Look at ');
   ofNodes(CRITICAL, 'fenced');
@@ -265,8 +268,8 @@ async function loadTopic(name, signal) {
     [id, id < 0 ? {message: 'no leader'} : id === topic.node ? topic : await load(id).catch(error => error)])));
   return {...topic, partitions: topic.partitions.map(own => {
     const answer = answers.get(own.leader), p = answer.partitions?.[own.id];
-    return p?.start >= 0 && p.end >= 0 ? {...own, start: p.start, end: p.end, bytes: p.bytes, tiers: p.tiers}
-      : {...own, start: 0, end: 0, bytes: 0, error: answer.message ?? 'the leader is not ready'};
+    return p?.start >= 0 && p.end >= 0 ? {...own, start: p.start, end: p.end, stable: p.stable >= p.start ? p.stable : p.end, bytes: p.bytes, tiers: p.tiers}
+      : {...own, start: 0, end: 0, stable: 0, bytes: 0, error: answer.message ?? 'the leader is not ready'};
   })};
 }
 
@@ -276,7 +279,7 @@ async function askLeaders(args) {
   if (!first.other_leaders) return askAll('topics', args); // a load balancer has chosen an older node
 
   const others = await Promise.all(Object.keys(first.other_leaders).map(node => ask('topics', {...args, node}).catch(() => null)));
-  return [first, ...others.filter(Boolean)];
+  return [having(first, {lacksLeader: others.includes(null)}), ...others.filter(Boolean)];
 }
 
 // Add up the answers of the nodes to the query `topics`. `known` counts the partitions that are in the totals.
@@ -290,6 +293,9 @@ function topicsOf(answers) {
     ['known', 'records', 'size', 'ends'].forEach((field, i) => { topic[field] += own[i] ?? 0; });
     topic.cleanup ??= own[4];
   }
+
+  // Without a controller, a dead node stays the leader of its partitions.
+  for (const topic of answers[0].lacksLeader ? topics.values() : []) topic.silent = Math.max(0, topic.partitions - topic.leaderless - topic.known);
   return topics;
 }
 
@@ -301,7 +307,7 @@ function topicLoader(askNodes = askLeaders) {
   return async (slow, args) => {
     // The size of each topic costs a request. So a long list rests, unless the cluster or the search has changed.
     const {partitions, leaderless, under_replicated: lagging} = state.cluster ?? {};
-    const key = `${query(args)} ${partitions} ${!leaderless} ${!lagging}`;
+    const key = `${query(args)} ${partitions} ${!leaderless} ${!lagging} ${isOutdated()}`;
     const isDue = (slow || loads < 2) && performance.now() >= restsUntil;
     if (key === lastKey && !isDue) return null;
 
@@ -368,10 +374,10 @@ function warningOf(answers) {
 }
 
 // A user who may not list the nodes finds the coordinators one by one: each names the next.
-async function askCoordinators(args) {
-  const first = await ask('groups', args), answers = new Map();
+async function askCoordinators(args, what = 'groups') {
+  const first = await ask(what, args), answers = new Map();
   for (let node = first.next_node; node >= 0 && !answers.has(node); node = answers.get(node).next_node) {
-    const answer = await ask('groups', {...args, node}).catch(error => { first.incomplete ??= `node ${node}: ${error.message}`; });
+    const answer = await ask(what, {...args, node}).catch(error => { first.incomplete ??= `node ${node}: ${error.message}`; });
     if (!answer) return [first, ...answers.values()];
     answers.set(node, answer);
   }
@@ -380,7 +386,7 @@ async function askCoordinators(args) {
 
 // The transactions of all nodes, oldest first: {found, warning, rows}. transactions.c describes a row.
 async function loadTransactions() {
-  const answers = await askAll('transactions', {});
+  const answers = state.denied ? await askCoordinators({}, 'transactions') : await askAll('transactions', {});
   return {found: sum(answers, answer => answer.found), warning: warningOf(answers), rows: answers.flatMap(answer => answer.rows).sort((x, y) => y[0] - x[0])};
 }
 

@@ -7,19 +7,20 @@ import {loadRecord} from './record.js';
 const COLUMNS_MAX = 8, CELL_MAX = 256 /* characters */;
 const RECORD_MAX = 1 << 20; // bytes; a larger record keeps the preview of its value
 
-function cellText(record, {subject, path}) {
-  if (subject === 'header') return record.headers.filter(([name]) => name === path).map(([, value]) => value ?? 'null').join(', ');
+// @return the texts of all occurrences of a field
+function valuesOf(record, {subject, path}) {
+  if (subject === 'header') return record.headers.filter(([name]) => name === path).map(([, value]) => value ?? 'null');
 
   const part = record[subject], found = [];
-  if (!path) return unescaped(part.text ?? 'null');
+  if (!path) return [unescaped(part.text ?? 'null')];
 
   someField(part.json ??= parseJson(part.text), path.split('.'), field => found.push(typeof field === 'string' ? field : compact(field)) > CELL_MAX);
-  return found.join(', ');
+  return found;
 }
 
-// `list` has the lines of recordLine, and `title` is the heading of their values.
+// `list` has the lines of recordLine, and `title` is the heading of their values. `warn(text)` shows a problem, or with '' none.
 export class Columns {
-  constructor(args, decode, list, title) { having(this, {args, decode, list, title, fields: [], queue: Promise.resolve()}); }
+  constructor(args, decode, list, title, warn) { having(this, {args, decode, list, title, warn, fields: [], queue: Promise.resolve()}); }
 
   // Only a record that its preview does not hold is loaded.
   async texts(line, fields) {
@@ -30,13 +31,18 @@ export class Columns {
     const isWhole = fields.every(({subject}) => subject !== 'header') && starts.every((data, i) => data?.length === previews[i]?.[0]);
     const parts = isWhole ? starts : await loadRecord({topic, partition, offset}, () => line.isConnected);
     const record = await shownRecord(parts, this.decode, keys === 'int');
-    return fields.map(field => cellText(record, field).slice(0, CELL_MAX));
+    return fields.map(field => {
+      const values = valuesOf(record, field);
+      field.isFound ||= values.length > 0;
+      return values.join(', ').slice(0, CELL_MAX);
+    });
   }
 
   // It throws if the text is invalid.
   choose(text) {
-    if (text === this.text) return;
+    if (text === this.text) return this.draw();
 
+    this.text = null; // the caller's error stays until the text is valid
     const fields = parseFields(text);
     if (fields.length > COLUMNS_MAX) throw new Error(`There can be at most ${COLUMNS_MAX} columns.`);
 
@@ -52,6 +58,11 @@ export class Columns {
       const fields = line.fields = this.fields;
       this.queue = this.queue.then(() => this.drawLine(line, fields));
     }
+
+    this.queue = this.queue.then(() => {
+      const missing = this.fields.filter(field => field.isFound === false).map(field => field.name);
+      if (this.text != null) this.warn(missing.length ? `No record that is shown has ${missing.join(', ')}.` : '');
+    });
   }
 
   async drawLine(line, fields) {

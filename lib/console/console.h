@@ -23,7 +23,8 @@
  *     plugins                             the node's instances, with their advertised addresses
  *     records  topic, partition, from,    one step of a search, see records.c
  *              time, to, key, keys,
- *              text, limit, last, keyless
+ *              text, limit, last, since,
+ *              until, keyless
  *     record   topic, partition, offset,  a piece of the key, value and headers of one record
  *              pos
  *     schema   topic, id                  a schema from the registry, see schemas.c

@@ -213,7 +213,8 @@ function finder(label, changed) {
   const apply = () => {
     clearTimeout(typing);
     if (!box.isConnected || box.value.trim() === (addressArgs().find ?? '')) return;
-    remember({find: box.value.trim(), page: ''});
+    const pages = Object.keys(addressArgs()).filter(name => name.endsWith('page'));
+    remember({find: box.value.trim(), ...Object.fromEntries(pages.map(name => [name, '']))});
     changed();
   };
 

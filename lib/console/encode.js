@@ -4,6 +4,7 @@
 // writes, a missing field that has a default, and a union without the name of its branch. Nothing is dropped or cut silently.
 
 import {avroSchema, checkDepth, Decoder, FORMAT_NAMES, isChoice, SCALE_MAX, TIME_TYPE} from './decode.js';
+import {idOf} from './fitting.js';
 import {askSubjects} from './schemas.js';
 
 const STEPS_MAX = 1 << 20, BYTES_MAX = 8 << 20; // Defaults can multiply without any input.
@@ -285,7 +286,7 @@ export async function encodersOf(part, {id, indexes}, decoder) {
   const {type, schemas, protobuf} = await decoder.schema(id), label = `${FORMAT_NAMES[type]}, schema ${id}`;
   if (type === 'AVRO') return [{label, ...avroEncoder(part, id, schemas)}];
 
-  // The text is stored, so that numbers keep their digits. It is not validated against the schema.
+  // The text is stored, so that numbers keep their digits. fitting.js validates it.
   const compact = (_, text) => new TextEncoder().encode(text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|[^\s"]+/g).join(''));
   if (!protobuf) return [{label, encode: text => encodeText(part, id, text, compact)}];
   if (!protobuf.root?.nested.length) throw new Error(`the registry sends no descriptor of a message for schema ${id}`);
@@ -314,14 +315,16 @@ async function schemaOfRecords(records, column, decoder) {
   return null;
 }
 
-// @return {key, value}. Each is null without a schema, or else {about: a sentence, encoders: as encodersOf}
+// @return {key, value}. Each is null without a schema, or else {about: a sentence, encoders: as encodersOf}.
+// With encoders it also has `latest`, the result of askSubjects, and isRecent(id): whether a recent record has that schema.
 export async function topicSchemas(topic, closed) {
   const decoder = new Decoder(topic, closed);
   let recent;
 
   async function find(part, column) {
     const subject = `${topic}-${part}`, latest = await askSubjects({topic, subject}, closed);
-    const sample = async () => schemaOfRecords(await (recent ??= recentRecords(topic, closed)), column, decoder);
+    const records = () => recent ??= recentRecords(topic, closed), sample = async () => schemaOfRecords(await records(), column, decoder);
+    const isRecent = async id => id > 0 && (await records()).some(record => record[column] && idOf(previewBytes(record[column])) === id);
     const found = latest.reason ? await sample() : {id: latest.id, source: `version ${latest.version} of ${subject}`};
     if (!found) return null;
     if (found.problem) throw new Error(found.problem);
@@ -329,7 +332,8 @@ export async function topicSchemas(topic, closed) {
     // Only records say which message of a Protobuf schema the topic has.
     const {type} = await decoder.schema(found.id), newest = type === 'PROTOBUF' && await sample().catch(() => null);
     const encoders = await encodersOf(part, newest?.id === found.id ? newest : found, decoder);
-    return {encoders, about: `Write the ${part} as JSON. It is sent as ${FORMAT_NAMES[type]} with schema ${found.id}, from ${found.source}.`};
+    const caveat = type === 'JSON' && latest.reason ? ' The console cannot validate it.' : '';
+    return {encoders, latest, isRecent, about: `Write the ${part} as JSON. It is sent as ${FORMAT_NAMES[type]} with schema ${found.id}, from ${found.source}.${caveat}`};
   }
 
   const [key, value] = await Promise.all([['key', KEY], ['value', VALUE]].map(([part, column]) =>

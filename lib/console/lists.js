@@ -7,8 +7,9 @@ const OVERVIEW_ROWS = 5;
 
 const TOPIC_COLUMNS = ['Topic:grow', 'Partitions:n wide', 'Replication:n wide', 'Cleanup:nowrap wide', 'Records:n wide', 'Size:n', 'Records/s:n wide', 'State:nowrap'];
 
-function topicState({leaderless, lagging}) {
-  if (leaderless) return {text: `${leaderless} offline`, badge: 'bad', sort: 0};
+function topicState({leaderless, lagging, silent = 0}) {
+  if (leaderless || silent) return {text: `${isOutdated() ? '≥ ' : ''}${leaderless + silent} offline`, badge: 'bad', sort: 0};
+  if (isOutdated()) return {text: 'not known', badge: 'warn', sort: 1};
   if (lagging) return {text: `${lagging} not in sync`, badge: 'warn', sort: 1};
   return {text: 'ok', badge: 'good', sort: 2};
 }
@@ -18,7 +19,7 @@ function topicRow(topic) {
   const total = (value, format) => figure(known ? value : null, n => `${known < partitions ? '≥ ' : ''}${format(n)}`);
 
   return [name, [{text: name, href: {topic: name}}, figure(partitions), figure(topic.replication), topic.cleanup ?? '',
-    total(topic.records, count), total(topic.size, bytes), figure(topic.perS, decimal), topicState(topic)]];
+    total(topic.records, n => `${n && known === partitions && topic.cleanup?.includes('compact') ? '≤ ' : ''}${count(n)}`), total(topic.size, bytes), figure(topic.perS, decimal), topicState(topic)]];
 }
 
 function topicsPage(args) {
@@ -215,10 +216,13 @@ function overview() {
 
   function showCluster({nodes: all, partitions, leaderless, under_replicated: lagging}) {
     const down = all.filter(node => node.state === 'fenced').length, draining = all.filter(node => node.state === 'draining').length;
-    if (down) tiles.nodes.show(count(all.length), `${down} down`, 'bad');
+    const silent = all.filter(node => node.state !== 'fenced' && state.nodes.get(node.id)?.error).length;
+    const failed = [down && `${down} down`, silent && `${silent} not answering`].filter(Boolean).join(', ');
+    if (failed) tiles.nodes.show(count(all.length), failed, 'bad');
     else tiles.nodes.show(count(all.length), draining ? `${draining} draining` : 'all up', draining ? 'warn' : 'good');
 
-    if (leaderless) tiles.partitions.show(count(partitions), `${count(leaderless)} offline`, 'bad');
+    if (isOutdated()) tiles.partitions.show(count(partitions), leaderless ? `at least ${count(leaderless)} offline` : 'state not known', 'bad');
+    else if (leaderless) tiles.partitions.show(count(partitions), `${count(leaderless)} offline`, 'bad');
     else tiles.partitions.show(count(partitions), lagging ? `${count(lagging)} not in sync` : 'all in sync', lagging ? 'warn' : 'good');
 
     const rank = node => ['fenced', 'draining', 'up'].indexOf(node.state);
@@ -239,7 +243,7 @@ function overview() {
   function showGroups({found, groups: all, warning}) {
     const active = all.filter(group => group.members), late = active.filter(group => group.isBehind).length;
 
-    tiles.groups.show(count(found), `${count(active.length)} active${late ? `, ${count(late)} behind` : ''}`, late && 'warn');
+    tiles.groups.show(`${warning ? '≥ ' : ''}${count(found)}`, `${count(active.length)} active${late ? `, ${count(late)} behind` : ''}`, late && 'warn');
     say(groups.note, [all.length > OVERVIEW_ROWS && 'furthest behind', warning && 'incomplete'].filter(Boolean).join(', '));
     groups.show(all.slice(0, OVERVIEW_ROWS).map(groupRow), noneOf('groups'));
     causes.show(all);

@@ -84,10 +84,10 @@ export class Matcher {
   // @return what a step keeps of a match
   keep({offset, timestamp, key, value}) { return [offset, timestamp, previewOf(key), previewOf(value)]; }
 
-  // Like ask('records'). The answer has a `problem` if a record was left out that could not be read.
+  // Like askRecords. The answer has a `problem` if a record was left out that could not be read.
   async read(args, signal) {
     const hints = hintsOf(this.filter.required, this.isInteger);
-    const answer = await ask('records', {...args, ...hints, filter: null, whole: 1, last: 0}, signal);
+    const answer = await askRecords({...args, ...hints, filter: null, whole: 1, last: 0}, signal);
     const records = [], deadline = performance.now() + STEP_MS;
 
     for (const row of answer.records) {

@@ -56,16 +56,25 @@ function subjectPage(args, closed) {
   return {title: args.subject, content: [heading('Subject', args.subject), part], refresh: part.refresh};
 }
 
+const SEARCH_ARGS = ['topic', 'filter', 'key', 'text', 'keys', 'columns', 'partition', 'start', 'offset', 'time', 'until', 'follow'];
+
+// The address of each tab keeps the search for records. Its columns change without a new page.
+function tabLink(word, isCurrent) {
+  const address = () => ({...Object.fromEntries(SEARCH_ARGS.map(name => [name, addressArgs()[name]])), tab: word === 'records' ? '' : word});
+  const out = link(capital(word), address()), update = () => { out.hash = query(address()); };
+  return having(out, {id: `tab-${word}`, ariaCurrent: isCurrent ? 'page' : null, onfocus: update, onclick: update});
+}
+
 function topicPage(args, closed) {
   const {topic, tab = 'records'} = args, name = operand('topic', topic), summary = element('p', 'dim', '\u00a0');
-  const tabs = ['records', 'partitions', 'groups', 'schemas', 'settings'].map(word =>
-    having(link(capital(word), {topic, tab: word === 'records' ? '' : word}), {id: `tab-${word}`, ariaCurrent: word === tab ? 'page' : null}));
+  const tabs = ['records', 'partitions', 'groups', 'schemas', 'settings'].map(word => tabLink(word, word === tab));
   for (const [i, right] of [[0, 'read topic'], [3, 'read topic'], [4, 'describe_configs topic']]) if (!tabs[i].ariaCurrent) needing(tabs[i], right);
   const partitions = table('partitions', ['Partition', 'Leader:nowrap', 'In sync', 'Not in sync', 'Records:n', 'First offset:n wide', 'Next offset:n wide', 'Size:n wide'], {prefix: ''});
   const settings = listing('settings', SETTING_COLUMNS, 'Find a setting', {pageRows: ROWS_MAX}), groups = listing('groups', GROUP_COLUMNS, 'Find a group');
   const tiers = table('tiers', ['Partition', 'First local offset:n', 'Uploaded up to:n', 'Size in the store:n'], {prefix: 'tiers.'});
   const store = having(section('Object store', [], tiers), {hidden: true});
-  let loading = loadTopic(topic, closed), content;
+  let loading = loadTopic(topic, closed), content, id;
+  loading.catch(() => {}); // the first refresh shows the error, but may begin after it
 
   if (tab === 'partitions') {
     content = [element('section', '', partitions), store, commands(orButton('Add partitions', `topic alter ${name} --partitions TOTAL`),
@@ -87,8 +96,11 @@ function topicPage(args, closed) {
     async refresh(slow) {
       if (!slow) return;
       const answer = await (loading ?? loadTopic(topic, closed)).finally(() => { loading = null; }), all = answer.partitions;
-      const unknown = all.filter(p => p.error).length, tiered = all.filter(p => p.tiers);
-      say(summary, `${plural(answer.count, 'partition')} · replication ${answer.replication} · ${plural(sum(all, p => p.end - p.start), 'record')} · ${
+      const unknown = all.filter(p => p.error).length, tiered = all.filter(p => p.tiers), records = sum(all, p => p.end - p.start);
+      if ((id ??= answer.id) !== answer.id) reopen();
+
+      const bound = records && retentionOf(answer.settings).includes('compacted') ? 'up to ' : '';
+      say(summary, `${plural(answer.count, 'partition')} · replication ${answer.replication} · ${bound}${plural(records, 'record')} · ${
         bytes(sum(all, p => p.bytes))}${tiered.length ? ` local, ${bytes(sum(tiered, p => p.tiers[2]))} in the object store` : ''}${
         unknown ? `, without ${plural(unknown, 'partition')} that cannot be read` : ''}${retentionOf(answer.settings)}`);
       if (tab === 'settings') {
@@ -147,17 +159,17 @@ function groupPage({group}) {
       trend.hidden = isCut || missing > 0 || rows.every(row => row[2] < 0);
       if (!trend.hidden) trend.show([...sampleLag(group, lag).slice(0, -1), [Math.round(Date.now() / 1000), lag]], [], '');
 
-      let lagText = plural(lag, 'record');
+      let lagText = rows.length ? plural(lag, 'record') : 'not known';
       if (missing) {
         lagText = `${rows.some(row => lagOf(row) != null) ? `at least ${lagText}` : 'not known'} (${plural(missing, 'partition')} without an offset or a leader)`;
       }
       say(summary, `${isQueue ? 'queue group · ' : ''}${answer.state} · ${plural(answer.members.length, 'member')} · lag ${lagText}${
-        isCut ? ` in the first ${count(rows.length)} of ${count(answer.count)} partitions` : ''}`);
+        isCut ? ` in the first ${count(rows.length)} of ${count(answer.count)} partitions` : ''}${state.denied && rows.length ? ' in the topics that you may see' : ''}`);
       partitions.show(rows.map(row => {
         const [topic, partition, offset, end, ms, member, , queue] = row;
         return [`${topic} ${partition}`, [{text: topic, href: {topic}}, partition, offset < 0 ? {text: 'nothing', cls: 'dim', sort: -1} : {text: offset, href: {topic, partition, offset}},
           figure(end < 0 ? null : end, String), figure(lagOf(row)), behind(ms / 1000), ...queue ? [figure(queue[1]), figure(queue[2])] : [member]]];
-      }), 'No partitions.');
+      }), noneOf('partitions'));
       members.show(answer.members.map(([id, client, host]) => [id, [id, {text: client, href: client && !state.denied && {clients: 1, find: client}}, host,
         ...isQueue ? [] : [rows.filter(row => row[5] === id).length]]]), 'No members.');
 
@@ -179,7 +191,7 @@ function transactionsPage() {
     async refresh() {
       const {found, rows, warning} = await loadTransactions();
       help.hidden = !rows.length;
-      const remark = `${warning}${found > ROWS_MAX ? `These are the oldest of ${count(found)}. ` : ''}${state.denied ? 'Only those of this node are listed.' : ''}`;
+      const remark = `${warning}${found > ROWS_MAX ? `These are the oldest of ${count(found)}.` : ''}`;
       list.show(rows.slice(0, ROWS_MAX).map(([ms, id, word, , timeout, n, first]) => [id, [id, word, {...figure(ms / 1000, duration), cls: ms >= 60000 ? 'warn' : ''},
         figure(timeout / 1000, duration), {text: first.map(row => row.join('-')).join(', '), more: n > first.length && `and ${count(n - first.length)} more`}]]),
       noneOf('open transactions'), remark);
@@ -277,6 +289,7 @@ async function route() {
   if (!focused.isConnected) ($(focused.id) ?? page.body.querySelector('h1'))?.focus({preventScroll: true});
   showProblems(state.failure);
   if (session.hasAuth) await pollSession().catch(() => {});
+  page.rights = rightsToSee();
   await refresh(page, true);
 
   // After Back, continue at the link that the user has followed.
@@ -284,6 +297,11 @@ async function route() {
     scrollTo(0, left.scrollY);
     [...page.body.querySelectorAll('a')].find(a => a.hash === left.hash)?.focus({preventScroll: true});
   }
+}
+
+// Load a page again because what it shows is outdated. That would close a dialog, so the caller tries again later.
+function reopen() {
+  if (!document.querySelector('dialog')) route();
 }
 
 function go(args) {
@@ -304,6 +322,7 @@ async function run() {
       // A poll must not replace the first request of a page: route() restores the focus when that one is answered.
       const {page} = state;
       if (!page) await route();
+      else if ((page.loaded || page.failed) && page.rights !== rightsToSee()) reopen();
       else if ((page.loaded || page.failed) && !page.final) await refresh(page, ++state.turn % SLOW === 0 || page.failed);
     }
     await new Promise(resolve => {

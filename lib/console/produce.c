@@ -223,6 +223,24 @@ static int client_open(struct produce *work, struct sti_err *err)
     return work->gateway->open(binding.self, &login, &callbacks, work, &work->client, err);
 }
 
+static void on_topic(void *arg, const struct sti_topic_info *topic)
+{
+    (void)arg;
+    (void)topic;
+}
+
+/* The gateway would create a missing topic. It also reports and audits the lack of a right. */
+static int topic_check(struct console_query *q)
+{
+    const char *name = console_arg(q, "name");
+    if (!console_may(q, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, name)) {
+        return STI_OK;
+    }
+
+    return console_broker(q)->describe_topic(q->console->broker.self, &q->request, name, on_topic,
+                                             NULL, &q->err);
+}
+
 void console_produce(struct console_query *q)
 {
     struct produce *work = xcalloc(1, sizeof *work);
@@ -230,6 +248,9 @@ void console_produce(struct console_query *q)
     work->query = q;
 
     q->status = message_parse(work, &q->err);
+    if (q->status == STI_OK) {
+        q->status = topic_check(q);
+    }
     if (q->status == STI_OK) {
         q->status = client_open(work, &q->err);
     }

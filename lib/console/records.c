@@ -14,6 +14,7 @@
  * decoding. With `whole`, a part with a schema id also passes `key` and `text`. Without it, the
  * result names such an id in `schema_id`; pages of version 0.5 need that, and `text`.
  *
+ * With `since` or `until`, only records with a timestamp in that range match; `until` is exclusive.
  * With `keyless`, the step returns no records, and counts those without a key.
  *
  * `record` returns the bytes of one record, in pieces.
@@ -67,6 +68,7 @@ struct records {
     int64_t start, end;  /* of the committed records of the partition */
     int64_t local_start; /* earlier records come from the object store */
     int64_t from, next, to;
+    int64_t since_ms, until_ms;
     int64_t keyless; /* -1: they are not counted */
     int64_t skipped; /* records in batches that are too large */
     uint64_t began_us, bytes;
@@ -233,6 +235,9 @@ static bool may_contain(struct records *work, const uint8_t *data, size_t len)
 
 static bool matches(struct records *work, const struct sti_record *record)
 {
+    if (record->timestamp < work->since_ms || record->timestamp >= work->until_ms) {
+        return false;
+    }
     if (work->keyless >= 0) {
         work->keyless += record->key == NULL;
         return false;
@@ -704,6 +709,8 @@ void console_records(struct console_query *q)
     work->text_len = work->text == NULL ? 0 : strlen(work->text);
     work->whole = console_number(q, "whole", 0) != 0;
     work->last = !work->whole && console_number(q, "last", 0) != 0;
+    work->since_ms = console_number(q, "since", INT64_MIN);
+    work->until_ms = console_number(q, "until", INT64_MAX);
     work->keyless = console_number(q, "keyless", 0) != 0 ? 0 : -1;
     contains_set(work);
     range_set(work);

@@ -4,14 +4,19 @@
 // ---- searching records ----
 
 const PAGE = 50 /* records */, REQUESTS = 4 /* at a time */, SEARCH_MS = 60000 /* then it pauses */, RETRIES = 5;
-const FOLLOWED = 1000; // offsets at the end of a partition that following reads first
 
-// A search in ranges {id, low, high} of partitions, which `time` and `until` narrow.
-// A node does one short step for each request; see records.c.
+// One step of a search; see records.c. A node of version 0.6 ignores `since` and `until`.
+async function askRecords(args, signal) {
+  const answer = await ask('records', args, signal), {since, until} = args;
+  return {...answer, records: answer.records.filter(([, ms]) => ms >= (since ?? ms) && ms < (until ?? Infinity))};
+}
+
+// A search in ranges {id, low, high} of partitions. A range with a `time` begins at its first record from then on.
+// Timestamps can be out of order, so `since` and `until` only select records, and do not end a range.
 class Search {
-  constructor({topic, keys, filter}, decode, ranges, backward) {
-    const limit = Math.min(PAGE, Math.max(5, Math.ceil(2 * PAGE / ranges.length))), window = filter ? 4 * PAGE : limit;
-    having(this, {args: {topic, keys, filter}, decode, backward, limit, skipped: 0});
+  constructor({topic, keys, filter, since, until}, decode, ranges, backward) {
+    const limit = Math.min(PAGE, Math.max(5, Math.ceil(2 * PAGE / ranges.length))), window = filter || until != null ? 4 * PAGE : limit;
+    having(this, {args: {topic, keys, filter, since, until}, decode, backward, limit, skipped: 0});
     this.cursors = ranges.map(range => ({...range, end: range.high, size: range.high - range.low, window, found: [], used: 0, steps: 0, failures: 0}));
   }
 
@@ -41,20 +46,11 @@ class Search {
 
   async request(args, signal) {
     if (args.filter) await this.loadMatcher();
-    return this.matcher ? this.matcher.read(args, signal) : ask('records', args, signal);
-  }
-
-  // End a range before its first record at or after `until`.
-  async findEnd(c, signal) {
-    const {from, end} = await ask('records', {topic: this.args.topic, partition: c.id, time: c.until, limit: 1}, signal);
-    const high = from < end ? Math.max(c.low, Math.min(c.high, from)) : c.high;
-    having(c, {until: null, high, end: high, size: high - c.low});
+    return this.matcher ? this.matcher.read(args, signal) : askRecords(args, signal);
   }
 
   // A node reads only forward. So a backward search makes passes over successively earlier windows.
   async step(c, signal) {
-    if (c.until != null) await this.findEnd(c, signal);
-
     const start = Math.max(c.low, c.high - c.window), pass = this.backward && (c.pass ??= {from: start, at: start, found: [], steps: 0});
     const from = pass ? pass.at : c.low;
     const answer = await this.request({...this.args, partition: c.id, from, to: c.high, time: c.time, limit: this.limit, last: +this.backward}, signal);
@@ -217,8 +213,7 @@ function columnChooser(args, decode, list, title) {
   let columns;
 
   const choose = () => loadModule('columns').then(({Columns}) => {
-    (columns ??= new Columns(args, decode, list, title)).choose(box.value);
-    say(problem, '');
+    (columns ??= new Columns(args, decode, list, title, text => say(problem, text))).choose(box.value);
   }).catch(error => say(problem, error.message));
   box.onchange = box.onsearch = () => {
     remember({columns: box.value.trim()});
@@ -244,7 +239,7 @@ function searchForm(args) {
       ['', 'the newest'], ['oldest', 'the oldest'], ['offset', 'an offset'], ['time', 'a time']),
     field('Offset', 'input', 'offset', {type: 'number', min: 0, max: 1e15, value: args.offset ?? 0}),
     field(zoneLabel('Time'), 'input', 'time', {type: 'datetime-local', step: 1, value: localTime(Number(args.time ?? Date.now() - 900000)).slice(0, 19)}),
-    field(zoneLabel('Before'), 'input', 'until', {type: 'datetime-local', step: 1, value: localTime(Number(args.until)).slice(0, 19)})];
+    field(zoneLabel('Before'), 'input', 'until', {type: 'datetime-local', step: 1, value: localTime(args.until ?? NaN).slice(0, 19)})];
   const [filter, keys, partition, start, offset, when, until] = fields.map(([input]) => input);
   const range = () => {
     const starts = {time: {time: parseTime(when.value) || 0}, offset: {offset: offset.value || 0}};
@@ -265,7 +260,8 @@ function searchForm(args) {
 
 // `loading` is the promise of the topic. The search ends when `closed` aborts.
 function recordList(address, loading, closed) {
-  const args = {...address, filter: filterOf(address)};
+  const timeOf = ms => ms ? Math.max(0, Number(ms) || 0) : null, until = address.follow ? null : timeOf(address.until);
+  const args = {...address, filter: filterOf(address), until, since: until == null ? null : timeOf(address.time)};
   const {topic, filter: filtered, follow} = args, backward = !!follow || !(args.time || args.offset || args.start === 'oldest');
   const [list, status, gaps, progress] = [['div', 'records'], ['span', 'status'], ['div', 'gaps'], ['progress', 'progress']].map(([tag, id]) => having(element(tag), {id}));
   const uncommitted = having(element('p', 'dim', '', link('open transaction', {transactions: 1}), '.'), {id: 'uncommitted', hidden: true});
@@ -292,7 +288,7 @@ function recordList(address, loading, closed) {
     .map(p => ({id: p.id, error: p.error, low: Math.min(p.end, Math.max(p.start, low(p))), high: p.end}));
   const showGaps = ({cursors, skipped, problem, matcher}) => {
     const errors = new Map();
-    cursors.filter(c => c.error).forEach(c => errors.set(c.error, [...errors.get(c.error) ?? [], c.id]));
+    cursors.filter(c => c.error).forEach(c => errors.set(c.error, [...new Set(errors.get(c.error)).add(c.id)]));
     const texts = [...errors].slice(0, 5).map(([error, ids]) => `${ids.length > 1 ? 'Partitions' : 'Partition'} ${ids.slice(0, 20).join(', ')}${ids.length > 20 ? ' and more' : ''} could not be read: ${error}`);
     if (skipped) texts.push('Some records are left out: the console does not read compressed batches of more than 16 MiB. Use streamit consume.');
     if (problem) texts.push(`Some records could not be searched by their content, such as ${problem}`);
@@ -313,7 +309,7 @@ function recordList(address, loading, closed) {
     const records = await search.run(want, running.signal, found => {
       show(found);
       having(progress, {max: search.total || 1, value: search.read});
-      say(status, filtered ? `Searching: ${searched()} records read, ${count(found.length)} found` : 'Loading …');
+      say(status, filtered || until != null ? `Searching: ${searched()} records read, ${count(found.length)} found` : 'Loading …');
     });
     clearTimeout(timer);
     const stopped = running.signal.aborted, order = records.length > 1 ? `, ${backward ? 'newest' : 'oldest'} first` : '';
@@ -351,36 +347,70 @@ function recordList(address, loading, closed) {
       return;
     }
 
-    const rest = exporter.isFull ? ' An export ends at 100 MB: use streamit consume for more.' : '';
-    exporter.save(`${topic}.jsonl`);
-    say(status, `Exported ${plural(exporter.lines.length, 'record')}.${rest}`);
+    // A file that lacks records says so in its name, because the notice on the page does not go with it.
+    const records = plural(exporter.lines.length, 'record'), savePart = () => exporter.save(`${topic}.incomplete.jsonl`);
     showGaps(all);
+    if (all.skipped || all.cursors.some(c => c.error)) {
+      status.replaceChildren(element('span', 'bad', `The export failed after ${records}, and was not saved. `), having(button('Save this part', savePart), {id: 'part'}));
+    } else if (exporter.isFull) {
+      savePart();
+      say(status, `Exported only the first ${records}. An export ends at 100 MB: use streamit consume for more.`);
+    } else {
+      exporter.save(`${topic}.jsonl`);
+      say(status, `Exported ${records}.`);
+    }
   }
 
-  // Search what is new, once a second. If there is more than a page, the rest is skipped.
+  // Search what is new, once a second. If there is more than a page, the rest is skipped. The older records are searched
+  // beside that, because a rare match takes long to find.
   async function keepFollowing(loaded) {
-    const ends = new Map(); // of what has been read
-    for (let records = []; !closed.aborted; await sleep(1000)) {
-      const paused = document.hidden || list.querySelector('[open]');
-      say(status, paused ? 'Paused while a record is open.' : `Following: the newest ${filtered ? 'matches' : 'records'} appear at the top.`);
-      if (paused) continue;
-      search = new Search(args, decode, rangesOf(loaded = await loadTopic(topic, closed).catch(() => loaded), p => ends.get(p.id) ?? p.end - FOLLOWED), true);
+    const {id} = loaded, ends = new Map(loaded.partitions.map(p => [p.id, p.stable])); // of what has been read
+    const past = new Search(args, decode, rangesOf(loaded, () => 0).map(range => ({...range, high: ends.get(range.id)})), true);
+    let newer = [], older = [], isSearching = true;
+
+    function draw() {
+      const isKept = ({partition, row: [offset]}) => offset >= loaded.partitions[partition]?.start;
+      const records = loaded.id === id ? [...newer, ...older].filter(isKept).slice(0, PAGE) : [], isOpen = list.querySelector('[open]');
+      const reach = records.length === PAGE || past.complete ? ''
+        : ` ${isSearching ? 'Searching' : 'Searched only'} ${count(past.read)} of ${count(past.total)} older records.`;
+
+      say(status, isOpen ? 'Paused while a record is open.' : `Following: the newest ${filtered ? 'matches' : 'records'} appear at the top.${reach}`);
+      if (!isOpen) show(records);
+    }
+
+    running = new AbortController();
+    setTimeout(() => running.abort(), SEARCH_MS);
+    past.run(PAGE, running.signal, found => {
+      older = found;
+      draw();
+    }).then(() => { isSearching = false; });
+
+    for (; !closed.aborted; await sleep(1000)) {
+      draw();
+      if (document.hidden || list.querySelector('[open]')) continue;
+
+      loaded = await loadTopic(topic, closed).catch(error => error.status === 404 ? {id, partitions: []} : loaded);
+      if (loaded.id !== id) {
+        reopen();
+        continue;
+      }
+
+      search = new Search(args, decode, rangesOf(loaded, p => ends.get(p.id) ?? 0), true);
       const highs = search.cursors.map(c => c.high);
-      records = [...await search.run(PAGE, closed, () => {}), ...records].slice(0, PAGE);
+      newer = [...await search.run(PAGE, closed, () => {}), ...newer].slice(0, PAGE);
       search.cursors.forEach((c, i) => c.error || ends.set(c.id, Math.min(highs[i], c.stable ?? Infinity)));
-      if (!list.querySelector('[open]')) show(records);
-      showGaps(search);
+      draw();
+      showGaps({...past, cursors: [...past.cursors.filter(c => c.error && c.size > 0), ...search.cursors], skipped: past.skipped + search.skipped, problem: search.problem ?? past.problem});
     }
   }
 
   cancel.hidden = progress.hidden = more.hidden = save.hidden = true;
   closed.addEventListener('abort', () => running?.abort());
   loading.then(async loaded => {
-    const timeOf = ms => ms ? Math.max(0, Number(ms) || 0) : null;
-    if (args.time && args.until && timeOf(args.until) <= timeOf(args.time)) throw new Error('"Before" must be later than the time to start at.');
+    if (args.since != null && until <= args.since) throw new Error('"Before" must be later than the time to start at.');
 
     isChosen = partitionTest(args.partition, loaded.count);
-    ranges = rangesOf(loaded, () => Number(args.offset) || 0).map(range => ({...range, time: timeOf(args.time), until: timeOf(args.until)}));
+    ranges = rangesOf(loaded, () => Number(args.offset) || 0).map(range => ({...range, time: timeOf(args.time)}));
     search = new Search(args, decode, ranges, backward);
     if (filtered) await search.loadMatcher();
 

@@ -44,6 +44,7 @@ async function fetchAsUser(url, options) {
 // ---- rights ----
 
 const may = (right, rights = session.rights) => rights?.includes(right) ?? true;
+const rightsToSee = () => `${session.rights?.filter(right => /^(read|describe)/.test(right))}`;
 const rightsOn = async resource => session.rights && (await ask('session', resource)).rights;
 
 // One of the rights is enough.
@@ -69,7 +70,8 @@ function showSession() {
 async function pollSession() {
   if (session.hasAuth === false) return;
 
-  const {topic, group} = addressArgs(), about = `${query({topic, group})}`;
+  // The rights on a subject are those on its topic.
+  const {subject, topic = subject?.replace(/-(key|value)$/, ''), group} = addressArgs(), about = `${query({topic, group})}`;
   if (about !== session.about) {
     having(session, {about, rights: session.rights?.filter(right => !/ (topic|group)$/.test(right)) ?? null});
     showSession();

@@ -57,8 +57,9 @@ static void respond(struct console_query *q)
     struct listing *listing = q->work;
     if (listing->call.status == STI_OK) {
         const char *incomplete = listing->call.err.msg[0] != '\0' ? listing->call.err.msg : NULL;
-        console_finish(q, json_pack("{s:I,s:O,s:s*}", "found", listing->found, "rows",
-                                    listing->rows, "incomplete", incomplete));
+        console_finish(q, json_pack("{s:I,s:O,s:s*,s:i}", "found", listing->found, "rows",
+                                    listing->rows, "incomplete", incomplete, "next_node",
+                                    listing->call.leader_hint));
     } else {
         console_fail(q, listing->call.status, &listing->call.err);
     }

@@ -181,7 +181,7 @@ void console_rights(struct console_query *q)
 /* ---- users --------------------------------------------------------------------------------- */
 
 /* The password is the data of the query, because proxies write addresses into their logs. */
-void console_user_create(struct console_query *q)
+static void password_set(struct console_query *q)
 {
     bool replaces = console_number(q, "replace", 0) != 0;
     struct access *access =
@@ -197,6 +197,48 @@ void console_user_create(struct console_query *q)
     access->command.user = console_arg(q, "name");
     access->command.password = access->password;
     access_run(q, access, rc);
+}
+
+static void on_maybe_wanted(void *arg, const char *name, bool superuser)
+{
+    struct access *access = arg;
+    (void)superuser;
+
+    access->found += strcmp(name, access->find) == 0;
+}
+
+static void on_users_listed(struct sti_access *call)
+{
+    struct access *access = STI_CONTAINER_OF(call, struct access, call);
+
+    if (call->status == STI_OK && access->found == 0) {
+        call->status =
+            sti_err_set(&call->err, STI_E_NOT_FOUND, "user %.100s does not exist", access->find);
+    }
+    if (call->status != STI_OK) {
+        on_done(call);
+        return;
+    }
+
+    console_continue(call->user, password_set);
+    free(access);
+}
+
+/* A replacement would create a missing user, so the users are listed first. A caller who lacks the
+ * right goes straight to the broker's refusal. */
+void console_user_create(struct console_query *q)
+{
+    if (console_number(q, "replace", 0) == 0 ||
+        !console_may(q, STI_OP_DESCRIBE, STI_RESOURCE_USER, "")) {
+        password_set(q);
+        return;
+    }
+
+    struct access *access = access_new(q, STI_ACCESS_LIST_USERS);
+    access->find = console_arg(q, "name");
+    access->command.visit_user = on_maybe_wanted;
+    access->call.done = on_users_listed;
+    access_run(q, access, STI_OK);
 }
 
 void console_user_delete(struct console_query *q)

@@ -20,9 +20,10 @@ const passwordDialog = (title, verb, user) => dialog(title, verb, async () => {
 
   return {
     content: [user ? '' : name.label, row(password, again),
-      note(user ? 'This ends all logins of the user, also those of its applications.' : 'A new user has only the rules for User:*.')],
+      note(user ? 'A new password ends all logins of the user, also those of its applications.' : 'A new user has only the rules for User:*.')],
     async submit() {
       const result = await act('user_create', {name: user ?? name.value.trim(), replace: user && 1}, password.value);
+      if (user && result.warning) return done('', result);
       return done(user ? `Changed the password of ${user}.` : `Created the user ${name.value.trim()}.`, result);
     }};
 });
@@ -31,18 +32,18 @@ export const createUser = () => passwordDialog('Create a user', 'Create');
 export const setPassword = ({user}) => passwordDialog(`Change the password of ${user}`, 'Change', user);
 
 export const deleteUser = ({user}) => dialog(`Delete the user ${user}`, 'Delete the user', async () => {
-  const {rows} = await ask('acls', {find: `User:${user}`}), confirm = confirmation(user);
-  const own = rows.filter(([principal]) => principal.split('\t')[0] === `User:${user}`);
+  const ownRows = async what => (await ask(what, {find: `User:${user}`})).rows.filter(([principal]) => principal.split('\t')[0] === `User:${user}`);
+  const [rules, quotas] = await Promise.all([ownRows('acls'), may('describe_configs cluster') ? ownRows('quotas') : []]), confirm = confirmation(user);
 
   return {
-    content: [element('p', '', `This deletes the user${own.length ? ' and these rules' : ''} permanently. Its logins end, and its applications stop.`),
-      own.length ? ruleTable(own) : '', confirm.label],
+    content: [element('p', '', 'This deletes the user, its rules and its quotas permanently. Its logins end, and its applications stop.'),
+      rules.length ? ruleTable(rules) : '', quotas.length ? previewTable(QUOTA_COLUMNS, quotas.map(quotaCells)) : '', confirm.label],
     submit: async () => done(`Deleted the user ${user}.`, await act('user_delete', {name: user, confirm: confirm.confirmed()}))};
 }, true);
 
 // ---- rules: each is [principal, effect, operation, resource, name] ----
 
-const RULE_COLUMNS = ['Principal', 'Effect:nowrap', 'Operation', 'Resource'];
+const RULE_COLUMNS = ['Principal:words', 'Effect:nowrap', 'Operation:words', 'Resource:words'];
 const ruleCells = ([principal, effect, operation, resource, name]) =>
   [principal.replace('\t', ' from '), {text: effect, cls: effect === 'deny' ? 'bad' : 'good'}, operation, `${resource} ${name}`];
 const ruleTable = rules => previewTable(RULE_COLUMNS, rules.map(ruleCells));
@@ -56,12 +57,12 @@ export const addRules = ({user}) => dialog('Add rules', 'Add', async () => {
   const principal = principalField(user), effect = choice('Effect', 'effect', [['allow', 'allow'], ['deny', 'deny']]);
   const host = field('Only from', 'host', {placeholder: 'any address or subnet'}), preview = having(element('div'), {ariaLive: 'polite'});
   const boxes = Object.keys(OPERATIONS).map(name => field(name, name, {type: 'checkbox'}));
-  const names = ['topic', 'group', 'transactional id'].map(name => field(capital(name), name, {placeholder: 'name, prefix* or *'}));
+  const names = ['topic', 'group', 'transactional id'].map(name => field(capital(name), name, {placeholder: 'names, prefix* or *'}));
   const cluster = choice('Cluster', 'cluster', [['none', 'no'], ['', 'yes'], ['full', 'full: also its rules']]);
 
   // Each resource gets a rule for each operation that it has. Nothing that the user has chosen is dropped silently.
   function rules() {
-    const resources = [...names.filter(one => one.value.trim()), ...cluster.value === 'none' ? [] : [cluster]], operations = boxes.filter(one => one.checked);
+    const resources = [...names.filter(one => /[^\s,]/.test(one.value)), ...cluster.value === 'none' ? [] : [cluster]], operations = boxes.filter(one => one.checked);
     if (!resources.length || !operations.length) throw new Error('Choose operations and resources. A consumer needs read on its topic and its group.');
 
     const fits = (operation, resource) => OPERATIONS[operation.name].test(resource.name);
@@ -69,7 +70,9 @@ export const addRules = ({user}) => dialog('Add rules', 'Add', async () => {
     if (unused) throw new Error(`No rule results for "${unused.name}": a resource has only some of the operations.`);
 
     const who = [principalOf(principal).replace(/^\*$/, 'User:*'), host.value.trim()].filter(Boolean).join('\t');
-    return resources.flatMap(resource => operations.filter(one => fits(one, resource)).map(one => [who, effect.value, one.name, resource.name, resource.value.trim()]));
+    const namesOf = resource => resource === cluster ? [cluster.value] : [...new Set(resource.value.split(',').map(name => name.trim()).filter(Boolean))];
+    return resources.flatMap(resource => namesOf(resource).flatMap(name =>
+      operations.filter(one => fits(one, resource)).map(one => [who, effect.value, one.name, resource.name, name])));
   }
 
   const inputs = element('div', 'inputs', row(principal, effect, host), element('fieldset', '', element('legend', '', 'Operations'), ...boxes.map(one => one.label)),
@@ -113,7 +116,7 @@ export const checkRights = ({user}) => dialog('What may a user do on a topic?', 
 
 const RATES = [['producer_byte_rate', 'Produce, bytes/s', '10M'], ['consumer_byte_rate', 'Fetch, bytes/s', '500k'],
   ['request_percentage', 'Percent of a thread', '50'], ['controller_mutation_rate', 'Partitions created or deleted/s', '0.5']];
-const QUOTA_COLUMNS = ['Principal', 'Client ID', 'Produce:n', 'Fetch:n', 'Thread:n wide', 'Partitions/s:n wide'];
+const QUOTA_COLUMNS = ['Principal:words', 'Client ID:words', 'Produce:n', 'Fetch:n', 'Thread:n wide', 'Partitions/s:n wide'];
 
 const clientsOf = ([name, ofClientId]) => ofClientId ? ['', name] : `${name}\t`.split('\t', 2);
 const byteRate = n => `${amount(`${n}`, 'bytes')}/s`;
@@ -130,12 +133,15 @@ export const setQuota = ({quota}) => dialog(quota ? 'Change a quota' : 'Set a qu
     content: [quota ? '' : note('Name a principal, a client ID or both. * means each one without a quota of its own.'), row(principal, client),
       row(...rates.slice(0, 2)), row(...rates.slice(2)), note('Each node counts by itself. Client IDs can be faked, so limit untrusted clients by principal.')],
     async submit() {
-      const names = [principalOf(principal), quota ? id : client.value.trim()], changed = rates.filter(one => one.value.trim() !== one.defaultValue);
+      const names = [principalOf(principal).replace(/^User:\*$/, '*'), quota ? id : client.value.trim()], changed = rates.filter(one => one.value.trim() !== one.defaultValue);
       if (!names.join('')) throw new Error('Name a principal or a client ID.');
       if (!changed.length) throw new Error('Enter or change a rate.');
 
       // For the node, 0 removes a rate. Somebody who types it may mean the opposite.
       if (changed.some(one => parseFloat(one.value) === 0)) throw new Error('A rate must be more than 0. Empty its field to remove it.');
+
+      const isSame = row => JSON.stringify(row) === JSON.stringify(quota);
+      if (quota && !(await ask('quotas', {find: quota[0]})).rows.some(isSame)) throw new Error('This quota was changed or removed meanwhile. Open this dialog again.');
       return done('Set the quota.', await act('quota_set', {name: names.filter(Boolean).join('\t'), of_client_id: +!names[0],
         ...Object.fromEntries(changed.map(one => [one.name, one.value.trim() || 0]))}));
     }};
@@ -155,7 +161,7 @@ const userButtons = ([user, isSuperuser]) => [['Rights', 'checkRights', {user}, 
   ...isSuperuser ? [] : [['Add rules', 'addRules', {user}, 'create acl'], ['Delete', 'deleteUser', {user}, 'delete user']]];
 
 const LISTS = [
-  {id: 'users', title: 'Users', right: 'describe user', columns: ['User', 'Role:nowrap'], cells: userCells, buttons: userButtons,
+  {id: 'users', title: 'Users', right: 'describe user', columns: ['User:words', 'Role:nowrap'], cells: userCells, buttons: userButtons,
     controls: [['Create a user', 'createUser', {}, 'create user']]},
   {id: 'acls', title: 'Rules', right: 'describe acl', columns: RULE_COLUMNS, cells: ruleCells, buttons: rule => [['Remove', 'removeRule', {rule}, 'delete acl']],
     controls: [['Check rights', 'checkRights', {}, 'describe acl'], ['Add rules', 'addRules', {}, 'create acl']]},

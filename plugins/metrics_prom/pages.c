@@ -205,6 +205,8 @@ FILE_OF(records_js, js, "records.js")
 FILE_OF(pages_js, js, "pages.js")
 FILE_OF(schemas_js, js, "schemas.js")
 FILE_OF(encode_js, js, "encode.js")
+FILE_OF(fitting_js, js, "fitting.js")
+FILE_OF(json_schema_js, js, "json_schema.js")
 
 static const struct route {
     const char *path;
@@ -237,6 +239,8 @@ static const struct route {
               {"/pages.js", page_pages_js, true},
               {"/actions.js", page_actions_js, true},
               {"/schemas.js", page_schemas_js, true},
+              {"/fitting.js", page_fitting_js, true},
+              {"/json_schema.js", page_json_schema_js, true},
               {"/encode.js", page_encode_js, true}};
 
 static const char hint[] = "Pages: /, /metrics, /live, /ready, /in-sync and /version.\n";

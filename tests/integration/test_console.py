@@ -669,7 +669,7 @@ class Page(InBrowser, harness.TestCase):
         self.assertIn("waits for an open transaction, which", run("group", "describe", "g", user="eve"))
         page = self.page(node, "group=g", eve)
         page.wait("$('causes').innerText.includes('waits for an open transaction, which')")
-        self.assertEqual(page.run("ask('transactions')"), {"found": 0, "rows": []})
+        self.assertEqual(page.run("ask('transactions')"), {"found": 0, "rows": [], "next_node": 1})
         self.assertEqual(page.run("ask('plugins').catch(error => error.status)"), 403)
         producer.communicate(timeout=harness.WAIT_S)
         page.wait("!$('causes').innerText.includes('transaction')")

@@ -201,7 +201,7 @@ class InBrowser(BrowserCase):
         self.assertEqual((keys.preview(), keys.submit()), ([[str(i), "1", "1"] for i in range(3)], ""))
         self.streamit("produce", "orders", "--partition", 1, data=b"after the preview\n")
         keys.fill(confirm="orders")
-        self.assertEqual(keys.submit(), "Deleted 3 records of orders.")
+        self.assertEqual(keys.submit(), "Deleted up to 3 records of orders.")
         self.assertEqual([len(self.records("orders", partition)) for partition in range(3)], [0, 1, 0])
 
         keys.begin("Configure", partitions="4", **{"retention.ms": "", "max.message.bytes": "4M"})
@@ -290,7 +290,7 @@ class InBrowser(BrowserCase):
             ("group=g", "Reset", {}, "Reset 3"),
             (None, "Delete", {"confirm": "g"}, "Deleted"),
             ("topic=t", "Send", {"partition": "1"}, "Sent"),
-            (None, "Purge", {"confirm": "t"}, "Deleted 8"),
+            (None, "Purge", {"confirm": "t"}, "Deleted up to 8"),
             (None, "Configure", {"partitions": "4"}, "Changed"),
             (None, "Delete", {"confirm": "t"}, "Deleted"),
         )
