@@ -274,9 +274,11 @@ class NotApplied(RuleEffectCase):
                 self.own(f"quota set --principal {name} producer_byte_rate=1M").err, f"^warning: .*{reason}"
             )
         self.assertEqual(self.own("quota remove --principal Oidc:app").err, "")
+        self.assertEqual(self.findings("quota"), ["the quota of User:bob has no effect: the user does not exist"])
         self.admin.call("CreateUser", name="bob", password=PASSWORD)
         self.admin.call("DeleteUser", name="eve")
-        self.assertEqual(self.findings("quota"), ["the quota of User:eve has no effect: the user does not exist"])
+        self.assertEqual(self.findings("quota"), [])
+        self.assertNotIn("eve", self.own("quota list").out)
 
     def test_quotas_without_authentication(self):
         rows = '{ principal = "User:CN=app"; requests_per_s = 1; }, { principal = "User:admin"; }'
