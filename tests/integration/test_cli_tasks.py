@@ -80,6 +80,21 @@ class OneNode(CliTaskCase):
                 (row,) = self.do(f"group describe {codec} --json").json["partitions"]
                 self.assertAlmostEqual(row["lag_s"], time.time() - record["timestamp"] / 1000, delta=10**6)
 
+    def test_the_lag_in_seconds_leaves_out_compacted_records(self):
+        self.server.stop()
+        self.server.sets += ["broker.compaction_interval_ms=50", "broker.retention_check_interval_ms=100"]
+        self.server.start()
+        self.do("topic alter t -c cleanup.policy=compact -c max.compaction.lag.ms=100")
+        records = [{"key": key, "value": "x", "timestamp": TIME + 10**10 * i} for i, key in enumerate("abcac")]
+        for batch in records[:3], records[3:]:
+            self.send("t --linger-ms 10000", batch)
+        harness.until("the first batch has only its second record", lambda: self.offsets("-e") == [1, 3, 4])
+
+        for offset, unread in (0, 1), (2, 3):
+            self.do(f"group reset g --topic t --to {offset}")
+            (row,) = self.do("group describe g --json").json["partitions"]
+            self.assertAlmostEqual(row["lag_s"], time.time() - records[unread]["timestamp"] / 1000, delta=10**6)
+
     def test_a_read_to_the_end_can_print_something(self):
         self.send("t", [{"value": "x"}] * 2)
         self.assertEqual(self.offsets("-e"), [0, 1])
