@@ -190,6 +190,7 @@ FILE_OF(users_js, js, "users.js")
 FILE_OF(session_js, js, "session.js")
 FILE_OF(actions_js, js, "actions.js")
 FILE_OF(cleanup_js, js, "cleanup.js")
+FILE_OF(losses_js, js, "losses.js")
 FILE_OF(settings_js, js, "settings.js")
 FILE_OF(cluster_js, js, "cluster.js")
 FILE_OF(lists_js, js, "lists.js")
@@ -204,6 +205,8 @@ FILE_OF(records_js, js, "records.js")
 FILE_OF(pages_js, js, "pages.js")
 FILE_OF(schemas_js, js, "schemas.js")
 FILE_OF(encode_js, js, "encode.js")
+FILE_OF(fitting_js, js, "fitting.js")
+FILE_OF(json_schema_js, js, "json_schema.js")
 
 static const struct route {
     const char *path;
@@ -222,6 +225,7 @@ static const struct route {
               {"/users.js", page_users_js, true},
               {"/cluster.js", page_cluster_js, true},
               {"/cleanup.js", page_cleanup_js, true},
+              {"/losses.js", page_losses_js, true},
               {"/settings.js", page_settings_js, true},
               {"/lists.js", page_lists_js, true},
               {"/protobuf.js", page_protobuf_js, true},
@@ -235,6 +239,8 @@ static const struct route {
               {"/pages.js", page_pages_js, true},
               {"/actions.js", page_actions_js, true},
               {"/schemas.js", page_schemas_js, true},
+              {"/fitting.js", page_fitting_js, true},
+              {"/json_schema.js", page_json_schema_js, true},
               {"/encode.js", page_encode_js, true}};
 
 static const char hint[] = "Pages: /, /metrics, /live, /ready, /in-sync and /version.\n";

@@ -6,7 +6,7 @@ streamit_test(security_console_login LABELS integration security COMMAND test_co
 streamit_test(security_console_login_browser LABELS integration security kafka slow COMMAND test_console_login.py InBrowser)
 streamit_scripts(security identity LABELS integration security kafka threads)
 streamit_scripts(security logout LABELS integration security kafka cluster)
-streamit_scripts(security console_resend LABELS integration security)
+streamit_scripts(security console_previews console_proxy console_resend console_views LABELS integration security)
 streamit_test(security_oidc LABELS integration security kafka COMMAND test_oidc.py Tokens)
 streamit_test(security_oidc_provider LABELS integration security kafka COMMAND test_oidc.py Keys Cluster)
 streamit_test(security_users LABELS integration security COMMAND test_client.py Commands)
