@@ -27,12 +27,13 @@ async function countKeyless(topic, p, deadline) {
 // `settings` are those of loadSettings, and `changes` the arguments of the action topic_alter.
 // @return {records, total, unknown: the partitions that were not counted, reasons: sentences}, or null if nothing is lost
 export async function countLoss(topic, settings, changes) {
-  const [age, size, policy, tiering] = ['retention.ms', 'retention.bytes', 'cleanup.policy', 'remote.storage.enable'].map(key => {
+  const [age, size, policy, tiering, basis] = ['retention.ms', 'retention.bytes', 'cleanup.policy', 'remote.storage.enable', 'retention.basis'].map(key => {
     const {value = '', fallback = ''} = settings.find(one => one.key === key) ?? {};
     return {before: value, after: changes[`reset.${key}`] ? fallback : changes[`set.${key}`] ?? value};
   });
   const limit = (setting, when) => policy[when].includes('delete') && setting[when] >= 0 ? Number(setting[when]) : Infinity;
-  const [keepMs, keepBytes] = [age, size].map(one => limit(one, 'after') < limit(one, 'before') ? limit(one, 'after') : Infinity);
+  const isShorter = one => limit(one, 'after') < limit(one, 'before') || one === age && basis.before !== 'timestamp' && basis.after === 'timestamp';
+  const [keepMs, keepBytes] = [age, size].map(one => isShorter(one) ? limit(one, 'after') : Infinity);
 
   const causes = [
     {applies: keepMs < Infinity, count: (p, nowMs) => countExpired(topic, p, nowMs + SOON_MS - keepMs),

@@ -1,7 +1,8 @@
 /* alter_check.c -- asks before a change of topic settings that deletes records at once.
  *
- * These changes do: a retention that is shorter or begins to apply, compaction of a topic that has
- * records without a key, and the end of tiering. lib/console/losses.js has the same rules.
+ * These changes do: a retention that is shorter, begins to apply or counts from timestamps alone,
+ * compaction of a topic that has records without a key, and the end of tiering.
+ * lib/console/losses.js has the same rules.
  *
  * Every count is an upper bound. Retention deletes only whole segments, a record can be younger
  * than its timestamp, and offsets also count markers. What is not known counts as lost.
@@ -29,6 +30,8 @@ enum cause { BY_AGE, BY_SIZE, BY_COMPACTION, BY_TIERING, CAUSES };
 
 static const char *const cause_keys[CAUSES] = {"retention.ms", "retention.bytes", "cleanup.policy",
                                                "remote.storage.enable"};
+
+static const char basis_key[] = "retention.basis";
 
 struct check {
     const struct cli *cli;
@@ -134,6 +137,10 @@ static void causes_find(const struct check *c, const struct sti_admin_descriptio
     e->keep_ms = limit_of("ms", e->values[BY_AGE], 0);
     e->keep_bytes = limit_of("bytes", e->values[BY_SIZE], 0);
     e->applies[BY_AGE] = deletes && (begins || is_given[BY_AGE]) && e->keep_ms < old_ms;
+    if (given_find(c->given, basis_key) != NULL && deletes && e->keep_ms < INT64_MAX) {
+        e->applies[BY_AGE] |= has_word(value_after(c, topic, basis_key), "timestamp", true) &&
+                              !has_word(value_of(topic, basis_key), "timestamp", false);
+    }
     e->applies[BY_SIZE] = deletes && (begins || is_given[BY_SIZE]) && e->keep_bytes < old_bytes;
     e->applies[BY_COMPACTION] = is_given[BY_COMPACTION] && has_word(policy, "compact", true) &&
                                 !has_word(before[BY_COMPACTION], "compact", false);
@@ -354,8 +361,9 @@ static int topics_check(struct check *c, const char *name, struct sti_err *err)
 
     /* A refusal would be a line in the audit log, so ask only if a setting is removed. */
     bool needs_defaults = false;
-    for (int i = 0; i < CAUSES; i++) {
-        const struct sti_admin_setting *given = given_find(c->given, cause_keys[i]);
+    for (int i = 0; i <= CAUSES; i++) {
+        const struct sti_admin_setting *given =
+            given_find(c->given, i < CAUSES ? cause_keys[i] : basis_key);
         needs_defaults = needs_defaults || (given != NULL && given->value == NULL);
     }
     if (needs_defaults) {
@@ -373,7 +381,7 @@ int cli_alter_check(const struct cli *cli, const char *topic, const struct cli_s
 {
     struct check c = {
         .cli = cli, .given = settings, .of_defaults = topic == NULL, .scan_bytes_left = SCAN_BYTES};
-    bool may_delete = false;
+    bool may_delete = given_find(settings, basis_key) != NULL;
 
     for (int i = 0; i < CAUSES; i++) {
         may_delete = may_delete || given_find(settings, cause_keys[i]) != NULL;

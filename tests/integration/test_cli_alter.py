@@ -78,6 +78,11 @@ class Alter(harness.TestCase):
         self.do("topic alter t -c retention.ms=30 --yes")
         self.assertEqual(self.settings("t")["retention.ms"]["value"], "30")
 
+    def test_timestamps_begin_to_count_alone(self):
+        self.fill("t", days=(30, 20, 0))
+        self.refused("t", "-c retention.basis=timestamp", "up to 2 of 3 records")
+        self.silent("t -c retention.basis=arrival")
+
     def test_a_retention_that_begins_to_apply(self):
         self.fill("own", "-c retention.ms=-1", days=(9, 0))
         self.fill("table", "-c cleanup.policy=compact", days=(9, 8, 0), key="k")

@@ -88,7 +88,7 @@ class Retention(harness.TestCase):
         self.visible(node, LATE)
         with Client(node) as again:
             self.assertEqual(self.bounds(again), (0, 1))
-            self.cli(node, "topic", "alter", "t", "--config", "retention.basis=timestamp")
+            self.cli(node, "topic", "alter", "t", "--config", "retention.basis=timestamp", "--yes")
             self.wait_start(again, 1)
 
     def test_a_damaged_log_expires_too(self):
