@@ -246,6 +246,28 @@ static void a_mark_does_not_cover_a_later_epoch(void **state)
     START_AFTER(3, 1);
 }
 
+/* As after the restart of a topic in memory: the log is far shorter than its marks. */
+static void marks_of_lost_records_hold_up_nothing(void **state)
+{
+    struct fixture *fix = *state;
+    Streamit__Internal__Arrivals old = STREAMIT__INTERNAL__ARRIVALS__INIT;
+
+    prepare(fix);
+    struct broker_partition *part = partition_of(fix, 0);
+    old.n_ends = old.n_epochs = old.n_times_ms = 1;
+    old.ends = &(int64_t){1000000};
+    old.epochs = &(int32_t){broker_partition_snapshot(part).leader_epoch - 1};
+    old.times_ms = &(int64_t){sti_now_ms(&fix->host)};
+    broker_arrivals_import(part, &old);
+    broker_partition_unref(part);
+
+    for (int i = 0; i < 8; i++) {
+        put(fix, 0);
+        run_minutes(10);
+    }
+    START_AFTER(2, 3);
+}
+
 /* ---- wrong clocks ---------------------------------------------------------------------------- */
 
 static void a_clock_that_is_set_after_the_boot(void **state)
@@ -290,6 +312,45 @@ static void a_clock_that_is_behind_until_the_next_boot(void **state)
     START_AFTER(59, 0);
     assert_int_equal(committed(fix, 0), 1);
     START_AFTER(3, 1);
+    assert_int_equal(committed(fix, 0), -1);
+}
+
+static void a_clock_that_stays_behind_for_two_runs(void **state)
+{
+    struct fixture *fix = *state;
+
+    prepare(fix);
+    fix->conf.groups.retention_ms = HOUR_MS;
+    restart_after(fix, -10 * DAY_MS);
+    run_minutes(20);
+    fix_restart(fix);
+    put(fix, 0);
+    assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
+
+    restart_after(fix, 10 * DAY_MS);
+    START_AFTER(59, 0);
+    assert_int_equal(committed(fix, 0), 1);
+    START_AFTER(3, 1);
+}
+
+/* To the node, this looks like the last test. But here the clock never comes back. */
+static void a_clock_that_was_ahead_for_a_run_holds_up_nothing(void **state)
+{
+    struct fixture *fix = *state;
+
+    prepare(fix);
+    fix->conf.groups.retention_ms = HOUR_MS;
+    restart_after(fix, 365 * DAY_MS);
+    run_minutes(20);
+    restart_after(fix, -365 * DAY_MS);
+    put(fix, 0);
+    assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
+
+    for (int i = 0; i < 2; i++) {
+        START_AFTER(29, 0);
+        fix_restart(fix);
+    }
+    START_AFTER(4, 1);
     assert_int_equal(committed(fix, 0), -1);
 }
 
@@ -352,8 +413,11 @@ int main(void)
         TEST(a_note_that_failed_is_written_later),
         TEST(a_segment_has_one_mark),
         TEST(a_mark_does_not_cover_a_later_epoch),
+        TEST(marks_of_lost_records_hold_up_nothing),
         TEST(a_clock_that_is_set_after_the_boot),
         TEST(a_clock_that_is_behind_until_the_next_boot),
+        TEST(a_clock_that_stays_behind_for_two_runs),
+        TEST(a_clock_that_was_ahead_for_a_run_holds_up_nothing),
         TEST(a_boot_a_year_ahead),
         TEST(short_runs_share_one_pause),
         TEST(the_pause_after_a_gap_spares_nothing_that_had_expired),

@@ -14,6 +14,7 @@
 enum { DELAY_US = 50000, SECOND_US = 1000000, DAY_MS = 86400000, OBJECTS = 1000, WIDE = 100 };
 
 struct virtual_host *vh;
+struct virtual_node *vnode;
 
 /* ---- the store ------------------------------------------------------------------------------- */
 
@@ -134,7 +135,8 @@ int setup(void **state)
                                    .disk_id = "00000000000000000000000000000001"};
 
     vh = virtual_host_new(1);
-    struct virtual_node *node = virtual_node_new(vh, &facts, "00000000000000000000000000000001");
+    struct virtual_node *node = vnode =
+        virtual_node_new(vh, &facts, "00000000000000000000000000000001");
     struct fixture *fix = fix_new_on(virtual_node_host(node, "broker"));
     store = (struct store){.host = &fix->host, .delay_us = DELAY_US};
     virtual_node_provide(node, "storage_mmap", &fix->fs->vtable.iface, fix->fs);
@@ -201,6 +203,28 @@ static void create_remote(struct fixture *fix, const char *topic, int32_t partit
 static int64_t past_ms(struct fixture *fix)
 {
     return sti_now_ms(&fix->host) - 60000;
+}
+
+/* The clock is corrected while the node is off, so no jump tells it about the first object. */
+static void test_an_upload_under_a_clock_that_is_ahead_holds_up_no_retention(void **state)
+{
+    const int64_t year_ms = INT64_C(365) * 86400000;
+    struct fixture *fix = *state;
+
+    fix_stop(fix);
+    virtual_node_clock_jump(vnode, year_ms * 1000);
+    fix_start(fix);
+    create_remote(fix, "old", 1, 2, 100, past_ms(fix) - year_ms);
+
+    fix_stop(fix);
+    virtual_node_clock_jump(vnode, -year_ms * 1000);
+    fix_start(fix);
+    assert_int_equal(fix_alter(fix, "old", -1, "retention.ms", "60000"), STI_OK);
+    produce(fix, "old", 0, 100, past_ms(fix));
+    run_s(50);
+    assert_int_equal(fix_partition(fix, "old", 0).log_start, 0);
+    run_s(30);
+    assert_int_equal(fix_partition(fix, "old", 0).log_start, 3);
 }
 
 /* ---- fetches --------------------------------------------------------------------------------- */
@@ -962,6 +986,7 @@ int main(void)
         TEST(test_the_partitions_of_a_search_load_side_by_side),
         TEST(test_a_late_upload_names_the_open_transaction),
         TEST(test_a_search_ends_if_the_store_hangs),
+        TEST(test_an_upload_under_a_clock_that_is_ahead_holds_up_no_retention),
         TEST(test_retention_of_a_backlog_drops_what_it_would_without_tiering),
         TEST(test_a_follower_must_end_in_the_epoch_of_the_remote_log),
         TEST(test_a_deletion_needs_the_followers),

@@ -167,14 +167,31 @@ static void manifest_written(struct tier_io *io)
     }
 }
 
-/* The timestamp that decides when an object expires. */
+/* When an object of the manifest had arrived. A time in the future may come from a clock that was
+ * ahead, and would hold up retention until then. The arrival of any later object is a bound too. */
+static int64_t arrived_ms(const struct tier_publish *publish, const struct tier_object *object)
+{
+    const struct tier_manifest *manifest = &publish->manifest;
+    struct broker *broker = publish->part->broker;
+    int64_t now_ms = sti_now_ms(broker->host);
+    const struct tier_object *end =
+        broker_clock_may_be_behind(broker) ? object : manifest->objects + manifest->count;
+
+    for (const struct tier_object *at = object; at < end; at++) {
+        int64_t time_ms = broker_clock_correct(broker, at->arrived_ms, now_ms);
+        if (time_ms > 0 && time_ms <= now_ms + BROKER_CLOCK_STEP_MAX_MS) {
+            return time_ms;
+        }
+    }
+    return broker_clock_correct(broker, object->arrived_ms, now_ms);
+}
+
+/* The timestamp that decides when an object of the manifest expires. */
 static int64_t age_timestamp(const struct tier_publish *publish, const struct tier_object *object)
 {
     if (publish->view.counts_arrival && object->arrived_ms > 0) {
-        struct broker *broker = publish->part->broker;
-        int64_t arrived_ms =
-            broker_clock_correct(broker, object->arrived_ms, sti_now_ms(broker->host));
-        return MAX(object->max_timestamp, arrived_ms);
+        int64_t time_ms = arrived_ms(publish, object);
+        return MAX(object->max_timestamp, time_ms);
     }
     return object->max_timestamp >= STI_TIMESTAMP_MS_MIN ? object->max_timestamp : object->time_ms;
 }

@@ -33,7 +33,8 @@ struct broker_clock {
     bool after_gap;        /* only because the node was off for long */
     int64_t trusted_ms;    /* the last reading outside a pause, perhaps of an earlier run */
     uint64_t started_us;   /* the monotonic time of the start */
-    int64_t floor_ms; /* if the start has found the clock behind: the last run's, at monotonic 0 */
+    bool started_behind;   /* the start has found the clock earlier than the last run had left it */
+    int64_t floor_ms;      /* see broker_clock_floor; this is its value at the monotonic time 0 */
     uint32_t jump_count;
     uint32_t former_count; /* the first jumps are those of earlier runs */
     struct broker_clock_jump jumps[BROKER_CLOCK_JUMPS_MAX];
@@ -83,8 +84,11 @@ int64_t broker_clock_correct(struct broker *broker, int64_t stamp_ms, int64_t no
 /* True if the corrected stamp is more than `period_ms` before `now_ms`. */
 bool broker_clock_is_older(struct broker *broker, int64_t stamp_ms, int64_t now_ms,
                            int64_t period_ms);
-/* Return the time that it is at least, if the clock of the previous run was right; or 0. */
+/* Return the time that it is at least, if the clock was right before it went back between two runs.
+ * It is 0 once the clock has caught up with that. */
 int64_t broker_clock_floor(struct broker *broker);
+/* True if the clock went back just before this run, and has not caught up. */
+bool broker_clock_may_be_behind(struct broker *broker);
 /* Return a time that has surely been reached, or -1. During the pause after a long gap, that is the
  * last time of the previous run. */
 int64_t broker_clock_reached(struct broker *broker);

@@ -50,6 +50,13 @@ static void mark_add(struct broker_partition *part, struct broker_mark mark)
 
     mark.end = broker_log_end(part);
     mark.epoch = part->offsets.last_epoch;
+
+    /* Marks of records that the log has lost would take the place of those for the new ones. */
+    while (all->count > 0 && all->marks[all->count - 1].end > mark.end &&
+           all->marks[all->count - 1].epoch < mark.epoch) {
+        all->count--;
+    }
+
     all->marks = xrealloc(all->marks, (all->count + 1u) * sizeof *all->marks);
     all->marks[all->count++] = mark;
     broker_arrivals_schedule(part->broker);
@@ -197,9 +204,9 @@ Streamit__Internal__Arrivals *broker_arrivals_export(struct broker_partition *pa
     const struct broker_arrivals *all = &part->arrivals;
     const struct now now = now_read(part->broker);
 
-    /* The next run may find the right time, after a run whose clock has stayed behind. */
-    int64_t floor_ms = with_ages ? 0 : broker_clock_floor(part->broker);
-    const struct now latest = {MAX(now.stamp_ms, floor_ms), now.monotonic_ms};
+    /* After a run whose clock has stayed behind, the next one may find the right time. So the note
+     * gets each mark of this run twice. The later time comes first, and counts once it is reached. */
+    const struct now floor = {with_ages ? 0 : broker_clock_floor(part->broker), now.monotonic_ms};
 
     struct {
         Streamit__Internal__Arrivals m;
@@ -210,21 +217,25 @@ Streamit__Internal__Arrivals *broker_arrivals_export(struct broker_partition *pa
     pthread_mutex_lock(&part->mu);
     mark_end(part, now);
 
-    size_t count = all->count;
-    out = xmalloc(sizeof *out + 4 * count * sizeof *out->numbers);
+    size_t max = (size_t)all->count * (floor.stamp_ms != 0 ? 2 : 1);
+    size_t count = 0;
+    out = xmalloc(sizeof *out + 4 * max * sizeof *out->numbers);
     Streamit__Internal__Arrivals *m = &out->m;
 
     streamit__internal__arrivals__init(m);
     m->ends = out->numbers;
-    m->times_ms = m->ends + count;
-    m->ages_ms = m->times_ms + count;
-    m->epochs = (int32_t *)(void *)(m->ages_ms + count);
+    m->times_ms = m->ends + max;
+    m->ages_ms = m->times_ms + max;
+    m->epochs = (int32_t *)(void *)(m->ages_ms + max);
 
-    for (size_t i = 0; i < count; i++) {
-        m->ends[i] = all->marks[i].end;
-        m->epochs[i] = all->marks[i].epoch;
-        m->times_ms[i] = time_of(&all->marks[i], latest);
-        m->ages_ms[i] = now.stamp_ms - m->times_ms[i];
+    for (uint32_t i = 0; i < all->count; i++) {
+        const struct broker_mark *mark = &all->marks[i];
+        for (int left = floor.stamp_ms != 0 && mark->is_timed ? 2 : 1; left > 0; left--, count++) {
+            m->ends[count] = mark->end;
+            m->epochs[count] = mark->epoch;
+            m->times_ms[count] = time_of(mark, left == 2 ? floor : now);
+            m->ages_ms[count] = now.stamp_ms - m->times_ms[count];
+        }
     }
     pthread_mutex_unlock(&part->mu);
 

@@ -173,7 +173,7 @@ int64_t broker_clock_correct(struct broker *broker, int64_t stamp_ms, int64_t no
 {
     struct broker_clock *clock = &broker->partitions->clock;
     int64_t latest_ms = now_ms + BROKER_CLOCK_STEP_MAX_MS;
-    bool may_be_behind = broker_clock_floor(broker) > latest_ms;
+    bool may_be_behind = broker_clock_may_be_behind(broker);
 
     /* Only a stamp in the future moves back, so that it does not hold up deletion until then. */
     int64_t correct_ms = stamp_ms > latest_ms ? INT64_MIN : stamp_ms;
@@ -207,7 +207,20 @@ int64_t broker_clock_floor(struct broker *broker)
     pthread_mutex_lock(&clock->mu);
     int64_t floor_ms = clock->floor_ms;
     pthread_mutex_unlock(&clock->mu);
-    return floor_ms == 0 ? 0 : floor_ms + (int64_t)(sti_now_us(broker->host) / 1000u);
+
+    int64_t now_ms = floor_ms + (int64_t)(sti_now_us(broker->host) / 1000u);
+    return floor_ms != 0 && now_ms > sti_now_ms(broker->host) + BROKER_CLOCK_STEP_MAX_MS ? now_ms
+                                                                                         : 0;
+}
+
+bool broker_clock_may_be_behind(struct broker *broker)
+{
+    struct broker_clock *clock = &broker->partitions->clock;
+
+    pthread_mutex_lock(&clock->mu);
+    bool started_behind = clock->started_behind;
+    pthread_mutex_unlock(&clock->mu);
+    return started_behind && broker_clock_floor(broker) != 0;
 }
 
 int64_t broker_clock_reached(struct broker *broker)
@@ -251,7 +264,11 @@ void broker_clock_restore(struct broker *broker, const Streamit__Internal__Clock
     /* Nothing was stamped in this run yet, so its jumps do not matter. The stamps follow a clock
      * that is behind, because those of all nodes must agree. */
     clock->behind_ms = 0;
-    clock->floor_ms = is_behind ? stored->time_ms - (int64_t)(clock->monotonic_us / 1000u) : 0;
+    clock->started_behind = is_behind;
+    if (is_behind || stored->floor_ms != 0) {
+        clock->floor_ms =
+            MAX(stored->time_ms, stored->floor_ms) - (int64_t)(clock->monotonic_us / 1000u);
+    }
     clock->trusted_ms = stored->time_ms;
     clock->jump_count = clock->former_count =
         (uint32_t)MIN(stored->n_jumps / 3, BROKER_CLOCK_JUMPS_MAX);
@@ -280,6 +297,7 @@ void broker_clock_store(struct broker *broker, Streamit__Internal__Clock *out,
 
     pthread_mutex_lock(&clock->mu);
     out->time_ms = clock->trusted_ms;
+    out->floor_ms = floor_ms;
     if (clock->after_gap) {
         int64_t left_ms = (int64_t)((clock->settled_us - MIN(now_us, clock->settled_us)) / 1000u);
         out->waited_ms = broker->partitions->conf->retention_clock_settle_ms - left_ms;
