@@ -360,6 +360,11 @@ static int load_all(struct kernel_node *node, struct kernel_config *config, stru
     }
 
     kernel_hosts_apply(&hosts, config);
+    if (status == STI_OK) {
+        status =
+            kernel_hosts_check(&hosts, node->conf.cluster.items, node->conf.cluster.count, err);
+    }
+
     for (size_t i = builtins; i < node->registry->count && status == STI_OK; i++) {
         status = fill_section(config, node->registry->items[i], err);
     }

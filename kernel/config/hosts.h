@@ -13,6 +13,7 @@
 /* Zero it first. */
 struct kernel_hosts {
     const char *widest; /* NULL: no listener has named a host */
+    const char *peer;   /* the section of a listener for peers that names none; or NULL */
 };
 
 /* Count an instance of the configuration. `desc` may be NULL. */
@@ -20,5 +21,9 @@ void kernel_hosts_add(struct kernel_hosts *hosts, struct kernel_config *config, 
                       const struct sti_plugin *desc);
 /* Set the default for the sections that are read from now on. */
 void kernel_hosts_apply(const struct kernel_hosts *hosts, struct kernel_config *config);
+/* Refuse a default that would cut the node off from the other machines of its cluster.
+ * @return STI_OK, STI_E_CONFIG */
+int kernel_hosts_check(const struct kernel_hosts *hosts, const char *const *cluster, size_t count,
+                       struct sti_err *err);
 
 #endif /* STREAMIT_KERNEL_CONFIG_HOSTS_H */

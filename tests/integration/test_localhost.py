@@ -163,6 +163,12 @@ class WithoutHost(harness.TestCase):
                 self.assertEqual(node.stop(), 0)
                 self.assertEqual(found, dict.fromkeys(names, expected))
 
+    def test_the_default_cuts_no_node_off_from_its_cluster(self):
+        config = self.write("localhost", None, None, "peer_grpc: { port = 0; };")
+        result = self.daemon("--config", config, "--check", "--set=node.cluster=localhost:1,192.0.2.1:1")
+        self.assertEqual(result.status, 2, result)
+        self.assertIn("plugins.peer_grpc has no host, so it listens on localhost", result.err)
+
     def test_a_reload_agrees_with_a_start(self):
         node = self.node(config=self.write("localhost", None, None)).start()
         self.assertNotIn("replaced", self.cli(node, "reload").out)
