@@ -102,6 +102,7 @@ struct candidate {
     int64_t now_ms;
     uint32_t running;  /* runs in progress before the check */
     char problem[200]; /* names the first topic whose engine cannot compact; or "" */
+    bool is_paused;    /* the clock is in doubt, so only the topics of coordinators are compacted */
     bool rolls;        /* close old segments. That takes a task for each partition */
 };
 
@@ -217,7 +218,10 @@ static void choose(struct broker *broker, struct candidate *candidate)
         struct broker_partition *part;
         topic_config_of(broker->defaults, topic, &values);
 
-        for (int32_t i = 0; topic_config_compacts(&values) && i < topic->partition_count; i++) {
+        bool compacts = topic_config_compacts(&values) &&
+                        (!candidate->is_paused || catalog_is_state_topic(topic->name));
+
+        for (int32_t i = 0; compacts && i < topic->partition_count; i++) {
             if (broker_lookup(broker, topic->name, topic->id, i, &part, NULL) == STI_OK) {
                 consider(candidate, part, &values);
             }
@@ -281,7 +285,10 @@ static uint64_t tick(void *ctx)
     if (began_us < all->rest_us) {
         return all->rest_us;
     }
-    if (!broker_clock_read(broker, &candidate.now_ms)) {
+
+    /* Coordinators refuse writes if their logs grow too long, so these do not wait after a gap. */
+    candidate.is_paused = !broker_clock_read(broker, &candidate.now_ms);
+    if (candidate.is_paused && broker_clock_reached(broker) < 0) {
         return next;
     }
 

@@ -136,6 +136,24 @@ static void records_from_before_the_upgrade_count_by_timestamps(void **state)
     START_AFTER(3, 3);
 }
 
+static void an_upgrade_under_a_clock_that_is_ahead(void **state)
+{
+    struct fixture *fix = *state;
+
+    prepare(fix);
+    put(fix, 0);
+    assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
+    fix_stop(fix);
+    note_set(fix, NULL);
+    clock_move(365 * DAY_MS);
+    fix_start(fix);
+
+    START_AFTER(4, 0);
+    fix_restart(fix);
+    START_AFTER(4, 0);
+    assert_int_equal(committed(fix, 0), 1);
+}
+
 /* The note is as a power failure leaves it just after the first start of this release. */
 static void a_lost_mark_does_not_look_like_an_upgrade(void **state)
 {
@@ -407,6 +425,7 @@ int main(void)
         TEST(the_basis_timestamp_is_the_rule_of_kafka),
         TEST_FIRST_LEVEL(the_basis_needs_its_feature_level),
         TEST(records_from_before_the_upgrade_count_by_timestamps),
+        TEST(an_upgrade_under_a_clock_that_is_ahead),
         TEST(a_lost_mark_does_not_look_like_an_upgrade),
         TEST(a_corrupted_note_keeps_records),
         TEST(a_short_retention_waits_for_no_whole_interval_after_a_crash),

@@ -64,6 +64,7 @@ struct broker_arrivals {
 struct broker_arrivals_note {
     struct broker_periodic_task periodic_task;
     Streamit__Internal__ArrivalsNote *loaded; /* until all partitions exist */
+    _Atomic bool has_doubted;                 /* see broker_arrivals_on_open */
     bool is_first;                            /* the node has started without the note */
     bool failed;                              /* the last write has failed */
     _Atomic bool enabled;                     /* the partitions have their stored marks */
@@ -94,6 +95,8 @@ bool broker_clock_may_be_behind(struct broker *broker);
 int64_t broker_clock_reached(struct broker *broker);
 /* Continue from the clock of the previous run. */
 void broker_clock_restore(struct broker *broker, const Streamit__Internal__Clock *stored);
+/* Pause as after a long gap, because the previous run has not left its time. @locks any */
+void broker_clock_doubt(struct broker *broker);
 /* Fill in the message for the next run. `times` is the memory of its repeated field. */
 void broker_clock_store(struct broker *broker, Streamit__Internal__Clock *out,
                         int64_t times[BROKER_CLOCK_TIMES_MAX]);

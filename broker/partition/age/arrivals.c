@@ -90,6 +90,9 @@ void broker_arrivals_on_open(struct broker_partition *part)
     STI_ASSERT_LOCKED(&part->mu);
     if (part->arrivals.predates_marks && broker_log_end(part) > 0) {
         mark_add(part, (struct broker_mark){.time_ms = 0});
+        if (!atomic_exchange(&part->broker->partitions->arrivals.has_doubted, true)) {
+            broker_clock_doubt(part->broker);
+        }
     }
     part->arrivals.predates_marks = false;
 }

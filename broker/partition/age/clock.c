@@ -288,6 +288,22 @@ void broker_clock_restore(struct broker *broker, const Streamit__Internal__Clock
     }
 }
 
+void broker_clock_doubt(struct broker *broker)
+{
+    struct broker_clock *clock = &broker->partitions->clock;
+    int64_t wait_ms = broker->partitions->conf->retention_clock_settle_ms;
+
+    pthread_mutex_lock(&clock->mu);
+    if (!clock->paused && wait_ms > 0) {
+        clock->settled_us = sti_now_us(broker->host) + (uint64_t)wait_ms * 1000u;
+        clock->paused = clock->after_gap = true;
+        clock->trusted_ms = 0;
+    }
+    pthread_mutex_unlock(&clock->mu);
+
+    sti_log(broker->host, STI_LOG_INFO, "clock_gap", gap_text, STI_F_INT("wait_ms", wait_ms));
+}
+
 void broker_clock_store(struct broker *broker, Streamit__Internal__Clock *out,
                         int64_t times[BROKER_CLOCK_TIMES_MAX])
 {
