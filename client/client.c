@@ -789,6 +789,11 @@ void client_address_format(char out[CLIENT_ADDRESS_SIZE], const char *host, int3
 
 static int servers_parse(struct sti_client *client, const char *servers, struct sti_err *err)
 {
+    if (strchr(servers, '@') != NULL) { /* the text before it may be a password */
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a server is HOST:PORT, without a user or a password");
+    }
+
     for (const char *from = servers;;) {
         size_t len = strcspn(from, ",");
         char *address = client_address_normalise(from, len);

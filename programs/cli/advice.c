@@ -217,7 +217,9 @@ const struct advice advice[] = {
      "with 100,000 of them delivers no new records.",
      "`streamit group failed GROUP` lists them. Correct the cause, and run `streamit group retry "
      "GROUP`. `streamit group discard` gives them up."},
-    {"records_dropped", false, "A record is dropped when a worker rejects it.",
+    {"records_dropped", false,
+     "A record is dropped when a worker rejects it, and below feature level 8 also when it runs "
+     "out of deliveries.",
      "Create a topic, and run `streamit group alter GROUP --config "
      "errors.deadletterqueue.topic.name=TOPIC`. The log event queue_records_dropped says where "
      "records were dropped; their topic keeps them until its retention ends."},
@@ -332,7 +334,8 @@ const struct advice advice[] = {
      "Upgrade the other nodes, then run `streamit cluster finalize-upgrade`."},
     {"not_finalized", false,
      "The features and protections of the higher levels are off. Below level 8, partitions do not "
-     "share their syncs, so writes to many partitions are slower.",
+     "share their syncs, so writes to many partitions are slower. Queues without a dead-letter "
+     "topic also drop the records that run out of deliveries, and a logout is refused.",
      "Run `streamit cluster finalize-upgrade` when you no longer want to go back to the old "
      "version."},
     {"no_authentication", false, "Everybody who can connect may read, write and delete topics.",

@@ -157,6 +157,10 @@ static bool is_meant(const struct check *c, enum cause cause)
         return false;
     }
 
+    if (cause == BY_AGE && given_find(c->given, basis_key) != NULL) {
+        return false; /* a unit says nothing about the other cause */
+    }
+
     bool has_unit = given->value[strspn(given->value, "0123456789+-. \t")] != '\0';
     return cause == BY_TIERING || has_unit;
 }
@@ -408,7 +412,7 @@ int cli_alter_check(const struct cli *cli, const char *topic, const struct cli_s
     if (c.needs_yes) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "nothing was changed, because it would delete records: confirm with "
-                           "--yes, or give each new limit a unit, as in retention.ms=30d");
+                           "--yes; a new limit needs only a unit, as in retention.ms=30d");
     }
     return STI_OK;
 }

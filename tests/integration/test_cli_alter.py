@@ -81,6 +81,7 @@ class Alter(harness.TestCase):
     def test_timestamps_begin_to_count_alone(self):
         self.fill("t", days=(30, 20, 0))
         self.refused("t", "-c retention.basis=timestamp", "up to 2 of 3 records")
+        self.refused("t", "-c retention.basis=timestamp -c retention.ms=10d", "up to 2 of 3 records")
         self.silent("t -c retention.basis=arrival")
 
     def test_a_retention_that_begins_to_apply(self):
