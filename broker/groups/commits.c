@@ -1,6 +1,7 @@
 /* commits.c -- queues the commits and deletions of a group, and applies their outcomes. */
 #include "broker/groups/commits.h"
 #include "broker/groups/lost_offsets.h"
+#include "broker/groups/state/queue.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -304,8 +305,16 @@ void group_apply_call(struct group_shard *shard, const struct sti_group_call *ca
         p->commits_pending -= p->commits_pending > 0;
         p->txn_pending -= p->txn_pending > 0 && group_transaction_of(call) != NULL;
 
+        if (!stored && p->has_shelf) {
+            p->shelf->unsure = true;
+        }
+
         if (stored && at >= p->stored_at) { /* the later record wins, as in compaction */
-            group_set_offset(p, entry, at);
+            if (group->kind == GROUP_QUEUE && group->has_shelves) {
+                group_queue_set(p, entry, at);
+            } else {
+                group_set_offset(p, entry, at);
+            }
             sti_metric_add(shard->broker->groups->commits, serves);
             struct group_topic *topic = group_find_topic(group, entry->topic);
             group->active_ms = topic->used_ms = now_ms;

@@ -105,13 +105,18 @@ static int check_writer(const struct group_partition *p, const struct group_queu
                       record->leader_epoch == stored.leader_epoch &&
                       record->sequence >= stored.sequence;
 
+    /* The shelf is another one only if the offsets topic has lost its end. */
+    if (record->state.shelf_id != 0 && record->shelf_len == 0) {
+        is_current = is_current && group_queue_has_shelf(p, record);
+    }
+
     return is_current
                ? STI_OK
                : sti_err_set(err, STI_E_STALE_EPOCH,
                              "the state was loaded, written or reset meanwhile: load it again");
 }
 
-/* Encode the stored state with a new version.
+/* Encode the stored state with a new version, and with the ranges of its shelf.
  * @param record  in: the leader epoch; out: what was encoded, without the ranges */
 static int take_over(const struct sti_host *host, const struct group_partition *p,
                      struct group_queue_record *record, struct buffer *out, struct sti_err *err)
@@ -227,6 +232,15 @@ static int store_begin(struct group_shard *shard, struct store *store, struct st
     /* A load writes too: storing the new leader epoch fences the previous leader. */
     int rc = request->loads ? take_over(shard->broker->host, p, &record, &loaded, err)
                             : check_writer(p, &record, err);
+
+    if (rc == STI_OK && record.state.shelf_id != 0) {
+        group_find(&shard->groups, request->group)->has_shelves = true;
+        if (record.shelf_len == 0 && p->shelf->unsure) { /* so write it again */
+            buffer_put(&loaded, state.data, state.len);
+            buffer_put(&loaded, p->shelf->data, p->shelf->len);
+            rc = loaded.failed ? sti_err_set(err, STI_E_UNAVAILABLE, "out of memory") : STI_OK;
+        }
+    }
 
     if (loaded.data != NULL) {
         state = (ProtobufCBinaryData){.len = loaded.len, .data = loaded.data};

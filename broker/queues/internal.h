@@ -114,6 +114,7 @@ struct queue_active_state {
     struct queue_timer timer;
     struct queue_runner runners[QUEUE_RUNNERS];
     uint64_t changes, stored;   /* counts the changes that need a write; those that have one */
+    uint64_t shelf_id;          /* see struct group_queue_state; valid while records are shelved */
     struct list pending_acks;   /* of struct queue_pending_ack, the oldest first */
     struct queue_client *payer; /* of the next job; holds a reference */
     struct list letter_payers;  /* of struct queue_payer, the next one first */

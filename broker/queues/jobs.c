@@ -32,7 +32,7 @@ struct queue_job {
     /* Apply the result. Returns false after a failure. */
     bool (*apply)(struct queue_job *job);
     struct queue_client *payer;       /* holds a reference */
-    struct buffer ranges;             /* of struct group_queue_range */
+    struct buffer ranges, shelf;      /* of struct group_queue_range */
     struct queue_payer *letter_payer; /* not valid once the job is obsolete */
     size_t charged;
     uint64_t change; /* active_state->changes at its start */
@@ -60,7 +60,7 @@ static bool keeps_failing(const struct queue_job *job)
 /* Charge a job whose ranges are complete. It frees memory in the end, so it is never refused. */
 static void job_charge(struct queue_job *job)
 {
-    job->charged = sizeof *job + job->ranges.capacity;
+    job->charged = sizeof *job + job->ranges.capacity + job->shelf.capacity;
     pool_force(job->payer->account, job->charged);
 }
 
@@ -77,7 +77,7 @@ static void store_done(struct group_queue_store *call)
         call->state.ranges = ranges_of(job, &call->state.range_count);
     }
 
-    if (job->ranges.failed) {
+    if (job->ranges.failed || job->shelf.failed) {
         call->status = queue_no_memory(&call->err);
     }
     queue_post(job->queue->group, &job->task);
@@ -100,9 +100,17 @@ static void store_start(struct queue_job *job, enum group_queue_operation operat
                                             .done = store_done};
     memcpy(job->store.topic_id, queue->part->topic_id, sizeof job->store.topic_id);
     job->store.state.ranges = ranges_of(job, &job->store.state.range_count);
+    job->store.state.shelf = (const void *)job->shelf.data;
+    job->store.state.shelf_count = (uint32_t)(job->shelf.len / sizeof(struct group_queue_range));
+    if (job->shelf.len > 0) {
+        queue->active_state->shelf_id = queue->sequence;
+    }
+    if (queue->active_state->records.shelved > 0) {
+        job->store.state.shelf_id = queue->active_state->shelf_id;
+    }
     job_charge(job);
 
-    if (job->ranges.failed) {
+    if (job->ranges.failed || job->shelf.failed) {
         store_done(&job->store);
     } else {
         group_queue_store(queue->group->broker, &job->store);
@@ -172,6 +180,9 @@ static bool write_apply(struct queue_job *job)
     }
 
     if (job->store.status != STI_OK) {
+        if (job->shelf.len > 0 || job->shelf.failed) {
+            active_state->records.shelf_is_stale = true;
+        }
         return store_failed(job, &job->store.err);
     }
 
@@ -369,18 +380,18 @@ static void job_end(struct sti_task *task)
     pool_give(job->payer->account, job->charged);
     queue_client_unref(job->payer);
     free(job->ranges.data);
+    free(job->shelf.data);
     free(job);
 }
 
 /* Delay the write after a large one, so that it gathers more changes. Each write has the whole
- * state. So a group could otherwise outrun the compaction of the offsets topic, and stall for
+ * state, except its shelf. So a group could otherwise outrun the compaction of the offsets topic, and stall for
  * seconds. */
 static void pace_writes(const struct queue_job *job)
 {
     struct queue_group *group = job->queue->group;
-    uint32_t count;
+    size_t count = (job->ranges.len + job->shelf.len) / sizeof(struct group_queue_range);
 
-    (void)ranges_of(job, &count);
     if (count > SMALL_RANGES) {
         group->paced_us = MAX(group->paced_us, group->now_us) + count / RANGES_PER_US;
         job->queue->active_state->runners[QUEUE_WRITES].retry_us =
@@ -404,7 +415,7 @@ static void job_start(struct queue_partition *queue, enum queue_runner_kind kind
         letters_start(job);
     } else if (kind == QUEUE_WRITES) {
         job->apply = write_apply;
-        queue_records_snapshot(&queue->active_state->records, &job->ranges);
+        queue_records_snapshot(&queue->active_state->records, &job->ranges, &job->shelf);
         pace_writes(job);
         store_start(job, GROUP_QUEUE_WRITE);
     } else if (queue->phase == QUEUE_UNLOADED) {

@@ -42,7 +42,7 @@ static void assign(struct queue_partition *queue)
     struct queue_payer *payer = NULL;
     uint32_t holder = 0;
 
-    for (uint32_t i = 0; i < records->count; i++) {
+    for (uint32_t i = records->live_from; i < records->count; i++) {
         struct queue_record *record = &records->entries[i];
         if (record->fate == GROUP_QUEUE_DELIVER || record->fate == GROUP_QUEUE_FAILED ||
             record->has_payer) {

@@ -1,7 +1,8 @@
 /* records.c -- the state machine of records.h.
  *
  * A delivery or an acknowledgement costs a binary search, and one step for each of its records.
- * Only a write, a deadline and the end of a session visit all entries.
+ * Only a write, a deadline and the end of a session visit all entries, from the first one
+ * that is not shelved.
  */
 #include "broker/queues/records.h"
 
@@ -12,7 +13,16 @@
     for (struct queue_record *record = entry_at(records, index_of(records, first), last);          \
          (record) != NULL;                                                                         \
          (record) = entry_at(records, (uint32_t)((record) - (records)->entries) + 1, last))
-#define QUEUE_FOR_EACH(record, records) QUEUE_FOR_RANGE (record, records, 0, INT64_MAX)
+/* Visit at least the entries that are not shelved. */
+#define QUEUE_FOR_EACH(record, records)                                                            \
+    for (struct queue_record *record = entry_at(records, (records)->live_from, INT64_MAX);         \
+         (record) != NULL;                                                                         \
+         (record) = entry_at(records, (uint32_t)((record) - (records)->entries) + 1, INT64_MAX))
+
+enum {
+    UNSHELVED_MAX = 64, /* each write repeats fewer failed records than this */
+    SHELF_PART = 8      /* a small shelf is replaced as soon as it would grow by this fraction */
+};
 
 /* Return the index of the first entry at or after an offset. */
 static uint32_t index_of(const struct queue_records *records, int64_t offset)
@@ -43,6 +53,13 @@ static void set_state(struct queue_records *records, struct queue_record *record
     records->in_state[record->state]--;
     records->in_state[state]++;
 
+    if (record->shelved) {
+        record->shelved = false;
+        records->shelved--;
+        records->shelf_is_stale = true;
+        records->live_from = MIN(records->live_from, (uint32_t)(record - records->entries));
+    }
+
     record->state = (uint8_t)state;
     if (state == QUEUE_AVAILABLE) {
         records->search_from = MIN(records->search_from, (uint32_t)(record - records->entries));
@@ -57,22 +74,27 @@ static struct queue_record *append(struct queue_records *records, int64_t offset
     return &records->entries[records->count++];
 }
 
-/* Remove the finished entries if they are the majority. */
-static void remove_finished(struct queue_records *records)
+static void remove_all_finished(struct queue_records *records)
 {
-    uint32_t kept = 0;
-    if (records->in_state[QUEUE_FINISHED] <= records->count / 2) {
-        return;
-    }
+    uint32_t kept = records->live_from;
 
-    for (uint32_t i = 0; i < records->count; i++) {
+    for (uint32_t i = kept; i < records->count; i++) {
         if (records->entries[i].state != QUEUE_FINISHED) {
             records->entries[kept++] = records->entries[i];
         }
     }
 
     records->count = kept;
-    records->in_state[QUEUE_FINISHED] = records->search_from = 0;
+    records->in_state[QUEUE_FINISHED] = 0;
+    records->search_from = records->live_from;
+}
+
+/* Remove the finished entries if they are the majority. */
+static void remove_finished(struct queue_records *records)
+{
+    if (records->in_state[QUEUE_FINISHED] > records->count / 2) {
+        remove_all_finished(records);
+    }
 }
 
 /* Deadlines are rounded up to ticks, so that one visit of all entries serves many of them. */
@@ -432,7 +454,7 @@ static void ranges_add(struct buffer *ranges, const struct queue_record *record)
 void queue_records_list_dead(const struct queue_records *records, uint32_t payer, uint32_t max,
                              struct buffer *ranges)
 {
-    for (uint32_t i = 0, left = MIN(max, records->in_state[QUEUE_DEAD]);
+    for (uint32_t i = records->live_from, left = MIN(max, records->in_state[QUEUE_DEAD]);
          left > 0 && i < records->count; i++) {
         const struct queue_record *record = &records->entries[i];
         if (record->state == QUEUE_DEAD && (!record->has_payer || record->holder == payer)) {
@@ -488,8 +510,8 @@ void queue_records_handle_failed(struct queue_records *records, struct sti_queue
 
         runs_add(failed, record);
         if (failed->action == STI_QUEUE_FAILED_RETRY) {
-            *record = (struct queue_record){.offset = record->offset, .state = QUEUE_FAILED};
             set_state(records, record, QUEUE_AVAILABLE);
+            *record = (struct queue_record){.offset = record->offset, .state = QUEUE_AVAILABLE};
         } else if (failed->action == STI_QUEUE_FAILED_DISCARD) {
             set_state(records, record, QUEUE_FINISHED);
         }
@@ -509,19 +531,57 @@ uint32_t queue_records_trim_failed(struct queue_records *records, int64_t log_st
     return finish(records, first, log_start - 1, QUEUE_FAILED);
 }
 
-void queue_records_snapshot(struct queue_records *records, struct buffer *ranges)
+static void skip_shelved(struct queue_records *records)
 {
-    for (uint32_t i = 0; i < records->count; i++) {
-        if (records->entries[i].state != QUEUE_FINISHED) {
-            records->entries[i].storing = true;
-            ranges_add(ranges, &records->entries[i]);
+    while (records->live_from < records->count && records->entries[records->live_from].shelved) {
+        records->live_from++;
+    }
+    records->search_from = MAX(records->search_from, records->live_from);
+}
+
+/* True if the shelf must be replaced. No entry may be finished. */
+static bool needs_shelf(const struct queue_records *records)
+{
+    uint32_t unshelved = records->in_state[QUEUE_FAILED] - records->shelved;
+    uint32_t visited = records->in_state[QUEUE_FAILED] - records->live_from;
+
+    /* An old record that has failed again would make each write visit the shelved ones after it. */
+    bool holds_back =
+        visited >= UNSHELVED_MAX && records->entries[records->live_from].state == QUEUE_FAILED;
+    return records->shelf_is_stale || holds_back ||
+           unshelved >= MIN(records->shelved / SHELF_PART + 1, (uint32_t)UNSHELVED_MAX);
+}
+
+void queue_records_snapshot(struct queue_records *records, struct buffer *ranges,
+                            struct buffer *shelf)
+{
+    remove_all_finished(records);
+    skip_shelved(records);
+
+    if (needs_shelf(records)) {
+        for (uint32_t i = 0; i < records->count; i++) {
+            if (records->entries[i].state == QUEUE_FAILED) {
+                records->entries[i].shelved = true;
+                ranges_add(shelf, &records->entries[i]);
+            }
+        }
+        records->shelved = records->in_state[QUEUE_FAILED];
+        records->shelf_is_stale = false;
+        skip_shelved(records);
+    }
+
+    QUEUE_FOR_EACH (record, records) {
+        if (!record->shelved) {
+            record->storing = true;
+            ranges_add(ranges, record);
         }
     }
 }
 
 void queue_records_stored(struct queue_records *records)
 {
-    for (uint32_t i = 0; records->in_state[QUEUE_WAITING] > 0 && i < records->count; i++) {
+    for (uint32_t i = records->live_from;
+         records->in_state[QUEUE_WAITING] > 0 && i < records->count; i++) {
         struct queue_record *record = &records->entries[i];
         if (record->unstored && record->storing) {
             record->unstored = false;
@@ -553,7 +613,7 @@ void queue_records_restore(struct queue_records *records, const struct group_que
 
 void queue_records_cut(struct queue_records *records, int64_t end)
 {
-    STI_ASSERT(end <= records->end);
+    STI_ASSERT(end <= records->end && records->shelved == 0);
 
     while (records->count > 0 && records->entries[records->count - 1].offset >= end) {
         records->in_state[records->entries[--records->count].state]--;

@@ -48,15 +48,19 @@ struct queue_record {
     bool storing : 1;        /* the last snapshot has that count */
     bool released : 1;       /* its last delivery is known to have ended with a release */
     bool has_payer : 1;      /* for its dead letter: see payers.c */
+    bool shelved : 1;        /* it is failed, and in the last shelf */
 };
 
 /* All offsets below `end` that have no entry are finished. All zero is a valid state. */
 struct queue_records {
     int64_t end;
-    struct queue_record *entries; /* ascending; finished ones stay until they are the majority */
+    struct queue_record *entries; /* ascending; finished ones may stay until the next write */
     uint32_t count, capacity;
     uint32_t in_state[QUEUE_STATES]; /* the number of entries */
     uint32_t search_from;            /* no entry before this index is available */
+    uint32_t live_from;              /* all entries before this index are shelved */
+    uint32_t shelved;                /* the number of entries */
+    bool shelf_is_stale;             /* the next snapshot must list the shelf */
     int64_t failed_from;             /* no record before this offset is failed */
     uint64_t due_us;                 /* queue_records_expire has no work before this time */
 };
@@ -140,8 +144,10 @@ uint32_t queue_records_fail_dead(struct queue_records *records, int64_t first, i
 void queue_records_handle_failed(struct queue_records *records, struct sti_queue_failed *failed);
 /* Finish the failed records below the start of the log. @return their number */
 uint32_t queue_records_trim_failed(struct queue_records *records, int64_t log_start);
-/* List the unfinished and the failed records for a write. */
-void queue_records_snapshot(struct queue_records *records, struct buffer *ranges);
+/* List the unfinished records for a write, and the failed ones that are not shelved.
+ * @param shelf  gets all failed records if the write must replace the shelf */
+void queue_records_snapshot(struct queue_records *records, struct buffer *ranges,
+                            struct buffer *shelf);
 /* Note that the last snapshot is stored. Call queue_records_expire next. */
 void queue_records_stored(struct queue_records *records);
 /* Fill an empty array, which must have the capacity, from a stored state. */

@@ -1054,6 +1054,86 @@ static void only_a_full_state_of_failed_records_stops_deliveries(void **state)
     TAKE(&a, POLL, "100000-100001");
 }
 
+/* Fail every second one of `count` new records, and accept the others. */
+static void fail_scattered(int count)
+{
+    enum { POLL = 1000 };
+    static struct sti_queue_ack acks[POLL];
+
+    queue_set(fix, "share.delivery.count.limit", "1");
+    put(count / POLL, POLL);
+    for (int first = 0; first < count; first += POLL) {
+        (void)worker_take(&a, POLL);
+        assert_int_equal(a.records, POLL);
+        for (int i = 0; i < POLL; i++) {
+            acks[i] = (struct sti_queue_ack){.first = first + i,
+                                             .last = first + i,
+                                             .type = i % 2 ? STI_QUEUE_ACCEPT : STI_QUEUE_RELEASE};
+        }
+        worker_prepare(&a, STI_QUEUE_ACCEPT, first, first);
+        a.row.acks = acks;
+        a.row.ack_count = POLL;
+        TAKE(&a, 0, "");
+        assert_int_equal(a.row.status, STI_OK);
+        run_ms(200);
+    }
+}
+
+/* Deliver and acknowledge one new record. @return the bytes that store this */
+static size_t bytes_of_job(int type, int64_t offset)
+{
+    put(1, 1);
+    (void)worker_take(&a, 1);
+    unsigned before = fix->fs->memory;
+    assert_int_equal(worker_ack(&a, type, offset, offset), STI_OK);
+    run_ms(200);
+    return fix->fs->memory - before;
+}
+
+static void failed_records_do_not_enlarge_other_writes(void **state)
+{
+    (void)state;
+    enum { RECORDS = 198000, FAILURES = 256 };
+    int64_t next = RECORDS;
+    size_t bytes = 0;
+
+    fail_scattered(RECORDS);
+    assert_in_range(bytes_of_job(STI_QUEUE_ACCEPT, next++), 1, 250);
+
+    for (int i = 0; i < FAILURES; i++) {
+        bytes += bytes_of_job(STI_QUEUE_RELEASE, next++);
+        assert_in_range(bytes_of_job(STI_QUEUE_ACCEPT, next++), 1, 450);
+    }
+    assert_in_range(bytes / FAILURES, 1, 6000);
+
+    /* A write does not visit the old ones either, even if the first has failed again. */
+    FAILED(RETRY, 0, 0, "1: 0-0");
+    TAKE(&a, 1, "0");
+    ACK(&a, RELEASE, 0, 0);
+    run_ms(1000);
+    const struct queue_group *group =
+        LIST_OBJECT(list_first(&node()->queues->groups), struct queue_group, node);
+    HASH_FOR_EACH (queue, &group->queues, struct queue_partition, node) {
+        const struct queue_records *records = &queue->active_state->records;
+        assert_int_equal(records->live_from, records->count);
+    }
+
+    /* The write that replaces the shelf fails at first. */
+    seen.status = STI_E_UNAVAILABLE;
+    FAILED(DISCARD, 2, 2, "TIMED_OUT");
+    seen.status = STI_OK;
+    run_ms(3000);
+    unsigned loads = seen.loads;
+    (void)bytes_of_job(STI_QUEUE_RELEASE, next);
+    assert_int_equal(seen.loads, loads);
+
+    close_both();
+    fix_restart(fix);
+    run_ms(2000);
+    open_both();
+    FAILED(LIST, 0, INT64_MAX, "99256: 0-0 4-4");
+}
+
 /* ---- limits ---------------------------------------------------------------------------------- */
 
 static int deny_eve(void *self, const struct sti_request *request, int operation, int resource,
@@ -1233,6 +1313,7 @@ int main(void)
         QUEUE_TEST(a_record_waits_for_its_dead_letter),
         QUEUE_TEST(a_failed_record_can_be_retried_or_discarded),
         QUEUE_TEST(failed_records_and_their_retry_outlive_the_leader),
+        QUEUE_TEST(failed_records_do_not_enlarge_other_writes),
         QUEUE_TEST(a_deleted_failed_record_is_reported),
         QUEUE_TEST(only_a_full_state_of_failed_records_stops_deliveries),
         QUEUE_TEST(an_idle_session_repeats_no_load),

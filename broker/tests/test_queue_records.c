@@ -222,9 +222,10 @@ static void skip_or_bury(void)
 /* Begin a write. Sometimes a new leader continues from it, with a shorter log. */
 static void snapshot(void)
 {
-    struct buffer out = {0};
+    struct buffer out = {0}, shelf = {0};
 
-    queue_records_snapshot(&records, &out);
+    queue_records_snapshot(&records, &out, &shelf);
+    assert_int_equal(shelf.len, 0);
     snapshot_at = step;
 
     if (pick(16) == 0) {

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "cluster_fixture.h"
+#include "fake_storage.h"
 #include "queue_group_calls.h"
 #include "streamit/internal/control.pb-c.h"
 
@@ -309,6 +310,136 @@ static void a_call_needs_its_group_topic_and_partition(void **state)
     assert_int_equal(store(fix, &call, &some), STI_E_NOT_FOUND);
 }
 
+/* ---- the shelf ---- */
+
+static const struct group_queue_range failed_ranges[] = {{0, 1, 5, GROUP_QUEUE_FAILED},
+                                                         {6, 6, 5, GROUP_QUEUE_FAILED}};
+
+/* Write `some` with a shelf. @return that state for later writes, which only name the shelf */
+static struct group_queue_state store_shelf(struct fixture *fix, struct group_queue_store *call)
+{
+    struct group_queue_state with_shelf = some;
+
+    with_shelf.shelf_id = call->sequence + 1;
+    with_shelf.shelf = failed_ranges;
+    with_shelf.shelf_count = 2;
+    assert_int_equal(store(fix, call, &with_shelf), STI_OK);
+
+    with_shelf.shelf_count = 0;
+    return with_shelf;
+}
+
+static const struct group_partition *partition_of_g(struct fixture *fix)
+{
+    return group_find(&shard_of_g(fix)->groups, "g")->topics[0]->partitions;
+}
+
+static void a_shelf_survives_later_writes_and_restarts(void **state)
+{
+    struct fixture *fix = *state;
+    const struct group_queue_range all[] = {failed_ranges[0], some_ranges[0], some_ranges[1],
+                                            failed_ranges[1], some_ranges[2]};
+    const struct group_queue_state whole = {.end = 12, .range_count = 5, .ranges = all, .dead = 7};
+    struct group_queue_store call = begin(fix, 1);
+    struct group_queue_state later = store_shelf(fix, &call);
+
+    for (int i = 0; i < 2; i++) {
+        assert_int_equal(store(fix, &call, &later), STI_OK);
+        reload(fix);
+        assert_int_equal(group_queue_count(partition_of_g(fix), 1).failed, 2);
+    }
+
+    later.shelf_id++;
+    assert_int_equal(store(fix, &call, &later), STI_E_STALE_EPOCH);
+
+    for (int i = 0; i < 2; i++) {
+        assert_int_equal(store(fix, &call, NULL), STI_OK);
+        expect_state(&call.state, &whole);
+        reload(fix);
+    }
+}
+
+/* The failed batch may be in the log all the same, with the tombstone of the shelf. */
+static void a_shelf_is_written_again_after_a_failed_commit(void **state)
+{
+    struct fixture *fix = *state;
+    struct group_queue_store call = begin(fix, 1), rival = call;
+    const struct group_queue_state later = store_shelf(fix, &call);
+    unsigned bytes[2];
+
+    FAKE_SET(fix->fs, append_status, STI_E_UNAVAILABLE);
+    assert_true(store(fix, &rival, NULL) < 0);
+    FAKE_SET(fix->fs, append_status, STI_OK);
+    virtual_host_run(vh, TICK_US);
+
+    for (int i = 0; i < 2; i++) {
+        unsigned before = fix->fs->memory;
+        assert_int_equal(store(fix, &call, &later), STI_OK);
+        bytes[i] = fix->fs->memory - before;
+    }
+    assert_true(bytes[0] > bytes[1] + partition_of_g(fix)->shelf->len);
+}
+
+/* Replay what compaction leaves of the one shelf and the one offset of "g". The table is trimmed
+ * between them. @return the failed records, or -1 if the shelf has ended with a tombstone */
+static int64_t failed_after_compaction(struct fixture *fix)
+{
+    const struct fake_storage_log *log =
+        fake_storage_log_find(fix->fs, BROKER_OFFSETS_TOPIC, 'g' % 2);
+    struct sti_record record, last[2] = {{.key = NULL}}; /* of the shelf, and of the offset */
+    struct group_table table = {.pool = NULL};
+
+    for (const struct fake_storage_batch *b = log->batches; b != NULL; b = b->next) {
+        struct sti_batch_iter iter = {.pos = NULL};
+        assert_int_equal(sti_batch_iter_init(&iter, b->bytes, b->len, STI_BATCH_INFLATED_MAX, NULL),
+                         STI_OK);
+        while (sti_batch_iter_next(&iter, &record, NULL) == STI_OK) {
+            struct cursor key = cursor_of_bytes(record.key, record.key_len);
+            unsigned kind = cursor_get16(&key);
+            if (kind == 1003 || kind == 1) {
+                last[kind == 1] = record;
+            }
+        }
+        sti_batch_iter_fini(&iter);
+    }
+
+    assert_non_null(last[0].key);
+    if (last[0].value == NULL) {
+        return -1;
+    }
+
+    for (int i = 0; i < 2; i++) {
+        table.added = UINT32_MAX;
+        assert_int_equal(group_read_record(&table, &last[i], NULL), STI_OK);
+    }
+    assert_int_equal(group_read_end(&table, NULL), STI_OK);
+    int64_t failed = group_queue_count(group_find(&table, "g")->topics[0]->partitions, 0).failed;
+    group_clear(&table);
+    return failed;
+}
+
+static void a_shelf_survives_compaction_and_ends_with_its_state(void **state)
+{
+    struct fixture *fix = *state;
+    static const int changes[] = {STI_GROUP_RESET, STI_GROUP_DELETE_OFFSETS, STI_GROUP_DELETE};
+    struct group_queue_store call = begin(fix, 1);
+
+    fix_produce(fix, "t", 0, 20);
+    for (int i = 0; i < 4; i++) {
+        assert_int_equal(queue_call(fix, STI_GROUP_COMMIT, 0), STI_OK);
+        call.leader_epoch = leader_of(fix, 0).leader_epoch;
+        assert_int_equal(store(fix, &call, NULL), STI_OK);
+        const struct group_queue_state later = store_shelf(fix, &call);
+        assert_int_equal(store(fix, &call, &later), STI_OK);
+        assert_int_equal(failed_after_compaction(fix), 3);
+
+        reload(fix);
+        assert_int_equal(i < 3 ? queue_call(fix, changes[i], 3) : fix_delete(fix, "t"), STI_OK);
+        virtual_host_run(vh, 10 * TICK_US);
+        assert_int_equal(failed_after_compaction(fix), -1);
+    }
+}
+
 /* ---- writes ---- */
 
 static void partitions_share_a_batch_and_wait_for_it(void **state)
@@ -594,6 +725,9 @@ int main(void)
         TEST(a_queue_continues_after_the_leader_epoch_has_gone_back),
         TEST(resets_and_deletions_fence_the_leader),
         TEST(a_call_needs_its_group_topic_and_partition),
+        TEST(a_shelf_survives_later_writes_and_restarts),
+        TEST(a_shelf_is_written_again_after_a_failed_commit),
+        TEST(a_shelf_survives_compaction_and_ends_with_its_state),
         TEST(partitions_share_a_batch_and_wait_for_it),
         TEST(a_stuck_write_ends_in_time_or_with_its_coordinator),
         TEST(a_client_over_its_memory_limit_can_finish_records),

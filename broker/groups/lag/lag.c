@@ -279,7 +279,7 @@ static void report_skipped(struct group_shard *shard, struct group_topic *topic,
 {
     struct group_partition *p = &topic->partitions[entry->partition];
     int64_t skipped = entry->start - entry->from.offset;
-    if (entry->status != STI_OK || skipped <= 0 || p->skipped_to == entry->start) {
+    if (entry->status != STI_OK || skipped <= 0 || p->has_shelf || p->skipped_to == entry->start) {
         return;
     }
 

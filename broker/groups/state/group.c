@@ -1,5 +1,6 @@
 /* group.c -- the state machine of a group: its members and their subscriptions. */
 #include "broker/groups/state/internal.h"
+#include "broker/groups/state/queue.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -125,8 +126,9 @@ size_t group_metadata_len(const struct sti_group_row *entry)
 
 void group_charge_metadata(struct group_partition *partition, struct pool_account *payer)
 {
+    size_t shelf_len = partition->has_shelf ? partition->shelf->len : 0;
     group_charge_retained(&partition->charge, partition->metadata == NULL ? NULL : payer,
-                          group_metadata_cost(partition->metadata_len));
+                          group_metadata_cost(partition->metadata_len + shelf_len));
 }
 
 void group_set_stored(struct consumer_group *group, int32_t epoch)

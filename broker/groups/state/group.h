@@ -158,11 +158,16 @@ struct group_partition {
     int64_t offset;                /* the committed offset; -1: none */
     int64_t stored_at;             /* where the record of `offset` is in the offsets topic */
     char *metadata;             /* the metadata of the commit, or the state of a queue; or NULL */
-    struct group_charge charge; /* for `metadata`, and for that of pending commits */
-    int64_t skipped_to;         /* the log start offset at the last warning about skipped records */
-    int32_t commit_epoch;       /* the leader epoch at the commit, or -1: see lost_offsets.c */
-    int16_t read_status; /* why the assignee cannot read it, as of its last poll; not stored */
-    bool reported;       /* the poll or deletion that is being processed lists it */
+    struct group_charge charge; /* for `metadata` and `shelf`, and for that of pending commits */
+    union {
+        /* Of a consumer group: the log start offset at the last warning about skipped records. */
+        int64_t skipped_to;
+        struct group_queue_shelf *shelf; /* of a queue group, with has_shelf: see queue.h */
+    };
+    int32_t commit_epoch; /* the leader epoch at the commit, or -1: see lost_offsets.c */
+    int16_t read_status;  /* why the assignee cannot read it, as of its last poll; not stored */
+    bool reported;        /* the poll or deletion that is being processed lists it */
+    bool has_shelf;
 };
 
 /* The commit epoch in an entry of a commit, or -1. It uses a field that only descriptions need. */
@@ -262,6 +267,7 @@ struct consumer_group {
     uint32_t pending_count;
     int32_t mixed_generation; /* the one that the classic members of a mixed group move to */
     /* Only in a queue group. */
+    bool has_shelves;      /* the log may have a shelf of it: see queue.h */
     bool has_workers;      /* stored: it has members, or `rejoin_us` is set */
     bool deleting_offsets; /* a client's tombstones are queued or being written */
     uint64_t rejoin_us;    /* since when it waits for the workers of an earlier coordinator; or 0 */

@@ -12,6 +12,7 @@ enum {
     KEY_ASSIGNED = 1001,
     KEY_PAST = 1002,
     PART_VERSION = 0, /* of the values of these three kinds */
+    KEY_SHELF = 1003,
     TAG_TOPIC_ID = 0,
     TAG_TOPIC_OWNER = 100,
     TAG_METADATA_OWNER = 101,

@@ -7,8 +7,13 @@
  *     int64 version, and then unsigned varints:
  *     leader epoch, sequence, end, last_epoch + 1, dead, number of ranges
  *     for each range: offsets skipped before it, last - first, delivery_count * 4 + fate
+ *     only with a shelf: its id
  *
  * A range usually takes 3 bytes and at most 21, so a state has at most 2.1 MB.
+ *
+ * The *shelf* has most of the failed ranges, so that an ordinary write need not repeat them. It has
+ * the encoding of a state, whose sequence is its id, and a record of its own. A write that replaces
+ * it has it after the state, both between nodes and in its commit.
  */
 #ifndef STREAMIT_BROKER_GROUPS_STATE_QUEUE_H
 #define STREAMIT_BROKER_GROUPS_STATE_QUEUE_H
@@ -19,6 +24,7 @@
 
 struct buffer;
 struct group_partition;
+struct sti_group_row;
 
 /* The limit on the unfinished and the failed records of a partition together. */
 enum { GROUP_QUEUE_RANGES_MAX = 100000 };
@@ -40,13 +46,24 @@ struct group_queue_range {
     uint8_t fate;            /* enum group_queue_fate */
 };
 
-/* All offsets below `end` are finished, except those of `ranges`. */
+/* All offsets below `end` are finished, except those of `ranges` and of the shelf. */
 struct group_queue_state {
     int64_t end;
     int32_t last_epoch; /* the leader epoch of the record before `end`; -1: not known */
     uint32_t range_count;
     const struct group_queue_range *ranges; /* ascending, without overlap */
-    int64_t dead; /* the records that have ended as dead letters, or were dropped instead */
+    int64_t dead;      /* the records that have ended as dead letters, or were dropped instead */
+    uint64_t shelf_id; /* the sequence of the write that has the shelf; 0: there is none */
+    /* The failed ranges of the shelf. Only that write needs them, and no decoding sets them. */
+    uint32_t shelf_count;
+    const struct group_queue_range *shelf;
+};
+
+/* The encoding of a shelf at the coordinator. */
+struct group_queue_shelf {
+    uint32_t len;
+    bool unsure; /* a commit has failed, so the log may have another shelf, or none */
+    uint8_t data[];
 };
 
 /* A state, and who has written it: see struct group_queue_store. */
@@ -55,7 +72,8 @@ struct group_queue_record {
     uint64_t sequence;
     int32_t leader_epoch;
     struct group_queue_state state;
-    int64_t offset; /* a result of decoding: the first unfinished offset, or else state.end */
+    int64_t offset;   /* a result of decoding: the first unfinished offset, or else state.end */
+    size_t shelf_len; /* likewise: the bytes of the shelf that follows the state, or 0 */
 };
 
 /* The records of a partition from some offset on. */
@@ -71,13 +89,23 @@ void group_queue_encode(struct buffer *out, const struct group_queue_record *rec
  * NULL, the ranges are only validated. @return STI_OK, STI_E_CORRUPT_BATCH, STI_E_NO_MEMORY */
 int group_queue_decode(const void *data, size_t len, struct group_queue_record *out,
                        struct group_queue_range **ranges);
-/* Get the record of a partition. `ranges` and the result are as above, but `ranges` is required. */
+/* Get the record of a partition. `ranges` and the result are as above, but `ranges` is required.
+ * The ranges include those of the shelf, so the record has none. */
 int group_queue_get(const struct group_partition *p, struct group_queue_record *out,
                     struct group_queue_range **ranges);
 /* Get only the version, sequence and leader epoch of a partition. They are 0 without a state. */
 struct group_queue_record group_queue_header(const struct group_partition *p);
 /* True if the bytes are the valid state for this offset. */
 bool group_queue_is_valid(const void *data, size_t len, int64_t offset);
+/* True if a partition has the shelf that a record names. */
+bool group_queue_has_shelf(const struct group_partition *p,
+                           const struct group_queue_record *record);
+/* Replace the shelf of a partition by a copy of the bytes, or remove it if there are none. */
+void group_queue_set_shelf(struct group_partition *p, const void *data, size_t len);
+/* Decode the state in an entry of a commit, without its ranges. All is 0 if it has none. */
+struct group_queue_record group_queue_record_of(const struct sti_group_row *entry);
+/* Like group_set_offset, for a queue group. */
+void group_queue_set(struct group_partition *p, const struct sti_group_row *entry, int64_t at);
 /* Count the unfinished records of a partition at or after the offset `from`. */
 struct group_queue_counts group_queue_count(const struct group_partition *p, int64_t from);
 

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/groups/state/queue.h"
 #include "lib/base/assert.h"
 #include "lib/base/encoding.h"
 #include "lib/base/xalloc.h"
@@ -83,13 +84,14 @@ static void put_offset_tags(struct buffer *out, const struct consumer_group *gro
     }
 }
 
-int group_write_offset(struct sti_batch_builder *builder, const char *name,
-                       const struct consumer_group *group, const struct sti_group_row *entry,
-                       const struct group_charge *txn, int64_t now_ms, struct sti_err *err)
+/* @param kind  KEY_OFFSET or KEY_SHELF */
+static int write_partition(struct sti_batch_builder *builder, uint16_t kind, const char *name,
+                           const struct consumer_group *group, const struct sti_group_row *entry,
+                           const struct group_charge *txn, int64_t now_ms, struct sti_err *err)
 {
     struct buffer key = {.len = 0}, value = {.len = 0};
 
-    buffer_put16(&key, KEY_OFFSET);
+    buffer_put16(&key, kind);
     put_text(&key, name);
     put_text(&key, entry->topic);
     buffer_put32(&key, (uint32_t)entry->partition);
@@ -106,6 +108,51 @@ int group_write_offset(struct sti_batch_builder *builder, const char *name,
     }
 
     return append_record(builder, &key, &value, now_ms, err);
+}
+
+/* Write the offset of a queue group, and its shelf or the tombstone of that if it changes. */
+static int write_queue(struct sti_batch_builder *builder, const char *name,
+                       const struct consumer_group *group, const struct sti_group_row *entry,
+                       int64_t now_ms, struct sti_err *err)
+{
+    const struct group_queue_record record = group_queue_record_of(entry);
+    const struct group_partition *p =
+        group_find_partition(group, entry->topic, entry->topic_id, entry->partition);
+    struct sti_group_row state = {.topic = entry->topic,
+                                  .partition = entry->partition,
+                                  .offset = entry->offset,
+                                  .last_epoch = entry->last_epoch,
+                                  .metadata = entry->metadata,
+                                  .metadata_len =
+                                      (uint32_t)(group_metadata_len(entry) - record.shelf_len)};
+    memcpy(state.topic_id, entry->topic_id, sizeof state.topic_id);
+
+    struct sti_group_row shelf = state;
+    bool had_shelf = state.metadata_len == 0 || (p != NULL && p->has_shelf);
+    int rc = STI_OK;
+
+    shelf.offset = record.shelf_len > 0 ? record.state.end : -1;
+    if (record.shelf_len > 0) {
+        shelf.metadata += state.metadata_len;
+        shelf.metadata_len = (uint32_t)record.shelf_len;
+    }
+    if (record.shelf_len > 0 || (record.state.shelf_id == 0 && had_shelf)) {
+        rc = write_partition(builder, KEY_SHELF, name, group, &shelf, NULL, now_ms, err);
+    }
+
+    group_entry_set_commit_epoch(&state, group_entry_commit_epoch(entry));
+    return rc == STI_OK
+               ? write_partition(builder, KEY_OFFSET, name, group, &state, NULL, now_ms, err)
+               : rc;
+}
+
+int group_write_offset(struct sti_batch_builder *builder, const char *name,
+                       const struct consumer_group *group, const struct sti_group_row *entry,
+                       const struct group_charge *txn, int64_t now_ms, struct sti_err *err)
+{
+    return group != NULL && group->kind == GROUP_QUEUE && group->has_shelves
+               ? write_queue(builder, name, group, entry, now_ms, err)
+               : write_partition(builder, KEY_OFFSET, name, group, entry, txn, now_ms, err);
 }
 
 static void put_subscription(struct buffer *out, const struct group_subscription *subscription,

@@ -149,11 +149,12 @@ static struct group_topic *offset_topic(struct group_table *table, const char *n
     return topic;
 }
 
-/* @param at  the offset of the record in the log
+/* Read the record of an offset, or of a shelf.
+ * @param at  the offset of the record in the log
  * @param txn  out, for a record that takes effect later; else NULL */
-static int read_offset(struct group_table *table, const char *name, struct cursor *key,
-                       struct cursor *value, int64_t at, struct group_txn_offset *txn,
-                       struct sti_err *err)
+static int read_offset(struct group_table *table, const char *name, bool is_shelf,
+                       struct cursor *key, struct cursor *value, int64_t at,
+                       struct group_txn_offset *txn, struct sti_err *err)
 {
     char topic_name[GROUP_NAME_MAX + 1];
     struct offset_tags tags = {.commit_epoch = -1};
@@ -216,6 +217,12 @@ static int read_offset(struct group_table *table, const char *name, struct curso
     struct group_partition *p = topic == NULL ? NULL : group_partition_of(topic, i);
     if (group == NULL || p == NULL) {
         return gone ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+
+    if (is_shelf) { /* the record of its offset follows, and charges it */
+        group->has_shelves = true;
+        group_queue_set_shelf(p, tags.queue_state, tags.queue_state_len);
+        return STI_OK;
     }
 
     struct pool_account *other = NULL;
@@ -790,7 +797,7 @@ static int read_any(struct group_table *table, const struct sti_record *record,
     get_name(&key, name);
 
     bool is_part = version >= KEY_MEMBER && version <= KEY_PAST;
-    bool is_known = is_part || (version >= 0 && version <= KEY_GROUP);
+    bool is_known = is_part || version == KEY_SHELF || (version >= 0 && version <= KEY_GROUP);
     if (!is_known || (txn != NULL && version > KEY_OFFSET)) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "a record with a key of version %lld",
                            (long long)version);
@@ -807,7 +814,8 @@ static int read_any(struct group_table *table, const struct sti_record *record,
     }
 
     return version == KEY_GROUP ? read_group(table, name, &value, err)
-                                : read_offset(table, name, &key, &value, record->offset, txn, err);
+                                : read_offset(table, name, version == KEY_SHELF, &key, &value,
+                                              record->offset, txn, err);
 }
 
 int group_read_record(struct group_table *table, const struct sti_record *record,
@@ -836,6 +844,21 @@ static void keep_queue_states(struct group_topic *topic)
     }
 }
 
+/* Drop a shelf that the state of its partition does not name. */
+static void keep_named_shelf(struct group_partition *p)
+{
+    const struct sti_group_row entry = {.metadata = p->metadata, .metadata_len = p->metadata_len};
+    if (!p->has_shelf) {
+        return;
+    }
+
+    const struct group_queue_record record = group_queue_record_of(&entry);
+    if (!group_queue_has_shelf(p, &record)) {
+        group_queue_set_shelf(p, NULL, 0);
+    }
+    group_charge_metadata(p, p->charge.account);
+}
+
 int group_read_end(struct group_table *table, struct sti_err *err)
 {
     trim(table);
@@ -846,6 +869,9 @@ int group_read_end(struct group_table *table, struct sti_err *err)
             }
             if (group->kind == GROUP_QUEUE) {
                 keep_queue_states(group->topics[t]);
+            }
+            for (int32_t i = 0; group->has_shelves && i < group->topics[t]->count; i++) {
+                keep_named_shelf(&group->topics[t]->partitions[i]);
             }
         }
     }

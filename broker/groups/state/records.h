@@ -8,6 +8,9 @@
  *                     101: owner of the metadata or of a commit in a transaction, if that is
  *                     another one, 102: the state of a queue group (queue.h), 103: int32 commit
  *                     epoch (../lost_offsets.c)
+ *     shelf    key    int16 1003, and the rest as in the key of the offset
+ *              value  as that of the offset, but field 102 is the shelf (queue.h). It counts only
+ *                     if the last record of the offset names it
  *     group    key    int16 2, str group
  *              value  int16 3, str "streamit", int32 epoch, null, null, int64 time (ms), members,
  *                     int32 count, past subscriptions (Kafka's tools stop before them),

@@ -7,6 +7,7 @@
 #include <sys/param.h>
 
 #include "broker/groups/state/classic.h"
+#include "broker/groups/state/queue.h"
 #include "broker/groups/state/topics.h"
 #include "lib/base/hash.h"
 #include "lib/base/xalloc.h"
@@ -32,11 +33,13 @@ void group_topic_free(struct group_topic *topic)
 {
     for (int32_t i = 0; i < topic->count; i++) {
         free(topic->partitions[i].metadata);
+        group_queue_set_shelf(&topic->partitions[i], NULL, 0);
         group_charge_end(&topic->partitions[i].charge);
     }
 
     for (uint32_t i = 0; i < topic->sparse_count; i++) {
         free(topic->sparse[i].partition.metadata);
+        group_queue_set_shelf(&topic->sparse[i].partition, NULL, 0);
         group_charge_end(&topic->sparse[i].partition.charge);
     }
 
@@ -228,7 +231,7 @@ struct group_topic *group_topic_put(struct consumer_group *group, const char *na
 
 static bool is_used(const struct group_partition *p)
 {
-    return p->offset >= 0 || p->commits_pending > 0 || p->assignee != NULL;
+    return p->has_shelf || p->offset >= 0 || p->commits_pending > 0 || p->assignee != NULL;
 }
 
 void group_topics_trim(struct consumer_group *group)

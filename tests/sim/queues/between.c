@@ -96,7 +96,8 @@ static struct relay *relay_new(struct broker *broker, const struct group_queue_s
                                const struct simqueue_term *term)
 {
     uint32_t count = term != NULL ? call->state.range_count : 0;
-    struct relay *relay = sim_alloc(sizeof *relay + count * sizeof *relay->ranges);
+    uint32_t shelved = term != NULL && call->state.shelf_id != 0 ? term->shelf_count : 0;
+    struct relay *relay = sim_alloc(sizeof *relay + (count + shelved) * sizeof *relay->ranges);
 
     relay->timer.task.run = relay_send;
     relay->node = &observed->nodes[broker->host->node->node_id - 1];
@@ -109,6 +110,13 @@ static struct relay *relay_new(struct broker *broker, const struct group_queue_s
 
     for (uint32_t i = 0; i < count; i++) {
         relay->ranges[i] = call->state.ranges[i];
+    }
+
+    /* The checks need the shelf of each write. It is only sent with the write that replaces it. */
+    relay->copy.state.shelf = relay->ranges + count;
+    relay->copy.state.shelf_count = shelved;
+    for (uint32_t i = 0; i < shelved; i++) {
+        relay->ranges[count + i] = term->shelf[i];
     }
     return relay;
 }

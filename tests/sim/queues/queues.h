@@ -36,6 +36,8 @@ struct simqueue_term {
     uint64_t loaded_us;
     bool fenced; /* a later load or a reset has been confirmed */
     struct simqueue_term *older;
+    uint32_t shelf_count;
+    struct group_queue_range *shelf; /* the last one that it has sent */
 };
 
 /* The last delivery of a record by one node. */

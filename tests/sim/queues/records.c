@@ -8,6 +8,7 @@
  */
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "broker/partition/partition.h"
 #include "queues.h"
@@ -266,6 +267,11 @@ static const struct group_queue_range *range_in(const struct group_queue_state *
             return &state->ranges[i];
         }
     }
+    for (uint32_t i = 0; i < state->shelf_count && state->shelf[i].first <= offset; i++) {
+        if (offset <= state->shelf[i].last) {
+            return &state->shelf[i];
+        }
+    }
     return NULL;
 }
 
@@ -368,8 +374,9 @@ const struct simqueue_term *simqueue_history_writes(const struct sim_node *node,
     struct sim *sim = node->sim;
     enum simtxn_log log = simqueue_log_of(sim, call->topic_id, call->partition);
     struct simqueue_log *known = &sim->queues->logs[log];
-    const struct group_queue_state *state = &call->state;
-    const struct simqueue_term *term = known->terms;
+    struct group_queue_state whole = call->state;
+    const struct group_queue_state *state = &whole;
+    struct simqueue_term *term = known->terms;
     int64_t unfinished = 0, log_start = log == SIMTXN_RECENT ? snapshot_of(node, log).log_start : 0;
 
     while (term != NULL && (term->node != node || term->version != call->version)) {
@@ -386,6 +393,16 @@ const struct simqueue_term *simqueue_history_writes(const struct sim_node *node,
         unfinished > sim->queues->unfinished_max) {
         FAIL(sim, log, state->end, "ends a state of node %d with %lld unfinished records%s",
              (int)node->id, (long long)unfinished, term == NULL ? ", which it has not loaded" : "");
+    }
+
+    if (whole.shelf_count > 0) {
+        size_t bytes = whole.shelf_count * sizeof *whole.shelf;
+        free(term->shelf);
+        term->shelf = memcpy(sim_alloc(bytes), whole.shelf, bytes);
+        term->shelf_count = whole.shelf_count;
+    } else if (whole.shelf_id != 0) {
+        whole.shelf = term->shelf;
+        whole.shelf_count = term->shelf_count;
     }
 
     sim->reached[SIM_FULL_STATES] += unfinished == sim->queues->unfinished_max;
