@@ -169,7 +169,9 @@ static void case_no_blocking(struct conform *conform)
 
     /* A plugin may wake a connection under a lock. If this thread then preempted that of the
      * plugin, it would wait for the lock. A batch thread preempts none. */
-    (void)pthread_setschedparam(pthread_self(), SCHED_BATCH, &(struct sched_param){0});
+    if (sched_getscheduler(0) == SCHED_OTHER) {
+        (void)pthread_setschedparam(pthread_self(), SCHED_BATCH, &(struct sched_param){0});
+    }
 
     for (int i = 0; i < RUNS; i++) {
         CONFORM_EQ(getrusage(RUSAGE_THREAD, &before), 0);
