@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "auth_oidc.h"
+#include "streamit/text.h"
 
 #define STORED_FILE    "keys.json"
 #define DISCOVERY_PATH "/.well-known/openid-configuration"
@@ -76,10 +77,13 @@ static int read_json(const char *path, json_t **out, struct sti_err *err)
                     ? errno
                     : sti_file_read(AT_FDCWD, real, DOCUMENT_BYTES_MAX, &text, &len);
 
-    *out = error == 0 ? json_loadb(text, len, 0, NULL) : NULL;
+    const char *start = text;
+    const char *refusal = error == 0 ? sti_text_start(&start, &len) : strerror(error);
+
+    *out = refusal == NULL ? json_loadb(start, len, 0, NULL) : NULL;
     free(text);
-    return error == 0 ? STI_OK
-                      : sti_err_set(err, STI_E_IO, "cannot read %.150s: %s", path, strerror(error));
+    return refusal == NULL ? STI_OK
+                           : sti_err_set(err, STI_E_IO, "cannot read %.150s: %s", path, refusal);
 }
 
 static int get_json(struct oidc *oidc, const char *url, json_t **out, struct sti_err *err)

@@ -325,6 +325,14 @@ static void produce_input(struct produce *p)
                        ": compress it (--compression), or raise max.message.bytes of the topic");
     }
 
+    /* An empty line is an empty value, but an editor may have added those at the end. */
+    bool is_text = input.is_plain && p->input.separator_len == 0 && p->input.delimiter_len == 0;
+    if (rc == STI_E_END && is_text && input.empty_lines > 0 &&
+        input.empty_lines < input.lines.number) {
+        fprintf(stderr, "warning: the input ends with %llu empty line%s: each is an empty record\n",
+                (unsigned long long)input.empty_lines, input.empty_lines == 1 ? "" : "s");
+    }
+
     if (rc != STI_OK && rc != STI_E_END && !cli_interrupted) {
         failed(p, rc, &err, 1);
     }

@@ -80,9 +80,10 @@ static const struct {
     {"key", "key_base64", "key_schema_id", "key_message", "key_error"},
     {"value", "value_base64", "value_schema_id", "value_message", "value_error"}};
 
+/* Registries count their ids from 1. Text that begins with a zero would have an id of millions. */
 static bool is_encoded(const void *data, size_t len)
 {
-    return len >= PREFIX_BYTES && *(const uint8_t *)data == 0;
+    return len >= PREFIX_BYTES && memcmp(data, "\0", 2) == 0;
 }
 
 /* Get the schema of a part: that of the option, or else that of the topic, or 0. */
@@ -208,6 +209,7 @@ static int text_record(struct input *in, const uint8_t *line, size_t len,
     record->key_len = o->key != NULL ? strlen(o->key) : 0;
     record->value = line;
     record->value_len = len;
+    in->empty_lines = len == 0 && o->form == INPUT_LINES ? in->empty_lines + 1 : 0;
 
     if (o->separator_len > 0) {
         const uint8_t *at = memmem(line, len, o->separator, o->separator_len);

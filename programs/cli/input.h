@@ -62,7 +62,8 @@ struct input {
     struct buffer encoded[INPUT_PARTS];
     bool has_asked[INPUT_PARTS]; /* find_schema */
     uint32_t found_ids[INPUT_PARTS];
-    bool is_plain; /* no part of a line of text has a schema */
+    bool is_plain;        /* no part of a line of text has a schema */
+    uint64_t empty_lines; /* the last lines of text that were empty */
 };
 
 /* Open the input. Call input_close even after an error.

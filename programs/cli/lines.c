@@ -156,7 +156,7 @@ static int line_take(struct lines *lines, size_t found, size_t end_len, const ui
                               "for one record");
             return lines_wrap_error(lines, STI_E_INVALID_ARGUMENT, err);
         }
-        found -= end_len > 0 && found > 0 && text[found - 1] == '\r';
+        found -= found > 0 && text[found - 1] == '\r';
     }
 
     *line = (const uint8_t *)text;

@@ -58,7 +58,7 @@ class Registry(schema_registry.Registry):
             return 401, {}
         if self.outage:
             return self.outage, {}
-        return (200, self.by_path[path]) if path in self.by_path else (404, {})
+        return (200, self.by_path[path]) if path in self.by_path else (404, {"error_code": 40401})
 
 
 def value_bytes(shown):

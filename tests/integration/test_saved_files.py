@@ -21,6 +21,7 @@ def forms(text, blank_end=True):
     """The bytes of a text that ends with a newline, in each form that must give the same result."""
     windows = text.replace("\n", "\r\n")
     saved = [text.encode(), text[:-1].encode(), text.encode("utf-8-sig"), windows.encode(), windows.encode("utf-8-sig")]
+    saved.append(windows[:-1].encode())  # as a shell's $(cat FILE) leaves it
     return saved + [f"{text}\n\n".encode(), f"{windows} \r\n\t\r\n".encode("utf-8-sig")] * blank_end
 
 
@@ -67,6 +68,20 @@ class Records(Saving, harness.TestCase):
                 self.assertIn(UTF16, self.produce(data, *args, status=1).err)
             self.assertIn("CR alone", self.produce(text.replace("\n", "\r").encode(), *args, status=1).err)
         self.assertEqual(self.stored(), expected)
+        self.assertIn("ends with 2 empty lines", self.produce(b"a\r\n\r\n\r\n").err)
+        self.assertNotIn("empty line", self.produce(b"a\n\nb\n").err)
+
+    def test_the_type_of_a_json_schema(self):
+        self.create("t-key", "key.json", b'{"type": "string"}')
+        self.create("t-value", "value.json", b'{"type": "object"}')
+        self.produce(b'17:{"a":1}\nabc:{}', "--key-separator", ":")
+        self.assertIn("type object", self.produce(rb'{"value":"{\"a\":1}"}', "--format", "json", status=1).err)
+        self.assertEqual(self.stored(), [("17", {"a": 1}), ("abc", {})])
+
+    def test_a_password_in_the_name_of_a_server(self):
+        result = self.cli("admin:hunter2@" + self.host.server, "topic", "list", status=None)
+        self.assertIn("without a user or a password", result.err)
+        self.assertNotIn("hunter2", result.err)
 
     def test_a_delimiter_and_a_whole_file_change_no_byte(self):
         text = "\ufeffa\r\n\r\nb \r\n"
@@ -97,6 +112,7 @@ class Records(Saving, harness.TestCase):
         for data, args in (
             (b'# orders\n{"total":5}\n', ()),
             (b"total\n5\n", ()),
+            ('{"total":5}\n'.encode("utf-16-be"), ()),
             (b"", ("--whole-file",)),
             (b'anna:{"total":5}', ("--key-separator", ":")),
             (b"1:", ("--key-separator", ":")),
@@ -112,6 +128,8 @@ class Records(Saving, harness.TestCase):
         url = f"http://{self.host._address('registry_http')}"
         self.cli(None, "profile", "create", "p", "--server", self.host.server, "--schema-registry", url, env=env)
         self.assertIn("the topic has a schema", self.produce(b"text", env=env, status=1).err)
+        wrong = ("--schema-registry", f"{url}/wrong")
+        self.assertIn("no schema registry answers", self.produce(b'{"value":"text"}', *as_json, *wrong, status=1).err)
         self.assertEqual(self.stored(), [])
 
         self.produce(b'{"total":1}', env=env)

@@ -293,7 +293,9 @@ class Keys(OidcCase):
             self.assertEqual(node.stop(), 0)
 
     def test_reload(self):
-        path = self.write("keys", json.dumps({"keys": [oidc.jwk("ec"), oidc.jwk("next")]}))
+        path = self.write("keys", "")
+        with open(path, "w", encoding="utf-8-sig") as file:  # as Windows saves it
+            json.dump({"keys": [oidc.jwk("ec"), oidc.jwk("next")]}, file)
         node, root = self.started(source=f'jwks_file = "{path}";'), self.token(sub="root")
         caller = self.bearer(node, self.token("next"))
         self.write("keys", "{")

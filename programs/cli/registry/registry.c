@@ -30,6 +30,7 @@ struct schema {
     enum schema_kind kind;
     struct writer_schema *avro;
     struct proto_schema *protobuf;
+    char json_type[16]; /* the `type` at the top of a JSON Schema, if that is one word */
     struct sti_err failure;
     int64_t retry_at_ms;
 };
@@ -170,6 +171,15 @@ static int schema_fill(struct fetch *fetch, const json_t *document, struct schem
     }
 
     if (strcmp(type, "JSON") == 0) {
+        json_t *parsed =
+            json_loads(json_string_value(json_object_get(document, "schema")), 0, NULL);
+        const char *word = json_string_value(json_object_get(parsed, "type"));
+
+        /* Before draft 2019-09, a reference replaces the keywords beside it. */
+        if (word != NULL && json_object_get(parsed, "$ref") == NULL) {
+            (void)snprintf(schema->json_type, sizeof schema->json_type, "%.15s", word);
+        }
+        json_decref(parsed);
         schema->kind = SCHEMA_JSON;
         return STI_OK;
     }
@@ -333,6 +343,18 @@ static char *registry_message_name(struct registry *registry, uint32_t id, const
 }
 
 /* Append JSON without its white space. */
+/* True unless a value has another type than the top of its JSON Schema names. */
+static bool has_json_type(const json_t *value, const char *type)
+{
+    static const char *const words[] = {
+        [JSON_OBJECT] = "object",  [JSON_ARRAY] = "array", [JSON_STRING] = "string",
+        [JSON_INTEGER] = "number", [JSON_REAL] = "number", [JSON_TRUE] = "boolean",
+        [JSON_FALSE] = "boolean",  [JSON_NULL] = "null"};
+
+    return type[0] == '\0' ||
+           strcmp(words[json_typeof(value)], strcmp(type, "integer") == 0 ? "number" : type) == 0;
+}
+
 static int encode_json(const struct registry_value *value, struct buffer *out, struct sti_err *err)
 {
     char *dumped = NULL;
@@ -367,6 +389,9 @@ static int registry_encode(struct registry *registry, const struct registry_valu
         rc = encode_protobuf(schema->protobuf, value->message, value->json, out, err);
     } else if (schema->kind == SCHEMA_AVRO) {
         rc = encode_avro(schema->avro, value->json, out, err);
+    } else if (!has_json_type(value->json, schema->json_type)) {
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "expected JSON of the type %s",
+                         schema->json_type);
     } else {
         rc = encode_json(value, out, err);
     }
@@ -390,6 +415,13 @@ static int registry_latest(struct registry *registry, const char *subject, uint3
     pthread_mutex_lock(&registry->mu);
     int rc = document_get(&fetch, path, &document, err);
     pthread_mutex_unlock(&registry->mu);
+
+    /* A proxy or a wrong path gives 404 too, but without the code of a missing subject or version. */
+    if (rc == STI_E_NOT_FOUND &&
+        json_integer_value(json_object_get(document, "error_code")) / 100 != 404) {
+        rc = sti_err_set(err, STI_E_UNAVAILABLE,
+                         "no schema registry answers for %.160s: check --schema-registry", path);
+    }
 
     json_int_t found = json_integer_value(json_object_get(document, "id"));
     if (rc == STI_OK && (found < 1 || found > INT32_MAX)) {

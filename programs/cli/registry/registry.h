@@ -77,8 +77,8 @@ struct registry_module {
      * @return the caller frees it; NULL for the first message, and for other formats @thread any */
     char *(*message_name)(struct registry *registry, uint32_t id, const uint8_t *data, size_t len);
 
-    /* Append a zero, the schema id, and the value in the format of that schema. A value is not
-     * validated against a JSON Schema. Otherwise like `decode`. */
+    /* Append a zero, the schema id, and the value in the format of that schema. Of a JSON Schema,
+     * only the `type` at its top is checked. Otherwise like `decode`. */
     int (*encode)(struct registry *registry, const struct registry_value *value, struct buffer *out,
                   struct sti_err *err);
 
