@@ -5,7 +5,8 @@
  *
  * A claim names the plugin, and the value of each setting that it depends on (CATALOG_CLAIM). A
  * setting that has this value is stored in the topic, so that no new default changes it, and then
- * keeps it. One that differs, as in a topic that a mirror fills, can still be altered.
+ * keeps it. One that differs, as in the topic of an outside registry, can still be altered. The
+ * exception is append.mode=mirror: it may begin in an empty topic, and ends in the plugin's value.
  *
  * The checks run before a proposal, on an image that may be old. So an alteration names the claim
  * that it has seen, and the catalog checks a deletion again.
@@ -75,26 +76,69 @@ int broker_claim_check_deletion(struct broker *broker, const char *name, const c
     return rc;
 }
 
+static bool is_mirrored(const struct broker *broker, const struct catalog_topic *topic)
+{
+    return has_value(broker, topic, TOPIC_CONFIG_APPEND_MODE, "mirror");
+}
+
 /* The key of a setting that `draft` takes away from the plugin, or NULL. */
 static const char *lost_setting(const struct broker *broker, const struct catalog_topic *topic,
                                 const struct catalog_topic *draft)
 {
     for (uint32_t i = 0; i < topic->setting_count; i++) {
         const char *key = guarded_key(&topic->settings[i]), *value = topic->settings[i].value;
-        if (key == NULL || topic_setting_find(key) == NULL ||
-            !has_value(broker, topic, key, value)) {
+        if (key == NULL || topic_setting_find(key) == NULL) {
             continue;
         }
 
-        /* A mirror only continues the log that it finds, and the plugin cannot write meanwhile. */
-        bool begins_mirror =
-            strcmp(key, TOPIC_CONFIG_APPEND_MODE) == 0 && has_value(broker, draft, key, "mirror");
+        bool is_mode = strcmp(key, TOPIC_CONFIG_APPEND_MODE) == 0;
+        bool is_guarded =
+            has_value(broker, topic, key, value) || (is_mode && is_mirrored(broker, topic));
+        bool is_kept =
+            has_value(broker, draft, key, value) || (is_mode && is_mirrored(broker, draft));
         bool is_reset = is_own(topic, key) && !is_own(draft, key);
-        if (is_reset || (!has_value(broker, draft, key, value) && !begins_mirror)) {
+        if (is_guarded && (is_reset || !is_kept)) {
             return key;
         }
     }
     return NULL;
+}
+
+/* True if this node has a replica of the partition that holds all acknowledged records. */
+static bool is_in_sync_here(const struct broker *broker, const struct catalog_partition *p)
+{
+    for (uint32_t i = 0; i < p->replica_count; i++) {
+        if (p->replicas[i] == broker->host->node->node_id) {
+            return (p->isr >> i & 1) != 0;
+        }
+    }
+    return false;
+}
+
+/* Fail unless a topic never had a record. A mirror would mix other state into the plugin's. */
+static int empty_check(struct broker *broker, const struct catalog_topic *topic,
+                       struct sti_err *err)
+{
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        struct broker_partition_snapshot local = {0};
+        struct broker_partition *part;
+
+        if (broker_lookup(broker, topic->name, topic->id, i, &part, err) == STI_OK) {
+            local = broker_partition_snapshot(part);
+            broker_partition_unref(part);
+        }
+
+        if (local.written_end > 0) {
+            return refuse(topic, STI_E_INVALID_ARGUMENT, "a mirror's records", "added", err);
+        }
+        if (!local.readable || !is_in_sync_here(broker, &topic->partitions[i])) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "append.mode=mirror needs topic %.50s to be empty, which only a "
+                               "node with an in-sync replica can check: send this to its leader",
+                               topic->name);
+        }
+    }
+    return STI_OK;
 }
 
 int broker_claim_check_alteration(struct broker *broker, struct sti_topic_change *call,
@@ -110,6 +154,7 @@ int broker_claim_check_alteration(struct broker *broker, struct sti_topic_change
     }
 
     const char *storage = catalog_setting(draft, "storage", NULL);
+    const char *mode = catalog_setting(topic, CATALOG_CLAIM_PREFIX TOPIC_CONFIG_APPEND_MODE, NULL);
     const char *key = lost_setting(broker, topic, draft);
     int rc = STI_OK;
     if (storage != NULL && !has_value(broker, topic, "storage", storage) &&
@@ -117,6 +162,9 @@ int broker_claim_check_alteration(struct broker *broker, struct sti_topic_change
         rc = refuse(topic, STI_E_INVALID_ARGUMENT, "it", "moved to memory", err);
     } else if (key != NULL) {
         rc = refuse(topic, STI_E_INVALID_ARGUMENT, key, "changed", err);
+    } else if (mode != NULL && has_value(broker, topic, TOPIC_CONFIG_APPEND_MODE, mode) &&
+               !is_mirrored(broker, topic) && is_mirrored(broker, draft)) {
+        rc = empty_check(broker, topic, err);
     }
     return broker_topic_set_error_part(call, STI_TOPIC_PART_CONFIG, rc);
 }

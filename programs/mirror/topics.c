@@ -532,6 +532,11 @@ void topics_finish(struct mirror *m)
 
         if (topic_is_active(topic) && !m->ending) {
             int rc = sti_admin_alter_topic(m->target, topic->name, 0, &mode, 1, &err);
+            if (rc == STI_E_INVALID_ARGUMENT && !topic->conditional) {
+                /* The target's schema registry has claimed the topic. No request lists claims. */
+                const struct sti_admin_setting claimed = {"append.mode", "conditional"};
+                rc = sti_admin_alter_topic(m->target, topic->name, 0, &claimed, 1, &err);
+            }
             report_error(m, rc, &err);
             if (rc == STI_OK) {
                 report_line("%s: finished, and open for producers", topic->name);

@@ -64,6 +64,17 @@ class Registry(ClusterCase):
         self.cli(cluster.servers, "node", "remove", 3)
         harness.until("the node has no replica", lambda: replicas() == 2)
 
+    def test_no_node_lets_a_mirror_add_to_the_schemas(self):
+        cluster = self.begin()
+        follower = next(node for node in cluster.running if node is not cluster.leader("_schemas", 0))
+        for mode in "mirror", "conditional":
+            self.cli(follower, "topic", "alter", "_schemas", "--config", f"append.mode={mode}")
+        self.patiently(cluster[1], "POST", "/subjects/s/versions", {"schema": record()})
+
+        for node in cluster.running:
+            result = self.cli(node, "topic", "alter", "_schemas", "--config", "append.mode=mirror", status=1)
+            self.assertRegex(result.err, "topic release|to be empty")
+
     def test_the_command_line_finds_the_registry_of_a_node_that_runs(self):
         cluster = self.begin()
         servers = cluster.servers

@@ -126,6 +126,7 @@ class MovingIn(mirrors.MirrorCase):
 
         finish, alter = example(4).splitlines()
         self.mirror_with(*self.words(finish), "--idle-ms", 1).end()
+        self.assertRegex(self.cli(self.target, "topic", "describe", "_schemas").out, "append.mode +conditional")
         self.cli(self.target, *self.words(alter))
         self.check_moved(expected)
         self.assertNotIn("read-only", self.cli(self.target, "doctor", status=None).out)
