@@ -75,10 +75,29 @@ int64_t gateway_position(struct sti_gateway_client *client, uint64_t tag, int32_
     return position == NULL ? -1 : MAX(position->offset, -1);
 }
 
+/* True if the catalog remembers a deleted topic of this name that a plugin had claimed. */
+static bool has_lost_predecessor(struct broker *broker, const char *name)
+{
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    bool found = false;
+
+    for (uint32_t i = 0; !found && image->deleted != NULL && i < image->deleted->count; i++) {
+        const struct catalog_topic *old = image->deleted->slots[i].topic;
+        found = strcmp(old->name, name) == 0 && catalog_setting(old, CATALOG_CLAIM, NULL) != NULL;
+    }
+    catalog_unref(image);
+    return found;
+}
+
 int64_t gateway_skipped_to(struct sti_gateway_client *client, uint64_t tag, int32_t partition)
 {
     const struct gateway_position *position = position_find(client, tag, partition);
-    return position == NULL ? 0 : position->skipped_to;
+    if (position == NULL) {
+        return 0;
+    }
+
+    /* State that was deleted with its topic has no offset in this one, but 0 would deny the loss. */
+    return MAX(position->skipped_to, has_lost_predecessor(client->broker, position->topic) ? 1 : 0);
 }
 
 /* ---- positions ------------------------------------------------------------------------------ */

@@ -643,8 +643,9 @@ const struct cli_command cli_release_topic = {
     "delete it or its records, add partitions, or change a setting that the plugin\n"
     "depends on. A plugin that is still loaded claims it again: the schema registry at\n"
     "its next change, and mqtt at its first retained message after a start.\n\n"
-    "Without _schemas, records that have a schema cannot be decoded. After a restart,\n"
-    "new schemas get their IDs, and those records are then decoded wrongly.\n\n"
+    "Without _schemas, records that have a schema cannot be decoded, and the registry\n"
+    "assigns no IDs until you name the next one with PUT /next-id. Do that at once: the\n"
+    "cluster remembers only its last 1000 deleted topics.\n\n"
     "Example:\n"
     "  streamit topic release __plugin.mqtt.retained\n",
     run_release, release_topic_options};

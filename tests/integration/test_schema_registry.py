@@ -442,6 +442,7 @@ class Topic(RegistryCase):
             ("alter", "--config", "cleanup.policy=compact,delete"),
             ("alter", "--config", "flush.policy="),
             ("alter", "--config", "append.mode=any"),
+            ("alter", "--config", "append.mode=mirror"),
         ]:
             self.assertRegex(self.refused(*words), "plugin schema_registry.*`streamit topic release _schemas`")
 
@@ -449,6 +450,27 @@ class Topic(RegistryCase):
         self.cli(self.host, "topic", "delete", "_schemas")
         self.cli(self.host, "topic", "create", "_schemas")
         self.assertIn("no plugin has claimed", self.refused("release"))
+
+    def test_the_mode_mirror_does_not_open_the_topic(self):
+        api = self.begin()
+        self.assertEqual(api.get("/subjects"), [])
+        self.cli(self.host, "topic", "alter", "_schemas", "--config", "append.mode=mirror")
+        for mode in "any", "":
+            self.assertIn("topic release", self.refused("alter", "--config", f"append.mode={mode}"))
+
+        self.cli(self.host, "topic", "alter", "_schemas", "--config", "append.mode=conditional")
+        self.assertEqual(api.register("s", V1), 1)
+        self.assertIn("topic release", self.refused("alter", "--config", "append.mode=mirror"))
+
+    def test_after_the_deletion_of_the_topic_an_operator_names_the_next_id(self):
+        self.assertEqual(self.begin().register("s", V1), 1)
+
+        for next_id in 100, 200:
+            self.remove_topic()
+            for _ in range(2):  # the second start finds the new topic
+                self.assertIn("PUT /next-id", self.restart().refusal("t", OTHER)["message"])
+            self.api.ok("PUT", "/next-id", {"id": next_id})
+            self.assertEqual(self.restart().register("t", OTHER), next_id)
 
     def test_after_a_loss_an_operator_names_the_next_id(self):
         api = self.begin()
@@ -474,11 +496,15 @@ class Topic(RegistryCase):
         api = self.begin()
         for partitions, verb, schema_id in (3, "delete", 1), (1, "alter", 2):
             self.cli(self.host, "topic", "create", "_schemas", "--partitions", partitions)
-            command = api.refusal(verb, V1)["message"].split("`")[1]
+            has_lost_ids = schema_id > 1  # the first round has deleted a schema
+            refusal = api.call("PUT", "/next-id", {"id": schema_id})[1] if has_lost_ids else api.refusal(verb, V1)
+            command = refusal["message"].split("`")[1]
             self.assertIn(f"streamit topic {verb} _schemas", command)
             self.assertIn("streamit topic alter _schemas --config cleanup.policy=compact", self.doctor())
 
             self.cli(self.host, *command.split()[1:])
+            if has_lost_ids:
+                api.ok("PUT", "/next-id", {"id": schema_id})
             self.assertEqual(api.register(verb, V1), schema_id)
             self.remove_topic()
 
