@@ -7,7 +7,8 @@ import {Decoder, utf8} from './decode.js';
 import {formatted, loadRecord, recordOf, sourceOf} from './record.js';
 
 // For the dialogs of other modules.
-export {act, checkSameTopic, choice, confirmation, deletionText, dialog, field, forEach, NEW_READERS, note, numberField, previewTable, row};
+export {act, atMost, checkSameTopic, choice, confirmation, deletionText, dialog, field, forEach, isWorse, loadContents, NEW_READERS, note,
+  numberField, offsetsKey, previewTable, row};
 
 const RECORD_MAX = 16 << 20; // bytes, as CONSOLE_RECORD_MAX
 const RESET_TOPICS_MAX = 32; // of one request, as in actions.c
@@ -419,6 +420,15 @@ export const purgeTopic = ({topic}) => dialog(`Purge ${topic}`, 'Delete the reco
 const deletionText = (what, records, unknown) =>
   `This deletes ${what} with ${atMost(records)} permanently.${unknown ? ` Not counted: ${plural(unknown, 'partition')} that cannot be read.` : ''}`;
 
+// A busy topic loses a few more records by the time of the confirmation. Asking again for those would never end.
+const isWorse = (loss, shown) => !shown || loss.records > 1.1 * shown.records || loss.unknown > shown.unknown;
+
+// What the deletion of a topic loses. @return {id, partitions, records, unknown: the partitions that were not counted}
+async function loadContents(name) {
+  const {id, partitions} = await loadTopic(name);
+  return {id, partitions: partitions.length, records: sum(partitions, p => p.end - p.start), unknown: partitions.filter(p => p.error).length};
+}
+
 export const deleteTopic = ({topic}) => dialog(`Delete the topic ${topic}`, 'Delete the topic', async () => {
   const confirm = confirmation(topic), readers = element('div', 'preview'), seen = new Set();
 
@@ -431,14 +441,21 @@ export const deleteTopic = ({topic}) => dialog(`Delete the topic ${topic}`, 'Del
     return seen.size > before;
   }
 
-  const [{id, partitions}] = await Promise.all([loadTopic(topic), showReaders()]);
-  const text = deletionText(plural(partitions.length, 'partition'), sum(partitions, p => p.end - p.start), partitions.filter(p => p.error).length);
+  let [shown] = await Promise.all([loadContents(topic), showReaders()]);
+  const text = () => deletionText(plural(shown.partitions, 'partition'), shown.records, shown.unknown), loss = element('p', '', text());
 
   return {
-    content: [element('p', '', text), readers, confirm.label],
+    content: [loss, readers, confirm.label],
     async submit() {
-      await checkSameTopic(topic, id);
-      if (await showReaders()) throw new Error(NEW_READERS);
+      const [now, hasNewReaders] = await Promise.all([loadContents(topic), showReaders()]);
+      await checkSameTopic(topic, shown.id);
+      if (isWorse(now, shown)) {
+        shown = now;
+        say(loss, text());
+        if (!hasNewReaders) throw new Error('The topic may have more records than the preview showed, so nothing was deleted. Check it, and confirm again.');
+      }
+      if (hasNewReaders) throw new Error(NEW_READERS);
+
       await act('topic_delete', {name: topic, confirm: confirm.confirmed()});
       return {message: `Deleted the topic ${topic}.`, next: {topics: 1}};
     }};
@@ -616,14 +633,30 @@ export const resetGroup = ({group}) => dialog(`Reset the offsets of ${group}`, '
     }};
 });
 
+// A group has no ID, so only its committed offsets tell whether it is still the one of a preview.
+const offsetsKey = ({partitions}) => partitions.filter(row => row[2] >= 0).map(row => row.slice(0, 3)).join(' ');
+
 export const deleteGroup = ({group}) => dialog(`Delete the group ${group}`, 'Delete the group', async () => {
-  const answer = await ask('group', {name: group}), confirm = confirmation(group);
-  const rows = answer.partitions.map(one => [one[0], one[1], committed(one[2]), figure(lagOf(one))]);
+  const confirm = confirmation(group), preview = element('div', 'preview');
+  let shown;
+
+  function show(answer) {
+    const rows = answer.partitions.map(one => [one[0], one[1], committed(one[2]), figure(lagOf(one))]);
+    shown = offsetsKey(answer);
+    preview.replaceChildren(membersNotice(answer), element('p', '', 'This deletes the group and these offsets permanently. The records stay.'),
+      previewTable(['Topic', 'Partition:n', 'Committed:n', 'Lag:n'], rows), shortened(answer));
+  }
+  show(await ask('group', {name: group}));
 
   return {
-    content: [membersNotice(answer), element('p', '', 'This deletes the group and these offsets permanently. The records stay.'),
-      previewTable(['Topic', 'Partition:n', 'Committed:n', 'Lag:n'], rows), shortened(answer), confirm.label],
+    content: [preview, confirm.label],
     async submit() {
+      const now = await ask('group', {name: group});
+      if (offsetsKey(now) !== shown) {
+        show(now);
+        throw new Error('The offsets have changed since the preview, so nothing was deleted. Check them, and confirm again.');
+      }
+
       await act('group_delete', {name: group, confirm: confirm.confirmed()});
       return {message: `Deleted the group ${group}.`, next: {groups: 1}};
     }};

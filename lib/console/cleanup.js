@@ -3,7 +3,8 @@
 // The pattern only makes the preview. Each name in it is then deleted with a request of its own. So nothing that
 // appears later is deleted, and the rights and the audit log apply as for a single deletion.
 
-import {act, checkSameTopic, confirmation, deletionText, dialog, field, forEach, NEW_READERS, note} from './actions.js';
+import {act, atMost, checkSameTopic, confirmation, deletionText, dialog, field, forEach, isWorse, loadContents, NEW_READERS, note,
+  offsetsKey} from './actions.js';
 
 const NAMED_MAX = 5, FORBIDDEN = 'you may not delete them';
 
@@ -20,7 +21,8 @@ function fullTable(columns, rows) {
 }
 
 // `find(pattern)` returns {items: {name, cells, skipReason: why it is not deleted}, more: the number of further matches,
-// warning}. `remove(item)` deletes one. `findReaders(items)` is optional, and returns what the function of this name does.
+// warning}. `remove(item)` deletes one; if it has changed, it updates the item and fails, so that the user is asked again.
+// `findReaders(items)` is optional, and returns what the function of this name does.
 const cleanUp = ({noun, columns, loss, find, remove, findReaders = () => ({})}) => dialog(`Delete ${noun}s by a pattern`, 'Preview', async view => {
   const pattern = field('Pattern', 'pattern', {required: true, placeholder: 'test-*'}), preview = having(element('div', 'preview'), {ariaLive: 'polite'});
   let listed, confirm; // what the user sees, or null before the preview
@@ -116,7 +118,7 @@ export const deleteTopics = () => cleanUp({
   noun: 'topic',
   columns: ['Topic', 'Partitions:n', 'Records:n', 'Size:n wide'],
   findReaders,
-  loss: items => deletionText(plural(items.length, 'topic'), sum(items, item => item.records), sum(items, item => item.partitions - item.known)),
+  loss: items => deletionText(plural(items.length, 'topic'), sum(items, item => item.records), sum(items, item => item.unknown)),
 
   async find(match) {
     const answers = await askLeaders({match, internal: 0, sizes: 1}), [{ids, found, topics}] = answers;
@@ -125,12 +127,17 @@ export const deleteTopics = () => cleanUp({
     return {more: found - topics.length, items: Array.from(topicsOf(answers).values(), topic => {
       const [, [, partitions, , , records, size]] = topicRow(topic), {name} = topic;
       const skipReason = /^(__|_schemas$)/.test(name) ? 'they are internal' : !Object.hasOwn(ids, name) && FORBIDDEN;
-      return {...topic, id: ids[name], cells: [partitions, records, size], skipReason};
+      return {...topic, id: ids[name], unknown: topic.partitions - topic.known, cells: [partitions, records, size], skipReason};
     })};
   },
 
-  async remove({name, id}) {
+  async remove(item) {
+    const {name, id} = item, now = await loadContents(name);
     await checkSameTopic(name, id);
+    if (isWorse(now, item)) {
+      having(item, now);
+      throw new Error(`It now has ${atMost(now.records)}${now.unknown ? `, and ${plural(now.unknown, 'partition')} that cannot be read` : ''}. Confirm again to delete it.`);
+    }
     await act('topic_delete', {name, confirm: name});
   }});
 
@@ -141,11 +148,20 @@ export const deleteGroups = () => cleanUp({
 
   async find(match) {
     const {found, groups, warning} = await loadGroups({match});
-    return {warning, more: found - groups.length, items: groups.map(group => {
+    const items = groups.map(group => {
       const [, [, , , lag]] = groupRow(group);
       const reasons = [group.name.startsWith('streamit.') && 'they belong to plugins', !group.mayDelete && FORBIDDEN, group.members && 'they have members'];
       return {name: group.name, cells: [lag], skipReason: reasons.find(Boolean)};
-    })};
+    });
+
+    // A group that cannot be described now counts as changed later.
+    await forEach(items.filter(item => !item.skipReason), async item => { item.offsets = await ask('group', {name: item.name}).then(offsetsKey, () => null); });
+    return {warning, more: found - groups.length, items};
   },
 
-  remove: ({name}) => act('group_delete', {name, confirm: name})});
+  async remove(item) {
+    const {name, offsets} = item, now = await ask('group', {name}), topics = [...new Set(now.partitions.map(([topic]) => topic))];
+    item.offsets = offsetsKey(now);
+    if (item.offsets !== offsets) throw new Error(`Its offsets have changed. It now reads ${firstNames(topics) || 'no topic'}. Confirm again to delete it.`);
+    await act('group_delete', {name, confirm: name});
+  }});

@@ -2,7 +2,7 @@
 //
 // It knows no setting. Their order, choices, units, defaults and help come from the node: see settings.c.
 
-import {act, checkSameTopic, choice, confirmation, dialog, field, note, numberField, previewTable, row} from './actions.js';
+import {act, checkSameTopic, choice, confirmation, dialog, field, isWorse, note, numberField, previewTable, row} from './actions.js';
 import {countLoss} from './losses.js';
 
 // The suffixes of lib/base/units.c, in microseconds and bytes. A capital M is no duration, because it may mean months.
@@ -123,9 +123,6 @@ function checkSameSettings(fields, settings) {
 
 const lossText = ({records, total, unknown, reasons}) => [`This deletes up to ${count(records)} of ${plural(total, 'record')} at once, permanently.`,
   ...unknown ? [`Not counted: ${plural(unknown, 'partition')} without a leader.`] : [], ...reasons].join(' ');
-
-// A busy topic loses a few more records by the time of the confirmation. Asking again for those would never end.
-const isWorse = (loss, shown) => !shown || loss.records > 1.1 * shown.records || loss.unknown > shown.unknown;
 
 export const configureTopic = ({topic}) => dialog(`Configure ${topic}`, 'Apply', async view => {
   const [{id, count: total}, settings] = await Promise.all([ask('topic', {name: topic}), loadSettings(topic)]);

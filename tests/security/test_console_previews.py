@@ -270,6 +270,56 @@ class Previews(ConsoleChecks):
         self.assertIn("Consumers have started", keys.submit())
         self.assertEqual((keys.preview(), keys.submit()), ([["later", "1"]], "Deleted the topic single."))
 
+    def check_deleting_topics_that_grow(self):
+        keys = self.keys
+        for topic in "grows", "many-grows", "many-rests":
+            self.do(f"topic create {topic}")
+            self.send(topic, [{"value": "x"}] * 10)
+
+        self.open("topic=grows")
+        keys.begin("Delete", confirm="grows")
+        self.send("grows", [{"value": "late"}] * 50)
+        self.assertIn("nothing was deleted", keys.submit())
+        self.assertIn("up to 60 records", self.text())
+        self.send("grows", [{"value": "busy"}] * 5)
+        self.assertEqual(keys.submit(), "Deleted the topic grows.")
+
+        self.open("topics")
+        keys.do("Delete by", pattern="many-*")
+        self.send("many-grows", [{"value": "late"}] * 50)
+        keys.fill(confirm="2 topics")
+        self.assertEqual(keys.submit(), "Deleted 1 of 2 topics. Not deleted: many-grows.")
+        self.assertIn("up to 60 records", keys.preview()[0][1])
+        self.send("many-grows", [{"value": "busy"}] * 5)
+        keys.fill(confirm="1 topic")
+        self.assertEqual(keys.submit(), "Deleted 1 topic.")
+
+    def check_deleting_a_group_that_was_replaced(self):
+        keys = self.keys
+        for topic in "first", "second":
+            self.do(f"topic create {topic}")
+
+        def replace():
+            self.do("group delete again")
+            self.do("group reset again --topic second --to 0")
+
+        self.do("group reset again --topic first --to 0")
+        self.open("group=again")
+        keys.begin("Delete", confirm="again")
+        replace()
+        self.assertIn("nothing was deleted", keys.submit())
+        self.assertEqual((keys.preview()[0][0], keys.submit()), ("second", "Deleted the group again."))
+
+        self.do("group reset again --topic first --to 0")
+        self.open("groups")
+        keys.do("Delete by", pattern="again")
+        replace()
+        keys.fill(confirm="1 group")
+        self.assertIn("Not deleted: again", keys.submit())
+        self.assertIn("now reads second", keys.preview()[0][1])
+        keys.fill(confirm="1 group")
+        self.assertEqual(keys.submit(), "Deleted 1 group.")
+
 
 if __name__ == "__main__":
     harness.main()
