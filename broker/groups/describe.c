@@ -514,9 +514,14 @@ static bool lag_fill(const struct listing *list, const struct consumer_group *gr
     info->lag_records = info->lag_ms = -1;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         const struct group_topic *topic = group->topics[t];
-        if ((only != NULL && strcmp(only, topic->name) != 0) ||
-            !broker_is_authorized(list->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+        if (only != NULL && strcmp(only, topic->name) != 0) {
+            continue;
+        }
+
+        /* The caller learns that the sum is partial, but no name or figure of the topic. */
+        if (!broker_is_authorized(list->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
                                   topic->name)) {
+            is_whole = is_whole && !group_topic_is_current(image, topic);
             continue;
         }
 

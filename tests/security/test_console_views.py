@@ -123,6 +123,20 @@ class Views(ConsoleChecks):
         self.wait_text("#gaps", "may not")
         self.wait_values()
 
+    def check_a_lag_with_a_hidden_topic(self):
+        for topic in "seen", "unseen":
+            self.do(f"topic create {topic}")
+            self.send(topic, [{"value": "x"}])
+        for group, topic, to in ("lag-part", "seen", 1), ("lag-part", "unseen", 0), ("lag-whole", "seen", 1):
+            self.do(f"group reset {group} --topic {topic} --to {to}")
+        self.create_user("ida")
+        self.do("acl add --principal ida --allow describe --group lag-part --group lag-whole --topic seen")
+        log_in(self.page, self.host, "ida")
+
+        for at, column in ("groups", 3), ("", 2):
+            self.open(at)
+            self.page.wait(f"{rows('#groups')}.map(row => row[{column}]).join() === 'at least 0,0'")
+
     def check_columns_and_tabs(self):
         self.do("topic create wide")
         self.send("wide", [{"key": "order-17", "value": json.dumps({"status": word})} for word in ("PAID", "NEW")])
