@@ -261,7 +261,7 @@ function searchForm(args) {
 // `loading` is the promise of the topic. The search ends when `closed` aborts.
 function recordList(address, loading, closed) {
   const timeOf = ms => ms ? Math.max(0, Number(ms) || 0) : null, until = address.follow ? null : timeOf(address.until);
-  const args = {...address, filter: filterOf(address), until, since: until == null ? null : timeOf(address.time)};
+  const args = {...address, filter: filterOf(address), until, since: address.follow ? null : timeOf(address.time)};
   const {topic, filter: filtered, follow} = args, backward = !!follow || !(args.time || args.offset || args.start === 'oldest');
   const [list, status, gaps, progress] = [['div', 'records'], ['span', 'status'], ['div', 'gaps'], ['progress', 'progress']].map(([tag, id]) => having(element(tag), {id}));
   const uncommitted = having(element('p', 'dim', '', link('open transaction', {transactions: 1}), '.'), {id: 'uncommitted', hidden: true});
@@ -407,7 +407,7 @@ function recordList(address, loading, closed) {
   cancel.hidden = progress.hidden = more.hidden = save.hidden = true;
   closed.addEventListener('abort', () => running?.abort());
   loading.then(async loaded => {
-    if (args.since != null && until <= args.since) throw new Error('"Before" must be later than the time to start at.');
+    if (args.since != null && until != null && until <= args.since) throw new Error('"Before" must be later than the time to start at.');
 
     isChosen = partitionTest(args.partition, loaded.count);
     ranges = rangesOf(loaded, () => Number(args.offset) || 0).map(range => ({...range, time: timeOf(args.time)}));

@@ -62,6 +62,8 @@ class Views(ConsoleChecks):
 
         self.open(f"topic=unordered&until={start + 11}")
         self.wait_values("e", "early", "a")
+        self.open(f"topic=unordered&time={start + 12}")
+        self.wait_values("late", "c", "d", "end")
 
     def check_the_lag_in_seconds(self):
         self.do("topic create batched")
