@@ -13,6 +13,18 @@ function done(text, {warning}) {
 
 // ---- users ----
 
+// A principal needs no stored user, so only one that had a user when the dialog was opened can be missed.
+// @return a function that fails if the user of a principal has been deleted since
+async function watchUsers() {
+  const load = async find => (await ask('users', {find})).rows.map(([name]) => `User:${name}`);
+  const before = may('describe user') ? await load().catch(error => error.status === 501 ? [] : Promise.reject(error)) : [];
+
+  return async principal => {
+    const name = principal.slice('User:'.length);
+    if (before.includes(principal) && !(await load(name)).includes(principal)) throw new Error(`The user ${name} was deleted meanwhile, so nothing was changed.`);
+  };
+}
+
 const passwordDialog = (title, verb, user) => dialog(title, verb, async () => {
   const name = field('Name', 'user', {required: true}), secret = {type: 'password', required: true, autocomplete: 'new-password'};
   const password = field('Password', 'password', secret), again = field('Repeat the password', 'again', secret);
@@ -86,7 +98,14 @@ export const addRules = ({user}) => dialog('Add rules', 'Add', async () => {
   };
   inputs.oninput();
 
-  return {content: [inputs, preview], submit: async () => done(`Added ${plural(rules().length, 'rule')}.`, await changeRules('acl_add', rules()))};
+  const checkUser = await watchUsers();
+  return {
+    content: [inputs, preview],
+    async submit() {
+      const added = rules();
+      await checkUser(principalOf(principal));
+      return done(`Added ${plural(added.length, 'rule')}.`, await changeRules('acl_add', added));
+    }};
 });
 
 export const removeRule = ({rule}) => dialog('Remove this rule', 'Remove the rule', async () => ({
@@ -123,7 +142,7 @@ const byteRate = n => `${amount(`${n}`, 'bytes')}/s`;
 const quotaCells = quota => [...clientsOf(quota), ...[byteRate, byteRate, n => `${n}%`, String].map((format, i) => figure(quota[i + 2] || null, format))];
 
 export const setQuota = ({quota}) => dialog(quota ? 'Change a quota' : 'Set a quota', 'Apply', async () => {
-  const [user, id = ''] = quota ? clientsOf(quota) : [];
+  const [user, id = ''] = quota ? clientsOf(quota) : [], checkUser = await watchUsers();
   const principal = principalField(user, false), client = field('Client ID', 'client_id', {value: id});
   const shown = (n, i) => i < 2 && n % 1024 === 0 ? n % 2 ** 20 ? `${n / 1024}k` : `${n / 2 ** 20}M` : n;
   const rates = RATES.map(([name, title, example], i) => field(title, name, {defaultValue: quota?.[i + 2] ? shown(quota[i + 2], i) : '', placeholder: `such as ${example}`}));
@@ -142,6 +161,7 @@ export const setQuota = ({quota}) => dialog(quota ? 'Change a quota' : 'Set a qu
 
       const isSame = row => JSON.stringify(row) === JSON.stringify(quota);
       if (quota && !(await ask('quotas', {find: quota[0]})).rows.some(isSame)) throw new Error('This quota was changed or removed meanwhile. Open this dialog again.');
+      await checkUser(names[0]);
       return done('Set the quota.', await act('quota_set', {name: names.filter(Boolean).join('\t'), of_client_id: +!names[0],
         ...Object.fromEntries(changed.map(one => [one.name, one.value.trim() || 0]))}));
     }};

@@ -248,6 +248,19 @@ class Previews(ConsoleChecks):
         self.assertIn("removed meanwhile", self.keys.submit())
         self.assertNotIn("carol", self.do("quota list").out)
 
+    def check_new_quotas_and_rules_of_a_deleted_user(self):
+        for label, fields, kind in (
+            ("Set a quota", {"principal": "dora", "producer_byte_rate": "1M"}, "quota"),
+            ("Add rules", {"principal": "dora", "topic": "t"}, "acl"),
+        ):
+            self.create_user("dora")
+            self.open("users&find=dora")
+            self.keys.begin(label, **fields)
+            self.page.run("document.querySelector('dialog [name=read]')?.click()")
+            self.do("user delete dora")
+            self.assertIn("dora was deleted meanwhile", self.keys.submit())
+            self.assertNotIn("dora", self.do(f"{kind} list").out)
+
     def check_deleting_topics_that_are_read(self):
         keys = self.keys
         for topic in "tmp-1", "tmp-2":
