@@ -100,9 +100,9 @@ function topicPage(args, closed) {
       if ((id ??= answer.id) !== answer.id) reopen();
 
       const bound = records && retentionOf(answer.settings).includes('compacted') ? 'up to ' : '';
-      say(summary, `${plural(answer.count, 'partition')} · replication ${answer.replication} · ${bound}${plural(records, 'record')} · ${
-        bytes(sum(all, p => p.bytes))}${tiered.length ? ` local, ${bytes(sum(tiered, p => p.tiers[2]))} in the object store` : ''}${
-        unknown ? `, without ${plural(unknown, 'partition')} that cannot be read` : ''}${retentionOf(answer.settings)}`);
+      const contents = unknown === all.length ? 'records and size not known' : `${bound}${plural(records, 'record')} · ${bytes(sum(all, p => p.bytes))}`;
+      say(summary, `${plural(answer.count, 'partition')} · replication ${answer.replication} · ${contents}${tiered.length ? ` local, ${bytes(sum(tiered, p => p.tiers[2]))} in the object store` : ''}${
+        unknown && unknown < all.length ? `, without ${plural(unknown, 'partition')} that cannot be read` : ''}${retentionOf(answer.settings)}`);
       if (tab === 'settings') {
         settings.show(usualFirst(await loadSettings(topic)).map(settingRow), 'You may not see the settings.');
       } else if (tab === 'partitions') {

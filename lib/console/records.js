@@ -313,9 +313,10 @@ function recordList(address, loading, closed) {
     });
     clearTimeout(timer);
     const stopped = running.signal.aborted, order = records.length > 1 ? `, ${backward ? 'newest' : 'oldest'} first` : '';
+    const none = search.cursors.some(c => c.error) ? 'No records could be read' : 'No records';
     cancel.hidden = progress.hidden = true;
     say(status, filtered ? `${stopped ? 'Stopped. ' : ''}${plural(records.length, 'record')} found${order}. Searched ${searched()} in ${((performance.now() - began) / 1000).toFixed(1)} s.`
-      : `${stopped ? 'Stopped. ' : ''}${records.length ? plural(records.length, 'record') : 'No records'}${order}.`);
+      : `${stopped ? 'Stopped. ' : ''}${records.length ? plural(records.length, 'record') : none}${order}.`);
     save.hidden = !records.length;
     if (!stopped) want += PAGE;
     if (want > ROWS_MAX && !search.complete) status.append(' To see others, use a filter or another start.');

@@ -103,6 +103,20 @@ class Views(ConsoleChecks):
         self.page.run("fetch = realFetch")
         self.assertEqual(len(self.export("export", "large.jsonl")), 299)
 
+    def check_a_topic_without_offsets(self):
+        self.do("topic create unready")
+        self.open("topics")
+
+        # A node sends -1 for the offsets of a partition that it cannot read.
+        self.page.run(
+            """window.realAsk = ask;
+            ask = (what, ...rest) => realAsk(what, ...rest).then(answer => what !== 'topic' ? answer
+                : {...answer, partitions: answer.partitions.map(p => ({...p, start: -1, end: -1}))});
+            go({topic: 'unready'})"""
+        )
+        self.wait_text("#page", "records and size not known")
+        self.wait_text("#status", "No records could be read.")
+
     def check_rights(self):
         self.do("topic create secret")
         self.send("secret", [{"value": "pin"}])
@@ -123,6 +137,7 @@ class Views(ConsoleChecks):
         self.do("acl add --principal eve --allow describe --topic secret")
         self.do("acl remove --principal eve --allow read --topic secret")
         self.wait_text("#gaps", "may not")
+        self.assertEqual(self.text("#status"), "No records could be read.")
         self.wait_values()
 
     def check_a_lag_with_a_hidden_topic(self):
