@@ -78,7 +78,8 @@ struct consume {
     struct histogram latency_us;
     int status;
     bool pipe_closed;
-    bool caught_up; /* the group has read up to `ends` */
+    bool noted_early; /* a record before the time of --from was printed */
+    bool caught_up;   /* the group has read up to `ends` */
     struct sti_err err;
     struct cli_progress *below; /* the progress line, if records go to the terminal too */
 };
@@ -165,6 +166,20 @@ static size_t take(struct consume *c, size_t count)
     return count;
 }
 
+/* Say once that a time in --from is only a position. A group's offsets override it, so earlier
+ * records are no surprise there. The caller holds c->mu. */
+static void note_early(struct consume *c, const struct sti_record *record)
+{
+    int64_t since_ms = c->selection.from.timestamp_ms;
+
+    if (since_ms >= 0 && record->timestamp < since_ms && !c->noted_early &&
+        c->selection.common.group == NULL) {
+        c->noted_early = true;
+        cli_line(stderr, "warning: records before the time of --from are included, because "
+                         "timestamps are out of order; add --until TIME to leave them out");
+    }
+}
+
 static void tally(struct consume *c, const struct sti_record *records, size_t count)
 {
     uint64_t now = cli_now_us(), bytes = 0;
@@ -175,6 +190,7 @@ static void tally(struct consume *c, const struct sti_record *records, size_t co
         int64_t age = real_ms - records[i].timestamp;
         bytes += records[i].key_len + (uint64_t)records[i].value_len;
         histogram_record(&c->latency_us, age > 0 ? (uint64_t)age * 1000u : 0);
+        note_early(c, &records[i]);
     }
 
     c->records += count;

@@ -65,6 +65,11 @@ class OneNode(CliTaskCase):
         self.assertEqual(self.offsets(f"--until @{TIME + 20} --count 3"), [0, 2, 3])
         self.assertEqual(self.offsets(f"--from 2 --until @{TIME + 20} --filter x"), [2, 3, 5])
 
+        # A start time alone is a position.
+        result = self.do(f"consume t --format %o --until-end --from @{TIME + 15}")
+        self.assertEqual((result.out.split(), result.err.count("before the time of --from")), (list("12345"), 1))
+        self.assertNotIn("--from", self.do(f"consume t --until-end --from @{TIME + 1}").err)
+
         # A group commits no record that it has not printed.
         self.assertEqual(self.offsets(f"--group g --until @{TIME + 20}"), [0])
         self.assertEqual(self.offsets("--group g --until end"), [1, 2, 3, 4, 5])
