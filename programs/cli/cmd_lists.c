@@ -25,6 +25,8 @@ struct list_kind {
     const char *figure;                     /* the field that --sort can name */
     struct cli_column columns[COLUMNS_MAX]; /* the first one has the name */
 
+    const char *scope; /* what the rights of a user may hide from the figures, or NULL */
+
     /* Append a row for each item. Its figures are null. If items may be missing, the result is
      * STI_OK, and err->msg has the reason. */
     int (*list)(const struct cli *cli, json_t *rows, struct sti_err *err);
@@ -132,6 +134,19 @@ void cli_warn_incomplete(const char *reason)
     }
 }
 
+/* A description does not say whether it hides anything, so each user who has logged in is told. */
+static void scope_print(const struct listing *list)
+{
+    const struct cli_credentials *credentials = list->cli->credentials;
+    bool has_login = credentials->secret != NULL ||
+                     cli_or_env(credentials->certificate, "STREAMIT_TLS_CERTIFICATE") != NULL;
+
+    if (list->kind->scope != NULL && list->count > 0 && has_login) {
+        (void)fflush(stdout);
+        cli_line(stderr, "note: %s", list->kind->scope);
+    }
+}
+
 static void list_print(const struct listing *list, bool quiet)
 {
     struct cli_column columns[COLUMNS_MAX + 1] = {{0}};
@@ -157,6 +172,7 @@ static void list_print(const struct listing *list, bool quiet)
         }
     } else {
         cli_print_table(rows, columns);
+        scope_print(list);
     }
     json_decref(rows);
 
@@ -410,6 +426,7 @@ static int run_groups(struct cli *cli, int argc, char **argv)
                     {"TYPE", "type", CLI_COLUMN_OPTIONAL},
                     {"LAG", "lag", 0},
                     {"LAG_S", "lag_s", 0}},
+        .scope = "the lag counts only the topics that you may describe",
         .list = groups_list,
         .prepare = groups_prepare,
         .measure = group_measure,

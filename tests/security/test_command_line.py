@@ -305,6 +305,7 @@ class Tasks(login_case.LoginCase):
 
         self.assertRegex(self.do("topic list -u reader").out, r"ID\nt +1 +1 +[1-9].*\n$")
         self.assertEqual(lags(), [(2, None)])
+        self.assertIn("only the topics that you may describe", self.do("group list -u reader").err)
 
         # The reader now sees all topics and lists all groups, but may still reset only t.
         self.do("acl add --principal reader --topic u --allow describe")
