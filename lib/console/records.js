@@ -261,7 +261,7 @@ function searchForm(args) {
 // `loading` is the promise of the topic. The search ends when `closed` aborts.
 function recordList(address, loading, closed) {
   const timeOf = ms => ms ? Math.max(0, Number(ms) || 0) : null, until = address.follow ? null : timeOf(address.until);
-  const args = {...address, filter: filterOf(address), until, since: until == null ? null : timeOf(address.time)};
+  const args = {...address, filter: filterOf(address), until, since: address.follow ? null : timeOf(address.time)};
   const {topic, filter: filtered, follow} = args, backward = !!follow || !(args.time || args.offset || args.start === 'oldest');
   const [list, status, gaps, progress] = [['div', 'records'], ['span', 'status'], ['div', 'gaps'], ['progress', 'progress']].map(([tag, id]) => having(element(tag), {id}));
   const uncommitted = having(element('p', 'dim', '', link('open transaction', {transactions: 1}), '.'), {id: 'uncommitted', hidden: true});
@@ -313,9 +313,10 @@ function recordList(address, loading, closed) {
     });
     clearTimeout(timer);
     const stopped = running.signal.aborted, order = records.length > 1 ? `, ${backward ? 'newest' : 'oldest'} first` : '';
+    const none = search.cursors.some(c => c.error) ? 'No records could be read' : 'No records';
     cancel.hidden = progress.hidden = true;
     say(status, filtered ? `${stopped ? 'Stopped. ' : ''}${plural(records.length, 'record')} found${order}. Searched ${searched()} in ${((performance.now() - began) / 1000).toFixed(1)} s.`
-      : `${stopped ? 'Stopped. ' : ''}${records.length ? plural(records.length, 'record') : 'No records'}${order}.`);
+      : `${stopped ? 'Stopped. ' : ''}${records.length ? plural(records.length, 'record') : none}${order}.`);
     save.hidden = !records.length;
     if (!stopped) want += PAGE;
     if (want > ROWS_MAX && !search.complete) status.append(' To see others, use a filter or another start.');
@@ -407,7 +408,7 @@ function recordList(address, loading, closed) {
   cancel.hidden = progress.hidden = more.hidden = save.hidden = true;
   closed.addEventListener('abort', () => running?.abort());
   loading.then(async loaded => {
-    if (args.since != null && until <= args.since) throw new Error('"Before" must be later than the time to start at.');
+    if (args.since != null && until != null && until <= args.since) throw new Error('"Before" must be later than the time to start at.');
 
     isChosen = partitionTest(args.partition, loaded.count);
     ranges = rangesOf(loaded, () => Number(args.offset) || 0).map(range => ({...range, time: timeOf(args.time)}));

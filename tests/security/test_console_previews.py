@@ -248,6 +248,19 @@ class Previews(ConsoleChecks):
         self.assertIn("removed meanwhile", self.keys.submit())
         self.assertNotIn("carol", self.do("quota list").out)
 
+    def check_new_quotas_and_rules_of_a_deleted_user(self):
+        for label, fields, kind in (
+            ("Set a quota", {"principal": "dora", "producer_byte_rate": "1M"}, "quota"),
+            ("Add rules", {"principal": "dora", "topic": "t"}, "acl"),
+        ):
+            self.create_user("dora")
+            self.open("users&find=dora")
+            self.keys.begin(label, **fields)
+            self.page.run("document.querySelector('dialog [name=read]')?.click()")
+            self.do("user delete dora")
+            self.assertIn("dora was deleted meanwhile", self.keys.submit())
+            self.assertNotIn("dora", self.do(f"{kind} list").out)
+
     def check_deleting_topics_that_are_read(self):
         keys = self.keys
         for topic in "tmp-1", "tmp-2":
@@ -269,6 +282,56 @@ class Previews(ConsoleChecks):
         self.start_member("single", "later")
         self.assertIn("Consumers have started", keys.submit())
         self.assertEqual((keys.preview(), keys.submit()), ([["later", "1"]], "Deleted the topic single."))
+
+    def check_deleting_topics_that_grow(self):
+        keys = self.keys
+        for topic in "grows", "many-grows", "many-rests":
+            self.do(f"topic create {topic}")
+            self.send(topic, [{"value": "x"}] * 10)
+
+        self.open("topic=grows")
+        keys.begin("Delete", confirm="grows")
+        self.send("grows", [{"value": "late"}] * 50)
+        self.assertIn("nothing was deleted", keys.submit())
+        self.assertIn("up to 60 records", self.text())
+        self.send("grows", [{"value": "busy"}] * 5)
+        self.assertEqual(keys.submit(), "Deleted the topic grows.")
+
+        self.open("topics")
+        keys.do("Delete by", pattern="many-*")
+        self.send("many-grows", [{"value": "late"}] * 50)
+        keys.fill(confirm="2 topics")
+        self.assertEqual(keys.submit(), "Deleted 1 of 2 topics. Not deleted: many-grows.")
+        self.assertIn("up to 60 records", keys.preview()[0][1])
+        self.send("many-grows", [{"value": "busy"}] * 5)
+        keys.fill(confirm="1 topic")
+        self.assertEqual(keys.submit(), "Deleted 1 topic.")
+
+    def check_deleting_a_group_that_was_replaced(self):
+        keys = self.keys
+        for topic in "first", "second":
+            self.do(f"topic create {topic}")
+
+        def replace():
+            self.do("group delete again")
+            self.do("group reset again --topic second --to 0")
+
+        self.do("group reset again --topic first --to 0")
+        self.open("group=again")
+        keys.begin("Delete", confirm="again")
+        replace()
+        self.assertIn("nothing was deleted", keys.submit())
+        self.assertEqual((keys.preview()[0][0], keys.submit()), ("second", "Deleted the group again."))
+
+        self.do("group reset again --topic first --to 0")
+        self.open("groups")
+        keys.do("Delete by", pattern="again")
+        replace()
+        keys.fill(confirm="1 group")
+        self.assertIn("Not deleted: again", keys.submit())
+        self.assertIn("now reads second", keys.preview()[0][1])
+        keys.fill(confirm="1 group")
+        self.assertEqual(keys.submit(), "Deleted 1 group.")
 
 
 if __name__ == "__main__":

@@ -62,6 +62,8 @@ class Views(ConsoleChecks):
 
         self.open(f"topic=unordered&until={start + 11}")
         self.wait_values("e", "early", "a")
+        self.open(f"topic=unordered&time={start + 12}")
+        self.wait_values("late", "c", "d", "end")
 
     def check_the_lag_in_seconds(self):
         self.do("topic create batched")
@@ -101,6 +103,20 @@ class Views(ConsoleChecks):
         self.page.run("fetch = realFetch")
         self.assertEqual(len(self.export("export", "large.jsonl")), 299)
 
+    def check_a_topic_without_offsets(self):
+        self.do("topic create unready")
+        self.open("topics")
+
+        # A node sends -1 for the offsets of a partition that it cannot read.
+        self.page.run(
+            """window.realAsk = ask;
+            ask = (what, ...rest) => realAsk(what, ...rest).then(answer => what !== 'topic' ? answer
+                : {...answer, partitions: answer.partitions.map(p => ({...p, start: -1, end: -1}))});
+            go({topic: 'unready'})"""
+        )
+        self.wait_text("#page", "records and size not known")
+        self.wait_text("#status", "No records could be read.")
+
     def check_rights(self):
         self.do("topic create secret")
         self.send("secret", [{"value": "pin"}])
@@ -121,7 +137,22 @@ class Views(ConsoleChecks):
         self.do("acl add --principal eve --allow describe --topic secret")
         self.do("acl remove --principal eve --allow read --topic secret")
         self.wait_text("#gaps", "may not")
+        self.assertEqual(self.text("#status"), "No records could be read.")
         self.wait_values()
+
+    def check_a_lag_with_a_hidden_topic(self):
+        for topic in "seen", "unseen":
+            self.do(f"topic create {topic}")
+            self.send(topic, [{"value": "x"}])
+        for group, topic, to in ("lag-part", "seen", 1), ("lag-part", "unseen", 0), ("lag-whole", "seen", 1):
+            self.do(f"group reset {group} --topic {topic} --to {to}")
+        self.create_user("ida")
+        self.do("acl add --principal ida --allow describe --group lag-part --group lag-whole --topic seen")
+        log_in(self.page, self.host, "ida")
+
+        for at, column in ("groups", 3), ("", 2):
+            self.open(at)
+            self.page.wait(f"{rows('#groups')}.map(row => row[{column}]).join() === 'at least 0,0'")
 
     def check_columns_and_tabs(self):
         self.do("topic create wide")
