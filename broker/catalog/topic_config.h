@@ -4,7 +4,7 @@
  * one: the topic, the cluster's defaults, the node's option (the same name with underscores, in the
  * section `broker`), the table. A value that this release does not support is refused, not ignored.
  * The exception are settings that tune Kafka's implementation, and values that another setting
- * overrides. Their help begins with "No effect", which `describe-topic` and `doctor` report.
+ * overrides. Their help begins with "No effect", which `topic describe` and `doctor` report.
  */
 #ifndef STREAMIT_BROKER_CATALOG_TOPIC_CONFIG_H
 #define STREAMIT_BROKER_CATALOG_TOPIC_CONFIG_H
@@ -48,7 +48,7 @@ enum topic_setting_scope {
     SCOPE_CLUSTER_ONLY /* only the cluster's defaults can have it */
 };
 
-/* `describe-topic` always shows the first group, and other settings only if they are set. */
+/* `topic describe` always shows the first group, and other settings only if they are set. */
 enum topic_setting_group {
     SETTINGS_COMMON,
     SETTINGS_KAFKA,    /* they exist only because Kafka has them */

@@ -407,7 +407,7 @@ bool cli_argument_is_topic(const struct cli *cli)
 {
     bool other_noun = cli_verb_of(cli->command, "group") != NULL ||
                       cli_verb_of(cli->command, "transaction") != NULL;
-    if (other_noun && !cli->alias) {
+    if (other_noun) {
         return false;
     }
 

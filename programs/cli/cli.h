@@ -112,7 +112,6 @@ struct cli {
     bool if_exists, if_not_exists;
     int arguments; /* the most arguments that the command accepts; they start at argv[optind] */
     const struct cli_command *command;
-    bool alias; /* the command was called by its former name */
     struct sti_client *client;
 };
 

@@ -577,8 +577,7 @@ static int reset_parse(struct cli *cli, int argc, char **argv, struct reset *r)
     bool has_to = false, has_shift = false;
     int status, option;
 
-    /* Under the old name of the command, the argument is the topic. */
-    cli->arguments = cli->alias ? 0 : 1;
+    cli->arguments = 1;
 
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         bool valid = true;
@@ -617,7 +616,7 @@ static int reset_parse(struct cli *cli, int argc, char **argv, struct reset *r)
         return cli_usage(cli, "unexpected argument \"%s\"", argv[optind]);
     }
     if (r->group == NULL) {
-        return cli_usage(cli, "%s is missing", cli->alias ? "--group" : "the name of the group");
+        return cli_usage(cli, "the name of the group is missing");
     }
 
     int targets = has_to + (r->to_group != NULL) + has_shift + r->shift.skips;
@@ -629,11 +628,6 @@ static int reset_parse(struct cli *cli, int argc, char **argv, struct reset *r)
     r->is_relative = has_shift || r->shift.skips;
     if (r->shift.expect != NULL && !r->is_relative) {
         return cli_usage(cli, "--expect needs --shift-by or --skip");
-    }
-
-    /* An old script whose variable for the topic is empty must not reset all topics. */
-    if (cli->alias && r->to_group == NULL && !cli_topic_given(cli)) {
-        return CLI_USAGE;
     }
 
     bool has_offset = has_to && r->to.timestamp_ms < 0 && r->to.offset >= 0;

@@ -26,19 +26,16 @@ bool cli_is_noun(const char *word)
 
 bool cli_select(struct cli *cli, const char *word, const char *verb)
 {
-    for (const struct cli_entry *entry = cli_commands; entry->command != NULL; entry++) {
-        bool found, alias = false;
-        if (verb != NULL) {
-            const char *own = cli_verb_of(entry->command, word);
-            found = own != NULL && strcmp(own, verb) == 0;
-        } else {
-            alias = entry->alias != NULL && strcmp(entry->alias, word) == 0;
-            found = alias || strcmp(entry->command->name, word) == 0;
-        }
+    /* The demo of `streamit_cli` uses this name, which help does not list. */
+    if (verb == NULL && strcmp(word, "create-topic") == 0) {
+        cli->command = &cli_create_topic;
+        return true;
+    }
 
-        if (found) {
+    for (const struct cli_entry *entry = cli_commands; entry->command != NULL; entry++) {
+        const char *own = verb == NULL ? entry->command->name : cli_verb_of(entry->command, word);
+        if (own != NULL && strcmp(own, verb == NULL ? word : verb) == 0) {
             cli->command = entry->command;
-            cli->alias = alias;
             return true;
         }
     }
@@ -118,7 +115,7 @@ static bool resembles(const char *typed, const char *word)
         {"show", "describe"}, {"describe", "show"},   {"get", "describe"},
         {"info", "describe"}, {"status", "describe"}, {"set", "alter"},
         {"update", "alter"},  {"seek", "reset"},      {"purge", "delete-records"},
-        {"broker", "node"},   {"brokers", "node"}};
+        {"broker", "node"},   {"brokers", "node"},    {"reset-offsets", "reset"}};
 
     for (size_t i = 0; i < sizeof synonyms / sizeof *synonyms; i++) {
         if (strcmp(typed, synonyms[i][0]) == 0 && strcmp(word, synonyms[i][1]) == 0) {
@@ -153,6 +150,10 @@ int cli_unknown_command(const struct cli *cli, const char *first, const char *se
     struct suggestion whole = {.word = first};
     bool has_noun = cli_is_noun(first);
 
+    const char *dash = strchr(first, '-');
+    char before_dash[NOUN_SIZE];
+    snprintf(before_dash, sizeof before_dash, "%.*s", (int)strcspn(first, "-"), first);
+
     for (const struct cli_entry *entry = cli_commands; entry->command != NULL; entry++) {
         const char *name = entry->command->name;
         char noun[NOUN_SIZE];
@@ -177,12 +178,14 @@ int cli_unknown_command(const struct cli *cli, const char *first, const char *se
             continue;
         }
 
-        /* "topic-list", or "list-topic" */
+        /* "list-topics" */
+        if (dash != NULL && resembles(before_dash, verb) && resembles(dash + 1, noun)) {
+            suggest(lists[strcmp(before_dash, verb) == 0 ? EXACT_VERB : BOTH_WORDS], name);
+        }
+
+        /* "topic-list" */
         const char *before = whole.nearest;
         suggestion_try(&whole, name);
-        if (entry->alias != NULL) {
-            suggestion_try(&whole, entry->alias);
-        }
         if (whole.nearest != before) {
             lists[WHOLE_NAME][0] = '\0';
             suggest(lists[WHOLE_NAME], name);

@@ -7,7 +7,6 @@
 struct cli_entry {
     const struct cli_command *command; /* its name is one word, or "NOUN VERB" */
     const char *heading;               /* starts a section of the help; NULL: none */
-    const char *alias;                 /* a former name, which help does not list; NULL: none */
 };
 
 /* The table, in main.c. An entry without a command ends it. */
@@ -20,8 +19,8 @@ extern const struct cli_command cli_node_list, cli_completion;
 const char *cli_verb_of(const struct cli_command *command, const char *noun);
 /* Return true if `word` is the first of a command's two words. */
 bool cli_is_noun(const char *word);
-/* Set cli->command and cli->alias. Returns false if there is no such command.
- * @param verb  NULL: `word` is a whole name or an alias */
+/* Set cli->command. Returns false if there is no such command.
+ * @param verb  NULL: `word` is a whole name */
 bool cli_select(struct cli *cli, const char *word, const char *verb);
 /* Run a command with at most one option, and return its result or its error as a new object.
  * cli->json must be set. `option` and `value` may be NULL. */

@@ -16,79 +16,79 @@
 atomic_bool cli_interrupted;
 
 const struct cli_entry cli_commands[] = {
-    {&cli_dev, "Development", NULL},
-    {&cli_create_topic, "Topics", "create-topic"},
-    {&cli_alter_topic, NULL, "alter-topic"},
-    {&cli_describe_topic, NULL, "describe-topic"},
-    {&cli_list_topics, NULL, "list-topics"},
-    {&cli_delete_topic, NULL, "delete-topic"},
-    {&cli_delete_records, NULL, "delete-records"},
-    {&cli_release_topic, NULL, NULL},
-    {&cli_find_leader, NULL, "find-leader"},
-    {&cli_elect_leaders, NULL, "elect-leaders"},
-    {&cli_reassign, NULL, "reassign"},
-    {&cli_produce, "Records", NULL},
-    {&cli_consume, NULL, NULL},
-    {&cli_copy, NULL, NULL},
-    {&cli_schema_list, "Schemas", NULL},
-    {&cli_schema_describe, NULL, NULL},
-    {&cli_schema_create, NULL, NULL},
-    {&cli_schema_check, NULL, NULL},
-    {&cli_schema_delete, NULL, NULL},
-    {&cli_list_groups, "Consumer groups and queue groups", "list-groups"},
-    {&cli_describe_group, NULL, "describe-group"},
-    {&cli_alter_group, NULL, "alter-group"},
-    {&cli_reset_offsets, NULL, "reset-offsets"},
-    {&cli_list_failed, NULL, NULL},
-    {&cli_retry_failed, NULL, NULL},
-    {&cli_discard_failed, NULL, NULL},
-    {&cli_delete_group, NULL, "delete-group"},
-    {&cli_list_transactions, "Transactions", "list-transactions"},
-    {&cli_describe_transaction, NULL, "describe-transaction"},
-    {&cli_abort_transaction, NULL, "abort-transaction"},
-    {&cli_upload, "Tiered storage", "upload"},
-    {&cli_list_remote, NULL, "list-remote"},
-    {&cli_verify_remote, NULL, "verify-remote"},
-    {&cli_restore_topic, NULL, "restore-topic"},
-    {&cli_bench_produce, "Measurement", NULL},
-    {&cli_bench_consume, NULL, NULL},
-    {&cli_bench_latency, NULL, NULL},
-    {&cli_bench_end_to_end, NULL, NULL},
-    {&cli_watch, NULL, NULL},
-    {&cli_cluster, "Cluster", "cluster"},
-    {&cli_cluster_init, NULL, NULL},
-    {&cli_cluster_recover, NULL, NULL},
-    {&cli_cluster_finalize, NULL, NULL},
-    {&cli_doctor, NULL, NULL},
-    {&cli_clients, NULL, "clients"},
-    {&cli_node_list, NULL, NULL},
-    {&cli_drain, NULL, "drain"},
-    {&cli_undrain, NULL, "undrain"},
-    {&cli_remove_broker, NULL, "remove-broker"},
-    {&cli_login, "Users and rights", NULL},
-    {&cli_logout, NULL, NULL},
-    {&cli_user_create, NULL, NULL},
-    {&cli_user_delete, NULL, NULL},
-    {&cli_user_list, NULL, NULL},
-    {&cli_acl_add, NULL, NULL},
-    {&cli_acl_remove, NULL, NULL},
-    {&cli_acl_list, NULL, NULL},
-    {&cli_acl_check, NULL, NULL},
-    {&cli_quota_set, "Quotas", NULL},
-    {&cli_quota_list, NULL, NULL},
-    {&cli_quota_remove, NULL, NULL},
-    {&cli_profile_create, "Profiles", NULL},
-    {&cli_profile_set, NULL, NULL},
-    {&cli_profile_use, NULL, NULL},
-    {&cli_profile_list, NULL, NULL},
-    {&cli_profile_show, NULL, NULL},
-    {&cli_profile_delete, NULL, NULL},
-    {&cli_dump, "Files of a node", NULL},
-    {&cli_reload, "Plugins", NULL},
-    {&cli_plugin_list, NULL, NULL},
-    {&cli_plugin_new, NULL, NULL},
-    {&cli_plugin_check, NULL, NULL},
-    {&cli_completion, "Shell", NULL},
+    {&cli_dev, "Development"},
+    {&cli_create_topic, "Topics"},
+    {&cli_alter_topic, NULL},
+    {&cli_describe_topic, NULL},
+    {&cli_list_topics, NULL},
+    {&cli_delete_topic, NULL},
+    {&cli_delete_records, NULL},
+    {&cli_release_topic, NULL},
+    {&cli_find_leader, NULL},
+    {&cli_elect_leaders, NULL},
+    {&cli_reassign, NULL},
+    {&cli_produce, "Records"},
+    {&cli_consume, NULL},
+    {&cli_copy, NULL},
+    {&cli_schema_list, "Schemas"},
+    {&cli_schema_describe, NULL},
+    {&cli_schema_create, NULL},
+    {&cli_schema_check, NULL},
+    {&cli_schema_delete, NULL},
+    {&cli_list_groups, "Consumer groups and queue groups"},
+    {&cli_describe_group, NULL},
+    {&cli_alter_group, NULL},
+    {&cli_reset_offsets, NULL},
+    {&cli_list_failed, NULL},
+    {&cli_retry_failed, NULL},
+    {&cli_discard_failed, NULL},
+    {&cli_delete_group, NULL},
+    {&cli_list_transactions, "Transactions"},
+    {&cli_describe_transaction, NULL},
+    {&cli_abort_transaction, NULL},
+    {&cli_upload, "Tiered storage"},
+    {&cli_list_remote, NULL},
+    {&cli_verify_remote, NULL},
+    {&cli_restore_topic, NULL},
+    {&cli_bench_produce, "Measurement"},
+    {&cli_bench_consume, NULL},
+    {&cli_bench_latency, NULL},
+    {&cli_bench_end_to_end, NULL},
+    {&cli_watch, NULL},
+    {&cli_cluster, "Cluster"},
+    {&cli_cluster_init, NULL},
+    {&cli_cluster_recover, NULL},
+    {&cli_cluster_finalize, NULL},
+    {&cli_doctor, NULL},
+    {&cli_clients, NULL},
+    {&cli_node_list, NULL},
+    {&cli_drain, NULL},
+    {&cli_undrain, NULL},
+    {&cli_remove_broker, NULL},
+    {&cli_login, "Users and rights"},
+    {&cli_logout, NULL},
+    {&cli_user_create, NULL},
+    {&cli_user_delete, NULL},
+    {&cli_user_list, NULL},
+    {&cli_acl_add, NULL},
+    {&cli_acl_remove, NULL},
+    {&cli_acl_list, NULL},
+    {&cli_acl_check, NULL},
+    {&cli_quota_set, "Quotas"},
+    {&cli_quota_list, NULL},
+    {&cli_quota_remove, NULL},
+    {&cli_profile_create, "Profiles"},
+    {&cli_profile_set, NULL},
+    {&cli_profile_use, NULL},
+    {&cli_profile_list, NULL},
+    {&cli_profile_show, NULL},
+    {&cli_profile_delete, NULL},
+    {&cli_dump, "Files of a node"},
+    {&cli_reload, "Plugins"},
+    {&cli_plugin_list, NULL},
+    {&cli_plugin_new, NULL},
+    {&cli_plugin_check, NULL},
+    {&cli_completion, "Shell"},
     {0},
 };
 
@@ -227,23 +227,12 @@ static int next_word(struct cli *cli, int *argc, char ***argv, bool *help)
     return status;
 }
 
-/* Handle a noun without a verb: list its verbs. Only `cluster` is also the alias of a command. */
-static int run_noun(struct cli *cli, char *noun, bool help)
+/* Handle a noun without a verb: list its verbs. */
+static int run_noun(const char *noun, bool help)
 {
-    bool is_command = cli_select(cli, noun, NULL);
-
     if (help) {
         cli_print_verbs(stdout, noun);
-        if (is_command) {
-            putchar('\n');
-            cli_print_help(cli->command);
-        }
         return CLI_OK;
-    }
-
-    if (is_command) {
-        optind = 0;
-        return cli->command->run(cli, 1, (char *[]){noun, NULL});
     }
 
     fprintf(stderr, "streamit: \"%s\" needs a subcommand\n", noun);
@@ -284,7 +273,7 @@ static int run(struct cli *cli, int argc, char **argv)
             return status;
         }
         if (argc == 0) {
-            return run_noun(cli, first, help);
+            return run_noun(first, help);
         }
         if (!cli_select(cli, first, argv[0])) {
             return cli_unknown_command(cli, first, argv[0]);

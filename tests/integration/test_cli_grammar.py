@@ -1,22 +1,7 @@
 #!/usr/bin/env tests/python
-"""The grammar of the command line: NOUN VERB, the former names, suggestions, and short options."""
+"""The grammar of the command line: NOUN VERB, suggestions, and short options."""
 
 import harness
-
-FORMER = {
-    **{f"{verb}-topic": f"topic {verb}" for verb in ("create", "alter", "describe", "delete", "restore")},
-    **{f"{verb}-group": f"group {verb}" for verb in ("alter", "describe", "delete")},
-    **{f"{verb}-transaction": f"transaction {verb}" for verb in ("describe", "abort")},
-    **{f"list-{noun}s": f"{noun} list" for noun in ("topic", "group", "transaction")},
-    **{verb: f"topic {verb}" for verb in ("delete-records", "find-leader", "elect-leaders", "reassign")},
-    **{verb: f"topic {verb}" for verb in ("upload", "list-remote", "verify-remote")},
-    "reset-offsets": "group reset",
-    "drain": "node drain",
-    "undrain": "node undrain",
-    "remove-broker": "node remove",
-    "clients": "client list",
-    "cluster": "cluster describe",
-}
 
 
 class Grammar(harness.TestCase):
@@ -26,31 +11,10 @@ class Grammar(harness.TestCase):
     def refused(self, line):
         return self.run_line(line, status=2).err
 
-    def test_former_names_are_unlisted_aliases(self):
-        listing = self.run_line("--help").out
-        for former, name in FORMER.items():
-            self.assertIn(f"\n  {name}  ", listing)
-            self.assertNotIn(f"\n  {former}  ", listing)
-            self.assertIn(f"streamit {name}: ", self.run_line(f"{former} --help").out)
-
+    def test_the_command_of_the_demo(self):
         node = self.node().start()
-        self.run_line("create-topic --name orders", node)
-        for former, line in {
-            "describe-topic orders": "topic describe orders",
-            "list-groups": "group list",
-            # The argument of these two is the topic, unlike that of the new name.
-            "reset-offsets orders -g billing --to end --dry-run": "group reset billing -t orders --to end --dry-run",
-            "list-transactions orders": "transaction list --topic orders",
-        }.items():
-            self.assertEqual(self.run_line(f"{former} -j", node).json, self.run_line(f"{line} -j", node).json, former)
-        self.assertEqual(self.cli(None, "__complete", "--server", node.server, "reset-offsets", "").out, "orders\n")
-
-        # A script whose variable for the topic is empty must not reset all topics.
-        self.assertIn("topic", self.refused("reset-offsets --group billing --to end"))
-
-        # This one is a noun too.
-        cluster = self.run_line("cluster describe --json", node).json
-        self.assertEqual(self.run_line("cluster --json", node).json["cluster_id"], cluster["cluster_id"])
+        self.run_line("create-topic --name orders --partitions 2", node)
+        self.assertEqual(len(self.run_line("topic describe orders -j", node).json["partitions"]), 2)
 
     def test_a_noun_lists_its_verbs(self):
         verbs = self.run_line("topic --help").out
@@ -66,6 +30,12 @@ class Grammar(harness.TestCase):
             "topics ls": "topic list",
             "list topics": "topic list",
             "list-topic": "topic list",
+            "describe-group g": "group describe",
+            "delete-topic t": "topic delete",
+            "delete-records t": "topic delete-records",
+            "list-remote t": "topic list-remote",
+            "remove-broker 1": "node remove",
+            "reset-offsets t": "group reset",
             "topic-create t": "topic create",
             "gruop desc g": "group describe",
             "group seek g": "group reset",

@@ -89,7 +89,6 @@ class Shift(harness.TestCase):
             self.assertIn(text, self.error(self.do(f"group reset {line}", status=1), code))
         for line in "--skip --shift-by 1", "--skip --to end", "--to end --expect 1", "--shift-by x", "--skip -p 0":
             self.do(f"group reset g {line}", status=2)
-        self.do("reset-offsets --group g --shift-by 1", status=2)
         self.assertEqual(self.committed(), {"t-0": 5, "t-1": 5, "u-0": 5})
 
         command = [harness.CLI, "--server", self.server.server, "consume", "u", "--group", "g"]

@@ -118,7 +118,7 @@ class Requests(HttpCase):
         self.assertEqual(echo.split("\n"), ["User:anonymous", "a/b", "c+d", "1 +\0", "", "3000000"])
         if harness.has_ipv6():
             self.assertEqual(self.call("/echo", host="::1").status, 200)
-        self.assertIn("HTTP", self.cli(self.server, "clients").out)
+        self.assertIn("HTTP", self.cli(self.server, "client", "list").out)
 
     def test_bad_requests(self):
         self.start("max_message_bytes = 100000; stall_timeout_ms = 1000;")

@@ -2,7 +2,7 @@
  *
  * The object store does not go back with the cluster. It then has the only copy of the records that
  * were uploaded since the backup. A standby node, which is a cluster of its own, must find all of
- * them with `restore-topic`. No topic that it has restored may lose an object, and the cluster must
+ * them with `topic restore`. No topic that it has restored may lose an object, and the cluster must
  * go on uploading without an operator.
  *
  * Each call here runs the simulation until it has succeeded.

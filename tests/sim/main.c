@@ -225,7 +225,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
                              scenario != sim_faults_tombstones && !__builtin_parityll(seed));
     if (sim->tiered) {
         sim_tiers_init(sim);
-        /* A recovered cluster that does not know that the topic is tiered needs `restore-topic`. */
+        /* A recovered cluster that does not know that the topic is tiered needs `topic restore`. */
         sim->tiered_later = !transactions && !ages && scenario != sim_faults_recover &&
                             scenario != sim_faults_mixed && sim_chance(sim, 4);
     }
